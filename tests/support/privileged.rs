@@ -20,3 +20,15 @@ pub fn may_run(test: &str, needs: &str, tools: &[&str]) -> bool {
     std::io::stderr().write_all(line.as_bytes()).expect("standard error is open");
     false
 }
+
+/// Fails the test unless every tool is on `PATH`.
+///
+/// A test that needs root or packages is marked `#[ignore]`, so it only runs on request. A missing
+/// tool is then a failure: passing without it would report coverage that does not exist.
+#[track_caller]
+pub fn require(tools: &[&str]) {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let installed = |tool: &str| std::env::split_paths(&path).any(|dir| dir.join(tool).is_file());
+    let missing: Vec<_> = tools.iter().filter(|tool| !installed(tool)).collect();
+    assert!(missing.is_empty(), "this test needs {missing:?}; `.ci/run` installs every tool");
+}
