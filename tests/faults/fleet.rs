@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use super::{
     disk::{Disk, Disks},
-    net::Net,
+    net::{Access, Net},
     replicas::{assert_equal_registries, tls_flags},
     slow::make_library,
     support::{PATIENCE, Service, eventually, operator::read_status},
@@ -69,7 +69,7 @@ impl Fleet {
     /// This number of instances, all serving.
     pub(crate) fn start(count: u8, protection: Protection, disks: Disks, flags: &[&str]) -> Self {
         let dir = TempDir::new().unwrap();
-        let net = Net::new(dir.path());
+        let net = Net::new();
         let mut fleet =
             Self { instances: BTreeMap::new(), newest: 0, flags: Vec::new(), disks, dir, net };
         fs::write(fleet.path("token"), "a word that operators know").unwrap();
@@ -113,7 +113,7 @@ impl Fleet {
 
     /// A machine for a new instance, which is not started.
     pub(crate) fn put(&mut self, id: u8, arguments: Vec<String>) {
-        self.net.add(id);
+        self.net.add(id, Access::Public);
         let disk = Disk::new(self.disks, &self.path("slow.so"));
         self.instances.insert(id, Instance { arguments, disk, service: None });
         self.newest = self.newest.max(id);
@@ -180,7 +180,8 @@ impl Fleet {
         let Instance { arguments, disk, .. } = &self.instances[&id];
         let address = |port: u16| format!("{}:{port}", self.net.ip(id));
         let [chain, repair, http] = [CHAIN_PORT, REPAIR_PORT, HTTP_PORT].map(address);
-        let wrapper: Vec<String> = self.net.enter(id).into_iter().chain(disk.wrapper()).collect();
+        let wrapper: Vec<String> =
+            self.net.host(id).wrapper().into_iter().chain(disk.wrapper()).collect();
         Service::try_start_at(
             [&chain, &repair, &http],
             &wrapper.iter().map(String::as_str).collect::<Vec<_>>(),

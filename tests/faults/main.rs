@@ -3,15 +3,16 @@
 //! state, while clients come and go: nothing that was told may ever be told otherwise, clients are
 //! answered again within each fault's deadline, and when it is over, all must be whole.
 //!
-//! The instances live in network namespaces on one bridge. Clients resolve one name by a real DNS
+//! The instances live on hosts of the test network. Clients resolve one name by a real DNS
 //! server that knows the addresses of all, go to any of them, and when they get no answer they ask
 //! again somewhere else. `EMNETCHAIN_TEST_SEED` repeats the choices of a run, and not the timing.
 //!
-//! Namespaces need root: `EMNETCHAIN_PRIVILEGED=1 cargo test --test faults`, with `ip`, `nft` and
+//! Namespaces need root: `cargo test --test faults -- --ignored`, with `ip`, `nft` and
 //! `dnsmasq` installed, and for disks `cc`, `mkfs.ext4` and `python3`. `EMNETCHAIN_FAULTS=10` makes
 //! runs ten times as long: then 10,000 CONNECTs and 2,000 repairs are answered while one instance
 //! after the other is killed.
 
+#![cfg(target_os = "linux")]
 #![allow(
     clippy::unwrap_used,
     clippy::print_stderr,
@@ -27,7 +28,6 @@ mod fleet;
 mod kinds;
 mod members;
 mod name;
-mod net;
 mod runs;
 
-use support::{cluster as replicas, crowd, history, mount, site, slow};
+use support::{cluster as replicas, crowd, history, mount, net, site, slow};

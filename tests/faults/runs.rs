@@ -14,9 +14,8 @@ use super::{
     history::History,
     kinds::Fault,
     name::Name,
-    net::wait_for_names,
     support::Chance,
-    support::{eventually, privileged::may_run},
+    support::{eventually, privileged::require},
 };
 
 /// Deadlines that do not pass during a run, so that only repairs may end a link.
@@ -77,14 +76,11 @@ fn run(plan: &Plan) {
         Disks::Powered => &["unshare", "nsenter", "mkfs.ext4", "python3", "fsfreeze"],
         Disks::Slowed => &["cc"],
     };
-    if !may_run(plan.name, "root", &[&["ip", "nft", "dnsmasq"], tools].concat()) {
-        return;
-    }
+    require(tools);
     let _turn = turn();
     let mut chance = Chance::new();
     let mut fleet = Fleet::start(plan.instances, plan.protection, plan.disks, &UNHURRIED);
     let name = Name::new(fleet.net.dns(), chance.fork());
-    wait_for_names(|| name.look_up().map_or(0, |all| all.len()), plan.instances);
     let history = History::default();
     let crowd = Crowd::new(&name, &history);
     let mut choices = chance.fork();
@@ -144,22 +140,26 @@ fn run(plan: &Plan) {
 }
 
 #[test]
+#[ignore = "needs root, nft, dnsmasq"]
 fn kills_of_one_instance_after_the_other() {
     let plan = Plan { work: (1000, 200), ..Plan::new("kills_of_one", &[Fault::Kill], 40) };
     run(&plan);
 }
 
 #[test]
+#[ignore = "needs root, nft, dnsmasq"]
 fn kills_of_all() {
     run(&Plan::new("kills_of_all", &[Fault::KillAll], 20));
 }
 
 #[test]
+#[ignore = "needs root, nft, dnsmasq"]
 fn freezes() {
     run(&Plan::new("freezes", &[Fault::Freeze], 4));
 }
 
 #[test]
+#[ignore = "needs root, nft, dnsmasq"]
 fn partitions() {
     let faults = &[Fault::Part, Fault::PartOneWay, Fault::PartTwo];
     let plan = Plan { protection: Protection::Certificates, ..Plan::new("partitions", faults, 6) };
@@ -167,16 +167,19 @@ fn partitions() {
 }
 
 #[test]
+#[ignore = "needs root, nft, dnsmasq"]
 fn lost_packets() {
     run(&Plan::new("lost_packets", &[Fault::Lose], 3));
 }
 
 #[test]
+#[ignore = "needs root, nft, dnsmasq"]
 fn rolling_restarts() {
     run(&Plan::new("rolling_restarts", &[Fault::RollingRestart], 2));
 }
 
 #[test]
+#[ignore = "needs root, nft, dnsmasq"]
 fn everything_to_five_instances() {
     let faults =
         &[Fault::Kill, Fault::Freeze, Fault::Part, Fault::PartOneWay, Fault::PartTwo, Fault::Lose];
@@ -184,45 +187,53 @@ fn everything_to_five_instances() {
 }
 
 #[test]
+#[ignore = "needs root, nft, dnsmasq"]
 fn power_cuts() {
     let faults = &[Fault::CutPowerOfAll, Fault::CutPowerOfAll, Fault::CutPower];
     run(&Plan { disks: Disks::Powered, ..Plan::new("power_cuts", faults, 8) });
 }
 
 #[test]
+#[ignore = "needs root, nft, dnsmasq"]
 fn frozen_disks() {
     let faults = &[Fault::FrozenDisk, Fault::DeadDisk];
     run(&Plan { disks: Disks::Powered, ..Plan::new("frozen_disks", faults, 3) });
 }
 
 #[test]
+#[ignore = "needs root, nft, dnsmasq"]
 fn slow_disks() {
     let faults = &[Fault::SlowDisk, Fault::SlowDisks, Fault::HangingDisk];
     run(&Plan { disks: Disks::Slowed, ..Plan::new("slow_disks", faults, 4) });
 }
 
 #[test]
+#[ignore = "needs root, nft, dnsmasq"]
 fn slow_disks_of_five() {
     let faults = &[Fault::SlowDisk, Fault::SlowDisks, Fault::HangingDisk];
     run(&Plan { instances: 5, disks: Disks::Slowed, ..Plan::new("slow_disks_of_five", faults, 3) });
 }
 
 #[test]
+#[ignore = "needs root, nft, dnsmasq"]
 fn replaced_instances() {
     run(&Plan::new("replaced_instances", &[Fault::Replace], 3));
 }
 
 #[test]
+#[ignore = "needs root, nft, dnsmasq"]
 fn exchanged_disks() {
     run(&Plan::new("exchanged_disks", &[Fault::Exchange], 2));
 }
 
 #[test]
+#[ignore = "needs root, nft, dnsmasq"]
 fn lost_disks() {
     run(&Plan::new("lost_disks", &[Fault::Wipe, Fault::OlderCopy], 3));
 }
 
 #[test]
+#[ignore = "needs root, nft, dnsmasq"]
 fn lost_disks_of_five() {
     let faults = &[Fault::Wipe, Fault::OlderCopy, Fault::Exchange, Fault::Replace];
     run(&Plan { instances: 5, ..Plan::new("lost_disks_of_five", faults, 4) });

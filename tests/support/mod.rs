@@ -16,6 +16,8 @@ mod finish;
 pub mod history;
 pub mod links;
 pub mod mount;
+#[cfg(target_os = "linux")]
+pub mod net;
 pub mod operator;
 pub mod privileged;
 pub mod proofs;
