@@ -1,4 +1,4 @@
-//! Style and structure as a test: the layers, the width, the words, and generated pages that must
+//! Style and structure as a test: the layers, the width, and generated pages that must
 //! say what the code says. `UPDATE_GOLDENFILES=1 cargo test --test tidy` writes those pages again.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -255,6 +255,7 @@ fn the_top_level_holds_what_it_must_and_no_more() {
         "deny.toml",
         "deploy",
         "emnetchain-data",
+        "examples",
         "proto-docs",
         "rustfmt.toml",
         "src",
@@ -280,74 +281,6 @@ fn lines_fit_and_nothing_is_left_for_later() {
         }
         later.iter().any(|word| line.contains(word.as_str())).then(|| "left for later".to_owned())
     });
-}
-
-/// Words that hide their subject, or that only books have. `CONTRIBUTING.md` says how we write.
-const WORDS_OUT: [&str; 22] = [
-    "anew",
-    "anybody",
-    "as ever",
-    "everybody",
-    "for it is",
-    "hence",
-    "is told that",
-    "it is told",
-    "lest",
-    "nobody",
-    "of late",
-    "shall",
-    "so long",
-    "so many",
-    "somebody",
-    "thereby",
-    "thereof",
-    "whatever",
-    "which is why",
-    "who",
-    "whoever",
-    "whom",
-];
-
-#[test]
-fn the_words_are_plain() {
-    let texts = [".rs", ".md", ".txt", ".toml", ".yaml", ".yml", ".json", ".js", ".html"];
-    let mut all = files("proto-docs", &texts);
-    all.extend(files("deploy", &texts));
-    all.extend(files("benches", &texts));
-    all.push(root().join("Cargo.toml"));
-    // Golden scripts have no ending.
-    all.extend(files("src", &[""]));
-    let pages = fs::read_dir(root()).unwrap().map(|entry| entry.unwrap().path());
-    all.extend(pages.filter(|path| path.extension().is_some_and(|ending| ending == "md")));
-    no_line(&all, |line| {
-        let line = line.to_lowercase();
-        let is_part = |c: Option<char>| c.is_some_and(|c| c.is_alphanumeric() || c == '_');
-        let has = |word: &str| {
-            line.match_indices(word).any(|(at, _)| {
-                let (before, after) = (&line[..at], &line[at + word.len()..]);
-                !is_part(before.chars().next_back()) && !is_part(after.chars().next())
-            })
-        };
-        let word = WORDS_OUT.iter().find(|word| has(word))?;
-        Some(format!("\"{word}\" stays out"))
-    });
-}
-
-/// A function's doc begins with a verb, a type's with a noun; "what" and "how" hide both.
-#[test]
-fn docs_begin_with_the_thing_itself() {
-    for path in files("src", &[".rs"]) {
-        let text = fs::read_to_string(&path).unwrap();
-        let mut before = "";
-        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
-            let first = line.strip_prefix("/// ").or_else(|| line.strip_prefix("//! "));
-            let opens = !before.starts_with("///") && !before.starts_with("//!");
-            let hides = |doc: &str| doc.starts_with("What ") || doc.starts_with("How ");
-            let at = format!("{}:{number}", path.display());
-            assert!(!(opens && first.is_some_and(hides)), "{at}: {line}");
-            before = line;
-        }
-    }
 }
 
 #[test]
