@@ -52,6 +52,8 @@ pub mod console;
 mod crowd;
 #[cfg(feature = "server")]
 mod descriptors;
+#[cfg(feature = "server")]
+mod directory;
 #[cfg(test)]
 mod fuzz;
 pub mod ids;

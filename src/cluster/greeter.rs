@@ -25,7 +25,7 @@ use std::{
     collections::BTreeMap,
     io,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -43,6 +43,7 @@ use super::{
     turned::{Learnt, Turned},
 };
 use crate::{
+    directory::ClientAddrs,
     ids::{InstanceId, StoreId},
     raft::{Member, Membership},
     registry::{Registry, Rules},
@@ -78,6 +79,9 @@ struct Inner {
     learnt: watch::Sender<Learnt>,
     /// Whether it serves, or has served.
     settled: AtomicBool,
+    own_addrs: OnceLock<ClientAddrs>,
+    /// The client listeners of each peer, from its latest accepted handshake.
+    peer_addrs: watch::Sender<BTreeMap<InstanceId, ClientAddrs>>,
 }
 
 impl std::fmt::Debug for Greeter {
@@ -130,7 +134,29 @@ impl Greeter {
             list: Mutex::default(),
             learnt: watch::Sender::default(),
             settled: AtomicBool::new(false),
+            own_addrs: OnceLock::new(),
+            peer_addrs: watch::Sender::default(),
         }))
+    }
+
+    /// Sets the client listeners to send in handshakes. Must precede the first one.
+    pub(super) fn advertise(&self, addrs: ClientAddrs) {
+        self.0.own_addrs.get_or_init(|| addrs);
+    }
+
+    fn own_addrs(&self) -> &ClientAddrs {
+        self.0.own_addrs.get_or_init(ClientAddrs::default)
+    }
+
+    /// Returns the client listeners of the peers.
+    pub(crate) fn client_addrs(&self) -> watch::Receiver<BTreeMap<InstanceId, ClientAddrs>> {
+        self.0.peer_addrs.subscribe()
+    }
+
+    /// Records a peer whose handshake succeeded.
+    fn accept(&self, peer: InstanceId, facts: &PeerFacts, addrs: ClientAddrs) {
+        self.0.peers.met(peer, facts);
+        self.0.peer_addrs.send_if_modified(|all| all.insert(peer, addrs.clone()) != Some(addrs));
     }
 
     /// Returns the table of the others.
@@ -360,9 +386,9 @@ impl Greeter {
     ) -> io::Result<()> {
         let refused = |why: String| io::Error::new(io::ErrorKind::ConnectionAborted, why);
         let hello = Hello { lane, from: self.0.me, to, facts: self.facts(to, None) };
-        stream.write_all(&hello.encode()).await?;
+        stream.write_all(&hello.encode_with(self.own_addrs())).await?;
         stream.flush().await?;
-        let (refusal, facts) = hello::receive(stream).await?;
+        let (refusal, facts, addrs) = hello::receive_with_addrs(stream).await?;
         if let Some(facts) = &facts {
             self.learn(to, facts);
         }
@@ -380,7 +406,7 @@ impl Greeter {
         hello::send(stream, hello::VERSION, judged.err(), Some(&said)).await?;
         match judged {
             Ok(()) => {
-                self.0.peers.met(to, &facts);
+                self.accept(to, &facts, addrs);
                 if lane == Lane::Calls {
                     self.0.peers.reached(to);
                 }
@@ -416,7 +442,7 @@ impl Greeter {
     ) -> Result<Guest, Unwelcome> {
         let refuse = Unwelcome::Refused;
         let broken = |_: io::Error| Unwelcome::Refused(PeerRefusal::Preamble);
-        let (version, hello) = match Hello::read(stream).await {
+        let (version, (hello, addrs)) = match Hello::read_with_addrs(stream).await {
             Ok(read) => read,
             Err(refusal) => {
                 if refusal == PeerRefusal::Version {
@@ -435,7 +461,9 @@ impl Greeter {
         let judged = self.judge(peer, &hello.facts);
         let said = self.facts(peer, Some(hello.facts.store));
         self.learn(peer, &hello.facts);
-        hello::send(stream, version, judged.err(), Some(&said)).await.map_err(broken)?;
+        let answer = hello::encode_answer(version, judged.err(), &said, self.own_addrs());
+        stream.write_all(&answer).await.map_err(broken)?;
+        stream.flush().await.map_err(broken)?;
         if let Err(refusal) = judged {
             self.0.peers.refuses(peer, refusal);
             return Err(refuse(refusal));
@@ -448,7 +476,7 @@ impl Greeter {
             self.0.peers.refused_by(peer, refusal);
             return Err(Unwelcome::Declined(refusal));
         }
-        self.0.peers.met(peer, &hello.facts);
+        self.accept(peer, &hello.facts, addrs);
         self.0.peers.arrived(peer);
         if self.0.roster.borrow().contains_key(&peer) {
             self.0.place.called();

@@ -28,6 +28,7 @@ use super::{
     writer::{LocalWriter, Router},
 };
 use crate::{
+    directory::ClientAddrs,
     ids::{Incarnation, InstanceId, StoreId},
     metrics::Metrics,
     raft::TypeConfig,
@@ -149,7 +150,7 @@ pub struct Cluster {
     pub(super) cluster: ClusterId,
     pub(super) instance: InstanceId,
     pub(super) contact: Contact,
-    pub(super) greeter: Greeter,
+    pub(crate) greeter: Greeter,
     pub(super) standing: SharedAccord,
     pub(super) upgrades: Upgrades,
     view: RegistryView,
@@ -178,6 +179,17 @@ impl Cluster {
     /// If raft cannot start: the stores contradict each other, or the disk fails.
     pub async fn start(
         options: ClusterOptions,
+        log: impl RaftLogStorage<TypeConfig>,
+        machine: StateMachine,
+        view: RegistryView,
+    ) -> Result<Started, ClusterError> {
+        Box::pin(Self::start_advertising(ClientAddrs::default(), options, log, machine, view)).await
+    }
+
+    /// As [`Self::start`], and sends these client listeners to the other instances.
+    pub(crate) async fn start_advertising(
+        addrs: ClientAddrs,
+        options: ClusterOptions,
         mut log: impl RaftLogStorage<TypeConfig>,
         machine: StateMachine,
         view: RegistryView,
@@ -188,6 +200,7 @@ impl Cluster {
         let held = progress::held(&mut log).await.map_err(ClusterError::raft)?;
         let me = NodeName { cluster, node: instance };
         let greeter = Greeter::new(me, store, held, rules.newest, view.clone());
+        greeter.advertise(addrs);
         if gate.is_open() {
             greeter.gate().open();
         }

@@ -74,6 +74,9 @@ pub fn parse_member(text: &str) -> Result<(InstanceId, Member), ValueFault> {
     Ok((InstanceId(id), member))
 }
 
+/// The keys that say which member of which cluster an instance is.
+const IDENTITY_KEYS: [&str; 3] = ["node_id", "initial_cluster", "cluster_id"];
+
 impl Config {
     /// Returns the members that an instance with an empty data directory looks for. `raft_addr` is
     /// where it listens for others.
@@ -115,6 +118,7 @@ impl Config {
             [ca, certificate, key].iter().all(|path| path.exists())
         });
         let me = self.founded_cluster().map(|cluster| NodeName { cluster, node: self.node_id });
+        let me = me.filter(|_| given.are_valid(&IDENTITY_KEYS));
         if let Some(Err(why)) = files.map(|files| check_files(&files, me)) {
             let place = given.place("raft_tls_cert");
             given.faults.push(ConfigFault::BadValue { place, why: why.into() });
@@ -130,6 +134,10 @@ impl Config {
 
     /// Adds a fault for each key of the cluster that another one needs or forbids.
     pub(super) fn check_cluster(&self, given: &mut Given) {
+        // A rule is not checked against the preset that stands in for an invalid value.
+        let knows_members = given.are_valid(&IDENTITY_KEYS) && given.are_valid(&["raft_addr"]);
+        let knows_tls =
+            given.are_valid(&["raft_tls_cert", "raft_tls_key", "raft_tls_ca", "insecure_cluster"]);
         let mut fault = |key: &str, why: String| {
             let place = given.place(key);
             given.faults.push(ConfigFault::BadValue { place, why: why.into() });
@@ -139,7 +147,7 @@ impl Config {
             ("raft_tls_key", self.raft_tls_key.is_some()),
             ("raft_tls_ca", self.raft_tls_ca.is_some()),
         ];
-        if let Some((given, _)) = tls.iter().find(|(_, is_given)| *is_given) {
+        if let Some((given, _)) = tls.iter().find(|(_, is_given)| knows_tls && *is_given) {
             for (missing, _) in tls.iter().filter(|(_, is_given)| !is_given) {
                 fault(
                     missing,
@@ -149,6 +157,7 @@ impl Config {
         }
         let founding = self.founding(self.raft_addr);
         match (self.raft_addr, founding) {
+            _ if !knows_members => {}
             (None, Founding::With(_)) => fault(
                 "raft_addr",
                 "it is missing, and without it no other instance reaches this one; give where to \
@@ -171,6 +180,7 @@ impl Config {
         }
         if let Some(address) = self.raft_addr
             && !address.ip().to_canonical().is_loopback()
+            && knows_tls
             && !self.insecure_cluster
             && tls.iter().all(|(_, is_given)| !is_given)
         {

@@ -85,6 +85,23 @@ impl Given {
         }
     }
 
+    /// Returns whether none of these keys has a fault so far.
+    pub(super) fn are_valid(&self, names: &[&str]) -> bool {
+        !self.faults.iter().any(|fault| {
+            matches!(fault, ConfigFault::BadValue { place, .. } if names.contains(&place.key().name))
+        })
+    }
+
+    /// Returns the valid values, and the default or example of every other key.
+    pub(super) fn without_invalid(&self) -> Self {
+        let values = Config::KEYS.iter().map(|key| {
+            let (Preset::Default(preset) | Preset::Required(preset)) = key.preset;
+            let text = self.text(key).filter(|_| self.are_valid(&[key.name])).unwrap_or(preset);
+            (key.name, (self.place(key.name), text.to_owned()))
+        });
+        Self { values: values.collect(), faults: Vec::new() }
+    }
+
     /// Adds a fault for each listener whose address is already taken by another.
     pub(super) fn check_addresses(&mut self) {
         // TCP and UDP have each their own ports.
@@ -165,7 +182,10 @@ impl Given {
         let (table, errors) = DeTable::parse_recoverable(text);
         for error in errors {
             let line = error.span().map_or(1, |span| line_at(span.start.min(text.len())));
-            let why = error.message().to_owned();
+            let why = match text.lines().nth(line - 1).and_then(lookalike) {
+                Some(found) => format!("{}; the line has {found}", error.message()),
+                None => error.message().to_owned(),
+            };
             self.faults.push(ConfigFault::NotToml { path: path.to_owned(), line, why });
         }
         for (name, value) in table.get_ref() {
@@ -189,6 +209,20 @@ impl Given {
             }
         }
     }
+}
+
+/// Names a character that looks like TOML syntax or like nothing, as text from a web page has them.
+fn lookalike(line: &str) -> Option<String> {
+    line.chars().find_map(|c| {
+        let name = match c {
+            '\u{a0}' | '\u{202f}' => "a no-break space",
+            '\u{2018}'..='\u{201f}' => "a typographic quote",
+            '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' => "an invisible character",
+            _ if c.is_whitespace() && !c.is_ascii() => "a non-ASCII space",
+            _ => return None,
+        };
+        Some(format!("{name} (U+{:04X})", u32::from(c)))
+    })
 }
 
 /// Returns the key of that name, which exists.

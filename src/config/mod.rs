@@ -26,6 +26,7 @@ use std::{
 pub use cluster::{InitialCluster, parse_member};
 pub use fault::{ConfigFault, Faults, ValueFault, near};
 pub use origin::Origin;
+pub(crate) use sources::Automatic;
 pub use sources::Sources;
 pub use value::{ChainAddrs, ChainsOpen, HostPorts, Setting, UdpAddrs};
 
@@ -166,8 +167,10 @@ settings! {
         /// Address of the repair server (EMDisi). Clients connect to it and send RECONNECT.
         dis_addr: SocketAddr = Required("127.0.0.1:8080");
         /// UDP address of EMUDP and STUN, which tell a client its public address; `off` for none.
+        /// Clients behind a NAT need it. `auto` is port 3478 at the IP of the chain server, or a
+        /// free port if that is taken.
         /// For several addresses, separate them by commas or repeat the flag.
-        udp_addr: UdpAddrs = Default("off");
+        udp_addr: UdpAddrs = Default("auto");
         /// Address of EMNet (ADD_PEER, ASK_IP); `off` for none.
         emnet_addr: Option<SocketAddr> = Default("off");
         /// HTTP address for operators: the status page, /metrics, /livez, /readyz, /status and
@@ -224,13 +227,13 @@ settings! {
         shutdown_deadline: Duration = Default("10s"), Duration::ZERO..=hours(1);
     }
     "Clients" {
-        /// Addresses at which clients reach the chain servers of the cluster: `HOST:PORT`,
-        /// separated by commas, or `none`. Clients of protocol 2 are told them, and go over to
-        /// another one when an instance stops.
-        @live client_servers: HostPorts = Default("none");
-        /// Addresses of EMUDP or STUN that clients of protocol 2 are told: `HOST:PORT`, separated
-        /// by commas, or `none`.
-        @live client_reflectors: HostPorts = Default("none");
+        /// Chain servers that clients of protocol 2 fail over to: `HOST:PORT`, separated by commas,
+        /// or `none`. `auto` is the listeners of all members; set it if clients reach them at other
+        /// addresses, as through a NAT or published ports.
+        @live client_servers: HostPorts = Default("auto");
+        /// STUN servers advertised to clients of protocol 2: `HOST:PORT`, separated by commas, or
+        /// `none`. `auto` is those of all members.
+        @live client_reflectors: HostPorts = Default("auto");
         /// Chains that clients of protocol 2 may join: `open` for any name, `listed` for those that
         /// `EMNetChain chain create` has made, and the one without a name.
         @live chains: ChainsOpen = Default("open");
@@ -272,9 +275,10 @@ settings! {
         @live udp_answers_max: u32 = Default("20000"), 1..=10_000_000;
         /// Most datagrams answered per second to one sender (IPv6: to one /64; a /48 gets sixteen
         /// times as many). Loopback and private senders get twenty times this rate and burst.
-        @live udp_answers_per_address_max: u32 = Default("10"), 1..=10_000_000;
-        /// Most datagrams answered at once to a sender that was quiet before.
-        @live udp_burst_per_address_max: u32 = Default("50"), 1..=10_000_000;
+        @live udp_answers_per_address_max: u32 = Default("50"), 1..=10_000_000;
+        /// Most datagrams answered at once to a sender that was quiet before. A node needs two to
+        /// join, and all nodes behind one NAT count as one sender.
+        @live udp_burst_per_address_max: u32 = Default("500"), 1..=10_000_000;
     }
     "Registry" {
         /// Time that clients of a dead instance have to return to their places in the chain.

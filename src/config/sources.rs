@@ -5,6 +5,7 @@ use std::{
     collections::BTreeMap,
     ffi::OsString,
     path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
 };
 
 use super::{
@@ -21,6 +22,28 @@ pub struct Sources {
     flags: BTreeMap<&'static str, OsString>,
     environment: BTreeMap<&'static str, OsString>,
     file: Option<PathBuf>,
+    /// Kept from the last reading, because a pipe cannot be read a second time.
+    automatic: Arc<Mutex<Automatic>>,
+}
+
+/// Which lists of addresses the instance works out itself. [`Config`] has an empty list both for
+/// `auto` and for `off`, and cannot gain a field without breaking programs that build one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Automatic {
+    pub(crate) udp_addr: bool,
+    pub(crate) client_servers: bool,
+    pub(crate) client_reflectors: bool,
+}
+
+impl Automatic {
+    fn of(given: &Given) -> Self {
+        let is_auto = |name| given.text(key(name)).is_none_or(|text| text.trim() == "auto");
+        Self {
+            udp_addr: is_auto("udp_addr"),
+            client_servers: is_auto("client_servers"),
+            client_reflectors: is_auto("client_reflectors"),
+        }
+    }
 }
 
 impl Sources {
@@ -51,9 +74,18 @@ impl Sources {
     pub fn read(&self) -> Result<Config, Faults> {
         let mut given = self.collect();
         match read(&mut given) {
-            Some(config) if given.faults.is_empty() => Ok(config),
+            Some(config) if given.faults.is_empty() => {
+                *self.automatic.lock().unwrap_or_else(PoisonError::into_inner) =
+                    Automatic::of(&given);
+                Ok(config)
+            }
             Some(_) | None => Err(Faults(given.faults)),
         }
+    }
+
+    /// Returns the keys that were `auto` in the configuration that was read last.
+    pub(crate) fn automatic(&self) -> Automatic {
+        *self.automatic.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reads everything as [`Self::read`] does, opens the files that it names, and looks for slips
@@ -139,9 +171,10 @@ impl Sources {
     }
 }
 
-/// Reads a configuration, and leaves all faults in `given`.
+/// Reads a configuration, and leaves all faults in `given`. Invalid keys get their presets, so that
+/// the rules between the other keys are still checked.
 fn read(given: &mut Given) -> Option<Config> {
-    let config = Config::read(given);
+    let config = Config::read(given).or_else(|| Config::read(&mut given.without_invalid()));
     given.check_addresses();
     if let Some(config) = &config {
         config.check_cluster(given);
@@ -207,6 +240,41 @@ mod tests {
             let (sources, _file) = from_file(text);
             let told = sources.read().unwrap_err().to_string();
             assert!(told.contains(line), "{told}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_key_neither_hides_nor_invents_other_faults() {
+        let faults = |text: &str| from_file(text).0.read().unwrap_err().0;
+        let found = faults("gather = 'xx'\nraft_addr = '10.0.0.1:7000'\n");
+        assert_eq!(found.len(), 4, "two missing addresses, the time, and TLS: {found:?}");
+        assert!(found[3].to_string().contains("raft_addr"), "{found:?}");
+        for text in [
+            "raft_addr = 'x'\ninitial_cluster = '1=a:1,2=b:1'",
+            "raft_addr = '10.0.0.1:7000'\ninsecure_cluster = 'maybe'",
+            "raft_addr = '0.0.0.0:7000'\ninsecure_cluster = true\ninitial_cluster = []",
+        ] {
+            assert_eq!(faults(&format!("{ADDRS}{text}")).len(), 1, "{text}");
+        }
+    }
+
+    #[test]
+    fn levels_and_choices_ignore_case() {
+        let read = |text: &str| format!("{:?}", from_file(text).0.read().unwrap());
+        let text = format!("\u{feff}{ADDRS}log_level = 'DEBUG'\nlog_format = 'Json'");
+        assert_eq!(read(&text), read(&text.to_lowercase()));
+    }
+
+    #[test]
+    fn a_lookalike_character_is_named() {
+        for (line, name) in [
+            ("node_id\u{a0}= 2", "no-break space (U+00A0)"),
+            ("node_id =\u{a0}2", "no-break space (U+00A0)"),
+            ("\u{200b}node_id = 2", "invisible character (U+200B)"),
+            ("gather = \u{201c}5s\u{201d}", "typographic quote (U+201C)"),
+        ] {
+            let fault = from_file(&format!("{ADDRS}{line}")).0.read().unwrap_err().to_string();
+            assert!(fault.contains(":3:") && fault.contains(name), "{fault}");
         }
     }
 

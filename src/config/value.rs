@@ -105,7 +105,7 @@ impl Setting for ChainsOpen {
     }
 }
 
-/// Where EMUDP and STUN answer; empty for nowhere.
+/// Where EMUDP and STUN answer; empty for `off` and for `auto`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UdpAddrs(pub Vec<SocketAddr>);
 
@@ -114,7 +114,7 @@ impl Setting for UdpAddrs {
     const IS_LIST: bool = true;
 
     fn parse(text: &str) -> Result<Self, ValueFault> {
-        if text == "off" {
+        if text == "off" || text == "auto" {
             return Ok(Self::default());
         }
         let addresses = text.split(',').map(|part| SocketAddr::parse(part.trim()));
@@ -122,7 +122,7 @@ impl Setting for UdpAddrs {
     }
 }
 
-/// Addresses as others know them; names are theirs to look up.
+/// Addresses as others know them; names are theirs to look up. Empty for `none` and for `auto`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HostPorts(pub Vec<String>);
 
@@ -131,7 +131,7 @@ impl Setting for HostPorts {
     const IS_LIST: bool = true;
 
     fn parse(text: &str) -> Result<Self, ValueFault> {
-        if text == "none" {
+        if text == "none" || text == "auto" {
             return Ok(Self::default());
         }
         let address = |text: &str| {
@@ -184,7 +184,7 @@ impl Setting for LogFormat {
 }
 
 fn choose<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T, ValueFault> {
-    if let Some((_, value)) = choices.iter().find(|(name, _)| *name == text) {
+    if let Some((_, value)) = choices.iter().find(|(name, _)| name.eq_ignore_ascii_case(text)) {
         return Ok(*value);
     }
     let names: Vec<&str> = choices.iter().map(|(name, _)| *name).collect();

@@ -4,14 +4,15 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use tokio::{net::TcpListener, time::sleep};
 
-use super::error_chain;
+use super::{error_chain, reload::Live};
 use crate::{
     clock,
-    config::{ChainsOpen, Config},
+    config::{Automatic, ChainsOpen, Config},
     console::Exit,
+    directory::{STUN_PORT, covers},
     logging::LogHandle,
     ops::http::{HttpOptions, HttpServer},
-    server::{Addresses, ClientTls, LiveOptions, ServerError, ServerOptions, Servers},
+    server::{Addresses, ClientTls, ServerError, ServerOptions, Servers},
     sockets,
 };
 
@@ -53,11 +54,11 @@ impl Unbound {
 }
 
 /// Binds every listener, or none; waits a while for addresses that the system does not have yet.
-pub(super) async fn bind(config: &Config, options: LiveOptions) -> Result<Listeners, Exit> {
+pub(super) async fn bind(config: &Config, live: &Live) -> Result<Listeners, Exit> {
     let deadline = clock::now() + WAIT_MAX;
     let mut is_told = false;
     loop {
-        let unbound = match bind_now(config, &options) {
+        let unbound = match bind_now(config, live) {
             Ok(listeners) => return Ok(listeners),
             Err(unbound) => unbound,
         };
@@ -74,24 +75,55 @@ pub(super) async fn bind(config: &Config, options: LiveOptions) -> Result<Listen
     }
 }
 
-fn bind_now(config: &Config, options: &LiveOptions) -> Result<Listeners, Unbound> {
+fn bind_now(config: &Config, live: &Live) -> Result<Listeners, Unbound> {
     let wanted = addresses(config);
-    let servers = Servers::bind(&wanted, options.clone()).map_err(|error| match &error {
-        ServerError::Bind { server, source, .. } => {
-            Unbound { flag: flag_of(server), why: error_chain(&error), kind: source.kind() }
-        }
-        ServerError::Accept { source, .. } => Unbound::new("", source),
-        ServerError::Poller { .. } | ServerError::Session { .. } => {
-            Unbound::new("", &io::Error::other(error_chain(&error)))
-        }
-    })?;
+    let mut servers =
+        Servers::bind(&wanted, live.options.clone()).map_err(|error| match &error {
+            ServerError::Bind { server, source, .. } => {
+                Unbound { flag: flag_of(server), why: error_chain(&error), kind: source.kind() }
+            }
+            ServerError::Accept { source, .. } => Unbound::new("", source),
+            ServerError::Poller { .. } | ServerError::Session { .. } => {
+                Unbound::new("", &io::Error::other(error_chain(&error)))
+            }
+        })?;
     let raft = |address| sockets::listen(address, |_| Ok(()));
     let raft = config.raft_addr.map(raft).transpose();
     let raft = raft.map_err(|error| Unbound::new("--raft-addr", &error))?;
     let http_options = HttpOptions { open: config.http_open, ..HttpOptions::default() };
     let http = HttpServer::bind(config.http_addr, http_options)
         .map_err(|error| Unbound::new("--http-addr", &error))?;
+    for wanted in default_reflectors(config, *live.automatic.borrow()) {
+        match servers.bind_default_reflector(wanted) {
+            Ok(address) if address == wanted || address.ip().is_loopback() => {
+                tracing::info!(%address, "STUN server listening");
+            }
+            Ok(address) => tracing::warn!(
+                %address,
+                "UDP port {STUN_PORT} is taken, so the STUN server listens on a free port; behind \
+                 a firewall, choose one with --udp-addr"
+            ),
+            // The operator did not ask for it, so it must not prevent a start.
+            Err(error) => tracing::warn!(%error, "no STUN server: nodes behind a NAT cannot join"),
+        }
+    }
     Ok(Listeners { servers, http, raft })
+}
+
+/// Returns the addresses that `udp_addr = "auto"` stands for: one for each IP of the chain server.
+fn default_reflectors(config: &Config, automatic: Automatic) -> Vec<SocketAddr> {
+    if !automatic.udp_addr || !config.udp_addr.0.is_empty() {
+        return Vec::new();
+    }
+    let mut reflectors: Vec<SocketAddr> = Vec::new();
+    for &(mut address, _) in &config.chain_addr.0 {
+        if !reflectors.iter().any(|other| covers(other.ip(), address.ip())) {
+            reflectors.retain(|other| !covers(address.ip(), other.ip()));
+            address.set_port(STUN_PORT);
+            reflectors.push(address);
+        }
+    }
+    reflectors
 }
 
 impl Listeners {
@@ -146,12 +178,16 @@ fn addresses(config: &Config) -> Addresses {
 }
 
 /// Returns the settings of the edge in a configuration, with the certificate that it names.
-pub(super) fn server_options(config: &Config, tls: Option<ClientTls>) -> ServerOptions {
+pub(super) fn server_options(
+    config: &Config,
+    automatic: Automatic,
+    tls: Option<ClientTls>,
+) -> ServerOptions {
+    let mut listeners = addresses(config);
+    listeners.reflectors.extend(default_reflectors(config, automatic));
     let defaults = ServerOptions::default();
     ServerOptions {
-        connections_max: config
-            .connections_max
-            .unwrap_or_else(|| addresses(config).connections_max()),
+        connections_max: config.connections_max.unwrap_or_else(|| listeners.connections_max()),
         connections_per_address_max: config.connections_per_address_max,
         silent_max: config.silent_connections_max,
         first_message_deadline: config.first_message_deadline,

@@ -2,6 +2,7 @@
 //! If any listener, task, thread or file fails, the instance ends with an exit code that says
 //! which kind of failure it was; it never lives on as half a service.
 
+mod advertise;
 mod life;
 mod listeners;
 pub mod offline;
@@ -23,6 +24,7 @@ use tokio::{
 };
 
 use self::{
+    advertise::Advertiser,
     life::Living,
     listeners::{Banner, Listeners},
     reload::{Live, Reload},
@@ -126,7 +128,7 @@ impl Instance {
     async fn start(config: &Config, live: Live) -> Result<Self, Exit> {
         let metrics = Metrics::new();
         events::tell_build(&metrics);
-        let listeners = listeners::bind(config, live.options.clone()).await?;
+        let listeners = listeners::bind(config, &live).await?;
         let (reporter, faults) = fault::channel();
         let (applied, effects) = mpsc::channel(APPLIED_QUEUE_MAX);
         let stores = open_stores(config, applied, &metrics, &reporter).await?;
@@ -152,7 +154,8 @@ impl Instance {
             faults: reporter.clone(),
             metrics: metrics.clone(),
         };
-        let started = Box::pin(Cluster::start(options, log, machine, view)).await;
+        let (own, resolver) = (listeners.servers.client_addrs(), Arc::clone(&options.transport));
+        let started = Box::pin(Cluster::start_advertising(own, options, log, machine, view)).await;
         let Started { cluster, service } = started.map_err(|error| failed(&faults, &error))?;
         let (phase, watch_phase) = watch::channel(Phase::Starting);
         let (progress, watch_progress) = watch::channel("it is starting".to_owned());
@@ -161,6 +164,7 @@ impl Instance {
         let alone = matches!(founding, Founding::Alone(_)) && cluster.status().members.len() <= 1;
         let Listeners { servers, http, raft } = listeners;
         keep(&mut background, &cluster, raft_server(raft, security.clone(), &metrics), service);
+        background.spawn(Advertiser::new(&servers, &cluster, resolver, live.automatic).run());
         let watching = Watching::new(&cluster, &watch_phase, watch_progress);
         let readiness = watching.begin(&metrics, &mut background);
         let running = Arc::new(Running::new(&cluster, &image, &metrics, &phase));

@@ -8,7 +8,7 @@ use super::listeners::server_options;
 use crate::{
     certificates::CertificateFault,
     cluster::{Cluster, found::Founding, tcp::Security},
-    config::{Changes, Config, Faults, Sources},
+    config::{Automatic, Changes, Config, Faults, Sources},
     logging::LogHandle,
     metrics::Metrics,
     ops::http::gate::AdminToken,
@@ -26,6 +26,7 @@ pub(super) struct Reload {
     options: watch::Sender<ServerOptions>,
     policy: watch::Sender<Policy>,
     token: watch::Sender<AdminToken>,
+    automatic: watch::Sender<Automatic>,
 }
 
 /// Why a configuration cannot be put into force.
@@ -47,6 +48,7 @@ pub(super) struct Live {
     pub(super) options: LiveOptions,
     pub(super) policy: watch::Receiver<Policy>,
     pub(super) token: watch::Receiver<AdminToken>,
+    pub(super) automatic: watch::Receiver<Automatic>,
 }
 
 impl Reload {
@@ -61,11 +63,18 @@ impl Reload {
     ) -> Result<(Self, Live), ReloadFault> {
         let token = AdminToken::read(config.admin_token_file.as_deref())?;
         let tls = config.client_tls()?;
-        let (options, live_options) = watch::channel(server_options(&config, tls));
+        let (options, live_options) =
+            watch::channel(server_options(&config, sources.automatic(), tls));
         let (policy, live_policy) = watch::channel(config.policy());
         let (token, live_token) = watch::channel(token);
-        let live = Live { options: live_options, policy: live_policy, token: live_token };
-        Ok((Self { sources, logs, config, options, policy, token }, live))
+        let automatic = watch::Sender::new(sources.automatic());
+        let live = Live {
+            options: live_options,
+            policy: live_policy,
+            token: live_token,
+            automatic: automatic.subscribe(),
+        };
+        Ok((Self { sources, logs, config, options, policy, token, automatic }, live))
     }
 
     /// Returns the configuration in force.
@@ -114,16 +123,25 @@ impl Reload {
         let tls = new.client_tls()?;
         let mut changes = self.config.adopt(new);
         let is_same_tls = self.options.borrow().tls.as_deref() == tls.as_ref();
-        // The file is where it was, and what is in it is another.
-        for (name, is_same) in
-            [("admin_token_file", *self.token.borrow() == token), ("client_tls_cert", is_same_tls)]
-        {
+        let (before, wanted) = (*self.automatic.borrow(), self.sources.automatic());
+        if wanted.udp_addr != before.udp_addr && !changes.postponed.contains(&"udp_addr") {
+            changes.postponed.push("udp_addr");
+        }
+        let automatic = Automatic { udp_addr: before.udp_addr, ..wanted };
+        // Changes that leave the `Config` as it is: a file's content, and `auto` against `none`.
+        for (name, is_same) in [
+            ("admin_token_file", *self.token.borrow() == token),
+            ("client_tls_cert", is_same_tls),
+            ("client_servers", before.client_servers == wanted.client_servers),
+            ("client_reflectors", before.client_reflectors == wanted.client_reflectors),
+        ] {
             if !is_same && !changes.adopted.contains(&name) {
                 changes.adopted.push(name);
             }
         }
         self.logs.set_level(&self.config.log_level);
-        self.options.send_replace(server_options(&self.config, tls));
+        self.options.send_replace(server_options(&self.config, automatic, tls));
+        self.automatic.send_replace(automatic);
         self.policy.send_replace(self.config.policy());
         self.token.send_replace(token);
         Ok(changes)

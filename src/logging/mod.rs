@@ -63,11 +63,13 @@ impl LogLevel {
     pub fn parse(text: &str) -> Option<Self> {
         let is_good = |directive: &str| {
             let (_, level) = directive.split_once('=').unwrap_or(("", directive));
-            Self::NAMES.contains(&level)
+            Self::NAMES.iter().any(|name| name.eq_ignore_ascii_case(level))
         };
-        let directives = match text {
-            "off" | "error" | "warn" => text.to_owned(),
-            _ if Self::NAMES.contains(&text) => format!("warn,openraft=error,emnetchain={text}"),
+        let directives = match text.to_ascii_lowercase().as_str() {
+            level @ ("off" | "error" | "warn") => level.to_owned(),
+            level if Self::NAMES.contains(&level) => {
+                format!("warn,openraft=error,emnetchain={level}")
+            }
             _ => text.to_owned(),
         };
         // The parser panics at white space of more than one byte, such as U+2028.

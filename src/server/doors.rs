@@ -18,6 +18,7 @@ use super::{
     stream::ClientStream,
 };
 use crate::{
+    directory::Directory,
     ids::ChainName,
     metrics::{GaugeGuard, Metrics},
     queue::Queued,
@@ -44,14 +45,15 @@ impl Doors {
         let admission = Arc::new(Admission::new(options.clone(), metrics.clone()));
         let guesses = Arc::new(IdGuesses::new(metrics.clone()));
         let chain = ChainName::default();
-        let edge = Edge { commands, options, metrics, guesses, phase, chain };
+        let (_, directory) = watch::channel(Directory::default());
+        let edge = Edge { commands, options, metrics, guesses, phase, chain, directory };
         Self { edge: Arc::new(edge), outbox, admission }
     }
 
     /// Returns doors to the same instance for clients that belong to `chain` unless they name
-    /// another one.
-    pub(super) fn to_chain(&self, chain: ChainName) -> Self {
-        let edge = Arc::new(Edge { chain, ..Edge::clone(&self.edge) });
+    /// another one, and are sent the addresses in `directory`.
+    pub(super) fn to_chain(&self, chain: ChainName, directory: watch::Receiver<Directory>) -> Self {
+        let edge = Arc::new(Edge { chain, directory, ..Edge::clone(&self.edge) });
         Self { edge, outbox: Arc::clone(&self.outbox), admission: Arc::clone(&self.admission) }
     }
 

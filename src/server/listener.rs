@@ -81,14 +81,18 @@ pub(super) struct Acceptor {
 }
 
 impl Acceptor {
-    /// Accepts from the time when the instance serves until it drains, and returns when it stops
-    /// and the sessions are closed.
+    /// Accepts until the instance drains, and returns when it stops and the sessions are closed.
     ///
     /// # Errors
     /// If the listener breaks, or a session panics: half a service must not live on.
     async fn run(mut self) -> Result<(), ServerError> {
         let mut sessions = JoinSet::new();
-        reached(&mut self.phase, Phase::Serving).await;
+        // The kernel completes connections from the start. They can wait out an ordinary start in
+        // its backlog; beyond that they must be refused, so that clients try another instance.
+        select! {
+            () = reached(&mut self.phase, Phase::Serving) => {}
+            () = self.doors.outbox.unavailable() => {}
+        }
         self.accept_all(&mut sessions).await?;
         let Self { listener, doors, mut phase, .. } = self;
         drop(listener); // newcomers are sent elsewhere at once

@@ -55,6 +55,7 @@ use listener::Acceptor;
 use reflector::{Limit, Reflector};
 
 use crate::{
+    directory::{ClientAddrs, Directory},
     ids::ChainName,
     metrics::Metrics,
     platform::poller::{ClientListener, Poller},
@@ -67,7 +68,8 @@ use crate::{
 /// The progress of an instance towards its end. It never goes back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
-    /// Nothing can be answered yet; connections wait in the kernel. Datagrams are answered.
+    /// Nothing can be answered yet; connections wait in the kernel, and are refused if the start
+    /// takes long. Datagrams are answered.
     #[default]
     Starting,
     /// New clients are welcome.
@@ -123,6 +125,7 @@ pub struct Servers {
     poller: Poller,
     acceptors: Vec<(Protocol, ClientListener, ChainName)>,
     reflectors: Vec<Datagrams>,
+    directory: watch::Sender<Directory>,
 }
 
 impl Servers {
@@ -168,7 +171,30 @@ impl Servers {
             acceptors,
             reflectors,
             options,
+            directory: watch::Sender::default(),
         })
+    }
+
+    /// Adds a reflector that [`Self::addresses`] does not list, at a free port if this one is not
+    /// available. Returns where it is bound.
+    pub(crate) fn bind_default_reflector(&mut self, wanted: SocketAddr) -> io::Result<SocketAddr> {
+        let mut any_port = wanted;
+        any_port.set_port(0);
+        let socket = Datagrams::bind(wanted).or_else(|_| Datagrams::bind(any_port))?;
+        let bound = socket.address();
+        self.reflectors.push(socket);
+        Ok(bound)
+    }
+
+    /// Returns the listeners that clients of protocol 2 use.
+    pub(crate) fn client_addrs(&self) -> ClientAddrs {
+        let reflectors = self.reflectors.iter().map(Datagrams::address).collect();
+        ClientAddrs { chains: self.addresses.chains.clone(), reflectors }
+    }
+
+    /// Returns the handle that sets the addresses to advertise where the options name none.
+    pub(crate) fn directory(&self) -> watch::Sender<Directory> {
+        self.directory.clone()
     }
 
     /// Returns where the servers are bound; port 0 has become the port picked.
@@ -217,7 +243,7 @@ impl Servers {
         let acceptors = self.acceptors.into_iter().map(|(protocol, listener, chain)| Acceptor {
             listener,
             protocol,
-            doors: doors.to_chain(chain),
+            doors: doors.to_chain(chain, self.directory.subscribe()),
             phase: phase.clone(),
         });
         listener::start_all(acceptors, self.poller, &mut tasks);
@@ -276,6 +302,8 @@ enum Rejection {
     Flood,
     /// A message that is no request to this server.
     Ignored(Ignored),
+    /// A legacy request to an instance that has not been able to start serving.
+    NotReady,
     /// No request within the deadline.
     Overdue,
     /// The registry refused the request.
@@ -296,6 +324,7 @@ impl Rejection {
             Self::Displaced => "displaced",
             Self::Flood => "flood",
             Self::Ignored(ignored) => ignored.reason(),
+            Self::NotReady => "not_ready",
             Self::Overdue => "overdue",
             Self::Refused(Refusal::AddressTaken(_)) => "address_taken",
             Self::Refused(Refusal::BadToken) => "bad_token",

@@ -132,8 +132,8 @@ impl Default for ServerOptions {
             chains_listed: false,
             tls: None,
             address_policy: AddressPolicy::default(),
-            datagrams_per_source: 10,
-            datagrams_per_source_burst: 50,
+            datagrams_per_source: 50,
+            datagrams_per_source_burst: 500,
             datagrams_in_all: 20_000,
         }
     }

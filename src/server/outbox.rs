@@ -10,6 +10,8 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use tokio::sync::Notify;
+
 use super::{
     Rejection, encode,
     line::{Line, Order},
@@ -29,6 +31,7 @@ pub struct Outbox {
     sessions: Mutex<Sessions>,
     /// Whether the instance has reached no leader for a while.
     is_deaf: AtomicBool,
+    deaf_changed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -41,13 +44,26 @@ struct Sessions {
 impl Outbox {
     /// Creates an outbox without sessions, before the first life.
     pub fn new(instance: InstanceId, metrics: Metrics) -> Self {
-        Self { instance, metrics, sessions: Mutex::default(), is_deaf: AtomicBool::new(false) }
+        let (is_deaf, deaf_changed) = (AtomicBool::new(false), Notify::new());
+        Self { instance, metrics, sessions: Mutex::default(), is_deaf, deaf_changed }
     }
 
     /// Notes whether the instance can have no request answered. Clients that stay are sent to
     /// another one.
     pub fn set_deaf(&self, is_deaf: bool) {
         self.is_deaf.store(is_deaf, Ordering::Relaxed);
+        self.deaf_changed.notify_waiters();
+    }
+
+    /// Waits until the instance can have no request answered.
+    pub(super) async fn unavailable(&self) {
+        loop {
+            let changed = self.deaf_changed.notified();
+            if self.is_deaf.load(Ordering::Relaxed) {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// A new life begins: sessions are of it from now on, and those of the last one are closed.

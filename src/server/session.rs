@@ -36,6 +36,7 @@ use super::{
     requests::Heard,
 };
 use crate::{
+    directory::Directory,
     ids::{ChainName, SessionId},
     limits::{DISCARDED_BYTES_MAX, JUNK_BYTES_MAX},
     metrics::{GaugeGuard, Metrics},
@@ -57,6 +58,7 @@ pub(super) struct Edge {
     pub(super) phase: watch::Receiver<Phase>,
     /// The chain of the clients that name none.
     pub(super) chain: ChainName,
+    pub(super) directory: watch::Receiver<Directory>,
 }
 
 /// One client connection, with its places in the outbox and among the connections.
@@ -173,6 +175,11 @@ impl Session {
             let mut junk_bytes = 0;
             loop {
                 if let Some(request) = self.next_request(reader) {
+                    // The legacy protocols have no errors; a closed connection makes a client retry.
+                    if matches!(request, Heard::Command(_)) && self.has_never_served() {
+                        self.reject(Rejection::NotReady);
+                        return None;
+                    }
                     return Some(request);
                 }
                 if junk_bytes > JUNK_BYTES_MAX {
@@ -201,6 +208,11 @@ impl Session {
                 None
             }),
         }
+    }
+
+    /// Returns whether the connection was accepted only to be refused: see `Acceptor::run`.
+    fn has_never_served(&self) -> bool {
+        self.seat.is_deaf() && *self.edge.phase.borrow() == Phase::Starting
     }
 
     /// Returns the next request among the bytes received so far; faults before it are counted, and

@@ -3,7 +3,7 @@
 use std::{
     fmt,
     io::{self, Read as _},
-    net::Shutdown,
+    net::{IpAddr, Shutdown},
     task::{Context, Poll},
     time::Duration,
 };
@@ -69,6 +69,11 @@ pub trait ClientStream: fmt::Debug + Send + Sync + 'static {
     /// sent. It ends when this is dropped.
     fn abort(&self) {}
 
+    /// Returns the address of this host that the client connected to, if there is one.
+    fn local_ip(&self) -> Option<IpAddr> {
+        None
+    }
+
     /// Returns whether the far end's kernel has taken everything that was written, as far as the
     /// system tells.
     ///
@@ -125,6 +130,10 @@ impl ClientStream for ClientSocket {
     /// A socket that does not linger discards what it has not sent.
     fn abort(&self) {
         let _ = self.socket().set_linger(Some(Duration::ZERO)); // it is broken already
+    }
+
+    fn local_ip(&self) -> Option<IpAddr> {
+        Some(self.socket().local_addr().ok()?.as_socket()?.ip().to_canonical())
     }
 
     /// A reset empties the queue as well, so the error is looked at last.

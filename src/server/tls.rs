@@ -261,6 +261,10 @@ impl ClientStream for MaybeSecure {
         self.tcp.abort();
     }
 
+    fn local_ip(&self) -> Option<std::net::IpAddr> {
+        self.tcp.local_ip()
+    }
+
     fn is_acknowledged(&self) -> io::Result<bool> {
         self.tcp.is_acknowledged()
     }

@@ -24,6 +24,7 @@ use super::{
 };
 use crate::{
     clock,
+    directory::Route,
     ids::{Part, Source},
     limits::{
         JUNK_BYTES_MAX, MOVE_WITHIN, TALK_BURST, TALK_INTERVAL, TALK_PINGS_MISSED, TALK_READY_WAIT,
@@ -261,6 +262,9 @@ impl Session {
                         usually one port above";
             return self.complain(complaint(Code::BadMessage, Some("msg"), text)).await;
         }
+        if self.seat.is_deaf() {
+            return self.complain(not_ready()).await;
+        }
         if !self.permit.heard() {
             return Next::Lost;
         }
@@ -284,19 +288,31 @@ impl Session {
     }
 
     async fn say_hello(&self) -> bool {
-        let options = self.edge.options.borrow().clone();
-        let seen = self.permit.from();
-        let (ping, servers) = (options.ping.as_secs(), &options.client_servers[..]);
-        let hello =
-            ServerMessage::Hello { v: 2, ping, seen, servers, udp: &options.client_reflectors };
+        let (ping, seen) = (self.edge.options.borrow().ping.as_secs(), self.permit.from());
+        let (servers, udp) = &self.advertised();
+        let hello = ServerMessage::Hello { v: 2, ping, seen, servers, udp };
         matches!(self.say(&hello).await, Next::Wait)
     }
 
     /// Sends the client to another instance.
     async fn say_move(&self) -> Next {
-        let options = self.edge.options.borrow().clone();
-        let within = MOVE_WITHIN.as_secs();
-        self.say(&ServerMessage::Move { servers: &options.client_servers, within }).await
+        let (servers, _) = &self.advertised();
+        self.say(&ServerMessage::Move { servers, within: MOVE_WITHIN.as_secs() }).await
+    }
+
+    /// Returns the chain servers and the STUN servers for this client; configured ones win.
+    fn advertised(&self) -> (Vec<String>, Vec<String>) {
+        let route = Route { client: self.permit.from(), local: self.line.stream().local_ip() };
+        let (options, directory) = (self.edge.options.borrow(), self.edge.directory.borrow());
+        let servers = match options.client_servers.as_slice() {
+            [] => directory.servers(route, &self.edge.chain),
+            configured => configured.to_vec(),
+        };
+        let reflectors = match options.client_reflectors.as_slice() {
+            [] => directory.reflectors(route),
+            configured => configured.to_vec(),
+        };
+        (servers, reflectors)
     }
 
     async fn say_bye(&self) -> Next {

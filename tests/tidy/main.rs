@@ -65,7 +65,7 @@ fn module(name: &str) -> Vec<PathBuf> {
 
 /// The modules from the bottom up, each with those that it may know. All of these stand before it,
 /// so there is no circle.
-const LAYERS: [(&str, &str); 31] = [
+const LAYERS: [(&str, &str); 32] = [
     ("plain", ""),
     ("platform", ""),
     ("limits", ""),
@@ -82,6 +82,7 @@ const LAYERS: [(&str, &str); 31] = [
     ("roll", ""),
     ("crowd", "ids limits roll"),
     ("descriptors", "limits platform"),
+    ("directory", "ids"),
     ("ratelimit", "clock ids limits"),
     ("registry", "codec ids limits"),
     ("wire", "ids limits registry"),
@@ -91,13 +92,13 @@ const LAYERS: [(&str, &str); 31] = [
     ("storage", "clock codec ids limits metrics platform raft registry runtime"),
     (
         "cluster",
-        "certificates clock codec crowd descriptors ids limits metrics platform queue raft \
-         registry runtime storage",
+        "certificates clock codec crowd descriptors directory ids limits metrics platform queue \
+         raft registry runtime storage",
     ),
     (
         "server",
-        "certificates clock crowd descriptors ids limits metrics platform queue ratelimit \
-         registry roll runtime sockets wire",
+        "certificates clock crowd descriptors directory ids limits metrics platform queue \
+         ratelimit registry roll runtime sockets wire",
     ),
     (
         "ops",
@@ -110,8 +111,8 @@ const LAYERS: [(&str, &str); 31] = [
     ),
     (
         "instance",
-        "certificates clock cluster config console ids limits logging metrics ops platform queue \
-         raft registry secrets server sockets storage",
+        "certificates clock cluster config console directory ids limits logging metrics ops \
+         platform queue raft registry secrets server sockets storage",
     ),
     ("cli", "client clock cluster config console ids limits ops plain platform secrets storage"),
     ("main", "cli config console emnetchain instance logging runtime"),

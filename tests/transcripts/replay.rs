@@ -183,7 +183,25 @@ impl Connection {
         }
     }
 
+    /// Empties the lists of addresses in the next line, a HELLO: they depend on the deployment.
+    fn ignore_advertised(&mut self) -> Result<(), String> {
+        while !self.unheard.contains(&b'\n') {
+            self.receive_more()?;
+        }
+        let mut text = String::from_utf8_lossy(&self.unheard).into_owned();
+        let line = text.lines().next().unwrap_or_default();
+        let hello: serde_json::Value = serde_json::from_str(line).unwrap_or_default();
+        for list in [&hello["servers"], &hello["udp"]].into_iter().filter(|it| it.is_array()) {
+            text = text.replacen(&list.to_string(), "[]", 1);
+        }
+        self.unheard = text.into_bytes();
+        Ok(())
+    }
+
     fn hear_bytes(&mut self, expected: &[u8]) -> Result<(), String> {
+        if expected.starts_with(br#"{"msg":"HELLO""#) {
+            self.ignore_advertised()?;
+        }
         loop {
             let known = self.unheard.len().min(expected.len());
             if self.unheard[..known] != expected[..known] {

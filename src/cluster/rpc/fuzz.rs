@@ -15,8 +15,9 @@ use crate::{
         transport::{Lane, NodeName},
     },
     codec,
+    directory::ClientAddrs,
     fuzz::{Arriving, Chance, Target},
-    ids::{HistoryId, InstanceId, StoreId},
+    ids::{ChainName, HistoryId, InstanceId, StoreId},
     limits::RPC_FRAME_BYTES_MAX,
     raft::Vote,
     registry::Rules,
@@ -36,7 +37,9 @@ fn hello(lane: Lane, known: Known) -> Vec<u8> {
         remembered: None,
     };
     let from = NodeName { cluster: ClusterId(5), node: InstanceId(2) };
-    Hello { lane, from, to: InstanceId(1), facts }.encode()
+    let at = "192.0.2.1:8081".parse().expect("an address");
+    let addrs = ClientAddrs { chains: vec![(at, ChainName::default())], reflectors: vec![at] };
+    Hello { lane, from, to: InstanceId(1), facts }.encode_with(&addrs)
 }
 
 #[test]
@@ -48,7 +51,8 @@ fn hello_of_a_stranger() {
         hello(Lane::Snapshot, Known::Removed(12)),
         [b"EMNETRFT".as_slice(), &1_u16.to_le_bytes(), &[2; 33]].concat(),
     ];
-    let target = Target::new("hello", 8 * 1024).with(corpus);
+    // A list of listeners reserves 48 bytes for each byte of the body that remains.
+    let target = Target::new("hello", 64 * 1024).with(corpus);
     target.run(30_000, |input, chance| {
         let mut arriving = Arriving::new(input, chance);
         let read = Hello::read(&mut arriving).now_or_never().expect("all bytes are there");

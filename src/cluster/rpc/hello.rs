@@ -10,7 +10,8 @@
 //! The body of the first is a [`Hello`], that of the others [`PeerFacts`]. The version in the first
 //! is the highest that the sender speaks, that in the answer the lower of both ends' highest, which
 //! both go on with. A refusal of 0 is none; after another one nothing follows. A body may end in
-//! fields that its reader does not know, so later versions can add some.
+//! fields that its reader does not know, so later versions can add some. The first such field is
+//! the sender's client listeners, in the hello and the answer.
 //!
 //! Only the hello itself is checked here; [`Greeter`](crate::cluster::greeter::Greeter) holds it
 //! against what this instance knows.
@@ -25,6 +26,7 @@ use crate::{
         progress::Progress,
         transport::{Lane, NodeName},
     },
+    directory::ClientAddrs,
     ids::{HistoryId, InstanceId, StoreId},
     registry::Rules,
     storage::ClusterId,
@@ -43,6 +45,10 @@ const HEAD_BYTES: usize = 13;
 
 /// The longest body; a hello of today has about 120 bytes.
 const BODY_BYTES_MAX: usize = 1024;
+
+/// The share of a body that client listeners may take. Older readers have the same bound on the
+/// whole, so more would make them refuse the connection.
+const CLIENT_ADDRS_BYTES_MAX: usize = 640;
 
 /// Why a connection is not let in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -231,6 +237,15 @@ impl Hello {
 
     /// Encodes it as the first message of a connection.
     pub fn encode(&self) -> Vec<u8> {
+        encode(VERSION, None, &self.body())
+    }
+
+    /// Encodes it with the sender's client listeners.
+    pub(crate) fn encode_with(&self, addrs: &ClientAddrs) -> Vec<u8> {
+        encode(VERSION, None, &(self.body(), truncated(addrs)))
+    }
+
+    fn body(&self) -> Body {
         let lane = match self.lane {
             Lane::Append => 1,
             Lane::Calls => 2,
@@ -239,11 +254,11 @@ impl Hello {
         };
         let cluster = self.from.cluster.0.to_le_bytes();
         let (from, to, facts) = (self.from.node.0, self.to.0, self.facts);
-        encode(VERSION, None, &Body { lane, cluster, from, to, facts })
+        Body { lane, cluster, from, to, facts }
     }
 
-    fn decode(body: &[u8]) -> Option<Self> {
-        let (body, _later): (Body, _) = postcard::take_from_bytes(body).ok()?;
+    fn decode(body: &[u8]) -> Option<(Self, ClientAddrs)> {
+        let (body, rest): (Body, _) = postcard::take_from_bytes(body).ok()?;
         let lane = match body.lane {
             1 => Lane::Append,
             2 => Lane::Calls,
@@ -253,7 +268,7 @@ impl Hello {
         };
         let cluster = ClusterId(u128::from_le_bytes(body.cluster));
         let from = NodeName { cluster, node: InstanceId(body.from) };
-        Some(Self { lane, from, to: InstanceId(body.to), facts: body.facts })
+        Some((Self { lane, from, to: InstanceId(body.to), facts: body.facts }, client_addrs(rest)))
     }
 
     /// Reads one from a new connection, and the version that its sender speaks.
@@ -261,6 +276,13 @@ impl Hello {
     /// # Errors
     /// [`PeerRefusal::Preamble`] if it is none, [`PeerRefusal::Version`] if its version is too old.
     pub async fn read(input: &mut (impl AsyncRead + Unpin)) -> Result<(u16, Self), PeerRefusal> {
+        Self::read_with_addrs(input).await.map(|(version, (hello, _))| (version, hello))
+    }
+
+    /// As [`Self::read`], with the sender's client listeners.
+    pub(crate) async fn read_with_addrs(
+        input: &mut (impl AsyncRead + Unpin),
+    ) -> Result<(u16, (Self, ClientAddrs)), PeerRefusal> {
         // The first bytes of a version 1 connection are the same up to the version, but it may send
         // fewer in all than a head of this one has. So the version is looked at first.
         let mut begin = [0; 10];
@@ -296,6 +318,32 @@ pub async fn send(
     output.flush().await
 }
 
+/// Encodes an answer with the sender's client listeners.
+pub(crate) fn encode_answer(
+    version: u16,
+    refusal: Option<PeerRefusal>,
+    facts: &PeerFacts,
+    addrs: &ClientAddrs,
+) -> Vec<u8> {
+    encode(version.min(VERSION), refusal, &(facts, truncated(addrs)))
+}
+
+/// Returns the first listeners of each kind, as many as fit.
+fn truncated(addrs: &ClientAddrs) -> ClientAddrs {
+    let mut addrs = addrs.clone();
+    while postcard::to_stdvec(&addrs).expect("it can be encoded").len() > CLIENT_ADDRS_BYTES_MAX {
+        let most = addrs.chains.len().max(addrs.reflectors.len()) - 1;
+        addrs.chains.truncate(most);
+        addrs.reflectors.truncate(most);
+    }
+    addrs
+}
+
+/// Decodes the listeners behind the facts. An older instance sends none.
+fn client_addrs(rest: &[u8]) -> ClientAddrs {
+    postcard::from_bytes(rest).unwrap_or_default()
+}
+
 /// Reads an answer or a verdict: a refusal or none, and what the other end says.
 ///
 /// # Errors
@@ -303,6 +351,13 @@ pub async fn send(
 pub async fn receive(
     input: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<(Option<PeerRefusal>, Option<PeerFacts>)> {
+    receive_with_addrs(input).await.map(|(refusal, facts, _)| (refusal, facts))
+}
+
+/// As [`receive`], with the sender's client listeners.
+pub(crate) async fn receive_with_addrs(
+    input: &mut (impl AsyncRead + Unpin),
+) -> io::Result<(Option<PeerRefusal>, Option<PeerFacts>, ClientAddrs)> {
     let refused = |why: &str| io::Error::new(io::ErrorKind::PermissionDenied, why);
     let mut begin = [0; 10];
     input.read_exact(&mut begin).await?;
@@ -315,11 +370,12 @@ pub async fn receive(
         return Err(refused("it speaks another version of EMNetChain"));
     }
     let (code, body) = read_rest(input).await?;
-    let facts = postcard::take_from_bytes::<PeerFacts>(&body).ok().map(|(facts, _later)| facts);
+    let (facts, rest) = postcard::take_from_bytes::<PeerFacts>(&body).ok().unzip();
+    let addrs = client_addrs(rest.unwrap_or_default());
     match (code, PeerRefusal::of(code)) {
         (0, _) if facts.is_none() => Err(refused("it does not introduce itself")),
-        (0, _) => Ok((None, facts)),
-        (_, Some(refusal)) => Ok((Some(refusal), facts)),
+        (0, _) => Ok((None, facts, addrs)),
+        (_, Some(refusal)) => Ok((Some(refusal), facts, addrs)),
         (_, None) => Err(refused("it refuses this instance, for a reason unknown to this version")),
     }
 }
@@ -411,6 +467,19 @@ mod tests {
         fn what_follows_the_magic_is_read_without_harm(rest: Vec<u8>) {
             let _ = read(&[MAGIC.as_slice(), &rest].concat());
         }
+    }
+
+    #[tokio::test]
+    async fn client_listeners_are_optional_and_never_make_a_hello_too_long() {
+        let read = async |bytes: Vec<u8>| Hello::read_with_addrs(&mut &*bytes).await.unwrap().1;
+        let hello = hello(5, 2, 1);
+        assert_eq!(read(hello.encode()).await, (hello, ClientAddrs::default()));
+        let address = "[2001:db8::1]:60000".parse().unwrap();
+        let chain = (address, crate::ids::ChainName::parse(&"x".repeat(64)).unwrap());
+        let addrs =
+            |n| ClientAddrs { chains: vec![chain.clone(); n], reflectors: vec![address; n] };
+        assert_eq!(read(hello.encode_with(&addrs(2))).await, (hello, addrs(2)));
+        assert_eq!(read(hello.encode_with(&addrs(50))).await, (hello, addrs(6)));
     }
 
     #[test]

@@ -1,0 +1,91 @@
+//! Keeps the addresses that clients are sent in step with the membership, the handshakes, DNS and
+//! the configuration.
+
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use tokio::{sync::watch, time::sleep};
+
+use crate::{
+    cluster::{Cluster, greeter::Greeter, transport::Transport},
+    config::Automatic,
+    directory::{ClientAddrs, Directory},
+    server::Servers,
+};
+
+/// How often the members' host names are resolved again.
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Publishes the [`Directory`].
+pub(super) struct Advertiser {
+    own: ClientAddrs,
+    greeter: Greeter,
+    resolver: Arc<dyn Transport>,
+    automatic: watch::Receiver<Automatic>,
+    directory: watch::Sender<Directory>,
+}
+
+impl Advertiser {
+    pub(super) fn new(
+        servers: &Servers,
+        cluster: &Cluster,
+        resolver: Arc<dyn Transport>,
+        automatic: watch::Receiver<Automatic>,
+    ) -> Self {
+        let (own, directory) = (servers.client_addrs(), servers.directory());
+        Self { own, greeter: cluster.greeter.clone(), resolver, automatic, directory }
+    }
+
+    /// Runs as long as the instance does.
+    pub(super) async fn run(mut self) -> String {
+        let (mut roster, mut learned) = (self.greeter.roster(), self.greeter.client_addrs());
+        let mut hosts = BTreeMap::new();
+        loop {
+            let members = roster.borrow_and_update().clone();
+            let mut known = learned.borrow_and_update().clone();
+            let others: Vec<_> = members
+                .into_iter()
+                .filter_map(|(id, member)| Some((member.raft_addr, known.remove(&id)?)))
+                .collect();
+            // A slow resolver must not hold back what is known without it.
+            self.publish(&others, &hosts);
+            hosts.retain(|name, _| others.iter().any(|(raft_addr, _)| raft_addr == name));
+            hosts.extend(self.resolve(&others).await);
+            self.publish(&others, &hosts);
+            tokio::select! {
+                Ok(()) = roster.changed() => {}
+                Ok(()) = learned.changed() => {}
+                Ok(()) = self.automatic.changed() => {}
+                () = sleep(RESOLVE_INTERVAL) => {}
+            }
+        }
+    }
+
+    /// Resolves the raft addresses of the members that listen on a wildcard. Failed lookups are
+    /// left out, so that the previous result stays.
+    async fn resolve(&self, others: &[(String, ClientAddrs)]) -> Vec<(String, Vec<IpAddr>)> {
+        let mut lookups = Vec::new();
+        for (name, _) in others.iter().filter(|(_, addrs)| addrs.has_wildcard()) {
+            lookups.push(async move {
+                let found = self.resolver.resolve(name).await;
+                let ips: Vec<_> = found.iter().map(|it| it.ip().to_canonical()).collect();
+                (!ips.is_empty()).then(|| (name.clone(), ips))
+            });
+        }
+        join_all(lookups).await.into_iter().flatten().collect()
+    }
+
+    fn publish(&self, others: &[(String, ClientAddrs)], hosts: &BTreeMap<String, Vec<IpAddr>>) {
+        let automatic = *self.automatic.borrow();
+        let enabled = |mut addrs: ClientAddrs| {
+            addrs.chains.retain(|_| automatic.client_servers);
+            addrs.reflectors.retain(|_| automatic.client_reflectors);
+            addrs
+        };
+        let others = others.iter().map(|(name, addrs)| {
+            enabled(addrs.on_host(hosts.get(name).map_or(&[], Vec::as_slice)))
+        });
+        let directory = Directory { own: enabled(self.own.clone()), others: others.collect() };
+        self.directory.send_replace(directory);
+    }
+}
