@@ -16,7 +16,7 @@ restarted, or be gone for hours: the links between nodes do not depend on it. It
 EMNetChain, too; names, ids and errors are only known from one that speaks protocol 2.
 
 A program that is to be the same node when it starts again keeps its secret in a file:
-`emnetchain.join(url, name="ada", secret_file="ada.secret")`.
+`emnetchain.join(url, name="ada", secret_file="ada.secret")`, and ends with `await chain.detach()`.
 
 Messages are not encrypted. Neighbours prove them to each other by keys that the service tells them,
 unless one of the two speaks the legacy protocol; every node can read and change what it passes on.
@@ -30,26 +30,30 @@ from __future__ import annotations
 import asyncio
 import base64
 import collections
+import contextlib
 import functools
 import hmac
 import ipaddress
 import json
+import math
 import os
 import random
 import re
 import secrets
+import select
 import socket
 import ssl
 import string
 import struct
+import threading
 import time
 from dataclasses import dataclass, field
 from typing import Any, AsyncIterator, Callable, Deque, Dict, List, Optional, Set, Tuple, Union
-from urllib.parse import parse_qs, urlsplit
+from urllib.parse import unquote
 
 __all__ = [
     "HEAD", "TAIL", "MESSAGE_BYTES_MAX", "Broadcast", "Chain", "Down", "Event", "Message", "Missed",
-    "NoNeighbour", "Peer", "Refused", "Status", "Up", "join", "plain",
+    "NoNeighbour", "Peer", "Refused", "Status", "Undelivered", "Up", "join", "plain",
 ]
 
 HEAD = "head"
@@ -111,7 +115,11 @@ class Broadcast:
 
 @dataclass(frozen=True)
 class Status:
-    """The service has taken the node in (no trouble), or cannot. Links stay as they are."""
+    """The service has taken the node in (no trouble), or cannot. Links stay as they are.
+
+    A trouble that ends in `(UNREACHABLE)` or `(UNDELIVERED)` is a warning about a neighbour or about
+    messages. Another `Status` follows it with the state of the service, if that is known.
+    """
 
     trouble: Optional[str]
     #: The id of this node at the service, if it speaks protocol 2.
@@ -139,6 +147,14 @@ Event = Union[Up, Down, Message, Broadcast, Status, Refused, Missed]
 
 class NoNeighbour(ConnectionError):
     """This side has no neighbour now: wait for `Up`, or send reliably."""
+
+
+class Undelivered(ConnectionError):
+    """`flush` found that `count` messages were dropped without being acknowledged."""
+
+    def __init__(self, text: str, count: int = 0) -> None:
+        super().__init__(text)
+        self.count = count
 
 
 def join(
@@ -172,20 +188,45 @@ _HELLO_EVERY, _ASK_AGAIN_AFTER, _UNANSWERED_MAX = 0.75, 0.25, 5
 #: comes. If they are more than the neighbour can take, they take the room of the next hello, too.
 _VAIN_MAX = 3
 _GREET_AGAIN_AFTER, _UNGREETED_MAX, _ALIVE_FOR = 0.1, 40, 10.0
-_LOOK_EVERY, _PROBE_AGAIN_AFTER, _PROBES_MAX = 15.0, 0.25, 4
+_LOOK_EVERY, _PROBE_AGAIN_AFTER, _PROBES_MAX = 15.0, 0.25, 7
 _JOIN_AGAIN_AFTER = _GOOD_AFTER = _STUCK_AFTER = 10.0
 _REPAIR_TIME, _WAIT_MAX = 5.0, 15.0
 _HELLO_MAX, _WELCOME_MAX, _PONG_MAX, _BYE_MAX = 2.0, 10.0, 5.0, 1.0
 _LOST_EVERY, _TIME_MAX = 2.0, 3600.0
 _ON_THE_WAY_MAX, _WAITING_MAX, _EVENTS_MAX, _ORIGINS_MAX = 32, 128, 1024, 256
 _NUMBERS = 1 << 32
+#: The delay between two reflectors, and until the node goes on with an unconfirmed address.
+_STUN_STAGGER, _STUN_FALLBACK = 0.1, 1.0
+#: How long a connection attempt runs alone at each step before HELLO, and after HELLO.
+_CONNECT_STAGGER, _WELCOME_STAGGER = 0.25, 0.75
+_CONNECT_TIMEOUT, _DNS_SLOW, _LINGER = 2.0, 2.0, 2.0
+#: A backlog of unread events pauses the neighbours, for less than their `_STUCK_AFTER`.
+_EVENTS_HIGH, _READER_TIMEOUT = _EVENTS_MAX - 64, 8.0
+_DROP_REPORT_EVERY, _UNREACHABLE_REPORT_EVERY = 5.0, 60.0
+_ADDRESSES_MAX, _SEQ_JUMPS_MAX, _SEND_BACKLOG_MAX = 32, 3, 4096
+_PORT_HINT = "the URL names the port of -chain-addr, usually 8081"
+
+
+@dataclass
+class _Queued:
+    """A reliable message. Both sides share one for a broadcast, so that a loss counts once."""
+
+    parcel: Parcel
+    #: How many send windows hold it.
+    copies: int = 0
+    #: Whether any node other than its origin has it.
+    is_received: bool = False
+    is_lost: bool = False
+    queued_at: float = field(default_factory=time.monotonic)
 
 
 class _SendWindow:
     """Messages that a neighbour has not acknowledged; when it is lost, they wait for the next."""
 
-    def __init__(self) -> None:
-        self.waiting: Deque[Tuple[float, Parcel]] = collections.deque()
+    def __init__(self, on_drop: Callable[[_Queued], None]) -> None:
+        self.waiting: Deque[_Queued] = collections.deque()
+        self.acknowledged_at = 0.0
+        self._on_drop = on_drop
         self.restart()
 
     def restart(self) -> None:
@@ -193,33 +234,46 @@ class _SendWindow:
         self.repeat_at: Optional[float] = None
         self.moved_at = 0.0
 
-    def push(self, parcel: Parcel, now: float) -> None:
+    def push(self, message: _Queued) -> None:
         if len(self.waiting) >= _WAITING_MAX:
-            self.waiting.popleft()
-        self.waiting.append((now, parcel))
+            self._drop_oldest()
+        message.copies += 1
+        self.waiting.append(message)
+
+    def expires_at(self) -> float:
+        """Time spent behind a slow neighbour does not count as waiting for one."""
+        if not self.waiting:
+            return math.inf
+        return max(self.waiting[0].queued_at, self.acknowledged_at) + _WAIT_MAX
 
     def expire(self, now: float) -> None:
-        while self.waiting and now - self.waiting[0][0] >= _WAIT_MAX:
-            self.waiting.popleft()
+        while self.waiting and self.expires_at() <= now:
+            self._drop_oldest()
+
+    def _drop_oldest(self) -> None:
+        message = self.waiting.popleft()
+        message.copies -= 1
+        self._on_drop(message)
 
     def acknowledge(self, following: int, now: float, round_trip: float) -> None:
         count = (following - self.first) % _NUMBERS
         if 0 < count <= self.sent:
             for _ in range(count):
-                self.waiting.popleft()
+                self.waiting.popleft().is_received = True
+            self.acknowledged_at = now
             self.first, self.sent, self.repeats, self.moved_at = following, self.sent - count, 0, now
             self.repeat_at = now + self._pause(round_trip) if self.sent else None
 
     def due(self, now: float, round_trip: float) -> List[Tuple[int, Parcel]]:
         due = []
         if self.repeat_at is not None and self.repeat_at <= now:
-            due.append((self.first, self.waiting[0][1]))
+            due.append((self.first, self.waiting[0].parcel))
             self.repeats += 1
             self.repeat_at = now + self._pause(round_trip)
         while self.sent < min(len(self.waiting), _ON_THE_WAY_MAX):
             if self.sent == 0:
                 self.moved_at, self.repeat_at = now, now + self._pause(round_trip)
-            due.append(((self.first + self.sent) % _NUMBERS, self.waiting[self.sent][1]))
+            due.append(((self.first + self.sent) % _NUMBERS, self.waiting[self.sent].parcel))
             self.sent += 1
         return due
 
@@ -265,15 +319,21 @@ class _Key:
         point = base64.urlsafe_b64decode(public + "=")
         if _base64(point) != public:
             return b""
-        return self._times(int.from_bytes(point, "little") & 2**255 - 1)
+        shared = self._times(int.from_bytes(point, "little") & 2**255 - 1)
+        if hmac.compare_digest(shared, bytes(32)):
+            raise ValueError("its key is a low-order point, which authenticates nothing")
+        return shared
 
     def _times(self, x: int) -> bytes:
         prime, swapped = self._PRIME, 0
-        one, other = (1, 0), (x, 1)
+        # Python's integers are not constant-time. Random projective coordinates keep a peer from
+        # choosing the operands whose timing it observes.
+        blinds = [1 + secrets.randbelow(prime - 1) for _ in range(2)]
+        one, other = (blinds[0], 0), (x * blinds[1] % prime, blinds[1])
         for place in reversed(range(255)):
             bit = self._secret >> place & 1
-            if bit != swapped:
-                one, other, swapped = other, one, bit
+            pair, swap = (one, other), bit ^ swapped
+            one, other, swapped = pair[swap], pair[1 - swap], bit
             a, b = one[0] + one[1], one[0] - one[1]
             c, d = (other[0] - other[1]) * a, (other[0] + other[1]) * b
             a, b = a * a % prime, b * b % prime
@@ -293,6 +353,8 @@ class _Partner:
 
     def __init__(self, peer: Peer, key: _Key, now: float) -> None:
         self.peer = peer
+        #: Where datagrams go: the announced address, unless `accepts` found a better one.
+        self.route = peer.address
         shared = key.share(peer._key)
         #: What this node proves by, and what its neighbour does; nothing if that one has no key.
         self.proves = [shared + by.encode() for by in (key.public, peer._key)] if shared else []
@@ -314,6 +376,19 @@ class _Partner:
         self.counted_at = 0.0
         #: Hellos since the last one that was answered.
         self.in_vain = 0
+
+    def accepts(self, sender: Address) -> bool:
+        """Return whether the neighbour's datagrams may come from this address.
+
+        A node that joined over loopback has another source address towards the LAN, and the reverse.
+        Only authentication can tell that it is the same node.
+        """
+        announced = self.peer.address
+        return sender == announced or (
+            bool(self.proves)
+            and sender[1] == announced[1]
+            and _is_loopback(sender[0]) != _is_loopback(announced[0])
+        )
 
     def hear(self) -> None:
         """Take something new for a sign of life, unless it may have been held back on the way."""
@@ -419,6 +494,12 @@ class _Talk:
     was_welcome: bool = False
     #: Further addresses of the service, as it says.
     servers: List[Address] = field(default_factory=list)
+    reflectors: List[Address] = field(default_factory=list)
+    #: Over how many connections the present `seq` was sent, and how often TAKEN_OVER raised it.
+    copies: int = 0
+    seq_jumps: int = 0
+    #: Multiplies the handshake timeouts. It grows when they expire, so that slow paths succeed.
+    slowness: float = 1.0
     ping_every: float = 1.0
     ping_at: float = 0.0
     #: When the service should have said something; 0 if it owes nothing.
@@ -436,17 +517,59 @@ class _Talk:
 
 
 @dataclass
+class _Probe:
+    """One STUN transaction, sent to every reflector in turn until one answers."""
+
+    transaction: bytes = field(default_factory=lambda: secrets.token_bytes(12))
+    #: For each reflector that was asked: how often, and when to retransmit.
+    asked: Dict[Address, Tuple[int, float]] = field(default_factory=dict)
+    not_before: float = 0.0
+    fallback_at: float = 0.0
+
+    def restart(self, reflectors: List[Address], now: float) -> None:
+        """Reset the backoff. The transaction stays, so that late answers count."""
+        self.asked = {at: (0, 0.0) for at in reflectors if at in self.asked}
+        self.fallback_at = now + _STUN_FALLBACK
+
+    def send_at(self, reflectors: List[Address]) -> float:
+        return max(self.not_before, min(map(self._due_at, reflectors), default=math.inf))
+
+    def poll(
+        self, reflectors: List[Address], trusted: Optional[Address], now: float
+    ) -> Optional[Address]:
+        """Return the reflector to send a request to now, if any."""
+        if now < self.send_at(reflectors):
+            return None
+        to = min(reflectors, key=lambda at: (self._due_at(at), at != trusted))
+        count = self.asked.get(to, (0, 0.0))[0] + 1
+        pause = _PROBE_AGAIN_AFTER * 2 ** min(count - 1, 4) * random.uniform(0.75, 1.25)
+        self.asked[to] = count, now + pause if count < _PROBES_MAX else math.inf
+        # Another reflector may see another mapping, so the last one to answer gets a head start.
+        self.not_before = now + _STUN_STAGGER * (5 if to == trusted else 1)
+        return to
+
+    def _due_at(self, reflector: Address) -> float:
+        return self.asked.get(reflector, (0, 0.0))[1]
+
+
+@dataclass
 class _Side:
     """One of the node's two sockets, with its neighbour or the question for one."""
 
     part: str
-    transport: asyncio.DatagramTransport
+    transport: _UdpSocket
+    outgoing: _SendWindow
     partner: Optional[_Partner] = None
     #: The id to ask with; without a partner and this, the side joins by CONNECT.
     lost: Optional[str] = None
-    outgoing: _SendWindow = field(default_factory=_SendWindow)
     #: When a neighbour that was lost should have been replaced: until then no message is given up.
     replaced_by: float = 0.0
+    #: Messages queued before this time were meant for nodes beyond a lost neighbour.
+    gap_until: float = 0.0
+    #: Whether the service says that the chain ends here.
+    is_end: bool = False
+    #: The neighbour last reported as unreachable, and when; None once a link is up.
+    unreachable: Optional[Tuple[Address, float]] = None
     line: _Line = field(default_factory=_Line)
     #: The number of the last word on this side, and whether the present call has yet to say one.
     link: int = 0
@@ -454,8 +577,7 @@ class _Side:
     #: Before that, no further partner is reported as lost.
     lost_again_at: float = 0.0
     address: Optional[Address] = None
-    #: The reflector that is asked, the question's id, how often, and when again.
-    probe: Optional[Tuple[Address, bytes, int, float]] = None
+    probe: Optional[_Probe] = None
     #: The address that the reflector has told as a text.
     told: Optional[Address] = None
     #: Whether an answer by STUN told the address. No text replaces it then.
@@ -465,20 +587,357 @@ class _Side:
     def is_up(self) -> bool:
         return self.partner is not None and self.partner.tag != 0
 
+    def expects_link(self) -> bool:
+        """Return whether a link is up or about to be, so that senders should wait for it."""
+        failed = self.unreachable[0] if self.unreachable else None
+        is_greeting = self.partner is not None and self.partner.peer.address != failed
+        is_repairing = not self.is_end and time.monotonic() < self.replaced_by
+        return self.is_up() or is_greeting or is_repairing
+
     def has_room(self) -> bool:
-        expects = self.is_up() or time.monotonic() < self.replaced_by
-        return not expects or len(self.outgoing.waiting) < _WAITING_MAX
+        return len(self.outgoing.waiting) < _WAITING_MAX or not self.expects_link()
+
+    def owes(self, message: _Queued) -> bool:
+        """Return whether a node on this side would miss the message. At a chain's end none does."""
+        if self.is_end or self.is_up():
+            return not self.is_end
+        is_for_partner = self.partner is not None and message.queued_at >= self.partner.since
+        return is_for_partner or self.unreachable is not None or message.queued_at < self.gap_until
 
     def port(self) -> int:
-        return int(self.transport.get_extra_info("sockname")[1])
+        return self.transport.port
 
 
-class _Ear(asyncio.DatagramProtocol):
-    def __init__(self, chain: Chain, part: str) -> None:
-        self.chain, self.part = chain, part
+class _UdpSocket:
+    """A UDP socket that keeps receiving after errors.
 
-    def datagram_received(self, data: bytes, addr: Any) -> None:
-        self.chain._hear(self.part, _canonical(addr), data)
+    Windows reports ICMP "port unreachable" as a receive error, after which asyncio's own datagram
+    transport never reads again (python/cpython#91227).
+    """
+
+    def __init__(self, family: int, on_datagram: Callable[[Address, bytes], None]) -> None:
+        self._loop, self._on_datagram = asyncio.get_running_loop(), on_datagram
+        self._backlog: Deque[Tuple[bytes, Address]] = collections.deque()
+        self._drained, self._is_closed = threading.Event(), False
+        self._socket = socket.socket(family, socket.SOCK_DGRAM)
+        try:
+            self._socket.setblocking(False)
+            self._socket.bind(("", 0))
+        except OSError:
+            self._socket.close()
+            raise
+        self.port: int = self._socket.getsockname()[1]
+        try:
+            self._loop.add_reader(self._socket, self._drain)
+        except NotImplementedError:
+            threading.Thread(target=self._watch, name="emnetchain-udp", daemon=True).start()
+
+    def sendto(self, data: bytes, to: Address) -> None:
+        if len(self._backlog) < _SEND_BACKLOG_MAX:
+            self._backlog.append((data, to))
+            if len(self._backlog) == 1:
+                self._send_backlog()
+
+    def close(self) -> None:
+        if not self._is_closed:
+            self._is_closed = True
+            with contextlib.suppress(NotImplementedError):
+                self._loop.remove_reader(self._socket)
+            self._socket.close()
+            self._drained.set()
+
+    def _send_backlog(self) -> None:
+        while self._backlog:
+            try:
+                self._socket.sendto(*self._backlog[0])
+            except BlockingIOError:
+                self._loop.call_later(0.001, self._send_backlog)
+                return
+            except OSError:
+                pass  # the same as packet loss, which timeouts detect and report
+            self._backlog.popleft()
+
+    def _drain(self) -> None:
+        try:
+            for _ in range(16):  # bounded, so that a flood cannot starve the event loop
+                try:
+                    data, sender = self._socket.recvfrom(2048)
+                except BlockingIOError:
+                    break
+                except OSError:
+                    continue
+                self._on_datagram(_canonical(sender), data)
+        finally:
+            self._drained.set()
+
+    def _watch(self) -> None:
+        """Stand in for `add_reader`, which the proactor event loop lacks."""
+        # These errors mean that the socket or the loop was closed meanwhile.
+        with contextlib.suppress(OSError, ValueError, RuntimeError):
+            while not self._is_closed:
+                self._drained.clear()
+                if select.select([self._socket], [], [], 0.25)[0]:
+                    self._loop.call_soon_threadsafe(self._drain)
+                    self._drained.wait()
+
+
+class _Resolver:
+    """Looks names up in the background. The last answer stays valid while DNS is slow or down."""
+
+    def __init__(self, on_answer: Callable[[], None]) -> None:
+        self._on_answer = on_answer
+        self._found: Dict[str, List[str]] = {}
+        self._lookups: Dict[str, asyncio.Task[None]] = {}
+        self.errors: Dict[str, Exception] = {}
+
+    def refresh(self, hosts: Set[str]) -> None:
+        """Look these hosts up again, and forget all others."""
+        self._found = {host: ips for host, ips in self._found.items() if host in hosts}
+        self.errors = {host: error for host, error in self.errors.items() if host in hosts}
+        for host in self._lookups.keys() - hosts:
+            self._lookups.pop(host).cancel()
+        for host in hosts - self._lookups.keys():
+            try:
+                self._found[host] = [str(ipaddress.ip_address(host))]
+            except ValueError:
+                self._lookups[host] = asyncio.ensure_future(self._look_up(host))
+
+    def addresses(self, at: Address, family: int) -> List[Address]:
+        ips = self._found.get(at[0], [])
+        return [(ip, at[1]) for ip in ips if (":" in ip) == (family == socket.AF_INET6)]
+
+    async def wait(self, host: str) -> bool:
+        """Wait for a host's first answer or error; return False if that is slow."""
+        if host in self._found or host not in self._lookups:
+            return True
+        done, _ = await asyncio.wait([self._lookups[host]], timeout=_DNS_SLOW)
+        return bool(done)
+
+    async def _look_up(self, host: str) -> None:
+        try:
+            ips = list({at[0] for _, at in await _resolve((host, 0))})
+            self._found[host] = random.sample(ips, min(len(ips), _ADDRESSES_MAX))
+            self.errors.pop(host, None)
+        except (OSError, ValueError) as error:
+            self.errors[host] = error
+        self._lookups.pop(host, None)
+        self._on_answer()
+
+
+class _HandshakeFailed(Exception):
+    """An instance did not take the node in. `after` is the delay that it asks for."""
+
+    def __init__(self, trouble: str, after: float = 0.0) -> None:
+        super().__init__(trouble)
+        self.after = after
+
+
+@dataclass
+class _Attempt:
+    """A connection to one instance, until it is known whether that one serves."""
+
+    at: Address
+    #: The name that its certificate must be for.
+    host: str
+    #: 0 while connecting, 1 when TCP is up, 2 after HELLO; and since when.
+    step: int = 0
+    since: float = field(default_factory=time.monotonic)
+    streams: Optional[Tuple[asyncio.StreamReader, asyncio.StreamWriter]] = None
+    received: bytes = b""
+
+    def alone_until(self) -> float:
+        return self.since + (_WELCOME_STAGGER if self.step == 2 else _CONNECT_STAGGER)
+
+    def close(self) -> None:
+        if self.streams is not None:
+            _disconnect(self.streams[1])
+
+
+class _Race:
+    """Staggered handshakes with all instances, in the manner of RFC 8305; the first verdict wins.
+
+    All attempts carry one `seq`. The service accepts it once, so a loser can never take the session
+    over, however late a frozen instance passes it on.
+
+    An original server says nothing until it has a neighbour to name. While the service may be one,
+    silent connections stay open and the other addresses are retried, so any later HELLO counts.
+    """
+
+    def __init__(self, chain: Chain, request: bytes) -> None:
+        self._node, self._talk, self._request = chain, chain._talk, request
+        self._service = _text(chain._chain)
+        self._running: Dict[asyncio.Task[Dict[str, Any]], _Attempt] = {}
+        #: For each address that failed: how often, and when to retry.
+        self._failed: Dict[Address, Tuple[int, float]] = {}
+        #: The failure of the attempt that got furthest, which explains the most.
+        self._failure, self._failure_step = _HandshakeFailed(f"{self._service}: no address"), -1
+        #: An attempt that got TAKEN_OVER, and how long another one may take to bring the WELCOME.
+        self._duplicate: Optional[_Attempt] = None
+        self._ends_at = math.inf
+        self._refresh_at = 0.0
+
+    async def run(self) -> _Attempt:
+        """Return the attempt that got a verdict, or raise `_HandshakeFailed`."""
+        self._talk.copies, wake = 0, self._node._race_wake
+        try:
+            while True:
+                wake.clear()
+                now = time.monotonic()
+                winner = self._collect(now)
+                if winner is not None:
+                    return winner
+                if self._refresh_at <= now:
+                    self._refresh_at = now + _LOOK_EVERY
+                    self._node._refresh_names()
+                times = [self._ends_at if self._duplicate else self._start_next(now)]
+                times += [self._refresh_at, *map(self._deadline, self._running.values())]
+                await _wait_for_event(wake, min(at for at in times if at > now) - now)
+        finally:
+            for task, attempt in self._running.items():
+                task.cancel()
+                attempt.close()
+
+    def _deadline(self, attempt: _Attempt) -> float:
+        slowness = self._talk.slowness
+        timeouts = _CONNECT_TIMEOUT * slowness, _HELLO_MAX * slowness, _WELCOME_MAX
+        return attempt.since + timeouts[attempt.step]
+
+    def _collect(self, now: float) -> Optional[_Attempt]:
+        """Handle attempts that finished or timed out; return the winner if there is one."""
+        for task, attempt in list(self._running.items()):
+            try:
+                if not task.done():
+                    if self._deadline(attempt) <= now:
+                        self._handle_timeout(attempt)
+                    continue
+                if task.result().get("code") != "TAKEN_OVER":
+                    return self._running.pop(task)
+                self._duplicate = attempt
+                self._ends_at = min(self._ends_at, now + _WELCOME_STAGGER * self._talk.slowness)
+            except _HandshakeFailed as failure:
+                count = self._failed.get(attempt.at, (0, 0.0))[0] + 1
+                pause = min(10.0, 0.25 * 2 ** min(count, 6)) * random.uniform(0.5, 1.0)
+                self._failed[attempt.at] = count, now + max(pause, failure.after)
+                if attempt.step > self._failure_step:
+                    self._failure, self._failure_step = failure, attempt.step
+            task.cancel()
+            self._running.pop(task).close()
+        if self._ends_at <= now:
+            self._slow_down()
+        return self._duplicate if self._ends_at <= now or not self._running else None
+
+    def _slow_down(self) -> None:
+        self._talk.slowness = min(4.0, self._talk.slowness * 1.5)
+
+    def _handle_timeout(self, attempt: _Attempt) -> None:
+        node, at = self._node, self._service
+        if attempt.step == 0:
+            trouble = f"{at}: no answer; see that the service runs there: {_PORT_HINT}"
+        elif self._talk.is_spoken:
+            trouble = f"{at} does not answer; another instance may"
+        elif node._tls:
+            trouble = (
+                f"{at} does not answer in TLS: it is too busy, or has no certificate for clients "
+                "(--client-tls-cert)"
+            )
+        elif node._name:
+            trouble = (
+                f"{at} does not say HELLO: it is too busy, or too old to know chains by name; then "
+                f"leave /{node._name} out of the URL"
+            )
+        else:  # it may be an original
+            if not self._failed:
+                node._service_is(None)
+            return
+        self._slow_down()
+        raise _HandshakeFailed(trouble)
+
+    def _start_next(self, now: float) -> float:
+        """Start another attempt if one is due; return when to check again."""
+        running = self._running.values()
+        alone_until = max((attempt.alone_until() for attempt in running), default=0.0)
+        if now < alone_until:
+            return alone_until
+        hosts, busy = self._node._instances(), {attempt.at for attempt in running}
+        due = {at: self._failed.get(at, (0, 0.0))[1] for at in hosts if at not in busy}
+        if all(at in self._failed for at in due):
+            if self._failure_step <= 0 and not any(attempt.step for attempt in running):
+                self._node._doubt_route()
+            if not running:
+                raise self._failure
+            if self._failed:
+                self._node._service_is(str(self._failure))
+        at = min(due, key=due.__getitem__, default=None)
+        if at is None or now < due[at]:
+            return min(due.values(), default=math.inf)
+        attempt = _Attempt(at, hosts[at])
+        task = asyncio.ensure_future(self._handshake(attempt))
+        task.add_done_callback(self._handle_done)
+        self._running[task] = attempt
+        return attempt.alone_until()
+
+    def _handle_done(self, task: asyncio.Task[Dict[str, Any]]) -> None:
+        if not task.cancelled():
+            task.exception()  # or asyncio logs the failure of a loser as unhandled
+        self._node._race_wake.set()
+
+    def _advance(self, attempt: _Attempt, step: int) -> None:
+        attempt.step, attempt.since = step, time.monotonic()
+        self._node._is_route_doubted = False
+        self._node._race_wake.set()
+
+    async def _handshake(self, attempt: _Attempt) -> Dict[str, Any]:
+        try:
+            connection, _, _ = await _dial(self._node._family, attempt.at)
+            self._advance(attempt, 1)
+            reader, writer = attempt.streams = await _open(connection, attempt.host, self._node._tls)
+            # In one write with nothing after it: the original reads once.
+            writer.write(self._request)
+            self._talk.copies += 1
+            return await self._read_verdict(attempt, reader)
+        except ssl.SSLError as error:
+            trouble = _explain(attempt.host, error)
+        except OSError as error:
+            trouble = (
+                f"{self._service}: {_reason(error)}; see that the service runs there: {_PORT_HINT}",
+                f"{self._service} hangs up without a word: {_PORT_HINT}",
+                f"{self._service} closed the connection before WELCOME",
+            )[attempt.step]
+        except (ValueError, TypeError, OverflowError):
+            trouble = f"{self._service} answers, and is no chain server: {_PORT_HINT}"
+        raise _HandshakeFailed(trouble)
+
+    async def _read_verdict(self, attempt: _Attempt, reader: asyncio.StreamReader) -> Dict[str, Any]:
+        """Read up to WELCOME, a legacy answer, or an error that any instance would give."""
+        unread = b""
+        while len(attempt.received) < 65536 and attempt.received.lstrip()[:1] in (b"", b"{"):
+            data = await reader.read(4096)
+            if not data:
+                raise ConnectionResetError
+            attempt.received, unread = attempt.received + data, unread + data
+            while (end := b"\n" if attempt.step == 2 else b"}") in unread:
+                text, _, unread = unread.partition(end)
+                message = _parse_message(text + end)
+                if self._is_verdict(attempt, message):
+                    return message
+        raise ValueError("not a handshake")
+
+    def _is_verdict(self, attempt: _Attempt, message: Dict[str, Any]) -> bool:
+        kind = message.get("msg")
+        if attempt.step == 2:
+            if kind == "ERROR" and message.get("code") == "NOT_READY":
+                after = _seconds(message, "after") * random.uniform(1.0, 1.25)
+                raise _HandshakeFailed(f"{_printable(message, 'text')} (NOT_READY)", after)
+            return kind in ("WELCOME", "ERROR")
+        if kind == "HELLO":
+            self._advance(attempt, 2)
+            self._node._handle_hello(attempt.at, message)
+            return False
+        if kind != "CONNECT":
+            raise ValueError("not a handshake")
+        # An original with two addresses links our two attempts. The later one is then its tip.
+        is_self = _read_text(str(message.get("ip")).encode()) in (self._node._announced or ())
+        return not (is_self and message.get("part") == HEAD)
 
 
 class Chain:
@@ -498,6 +957,8 @@ class Chain:
             raise ValueError("`ca` is for a URL that begins with emnets://; this one asks for no TLS")
         self._key = _Key(secrets.token_bytes(32))
         fields = {"chain": self._name, **(card or {}), "key": self._key.public}
+        if fields.get("token"):
+            fields["token"] = _trim(fields["token"])
         self._talk = _Talk(_card(secret_file, fields), int(time.time() * 1000))
         self._id = ""
         self._last: Optional[Address] = None
@@ -518,27 +979,43 @@ class Chain:
         self._events: Deque[Event] = collections.deque()
         self._missed = 0
         self._timer: Optional[asyncio.TimerHandle] = None
-        self._is_left = False
+        self._is_left = self._is_closed = self._is_draining = self._is_detaching = False
+        self._resolver = _Resolver(self._handle_addresses)
+        self._reflectors: List[Address] = []
+        #: Whether STUN had confirmed the announced addresses, and whether they were refused.
+        self._is_confirmed = self._is_address_refused = False
+        #: Whether no instance could be reached in the present address family.
+        self._is_route_doubted = False
+        #: Until when senders wait for the node's first link; None once it has had one.
+        self._joining_until: Optional[float] = None
+        #: Until when neighbours wait for the program to read its events; 0 while it keeps up.
+        self._reader_deadline = 0.0
+        #: Lost messages that `flush`, and that an event, has yet to report.
+        self._undelivered = self._unreported = 0
+        self._report_at = 0.0
 
     # --- for the program ----------------------------------------------------------------------
 
     async def __aenter__(self) -> Chain:
-        loop = asyncio.get_running_loop()
         self._heard, self._moved = asyncio.Event(), asyncio.Event()
-        families = {family for family, _ in await _resolve(self._chain)}
-        # Neighbours must be reachable from each other, so all prefer IPv4, which most have.
-        self._family = socket.AF_INET if socket.AF_INET in families else socket.AF_INET6
-        own = ("0.0.0.0" if self._family == socket.AF_INET else "::", 0)
-        for part in (TAIL, HEAD):
-            transport, _ = await loop.create_datagram_endpoint(
-                functools.partial(_Ear, self, part), local_addr=own, family=self._family
-            )
-            self._sides[part] = _Side(part, transport)
+        self._race_wake = asyncio.Event()
+        self._joining_until = time.monotonic() + _WAIT_MAX
+        try:
+            self._refresh_names()
+            await self._resolver.wait(self._chain[0])
+            error = self._resolver.errors.get(self._chain[0])
+            if isinstance(error, socket.gaierror) and error.errno == socket.EAI_NONAME:
+                raise error  # a name that does not exist is a mistake, not an outage
+            self._bind(next(iter(self._routes()), socket.AF_INET))
+        except BaseException:
+            self._resolver.refresh(set())
+            raise
         self._tend()
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        await self.leave()
+    async def __aexit__(self, *error: object) -> None:
+        # A program that is interrupted should end soon.
+        await self._shut_down(_LINGER if error and error[0] else math.inf)
 
     def __aiter__(self) -> AsyncIterator[Event]:
         return self
@@ -553,7 +1030,11 @@ class Chain:
         if self._missed:
             count, self._missed = self._missed, 0
             return Missed(count)
-        return self._events.popleft()
+        event = self._events.popleft()
+        if self._reader_deadline and len(self._events) < _EVENTS_HIGH:
+            self._reader_deadline = 0.0
+            self._tend()
+        return event
 
     def neighbour(self, part: str) -> Optional[Peer]:
         """Return the neighbour on one side, if there is one that answers."""
@@ -565,7 +1046,7 @@ class Chain:
         _check(data)
         if reliable:
             await self._wait_for_room()
-            self._sides[part].outgoing.push((None, bytes(data)), time.monotonic())
+            self._sides[part].outgoing.push(_Queued((None, bytes(data))))
             self._tend()
         elif self.neighbour(part) is None:
             raise NoNeighbour(f"there is no neighbour at the {part}")
@@ -581,47 +1062,117 @@ class Chain:
         _check(data)
         await self._wait_for_room()
         self._count += 1
+        message = _Queued(((self._origin, self._count), bytes(data)))
         for side in self._sides.values():
-            side.outgoing.push(((self._origin, self._count), bytes(data)), time.monotonic())
+            side.outgoing.push(message)
         self._tend()
 
+    async def flush(self) -> None:
+        """Wait until the neighbours have acknowledged all broadcasts and reliable messages so far.
+
+        Raise `Undelivered` if any were dropped since the last call. A message waits 15 seconds at
+        most for a neighbour, and as long as it takes for one that keeps acknowledging.
+        """
+        began = time.monotonic()
+        if self._sides:
+            await self._wait_until(lambda: self._is_flushed(began) or self._is_stranded(), math.inf)
+            if self._is_stranded():
+                self._drop_queued()
+        count, self._undelivered = self._undelivered, 0
+        if count:
+            raise Undelivered(self._describe_loss(count), count)
+
     async def leave(self) -> None:
-        """Leave the chain. Both neighbours are told, and are linked with each other at once."""
-        if self._parting is None and self._sides:
-            await self._wait_until(lambda: not self._is_sending(), 2.0)
-            # What comes from now on is for the next node.
-            self._is_leaving = True
-            if self._talk.stage == "welcome":
-                self._line.say(msg="LEAVE")
+        """Leave the chain. Both neighbours are told, and are linked with each other at once.
+
+        Queued messages are sent first. Call `flush`, before or after, to learn whether all arrived.
+        """
+        await self._shut_down(math.inf)
+
+    async def detach(self) -> None:
+        """Close like `leave`, but stay known to the service: `secret_file` resumes this node."""
+        self._is_detaching = True
+        await self._shut_down(math.inf)
+
+    async def _shut_down(self, seconds: float) -> None:
+        if not self._sides or self._is_closed:
+            return
+        try:
+            await self._drain(seconds)
+            self._send_leave()
+            if not self._is_detaching:
                 await self._wait_until(lambda: self._talk.stage != "welcome", _BYE_MAX)
             self._part()
-        if self._parting is not None:
-            await self._parting
+            if self._parting is not None:
+                await asyncio.wait([self._parting])
+        finally:
+            # Nothing here waits, so a cancelled caller leaves nothing open either.
+            if not self._is_left:
+                self._send_leave()
+                self._send_goodbye()
+            self._release()
+
+    async def _drain(self, seconds: float) -> None:
+        """Send what is queued, then what was accepted for forwarding in the meantime."""
+        began, sides = time.monotonic(), self._sides.values()
+
+        def is_done() -> bool:
+            is_alone = all(side.is_end and side.partner is None for side in sides)
+            return self._is_flushed(began) or is_alone or self._is_stranded()
+
+        # A node without a neighbour may get one any moment.
+        await self._wait_until(lambda: self._is_flushed(began), min(seconds, _LINGER))
+        await self._wait_until(is_done, began + seconds - time.monotonic())
+        # Not earlier: two neighbours that leave together would wait for each other.
+        self._is_draining = True
+        while not self._is_left and any(side.is_up() and side.outgoing.waiting for side in sides):
+            stalled_at = max(side.outgoing.moved_at for side in sides) + _REPAIR_TIME
+            remaining = min(stalled_at, began + seconds) - time.monotonic()
+            if remaining <= 0:
+                break
+            self._moved.clear()
+            await _wait_for_event(self._moved, remaining)
+
+    def _send_leave(self) -> None:
+        is_due = not (self._is_leaving or self._is_left or self._is_detaching)
+        self._is_leaving = True
+        if is_due and self._talk.stage == "welcome":
+            self._line.say(msg="LEAVE")
 
     async def _wait_until(self, is_so: Callable[[], bool], seconds: float) -> None:
         until = time.monotonic() + seconds
-        while not is_so() and time.monotonic() < until:
+        while not self._is_left and not is_so() and time.monotonic() < until:
             self._moved.clear()
-            try:
-                await asyncio.wait_for(self._moved.wait(), until - time.monotonic())
-            except asyncio.TimeoutError:
-                return
+            await _wait_for_event(self._moved, until - time.monotonic())
 
     def _part(self) -> None:
         """End the node: tell the neighbours, and close everything."""
-        if self._parting is None:
+        if not self._is_left:
+            self._drop_queued()
             self._is_left = True
             self._parting = asyncio.ensure_future(self._say_farewell())
 
     async def _say_farewell(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
         for _ in range(3):
-            for part in self._sides:
-                self._say(part, b"x", self._leave_id)
+            self._send_goodbye()
             await asyncio.sleep(0.04)
-        if self._look is not None:
-            self._look.cancel()
+        self._parting = None
+        self._release()
+
+    def _send_goodbye(self) -> None:
+        if self._is_detaching:
+            return  # the neighbours would close the gap before a restart
+        for part in self._sides:
+            self._say(part, b"x", self._leave_id)
+
+    def _release(self) -> None:
+        """Close all sockets and cancel all tasks."""
+        self._drop_queued()
+        self._is_left = self._is_closed = True
+        for pending in (self._timer, self._look, self._parting):
+            if pending is not None:
+                pending.cancel()
+        self._resolver.refresh(set())
         for line in [self._line, self._talk.before, *(side.line for side in self._sides.values())]:
             if line is not None:
                 line.reset()
@@ -630,27 +1181,75 @@ class Chain:
         self._heard.set()
         self._moved.set()
 
-    def _is_sending(self) -> bool:
-        """Tell whether messages wait. A node without a neighbour may get one any moment."""
+    def _is_flushed(self, until: float) -> bool:
+        """Return whether no message that was queued up to this time still has to be sent."""
+        return not any(
+            side.expects_link() or side.owes(message) or not message.is_received
+            for side in self._sides.values()
+            for message in side.outgoing.waiting
+            if message.queued_at <= until
+        )
+
+    def _is_stranded(self) -> bool:
+        """Return whether the time for joining is over, with no link so far and none in sight."""
+        is_late = self._joining_until is not None and self._joining_until <= time.monotonic()
+        return is_late and not any(side.expects_link() for side in self._sides.values())
+
+    def _has_room(self) -> bool:
         sides = self._sides.values()
-        is_alone = not any(side.is_up() for side in sides)
-        return any((is_alone or side.is_up()) and side.outgoing.waiting for side in sides)
+        if self._joining_until is not None and time.monotonic() < self._joining_until:
+            return all(len(side.outgoing.waiting) < _WAITING_MAX for side in sides)
+        return all(side.has_room() for side in sides)
+
+    def _handle_drop(self, part: str, message: _Queued) -> None:
+        reached_nobody = not message.is_received and not message.copies
+        if not message.is_lost and (reached_nobody or self._sides[part].owes(message)):
+            message.is_lost = True
+            self._undelivered += 1
+            self._unreported += 1
+
+    def _drop_queued(self) -> None:
+        for side in self._sides.values():
+            side.outgoing.expire(math.inf)
+            side.outgoing.restart()
+        self._report_drops()
+
+    def _report_drops(self) -> None:
+        count, self._unreported = self._unreported, 0
+        if count:
+            self._report_at = time.monotonic() + _DROP_REPORT_EVERY
+            self._warn(f"{self._describe_loss(count)} (UNDELIVERED)")
+
+    def _describe_loss(self, count: int) -> str:
+        subject = "1 message was" if count == 1 else f"{count} messages were"
+        text = f"{subject} not delivered: not acknowledged by a neighbour (limit: {_WAIT_MAX:g} s)"
+        return f"{text}; {self._trouble}" if self._trouble else text
+
+    def _warn(self, trouble: str) -> None:
+        self._tell(Status(trouble, self._id))
+        # Programs take the latest Status for the state of the service, which has not changed.
+        if self._trouble or self._id or self._answers:
+            self._tell(Status(self._trouble, self._id))
 
     async def _wait_for_room(self) -> None:
         if not self._sides:
             raise RuntimeError("join the chain first: async with emnetchain.join(url) as chain")
         await asyncio.sleep(0)  # a program that only sends leaves the links their time
-        while not self._is_left and not all(side.has_room() for side in self._sides.values()):
+        while not self._is_left and not self._has_room():
             self._moved.clear()
             await self._moved.wait()
         if self._is_left:
             raise ConnectionError("this node has left its chain")
 
     def _tell(self, event: Event) -> None:
+        if self._is_left:
+            return
         if len(self._events) >= _EVENTS_MAX:
             self._events.popleft()
             self._missed += 1
         self._events.append(event)
+        if len(self._events) >= _EVENTS_HIGH and not self._reader_deadline:
+            self._reader_deadline = time.monotonic() + _READER_TIMEOUT
         self._heard.set()
 
     # --- the links ----------------------------------------------------------------------------
@@ -660,14 +1259,14 @@ class Chain:
         side = self._sides[part]
         partner = side.partner
         if partner is not None and (partner.tag or kind in b"?!"):
-            side.transport.sendto(partner.close(kind, partner.tag, content), partner.peer.address)
+            side.transport.sendto(partner.close(kind, partner.tag, content), partner.route)
 
     def _hear(self, part: str, sender: Address, data: bytes) -> None:
         side, now = self._sides[part], time.monotonic()
         if self._is_left or self._hear_address(side, sender, data):
             return
         partner = side.partner
-        if partner is None or sender != partner.peer.address or len(data) < 9:
+        if partner is None or not partner.accepts(sender) or len(data) < 9:
             return
         kind, to, content = data[:1], partner.open(data), data[9:]
         if to is None:
@@ -676,14 +1275,16 @@ class Chain:
             tag, leave_id, stamp = struct.unpack(">Q16sQ", content)
             if tag == partner.mine or not tag:
                 return  # a stranger returns it to its sender
+            if not partner.tag:
+                partner.route = sender
             if kind == b"?":
                 if partner.tag not in (0, tag):
                     # It has begun another link, or this is an old hello. Its answer will tell, and has
                     # to be here before the first message, which may follow as soon as it is answered.
                     own = struct.pack(">Q16sQ", partner.mine, self._leave_id, partner.next_stamp())
-                    side.transport.sendto(partner.close(b"?", tag, own), partner.peer.address)
+                    side.transport.sendto(partner.close(b"?", tag, own), partner.route)
                 answer = struct.pack(">Q16sQ", partner.mine, self._leave_id, stamp)
-                side.transport.sendto(partner.close(b"!", tag, answer), partner.peer.address)
+                side.transport.sendto(partner.close(b"!", tag, answer), partner.route)
             if to == partner.mine and partner.is_new(kind, tag, stamp):
                 if kind == b"!":
                     partner.round_trip = max(0.0, now - stamp / 1e6)
@@ -712,6 +1313,7 @@ class Chain:
         partner.next, partner.early, partner.seen = 0, {}, _Seen()
         # It may have another clock now, and could not answer before it knew of us.
         partner.greeted, partner.in_vain = -1, 0
+        self._joining_until = side.unreachable = side.probe = None
         side.outgoing.restart()
         self._renew_leave_id()
         if before:
@@ -720,7 +1322,7 @@ class Chain:
 
     def _receive(self, side: _Side, partner: _Partner, kind: bytes, content: bytes) -> None:
         head = 4 if kind == b"m" else 20
-        if self._is_leaving or not head <= len(content) <= head + MESSAGE_BYTES_MAX:
+        if self._is_draining or not head <= len(content) <= head + MESSAGE_BYTES_MAX:
             return
         number, data = int.from_bytes(content[:4], "big"), content[head:]
         if (number - partner.next) % _NUMBERS < _ON_THE_WAY_MAX:
@@ -728,8 +1330,15 @@ class Chain:
             if number not in partner.early:
                 partner.hear()
             partner.early[number] = (cast, data)
-        other = self._sides[TAIL if side.part == HEAD else HEAD]
+        self._deliver(side, partner)
+        self._say(side.part, b"a", partner.next.to_bytes(4, "big"))
+
+    def _deliver(self, side: _Side, partner: _Partner) -> bool:
+        """Pass received messages on as far as there is room; return whether there was any."""
+        other, first = self._sides[TAIL if side.part == HEAD else HEAD], partner.next
         while partner.next in partner.early:
+            if self._is_draining or time.monotonic() < self._reader_deadline:
+                break
             cast, data = partner.early[partner.next]
             # One that cannot be passed on yet is not taken; the neighbour repeats it.
             if cast is not None and not other.has_room():
@@ -740,8 +1349,8 @@ class Chain:
                 self._tell(Message(side.part, data))
             elif self._is_new(*cast):
                 self._tell(Broadcast(side.part, data))
-                other.outgoing.push((cast, data), time.monotonic())
-        self._say(side.part, b"a", partner.next.to_bytes(4, "big"))
+                other.outgoing.push(_Queued((cast, data), is_received=True))
+        return partner.next != first
 
     def _is_new(self, origin: int, count: int) -> bool:
         before = self._seen.pop(origin, 0)
@@ -761,12 +1370,24 @@ class Chain:
         side.outgoing.restart()
         if partner.tag:
             side.replaced_by = now + _REPAIR_TIME
+            if self._talk.is_spoken and not side.is_end:
+                side.gap_until = math.inf  # until the service says that the chain ends here
+            elif why != "it left":
+                side.gap_until = side.replaced_by
         if now - partner.since >= _GOOD_AFTER:
             side.line.reset()
         self._renew_leave_id()
         self._look_at = now
         if partner.tag:
             self._tell(Down(side.part, why))
+
+    def _report_unreachable(self, side: _Side, peer: Peer, cause: str = "") -> None:
+        now, last = time.monotonic(), side.unreachable
+        if last is None or last[0] != peer.address or now >= last[1] + _UNREACHABLE_REPORT_EVERY:
+            side.unreachable = peer.address, now
+            own = side.address[0] if side.address else self._local
+            cause = cause or _unreachable_cause(peer.address[0], own, self._local)
+            self._warn(f"cannot reach the {side.part} neighbour {peer}: {cause} (UNREACHABLE)")
 
     def _renew_leave_id(self) -> None:
         """Draw another one and tell it at once: an id joins two sockets once."""
@@ -781,21 +1402,29 @@ class Chain:
             return
         now = time.monotonic()
         for side in self._sides.values():
+            if side.partner is not None and self._deliver(side, side.partner):
+                self._say(side.part, b"a", side.partner.next.to_bytes(4, "big"))
+        for side in self._sides.values():
             self._tend_side(side, now)
+        if self._report_at <= now:
+            self._report_drops()
         if not self._is_leaving:
             self._ask(now)
         self._moved.set()
         talk = self._talk
         times = [self._line.not_before, talk.answer_by, talk.move_at]
+        times += [self._joining_until or 0.0, self._reader_deadline, self._report_at]
         times.append(talk.ping_at if talk.stage == "welcome" else 0.0)
         for side in self._sides.values():
-            times += [side.probe[3] if side.probe else 0.0, side.replaced_by]
+            times += [side.outgoing.expires_at(), side.replaced_by]
+            if side.probe is not None:
+                times += [side.probe.send_at(self._reflectors), side.probe.fallback_at]
             if side.partner is None:
                 joins_at = side.line.asked_at + _JOIN_AGAIN_AFTER
                 times += [self._look_at, side.line.not_before, joins_at, side.lost_again_at]
             else:
                 times += [side.partner.hello_at, side.outgoing.repeat_at or 0.0]
-        wake_at = min([at for at in times if at > now], default=now + _LOOK_EVERY)
+        wake_at = min([at for at in times if now < at < math.inf], default=now + _LOOK_EVERY)
         if self._timer is not None:
             self._timer.cancel()
         self._timer = asyncio.get_running_loop().call_later(wake_at - now, self._tend)
@@ -811,6 +1440,8 @@ class Chain:
             # One that was hurried leaves the neighbour no time to answer, so it does not count.
             if now >= partner.counted_at + pause:
                 if partner.unanswered == most:
+                    if not partner.tag:
+                        self._report_unreachable(side, partner.peer)
                     return self._lose(side, "it does not answer")
                 partner.unanswered, partner.counted_at = partner.unanswered + 1, now
                 partner.in_vain += 1
@@ -828,54 +1459,141 @@ class Chain:
 
     # --- the own addresses --------------------------------------------------------------------
 
+    def _bind(self, family: int) -> None:
+        """Open both sockets in an address family, in place of any earlier ones."""
+        sockets = {}
+        with contextlib.ExitStack() as undo:
+            for part in (TAIL, HEAD):
+                sockets[part] = _UdpSocket(family, functools.partial(self._hear, part))
+                undo.callback(sockets[part].close)
+            undo.pop_all()
+        for part, udp in sockets.items():
+            old = self._sides.get(part)
+            if old is None:
+                window = _SendWindow(functools.partial(self._handle_drop, part))
+                self._sides[part] = _Side(part, udp, window)
+            else:
+                old.transport.close()
+                old.line.reset()
+                old.transport, old.address, old.probe, old.is_proven = udp, None, None, False
+        self._line.reset()
+        self._family, self._talk.stage, self._talk.answer_by = family, "", 0.0
+
+    def _refresh_names(self) -> None:
+        known = [self._chain, self._udp, *self._talk.servers, *self._talk.reflectors]
+        self._resolver.refresh({host for host, _ in known})
+
+    def _handle_addresses(self) -> None:
+        """Put newly learned addresses of instances and reflectors to use."""
+        if self._sides:
+            named = [at for at in (self._udp, *self._talk.reflectors) if at[1]]
+            found = (it for at in named for it in self._resolver.addresses(at, self._family))
+            self._reflectors = list(dict.fromkeys(map(_canonical, found)))[:_ADDRESSES_MAX]
+            self._race_wake.set()
+            self._tend()
+
+    def _instances(self) -> Dict[Address, str]:
+        """Return the instances in the order to try them, each with the name for its certificate.
+
+        Those of the URL come first, since learned ones may be private. The last one used comes last.
+        """
+        hosts: Dict[Address, str] = {}
+        for named in (self._chain, *random.sample(self._talk.servers, len(self._talk.servers))):
+            for at in self._resolver.addresses(named, self._family):
+                hosts.setdefault(at, _certified(named[0], self._chain[0]))
+        return dict(sorted(hosts.items(), key=lambda it: it[0] == self._last)[:_ADDRESSES_MAX])
+
+    def _routes(self) -> Dict[int, str]:
+        """Return our local address for each family that has a route to the service."""
+        routes: Dict[int, str] = {}
+        # Neighbours must be reachable from each other, so all prefer IPv4, which most have.
+        for family in (socket.AF_INET, socket.AF_INET6):
+            for at in sorted(self._resolver.addresses(self._chain, family)):
+                with contextlib.suppress(OSError):
+                    routes[family] = _local_address(family, at)
+                    break
+        return routes
+
+    def _doubt_route(self) -> None:
+        """Have the other address family considered, because no instance answers in this one."""
+        self._is_route_doubted = True
+        if self._routes().keys() - {self._family}:
+            self._look_at = 0.0
+            self._tend()
+
+    async def _choose_family(self, routes: Dict[int, str]) -> None:
+        async def answers(family: int) -> bool:
+            try:
+                instances = self._resolver.addresses(self._chain, family)
+                (await _reach(instances, family, None))[0].close()
+            except (OSError, asyncio.TimeoutError):
+                return False
+            return True
+
+        def may_switch() -> bool:
+            is_linked = any(side.partner for side in self._sides.values())
+            return not is_linked and (self._is_route_doubted or self._family not in routes)
+
+        other = next((family for family in routes if family != self._family), None)
+        if other is None or not may_switch():
+            return
+        # Ours is checked last: a service that has just come back answers in both.
+        ours = self._family
+        is_better = ours not in routes or (await answers(other) and not await answers(ours))
+        if is_better and may_switch():
+            self._bind(other)
+            self._is_route_doubted = False
+
     async def _look_around(self) -> None:
         """Find out our address on the way to the service, and where to ask for the public one."""
+        host = self._chain[0]
+        self._refresh_names()
+        while not await self._resolver.wait(host):
+            self._service_is(f"{host}: the DNS lookup is slow; still waiting")
+        routes = self._routes()
         try:
-            found = [at for family, at in await _resolve(self._chain) if family == self._family]
-            with socket.socket(self._family, socket.SOCK_DGRAM) as way:
-                way.connect(found[0])
-                local = _canonical(way.getsockname())[0]
-        except (OSError, IndexError) as error:
-            self._look_at = time.monotonic() + 1.0
-            self._service_is(f"{self._chain[0]}: {error}")
+            await self._choose_family(routes)
+            if self._family not in routes:
+                raise OSError(str(self._resolver.errors.get(host, "Network is unreachable")))
+        except OSError as error:
+            self._look, self._look_at = None, time.monotonic() + 1.0
+            if self._talk.stage != "welcome":
+                self._service_is(f"{host}: {error}")
             return self._tend()
-        reflectors: List[Address] = []
-        if not ipaddress.ip_address(local).is_loopback:
-            try:
-                servers = await _resolve(self._udp)
-                reflectors = sorted(at for family, at in servers if family == self._family)
-            except OSError:
-                pass  # only public addresses need one, and a service needs none
+        self._local = routes[self._family]
+        await self._resolver.wait(self._udp[0])
         for side in self._sides.values():
             if side.is_up():
                 continue
-            to = side.trusted if side.trusted in reflectors else next(iter(reflectors), None)
-            side.probe = (to, secrets.token_bytes(12), 0, 0.0) if to else None
             side.told = None
-            if to is None:
-                side.address, side.is_proven = (local, side.port()), False
-            self._local = local
-        self._tend()
+            if _is_loopback(self._local):
+                side.address, side.is_proven, side.probe = (self._local, side.port()), False, None
+            else:
+                side.probe = side.probe or _Probe()
+                side.probe.restart(self._reflectors, time.monotonic())
+        self._look, self._look_at = None, max(self._look_at, time.monotonic() + 1.0)
+        self._handle_addresses()
 
     def _tend_address(self, side: _Side, now: float) -> None:
-        if side.probe is None or side.probe[3] > now:
+        probe = side.probe
+        if probe is None:
             return
-        to, transaction, asked, _ = side.probe
-        if asked == _PROBES_MAX:
+        if probe.fallback_at <= now:
             side.address = side.told or side.address or (self._local, side.port())
-            side.probe, side.trusted = None, to if side.told else None
-            return
-        side.probe = (to, transaction, asked + 1, now + _PROBE_AGAIN_AFTER)
-        side.transport.sendto(b"\0\1\0\0\x21\x12\xa4\x42" + transaction, to)
+        to = probe.poll(self._reflectors, side.trusted, now)
+        if to is not None:
+            side.transport.sendto(b"\0\1\0\0\x21\x12\xa4\x42" + probe.transaction, to)
 
     def _hear_address(self, side: _Side, sender: Address, data: bytes) -> bool:
-        if side.probe is None or sender != side.probe[0]:
+        if side.probe is None or sender not in side.probe.asked:
             return False
-        address = _read_stun(data, side.probe[1])
+        address = _read_stun(data, side.probe.transaction)
         if address is None:
             # The original answers with a text. It may be forged, so an answer by STUN may follow.
             text = _read_text(data)
-            side.told = side.told if side.is_proven else text or side.told
+            if text is not None and not (side.is_proven or side.told):
+                side.told, side.trusted = text, sender
+                self._tend()
             return text is not None
         side.address, side.is_proven = address, True
         side.trusted, side.probe = sender, None
@@ -893,12 +1611,16 @@ class Chain:
     def _ask(self, now: float) -> None:
         """Do what is due with the service."""
         tail, head = self._sides[TAIL], self._sides[HEAD]
-        if (tail.partner is None or head.partner is None) and self._look_at <= now:
+        is_waiting = tail.partner is None or head.partner is None
+        if is_waiting and self._look is None and self._look_at <= now:
             self._look_at = now + _LOOK_EVERY * random.uniform(1.0, 1.33)
             self._look = asyncio.ensure_future(self._look_around())
         self._miss_answer(now)
         if tail.address is None or head.address is None:
             return
+        is_corrected = self._is_address_refused and self._announced != (tail.address, head.address)
+        if is_corrected and tail.is_proven and head.is_proven:
+            self._line.attempts, self._line.not_before = 0, 0.0
         if self._talk.is_spoken:
             self._converse((tail.address, head.address), now)
         else:
@@ -907,6 +1629,8 @@ class Chain:
     def _connect(self, addresses: Tuple[Address, Address], now: float) -> None:
         """Call the chain server. Its original takes the first message for its own CONNECT."""
         self._announced, self._answers, self._is_head_told = addresses, 0, False
+        self._is_confirmed = all(side.is_proven for side in self._sides.values())
+        self._is_address_refused = False
         sockets = f'"head":"{_text(addresses[1])}","tail":"{_text(addresses[0])}"'
         legacy = f'{{"msg":"CONNECT",{sockets}}}'.encode()
         words = legacy if self._is_legacy else self._talk.connect(sockets)
@@ -919,33 +1643,36 @@ class Chain:
         """Say something to the service, and hear it until it hangs up."""
         writer, why, text = None, None, b""
         try:
-            way, at, host = await _reach(to, self._family, self._last)
-            line.asked_at = time.monotonic()
-            self._reached(line, at)
-            reader, writer = await _open(way, host, self._tls)
+            if part is None and not self._is_legacy:
+                winner = await _Race(self, words).run()
+                assert winner.streams is not None
+                (reader, writer), at, text = winner.streams, winner.at, winner.received
+                line.asked_at = winner.since
+            else:
+                way, at, host = await _reach(to, self._family, self._last)
+                line.asked_at = time.monotonic()
+                reader, writer = await _open(way, host, self._tls)
+                # All in one write and nothing behind it: the original reads once.
+                writer.write(words)
             line.writer = writer
-            # All in one write and nothing behind it: the original reads once.
-            writer.write(words)
+            self._reached(line, at)
             while len(text) < 65536:
-                data = await reader.read(4096)
-                if not data:
-                    break
-                text += data
                 while (end := self._end_of_message(line)) in text:
                     answer, _, text = text.partition(end)
                     self._said(line, answer + end, part)
                     await asyncio.sleep(0)  # the call may be over
-                if self._talk.stage == "reached" and text.strip()[:1] not in (b"", b"{"):
-                    self._hear_stranger()
-        except ssl.SSLError as error:
-            if writer is None and line.task is asyncio.current_task():
-                self._give_up(_explain(host, error))
-                self._tend()
+                data = await reader.read(4096)
+                if not data:
+                    break
+                text += data
+        except _HandshakeFailed as failure:
+            line.not_before = max(line.not_before, time.monotonic() + failure.after)
+            self._service_is(str(failure))
         except (OSError, asyncio.TimeoutError) as error:
-            why = None if line.asked_at else f"{to[0][0]}:{to[0][1]}: {error or 'no answer'}"
+            why = None if line.asked_at else f"{_text(to[0])}: {_reason(error)}"
         finally:
             if writer is not None:
-                writer.close()
+                _disconnect(writer)
         if line.task is asyncio.current_task():
             line.task = None
             self._ended(line, why)
@@ -957,10 +1684,9 @@ class Chain:
 
     def _reached(self, line: _Line, at: Address) -> None:
         if line is self._line:
-            self._last = at
+            self._last, self._is_route_doubted = at, False
         if line is self._line and not self._is_legacy:
-            self._talk.stage, self._talk.answer_by = "reached", time.monotonic() + _HELLO_MAX
-            self._tend()
+            self._talk.stage = "reached"
         else:
             self._service_is(None)
 
@@ -970,12 +1696,10 @@ class Chain:
             if why:
                 self._service_is(f"{why}; the URL names the repair server by ?dis=HOST:PORT")
             return
-        stage, self._talk.stage, self._talk.answer_by = self._talk.stage, "", 0.0
-        port = "the URL names the port of -chain-addr, usually 8081"
+        self._talk.stage, self._talk.answer_by = "", 0.0
         if why:
-            self._service_is(f"{why}; see that the service runs there: {port}")
-        elif stage == "reached":
-            self._service_is(f"{_text(self._chain)} hangs up without a word: {port}")
+            self._service_is(f"{why}; see that the service runs there: {_PORT_HINT}")
+            self._doubt_route()
         # The first node of a chain has no neighbour at its tail; a legacy CONNECT asks for none.
         tail = self._sides[TAIL]
         if self._is_head_told and not (self._talk.is_spoken or tail.partner or tail.lost):
@@ -988,23 +1712,20 @@ class Chain:
         self._service_is(trouble)
 
     def _refuse(self, why: Refused) -> None:
+        self._drop_queued()
         self._tell(why)
         self._part()
 
     def _hear_stranger(self) -> None:
-        port = "the URL names the port of -chain-addr, usually 8081"
-        self._give_up(f"{_text(self._chain)} answers, and is no chain server: {port}")
+        self._give_up(f"{_text(self._chain)} answers, and is no chain server: {_PORT_HINT}")
 
     def _said(self, line: _Line, text: bytes, part: Optional[str]) -> None:
         """Take a message of the service, unless it came over a call that is over."""
         is_old = part is None and line is not self._line
         if is_old or line.task is not asyncio.current_task() or self._is_left:
             return
-        try:
-            words = json.loads(text)
-            msg = words.get("msg")
-        except (ValueError, AttributeError, RecursionError):
-            words, msg = {}, None
+        words = _parse_message(text)
+        msg = words.get("msg")
         try:
             if part is not None:
                 self._told_by_reconnect(self._sides[part], words)
@@ -1022,7 +1743,11 @@ class Chain:
     def _meet(self, side: _Side, peer: Peer) -> bool:
         """Link a side with the partner that the service named, if datagrams may go there."""
         own = self._announced
-        if own is None or peer.address in own or not _is_fit(peer.address, own[1]):
+        if own is None or peer.address in own:
+            return False
+        side.is_end = False
+        if not _is_fit(peer.address, own[1]):
+            self._report_unreachable(side, peer)
             return False
         partner = side.partner
         if partner is not None and partner.peer.address == peer.address and (
@@ -1030,8 +1755,13 @@ class Chain:
         ):
             partner.peer = peer
         else:
+            try:
+                partner = _Partner(peer, self._key, time.monotonic())
+            except ValueError as error:
+                self._report_unreachable(side, peer, str(error))
+                return False
             self._lose(side, "the service named another neighbour")
-            side.partner, side.lost = _Partner(peer, self._key, time.monotonic()), None
+            side.partner, side.lost = partner, None
         return True
 
     # --- the legacy protocol: a call is one question ------------------------------------------
@@ -1086,36 +1816,31 @@ class Chain:
 
     # --- protocol 2: a call stays, and the service says what each side is ---------------------
 
+    def _handle_hello(self, instance: Address, hello: Dict[str, Any]) -> None:
+        """Learn the service's addresses, even from an instance that goes on to refuse the node."""
+        talk = self._talk
+        talk.is_spoken = True
+        talk.servers = _usable(_servers(hello), instance) or talk.servers
+        named = _servers(hello, "udp")
+        # An instance behind a 1:1 NAT only knows its private address.
+        learned = [(instance[0], port) for _, port in named] + _usable(named, instance)
+        talk.reflectors = list(dict.fromkeys(learned + talk.reflectors))[:_ADDRESSES_MAX]
+        if not self._is_left:
+            self._refresh_names()
+            self._handle_addresses()
+
     def _greeted(self, words: Dict[str, Any]) -> None:
         talk = self._talk
         talk.is_spoken, talk.stage = True, "greeted"
         talk.answer_by = time.monotonic() + _WELCOME_MAX
         talk.ping_every = max(1.0, _seconds(words, "ping"))
-        talk.servers = _servers(words) or talk.servers
         for side in self._sides.values():
             side.line.reset()
 
     def _miss_answer(self, now: float) -> None:
-        """Leave an instance that owes a word, or take the service for an original."""
-        talk, at = self._talk, _text(self._chain)
-        if not talk.answer_by or now < talk.answer_by:
-            return
-        talk.answer_by = 0.0
-        if talk.is_spoken:
-            self._give_up(f"{at} does not answer; another instance may")
-        elif self._tls:
-            self._give_up(
-                f"{at} does not answer in TLS: it is too busy, or has no certificate for clients "
-                "(--client-tls-cert)"
-            )
-        elif self._name:
-            self._give_up(
-                f"{at} does not say HELLO: it is too busy, or too old to know chains by name; then "
-                f"leave /{self._name} out of the URL"
-            )
-        else:
-            talk.stage = ""
-            self._service_is(None)
+        """Leave an instance that owes a word."""
+        if self._talk.answer_by and self._talk.answer_by <= now:
+            self._give_up(f"{_text(self._chain)} does not answer; another instance may")
 
     def _obey(self, msg: Any, words: Dict[str, Any]) -> None:
         now, talk = time.monotonic(), self._talk
@@ -1124,12 +1849,17 @@ class Chain:
                 self._leave_id = int(words["id"]).to_bytes(16, "big")
             talk.stage = ""
         elif msg == "MOVE":
-            talk.servers = _servers(words) or talk.servers
+            talk.servers = _usable(_servers(words), self._last or self._chain) or talk.servers
             talk.move_at = now + _seconds(words, "within") * random.random()
         elif msg == "ERROR":
             self._refused(words, now)
         elif msg in ("CONNECT", "NONE"):
-            self._side_is(self._sides[words["part"]], int(words["link"]), _read_peer(words), now)
+            side, link = self._sides[words["part"]], int(words["link"])
+            self._side_is(side, link, _read_peer(words), now)
+            if msg == "NONE" and side.link == link:
+                side.is_end = words.get("why") in ("first", "tip")
+                if side.is_end:
+                    side.gap_until, side.unreachable = 0.0, None
         elif msg == "SUSPECT":
             side = self._sides[words["part"]]
             if side.link == words["link"] and side.partner is not None:
@@ -1140,6 +1870,7 @@ class Chain:
     def _welcome(self, id: str, now: float) -> None:
         talk = self._talk
         talk.stage, talk.was_welcome, talk.ping_at = "welcome", True, now + talk.ping_every
+        talk.slowness = 1.0
         if talk.before is not None:
             talk.before.reset()
             talk.before = None
@@ -1169,13 +1900,34 @@ class Chain:
 
     def _refused(self, words: Dict[str, Any], now: float) -> None:
         why = Refused(*(_printable(words, key) for key in ("code", "field", "text")))
-        # A node whose own address has changed finds that out, and asks with the new one.
-        if words["retry"] or (why.code == "BAD_ADDRESS" and self._talk.was_welcome):
-            self._give_up(f"{why.text} ({why.code})")
+        is_temporary, hint = why.code == "TAKEN_OVER" and self._recover_seq(why.text), ""
+        if why.code == "BAD_ADDRESS":
+            # A node whose own address has changed finds that out, and asks with the new one.
+            is_temporary = self._talk.was_welcome or not self._is_confirmed
+            self._is_address_refused = True
+            if not self._is_confirmed:
+                hint = "; no STUN server has answered yet: UDP may be blocked, or name one by ?udp="
+        if words["retry"] or is_temporary:
+            self._give_up(f"{why.text}{hint} ({why.code})")
             until = now + _seconds(words, "after") * random.uniform(1.0, 2.0)
             self._line.not_before = max(self._line.not_before, until)
         else:
             self._refuse(why)
+
+    def _recover_seq(self, text: str) -> bool:
+        """Return whether to retry after TAKEN_OVER, and raise `seq` as far as that needs."""
+        talk, named = self._talk, re.search(r"\b[0-9]{1,19}\b", text)
+        if named is None or talk.stage == "welcome":
+            return False
+        highest = int(named[0])
+        if highest == talk.seq and talk.copies > 1:
+            return True  # another of our attempts was accepted, and its WELCOME did not arrive
+        if talk.was_welcome or talk.seq_jumps >= _SEQ_JUMPS_MAX:
+            return False
+        # The clock was set back. The margin keeps a program that still runs with this secret from
+        # winning it back by its next reconnect.
+        talk.seq, talk.seq_jumps = max(talk.seq, highest) + 1000, talk.seq_jumps + 1
+        return True
 
     def _converse(self, addresses: Tuple[Address, Address], now: float) -> None:
         """Keep the session up, and say what the service has to know."""
@@ -1215,28 +1967,76 @@ _PLAIN = _CHAIN_SIGNS + " +/="
 
 def _read_url(url: str) -> Tuple[Tuple[Address, Address, Address], str, str]:
     """Return the three servers, the name of the chain, and the scheme."""
-    usage = f"{url!r} is no address of a service; write it like emnet://chain.example"
-    parts = urlsplit(url if "://" in url else f"emnet://{url}")
     try:
-        options = parse_qs(parts.query, strict_parsing=True) if parts.query else {}
-        port = 8081 if parts.port is None else parts.port
-        name, is_legacy = parts.path[1:], parts.scheme == "emnet+seed"
-        is_known = parts.scheme in ("emnet", "emnets", "emnet+seed")
-        if not is_known or not port or set(options) - {"dis", "udp"}:
-            raise ValueError(usage)
-        if (is_legacy and name) or not set(name) <= set(_CHAIN_SIGNS) or len(name) > 64:
-            raise ValueError(usage)
-        if not str(parts.hostname or "").encode("idna"):
-            raise ValueError(usage)
-
-        def other(name: str, usual: int) -> Address:
-            at = urlsplit("//" + options.get(name, [""])[0])
-            return at.hostname or str(parts.hostname), at.port or usual
-
-        servers = (str(parts.hostname), port), other("dis", port - 1), other("udp", 3478)
-        return servers, name, parts.scheme
+        return _parse_url(re.sub("[\t\r\n]", "", url.strip()))
     except ValueError as error:
-        raise ValueError(usage) from error
+        # The URL is not quoted: it may hold a token.
+        usage = "write it like emnet://chain.example"
+        raise ValueError(f"the URL is no address of a service: it {error}; {usage}") from None
+
+
+def _parse_url(url: str) -> Tuple[Tuple[Address, Address, Address], str, str]:
+    scheme, rest = url.split("://", 1) if "://" in url else ("emnet", url)
+    scheme = scheme.lower()
+    if scheme not in ("emnet", "emnets", "emnet+seed"):
+        raise ValueError("does not begin with emnet://")
+    rest, _, fragment = rest.removeprefix("@").partition("#")
+    if "@" in rest:
+        raise ValueError("has user info before an @ (pass a token as `token`)")
+    if fragment:
+        raise ValueError("has a fragment after a #")
+    rest, _, query = rest.partition("?")
+    authority, _, name = rest.partition("/")
+    if not set(name) <= set(_CHAIN_SIGNS) or len(name) > 64:
+        raise ValueError("has a chain name that is not up to 64 letters, digits, dots and dashes")
+    if name and scheme == "emnet+seed":
+        raise ValueError("names a chain, and the legacy protocol has only one")
+    host, port = _parse_host_port(authority, ("", 8081))
+    if not port:
+        raise ValueError("has port 0")
+    defaults = {"dis": (host, port - 1), "udp": (host, 3478)}
+    given: Dict[str, Address] = {}
+    for option in filter(None, query.split("&")):
+        key, equals, value = option.partition("=")
+        key = unquote(key)
+        if not equals or key not in defaults:
+            raise ValueError("has an option that is neither dis= nor udp=")
+        value = value if "[" in value else unquote(value)  # in brackets, % begins a zone
+        at = _parse_host_port(value.removesuffix("/"), defaults[key])
+        if value and given.setdefault(key, at) != at:
+            raise ValueError(f"has the option {key}= twice")
+    servers = {**defaults, **given}
+    return ((host, port), servers["dis"], servers["udp"]), name, scheme
+
+
+def _parse_host_port(text: str, default: Address) -> Address:
+    if "[" not in text and text.count(":") > 1:
+        raise ValueError("has an IPv6 address without brackets")
+    match = re.fullmatch(r"(?:\[([\w.:%-]*)\]|((?:[\w.%-]|[^\0-\x7f\s])*))(?::(.*))?", text)
+    host = (match[1] or match[2] or default[0]) if match else ""
+    try:
+        is_host = bool(host.encode("idna"))
+    except UnicodeError:
+        is_host = False
+    if match is None or not is_host:
+        raise ValueError("names no host")
+    port = match[3] or str(default[1])
+    if not re.fullmatch(r"\+?[0-9]{1,20}", port) or int(port) > 65535:
+        raise ValueError("has a port that is not a number up to 65535")
+    name, percent, zone = host.partition("%")
+    return name.lower() + percent + zone, int(port)
+
+
+def _trim(text: str) -> str:
+    """Remove what editors put around a value: a byte order mark and whitespace."""
+    return text.strip().lstrip("\ufeff").strip()
+
+
+def _read_file(path: str) -> str:
+    with open(path, "rb") as file:
+        data = file.read()
+    is_utf16 = data[:2] in (b"\xff\xfe", b"\xfe\xff")  # what `>` writes in Windows PowerShell
+    return _trim(data.decode("utf-16" if is_utf16 else "utf-8", errors="replace"))
 
 
 def _card(secret_file: Optional[str], card: Dict[str, str]) -> str:
@@ -1256,8 +2056,9 @@ def _card(secret_file: Optional[str], card: Dict[str, str]) -> str:
 def _secret_in(path: str) -> str:
     """Read the secret in a file; make one if there is none, or a power cut has left an empty one."""
     try:
-        with open(path, encoding="ascii") as file:
-            secret = file.read().strip()
+        secret = _read_file(path)
+        if not secret.isascii():
+            raise ValueError(f"{path} holds no secret: expected 22 to 64 characters of base64url")
         if secret:
             return secret
     except FileNotFoundError:
@@ -1290,9 +2091,34 @@ def _seconds(words: Dict[str, Any], key: str) -> float:
     return min(seconds, _TIME_MAX) if seconds > 0 else 0.0  # what is no number is not above 0
 
 
-def _servers(words: Dict[str, Any]) -> List[Address]:
-    found = (str(text).rpartition(":") for text in (words.get("servers") or [])[:8])
-    return [(host.strip("[]"), int(port)) for host, _, port in found if host and port.isdecimal()]
+def _parse_message(text: bytes) -> Dict[str, Any]:
+    """Return a JSON object; an empty one for anything else."""
+    try:
+        message = json.loads(text)
+    except (ValueError, RecursionError):
+        return {}
+    return message if isinstance(message, dict) else {}
+
+
+def _servers(words: Dict[str, Any], key: str = "servers") -> List[Address]:
+    entries, found = words.get(key), []
+    for entry in entries[:8] if isinstance(entries, list) else []:
+        with contextlib.suppress(ValueError):
+            found.append(_parse_host_port(str(entry), ("", 0)))
+    return [at for at in found if at[1]]
+
+
+def _usable(learned: List[Address], instance: Address) -> List[Address]:
+    """Leave out addresses that name no single host, and the loopback of another host."""
+    def is_usable(host: str) -> bool:
+        try:
+            ip = ipaddress.ip_address(host)
+        except ValueError:
+            return True
+        is_foreign = ip.is_loopback and not _is_loopback(instance[0])
+        return not (ip.is_multicast or ip.is_unspecified or is_foreign)
+
+    return [at for at in learned if is_usable(at[0])]
 
 
 def _read_peer(words: Dict[str, Any]) -> Optional[Peer]:
@@ -1330,20 +2156,87 @@ def _read_text(text: bytes) -> Optional[Address]:
         return None
 
 
+#: The comprehension-required attributes of RFC 8489, and those that RFC 3489 servers send.
+_STUN_ATTRIBUTES = {1, 2, 4, 5, 6, 8, 9, 0xA, 0xB, 0x14, 0x15, 0x1C, 0x1D, 0x1E, 0x20}
+
+
 def _read_stun(data: bytes, transaction: bytes) -> Optional[Address]:
     """Read the answer to a Binding request (RFC 8489, 14.2)."""
     if data[:2] != b"\1\1" or data[4:20] != b"\x21\x12\xa4\x42" + transaction:
         return None
     rest = data[20:]
-    while len(rest) >= 4:
+    if int.from_bytes(data[2:4], "big") != len(rest) or len(rest) % 4:
+        return None
+    attributes: Dict[int, bytes] = {}
+    while rest:
         kind, size = struct.unpack_from(">HH", rest)
         value, rest = rest[4 : 4 + size], rest[4 + (size + 3) // 4 * 4 :]
-        if kind in (0x20, 1) and len(value) in (8, 20):
-            mask = data[4:20] if kind == 0x20 else bytes(16)
-            port = struct.unpack(">H", bytes(a ^ b for a, b in zip(value[2:4], mask)))[0]
-            ip = ipaddress.ip_address(bytes(a ^ b for a, b in zip(value[4:], mask)))
-            return _canonical((str(ip), port))
-    return None
+        if len(value) != size or (kind < 0x8000 and kind not in _STUN_ATTRIBUTES):
+            return None
+        attributes.setdefault(kind, value)
+    # XOR-MAPPED-ADDRESS wins, because some routers rewrite a plain MAPPED-ADDRESS.
+    mask = data[4:20] if 0x20 in attributes else bytes(16)
+    value = attributes.get(0x20, attributes.get(1, b""))
+    if (value[1:2], len(value)) not in ((b"\1", 8), (b"\2", 20)):
+        return None
+    port = struct.unpack(">H", bytes(a ^ b for a, b in zip(value[2:4], mask)))[0]
+    ip = ipaddress.ip_address(bytes(a ^ b for a, b in zip(value[4:], mask)))
+    return _canonical((str(ip), port))
+
+
+def _is_loopback(ip: str) -> bool:
+    return ipaddress.ip_address(ip).is_loopback
+
+
+def _is_private(ip: str) -> bool:
+    """Judge as the service does; `ipaddress` has other ranges, which vary between versions."""
+    ranges = "10.0.0.0/8 172.16.0.0/12 192.168.0.0/16 100.64.0.0/10 169.254.0.0/16 fc00::/7 fe80::/9"
+    return any(ipaddress.ip_address(ip) in ipaddress.ip_network(it) for it in ranges.split())
+
+
+def _unreachable_cause(peer: str, own: str, local: str) -> str:
+    """Guess why a neighbour does not answer, from its IP and our announced and local ones."""
+    if _is_loopback(peer) != _is_loopback(own):
+        who = "it" if _is_loopback(peer) else "this node"
+        return f"{who} joined by a loopback address; join by one that other hosts can reach"
+    if (":" in peer) != (":" in own):
+        return f"it uses another address family ({'IPv6' if ':' in peer else 'IPv4'})"
+    if _is_private(peer) != _is_private(own):
+        who = "it" if _is_private(peer) else "this node"
+        return f"{who} has a private address, which is only reachable within its own network"
+    if peer == own != local:
+        return "it is behind the same NAT, which may not support hairpinning"
+    return "it has stopped, or a NAT or firewall blocks UDP between the two nodes"
+
+
+def _local_address(family: int, to: Address) -> str:
+    """Return our address on the route to another one. No packet is sent."""
+    with socket.socket(family, socket.SOCK_DGRAM) as udp:
+        udp.connect(to)
+        return _canonical(udp.getsockname())[0]
+
+
+def _reason(error: Exception) -> str:
+    """Describe a failed connect alike for all instances, so that retries do not repeat an event."""
+    if isinstance(error, OSError) and error.errno and "Connect call failed" in str(error):
+        return os.strerror(error.errno)
+    return str(error) or "no answer"
+
+
+async def _wait_for_event(event: asyncio.Event, seconds: float) -> None:
+    """Wait, and set the event on timeout. Before 3.12, `wait_for` can swallow a cancellation."""
+    timer = asyncio.get_running_loop().call_later(min(seconds, _TIME_MAX), event.set)
+    try:
+        await event.wait()
+    finally:
+        timer.cancel()
+
+
+def _disconnect(writer: asyncio.StreamWriter) -> None:
+    """Close without waiting for a TLS close_notify, which a frozen instance never sends."""
+    if not writer.is_closing():
+        writer.close()
+        writer.transport.abort()
 
 
 def _is_fit(peer: Address, own: Address) -> bool:
@@ -1355,12 +2248,20 @@ def _is_fit(peer: Address, own: Address) -> bool:
 
 async def _resolve(at: Address) -> List[Tuple[int, Address]]:
     loop = asyncio.get_running_loop()
-    found = await asyncio.wait_for(loop.getaddrinfo(*at, type=socket.SOCK_STREAM), 5.0)
+    found = await loop.getaddrinfo(*at, type=socket.SOCK_STREAM)
     return [(int(family), (str(address[0]), int(address[1]))) for family, _, _, _, address in found]
 
 
 def _trust(ca: Optional[str]) -> ssl.SSLContext:
-    trust = ssl.create_default_context(cafile=ca)
+    pem = "\n".join(map(_trim, _read_file(ca).splitlines())) if ca else ""
+    if "-----BEGIN CERTIFICATE-----" in pem and "BEGIN TRUSTED" not in pem:
+        trust = ssl.create_default_context(cadata=pem.encode("ascii", "replace").decode())
+    else:
+        trust = ssl.create_default_context(cafile=ca)
+    if ca:
+        # Python 3.13 turned this on. It rejects a CA made by plain `openssl req -x509`, which has
+        # no key usage, although the user chose to trust it.
+        trust.verify_flags &= ~ssl.VERIFY_X509_STRICT
     trust.minimum_version = ssl.TLSVersion.TLSv1_3
     return trust
 

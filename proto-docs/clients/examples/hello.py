@@ -11,5 +11,9 @@ async def main(url):
                 print(f"{event.part}: {event.why}", flush=True)
             elif isinstance(event, emnetchain.Broadcast):
                 print(emnetchain.plain(event.data), flush=True)
+            elif isinstance(event, emnetchain.Status) and event.trouble:
+                print(event.trouble, file=sys.stderr)
+            elif isinstance(event, emnetchain.Refused):
+                return f"refused: {event.text} {event.code}"
 
-asyncio.run(main(sys.argv[1]))
+sys.exit(asyncio.run(main(sys.argv[1])))
