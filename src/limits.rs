@@ -175,3 +175,7 @@ pub const VIEW_ITEMS_MAX: usize = 1000;
 /// A message between two neighbours, in bytes. With its head it fits into the smallest packet that
 /// every IPv6 link carries, so no router cuts or drops it.
 pub const LINK_MESSAGE_BYTES_MAX: usize = 1200;
+
+/// The time that a message waits for a neighbour while there is none: longer than the service takes
+/// to close any gap.
+pub(crate) const LINK_DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);

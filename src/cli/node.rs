@@ -2,9 +2,11 @@
 //! sends a token round that measures it. It uses nothing but [`crate::client`], as any program can.
 
 use std::{
+    cell::Cell,
     io::{self, BufRead, IsTerminal as _, Read as _},
     net::IpAddr,
     path::PathBuf,
+    pin::pin,
     time::{Duration, Instant},
 };
 
@@ -12,12 +14,15 @@ use clap::ArgMatches;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use super::{call, failure::Failure, line};
+use super::{failure::Failure, line};
 use crate::{
-    client::{Chain, Event, JoinFailed, Neighbour, NodeOptions, Part, Scheme, ServiceUrl, Status},
+    client::{
+        Chain, ChainSender, CloseMode, Event, FlushError, JoinFailed, Neighbour, NodeOptions, Part,
+        Scheme, SendFailed, ServiceUrl, Status, Trouble,
+    },
     clock,
     console::{Exit, Unsaid, complain, say_on},
-    limits::LINK_MESSAGE_BYTES_MAX,
+    limits::{LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX},
     plain::{escaped, plain},
     platform::signals,
 };
@@ -29,15 +34,21 @@ const ROUND_MAX: Duration = Duration::from_secs(5);
 /// Links that a token passes at most: the node that waits for it may be gone.
 const HOPS_MAX: u32 = 10_000;
 
+/// The time to flush after a signal.
+const STOP_LINGER: Duration = Duration::from_secs(2);
+
 /// Clears the living line and returns to its begin.
 const CLEAR: &str = "\r\x1b[K";
 
 /// Runs a node until a signal stops it, or its standard input ends.
 pub(super) fn run(matches: &ArgMatches) -> Exit {
     let url = line::operand(matches).expect("it is refused without");
-    let runtime = match call::runtime() {
+    // The node gets a thread of its own, so that its links survive while standard output blocks.
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let runtime = match runtime {
         Ok(runtime) => runtime,
-        Err(failure) => return failure.tell(),
+        Err(error) => return Failure::system(format!("the node cannot start: {error}")).tell(),
     };
     let exit = runtime.block_on(async {
         let options = match options(matches) {
@@ -50,10 +61,13 @@ pub(super) fn run(matches: &ArgMatches) -> Exit {
                 "all that are on the way to {url} can read the token; emnets:// keeps it secret"
             ));
         }
-        let chain = match Chain::join_with(&url, &options).await {
+        let mut chain = match Chain::join_with(&url, &options).await {
             Ok(chain) => chain,
             Err(error) => return refused(&error),
         };
+        chain.set_backpressure(true);
+        let on_stop =
+            if options.secret_file.is_some() { CloseMode::Detach } else { CloseMode::Leave };
         let screen = Screen {
             name: options.name,
             is_json: line::wants_json(matches),
@@ -63,11 +77,16 @@ pub(super) fn run(matches: &ArgMatches) -> Exit {
         // In containers, many processes have one id.
         let home = getrandom::u32().unwrap_or_else(|_| std::process::id());
         let rounds = line::is_set(matches, "pass").then(|| Rounds::new(home));
-        match attend(chain, &screen, lines, rounds).await {
-            Ok(()) | Err(Mute::Unheard) => Exit::Clean,
+        let exit = match attend(&mut chain, &screen, lines, rounds, on_stop).await {
+            Ok(exit) => exit,
+            Err(Mute::Unheard) => Exit::Clean,
             Err(Mute::Unsaid) => Exit::Disk,
             Err(Mute::Refused) => Exit::Unavailable,
-        }
+        };
+        // After a failed write the node is still running.
+        chain.close(on_stop, STOP_LINGER);
+        while chain.next().await.is_some() {}
+        exit
     });
     // The thread that reads standard input may wait there for ever.
     runtime.shutdown_background();
@@ -133,42 +152,96 @@ fn read_line(input: &mut impl BufRead) -> Option<Vec<u8>> {
     (!line.is_empty()).then_some(line)
 }
 
+/// Prints events and sends lines, both at once, until the node has ended.
 async fn attend(
-    mut chain: Chain,
+    chain: &mut Chain,
     screen: &Screen,
-    mut lines: Option<mpsc::Receiver<String>>,
+    lines: Option<mpsc::Receiver<String>>,
     mut rounds: Option<Rounds>,
-) -> Result<(), Mute> {
-    let mut stop = std::pin::pin!(signals::stopped());
+    on_stop: CloseMode,
+) -> Result<Exit, Mute> {
+    let (reads_input, unsent) = (lines.is_some(), Cell::new(0));
+    let mut input = pin!(send_lines(lines, chain.sender(), &screen.name, &unsent));
+    let mut stop = pin!(signals::stopped());
     let mut second = tokio::time::interval(ROUND_EVERY);
+    let (mut flushed, mut is_stopped) = (None, false);
     loop {
         tokio::select! {
-            () = &mut stop => break,
+            () = &mut stop, if !is_stopped => {
+                is_stopped = true;
+                chain.close(on_stop, STOP_LINGER);
+            }
             event = chain.next() => {
                 let Some(event) = event else { break };
                 match RoundToken::of(&event) {
                     Some((part, token)) => {
-                        welcome(token, part, &chain, screen, rounds.as_mut()).await?;
+                        welcome(token, part, chain, screen, rounds.as_mut()).await?;
                     }
                     None => screen.tell(&event)?,
                 }
             }
-            line = typed_line(&mut lines) => {
-                let Some(line) = line else { break };
-                if let Err(error) = chain.broadcast(format!("{}: {line}", screen.name)).await {
-                    complain(&error.to_string());
-                }
+            result = &mut input, if flushed.is_none() => {
+                flushed = Some(result);
+                chain.close(CloseMode::Leave, LINK_DELIVERY_TIMEOUT);
             }
             _ = second.tick() => {
                 if let Some(rounds) = &mut rounds {
-                    rounds.begin(&chain).await;
+                    rounds.begin(chain).await;
                 }
             }
         }
         screen.live(&chain.status())?;
     }
-    chain.leave().await;
-    if screen.is_living { write("\n") } else { Ok(()) }
+    if screen.is_living {
+        write("\n")?;
+    }
+    let flushed = flushed.unwrap_or(Ok(())).and(chain.flush().await);
+    if let Err(error) = flushed {
+        let deadline = if is_stopped { STOP_LINGER } else { LINK_DELIVERY_TIMEOUT };
+        complain(&describe_loss(error, deadline, &chain.status()));
+    }
+    let has_failed = reads_input && (flushed.is_err() || unsent.get() > 0);
+    Ok(if has_failed { Exit::Unavailable } else { Exit::Clean })
+}
+
+/// Broadcasts all lines and flushes. Without input it never returns.
+async fn send_lines(
+    lines: Option<mpsc::Receiver<String>>,
+    sender: ChainSender,
+    name: &str,
+    unsent: &Cell<u64>,
+) -> Result<(), FlushError> {
+    let Some(mut lines) = lines else { return std::future::pending().await };
+    for number in 1_u64.. {
+        let Some(line) = lines.recv().await else { break };
+        match sender.broadcast(format!("{name}: {line}")).await {
+            Ok(()) => {}
+            Err(SendFailed::Ended) => break,
+            Err(error) => {
+                complain(&format!("line {number} was not delivered: {error}"));
+                unsent.set(unsent.get() + 1);
+            }
+        }
+    }
+    sender.flush().await
+}
+
+fn describe_loss(error: FlushError, deadline: Duration, status: &Status) -> String {
+    let FlushError::Undelivered { tail, head } = error else { return error.to_string() };
+    let lines = match tail.max(head) {
+        1 => "1 line was".to_owned(),
+        count => format!("{count} lines were"),
+    };
+    let cause = match &status.trouble {
+        Some(trouble) => trouble.to_string(),
+        None => format!("{tail} unacknowledged at the tail, {head} at the head"),
+    };
+    format!("{lines} not delivered within {} s: {cause}", deadline.as_secs())
+}
+
+/// Returns whether a trouble concerns a neighbour, and not the service.
+fn is_about_link(trouble: &Trouble) -> bool {
+    [Trouble::UNREACHABLE, Trouble::UNDELIVERED].contains(&trouble.code.as_str())
 }
 
 /// Takes a token that came by one side: it is home, or goes on.
@@ -186,14 +259,6 @@ async fn welcome(
         Some(Visit::Onward) | None => token.pass(chain, came_by).await,
     }
     Ok(())
-}
-
-/// Waits for a line; for ever if none can be typed.
-async fn typed_line(lines: &mut Option<mpsc::Receiver<String>>) -> Option<String> {
-    match lines {
-        Some(lines) => lines.recv().await,
-        None => std::future::pending().await,
-    }
 }
 
 /// The reason why a node ends before its user ends it.
@@ -257,6 +322,7 @@ impl Screen {
             }
             Event::Status(Status { id, trouble, .. }) => {
                 let text = match (id, trouble) {
+                    (_, Some(trouble)) if is_about_link(trouble) => format!("* {trouble}"),
                     (_, Some(trouble)) => format!("* no service now; links stay: {trouble}"),
                     (Some(id), None) => format!("* the service knows this node as {id}"),
                     (None, None) => "* the service is reached".to_owned(),
@@ -293,7 +359,8 @@ impl Screen {
             Neighbour::Greeted { peer } => format!("greets {peer}"),
             Neighbour::Missing => "no neighbour yet".to_owned(),
         };
-        let trouble = status.trouble.as_ref().map(|why| format!(" · no service: {why}"));
+        let trouble = status.trouble.as_ref().filter(|trouble| !is_about_link(trouble));
+        let trouble = trouble.map(|why| format!(" · no service: {why}"));
         write(&format!(
             "{CLEAR}{} · tail {} · head {}{}",
             self.name,

@@ -21,6 +21,19 @@ const BACK_OFF: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs
 pub(super) const GOOD_AFTER: Duration = Duration::from_secs(10);
 const AGAIN_WITHIN: Duration = Duration::from_secs(1);
 
+/// Addresses that one connection attempt dials at most.
+pub(super) const ADDRESSES_MAX: usize = 32;
+
+/// The addresses of the service besides the one that accepted a connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Alternatives {
+    #[default]
+    None,
+    /// All have failed before, or lost the race despite a head start.
+    Tried,
+    Untried,
+}
+
 /// One TCP connection to the service, by its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct CallId(pub(super) u64);
@@ -103,6 +116,11 @@ impl Inquiry {
             self.attempts = 0;
             self.not_before = Some(now + AGAIN_WITHIN.mul_f64(chance));
         }
+    }
+
+    /// Allows the next attempt at once, because it will differ from the one that failed.
+    pub(super) fn skip_backoff(&mut self) {
+        (self.attempts, self.not_before) = (self.attempts.saturating_sub(1), None);
     }
 
     /// Makes no call before a time.

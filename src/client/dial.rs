@@ -1,4 +1,4 @@
-//! The way to the service: names, addresses, and one task for each call.
+//! TCP connections to the service: one task for each, which races the addresses of its instances.
 
 use std::{
     io,
@@ -9,30 +9,29 @@ use std::{
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
-    net::{TcpStream, UdpSocket, lookup_host},
+    net::TcpStream,
     sync::mpsc,
     task::JoinSet,
     time::timeout,
 };
 
 use super::{
-    call::CallId,
+    call::{ADDRESSES_MAX, Alternatives, CallId},
     core::Input,
-    mirror::Surroundings,
+    resolver::Resolver,
     trust::Trust,
-    url::{HostPort, ServiceUrl},
+    url::HostPort,
 };
 use crate::{
     limits::JUNK_BYTES_MAX,
     wire::{Decoder, Dialect},
 };
 
-/// The longest wait for a name, and for one instance to accept.
-const NAME_MAX: Duration = Duration::from_secs(5);
+/// The longest wait for one instance to accept.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 
-/// Instances that are tried for one call.
-const INSTANCES_MAX: usize = 8;
+/// All addresses are dialled within this time, however many of them are unreachable.
+const STAGGER_TOTAL: Duration = Duration::from_secs(1);
 
 /// When the next instance is tried beside one that has not accepted yet.
 const NEXT_AFTER: Duration = Duration::from_millis(250);
@@ -41,46 +40,12 @@ const NEXT_AFTER: Duration = Duration::from_millis(250);
 /// it open in the routers on the way.
 const KEEPALIVE: [Duration; 2] = [Duration::from_secs(20), Duration::from_secs(5)];
 
-/// Returns the addresses of a host.
-pub(super) async fn resolve(at: &HostPort) -> io::Result<Vec<SocketAddr>> {
-    let found = timeout(NAME_MAX, lookup_host((at.host.as_str(), at.port))).await;
-    let found: Vec<_> = found.map_err(io::Error::from).flatten()?.collect();
-    if found.is_empty() {
-        return Err(io::Error::new(io::ErrorKind::NotFound, "the name has no address"));
-    }
-    Ok(found)
-}
-
-/// Finds out where we are, for sockets of one family.
-pub(super) async fn look_around(service: &ServiceUrl, is_v4: bool) -> io::Result<Surroundings> {
-    let mut local = None;
-    for address in resolve(&service.chain).await? {
-        if address.is_ipv4() == is_v4 {
-            local = Some(way_to(address).await?);
-            break;
-        }
-    }
-    let local = local.ok_or_else(|| io::Error::other("its addresses are of another family"))?;
-    // Only public addresses need a reflector, and a service needs none.
-    let mut reflectors = resolve(&service.udp).await.unwrap_or_default();
-    reflectors.retain(|address| address.is_ipv4() == is_v4);
-    reflectors.sort();
-    Ok(Surroundings { local, reflectors })
-}
-
-/// Returns our own address on the way to another one. Nothing is sent.
-async fn way_to(address: SocketAddr) -> io::Result<IpAddr> {
-    let any = if address.is_ipv4() { IpAddr::from([0; 4]) } else { IpAddr::from([0; 16]) };
-    let socket = UdpSocket::bind((any, 0)).await?;
-    socket.connect(address).await?;
-    Ok(socket.local_addr()?.ip())
-}
-
 /// The names of a service, and how to choose among its instances.
 pub(super) struct Destination {
     pub(super) to: Vec<HostPort>,
-    /// The instance that was reached before. Something was wrong with it, so it comes last.
-    pub(super) last: Option<SocketAddr>,
+    /// Addresses that have failed us. They come last, in this order.
+    pub(super) tried: Vec<SocketAddr>,
+    pub(super) resolver: Resolver,
     /// The family of the node's own sockets. The service compares them with the address that the
     /// call comes from.
     pub(super) is_v4: bool,
@@ -94,6 +59,9 @@ struct Reached {
     at: SocketAddr,
     /// The name that its certificate has to be for.
     host: String,
+    alternatives: Alternatives,
+    /// Whether the addresses of the node's own family have all failed.
+    is_fallback: bool,
 }
 
 /// Calls the service, and reports what it says until it hangs up.
@@ -105,9 +73,14 @@ pub(super) async fn call(
     reports: mpsc::Sender<Input<'static>>,
 ) {
     let why = match way.reach().await {
-        Ok(Reached { stream, at, host }) => {
+        Ok(Reached { at, is_fallback: true, .. }) => {
+            // The request names sockets of the wrong family, so it is not sent.
+            let _ = reports.send(Input::OnlyFamily { is_v4: at.is_ipv4() }).await;
+            Some(format!("{} only answers over IPv{}", way.to[0], if way.is_v4 { 6 } else { 4 }))
+        }
+        Ok(Reached { stream, at, host, alternatives, .. }) => {
             // Without a receiver the node is gone, and this task with it.
-            let _ = reports.send(Input::Reached { call, at }).await;
+            let _ = reports.send(Input::Reached { call, at, alternatives }).await;
             // A call that breaks is made again, as one that ends by itself.
             match way.trust {
                 None => _ = converse(stream, call, words, more, &reports).await,
@@ -127,59 +100,59 @@ pub(super) async fn call(
 }
 
 impl Destination {
-    /// Connects to any instance; the error is that of the last one tried.
+    /// Connects to any instance, in the node's own address family if possible.
     async fn reach(&self) -> io::Result<Reached> {
-        let (instances, mut error) = self.instances().await;
-        let mut instances = instances.into_iter().take(INSTANCES_MAX);
-        let mut tries = JoinSet::new();
-        loop {
-            if let Some((at, host)) = instances.next() {
-                tries.spawn(async move {
-                    let tried = timeout(CONNECT_MAX, TcpStream::connect(at)).await;
-                    tried.map_err(io::Error::from).flatten().map(|stream| Reached {
-                        stream,
-                        at,
-                        host,
-                    })
+        let mut all = self.resolver.resolve_all(&self.to).await?;
+        all.sort();
+        all.dedup_by_key(|(at, _)| *at);
+        // Advertised addresses may be private to the cluster, so those of the URL have priority.
+        // The random order spreads nodes over the instances.
+        all.sort_by_cached_key(|(_, host)| (*host != 0, getrandom::u64().ok()));
+        let (own, other): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|(at, _)| at.is_ipv4() == self.is_v4);
+        if own.is_empty() {
+            return self.race(&other).await;
+        }
+        let error = match self.race(&own).await {
+            Ok(reached) => return Ok(reached),
+            Err(error) => error,
+        };
+        let fallback = self.race(&other).await.map_err(|_| error)?;
+        // Nodes of different families cannot link, so rule out that an outage has just ended.
+        Ok(self.race(&own).await.unwrap_or(Reached { is_fallback: true, ..fallback }))
+    }
+
+    /// Returns the first of staggered connections (RFC 8305), or the last error.
+    async fn race(&self, addresses: &[(SocketAddr, usize)]) -> io::Result<Reached> {
+        let mut addresses = addresses[..addresses.len().min(ADDRESSES_MAX)].to_vec();
+        addresses.sort_by_key(|(at, _)| self.tried.iter().position(|tried| tried == at));
+        let stagger = NEXT_AFTER.min(STAGGER_TOTAL / addresses.len().max(1) as u32);
+        let mut waiting = addresses.iter().copied().enumerate();
+        let (mut attempts, mut error) = (JoinSet::new(), io::ErrorKind::NotFound.into());
+        let (index, stream) = loop {
+            if let Some((index, (at, _))) = waiting.next() {
+                attempts.spawn(async move {
+                    Ok((index, timeout(CONNECT_MAX, TcpStream::connect(at)).await??))
                 });
             }
-            match timeout(NEXT_AFTER, tries.join_next()).await {
+            match timeout(stagger, attempts.join_next()).await {
                 Ok(None) => return Err(error),
-                Ok(Some(Ok(Ok(reached)))) => {
-                    let [idle, interval] = KEEPALIVE;
-                    let keepalive = TcpKeepalive::new().with_time(idle).with_interval(interval);
-                    SockRef::from(&reached.stream).set_tcp_keepalive(&keepalive)?;
-                    return Ok(reached);
-                }
+                Ok(Some(Ok(Ok(connected)))) => break connected,
                 Ok(Some(Ok(Err(failed)))) => error = failed,
                 // It takes long: the next one is tried beside it.
                 Ok(Some(Err(_))) | Err(_) => {}
             }
-        }
-    }
-
-    /// Returns the addresses of all instances, each with the name in its certificate, in an order
-    /// of our own: a crowd spreads over them.
-    async fn instances(&self) -> (Vec<(SocketAddr, String)>, io::Error) {
-        let mut lookups = JoinSet::new();
-        for (number, name) in self.to.iter().cloned().enumerate() {
-            lookups.spawn(async move { resolve(&name).await.map(|found| (number, found)) });
-        }
-        let (mut all, mut error) = (Vec::new(), io::Error::from(io::ErrorKind::NotFound));
-        while let Some(found) = lookups.join_next().await {
-            match found {
-                Ok(Ok((number, found))) => all.extend(found.into_iter().map(|at| (at, number))),
-                Ok(Err(failed)) => error = failed,
-                Err(_) => {}
-            }
-        }
-        if all.iter().any(|(at, _)| at.is_ipv4() == self.is_v4) {
-            all.retain(|(at, _)| at.is_ipv4() == self.is_v4);
-        }
-        all.sort();
-        all.dedup_by_key(|(at, _)| *at);
-        all.sort_by_cached_key(|(at, _)| (self.last == Some(*at), getrandom::u64().ok()));
-        (all.into_iter().map(|(at, number)| (at, self.host(number))).collect(), error)
+        };
+        let [idle, interval] = KEEPALIVE;
+        let keepalive = TcpKeepalive::new().with_time(idle).with_interval(interval);
+        SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+        let alternatives = match addresses.get(index + 1) {
+            Some((next, _)) if !self.tried.contains(next) => Alternatives::Untried,
+            None if index == 0 => Alternatives::None,
+            Some(_) | None => Alternatives::Tried,
+        };
+        let (at, host) = addresses[index];
+        Ok(Reached { stream, at, host: self.host(host), alternatives, is_fallback: false })
     }
 
     /// Returns the name that the certificate of an instance has to be for: the one that led to it.
@@ -199,13 +172,13 @@ async fn converse(
     mut more: mpsc::Receiver<String>,
     reports: &mpsc::Sender<Input<'static>>,
 ) -> io::Result<()> {
-    stream.write_all(words.as_bytes()).await?;
+    send(&mut stream, &words).await?;
     let mut decoder = Decoder::new(Dialect::Seed);
     let (mut buffer, mut junk_bytes) = ([0; 1024], 0);
     while junk_bytes < JUNK_BYTES_MAX {
         let count = tokio::select! {
             Some(words) = more.recv() => {
-                stream.write_all(words.as_bytes()).await?;
+                send(&mut stream, &words).await?;
                 continue;
             }
             count = stream.read(&mut buffer) => count?,
@@ -221,4 +194,37 @@ async fn converse(
         }
     }
     Ok(())
+}
+
+/// Writes and flushes: a TLS stream keeps what the socket did not take at once.
+async fn send(stream: &mut (impl AsyncWrite + Unpin), text: &str) -> io::Result<()> {
+    stream.write_all(text.as_bytes()).await?;
+    stream.flush().await
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{BufWriter, duplex};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn writes_to_a_buffering_stream_are_flushed() {
+        let (near, mut far) = duplex(64);
+        let ((more, later), (reports, _reports)) = (mpsc::channel(1), mpsc::channel(1));
+        tokio::spawn(async move {
+            converse(BufWriter::new(near), CallId(1), "a".into(), later, &reports).await
+        });
+        assert_eq!(timeout(CONNECT_MAX, far.read_u8()).await.unwrap().unwrap(), b'a');
+        more.send("b".into()).await.unwrap();
+        assert_eq!(timeout(CONNECT_MAX, far.read_u8()).await.unwrap().unwrap(), b'b');
+    }
+
+    #[test]
+    fn an_advertised_ip_is_verified_against_the_name_in_the_url() {
+        let to = ["a.test", "192.0.2.1", "b.test"].map(|it| HostPort { host: it.into(), port: 1 });
+        let (to, resolver) = (to.to_vec(), Resolver::default());
+        let way = Destination { to, tried: Vec::new(), resolver, is_v4: true, trust: None };
+        assert_eq!([0, 1, 2].map(|index| way.host(index)), ["a.test", "a.test", "b.test"]);
+    }
 }

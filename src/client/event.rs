@@ -59,15 +59,16 @@ pub struct Status {
     /// The id of this node at the service, such as `n17`. It stays the same as long as the node has
     /// its secret. Without protocol 2 there is none.
     pub id: Option<Arc<str>>,
-    /// Why there is no service for this node now; `None` if there is.
+    /// Why there is no service for this node now, or else why a neighbour is unreachable.
     pub trouble: Option<Arc<Trouble>>,
 }
 
-/// Why there is no service for a node, with the way out.
+/// A problem with the service or a neighbour, with the way out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
     /// The service's word for it, such as `ADDRESS_TAKEN` (the page of protocol 2 has them all).
-    /// It is empty if the service was not reached.
+    /// It is empty if the service was not reached. [`Self::UNREACHABLE`] and
+    /// [`Self::UNDELIVERED`] come from the node itself.
     pub code: String,
     /// The field of the request that is at fault, or nothing.
     pub field: String,
@@ -76,6 +77,17 @@ pub struct Trouble {
 }
 
 impl Trouble {
+    /// The code for a neighbour that was introduced and does not answer. `field` names the side.
+    pub const UNREACHABLE: &str = "UNREACHABLE";
+
+    /// The code for reliable messages that were dropped. `field` names the side. It appears in one
+    /// [`Event::Status`] only; the next one has the lasting state again.
+    pub const UNDELIVERED: &str = "UNDELIVERED";
+
+    pub(super) fn of_side(code: &str, part: Part, text: String) -> Self {
+        Self { code: code.to_owned(), field: part.to_string(), text }
+    }
+
     /// Stands for one that the service has not said itself.
     pub(super) fn new(text: String) -> Self {
         Self { code: String::new(), field: String::new(), text }

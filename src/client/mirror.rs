@@ -4,18 +4,23 @@
 //! with the address as text, so one question does for both. A stranger can forge a text, as it
 //! repeats nothing of the question: it counts only if no question is answered by STUN. Without any
 //! answer the socket is announced with the local address that leads to the service.
+//! Requests go to all reflectors in turn, with backoff, until one answers: a late answer counts.
 
 use std::{
     net::{IpAddr, SocketAddr},
     time::{Duration, Instant},
 };
 
-const AGAIN_AFTER: Duration = Duration::from_millis(250);
-const QUESTIONS_MAX: u32 = 4;
+use super::stun;
 
-const COOKIE: [u8; 4] = [0x21, 0x12, 0xa4, 0x42];
-const MAPPED_ADDRESS: u16 = 1;
-const XOR_MAPPED_ADDRESS: u16 = 0x20;
+/// Between the requests to two reflectors.
+const STAGGER: Duration = Duration::from_millis(150);
+
+/// First and longest pause after a round of requests, before jitter.
+const BACKOFF: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(4)];
+
+/// Wait for STUN before a text answer or the local address is used.
+const FALLBACK_AFTER: Duration = Duration::from_secs(1);
 
 /// The network as the machine sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,29 +36,37 @@ pub(super) struct Surroundings {
 pub(super) struct Mirror {
     port: u16,
     address: Option<SocketAddr>,
-    /// Whether an answer by STUN told the address. No text replaces it then.
-    is_proven: bool,
+    origin: AddressOrigin,
     probe: Option<Probe>,
     /// The reflector that answered last. Another one may see another address, if a router gives
     /// each way its own.
     trusted: Option<SocketAddr>,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum AddressOrigin {
+    Local,
+    Text,
+    /// No text replaces it.
+    Stun,
+}
+
 #[derive(Debug)]
 struct Probe {
-    to: SocketAddr,
+    reflectors: Vec<SocketAddr>,
     /// Nothing else than the answer can repeat it.
     transaction: [u8; 12],
-    /// The address that a text told.
-    told: Option<SocketAddr>,
+    /// The sender of a text answer, and the address in it.
+    text: Option<(SocketAddr, SocketAddr)>,
     local: SocketAddr,
-    asked: u32,
-    again_at: Instant,
+    sent: usize,
+    send_at: Instant,
+    fallback_at: Option<Instant>,
 }
 
 impl Mirror {
     pub(super) fn new(port: u16) -> Self {
-        Self { port, address: None, is_proven: false, probe: None, trusted: None }
+        Self { port, address: None, origin: AddressOrigin::Local, probe: None, trusted: None }
     }
 
     /// Returns the address to announce, once it is known.
@@ -61,54 +74,97 @@ impl Mirror {
         self.address
     }
 
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.origin == AddressOrigin::Stun
+    }
+
+    /// Forgets the address, because the node changes its address family.
+    pub(super) fn reset(&mut self) {
+        *self = Self::new(self.port);
+    }
+
+    /// Keeps the present address, because a link works with it.
+    pub(super) fn stop(&mut self) {
+        self.probe.take_if(|_| self.address.is_some());
+    }
+
     /// Begins to find out the address. `chance` is a random number.
     pub(super) fn look(&mut self, around: &Surroundings, chance: u128, now: Instant) {
         let local = SocketAddr::new(around.local, self.port);
-        let trusted = self.trusted.filter(|trusted| around.reflectors.contains(trusted));
-        self.probe = None;
-        match trusted.or(around.reflectors.first().copied()) {
-            // No router stands between two programs on one machine.
-            Some(to) if !around.local.is_loopback() => {
-                let transaction = *chance.to_be_bytes().first_chunk().expect("16 bytes");
-                let probe = Probe { to, transaction, told: None, local, asked: 0, again_at: now };
-                self.probe = Some(probe);
-            }
-            Some(_) | None => (self.address, self.is_proven) = (Some(local), false),
+        let running = self.probe.take().filter(|probe| probe.local == local);
+        // No router stands between two programs on one machine.
+        if around.local.is_loopback() || around.reflectors.is_empty() {
+            (self.address, self.origin) = (Some(local), AddressOrigin::Local);
+            return;
+        }
+        // A running probe keeps its transaction and its backoff.
+        let probe = self.probe.insert(running.unwrap_or(Probe {
+            reflectors: Vec::new(),
+            transaction: *chance.to_be_bytes().first_chunk().expect("16 bytes"),
+            text: None,
+            local,
+            sent: 0,
+            send_at: now,
+            fallback_at: Some(now + FALLBACK_AFTER),
+        }));
+        let mut reflectors = around.reflectors.clone();
+        reflectors.sort_by_key(|at| (probe.reflectors.contains(at), self.trusted != Some(*at)));
+        if !probe.reflectors.contains(&reflectors[0]) {
+            (probe.reflectors, probe.sent, probe.send_at) = (reflectors, 0, now);
         }
     }
 
-    /// Returns the question to send now, if there is one.
+    /// Returns the request to send now, if there is one.
     pub(super) fn due(&mut self, now: Instant) -> Option<(SocketAddr, Vec<u8>)> {
-        let probe = self.probe.as_mut().filter(|probe| probe.again_at <= now)?;
-        if probe.asked == QUESTIONS_MAX {
-            // What was known before is better than a local address: the reflector may be down.
-            self.trusted = probe.told.and(Some(probe.to));
-            self.address = probe.told.or(self.address).or(Some(probe.local));
-            self.probe = None;
+        let probe = self.probe.as_mut()?;
+        probe.fallback_at.take_if(|at| *at <= now);
+        if probe.fallback_at.is_none() {
+            if let Some((from, address)) = probe.text {
+                self.finish(from, address, AddressOrigin::Text);
+                return None;
+            }
+            // An earlier answer is better than the local address: the reflector may be down.
+            if self.origin == AddressOrigin::Local {
+                self.address = Some(probe.local);
+            }
+        }
+        if now < probe.send_at {
             return None;
         }
-        probe.asked += 1;
-        probe.again_at = now + AGAIN_AFTER;
-        Some((probe.to, [&[0, 1, 0, 0], &COOKIE[..], &probe.transaction].concat()))
+        let count = probe.reflectors.len();
+        let (round, index) = (probe.sent / count, probe.sent % count);
+        // The transaction id is random, so nodes that start together fall out of step.
+        let jitter = 0.5 + f64::from(probe.transaction[round % 12]) / 255.0;
+        let backoff = (BACKOFF[0] * (1 << round.min(8))).min(BACKOFF[1]).mul_f64(jitter);
+        probe.sent += 1;
+        probe.send_at = now + if index + 1 < count { STAGGER } else { backoff };
+        Some((probe.reflectors[index], stun::request(probe.transaction)))
     }
 
     pub(super) fn wake_at(&self) -> Option<Instant> {
-        self.probe.as_ref().map(|probe| probe.again_at)
+        let probe = self.probe.as_ref()?;
+        Some(probe.fallback_at.map_or(probe.send_at, |at| at.min(probe.send_at)))
     }
 
     /// Returns whether a datagram was the answer.
     pub(super) fn hear(&mut self, from: SocketAddr, datagram: &[u8]) -> bool {
-        let Some(probe) = self.probe.as_mut().filter(|probe| probe.to == from) else {
+        let Some(probe) = self.probe.as_mut().filter(|it| it.reflectors.contains(&from)) else {
             return false;
         };
-        if let Some(address) = read_stun(datagram, probe.transaction) {
-            (self.address, self.is_proven) = (Some(address), true);
-            (self.probe, self.trusted) = (None, Some(from));
+        if let Some(address) = stun::parse_response(datagram, probe.transaction) {
+            self.finish(from, address, AddressOrigin::Stun);
             return true;
         }
         let Some(address) = read_text(datagram) else { return false };
-        probe.told = Some(address).filter(|_| !self.is_proven);
+        if self.origin != AddressOrigin::Stun {
+            probe.text.get_or_insert((from, address));
+        }
         true
+    }
+
+    fn finish(&mut self, reflector: SocketAddr, address: SocketAddr, origin: AddressOrigin) {
+        (self.address, self.origin) = (Some(address), origin);
+        (self.probe, self.trusted) = (None, Some(reflector));
     }
 }
 
@@ -118,36 +174,6 @@ fn read_text(datagram: &[u8]) -> Option<SocketAddr> {
     let (ip, port) = text.rsplit_once(':')?;
     let ip: IpAddr = ip.trim_matches(['[', ']']).parse().ok()?;
     Some(SocketAddr::new(ip.to_canonical(), port.parse().ok()?))
-}
-
-/// Reads the success response to our Binding request.
-fn read_stun(datagram: &[u8], transaction: [u8; 12]) -> Option<SocketAddr> {
-    let (header, mut rest) = datagram.split_at_checked(20)?;
-    if header[..2] != [1, 1] || header[4..8] != COOKIE || header[8..] != transaction {
-        return None;
-    }
-    while let Some(([a, b, c, d], behind)) = rest.split_first_chunk() {
-        let (kind, bytes) = (u16::from_be_bytes([*a, *b]), u16::from_be_bytes([*c, *d]).into());
-        let value = behind.get(..bytes)?;
-        match kind {
-            XOR_MAPPED_ADDRESS => return read_address(value, &header[4..]),
-            MAPPED_ADDRESS => return read_address(value, &[0; 16]),
-            _ => rest = behind.get(bytes.next_multiple_of(4)..)?,
-        }
-    }
-    None
-}
-
-/// Reads an address that is hidden by a mask, which begins with the port's (RFC 8489, 14.2).
-fn read_address(value: &[u8], mask: &[u8]) -> Option<SocketAddr> {
-    let ([_, _family, high, low], ip) = value.split_first_chunk()?;
-    let port = u16::from_be_bytes([high ^ mask[0], low ^ mask[1]]);
-    let ip: Vec<u8> = ip.iter().zip(mask).map(|(byte, mask)| byte ^ mask).collect();
-    let ip = match <[u8; 4]>::try_from(&ip[..]) {
-        Ok(v4) => IpAddr::from(v4),
-        Err(_) => IpAddr::from(<[u8; 16]>::try_from(&ip[..]).ok()?),
-    };
-    Some(SocketAddr::new(ip.to_canonical(), port))
 }
 
 #[cfg(test)]
@@ -183,9 +209,7 @@ mod tests {
         assert_eq!(mirror.address(), Some(at("10.0.0.2:9")));
         ask(&mut mirror);
         assert!(mirror.hear(to, b"203.0.113.5:4001"));
-        while let Some(again_at) = mirror.wake_at() {
-            mirror.due(again_at);
-        }
+        mirror.due(clock::now() + FALLBACK_AFTER);
         assert_eq!(mirror.address(), Some(at("203.0.113.5:4001")));
     }
 
@@ -220,9 +244,7 @@ mod tests {
                 assert_eq!((mirror.address(), mirror.wake_at()), (Some(at(public)), None));
                 ask(&mut mirror);
                 assert!(mirror.hear(to, b"198.51.100.1:6"), "while the reflector is down");
-                while let Some(again_at) = mirror.wake_at() {
-                    mirror.due(again_at);
-                }
+                mirror.due(clock::now() + FALLBACK_AFTER);
                 assert_eq!(mirror.address(), Some(at(public)));
             }
         }
@@ -230,33 +252,35 @@ mod tests {
 
     #[test]
     fn without_an_answer_the_last_address_or_the_local_one_counts() {
-        let mut mirror = Mirror::new(9);
         for (known, expected) in
             [(None, "10.0.0.2:9"), (Some(at("203.0.113.5:1")), "203.0.113.5:1")]
         {
-            mirror.address = known;
-            ask(&mut mirror);
-            while let Some(again_at) = mirror.wake_at() {
-                mirror.due(again_at);
+            let mut mirror = Mirror::new(9);
+            if let Some(known) = known {
+                mirror.finish(at("192.0.2.1:3478"), known, AddressOrigin::Stun);
             }
+            ask(&mut mirror);
+            mirror.due(clock::now() + FALLBACK_AFTER);
             assert_eq!(mirror.address(), Some(at(expected)));
         }
     }
 
     #[test]
-    fn no_datagram_that_is_cut_or_bent_panics() {
-        let mut mirror = Mirror::new(9);
-        let (to, question) = ask(&mut mirror);
+    fn every_reflector_is_asked_with_backoff_and_a_late_answer_counts() {
+        let reflectors = ["192.0.2.1:3478", "192.0.2.2:3478", "192.0.2.3:9"].map(at).to_vec();
+        let around = Surroundings { local: [10, 0, 0, 2].into(), reflectors };
+        let (mut mirror, start, mut sent) = (Mirror::new(9), clock::now(), Vec::new());
+        mirror.look(&around, u128::MAX / 3, start);
+        while let Some(now) = mirror.wake_at().filter(|at| *at < start + 30 * FALLBACK_AFTER) {
+            sent.extend(mirror.due(now));
+            mirror.look(&around, 0, now);
+        }
+        assert!(sent.iter().zip(around.reflectors.iter().cycle()).all(|(it, to)| it.0 == *to));
+        assert!((21..45).contains(&sent.len()), "{}", sent.len());
+        assert_eq!((mirror.address(), mirror.is_confirmed()), (Some(at("10.0.0.2:9")), false));
+
         let source = Endpoint { ip: [203, 0, 113, 5].into(), port: 4001 };
-        let reply = answer(&question, source).unwrap();
-        let reply = reply.as_bytes();
-        for end in 0..reply.len() {
-            assert!(!mirror.hear(to, &reply[..end]), "cut at {end}");
-        }
-        for byte in 0..reply.len() {
-            let mut bent = reply.to_vec();
-            bent[byte] = !bent[byte];
-            read_stun(&bent, *question[8..].first_chunk().unwrap());
-        }
+        assert!(mirror.hear(sent[1].0, answer(&sent[1].1, source).unwrap().as_bytes()));
+        assert_eq!((mirror.address(), mirror.is_confirmed()), (Some(at("203.0.113.5:4001")), true));
     }
 }

@@ -32,7 +32,7 @@
 //! instances, any one does.
 //!
 //! With [`NodeOptions::secret_file`] a program that is started again is the same node, and takes
-//! its place again:
+//! its place again, if it crashed or ended with [`Chain::detach`]:
 //!
 //! ```no_run
 //! # async fn join() -> Result<(), Box<dyn std::error::Error>> {
@@ -55,14 +55,14 @@
 //! | [`Event::Up`] | a side has a neighbour that answers; [`PeerInfo`] is all that is known of it |
 //! | [`Event::Down`] | it is gone, and [`Loss`] says why; the next one comes by itself |
 //! | [`Event::Message`], [`Event::Broadcast`] | a message came |
-//! | [`Event::Status`] | the service has taken the node in, or cannot now: see [`Trouble`] |
+//! | [`Event::Status`] | the service has taken the node in, or there is [`Trouble`] |
 //! | [`Event::Refused`] | the service will never take it as it is; the node ends |
 //! | [`Event::Missed`] | the program was too slow for its events |
 //!
 //! # Two protocols
 //!
 //! The node prefers protocol 2 (`proto-docs/protocol-2.md`), by which neighbours have names and the
-//! service explains its errors. If the service says no HELLO within two seconds, it may be the
+//! service explains its errors. If none of its addresses sends HELLO, the service may be the
 //! original EMNetChain, or an older one; then the node speaks the legacy protocol, and everything
 //! else stays as it is. A chain with a name needs protocol 2, and so does `emnets://`, which is
 //! protocol 2 over TLS. `emnet+seed://` asks for nothing but the legacy protocol.
@@ -78,9 +78,13 @@
 //! | [`Chain::broadcast`] | every node of the chain | once, and in the order of its sender |
 //!
 //! The last two are acknowledged from neighbour to neighbour. While there is no neighbour they wait
-//! for one, 15 seconds at most, and no more than 128 of them. For five seconds after a loss the
-//! next message waits for room, so that a usual repair loses none; later the oldest is given up.
-//! One that a neighbour had taken when it crashed is lost if it had not passed it on yet. One to a
+//! for one, 15 seconds at most, and no more than 128 of them. Further ones make the sender wait
+//! while the node joins (15 seconds in all) and for five seconds after a loss, so that a usual
+//! repair loses none. Later the oldest is dropped, which [`Chain::flush`] and
+//! [`Trouble::UNDELIVERED`] report. Flush or leave before `main` returns: the node ends with its
+//! runtime.
+//!
+//! A message is lost if a neighbour acknowledged it and crashed before passing it on. One to a
 //! neighbour alone comes twice if the link to it broke before it was acknowledged, and was made
 //! again.
 //!
@@ -113,41 +117,55 @@ mod mirror;
 mod options;
 mod partner;
 mod proof;
+mod resolver;
+mod route;
+mod sender;
+mod stun;
 mod task;
 mod trust;
+mod udp;
 mod url;
 mod window;
 mod words;
 
 use std::{
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
     path::PathBuf,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use tokio::{
-    net::UdpSocket,
-    sync::{broadcast, mpsc, watch},
-    task::JoinHandle,
+    sync::{Notify, broadcast, mpsc, oneshot, watch},
+    time::timeout,
 };
 
 pub use self::{
+    core::CloseMode,
     event::{Event, Loss, Neighbour, PeerInfo, Status, Trouble},
     options::NodeOptions,
+    sender::{ChainSender, FlushError},
     url::{HostPort, Scheme, ServiceUrl, UrlError},
 };
 pub use crate::ids::Part;
 
 use self::{
     core::Core,
-    task::{Errand, NodeTask},
+    resolver::{Resolver, is_unknown_name},
+    task::{EVENTS_MAX, Errand, NodeShared, NodeTask},
     trust::Trust,
+    udp::LinkSocket,
 };
-use crate::{clock, limits::LINK_MESSAGE_BYTES_MAX};
+use crate::{
+    clock,
+    limits::{LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX},
+};
 
-/// Events that wait for the application; beyond them the oldest are dropped.
-const EVENTS_MAX: usize = 1024;
+/// Wait for DNS to reject a mistyped name. A slower lookup goes on in the node's task.
+const NAME_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Messages that the application may hand over ahead of the links.
 const COMMANDS_MAX: usize = 16;
@@ -155,10 +173,10 @@ const COMMANDS_MAX: usize = 16;
 /// A place in a chain. Dropping it leaves the chain.
 #[derive(Debug)]
 pub struct Chain {
-    commands: mpsc::Sender<Errand>,
+    sender: ChainSender,
     events: broadcast::Receiver<Event>,
     status: watch::Receiver<Status>,
-    task: JoinHandle<()>,
+    close: Option<oneshot::Sender<(CloseMode, Duration)>>,
 }
 
 /// Why a chain cannot be joined. A service that does not answer is no such reason: the node waits
@@ -168,7 +186,7 @@ pub enum JoinFailed {
     /// The URL cannot be read.
     #[error(transparent)]
     Url(#[from] UrlError),
-    /// The host has no address; check the name and the network.
+    /// DNS knows no such host. A temporary DNS failure is retried instead.
     #[error("no address of {host} is known")]
     Name {
         /// The host of the URL.
@@ -247,16 +265,14 @@ impl Chain {
                 return Err(JoinFailed::Trust(text.to_owned()));
             }
         };
-        let found = dial::resolve(&service.chain).await.map_err(|source| {
-            let host = service.chain.host.clone();
-            JoinFailed::Name { host, source }
-        })?;
-        // Neighbours must be reachable from each other, so all prefer IPv4, which most have.
-        let is_v4 = found.iter().any(|address| address.is_ipv4());
-        let any: IpAddr =
-            if is_v4 { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-        let (tail, head) = (UdpSocket::bind((any, 0)).await?, UdpSocket::bind((any, 0)).await?);
-        let ports = [tail.local_addr()?.port(), head.local_addr()?.port()];
+        let resolver = Resolver::default();
+        if let Ok(Err(source)) = timeout(NAME_CHECK_TIMEOUT, resolver.resolve(&service.chain)).await
+            && is_unknown_name(&source)
+        {
+            return Err(JoinFailed::Name { host: service.chain.host.clone(), source });
+        }
+        let (tail, head) = (LinkSocket::bind()?, LinkSocket::bind()?);
+        let ports = [tail.port(), head.port()];
 
         getrandom::u64().map_err(io::Error::from)?;
         let chance = || {
@@ -269,6 +285,14 @@ impl Chain {
         let (commands, taken) = mpsc::channel(COMMANDS_MAX);
         let (told, events) = broadcast::channel(EVENTS_MAX);
         let (changed, status) = watch::channel(Status::default());
+        let (close, closed) = oneshot::channel();
+        let finished = watch::Sender::new(false);
+        let shared = Arc::new(NodeShared {
+            undelivered: Default::default(),
+            finished: finished.subscribe(),
+            backpressure: AtomicBool::new(false),
+            event_read: Notify::new(),
+        });
         let task = NodeTask {
             core,
             service,
@@ -278,18 +302,37 @@ impl Chain {
             commands: taken,
             events: told,
             status: changed,
+            resolver,
+            close: closed,
+            finished,
+            shared: Arc::clone(&shared),
         };
-        Ok(Self { commands, events, status, task: tokio::spawn(task.run()) })
+        tokio::spawn(task.run());
+        Ok(Self { sender: ChainSender { commands, shared }, events, status, close: Some(close) })
     }
 
     /// Waits for the next event; `None` once the node has ended. A future that is dropped loses no
     /// event.
     pub async fn next(&mut self) -> Option<Event> {
-        match self.events.recv().await {
+        let event = self.events.recv().await;
+        self.sender.shared.event_read.notify_one();
+        match event {
             Ok(event) => Some(event),
             Err(broadcast::error::RecvError::Lagged(count)) => Some(Event::Missed { count }),
             Err(broadcast::error::RecvError::Closed) => None,
         }
+    }
+
+    /// Makes senders wait for this node's reader, which otherwise gets [`Event::Missed`] when it is
+    /// 1,024 events behind. The program must then keep reading while it sends: see
+    /// [`Self::sender`]. Neighbours drop a link that accepts nothing for 10 seconds.
+    pub fn set_backpressure(&self, enabled: bool) {
+        self.sender.shared.backpressure.store(enabled, Ordering::Relaxed);
+    }
+
+    /// Returns a handle for sending while [`Self::next`] is awaited.
+    pub fn sender(&self) -> ChainSender {
+        self.sender.clone()
     }
 
     /// Returns both neighbours and the state of the service as they are now.
@@ -308,7 +351,9 @@ impl Chain {
         if !matches!(neighbour, Neighbour::Up { .. }) {
             return Err(SendFailed::NoNeighbour);
         }
-        self.give(message.into(), |bytes| Errand::Send { part, bytes, reliable: false }).await
+        self.sender
+            .submit(message.into(), |bytes| Errand::Send { part, bytes, reliable: false })
+            .await
     }
 
     /// Sends a message to the neighbour on one side, where it arrives once and in order. While 128
@@ -321,7 +366,7 @@ impl Chain {
         part: Part,
         message: impl Into<Vec<u8>>,
     ) -> Result<(), SendFailed> {
-        self.give(message.into(), |bytes| Errand::Send { part, bytes, reliable: true }).await
+        self.sender.send_reliable(part, message).await
     }
 
     /// Sends a message to all other nodes of the chain. While 128 wait on one side, it waits for
@@ -330,25 +375,44 @@ impl Chain {
     /// # Errors
     /// If it is too large.
     pub async fn broadcast(&self, message: impl Into<Vec<u8>>) -> Result<(), SendFailed> {
-        self.give(message.into(), Errand::Broadcast).await
+        self.sender.broadcast(message).await
     }
 
-    /// Leaves the chain, and returns when both neighbours have been told. They are linked with each
-    /// other at once.
+    /// Waits until the neighbours have acknowledged all reliable messages sent so far. A missing
+    /// neighbour is awaited until 15 seconds after the join, or after the loss of the last one.
+    ///
+    /// # Errors
+    /// If messages were dropped since the last flush. A broadcast of a node that is alone in its
+    /// chain has no addressee, and does not count.
+    pub async fn flush(&self) -> Result<(), FlushError> {
+        self.sender.flush().await
+    }
+
+    /// Flushes for at most 15 seconds, leaves the chain, and returns when both neighbours have been
+    /// told. They are linked with each other at once, and the service forgets this node.
     pub async fn leave(self) {
-        drop(self.commands);
-        // The task ends by itself; one that was aborted with its runtime has nothing left to tell.
-        let _ = self.task.await;
+        self.end(CloseMode::Leave).await;
     }
 
-    async fn give(
-        &self,
-        bytes: Vec<u8>,
-        command: impl FnOnce(Vec<u8>) -> Errand,
-    ) -> Result<(), SendFailed> {
-        if bytes.len() > LINK_MESSAGE_BYTES_MAX {
-            return Err(SendFailed::TooLarge(bytes.len()));
+    /// Flushes for at most 15 seconds, and disconnects without leaving: a program that joins with
+    /// the same [`NodeOptions::secret_file`] is this node again. The neighbours close the gap after
+    /// about two seconds.
+    pub async fn detach(self) {
+        self.end(CloseMode::Detach).await;
+    }
+
+    /// Starts to leave or detach, flushing for at most `linger`. [`Self::next`] then returns the
+    /// remaining events and `None`, and [`Self::flush`] reports what was not delivered. Only the
+    /// first call has an effect.
+    pub fn close(&mut self, mode: CloseMode, linger: Duration) {
+        if let Some(close) = self.close.take() {
+            // A refused node has ended already.
+            let _ = close.send((mode, linger));
         }
-        self.commands.send(command(bytes)).await.map_err(|_| SendFailed::Ended)
+    }
+
+    async fn end(mut self, mode: CloseMode) {
+        self.close(mode, LINK_DELIVERY_TIMEOUT);
+        while self.next().await.is_some() {}
     }
 }

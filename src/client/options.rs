@@ -60,7 +60,7 @@ impl NodeOptions {
         for (name, value) in [
             ("secret", &secret[..]),
             ("chain", chain),
-            ("token", &self.token),
+            ("token", trim(&self.token)),
             ("name", &self.name),
             ("key", &key.public),
             ("data", &self.data),
@@ -75,6 +75,11 @@ impl NodeOptions {
     }
 }
 
+/// Removes what editors and shells put around a value: a byte order mark and whitespace.
+pub(super) fn trim(text: &str) -> &str {
+    text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}')
+}
+
 /// Returns 128 random bits.
 fn new_secret() -> io::Result<String> {
     let mut bytes = [0; 16];
@@ -85,7 +90,7 @@ fn new_secret() -> io::Result<String> {
 /// Reads the secret in a file. An empty one is what a power cut leaves of a new one.
 fn secret_in(path: &Path) -> io::Result<String> {
     match fs::read_to_string(path) {
-        Ok(text) if !text.trim().is_empty() => return Ok(text.trim().to_owned()),
+        Ok(text) if !trim(&text).is_empty() => return Ok(trim(&text).to_owned()),
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(_) | Err(_) => {}
     }
@@ -113,6 +118,8 @@ mod tests {
         let first = secret(&options);
         assert_eq!(secret(&options), first);
         assert_ne!(secret(&NodeOptions::default()), first);
+        fs::write(&path, format!("\u{feff} {}\r\n", fs::read_to_string(&path).unwrap())).unwrap();
+        assert_eq!(secret(&options), first);
         fs::write(&path, "\n").unwrap();
         assert_ne!(secret(&options), first);
         let options =
@@ -132,7 +139,8 @@ mod tests {
 
     #[test]
     fn a_token_goes_to_the_service_and_to_no_log() {
-        let options = NodeOptions { token: "open sesame".into(), ..NodeOptions::default() };
+        let options =
+            NodeOptions { token: "\u{feff}open sesame\r\n".into(), ..NodeOptions::default() };
         assert!(options.card("").unwrap().fields.contains(r#","token":"open sesame""#));
         assert!(!format!("{options:?}").contains("sesame"));
     }

@@ -3,6 +3,7 @@
 
 use std::{
     borrow::Cow,
+    net::{IpAddr, SocketAddr},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -26,6 +27,10 @@ const UNANSWERED_MAX: u32 = 5;
 /// datagrams, until each has let one out; and the neighbour may hear of us a little later.
 const GREET_AGAIN_AFTER: Duration = Duration::from_millis(100);
 const UNGREETED_MAX: u32 = 40;
+
+/// Unanswered hellos after which a new neighbour is reported. It is below the limit above, so that
+/// both ends report before either has the service end the link.
+const UNREACHABLE_AFTER: u32 = 30;
 
 /// Behind more hellos in a row without an answer, messages that may be lost are held back until one
 /// comes. If they are more than the neighbour can take, they take the room of the next hello, too.
@@ -106,6 +111,20 @@ impl Partner {
             said_at: now,
             hello_at: now,
         }
+    }
+
+    /// Returns whether a datagram has the neighbour's source address. `own` is our announced one.
+    pub(super) fn is_source(&self, from: SocketAddr, own: Option<IpAddr>) -> bool {
+        let named = self.peer.socket;
+        // Within a host the kernel uses the destination address as the source. That shows when one
+        // node has joined by loopback, and the other by the host's network address.
+        let is_same_host =
+            own == Some(from.ip()) && from.ip().is_loopback() != named.ip().is_loopback();
+        from == named || (is_same_host && from.port() == named.port())
+    }
+
+    pub(super) fn seems_unreachable(&self) -> bool {
+        self.known.is_none() && self.unanswered >= UNREACHABLE_AFTER
     }
 
     /// Returns a datagram as the neighbour wrote it; `None` if it is not the neighbour's.
@@ -245,8 +264,6 @@ impl Partner {
 
 #[cfg(test)]
 mod tests {
-    use std::net::SocketAddr;
-
     use super::*;
     use crate::clock;
 

@@ -12,7 +12,7 @@ use std::{fmt, io};
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use ring::hmac;
-use x25519_dalek::{PublicKey, StaticSecret};
+use x25519_dalek::{PublicKey, SharedSecret, StaticSecret};
 
 use super::datagram::Tag;
 
@@ -40,6 +40,17 @@ impl NodeKey {
         let public = BASE64_URL_SAFE_NO_PAD.encode(PublicKey::from(&secret));
         Self { secret, public }
     }
+
+    /// Returns whether a neighbour's key gives the all-zero secret, which anyone can compute
+    /// (RFC 7748, 6.1).
+    pub(super) fn is_weak_with(&self, neighbours: &str) -> bool {
+        self.agree(neighbours).is_some_and(|shared| !shared.was_contributory())
+    }
+
+    fn agree(&self, neighbours: &str) -> Option<SharedSecret> {
+        let bytes = BASE64_URL_SAFE_NO_PAD.decode(neighbours).ok()?;
+        Some(self.secret.diffie_hellman(&PublicKey::from(<[u8; 32]>::try_from(bytes).ok()?)))
+    }
 }
 
 impl fmt::Debug for NodeKey {
@@ -65,9 +76,7 @@ impl LinkKey {
     /// Returns the keys of a link between two nodes; `None` if the neighbour has told no key, as
     /// one that speaks the legacy protocol.
     pub(super) fn new(own: &NodeKey, neighbours: &str) -> Option<Self> {
-        let public = BASE64_URL_SAFE_NO_PAD.decode(neighbours).ok()?;
-        let public = PublicKey::from(<[u8; 32]>::try_from(public).ok()?);
-        let shared = own.secret.diffie_hellman(&public);
+        let shared = own.agree(neighbours)?;
         let key = |sender: &str| {
             let key = [shared.as_bytes(), sender.as_bytes()].concat();
             hmac::Key::new(hmac::HMAC_SHA256, &key)

@@ -1,24 +1,40 @@
 //! The task of one node: it moves datagrams, reports and time into the [`Core`], and does what the
 //! core says. Nothing is decided here.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use tokio::{
-    net::UdpSocket,
-    sync::{broadcast, mpsc, watch},
+    sync::{Notify, broadcast, mpsc, oneshot, watch},
     task::AbortHandle,
     time::{Instant, sleep_until},
 };
 
 use super::{
     call::CallId,
-    core::{Action, Core, Input},
+    core::{Action, CloseMode, Core, FlushMark, Input},
     dial::{self, Destination},
     event::{Event, Status},
+    resolver::Resolver,
+    route,
     trust::Trust,
+    udp::LinkSocket,
     url::ServiceUrl,
 };
-use crate::{clock, ids::Part};
+use crate::{clock, ids::Part, limits::LINK_DELIVERY_TIMEOUT};
+
+/// Events that wait for the application; beyond them the oldest are dropped.
+pub(super) const EVENTS_MAX: usize = 1024;
+
+/// Unread events at which backpressure begins. The rest of the queue takes the receive windows, and
+/// the events that cannot be held back.
+const EVENTS_HIGH_WATER: usize = EVENTS_MAX / 2;
 
 /// A datagram of ours is smaller; of a larger one the rest is dropped, and it is refused.
 const DATAGRAM_BYTES_MAX: usize = 2048;
@@ -31,7 +47,19 @@ const WORDS_MAX: usize = 16;
 #[derive(Debug)]
 pub(super) enum Errand {
     Broadcast(Vec<u8>),
+    Flush(oneshot::Sender<()>),
     Send { part: Part, bytes: Vec<u8>, reliable: bool },
+}
+
+/// State that the task shares with the application's handles.
+#[derive(Debug)]
+pub(super) struct NodeShared {
+    /// Dropped messages of tail and head that no flush has reported yet.
+    pub(super) undelivered: [AtomicU64; 2],
+    /// Set when `undelivered` is final.
+    pub(super) finished: watch::Receiver<bool>,
+    pub(super) backpressure: AtomicBool,
+    pub(super) event_read: Notify,
 }
 
 /// All that a node owns.
@@ -40,11 +68,16 @@ pub(super) struct NodeTask {
     pub(super) service: Arc<ServiceUrl>,
     /// The authorities that vouch for the service, if calls are secure.
     pub(super) trust: Option<Trust>,
-    pub(super) tail: UdpSocket,
-    pub(super) head: UdpSocket,
+    pub(super) tail: LinkSocket,
+    pub(super) head: LinkSocket,
     pub(super) commands: mpsc::Receiver<Errand>,
     pub(super) events: broadcast::Sender<Event>,
     pub(super) status: watch::Sender<Status>,
+    pub(super) resolver: Resolver,
+    /// Separate from the commands, which are not read while a send queue is full.
+    pub(super) close: oneshot::Receiver<(CloseMode, Duration)>,
+    pub(super) finished: watch::Sender<bool>,
+    pub(super) shared: Arc<NodeShared>,
 }
 
 /// A task that ends with its handle.
@@ -62,99 +95,133 @@ struct OpenCall {
     _task: AbortOnDrop,
 }
 
+/// The operations that a running node has started.
+struct NodeOperations {
+    reporter: mpsc::Sender<Input<'static>>,
+    calls: BTreeMap<CallId, OpenCall>,
+    discovery: Option<AbortOnDrop>,
+    flushes: Vec<(FlushMark, oneshot::Sender<()>)>,
+}
+
 impl NodeTask {
     /// Runs the node until the application has left, or the service refuses it.
     pub(super) async fn run(mut self) {
         let (reporter, mut reports) = mpsc::channel(16);
-        let mut calls: BTreeMap<CallId, OpenCall> = BTreeMap::new();
-        let mut _look = None;
+        let (calls, flushes) = (BTreeMap::new(), Vec::new());
+        let open = &mut NodeOperations { reporter, calls, discovery: None, flushes };
         let (mut from_tail, mut from_head) = ([0; DATAGRAM_BYTES_MAX], [0; DATAGRAM_BYTES_MAX]);
-        let is_v4 = self.tail.local_addr().is_ok_and(|own| own.is_ipv4());
-        // The first time passes at once: it has the node join.
-        let mut wake = clock::now();
+        self.handle(Input::Time, open).await;
         while !self.core.is_gone() {
-            let command;
-            let may_send = self.core.is_staying() && self.core.has_room();
+            let is_staying = self.core.is_staying();
             let input = tokio::select! {
-                given = self.commands.recv(), if may_send => {
-                    command = given;
-                    match &command {
-                        Some(Errand::Broadcast(bytes)) => Input::Broadcast(bytes),
-                        Some(Errand::Send { part, bytes, reliable }) => {
-                            Input::Send { part: *part, bytes, reliable: *reliable }
-                        }
-                        None => Input::Leave,
-                    }
+                Some(command) = self.commands.recv(), if is_staying && self.core.has_room() => {
+                    self.handle_command(command, open).await;
+                    continue;
+                }
+                close = &mut self.close, if is_staying => {
+                    self.drain_commands(open).await;
+                    let (mode, linger) = close.unwrap_or((CloseMode::Leave, LINK_DELIVERY_TIMEOUT));
+                    Input::Close { mode, linger }
                 }
                 Some(report) = reports.recv() => report,
-                came = self.tail.recv_from(&mut from_tail) => {
-                    datagram(Part::Tail, came.ok(), &from_tail).await
+                (from, bytes) = self.tail.receive(&mut from_tail) => {
+                    Input::Datagram { part: Part::Tail, from, bytes }
                 }
-                came = self.head.recv_from(&mut from_head) => {
-                    datagram(Part::Head, came.ok(), &from_head).await
+                (from, bytes) = self.head.receive(&mut from_head) => {
+                    Input::Datagram { part: Part::Head, from, bytes }
                 }
-                () = sleep_until(Instant::from_std(wake)) => Input::Time,
+                () = self.shared.event_read.notified(), if self.core.is_reader_behind => {
+                    Input::Time
+                }
+                () = sleep_until(Instant::from_std(self.core.wake_at())) => Input::Time,
             };
-            if let Input::Ended { call, .. } = &input {
-                calls.remove(call);
+            self.handle(input, open).await;
+        }
+        self.drain_commands(open).await;
+        self.core.abandon_queues();
+        self.complete_flushes(open);
+        self.finished.send_replace(true);
+    }
+
+    /// Accepts no more commands, and queues the messages that have been accepted.
+    async fn drain_commands(&mut self, open: &mut NodeOperations) {
+        self.commands.close();
+        while let Ok(command) = self.commands.try_recv() {
+            self.handle_command(command, open).await;
+        }
+    }
+
+    async fn handle_command(&mut self, command: Errand, open: &mut NodeOperations) {
+        match command {
+            Errand::Broadcast(bytes) => self.handle(Input::Broadcast(&bytes), open).await,
+            Errand::Flush(done) => {
+                open.flushes.push((self.core.flush_mark(), done));
+                self.handle(Input::Time, open).await;
             }
-            let actions = self.core.handle(input, clock::now());
-            // Before the events: an application that hears of a neighbour may write to it at once.
-            let status = self.core.status();
-            self.status.send_if_modified(|old| std::mem::replace(old, status.clone()) != status);
-            for action in actions {
-                match action {
-                    Action::Call { call, to, last, words } => {
-                        let (sender, more) = mpsc::channel(WORDS_MAX);
-                        let way = Destination { to, last, is_v4, trust: self.trust.clone() };
-                        let called = dial::call(way, call, words, more, reporter.clone());
-                        let task = AbortOnDrop(tokio::spawn(called).abort_handle());
-                        calls.insert(call, OpenCall { words: sender, _task: task });
-                    }
-                    Action::HangUp(call) => _ = calls.remove(&call),
-                    Action::Look => {
-                        let (service, reporter) = (self.service.clone(), reporter.clone());
-                        let looked = tokio::spawn(async move {
-                            let around = dial::look_around(&service, is_v4).await;
-                            let _ = reporter.send(Input::Surroundings(around)).await;
-                        });
-                        _look = Some(AbortOnDrop(looked.abort_handle()));
-                    }
-                    Action::Say { call, words } => {
-                        if let Some(call) = calls.get(&call) {
-                            let _ = call.words.try_send(words);
-                        }
-                    }
-                    Action::Send { part, to, bytes } => self.send(part, to, &bytes).await,
-                    // An application that only sends has no receiver.
-                    Action::Tell(event) => _ = self.events.send(event),
+            Errand::Send { part, bytes, reliable } => {
+                self.handle(Input::Send { part, bytes: &bytes, reliable }, open).await;
+            }
+        }
+    }
+
+    async fn handle(&mut self, input: Input<'_>, open: &mut NodeOperations) {
+        if let Input::Ended { call, .. } = &input {
+            open.calls.remove(call);
+        }
+        self.core.is_reader_behind = self.shared.backpressure.load(Ordering::Relaxed)
+            && self.events.len() >= EVENTS_HIGH_WATER;
+        let actions = self.core.handle(input, clock::now());
+        // Before the events: an application that hears of a neighbour may write to it at once.
+        let status = self.core.status();
+        self.status.send_if_modified(|old| std::mem::replace(old, status.clone()) != status);
+        for action in actions {
+            self.execute(action, open).await;
+        }
+        self.complete_flushes(open);
+    }
+
+    fn complete_flushes(&mut self, open: &mut NodeOperations) {
+        let complete = open
+            .flushes
+            .extract_if(.., |(mark, done)| done.is_closed() || self.core.try_flush(*mark));
+        let complete: Vec<_> = complete.collect();
+        for (total, count) in self.shared.undelivered.iter().zip(self.core.take_undelivered()) {
+            total.fetch_add(count, Ordering::Relaxed);
+        }
+        for (_, done) in complete {
+            let _ = done.send(());
+        }
+    }
+
+    async fn execute(&self, action: Action, open: &mut NodeOperations) {
+        match action {
+            Action::Call { call, to, tried, is_v4, words } => {
+                let (sender, more) = mpsc::channel(WORDS_MAX);
+                let (trust, resolver) = (self.trust.clone(), self.resolver.clone());
+                let way = Destination { to, tried, is_v4, trust, resolver };
+                let called = dial::call(way, call, words, more, open.reporter.clone());
+                let task = AbortOnDrop(tokio::spawn(called).abort_handle());
+                open.calls.insert(call, OpenCall { words: sender, _task: task });
+            }
+            Action::HangUp(call) => _ = open.calls.remove(&call),
+            Action::Look { reflectors, prefers_v4 } => {
+                let (service, resolver) = (self.service.clone(), self.resolver.clone());
+                let reporter = open.reporter.clone();
+                let task = tokio::spawn(async move {
+                    let found = route::discover(&resolver, &service, &reflectors, prefers_v4).await;
+                    let _ = reporter.send(Input::Surroundings(found)).await;
+                });
+                open.discovery = Some(AbortOnDrop(task.abort_handle()));
+            }
+            Action::Say { call, words } => {
+                if let Some(call) = open.calls.get(&call) {
+                    let _ = call.words.try_send(words);
                 }
             }
-            wake = self.core.wake_at();
-        }
-    }
-
-    /// Sends a datagram; one that cannot be sent is as good as lost on its way.
-    async fn send(&self, part: Part, to: SocketAddr, bytes: &[u8]) {
-        let socket = match part {
-            Part::Tail => &self.tail,
-            Part::Head => &self.head,
-        };
-        let _ = socket.send_to(bytes, to).await;
-    }
-}
-
-/// Returns what came to a socket.
-async fn datagram(part: Part, came: Option<(usize, SocketAddr)>, buffer: &[u8]) -> Input<'_> {
-    match came {
-        Some((count, from)) => {
-            let from = SocketAddr::new(from.ip().to_canonical(), from.port());
-            Input::Datagram { part, from, bytes: &buffer[..count] }
-        }
-        None => {
-            // Windows reports here that an earlier datagram did not arrive.
-            tokio::task::yield_now().await;
-            Input::Time
+            Action::Send { part: Part::Tail, to, bytes } => self.tail.send(to, &bytes).await,
+            Action::Send { part: Part::Head, to, bytes } => self.head.send(to, &bytes).await,
+            // An application that only sends has no receiver.
+            Action::Tell(event) => _ = self.events.send(event),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! TLS on the way to the service: the authorities that a node trusts, and plain words for an
 //! instance that proves nothing to them.
 
-use std::{fmt, io, path::Path, sync::Arc};
+use std::{fmt, fs, io, path::Path, sync::Arc};
 
 use tokio::net::TcpStream;
 use tokio_rustls::{
@@ -15,7 +15,7 @@ use tokio_rustls::{
     },
 };
 
-use super::JoinFailed;
+use super::{JoinFailed, options::trim};
 
 /// The way out of a failed handshake, by a name in its error.
 const WAYS_OUT: [(&str, &str); 5] = [
@@ -32,8 +32,8 @@ const OTHER_AUTHORITY: &str =
 /// Why an instance proves nothing to a node, with the way out.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Distrust {
-    #[error("no certificate can be for {0:?}; write its name")]
-    Name(String),
+    #[error("no certificate can be for {host:?}; write its name")]
+    Name { host: String },
     #[error("{source}{}", way_out(source))]
     Handshake { source: io::Error },
 }
@@ -57,7 +57,11 @@ impl Trust {
                 let unusable = |why: &dyn fmt::Display| {
                     JoinFailed::Trust(format!("{}: {why}", path.display()))
                 };
-                let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
+                let pem = fs::read(path).map_err(|error| unusable(&error))?;
+                // By line, because a bundle may be concatenated from files that each had a BOM.
+                let pem = String::from_utf8_lossy(&pem);
+                let pem = pem.lines().map(trim).collect::<Vec<_>>().join("\n");
+                let read: Result<_, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
                 let read: Vec<_> = read.map_err(|error| unusable(&error))?;
                 for certificate in read {
                     roots.add(certificate).map_err(|error| unusable(&error))?;
@@ -90,7 +94,7 @@ impl Trust {
         host: &str,
     ) -> Result<TlsStream<TcpStream>, Distrust> {
         let name = ServerName::try_from(host.to_owned());
-        let name = name.map_err(|_| Distrust::Name(host.to_owned()))?;
+        let name = name.map_err(|_| Distrust::Name { host: host.to_owned() })?;
         self.0.connect(name, stream).await.map_err(|source| Distrust::Handshake { source })
     }
 }

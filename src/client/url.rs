@@ -1,6 +1,10 @@
 //! Where a service is, as a user writes it: `emnet://chain.example/blue`.
 
-use std::{fmt, str::FromStr};
+use std::{
+    fmt,
+    net::{IpAddr, SocketAddr},
+    str::FromStr,
+};
 
 use crate::limits::CHAIN_NAME_BYTES_MAX;
 
@@ -64,74 +68,143 @@ pub struct HostPort {
 )]
 pub struct UrlError {
     text: String,
-    fault: &'static str,
+    fault: UrlFault,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum UrlFault {
+    #[error("does not begin with emnet://")]
+    Scheme,
+    #[error("names a chain with other signs than letters, digits, dots and dashes")]
+    ChainName,
+    #[error("names a chain, and the legacy protocol knows only one")]
+    LegacyChain,
+    #[error("has port 0")]
+    PortZero,
+    #[error("has an option that is neither dis= nor udp=")]
+    UnknownOption,
+    #[error("has an IPv6 address without brackets")]
+    Brackets,
+    #[error("has a port that is no number up to 65535")]
+    Port,
+    #[error("names no host")]
+    Host,
+    #[error("has two values for one option")]
+    RepeatedOption,
+    #[error("has user info, which is not used: pass a token as `token` (--token-file)")]
+    UserInfo,
+    #[error("has a fragment, which is not used: a chain is named by /NAME")]
+    Fragment,
 }
 
 impl FromStr for ServiceUrl {
     type Err = UrlError;
 
     fn from_str(url: &str) -> Result<Self, UrlError> {
-        Self::parse(url).map_err(|fault| UrlError { text: url.to_owned(), fault })
+        Self::parse(url.trim()).map_err(|fault| UrlError { text: redact(url), fault })
     }
 }
 
 impl ServiceUrl {
-    fn parse(url: &str) -> Result<Self, &'static str> {
+    fn parse(url: &str) -> Result<Self, UrlFault> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("emnet", url));
-        let scheme = match scheme {
+        // Empty user info and an empty fragment carry no information.
+        let rest = rest.strip_prefix('@').unwrap_or(rest);
+        let rest = rest.strip_suffix('#').unwrap_or(rest);
+        if rest.contains('@') {
+            return Err(UrlFault::UserInfo);
+        }
+        if rest.contains('#') {
+            return Err(UrlFault::Fragment);
+        }
+        let scheme = match scheme.to_ascii_lowercase().as_str() {
             "emnet" => Scheme::Plain,
             "emnet+seed" => Scheme::Legacy,
             "emnets" => Scheme::Secure,
-            _ => return Err("does not begin with emnet://"),
+            _ => return Err(UrlFault::Scheme),
         };
         let (address, options) = rest.split_once('?').unwrap_or((rest, ""));
         let (address, name) = address.split_once('/').unwrap_or((address, ""));
         let is_named = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
         if !name.chars().all(is_named) || name.len() > CHAIN_NAME_BYTES_MAX {
-            return Err("names a chain with other signs than letters, digits, dots and dashes");
+            return Err(UrlFault::ChainName);
         }
         if scheme == Scheme::Legacy && !name.is_empty() {
-            return Err("names a chain, and the legacy protocol knows only one");
+            return Err(UrlFault::LegacyChain);
         }
         let chain = HostPort::parse(address, "", CHAIN_PORT)?;
-        let below = chain.port.checked_sub(1).ok_or("has port 0")?;
-        let mut dis = HostPort { host: chain.host.clone(), port: below };
-        let mut udp = HostPort { host: chain.host.clone(), port: REFLECTOR_PORT };
+        let below = chain.port.checked_sub(1).ok_or(UrlFault::PortZero)?;
+        let (mut dis, mut udp) = (None, None);
         for option in options.split('&').filter(|option| !option.is_empty()) {
-            match option.split_once('=') {
-                Some(("dis", address)) => dis = HostPort::parse(address, &chain.host, dis.port)?,
-                Some(("udp", address)) => udp = HostPort::parse(address, &chain.host, udp.port)?,
-                Some(_) | None => return Err("has an option that is neither dis= nor udp="),
+            let (slot, value, port) = match option.split_once('=') {
+                Some(("dis", value)) => (&mut dis, value, below),
+                Some(("udp", value)) => (&mut udp, value, REFLECTOR_PORT),
+                Some(_) | None => return Err(UrlFault::UnknownOption),
+            };
+            let value = percent_decode(value);
+            let at = HostPort::parse(value.strip_suffix('/').unwrap_or(&value), &chain.host, port)?;
+            if *slot.get_or_insert_with(|| at.clone()) != at {
+                return Err(UrlFault::RepeatedOption);
             }
         }
+        let [dis, udp] = [(dis, below), (udp, REFLECTOR_PORT)]
+            .map(|(at, port)| at.unwrap_or_else(|| HostPort { host: chain.host.clone(), port }));
         Ok(Self { chain, dis, udp, name: name.to_owned(), scheme })
     }
 }
 
+/// Removes the parts of a URL in which people put tokens, because errors end up in logs.
+fn redact(url: &str) -> String {
+    let end = url.find(['?', '#']).map_or(url.len(), |at| at + 1);
+    let start = url.rfind('@').unwrap_or(0).min(end);
+    let [before, after] = [start > 0, end < url.len()].map(|is_cut| if is_cut { "…" } else { "" });
+    format!("{before}{}{after}", &url[start..end])
+}
+
+/// Decodes the value of an option. Within literal brackets, `%` starts an IPv6 zone instead.
+fn percent_decode(value: &str) -> String {
+    if value.contains('[') {
+        return value.to_owned();
+    }
+    let mut pieces = value.split('%');
+    let mut bytes = pieces.next().unwrap_or_default().as_bytes().to_vec();
+    for piece in pieces {
+        let escape = piece.get(..2).and_then(|hex| u8::from_str_radix(hex, 16).ok());
+        bytes.push(escape.unwrap_or(b'%'));
+        bytes.extend(piece.bytes().skip(if escape.is_some() { 2 } else { 0 }));
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
 impl HostPort {
-    pub(super) fn parse(
-        text: &str,
-        usual_host: &str,
-        usual_port: u16,
-    ) -> Result<Self, &'static str> {
+    pub(super) fn of(address: SocketAddr) -> Self {
+        Self { host: address.ip().to_string(), port: address.port() }
+    }
+
+    /// Returns the host if it is an IP literal.
+    pub(super) fn ip(&self) -> Option<IpAddr> {
+        self.host.parse().ok()
+    }
+
+    pub(super) fn parse(text: &str, usual_host: &str, usual_port: u16) -> Result<Self, UrlFault> {
         // The colons of an IPv6 address are within brackets.
         let end_of_host = text.find(']').map_or(0, |bracket| bracket + 1);
         if end_of_host == 0 && text.matches(':').count() > 1 {
-            return Err("has an IPv6 address without brackets");
+            return Err(UrlFault::Brackets);
         }
         let (host, port) = match text[end_of_host..].find(':') {
             Some(colon) => text.split_at(end_of_host + colon),
             None => (text, ""),
         };
-        let port = match port.strip_prefix(':') {
-            Some(port) => port.parse().map_err(|_| "has a port that is no number up to 65535")?,
+        let port = match port.strip_prefix(':').filter(|port| !port.is_empty()) {
+            Some(port) => port.parse().map_err(|_| UrlFault::Port)?,
             None => usual_port,
         };
         let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
         let host = if host.is_empty() { usual_host } else { host };
         let is_host = |c: char| c.is_alphanumeric() || "-._:%".contains(c);
         if host.is_empty() || !host.chars().all(is_host) {
-            return Err("names no host");
+            return Err(UrlFault::Host);
         }
         Ok(Self { host: host.to_owned(), port })
     }

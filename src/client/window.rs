@@ -9,16 +9,13 @@ use std::{
 };
 
 use super::datagram::Cast;
+use crate::limits::LINK_DELIVERY_TIMEOUT;
 
 /// Messages on their way at one time; what the receiver may have to hold while one is missing.
 const ON_THE_WAY_MAX: usize = 32;
 
 /// Messages that wait on one side; more are not taken from the application.
 const WAITING_MAX: usize = 128;
-
-/// The time that a message waits for a neighbour while there is none: longer than the service takes
-/// to close any gap.
-const WAIT_MAX: Duration = Duration::from_secs(15);
 
 /// A neighbour that says hello and acknowledges nothing for this long holds up the chain.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
@@ -33,12 +30,39 @@ pub(super) struct Parcel {
     pub(super) bytes: Arc<[u8]>,
 }
 
+#[derive(Debug)]
+struct QueuedParcel {
+    parcel: Parcel,
+    since: Instant,
+    /// Counts all messages of this side, across neighbours.
+    position: u64,
+    /// False for a broadcast at an end of the chain, which is only kept for a newcomer.
+    has_addressee: bool,
+}
+
+/// Messages that were dropped although they had an addressee.
+#[derive(Debug, Default)]
+pub(super) struct DropCounts {
+    pub(super) direct: u64,
+    pub(super) broadcasts: u64,
+}
+
+impl DropCounts {
+    fn add(&mut self, queued: &QueuedParcel) {
+        let is_broadcast = queued.parcel.cast.is_some();
+        let count = if is_broadcast { &mut self.broadcasts } else { &mut self.direct };
+        *count += u64::from(queued.has_addressee);
+    }
+}
+
 /// The messages for one neighbour that it has not acknowledged yet. When it is lost they wait for
 /// the next one on this side.
 #[derive(Debug, Default)]
 pub(super) struct SendWindow {
-    /// With the time of each one's arrival here.
-    waiting: VecDeque<(Instant, Parcel)>,
+    waiting: VecDeque<QueuedParcel>,
+    /// The position of the next message.
+    end: u64,
+    pub(super) dropped: DropCounts,
     /// The number of the front.
     first: u32,
     /// The length of the part that was sent to the present neighbour.
@@ -60,26 +84,68 @@ impl SendWindow {
         self.waiting.is_empty()
     }
 
-    /// Takes a message; without room the oldest one is given up.
-    pub(super) fn push(&mut self, parcel: Parcel, now: Instant) {
-        if !self.has_room() {
-            assert!(self.sent == 0, "what is on its way to a neighbour is not given up");
-            self.waiting.pop_front();
-        }
-        self.waiting.push_back((now, parcel));
+    /// Queues a message. The caller bounds the queue, by [`Self::has_room`] or [`Self::trim`].
+    pub(super) fn push(&mut self, parcel: Parcel, has_addressee: bool, since: Instant) {
+        self.waiting.push_back(QueuedParcel { parcel, since, position: self.end, has_addressee });
+        self.end += 1;
+    }
+
+    pub(super) fn end(&self) -> u64 {
+        self.end
+    }
+
+    /// Returns whether a message before this position has yet to reach its addressee.
+    pub(super) fn is_pending(&self, end: u64) -> bool {
+        self.waiting.iter().take_while(|it| it.position < end).any(|it| it.has_addressee)
+    }
+
+    /// Returns whether any message before this position is unacknowledged.
+    pub(super) fn holds(&self, end: u64) -> bool {
+        self.waiting.front().is_some_and(|front| front.position < end)
+    }
+
+    /// Notes that the chain ends here, so no node misses the broadcasts.
+    pub(super) fn release_broadcasts(&mut self) {
+        self.waiting.iter_mut().for_each(|it| it.has_addressee = it.parcel.cast.is_none());
+        self.dropped.broadcasts = 0;
     }
 
     /// Begins with a new neighbour, or with none: nothing is on its way.
     pub(super) fn restart(&mut self) {
-        let waiting = std::mem::take(&mut self.waiting);
-        *self = Self { waiting, ..Self::default() };
+        let Self { waiting, end, dropped, .. } = std::mem::take(self);
+        *self = Self { waiting, end, dropped, ..Self::default() };
+    }
+
+    /// Returns when the oldest message has waited too long for a neighbour.
+    pub(super) fn expires_at(&self) -> Option<Instant> {
+        self.waiting.front().map(|front| front.since + LINK_DELIVERY_TIMEOUT)
     }
 
     /// Gives up messages that have waited too long for a neighbour.
     pub(super) fn expire(&mut self, now: Instant) {
-        let is_old = |(since, _): &(Instant, Parcel)| now.duration_since(*since) >= WAIT_MAX;
-        while self.waiting.front().is_some_and(is_old) {
-            self.waiting.pop_front();
+        while self.expires_at().is_some_and(|at| at <= now) {
+            self.drop_oldest();
+        }
+    }
+
+    /// Drops the oldest messages of an overfull queue.
+    pub(super) fn trim(&mut self) {
+        while self.waiting.len() > WAITING_MAX {
+            self.drop_oldest();
+        }
+    }
+
+    /// Drops the pending messages before a position.
+    pub(super) fn abandon(&mut self, end: u64) {
+        while self.is_pending(end) {
+            self.drop_oldest();
+        }
+    }
+
+    fn drop_oldest(&mut self) {
+        assert!(self.sent == 0, "a message in flight has a number, which must not be reused");
+        if let Some(oldest) = self.waiting.pop_front() {
+            self.dropped.add(&oldest);
         }
     }
 
@@ -100,7 +166,7 @@ impl SendWindow {
     pub(super) fn due(&mut self, now: Instant, round_trip: Duration) -> Vec<(u32, Parcel)> {
         let mut due = Vec::new();
         if self.repeat_at.is_some_and(|at| at <= now) {
-            due.extend(self.waiting.front().map(|(_, parcel)| (self.first, parcel.clone())));
+            due.extend(self.waiting.front().map(|front| (self.first, front.parcel.clone())));
             self.repeats += 1;
             self.repeat_at = Some(now + pause(round_trip, self.repeats));
         }
@@ -109,7 +175,7 @@ impl SendWindow {
                 (self.moved_at, self.repeat_at) = (Some(now), Some(now + pause(round_trip, 0)));
             }
             let number = self.first.wrapping_add(self.sent as u32);
-            due.push((number, self.waiting[self.sent].1.clone()));
+            due.push((number, self.waiting[self.sent].parcel.clone()));
             self.sent += 1;
         }
         due
@@ -214,7 +280,7 @@ mod tests {
             let mut now = clock::now();
             let (mut from, mut to) = (SendWindow::default(), ReceiveWindow::new());
             (from.first, to.next) = (u32::MAX - 40, u32::MAX - 40);
-            (0..100).for_each(|number| from.push(parcel(number), now));
+            (0..100).for_each(|number| from.push(parcel(number), true, now));
             let (mut flying, mut arrived) = (Vec::new(), Vec::new());
             let mut choices = choices.into_iter();
             while arrived.len() < 100 {
@@ -259,16 +325,16 @@ mod tests {
     fn what_a_lost_neighbour_did_not_take_waits_for_the_next_for_a_while() {
         let (now, round_trip) = (clock::now(), Duration::ZERO);
         let mut window = SendWindow::default();
-        (0..3).for_each(|number| window.push(parcel(number), now));
+        (0..3).for_each(|number| window.push(parcel(number), true, now));
         assert_eq!(window.due(now, round_trip).len(), 3);
         window.acknowledge(1, now, round_trip);
         window.restart();
-        window.expire(now + WAIT_MAX / 2);
+        window.expire(now + LINK_DELIVERY_TIMEOUT / 2);
         let again = window.due(now, round_trip);
         assert_eq!(again, [(0, parcel(1)), (1, parcel(2))]);
         assert!(window.is_stuck(now + STUCK_AFTER));
         window.restart();
-        window.expire(now + WAIT_MAX);
+        window.expire(now + LINK_DELIVERY_TIMEOUT);
         assert!(window.due(now, round_trip).is_empty());
     }
 
@@ -278,8 +344,10 @@ mod tests {
         let mut window = SendWindow::default();
         for number in 0..2 * WAITING_MAX as u32 {
             assert_eq!(window.has_room(), number < WAITING_MAX as u32);
-            window.push(parcel(number), now);
+            window.push(parcel(number), true, now);
         }
+        window.trim();
+        assert_eq!(window.dropped.direct, WAITING_MAX as u64);
         let sent = window.due(now, Duration::ZERO);
         assert_eq!(sent.len(), ON_THE_WAY_MAX);
         assert_eq!(sent[0].1, parcel(WAITING_MAX as u32), "the oldest are given up");

@@ -21,19 +21,33 @@ pub(super) const PING: &str = "{\"msg\":\"PING\"}\n";
 /// The longest time that a service may set for anything, in seconds.
 const TIME_MAX: f64 = 3600.0;
 
+/// Entries taken from a list of addresses that the service advertises.
+const ADVERTISED_MAX: usize = 32;
+
+/// The rest of the chain beyond one side of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Beyond {
+    /// There are nodes, or the service has not said otherwise.
+    Nodes,
+    /// The neighbour is gone, and no other has asked for its place.
+    Gap,
+    /// This node is the first, or the tip.
+    End,
+}
+
 /// A message of the service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ServiceWord {
     /// The node is out of its chain; the id is for legacy neighbours.
     Bye(Option<LeaveId>),
     /// The connection speaks protocol 2.
-    Hello { ping: Duration, servers: Vec<HostPort> },
+    Hello { ping: Duration, servers: Vec<HostPort>, reflectors: Vec<HostPort> },
     /// This instance stops.
     Move { servers: Vec<HostPort>, within: Duration },
     /// A request has failed; `after` if the same one may succeed then.
     Refused { trouble: Trouble, after: Option<Duration> },
     /// A side has this partner, or none.
-    Side { part: Part, link: u64, peer: Option<PeerInfo> },
+    Side { part: Part, link: u64, peer: Option<PeerInfo>, beyond: Beyond },
     /// The partner has lost its connection to the service.
     Suspect { part: Part, link: u64 },
     /// The node is in its chain, under this id.
@@ -53,16 +67,30 @@ impl ServiceWord {
                 let [id, name] = ["peer", "name"].map(line);
                 let (data, key) = (text("data"), Secret(text("key")));
                 let peer = Some(PeerInfo { socket, id, name, data, key });
-                Self::Side { part: read_part(object)?, link: link()?, peer }
+                Self::Side { part: read_part(object)?, link: link()?, peer, beyond: Beyond::Nodes }
             }
             "ERROR" => {
                 let [code, field, text] = ["code", "field", "text"].map(line);
                 let after = object.truth("retry")?.then(|| seconds(object, "after"));
                 Self::Refused { trouble: Trouble { code, field, text }, after }
             }
-            "HELLO" => Self::Hello { ping: seconds(object, "ping"), servers: servers(object) },
-            "MOVE" => Self::Move { servers: servers(object), within: seconds(object, "within") },
-            "NONE" => Self::Side { part: read_part(object)?, link: link()?, peer: None },
+            "HELLO" => Self::Hello {
+                ping: seconds(object, "ping"),
+                servers: addresses(object, "servers"),
+                reflectors: addresses(object, "udp"),
+            },
+            "MOVE" => Self::Move {
+                servers: addresses(object, "servers"),
+                within: seconds(object, "within"),
+            },
+            "NONE" => {
+                let beyond = match object.text("why") {
+                    Some("first" | "tip") => Beyond::End,
+                    Some("unreachable") => Beyond::Nodes,
+                    Some(_) | None => Beyond::Gap,
+                };
+                Self::Side { part: read_part(object)?, link: link()?, peer: None, beyond }
+            }
             "SUSPECT" => Self::Suspect { part: read_part(object)?, link: link()? },
             "WELCOME" => Self::Welcome { id: line("node") },
             _ => return None,
@@ -75,9 +103,16 @@ fn seconds(object: &Object, key: &str) -> Duration {
     Duration::from_secs_f64(seconds.clamp(0.0, TIME_MAX))
 }
 
-fn servers(object: &Object) -> Vec<HostPort> {
-    let Some(Value::Texts(texts)) = object.get("servers") else { return Vec::new() };
-    texts.iter().filter_map(|text| HostPort::parse(text, "", 0).ok()).collect()
+fn addresses(object: &Object, key: &str) -> Vec<HostPort> {
+    let Some(Value::Texts(texts)) = object.get(key) else { return Vec::new() };
+    let valid = texts.iter().filter_map(|text| HostPort::parse(text, "", 0).ok());
+    valid.filter(|at| at.port != 0).take(ADVERTISED_MAX).collect()
+}
+
+/// Returns the `seq` that the text of a TAKEN_OVER names. The protocol's numbers have 53 bits.
+pub(super) fn highest_seq(text: &str) -> Option<u64> {
+    let mut numbers = text.split(|c: char| !c.is_ascii_digit());
+    numbers.find_map(|digits| digits.parse().ok()).filter(|seq| *seq < 1 << 53)
 }
 
 /// Returns the CONNECT that joins, comes back or moves. `card` has the fields that stay the same.
@@ -168,7 +203,7 @@ mod tests {
         let servers: Vec<_> = servers.collect();
         let all = [&["nonsense:x".to_owned()], &servers[..]].concat();
         let told = |word| match word {
-            Some(ServiceWord::Hello { ping, servers }) => (ping.as_secs(), servers),
+            Some(ServiceWord::Hello { ping, servers, .. }) => (ping.as_secs(), servers),
             Some(ServiceWord::Move { servers, within }) => (within.as_secs(), servers),
             other => panic!("{other:?}"),
         };
@@ -190,7 +225,10 @@ mod tests {
         assert_eq!(read(&ServerMessage::Pong), None);
         let (part, link) = (Part::Tail, 12);
         let none = ServerMessage::None { part: "tail", link, why: "first" };
-        assert_eq!(read(&none), Some(ServiceWord::Side { part, link, peer: None }));
+        assert_eq!(
+            read(&none),
+            Some(ServiceWord::Side { part, link, peer: None, beyond: Beyond::End })
+        );
         let suspect = ServerMessage::Suspect { part: "tail", link };
         assert_eq!(read(&suspect), Some(ServiceWord::Suspect { part, link }));
         let partner = ServerMessage::Connect {

@@ -3,15 +3,18 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-use super::{Action, Core, HalfState, LOOK_EVERY, PARTS, talk::CallStage};
+use super::{
+    Action, Core, HalfState, LOOK_EVERY, PARTS, reachability::likely_cause, talk::CallStage,
+};
 use crate::{
     client::{
-        call::{self, CallId},
+        call::{self, Alternatives, CallId},
         datagram::{LeaveId, Tag},
         event::{Event, Loss, PeerInfo, Trouble},
         mirror::Surroundings,
         partner::Partner,
         url::Scheme,
+        words::Beyond,
     },
     ids::{Endpoint, Part},
     wire::{AddressPolicy, Object, WireError, allow},
@@ -19,6 +22,9 @@ use crate::{
 
 /// Between two looks at the own addresses while not even the service's name is understood.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// A name lookup is reported after this time, and still awaited.
+const SLOW_LOOKUP: Duration = Duration::from_secs(2);
 
 impl Core {
     pub(super) fn service_is(&mut self, trouble: Option<Trouble>) {
@@ -29,6 +35,7 @@ impl Core {
     }
 
     pub(super) fn look_around(&mut self, around: io::Result<Surroundings>) {
+        self.slow_lookup_at = None;
         let around = match around {
             Ok(around) => around,
             Err(error) => {
@@ -37,6 +44,9 @@ impl Core {
                 return self.service_is(Some(Trouble::new(text)));
             }
         };
+        if !self.try_use_family(around.local.is_ipv4()) {
+            return;
+        }
         for part in PARTS {
             let (now, chance) = (self.now, (self.chance)());
             let half = self.half(part);
@@ -46,6 +56,25 @@ impl Core {
         }
     }
 
+    pub(super) fn prefer_family(&mut self, is_v4: bool) {
+        if self.try_use_family(is_v4) {
+            (self.prefers_v4, self.look_at) = (is_v4, self.now);
+        }
+    }
+
+    /// Changes the address family, unless that would break a working link.
+    fn try_use_family(&mut self, is_v4: bool) -> bool {
+        if self.is_v4 != is_v4 && !self.has_link() {
+            self.is_v4 = is_v4;
+            PARTS.into_iter().for_each(|part| self.half(part).mirror.reset());
+        }
+        self.is_v4 == is_v4
+    }
+
+    fn has_link(&self) -> bool {
+        self.tail.is_up() || self.head.is_up()
+    }
+
     /// Does what is due with the service.
     pub(super) fn ask(&mut self) {
         let now = self.now;
@@ -53,9 +82,16 @@ impl Core {
         if is_waiting && self.look_at <= now {
             // A third more or less, so that many nodes do not ask at one time.
             self.look_at = now + LOOK_EVERY.mul_f64(1.0 + self.draw() / 3.0);
-            self.actions.push(Action::Look);
+            let prefers_v4 = if self.has_link() { self.is_v4 } else { self.prefers_v4 };
+            self.actions
+                .push(Action::Look { reflectors: self.talk.reflectors.clone(), prefers_v4 });
+            self.slow_lookup_at = self.announced.is_none().then_some(now + SLOW_LOOKUP);
         }
-        self.miss_hello();
+        if self.slow_lookup_at.take_if(|at| *at <= now).is_some() && self.trouble.is_none() {
+            let text = format!("{}: the name lookup is slow; still waiting", self.service.chain);
+            self.service_is(Some(Trouble::new(text)));
+        }
+        self.handle_handshake_timeout();
         let sockets = [&self.tail, &self.head].map(|half| half.mirror.address());
         let [Some(tail), Some(head)] = sockets else { return };
         if self.talk.is_spoken {
@@ -70,13 +106,17 @@ impl Core {
         (self.announced, self.answers, self.is_head_told) = (Some(sockets), 0, false);
         let (call, chance) = (self.next_call(), self.draw());
         self.inquiry.begin(call, self.now, chance);
+        self.talk.restart();
         let words = match self.service.scheme {
             Scheme::Legacy => call::connect(sockets),
-            Scheme::Plain | Scheme::Secure => self.talk.connect(sockets),
+            Scheme::Plain | Scheme::Secure => {
+                self.talk.connect(sockets, self.is_address_confirmed())
+            }
         };
         let mut to = vec![self.service.chain.clone()];
         to.extend(self.talk.servers.iter().cloned());
-        self.actions.push(Action::Call { call, to, last: self.last, words });
+        let (tried, is_v4) = (self.failover.tried.clone(), self.is_v4);
+        self.actions.push(Action::Call { call, to, tried, is_v4, words });
     }
 
     pub(super) fn next_call(&mut self) -> CallId {
@@ -84,18 +124,21 @@ impl Core {
         CallId(self.calls)
     }
 
-    pub(super) fn reached(&mut self, call: CallId, at: SocketAddr) {
+    pub(super) fn reached(&mut self, call: CallId, at: SocketAddr, alternatives: Alternatives) {
         let now = self.now;
         let all = [&mut self.inquiry, &mut self.tail.inquiry, &mut self.head.inquiry];
         all.into_iter().for_each(|inquiry| inquiry.reach(call, now));
-        if self.inquiry.call() != Some(call) {
-            return self.service_is(None);
+        if self.inquiry.call() == Some(call) {
+            return self.handle_connected(at, alternatives);
         }
-        self.last = Some(at);
-        if self.service.scheme == Scheme::Legacy {
-            self.service_is(None);
-        } else {
-            self.talk.await_hello(now);
+        for part in PARTS {
+            let half = self.half(part);
+            if half.inquiry.call() == Some(call) {
+                if half.beyond == Beyond::Nodes {
+                    half.beyond = Beyond::Gap;
+                }
+                self.service_is(None);
+            }
         }
     }
 
@@ -159,7 +202,19 @@ impl Core {
         let named = Endpoint { ip: socket.ip(), port: socket.port() };
         // The original may name our own sockets, or any text that another client announced.
         let is_fit = allow(AddressPolicy::Any, head.ip(), &named).is_ok();
-        if socket == tail || socket == head || !is_fit {
+        if socket == tail || socket == head {
+            return false;
+        }
+        self.set_beyond(part, Beyond::Nodes);
+        let obstacle = if is_fit {
+            self.key.is_weak_with(&peer.key.0).then_some("its X25519 key gives an all-zero secret")
+        } else {
+            Some(likely_cause(head.ip(), socket.ip()))
+        };
+        if let Some(cause) = obstacle {
+            if !self.half(part).is_up() {
+                self.report_unreachable(part, &peer, cause);
+            }
             return false;
         }
         let peer = Arc::new(peer);

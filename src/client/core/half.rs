@@ -6,9 +6,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::client::{
-    call::Inquiry, datagram::LeaveId, event::Neighbour, mirror::Mirror, partner::Partner,
-    window::SendWindow,
+use crate::{
+    client::{
+        call::Inquiry,
+        datagram::LeaveId,
+        event::{Neighbour, Trouble},
+        mirror::Mirror,
+        partner::Partner,
+        window::{Parcel, SendWindow},
+        words::Beyond,
+    },
+    limits::LINK_DELIVERY_TIMEOUT,
 };
 
 /// The time in which most repairs bring the next neighbour. No message is given up meanwhile: the
@@ -20,8 +28,16 @@ const REPAIR_TIME: Duration = Duration::from_secs(5);
 pub(super) struct Half {
     pub(super) state: HalfState,
     pub(super) outgoing: SendWindow,
-    /// When a neighbour that was lost should have been replaced.
-    replaced_by: Option<Instant>,
+    pub(super) beyond: Beyond,
+    /// The end of the wait for the first or next neighbour: for senders, and for a flush.
+    send_deadline: Instant,
+    flush_deadline: Instant,
+    /// Set while the last neighbour that was introduced has never answered.
+    pub(super) unreachable: Option<Arc<Trouble>>,
+    /// Dropped messages for the next flush, and for the next event, which waits for `report_at`.
+    pub(super) undelivered: u64,
+    pub(super) unreported: u64,
+    pub(super) report_at: Option<Instant>,
     pub(super) mirror: Mirror,
     /// For its RECONNECTs.
     pub(super) inquiry: Inquiry,
@@ -42,13 +58,19 @@ pub(super) enum HalfState {
 }
 
 impl Half {
-    pub(super) fn new(port: u16) -> Self {
+    pub(super) fn new(port: u16, now: Instant) -> Self {
         let (mirror, inquiry) = (Mirror::new(port), Inquiry::default());
         let (state, outgoing) = (HalfState::Joining, SendWindow::default());
         Self {
             state,
             outgoing,
-            replaced_by: None,
+            beyond: Beyond::Nodes,
+            send_deadline: now + LINK_DELIVERY_TIMEOUT,
+            flush_deadline: now + LINK_DELIVERY_TIMEOUT,
+            unreachable: None,
+            undelivered: 0,
+            unreported: 0,
+            report_at: None,
             mirror,
             inquiry,
             link: 0,
@@ -89,18 +111,50 @@ impl Half {
 
     /// The neighbour that was up is gone, and a repair begins.
     pub(super) fn expect_another(&mut self, now: Instant) {
-        self.replaced_by = Some(now + REPAIR_TIME);
+        self.send_deadline = now + REPAIR_TIME;
+        self.flush_deadline = now + LINK_DELIVERY_TIMEOUT;
+    }
+
+    /// Returns whether this side has a neighbour, or one is worth waiting for.
+    fn expects_neighbour(&self, deadline: Instant, now: Instant) -> bool {
+        self.is_up()
+            || (self.is_linked() && self.unreachable.is_none())
+            || (self.beyond != Beyond::End && now < deadline)
     }
 
     /// Returns whether a message can wait here. While no neighbour is to be expected it always can:
     /// the oldest goes.
     pub(super) fn has_room(&self, now: Instant) -> bool {
-        let expects = self.is_up() || self.replaced_by.is_some_and(|by| now < by);
-        self.outgoing.has_room() || !expects
+        self.outgoing.has_room() || !self.expects_neighbour(self.send_deadline, now)
     }
 
-    /// Returns when there may be room without any other change.
-    pub(super) fn room_at(&self) -> Option<Instant> {
-        self.replaced_by
+    pub(super) fn enqueue(&mut self, parcel: Parcel, now: Instant) {
+        let has_addressee = parcel.cast.is_none() || self.beyond != Beyond::End;
+        self.outgoing.push(parcel, has_addressee, now);
+        if !self.expects_neighbour(self.send_deadline, now) {
+            self.outgoing.trim();
+        }
+    }
+
+    /// Returns whether a flush has to wait for messages before this position.
+    pub(super) fn is_flushing(&self, end: u64, now: Instant) -> bool {
+        if self.is_up() {
+            return self.outgoing.holds(end);
+        }
+        self.outgoing.is_pending(end) && self.expects_neighbour(self.flush_deadline, now)
+    }
+
+    pub(super) fn count_dropped(&mut self, with_broadcasts: bool) {
+        let dropped = &mut self.outgoing.dropped;
+        let broadcasts = if with_broadcasts { std::mem::take(&mut dropped.broadcasts) } else { 0 };
+        let count = std::mem::take(&mut dropped.direct) + broadcasts;
+        self.undelivered += count;
+        self.unreported += count;
+    }
+
+    /// Returns the times at which waiting messages need attention.
+    pub(super) fn deadlines(&self) -> [Option<Instant>; 4] {
+        let expiry = self.outgoing.expires_at();
+        [Some(self.send_deadline), Some(self.flush_deadline), expiry, self.report_at]
     }
 }

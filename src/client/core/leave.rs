@@ -7,14 +7,17 @@ use std::{
 };
 
 use super::{Action, Core, PARTS, talk::CallStage};
-use crate::client::{
-    datagram::Content,
-    event::{Event, Trouble},
-    words::LEAVE,
+use crate::{
+    client::{
+        datagram::Content,
+        event::{Event, Trouble},
+        words::{Beyond, LEAVE},
+    },
+    ids::Part,
 };
 
-/// The time in which a neighbour acknowledges the last messages of an application that leaves.
-const SEND_MAX: Duration = Duration::from_secs(2);
+/// The time for which a node that is alone keeps its last messages for a newcomer.
+const ALONE_LINGER: Duration = Duration::from_secs(2);
 
 /// Longest wait for the service's BYE, which comes when the leave is on its disks.
 const BYE_MAX: Duration = Duration::from_secs(1);
@@ -23,13 +26,23 @@ const BYE_MAX: Duration = Duration::from_secs(1);
 const FAREWELLS: u32 = 3;
 const BETWEEN_FAREWELLS: Duration = Duration::from_millis(40);
 
+/// The fate of a node's identity when the node ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CloseMode {
+    /// The service forgets the node, and links its neighbours at once.
+    Leave,
+    /// The service keeps the node for a program that joins with the same secret.
+    Detach,
+}
+
 /// The way out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Departure {
     /// The node stays.
     Staying,
     /// The neighbours acknowledge the last messages.
-    Sending { by: Instant },
+    Sending { mode: CloseMode, by: Option<Instant>, alone_by: Instant },
     /// The service has been told.
     Leaving { by: Instant },
     /// The neighbours are told; they have heard it this often.
@@ -45,21 +58,38 @@ impl Departure {
     }
 
     /// Returns when the next step is due.
-    pub(super) fn wake_at(self) -> Option<Instant> {
+    pub(super) fn deadlines(self) -> [Option<Instant>; 2] {
         match self {
-            Self::Staying | Self::Gone => None,
-            Self::Sending { by } | Self::Leaving { by } => Some(by),
-            Self::Parting { next_at, .. } => Some(next_at),
+            Self::Staying | Self::Gone => [None, None],
+            Self::Sending { by, alone_by, .. } => [by, Some(alone_by)],
+            Self::Leaving { by: at } | Self::Parting { next_at: at, .. } => [Some(at), None],
         }
     }
 }
 
 impl Core {
-    /// Hears that the application has left.
-    pub(super) fn leave(&mut self) {
+    pub(super) fn close(&mut self, mode: CloseMode, linger: Duration) {
         if self.departure == Departure::Staying {
-            self.departure = Departure::Sending { by: self.now + SEND_MAX };
+            let (by, alone_by) = (self.now.checked_add(linger), self.now + ALONE_LINGER);
+            self.departure = Departure::Sending { mode, by, alone_by };
         }
+    }
+
+    /// Returns whether broadcasts from this side are accepted. A closing node must drain its
+    /// queues, so it leaves new ones with their sender, which resends them to its next neighbour.
+    pub(super) fn forwards_from(&self, part: Part) -> bool {
+        let onward = if part == Part::Tail { &self.head } else { &self.tail };
+        // Two closing neighbours would wait for each other, so the later one yields.
+        let yields = part == Part::Tail && !self.tail.outgoing.is_empty();
+        self.is_staying() || onward.beyond == Beyond::End || yields
+    }
+
+    fn is_drained(&self, alone_by: Instant) -> bool {
+        let halves = [&self.tail, &self.head];
+        let awaits_newcomer = self.now < alone_by
+            && halves.iter().all(|half| !half.is_up())
+            && halves.iter().any(|half| !half.outgoing.is_empty());
+        !awaits_newcomer && !halves.iter().any(|it| it.is_flushing(it.outgoing.end(), self.now))
     }
 
     /// Ends a node that the service refuses for good.
@@ -76,8 +106,13 @@ impl Core {
     pub(super) fn depart(&mut self) {
         let now = self.now;
         match self.departure {
-            Departure::Sending { by } if now >= by || !self.is_sending() => {
-                if self.talk.stage == CallStage::Welcome {
+            Departure::Sending { mode, by, alone_by }
+                if by.is_some_and(|by| now >= by) || self.is_drained(alone_by) =>
+            {
+                if mode == CloseMode::Detach {
+                    // A farewell would have the neighbours close the gap before a restart.
+                    self.departure = Departure::Gone;
+                } else if self.talk.stage == CallStage::Welcome {
                     self.tell_service(LEAVE.to_owned());
                     self.departure = Departure::Leaving { by: now + BYE_MAX };
                 } else {

@@ -9,6 +9,7 @@ use crate::{
         call::{self, read_part, read_socket},
         event::{Loss, Trouble},
         url::Scheme,
+        words::Beyond,
     },
     ids::Part,
     wire::Object,
@@ -37,7 +38,8 @@ impl Core {
                 let (call, chance) = (self.next_call(), self.draw());
                 self.half(part).inquiry.begin(call, now, chance);
                 let (to, words) = (vec![self.service.dis.clone()], call::reconnect(id, socket));
-                self.actions.push(Action::Call { call, to, last: None, words });
+                let (tried, is_v4) = (Vec::new(), self.is_v4);
+                self.actions.push(Action::Call { call, to, tried, is_v4, words });
             }
         }
     }
@@ -58,6 +60,11 @@ impl Core {
         }
         (self.talk.is_spoken, self.talk.stage, self.id) = (false, CallStage::Silent, None);
         self.service_is(None);
+        self.failover.succeeded();
+        // This protocol has no message for an end of the chain: the side just gets no answer.
+        if matches!(self.half(part.opposite()).state, HalfState::Joining) {
+            self.set_beyond(part.opposite(), Beyond::End);
+        }
         let is_fit = self.meet(part, socket.into());
         self.is_head_told |= is_fit && part == Part::Head;
         if is_fit {

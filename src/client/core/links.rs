@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use super::{Action, Core, HalfState};
+use super::{Action, Core, HalfState, reachability::likely_cause};
 use crate::{
     client::{
         call::GOOD_AFTER,
@@ -23,8 +23,8 @@ impl Core {
             return;
         }
         let (now, micros, leave_id) = (self.now, self.micros(), self.leave_id);
-        let Some(partner) = self.half(part).partner().filter(|partner| partner.peer.socket == from)
-        else {
+        let own = self.half(part).mirror.address().map(|own| own.ip());
+        let Some(partner) = self.half(part).partner().filter(|it| it.is_source(from, own)) else {
             return;
         };
         let Some(bytes) = partner.open(bytes) else { return };
@@ -64,6 +64,7 @@ impl Core {
             Content::Numbered { number, cast, bytes } => {
                 self.receive(part, number, Parcel { cast, bytes: bytes.into() });
             }
+            Content::Plain { .. } if self.is_reader_behind => {}
             Content::Plain { bytes, .. } => {
                 let event = Event::Message { part, bytes: bytes.to_vec() };
                 self.actions.push(Action::Tell(event));
@@ -89,31 +90,42 @@ impl Core {
             return;
         }
         half.outgoing.restart();
+        half.mirror.stop();
         self.renew_leave_id();
         if was_up {
             let event = Event::Down { part, why: Loss::Restarted };
             self.actions.push(Action::Tell(event));
         }
         self.actions.push(Action::Tell(Event::Up { part, peer }));
+        self.clear_unreachable(part);
     }
 
     /// Takes a numbered message, and all that waited for it.
     fn receive(&mut self, part: Part, number: u32, parcel: Parcel) {
         let now = self.now;
+        // What comes when this node has left is for the next one.
+        let takes = self.half(part).is_up() && self.departure.is_open();
+        let Some(partner) = self.half(part).partner().filter(|_| takes) else { return };
+        if partner.received.put(number, parcel) {
+            partner.hear(now);
+        }
+        self.deliver(part, true);
+    }
+
+    /// Delivers and forwards the received messages that there is room for, and acknowledges them.
+    pub(super) fn deliver(&mut self, part: Part, must_acknowledge: bool) {
+        let (now, forwards, reads) = (self.now, self.forwards_from(part), !self.is_reader_behind);
         let (half, other) = match part {
             Part::Tail => (&mut self.tail, &mut self.head),
             Part::Head => (&mut self.head, &mut self.tail),
         };
-        // What comes when this node has left is for the next one.
-        let takes = half.is_up() && self.departure.is_open();
-        let Some(partner) = half.partner().filter(|_| takes) else { return };
-        if partner.received.put(number, parcel) {
-            partner.hear(now);
-        }
+        let Some(partner) = half.partner() else { return };
+        let before = partner.received.next();
         // A message for the chain is taken only if it can be passed on; else the neighbour repeats
         // it, and so a slow link slows down all before it instead of losing anything.
-        while let Some(parcel) =
-            partner.received.take(|parcel| parcel.cast.is_none() || other.has_room(now))
+        while let Some(parcel) = partner
+            .received
+            .take(|parcel| reads && (parcel.cast.is_none() || (forwards && other.has_room(now))))
         {
             let Some(cast) = parcel.cast else {
                 let event = Event::Message { part, bytes: parcel.bytes.to_vec() };
@@ -123,11 +135,13 @@ impl Core {
             if cast.origin != self.cast.origin && is_new(&mut self.seen, cast) {
                 let event = Event::Broadcast { part, bytes: parcel.bytes.to_vec() };
                 self.actions.push(Action::Tell(event));
-                other.outgoing.push(parcel, now);
+                other.enqueue(parcel, now);
             }
         }
         let next = partner.received.next();
-        self.say(part, Content::Taken(next));
+        if must_acknowledge || next != before {
+            self.say(part, Content::Taken(next));
+        }
     }
 
     /// Gives the neighbour up, and says so, in case it lives: then it asks for us by the same id.
@@ -174,12 +188,18 @@ impl Core {
         let half = self.half(part);
         let question = half.mirror.due(now);
         let round_trip = half.round_trip();
+        let own = half.mirror.address();
         if let Some(partner) = half.partner() {
             let (due, from) = (partner.due(now), partner.mine);
             match due {
                 Due::Hello => {
                     let time = partner.stamp(micros);
+                    let silent = partner.seems_unreachable().then(|| Arc::clone(&partner.peer));
                     self.say(part, Content::Hello(Greeting { from, leave_id, time }));
+                    if let Some((peer, own)) = silent.zip(own) {
+                        let cause = likely_cause(own.ip(), peer.socket.ip());
+                        self.report_unreachable(part, &peer, cause);
+                    }
                 }
                 Due::Nothing => {}
                 Due::Silent => return self.lose(part, Loss::Silent, None),

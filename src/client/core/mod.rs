@@ -16,13 +16,18 @@
 //! | Joining | CONNECT, one call for both sides | nothing: the service knows it |
 //! | Lost | RECONNECT, a call of its own | LOST |
 //!
-//! `links` has the datagrams between neighbours, and `leave` the end.
+//! `handshake` and `failover` find an instance that serves. `links` has the datagrams between
+//! neighbours, `delivery` accounts for their messages, and `leave` is the end.
 
 mod asks;
+mod delivery;
+mod failover;
 mod half;
+mod handshake;
 mod leave;
 mod legacy;
 mod links;
+mod reachability;
 mod talk;
 #[cfg(test)]
 mod tests;
@@ -34,13 +39,16 @@ use std::{
     time::{Duration, Instant},
 };
 
+pub(super) use self::delivery::FlushMark;
+pub use self::leave::CloseMode;
 use self::{
+    failover::Failover,
     half::{Half, HalfState},
     leave::Departure,
     talk::Conversation,
 };
 use super::{
-    call::{CallId, Inquiry},
+    call::{Alternatives, CallId, Inquiry},
     datagram::{Cast, Content, Datagram, LeaveId},
     event::{Event, Status, Trouble},
     mirror::Surroundings,
@@ -76,10 +84,12 @@ pub(super) enum Input<'a> {
     Distrusted { call: CallId, why: String },
     /// A call is over; `why` if the service was not reached at all.
     Ended { call: CallId, why: Option<String> },
-    /// The application has left.
-    Leave,
+    /// The application ends the node, which may flush for this long.
+    Close { mode: CloseMode, linger: Duration },
+    /// The service accepts connections in this address family only.
+    OnlyFamily { is_v4: bool },
     /// The service was reached by a call, at this address.
-    Reached { call: CallId, at: SocketAddr },
+    Reached { call: CallId, at: SocketAddr, alternatives: Alternatives },
     /// The service said something, or something else than a message.
     Said { call: CallId, said: Result<Object, WireError> },
     /// The application has a message for a neighbour, which may be lost unless `reliable`.
@@ -93,14 +103,14 @@ pub(super) enum Input<'a> {
 /// Something to be done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    /// Connect to any instance behind these names, and to the one that was reached `last` only if
+    /// Connect to any instance behind these names, and to an address that was `tried` only if
     /// no other answers. Say `words` in one write, and report [`Input::Reached`], [`Input::Said`]
     /// and [`Input::Ended`].
-    Call { call: CallId, to: Vec<HostPort>, last: Option<SocketAddr>, words: String },
+    Call { call: CallId, to: Vec<HostPort>, tried: Vec<SocketAddr>, is_v4: bool, words: String },
     /// End a call.
     HangUp(CallId),
-    /// Find out the [`Surroundings`].
-    Look,
+    /// Find out the [`Surroundings`], with the reflectors that the service advertised.
+    Look { reflectors: Vec<HostPort>, prefers_v4: bool },
     /// Say something more over an open call.
     Say { call: CallId, words: String },
     /// Send a datagram from one of the two sockets.
@@ -115,11 +125,18 @@ pub(super) struct Core {
     head: Half,
     service: ServiceUrl,
     key: NodeKey,
-    /// For calls to the chain server, with the sockets that the last CONNECT announced, and the
-    /// instance that was reached.
+    /// For calls to the chain server, with the sockets that the last CONNECT announced.
     inquiry: Inquiry,
     announced: Option<[SocketAddr; 2]>,
-    last: Option<SocketAddr>,
+    failover: Failover,
+    /// The address family in use, and the one to use if it has a route. Neighbours need the same
+    /// family, so all prefer IPv4, which most have.
+    is_v4: bool,
+    prefers_v4: bool,
+    /// When a pending [`Action::Look`] is reported as slow.
+    slow_lookup_at: Option<Instant>,
+    /// While set, no messages are accepted from neighbours.
+    pub(super) is_reader_behind: bool,
     /// The answers to a legacy CONNECT, and whether the head got a neighbour by one.
     answers: u32,
     is_head_told: bool,
@@ -157,13 +174,17 @@ impl Core {
     ) -> Self {
         let origin = chance() as u64;
         Self {
-            tail: Half::new(tail),
-            head: Half::new(head),
+            tail: Half::new(tail, now),
+            head: Half::new(head, now),
             service,
             key: card.key,
             inquiry: Inquiry::default(),
             announced: None,
-            last: None,
+            failover: Failover::default(),
+            is_v4: true,
+            prefers_v4: true,
+            slow_lookup_at: None,
+            is_reader_behind: false,
             answers: 0,
             is_head_told: false,
             talk: Conversation::new(card.fields, seq, now),
@@ -189,8 +210,8 @@ impl Core {
             Input::Broadcast(bytes) => {
                 self.cast.count += 1;
                 let parcel = Parcel { cast: Some(self.cast), bytes: bytes.into() };
-                self.tail.outgoing.push(parcel.clone(), now);
-                self.head.outgoing.push(parcel, now);
+                self.tail.enqueue(parcel.clone(), now);
+                self.head.enqueue(parcel, now);
             }
             Input::Datagram { part, from, bytes } => self.hear(part, from, bytes),
             Input::Distrusted { call, why } => {
@@ -199,12 +220,13 @@ impl Core {
                 }
             }
             Input::Ended { call, why } => self.call_ended(call, why),
-            Input::Leave => self.leave(),
-            Input::Reached { call, at } => self.reached(call, at),
+            Input::Close { mode, linger } => self.close(mode, linger),
+            Input::OnlyFamily { is_v4 } => self.prefer_family(is_v4),
+            Input::Reached { call, at, alternatives } => self.reached(call, at, alternatives),
             Input::Said { call, said } => self.said(call, said),
             Input::Send { part, bytes, reliable: true } => {
                 let parcel = Parcel { cast: None, bytes: bytes.into() };
-                self.half(part).outgoing.push(parcel, now);
+                self.half(part).enqueue(parcel, now);
             }
             Input::Send { part, bytes, reliable: false } => {
                 let partner = self.half(part).partner().filter(|partner| !partner.is_pressed());
@@ -216,8 +238,10 @@ impl Core {
             Input::Time => {}
         }
         if self.departure.is_open() {
+            PARTS.into_iter().for_each(|part| self.deliver(part, false));
             PARTS.into_iter().for_each(|part| self.tend(part));
             self.ask();
+            self.report_dropped();
         }
         self.depart();
         std::mem::take(&mut self.actions)
@@ -228,25 +252,30 @@ impl Core {
         self.tail.has_room(self.now) && self.head.has_room(self.now)
     }
 
-    /// Returns whether a neighbour has yet to acknowledge something. A node that has none may get
-    /// one any moment.
-    pub(super) fn is_sending(&self) -> bool {
-        let halves = [&self.tail, &self.head];
-        let is_alone = !halves.iter().any(|half| half.is_up());
-        halves.iter().any(|half| (is_alone || half.is_up()) && !half.outgoing.is_empty())
-    }
-
     pub(super) fn status(&self) -> Status {
         let (head, tail) = (self.head.neighbour(), self.tail.neighbour());
-        Status { head, tail, id: self.id.clone(), trouble: self.trouble.clone() }
+        let troubles = [&self.trouble, &self.tail.unreachable, &self.head.unreachable];
+        let trouble = troubles.into_iter().find_map(Clone::clone);
+        Status { head, tail, id: self.id.clone(), trouble }
+    }
+
+    /// Emits a trouble of one side. The last event always matches [`Self::status`].
+    fn report(&mut self, trouble: Arc<Trouble>) {
+        let (status, trouble) = (self.status(), Some(trouble));
+        if status.trouble != trouble {
+            self.actions.push(Action::Tell(Event::Status(Status { trouble, ..status.clone() })));
+        }
+        self.actions.push(Action::Tell(Event::Status(status)));
     }
 
     /// Returns when [`Input::Time`] is due if nothing else happens.
     pub(super) fn wake_at(&self) -> Instant {
-        let mut times = vec![self.inquiry.wake_at(), self.departure.wake_at()];
+        let mut times = vec![self.inquiry.wake_at(), self.slow_lookup_at];
+        times.extend(self.departure.deadlines());
         times.extend(self.talk.times());
         for half in [&self.tail, &self.head] {
-            times.extend([half.mirror.wake_at(), half.room_at()]);
+            times.push(half.mirror.wake_at());
+            times.extend(half.deadlines());
             match &half.state {
                 HalfState::Linked(partner) => {
                     times.extend([Some(partner.wake_at()), half.outgoing.wake_at()]);

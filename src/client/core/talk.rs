@@ -12,20 +12,14 @@ use crate::{
         call::CallId,
         event::{Event, PeerInfo, Trouble},
         url::{HostPort, Scheme},
-        words::{self, PING, ServiceWord},
+        words::{self, Beyond, PING, ServiceWord},
     },
     ids::Part,
     wire::{Object, WireError},
 };
 
-/// A service that speaks protocol 2 says HELLO at once. The original never does.
-const HELLO_MAX: Duration = Duration::from_secs(2);
-
 /// Longest wait for the answer to a PING, which is the instance's own.
 const PONG_MAX: Duration = Duration::from_secs(5);
-
-/// Longest wait for WELCOME. An instance without a leader says so after half of it.
-const WELCOME_MAX: Duration = Duration::from_secs(10);
 
 /// Shortest time between two pings.
 const PING_EVERY_MIN: Duration = Duration::from_secs(1);
@@ -41,13 +35,20 @@ pub(super) struct Conversation {
     pub(super) stage: CallStage,
     /// Further addresses of the service, as it says.
     pub(super) servers: Vec<HostPort>,
+    /// The STUN servers that it has advertised.
+    pub(super) reflectors: Vec<HostPort>,
+    /// Whether STUN had confirmed the sockets of the last CONNECT.
+    pub(super) announced_confirmed: bool,
+    /// Whether the service has rejected those sockets, so that new ones are worth a retry at once.
+    pub(super) awaits_address: bool,
     /// The fields of a CONNECT that stay the same.
     card: String,
     /// The number of the last CONNECT. Those of a program's next run are higher, because it begins
     /// with the milliseconds since 1970.
-    seq: u64,
+    pub(super) seq: u64,
+    pub(super) seq_retries: u32,
     /// Whether the service has ever taken the node in.
-    was_welcome: bool,
+    pub(super) was_welcome: bool,
     ping_every: Duration,
     ping_at: Instant,
     /// When the service should have said something, because it was asked.
@@ -66,8 +67,10 @@ pub(super) enum CallStage {
     Silent,
     /// The service was reached, and has not said which protocol it speaks.
     Reached { hello_by: Instant },
+    /// No address has sent HELLO: the service is an original, or all its instances hang.
+    PresumedLegacy { recheck_at: Instant },
     /// It has said HELLO.
-    Greeted,
+    Greeted { welcome_by: Instant },
     /// The node is in its chain.
     Welcome,
 }
@@ -78,6 +81,10 @@ impl Conversation {
             is_spoken: false,
             stage: CallStage::Silent,
             servers: Vec::new(),
+            reflectors: Vec::new(),
+            announced_confirmed: false,
+            awaits_address: false,
+            seq_retries: 0,
             card,
             seq,
             was_welcome: false,
@@ -90,38 +97,34 @@ impl Conversation {
     }
 
     /// Returns the next CONNECT.
-    pub(super) fn connect(&mut self, sockets: [SocketAddr; 2]) -> String {
+    pub(super) fn connect(&mut self, sockets: [SocketAddr; 2], is_confirmed: bool) -> String {
+        (self.announced_confirmed, self.awaits_address) = (is_confirmed, false);
         self.seq += 1;
-        self.move_at = None;
         words::connect(sockets, self.seq, &self.card)
     }
 
-    pub(super) fn await_hello(&mut self, now: Instant) {
-        self.stage = CallStage::Reached { hello_by: now + HELLO_MAX };
-    }
-
-    fn know(&mut self, servers: Vec<HostPort>) {
-        if !servers.is_empty() {
-            self.servers = servers;
-        }
+    /// Cancels the timers of the previous connection.
+    pub(super) fn restart(&mut self) {
+        (self.stage, self.pong_by, self.move_at) = (CallStage::Silent, None, None);
     }
 
     /// Returns the times at which something may be due.
-    pub(super) fn times(&self) -> [Option<Instant>; 4] {
-        let (mut hello_by, mut ping_at) = (None, None);
-        match self.stage {
-            CallStage::Reached { hello_by: by } => hello_by = Some(by),
-            CallStage::Welcome => ping_at = Some(self.ping_at),
-            CallStage::Greeted | CallStage::Silent => {}
-        }
-        [hello_by, ping_at, self.pong_by, self.move_at]
+    pub(super) fn times(&self) -> [Option<Instant>; 3] {
+        let of_stage = match self.stage {
+            CallStage::Reached { hello_by: at }
+            | CallStage::PresumedLegacy { recheck_at: at }
+            | CallStage::Greeted { welcome_by: at } => Some(at),
+            CallStage::Welcome => Some(self.ping_at),
+            CallStage::Silent => None,
+        };
+        [of_stage, self.pong_by, self.move_at]
     }
 }
 
 impl Core {
     /// Hears the service on the call that began with CONNECT.
     pub(super) fn hear_service(&mut self, said: Result<Object, WireError>) {
-        let is_greeted = matches!(self.talk.stage, CallStage::Greeted | CallStage::Welcome);
+        let is_greeted = matches!(self.talk.stage, CallStage::Greeted { .. } | CallStage::Welcome);
         let object = match said {
             Ok(object) => object,
             Err(_) if is_greeted => return,
@@ -129,15 +132,11 @@ impl Core {
         };
         self.talk.pong_by = None;
         match ServiceWord::read(&object) {
-            Some(ServiceWord::Hello { ping, servers }) if self.service.scheme != Scheme::Legacy => {
-                (self.talk.is_spoken, self.talk.stage) = (true, CallStage::Greeted);
-                self.talk.pong_by = Some(self.now + WELCOME_MAX);
+            Some(ServiceWord::Hello { ping, servers, reflectors })
+                if self.service.scheme != Scheme::Legacy =>
+            {
                 self.talk.ping_every = ping.max(PING_EVERY_MIN);
-                self.talk.know(servers);
-                for part in PARTS {
-                    let asked = self.half(part).inquiry.reset();
-                    self.actions.extend(asked.map(Action::HangUp));
-                }
+                self.handle_hello(servers, reflectors);
             }
             Some(word) if is_greeted => self.obey(word),
             None if is_greeted => {}
@@ -155,32 +154,6 @@ impl Core {
         self.give_up(Trouble::new(text));
     }
 
-    /// Gives up waiting for HELLO. The service is an original, unless we know better.
-    pub(super) fn miss_hello(&mut self) {
-        let CallStage::Reached { hello_by } = self.talk.stage else { return };
-        if self.now < hello_by {
-            return;
-        }
-        self.talk.stage = CallStage::Silent;
-        let (at, name) = (&self.service.chain, &self.service.name);
-        let text = if self.talk.is_spoken {
-            format!("{at} does not answer; another instance may")
-        } else if self.service.scheme == Scheme::Secure {
-            format!(
-                "{at} does not answer in TLS: it is too busy, or has no certificate for clients \
-                 (--client-tls-cert)"
-            )
-        } else if !name.is_empty() {
-            format!(
-                "{at} does not say HELLO: it is too busy, or too old to know chains by name; then \
-                 leave /{name} out of the URL"
-            )
-        } else {
-            return self.service_is(None);
-        };
-        self.give_up(Trouble::new(text));
-    }
-
     fn obey(&mut self, word: ServiceWord) {
         let now = self.now;
         match word {
@@ -190,11 +163,13 @@ impl Core {
             }
             ServiceWord::Hello { .. } => {}
             ServiceWord::Move { servers, within } => {
-                self.talk.know(servers);
+                self.learn_servers(servers);
                 self.talk.move_at = Some(now + within.mul_f64(self.draw()));
             }
-            ServiceWord::Refused { trouble, after } => self.refused(trouble, after),
-            ServiceWord::Side { part, link, peer } => self.side_is(part, link, peer),
+            ServiceWord::Refused { trouble, after } => self.handle_error(trouble, after),
+            ServiceWord::Side { part, link, peer, beyond } => {
+                self.side_is(part, link, peer, beyond)
+            }
             ServiceWord::Suspect { part, link } => {
                 let half = self.half(part);
                 if half.link == link {
@@ -206,6 +181,7 @@ impl Core {
     }
 
     fn welcome(&mut self, id: &str) {
+        self.failover.succeeded();
         (self.talk.stage, self.talk.was_welcome) = (CallStage::Welcome, true);
         (self.talk.ping_at, self.talk.pong_by) = (self.now + self.talk.ping_every, None);
         self.actions.extend(self.talk.before.take().map(Action::HangUp));
@@ -223,7 +199,7 @@ impl Core {
     }
 
     /// Hears that a side has a partner, or none.
-    fn side_is(&mut self, part: Part, link: u64, peer: Option<PeerInfo>) {
+    fn side_is(&mut self, part: Part, link: u64, peer: Option<PeerInfo>, beyond: Beyond) {
         let now = self.now;
         let half = self.half(part);
         // The first word of a call counts with any number: a service that was restored from a
@@ -245,18 +221,7 @@ impl Core {
             None if half.is_up() => half.partner().into_iter().for_each(|it| it.hurry(now)),
             None => half.state = HalfState::Joining,
         }
-    }
-
-    /// Hears that a request has failed; the service closes the connection.
-    fn refused(&mut self, trouble: Trouble, after: Option<Duration>) {
-        // A node whose own address has changed finds that out, and asks with the new one.
-        let is_moving = trouble.code == "BAD_ADDRESS" && self.talk.was_welcome;
-        let Some(after) = after.or(is_moving.then_some(Duration::ZERO)) else {
-            return self.refuse(trouble);
-        };
-        self.give_up(trouble);
-        let until = self.now + after.mul_f64(1.0 + self.draw());
-        self.inquiry.hold(until);
+        self.set_beyond(part, beyond);
     }
 
     /// Keeps the session up, and says what the service has to know.
@@ -273,6 +238,10 @@ impl Core {
             let text = format!("{} does not answer any more", self.service.chain);
             self.give_up(Trouble::new(text));
         }
+        let is_confirmed = self.is_address_confirmed();
+        if self.talk.awaits_address && is_confirmed && self.announced != Some(sockets) {
+            self.inquiry.skip_backoff();
+        }
         if self.inquiry.is_free(now) {
             return self.connect(sockets);
         }
@@ -281,7 +250,7 @@ impl Core {
         }
         if self.announced != Some(sockets) {
             self.announced = Some(sockets);
-            let words = self.talk.connect(sockets);
+            let words = self.talk.connect(sockets, is_confirmed);
             self.tell_service(words);
         }
         for part in PARTS {

@@ -34,9 +34,13 @@ fn service() {
                     Action::Call { call: new, .. } => {
                         let at = SocketAddr::from(([127, 0, 0, 1], 8081));
                         call = new;
-                        inputs.push_back(Input::Reached { call, at });
+                        inputs.push_back(Input::Reached {
+                            call,
+                            at,
+                            alternatives: Alternatives::None,
+                        });
                     }
-                    Action::Look => {
+                    Action::Look { .. } => {
                         let local = [127, 0, 0, 1].into();
                         let around = Surroundings { local, reflectors: Vec::new() };
                         inputs.push_back(Input::Surroundings(Ok(around)));

@@ -48,6 +48,10 @@ trait Service {
 const SERVICES: [fn() -> Box<dyn Service>; 2] =
     [|| Box::new(Original::default()), || Box::new(Instance::default())];
 
+fn close(mode: CloseMode) -> Input<'static> {
+    Input::Close { mode, linger: crate::limits::LINK_DELIVERY_TIMEOUT }
+}
+
 fn object(bytes: &[u8]) -> Object {
     Decoder::new(Dialect::Seed).next(&mut &bytes[..]).unwrap().unwrap()
 }
@@ -167,7 +171,10 @@ impl World {
             Action::Call { call, words, .. } => {
                 self.calls.push((node, call));
                 let at = SocketAddr::from(([127, 0, 0, 1], 8081));
-                inputs.push_back((node, Input::Reached { call, at }));
+                inputs.push_back((
+                    node,
+                    Input::Reached { call, at, alternatives: Alternatives::None },
+                ));
                 inputs.extend(self.service.hear((node, call), &words));
             }
             Action::HangUp(call) => {
@@ -177,7 +184,7 @@ impl World {
             Action::Say { call, words } => {
                 inputs.extend(self.service.hear((node, call), &words));
             }
-            Action::Look => {
+            Action::Look { .. } => {
                 let local = [127, 0, 0, 1].into();
                 let around = Surroundings { local, reflectors: Vec::new() };
                 inputs.push_back((node, Input::Surroundings(Ok(around))));
@@ -386,7 +393,7 @@ fn a_neighbour_that_is_told_more_than_it_can_take_is_not_given_up() {
 fn a_node_that_leaves_is_replaced_at_once() {
     each(|service, seed| {
         let mut world = five(service, seed, 0);
-        world.give(3, Input::Leave);
+        world.give(3, close(CloseMode::Leave));
         let is_over = |world: &World| world.nodes[3].is_none() && world.is_whole();
         let time = world.until("the gap is closed", is_over);
         assert!(time <= Duration::from_millis(300), "seed {seed}: {time:?}");

@@ -60,7 +60,8 @@ impl goldenscript::Runner for Script {
                 (self.node, self.now) = (Some(node), Some(now));
                 self.give(Input::Time, &mut output);
             }
-            "reached" => self.give(Input::Reached { call, at }, &mut output),
+            "reached" => self
+                .give(Input::Reached { call, at, alternatives: Alternatives::None }, &mut output),
             "said" => {
                 let text = next()?;
                 let mut decoder = Decoder::new(Dialect::Seed);
@@ -74,7 +75,7 @@ impl goldenscript::Runner for Script {
             }
             "closed" => self.give(Input::Ended { call, why: None }, &mut output),
             "failed" => self.give(Input::Ended { call, why: Some(next()?) }, &mut output),
-            "leave" => self.give(Input::Leave, &mut output),
+            "leave" => self.give(close(CloseMode::Leave), &mut output),
             "wait" => {
                 let end = self.now() + Duration::from_secs_f64(next()?.parse()?);
                 while let Some(node) = self.node.as_ref().filter(|node| node.wake_at() <= end) {
@@ -137,7 +138,7 @@ impl Script {
                 }
                 Action::Say { call, words } => _ = write!(output, "says ({}): {words}", call.0),
                 Action::HangUp(call) => _ = writeln!(output, "hangs up ({})", call.0),
-                Action::Look => {
+                Action::Look { .. } => {
                     let local = [127, 0, 0, 1].into();
                     let around = Surroundings { local, reflectors: Vec::new() };
                     self.give(Input::Surroundings(Ok(around)), output);

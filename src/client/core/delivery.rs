@@ -1,0 +1,91 @@
+//! Accounts for reliable messages: each is acknowledged by a neighbour or counted as undelivered.
+//! A broadcast that reaches an end of the chain has no addressee left, and is neither.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{Core, PARTS};
+use crate::{
+    client::{event::Trouble, words::Beyond},
+    ids::Part,
+};
+
+/// Least time between two events about dropped messages.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A position in the send queues of tail and head. A flush does not wait for later messages.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::client) struct FlushMark([u64; 2]);
+
+impl Core {
+    pub(in crate::client) fn flush_mark(&self) -> FlushMark {
+        FlushMark([self.tail.outgoing.end(), self.head.outgoing.end()])
+    }
+
+    /// Returns whether nothing before the mark is worth waiting for. What is left is then dropped,
+    /// so that a message that was reported as undelivered does not arrive later.
+    pub(in crate::client) fn try_flush(&mut self, mark: FlushMark) -> bool {
+        let FlushMark([tail, head]) = mark;
+        if self.tail.is_flushing(tail, self.now) || self.head.is_flushing(head, self.now) {
+            return false;
+        }
+        for (part, end) in PARTS.into_iter().zip(mark.0) {
+            self.half(part).outgoing.abandon(end);
+        }
+        self.count_dropped();
+        true
+    }
+
+    /// Counts all that is still queued when the node has ended.
+    pub(in crate::client) fn abandon_queues(&mut self) {
+        let now = self.now;
+        for half in [&mut self.tail, &mut self.head] {
+            let end = half.outgoing.end();
+            let was_flushing = half.is_flushing(end, now);
+            half.outgoing.restart();
+            half.outgoing.abandon(end);
+            half.count_dropped(was_flushing);
+        }
+        self.count_dropped();
+    }
+
+    /// Returns the undelivered messages of tail and head since the last call.
+    pub(in crate::client) fn take_undelivered(&mut self) -> [u64; 2] {
+        PARTS.map(|part| std::mem::take(&mut self.half(part).undelivered))
+    }
+
+    fn count_dropped(&mut self) {
+        for part in PARTS {
+            let is_in_chain = self.half(part.opposite()).is_up();
+            let half = self.half(part);
+            // When the outermost node crashes, its gap never closes. So broadcasts into a gap only
+            // count once a node turns out to be behind it.
+            let may_be_end = half.beyond == Beyond::Gap && half.unreachable.is_none();
+            half.count_dropped(!(may_be_end && is_in_chain));
+        }
+    }
+
+    /// Emits an event for dropped messages, for applications that never flush.
+    pub(super) fn report_dropped(&mut self) {
+        self.count_dropped();
+        let now = self.now;
+        for part in PARTS {
+            let half = self.half(part);
+            if half.unreported == 0 || half.report_at.is_some_and(|at| now < at) {
+                continue;
+            }
+            half.report_at = Some(now + REPORT_INTERVAL);
+            let count = std::mem::take(&mut half.unreported);
+            let text = format!("no {part} neighbour answered in time; messages dropped: {count}");
+            self.report(Arc::new(Trouble::of_side(Trouble::UNDELIVERED, part, text)));
+        }
+    }
+
+    /// Records what the service knows about the chain beyond a side.
+    pub(super) fn set_beyond(&mut self, part: Part, beyond: Beyond) {
+        self.half(part).beyond = beyond;
+        if beyond == Beyond::End {
+            self.half(part).outgoing.release_broadcasts();
+            self.clear_unreachable(part);
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Name resolution that survives a slow or failing DNS server: each name has at most one lookup in
+//! flight, which outlives its callers, and the last good result is served meanwhile (RFC 8767).
+
+use std::{
+    collections::BTreeMap,
+    io,
+    net::SocketAddr,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use tokio::{net::lookup_host, sync::watch, task::JoinSet, time::timeout};
+
+use super::url::HostPort;
+
+/// Wait for a fresh result when an older one is at hand.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// Wait for the next name of a list when one has resolved.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Cached names. The service chooses most of them, so they need a bound.
+const NAMES_MAX: usize = 128;
+
+/// A cache in front of the system's resolver. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Resolver {
+    names: Arc<Mutex<BTreeMap<String, watch::Sender<CachedName>>>>,
+}
+
+#[derive(Debug, Default)]
+struct CachedName {
+    addresses: Vec<SocketAddr>,
+    error: Option<io::Error>,
+    in_flight: bool,
+}
+
+impl Resolver {
+    /// Returns at least one address of a host.
+    pub(super) async fn resolve(&self, at: &HostPort) -> io::Result<Vec<SocketAddr>> {
+        if let Ok(ip) = at.host.parse() {
+            return Ok(vec![SocketAddr::new(ip, at.port)]);
+        }
+        let host = at.host.clone();
+        self.resolve_by(at, async move { Ok(lookup_host((host, 0)).await?.collect()) }).await
+    }
+
+    /// Returns the addresses of several hosts, each with its host's index. Fails if there are none.
+    pub(super) async fn resolve_all(
+        &self,
+        hosts: &[HostPort],
+    ) -> io::Result<Vec<(SocketAddr, usize)>> {
+        let mut lookups = JoinSet::new();
+        for (index, host) in hosts.iter().cloned().enumerate() {
+            let resolver = self.clone();
+            lookups.spawn(async move { (index, resolver.resolve(&host).await) });
+        }
+        let (mut all, mut error, mut limit) = (Vec::new(), no_address(), Duration::MAX);
+        while let Ok(Some(Ok((index, result)))) = timeout(limit, lookups.join_next()).await {
+            match result {
+                Ok(found) => {
+                    all.extend(found.into_iter().map(|address| (address, index)));
+                    limit = STRAGGLER_TIMEOUT;
+                }
+                Err(failed) => error = failed,
+            }
+        }
+        if all.is_empty() { Err(error) } else { Ok(all) }
+    }
+
+    async fn resolve_by(
+        &self,
+        at: &HostPort,
+        lookup: impl Future<Output = io::Result<Vec<SocketAddr>>> + Send + 'static,
+    ) -> io::Result<Vec<SocketAddr>> {
+        let entry = self.entry(&at.host);
+        let mut cached = entry.subscribe();
+        if entry.send_if_modified(|name| !std::mem::replace(&mut name.in_flight, true)) {
+            tokio::spawn(async move {
+                let result = lookup.await;
+                entry.send_modify(|name| {
+                    name.in_flight = false;
+                    name.error = result.map(|found| name.addresses = found).err();
+                });
+            });
+        }
+        let is_new = cached.borrow().addresses.is_empty();
+        let limit = if is_new { Duration::MAX } else { REFRESH_TIMEOUT };
+        let _ = timeout(limit, cached.wait_for(|name| !name.in_flight)).await;
+        let name = cached.borrow();
+        if name.addresses.is_empty() {
+            return Err(name.error.as_ref().map_or_else(no_address, duplicate));
+        }
+        let mut addresses = name.addresses.clone();
+        addresses.iter_mut().for_each(|address| address.set_port(at.port));
+        Ok(addresses)
+    }
+
+    fn entry(&self, host: &str) -> watch::Sender<CachedName> {
+        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        if names.len() == NAMES_MAX && !names.contains_key(host) {
+            names.pop_last();
+        }
+        names.entry(host.to_owned()).or_default().clone()
+    }
+}
+
+fn no_address() -> io::Error {
+    io::Error::new(io::ErrorKind::NotFound, "the name has no address")
+}
+
+fn duplicate(error: &io::Error) -> io::Error {
+    let from_text = || io::Error::new(error.kind(), error.to_string());
+    error.raw_os_error().map_or_else(from_text, io::Error::from_raw_os_error)
+}
+
+/// Returns whether DNS has answered that a name does not exist. On Unix the standard library keeps
+/// only the text of `gai_strerror`. An unrecognised error counts as temporary, and is retried.
+pub(super) fn is_unknown_name(error: &io::Error) -> bool {
+    const WSAHOST_NOT_FOUND: i32 = 11001;
+    const WSANO_DATA: i32 = 11004;
+    let text = error.to_string().to_lowercase();
+    matches!(error.raw_os_error(), Some(WSAHOST_NOT_FOUND | WSANO_DATA))
+        || ["not known", "no address", "does not resolve"].iter().any(|part| text.contains(part))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_lookup_counts_and_outlasts_a_dns_outage() {
+        let (resolver, at) = (Resolver::default(), HostPort { host: "a.test".into(), port: 7 });
+        let address = SocketAddr::from(([127, 0, 0, 1], 7));
+        let outage = || ready(Err(io::Error::other("Temporary failure in name resolution")));
+        assert!(!is_unknown_name(&resolver.resolve_by(&at, outage()).await.unwrap_err()));
+
+        let slow = resolver.resolve_by(&at, async move {
+            tokio::time::sleep(Duration::from_secs(7)).await;
+            Ok(vec![address])
+        });
+        assert!(timeout(Duration::from_secs(5), slow).await.is_err());
+        assert_eq!(resolver.resolve_by(&at, pending()).await.unwrap(), [address]);
+        assert_eq!(resolver.resolve_by(&at, outage()).await.unwrap(), [address]);
+        assert_eq!(resolver.resolve_by(&at, pending()).await.unwrap(), [address]);
+    }
+}

@@ -1,0 +1,64 @@
+//! Finds the local address that leads to the service, and the reflectors of its address family.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr, UdpSocket},
+    time::Duration,
+};
+
+use tokio::time::timeout;
+
+use super::{
+    mirror::Surroundings,
+    resolver::Resolver,
+    url::{HostPort, ServiceUrl},
+};
+
+/// Wait for the name of the URL's reflector. A node without a NAT can join without it.
+const REFLECTOR_NAME_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Addresses taken from the URL's reflector, and as many from those that the service advertised.
+const REFLECTORS_MAX: usize = 16;
+
+/// Chooses the preferred address family if it has a route, else the other one.
+pub(super) async fn discover(
+    resolver: &Resolver,
+    service: &ServiceUrl,
+    advertised: &[HostPort],
+    prefers_v4: bool,
+) -> io::Result<Surroundings> {
+    let (servers, configured, advertised) = tokio::join!(
+        resolver.resolve(&service.chain),
+        timeout(REFLECTOR_NAME_TIMEOUT, resolver.resolve(&service.udp)),
+        resolver.resolve_all(advertised),
+    );
+    let mut servers = servers?;
+    servers.sort_by_key(|server| server.is_ipv4() != prefers_v4);
+    let no_route = Err(io::ErrorKind::NetworkUnreachable.into());
+    let local = servers.iter().fold(no_route, |found, to| found.or_else(|_| source_for(*to)))?;
+
+    let configured = match configured {
+        Ok(found) => found.unwrap_or_default(),
+        // It may be the service's own name, which has resolved since.
+        Err(_) => servers.iter().map(|server| (server.ip(), service.udp.port).into()).collect(),
+    };
+    let advertised = advertised.into_iter().flatten().map(|(address, _)| address).collect();
+    let mut reflectors = Vec::new();
+    for mut group in [configured, advertised] {
+        group.retain(|at| at.is_ipv4() == local.is_ipv4() && !reflectors.contains(at));
+        group.sort();
+        group.dedup();
+        // Each instance limits its answers per source, so nodes behind one NAT must spread.
+        group.sort_by_cached_key(|_| getrandom::u64().ok());
+        reflectors.extend(group.into_iter().take(REFLECTORS_MAX));
+    }
+    Ok(Surroundings { local, reflectors })
+}
+
+/// Returns the source address that the kernel picks for a destination. Nothing is sent.
+fn source_for(address: SocketAddr) -> io::Result<IpAddr> {
+    let any = if address.is_ipv4() { IpAddr::from([0; 4]) } else { IpAddr::from([0; 16]) };
+    let socket = UdpSocket::bind((any, 0))?;
+    socket.connect(address)?;
+    Ok(socket.local_addr()?.ip())
+}

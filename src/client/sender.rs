@@ -1,0 +1,87 @@
+//! The sending half of a node, which other tasks can hold while one reads the events.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use tokio::sync::{mpsc, oneshot};
+
+use super::{
+    SendFailed,
+    task::{Errand, NodeShared},
+};
+use crate::{ids::Part, limits::LINK_MESSAGE_BYTES_MAX};
+
+/// Sends reliable messages for a [`Chain`](super::Chain). It does not keep the node alive.
+#[derive(Clone, Debug)]
+pub struct ChainSender {
+    pub(super) commands: mpsc::Sender<Errand>,
+    pub(super) shared: Arc<NodeShared>,
+}
+
+/// Why a flush cannot confirm delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum FlushError {
+    /// Messages, own or forwarded, were dropped since the last flush. A broadcast counts on each
+    /// side that did not acknowledge it.
+    #[error("messages were not delivered: {tail} towards the tail, {head} towards the head")]
+    #[non_exhaustive]
+    Undelivered {
+        /// Messages that no tail neighbour acknowledged.
+        tail: u64,
+        /// Messages that no head neighbour acknowledged.
+        head: u64,
+    },
+    /// The node's runtime was shut down, so the fate of its messages is unknown.
+    #[error("the node's runtime was shut down")]
+    Aborted,
+}
+
+impl ChainSender {
+    /// See [`Chain::send_reliable`](super::Chain::send_reliable).
+    ///
+    /// # Errors
+    /// If the message is too large, or the node has ended.
+    pub async fn send_reliable(
+        &self,
+        part: Part,
+        message: impl Into<Vec<u8>>,
+    ) -> Result<(), SendFailed> {
+        self.submit(message.into(), |bytes| Errand::Send { part, bytes, reliable: true }).await
+    }
+
+    /// See [`Chain::broadcast`](super::Chain::broadcast).
+    ///
+    /// # Errors
+    /// If the message is too large, or the node has ended.
+    pub async fn broadcast(&self, message: impl Into<Vec<u8>>) -> Result<(), SendFailed> {
+        self.submit(message.into(), Errand::Broadcast).await
+    }
+
+    /// See [`Chain::flush`](super::Chain::flush).
+    ///
+    /// # Errors
+    /// If messages were dropped since the node's last flush, by whichever sender.
+    pub async fn flush(&self) -> Result<(), FlushError> {
+        let (done, flushed) = oneshot::channel();
+        if self.commands.send(Errand::Flush(done)).await.is_err() || flushed.await.is_err() {
+            // The node is ending, and counts what is left.
+            let mut finished = self.shared.finished.clone();
+            finished.wait_for(|finished| *finished).await.map_err(|_| FlushError::Aborted)?;
+        }
+        match self.shared.undelivered.each_ref().map(|count| count.swap(0, Ordering::Relaxed)) {
+            [0, 0] => Ok(()),
+            [tail, head] => Err(FlushError::Undelivered { tail, head }),
+        }
+    }
+
+    pub(super) async fn submit(
+        &self,
+        bytes: Vec<u8>,
+        command: impl FnOnce(Vec<u8>) -> Errand,
+    ) -> Result<(), SendFailed> {
+        if bytes.len() > LINK_MESSAGE_BYTES_MAX {
+            return Err(SendFailed::TooLarge(bytes.len()));
+        }
+        self.commands.send(command(bytes)).await.map_err(|_| SendFailed::Ended)
+    }
+}
