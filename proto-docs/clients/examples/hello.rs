@@ -1,4 +1,4 @@
-use emnetchain::client::{Chain, Event};
+use emnetchain::client::{Chain, Event, Status};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -10,6 +10,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             Event::Up { part, peer } => println!("{part}: linked with {peer}"),
             Event::Down { part, why } => println!("{part}: {why}"),
             Event::Broadcast { bytes, .. } => println!("{}", String::from_utf8_lossy(&bytes)),
+            Event::Status(Status { trouble: Some(trouble), .. }) => eprintln!("{trouble}"),
+            Event::Refused(trouble) => return Err(format!("refused: {trouble}").into()),
             _ => {}
         }
     }
