@@ -568,6 +568,10 @@ class _Side:
     gap_until: float = 0.0
     #: Whether the service says that the chain ends here.
     is_end: bool = False
+    #: Whether the service knows of no live node beyond the gap, as after a crash of the first one.
+    #: Broadcasts dropped meanwhile count as lost only if a node turns out to be there.
+    may_be_end: bool = False
+    maybe_lost: int = 0
     #: The neighbour last reported as unreachable, and when; None once a link is up.
     unreachable: Optional[Tuple[Address, float]] = None
     line: _Line = field(default_factory=_Line)
@@ -602,7 +606,8 @@ class _Side:
         if self.is_end or self.is_up():
             return not self.is_end
         is_for_partner = self.partner is not None and message.queued_at >= self.partner.since
-        return is_for_partner or self.unreachable is not None or message.queued_at < self.gap_until
+        is_for_gap = message.queued_at < self.gap_until and not self.may_be_end
+        return is_for_partner or is_for_gap or self.unreachable is not None
 
     def port(self) -> int:
         return self.transport.port
@@ -1202,11 +1207,18 @@ class Chain:
         return all(side.has_room() for side in sides)
 
     def _handle_drop(self, part: str, message: _Queued) -> None:
-        reached_nobody = not message.is_received and not message.copies
-        if not message.is_lost and (reached_nobody or self._sides[part].owes(message)):
+        side, reached_nobody = self._sides[part], not message.is_received and not message.copies
+        if message.is_lost:
+            return
+        if reached_nobody or side.owes(message):
             message.is_lost = True
-            self._undelivered += 1
-            self._unreported += 1
+            self._count_lost(1)
+        elif message.is_received and message.queued_at < side.gap_until:
+            side.maybe_lost += 1
+
+    def _count_lost(self, count: int) -> None:
+        self._undelivered += count
+        self._unreported += count
 
     def _drop_queued(self) -> None:
         for side in self._sides.values():
@@ -1619,7 +1631,7 @@ class Chain:
         if tail.address is None or head.address is None:
             return
         is_corrected = self._is_address_refused and self._announced != (tail.address, head.address)
-        if is_corrected and tail.is_proven and head.is_proven:
+        if is_corrected and all(side.is_proven or side.told for side in (tail, head)):
             self._line.attempts, self._line.not_before = 0, 0.0
         if self._talk.is_spoken:
             self._converse((tail.address, head.address), now)
@@ -1745,7 +1757,8 @@ class Chain:
         own = self._announced
         if own is None or peer.address in own:
             return False
-        side.is_end = False
+        self._count_lost(side.maybe_lost)
+        side.is_end, side.may_be_end, side.maybe_lost = False, False, 0
         if not _is_fit(peer.address, own[1]):
             self._report_unreachable(side, peer)
             return False
@@ -1858,8 +1871,9 @@ class Chain:
             self._side_is(side, link, _read_peer(words), now)
             if msg == "NONE" and side.link == link:
                 side.is_end = words.get("why") in ("first", "tip")
+                side.may_be_end = words.get("why") in ("lost", "waiting")
                 if side.is_end:
-                    side.gap_until, side.unreachable = 0.0, None
+                    side.gap_until, side.maybe_lost, side.unreachable = 0.0, 0, None
         elif msg == "SUSPECT":
             side = self._sides[words["part"]]
             if side.link == words["link"] and side.partner is not None:
@@ -1907,6 +1921,8 @@ class Chain:
             self._is_address_refused = True
             if not self._is_confirmed:
                 hint = "; no STUN server has answered yet: UDP may be blocked, or name one by ?udp="
+                # The same address will be refused again. A STUN answer ends this pause.
+                self._line.not_before = now + random.uniform(5.0, 10.0)
         if words["retry"] or is_temporary:
             self._give_up(f"{why.text}{hint} ({why.code})")
             until = now + _seconds(words, "after") * random.uniform(1.0, 2.0)
