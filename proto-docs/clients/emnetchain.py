@@ -2154,6 +2154,7 @@ def _check(data: bytes) -> None:
         raise ValueError(f"a message has {MESSAGE_BYTES_MAX} bytes at most, not {len(data)}")
 
 
+@functools.lru_cache(maxsize=1024)  # it runs for every datagram
 def _canonical(address: Any) -> Address:
     ip = ipaddress.ip_address(address[0].partition("%")[0])
     return str(getattr(ip, "ipv4_mapped", None) or ip), address[1]
