@@ -95,8 +95,15 @@ impl Cluster {
         if leader.id == self.instance {
             return self.leading().carry_out(change).await;
         }
+        let replaces_leader = matches!(change, Change::TransferLeader(to) if to != Some(leader.id));
         match self.network.ask(leader.id, &leader.member, change, PASSED_ON_MAX).await {
-            Ok(done) => Ok(done),
+            Ok(done) => {
+                if replaces_leader {
+                    // Otherwise the operator's next change could be forwarded to the old leader.
+                    drop(timeout(LEADER_WAIT_MAX, self.router.replaced(leader)).await);
+                }
+                Ok(done)
+            }
             Err(CallError::Failed(why)) => Err(ChangeError::Refused(why)),
             Err(error) => Err(ChangeError::Unknown(format!("leader {}: {error}", leader.id.0))),
         }

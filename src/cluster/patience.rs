@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
-use super::contact::FRESH;
 use crate::runtime::VOTE_MAX;
+
+/// A probe may have to connect first: four round trips with TLS, of up to 300 ms each.
+const TRANSFER_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The waits of one instance for others.
 #[derive(Clone, Copy, Debug)]
@@ -23,6 +25,6 @@ pub struct Patience {
 impl Default for Patience {
     fn default() -> Self {
         let quiet_turn = Some(Duration::from_millis(1300));
-        Self { quiet_turn, vote: VOTE_MAX, heir: Some(FRESH) }
+        Self { quiet_turn, vote: VOTE_MAX, heir: Some(TRANSFER_PROBE_TIMEOUT) }
     }
 }

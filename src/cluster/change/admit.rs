@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, io, time::Duration};
 use openraft::{ChangeMembers, async_runtime::WatchReceiver};
 
 use super::{
-    ChangeError, Leading, PROMOTE_LAG_MAX, START_EMPTY, apply, find, hear, is_heard, lag, node,
-    not_a_member,
+    ChangeError, Leading, PROMOTE_LAG_MAX, START_EMPTY, apply, find, is_caught_up, is_heard, lag,
+    node, not_a_member, wait_until,
 };
 use crate::{
     cluster::{contact::LOST_AFTER, rpc::Introduce},
@@ -154,7 +154,7 @@ impl Leading<'_> {
             Some(true) => return Ok(format!("instance {id} votes already")),
             Some(false) => {}
         }
-        hear(raft, |heard| heard(id), LOST_AFTER).await;
+        wait_until(|| is_heard(raft, id, LOST_AFTER) && is_caught_up(raft, id)).await;
         match lag(raft, id).filter(|_| is_heard(raft, id, LOST_AFTER)) {
             Some(lag) if lag <= PROMOTE_LAG_MAX => {}
             Some(lag) => {

@@ -8,22 +8,23 @@ mod admit;
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use openraft::{
     ChangeMembers, Raft,
     async_runtime::WatchReceiver,
-    errors::{ChangeMembershipError, ClientWriteError, RaftError},
+    errors::{ChangeMembershipError, ClientWriteError, ForwardReason, RaftError},
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, timeout, timeout_at};
 
 pub use super::rpc::Change;
 use super::{
     contact::{FRESH, silence_of},
     network::MemberNetwork,
     peers::{Peers, Reach},
-    rpc::Introduce,
+    rpc::{CallError, Introduce},
 };
 use crate::{
+    clock,
     ids::InstanceId,
     raft::{Member, TypeConfig},
     storage::{RegistryView, StateMachine},
@@ -36,8 +37,8 @@ const CHANGE_MAX: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Time for which a leader that is new, and has heard no other yet, listens before it says which
-/// are away: many heartbeats.
-const LISTEN_MAX: Duration = Duration::from_secs(1);
+/// are away. It learns their lag over new connections, which takes four round trips at least.
+const LISTEN_MAX: Duration = Duration::from_secs(3);
 
 /// Longest wait for a new leader to appear.
 const TRANSFER_MAX: Duration = Duration::from_secs(3);
@@ -140,6 +141,7 @@ impl Leading<'_> {
                 self.why(to)
             )));
         }
+        wait_until(|| is_caught_up(raft, id)).await;
         match lag(raft, id) {
             Some(lag) if lag <= PROMOTE_LAG_MAX => Ok(to),
             lag => Err(ChangeError::Refused(format!(
@@ -155,17 +157,28 @@ impl Leading<'_> {
     async fn answers(&self, id: u64) -> bool {
         let Some(member) = node(self.raft, id) else { return false };
         let Some(within) = self.network.patience().heir else { return true };
-        self.network.ask(InstanceId(id), &member, Introduce, within).await.is_ok()
+        let probe = || self.network.ask(InstanceId(id), &member, Introduce, within);
+        match probe().await {
+            // Only the connection may be gone, as after a restart of the member.
+            Err(CallError::Lost) => probe().await.is_ok(),
+            response => response.is_ok(),
+        }
     }
 
     /// Returns the other voter whose log goes furthest, of those that are there and have caught up.
     async fn furthest(&self) -> Option<u64> {
         let raft = self.raft;
         let others = raft.voter_ids().filter(|id| id != raft.node_id());
-        let asked = others.map(|id| async move { (id, self.answers(id).await) });
-        let there = join_all(asked).await.into_iter().filter(|(_, answers)| *answers);
-        let fit = there.filter_map(|(id, _)| Some((lag(raft, id)?, id)));
-        fit.filter(|(lag, _)| *lag <= PROMOTE_LAG_MAX).min().map(|(_, id)| id)
+        let probes: FuturesUnordered<_> =
+            others.map(|id| self.fit_to_lead(InstanceId(id))).collect();
+        let mut probes = probes.filter_map(|probed| std::future::ready(probed.ok()));
+        // Once there is a target, a frozen voter must not hold the transfer up for its timeout.
+        let deadline = (clock::now() + FRESH).into();
+        let mut fit = vec![probes.next().await?];
+        while let Ok(Some(id)) = timeout_at(deadline, probes.next()).await {
+            fit.push(id);
+        }
+        fit.into_iter().filter_map(|id| Some((lag(raft, id.0)?, id.0))).min().map(|(_, id)| id)
     }
 
     /// Returns why a member is not reached, in parentheses.
@@ -191,8 +204,9 @@ async fn remove(
         }
         Some(true) => {
             let rest: Vec<u64> = raft.voter_ids().filter(|voter| *voter != id).collect();
-            hear(raft, |heard| rest.iter().all(|voter| heard(*voter)), FRESH).await;
-            let heard = rest.iter().filter(|voter| is_heard(raft, **voter, FRESH)).count();
+            let count = || rest.iter().filter(|voter| is_heard(raft, **voter, FRESH)).count();
+            wait_until(|| 2 * count() > rest.len()).await;
+            let heard = count();
             if 2 * heard <= rest.len() {
                 return Err(ChangeError::Refused(format!(
                     "of the {} voters that would be left only {heard} are there, and nothing \
@@ -215,15 +229,15 @@ fn lag(raft: &Raft<TypeConfig, StateMachine>, id: u64) -> Option<u64> {
     reached.map(|at| now.last_log_index.unwrap_or(0).saturating_sub(at.index))
 }
 
-/// Listens for a while until `enough` members are heard: one that a new leader has not heard yet
-/// need not be away.
-async fn hear(
-    raft: &Raft<TypeConfig, StateMachine>,
-    enough: impl Fn(&dyn Fn(u64) -> bool) -> bool,
-    within: Duration,
-) {
+fn is_caught_up(raft: &Raft<TypeConfig, StateMachine>, id: u64) -> bool {
+    lag(raft, id).is_some_and(|lag| lag <= PROMOTE_LAG_MAX)
+}
+
+/// Waits up to [`LISTEN_MAX`] for a condition on the members: a new leader knows nothing of them
+/// yet, which does not mean that they are down or behind.
+async fn wait_until(condition: impl Fn() -> bool) {
     let listen = async {
-        while !enough(&|id| is_heard(raft, id, within)) {
+        while !condition() {
             sleep(PAUSE).await;
         }
     };
@@ -267,6 +281,7 @@ pub(super) async fn apply(
     raft: &Raft<TypeConfig, StateMachine>,
     change: ChangeMembers<u64, Member>,
 ) -> Result<(), ChangeError> {
+    let deadline = clock::now() + LISTEN_MAX;
     loop {
         return match raft.change_membership(change.clone(), false).await {
             Ok(_) => Ok(()),
@@ -279,6 +294,13 @@ pub(super) async fn apply(
             }
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
                 Err(ChangeError::Refused(error.to_string()))
+            }
+            // A new leader has no lease until a quorum has responded to it.
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))
+                if forward.reason == ForwardReason::LeaseExpired && clock::now() < deadline =>
+            {
+                sleep(PAUSE).await;
+                continue;
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
                 Err(ChangeError::Unknown("the leader was replaced meanwhile".to_owned()))
