@@ -12,6 +12,7 @@ use std::{
 use futures_util::{
     Stream, StreamExt as _,
     future::{BoxFuture, join, join_all},
+    stream,
 };
 use openraft::{
     RaftNetworkFactory, RaftNetworkV2,
@@ -26,6 +27,7 @@ use openraft::{
 use tokio::time::timeout;
 
 use super::{
+    heartbeat::HeartbeatPipeline,
     patience::Patience,
     peers::Peers,
     pipeline::{AppendResults, Pipeline},
@@ -172,10 +174,11 @@ impl MemberNetwork {
         tracing::trace!(?answer, "marked");
     }
 
+    /// Returns the link for calls to a member, a new one if its address has changed.
     fn calls(&self, target: InstanceId, member: &Member) -> Arc<Link> {
         let mut calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
         match calls.get(&target) {
-            Some((known, link)) if known == member => Arc::clone(link),
+            Some((known, link)) if known.raft_addr == member.raft_addr => Arc::clone(link),
             // The old way ends with its last caller.
             Some(_) | None => {
                 let link = Arc::new(self.link(target, member, Lane::Calls));
@@ -183,6 +186,15 @@ impl MemberNetwork {
                 link
             }
         }
+    }
+
+    /// Like [`Self::calls`], but never replaces a link. openraft's clients keep the address that
+    /// they were created with, and a replaced link loses its calls in flight, because the member
+    /// closes the older connection.
+    fn current_calls(&self, target: InstanceId, fallback: &Member) -> Arc<Link> {
+        let mut calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
+        let open = || (fallback.clone(), Arc::new(self.link(target, fallback, Lane::Calls)));
+        Arc::clone(&calls.entry(target).or_insert_with(open).1)
     }
 
     fn link(&self, target: InstanceId, member: &Member, lane: Lane) -> Link {
@@ -203,7 +215,7 @@ impl RaftNetworkFactory<TypeConfig> for MemberNetwork {
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, member: &Member) -> MemberClient {
-        self.peer(target, member, AppendWay::Heartbeats)
+        self.peer(target, member, AppendWay::Heartbeats(HeartbeatPipeline::default()))
     }
 }
 
@@ -218,7 +230,7 @@ pub struct MemberClient {
 /// Which connection entries take.
 enum AppendWay {
     /// None has entries: they are heartbeats, and go with the calls.
-    Heartbeats,
+    Heartbeats(HeartbeatPipeline),
     /// One of their own, from the first on.
     Own(Option<Arc<Link>>),
 }
@@ -235,7 +247,7 @@ impl MemberClient {
         request: RpcRequest,
         within: Duration,
     ) -> Result<Response, RPCError<TypeConfig>> {
-        let link = self.network.calls(self.target, &self.member);
+        let link = self.network.current_calls(self.target, &self.member);
         link.call(&request, within).await.map_err(rpc_error)
     }
 
@@ -264,8 +276,8 @@ impl MemberClient {
     fn append_link(&mut self, option: &RPCOption) -> (Arc<Link>, Duration) {
         match &mut self.appends {
             // Behind entries that wait for a disk, a heartbeat would come too late.
-            AppendWay::Heartbeats => {
-                (self.network.calls(self.target, &self.member), option.soft_ttl())
+            AppendWay::Heartbeats(_) => {
+                (self.network.current_calls(self.target, &self.member), option.soft_ttl())
             }
             AppendWay::Own(link) => {
                 let link = link.get_or_insert_with(|| {
@@ -303,10 +315,20 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         let (link, within) = self.append_link(&option);
-        let (peers, target) = (self.network.peers.clone(), self.target);
-        let note = move |progress| peers.acknowledged(target, progress);
         let mine = self.network.acknowledged.clone();
         let input = input.inspect(move |rpc| mine.note(Progress::of_vote(rpc.vote)));
+        if let AppendWay::Heartbeats(heartbeats) = &mut self.appends {
+            let results = stream::unfold((input, heartbeats), move |(mut input, heartbeats)| {
+                let link = Arc::clone(&link);
+                async move {
+                    let result = heartbeats.send(link, input.next().await?, within).await;
+                    Some((result.map_err(rpc_error), (input, heartbeats)))
+                }
+            });
+            return Box::pin(std::future::ready(Ok(results.boxed())));
+        }
+        let (peers, target) = (self.network.peers.clone(), self.target);
+        let note = move |progress| peers.acknowledged(target, progress);
         let results = Pipeline::new(link, within, input.boxed(), note).into_results();
         Box::pin(std::future::ready(Ok(results)))
     }

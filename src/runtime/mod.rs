@@ -20,7 +20,8 @@ pub use process::{Process, ProcessTask, spawn};
 
 /// The time limit of a request for a vote as openraft knows it. It makes one setting of this and of
 /// the least election timeout, which bounds the lease from below, so a longer one would delay every
-/// failover. No other limit in openraft is as long.
+/// failover. openraft also uses it for the request that transfers the leadership, where the
+/// shorter timeout of the network applies first.
 pub const VOTE_TTL: Duration = Duration::from_millis(601);
 
 /// The real time limit of a request for a vote. The voter syncs its disk before it answers, and

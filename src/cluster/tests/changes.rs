@@ -361,3 +361,44 @@ async fn the_leader_raises_the_rules_when_told_to_or_when_all_have_known_them_fo
         ended = follows.keep() => panic!("{ended:?}"),
     }
 }
+
+/// A new connection closes the old one at the member, which fails the calls in flight on it.
+#[tokio::test(start_paused = true)]
+async fn the_leader_keeps_its_connection_to_a_promoted_or_moved_member() {
+    runtime::follow_seed(72);
+    let wires = Wires::default();
+    let first = Instance::start(&wires, Given::alone(1)).await;
+    until("it serves", || first.serves()).await;
+    first.change(add(2, &address(2))).await.unwrap();
+    let second = Instance::start(&wires, Given::with(2, &[1, 2])).await;
+    until("the learner serves", || second.serves()).await;
+    wires.listen_also(&address(2), "moved:7000");
+    for change in [promote(2), add(2, "moved:7000")] {
+        first.change(change.clone()).await.unwrap();
+        seconds(3.0).await;
+        let opened = || wires.0.lock().unwrap().open.len();
+        let before = opened();
+        seconds(10.0).await;
+        assert_eq!(opened() - before, 0, "reconnects after {change:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transfer_waits_for_a_busy_target_unless_any_voter_will_do() {
+    runtime::follow_seed(73);
+    let wires = Wires::default();
+    let three = found(&wires, &[1, 2, 3]).await;
+    lead(&three, 1).await;
+    three[1].process.pause();
+    let resume = async {
+        seconds(1.2).await;
+        three[1].process.resume();
+    };
+    let (changed, ()) = tokio::join!(three[0].change(transfer(2)), resume);
+    assert_eq!(changed.unwrap(), "instance 2 leads");
+
+    three[0].process.pause();
+    let begun = clock::now();
+    assert_eq!(three[1].change(Change::TransferLeader(None)).await.unwrap(), "instance 3 leads");
+    assert!(clock::now() - begun < Duration::from_secs(1));
+}

@@ -8,7 +8,9 @@ mod elections;
 mod founding;
 mod greeting;
 mod hangups;
+mod latency;
 mod lives;
+mod regions;
 mod snapshots;
 mod standing;
 
@@ -132,6 +134,8 @@ struct Wired {
     distrusted: BTreeSet<Way>,
     /// A connection breaks when its sender is dropped.
     open: Vec<(Way, oneshot::Sender<()>)>,
+    /// The round trip to each instance that is far from the others.
+    round_trips: BTreeMap<InstanceId, Duration>,
 }
 
 impl Wires {
@@ -188,12 +192,16 @@ struct Wire(Wires, InstanceId);
 impl Transport for Wire {
     fn connect(
         &self,
-        _: InstanceId,
+        target: InstanceId,
         member: &Member,
         _: Lane,
     ) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let (wires, from, address) = (self.0.clone(), self.1, member.raft_addr.clone());
         Box::pin(async move {
+            let round_trip = wires.round_trip((from, target));
+            if let Some(round_trip) = round_trip {
+                sleep(round_trip).await; // TCP
+            }
             let (listening, is_cut) = wires.find(from, &address);
             if is_cut {
                 seconds(0.4).await;
@@ -201,7 +209,11 @@ impl Transport for Wire {
             }
             let refused = || io::Error::new(io::ErrorKind::ConnectionRefused, "Connection refused");
             let (id, listener) = listening.ok_or_else(refused)?;
-            let (near, far) = tokio::io::duplex(256 * 1024);
+            let (mut near, far) = tokio::io::duplex(256 * 1024);
+            if let Some(round_trip) = round_trip {
+                sleep(round_trip).await; // TLS
+                near = latency::delayed(near, round_trip);
+            }
             let (keeps, broken) = oneshot::channel();
             let incoming: Incoming = (Box::new(far), from, broken);
             listener.send(incoming).map_err(|_| refused())?;
