@@ -187,6 +187,7 @@ impl Cluster {
     /// Tells a member how this instance is now, and judges it by its answer.
     pub(super) async fn announce(&self, id: InstanceId, member: &Member, within: Duration) {
         let facts = self.greeter.facts_for(id);
+        self.greeter.peers().expect_response(id);
         match self.network.ask(id, member, facts, within).await {
             Ok(facts) => {
                 if let Err(refusal) = self.greeter.meet_again(id, &facts) {

@@ -8,15 +8,18 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
 };
 
 use tokio::sync::Notify;
 
 use super::{
+    contact::LOST_AFTER,
     progress::Progress,
     rpc::hello::{PeerFacts, PeerRefusal},
 };
 use crate::{
+    clock,
     ids::{InstanceId, StoreId},
     registry::Rules,
 };
@@ -55,6 +58,10 @@ struct PeerEntry {
     told: Option<PeerRefusal>,
     /// Rung when it has connected to this instance.
     arrives: Arc<Notify>,
+    /// The time of its last accepted handshake or announcement.
+    last_seen: Option<Instant>,
+    /// Since when this instance has been sending it announcements.
+    expected_since: Option<Instant>,
 }
 
 /// Whether a peer is reached.
@@ -86,6 +93,7 @@ impl Peers {
         peer.run = Some(facts.run);
         peer.rules = Some(facts.rules);
         peer.told = None;
+        peer.last_seen = Some(clock::now());
         // The tail of its log may be cut off yet, so of what it says itself only the vote counts.
         peer.remember(facts.store, Progress::of_vote(facts.progress.vote));
         if let Some(acknowledged) = facts.acknowledged {
@@ -175,6 +183,20 @@ impl Peers {
             tracing::warn!(peer = id.0, "refused by a peer: {}", refusal.words());
         }
         peer.reach = Reach::Refused(why);
+    }
+
+    /// Starts counting the silence of a peer, in case it never responds.
+    pub(super) fn expect_response(&self, id: InstanceId) {
+        self.guard().entry(id).or_default().expected_since.get_or_insert_with(clock::now);
+    }
+
+    /// Returns the time since a peer was last seen. For one that never was, it is the time spent
+    /// waiting for it, once that is too long to be mistaken for a live peer.
+    pub(super) fn silence(&self, id: InstanceId) -> Option<Duration> {
+        let peers = self.guard();
+        let (peer, now) = (peers.get(&id)?, clock::now());
+        let waited = peer.expected_since.map(|at| now - at).filter(|it| *it > LOST_AFTER);
+        peer.last_seen.map(|at| now - at).or(waited)
     }
 
     /// Returns whether a peer is reached, and if not why.

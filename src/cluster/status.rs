@@ -51,7 +51,8 @@ pub struct ClusterMember {
     pub voter: bool,
     /// The entries that it lags behind the leader; only the leader knows.
     pub lag: Option<u64>,
-    /// For how long it was not heard: the leader knows it of all, a follower of its leader.
+    /// The time since its last heartbeat or response to one; between followers, since its last
+    /// announcement, of which there is one a second.
     pub silence: Option<Duration>,
     /// The newest rules that it knows, as it said when it was heard last; `None` if it was not.
     pub newest_rules: Option<Rules>,
@@ -89,8 +90,10 @@ impl Cluster {
                 Some(Duration::ZERO)
             } else if leads {
                 silence_of(&now, id).or_else(|| self.contact.silence())
+            } else if now.current_leader == Some(id) {
+                self.contact.silence().or_else(|| self.greeter.peers().silence(InstanceId(id)))
             } else {
-                self.contact.silence().filter(|_| now.current_leader == Some(id))
+                self.greeter.peers().silence(InstanceId(id))
             }
         };
         // The last one that was heard may have led long ago.

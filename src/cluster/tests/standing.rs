@@ -41,7 +41,7 @@ async fn the_leader_knows_the_lag_of_all_and_a_follower_its_leader() {
     assert!(leads.members.values().all(|member| member.voter));
     assert_eq!(leads.last_log_index, leads.applied_index);
     assert_eq!(leads.applied_index, follows.applied_index);
-    assert_eq!(seen(&follows), [(None, Some(true)), (None, None), (None, None)]);
+    assert_eq!(seen(&follows), [(None, Some(true)), (None, None), (None, Some(true))]);
     assert_eq!((leads.failure_tolerance(), follows.failure_tolerance()), (Some(1), None));
     assert_eq!((three[0].stall(), three[0].hang()), (None, None));
 
@@ -266,4 +266,35 @@ async fn a_leader_whose_disk_hangs_gives_the_leadership_away_and_says_so() {
     assert!((30..32).contains(&(clock::now() - hung).as_secs()));
     three[0].disk.set_pace("raft", Pace::Quick);
     until("the disk answers", || three[0].hang().is_none() && three[0].trouble().is_none()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_reports_a_frozen_or_dead_member_even_after_its_own_restart() {
+    runtime::follow_seed(74);
+    let wires = Wires::default();
+    let mut three = found(&wires, &[1, 2, 3]).await;
+    lead(&three, 1).await;
+    let third = three.pop().unwrap();
+    let is_silent = |at: &Instance| {
+        at.status().members[&InstanceId(3)].silence.map(|it| it > Duration::from_secs(3))
+    };
+    for frozen in [false, true, false] {
+        if frozen {
+            third.process.pause();
+        } else {
+            third.process.resume();
+        }
+        seconds(3.1).await;
+        assert_eq!(is_silent(&three[1]), Some(frozen));
+    }
+    third.stop();
+    seconds(3.1).await;
+    assert_eq!(is_silent(&three[1]), Some(true));
+
+    let disk = three.pop().unwrap().stop();
+    let second = Instance::start(&wires, Given::with(2, &[1, 2, 3]).on(disk)).await;
+    seconds(2.0).await;
+    assert_eq!(is_silent(&second), None, "it is not shown as alive");
+    seconds(2.5).await;
+    assert_eq!((second.status().role, is_silent(&second)), ("follower", Some(true)));
 }

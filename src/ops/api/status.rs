@@ -64,8 +64,8 @@ pub struct Member {
     pub voter: bool,
     /// The entries that it lags behind the leader; only the leader knows.
     pub lag: Option<u64>,
-    /// For how many milliseconds it was not heard: the leader knows it of all, a follower of its
-    /// leader.
+    /// Milliseconds since this instance last received from it. Followers exchange a message once a
+    /// second; above 3,000 the member is down or unreachable from here.
     pub silent_ms: Option<u64>,
     /// The newest version of the rules that it knows: the leader has asked it, and every instance
     /// knows its own.

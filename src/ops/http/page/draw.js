@@ -97,7 +97,7 @@ function members(status) {
   });
   const isLeaderElsewhere = status.role !== "leader" && status.leader !== null && status.trouble === null;
   sayOrHide(byId("lag-note"), isLeaderElsewhere &&
-    `Only the leader knows which lag and which are heard: see the page of instance ${status.leader}.`);
+    `Only the leader knows the lag: see the page of instance ${status.leader}.`);
 }
 
 function heardWords(member, isThis) {

@@ -137,7 +137,11 @@ export function stateWords(status) {
   const { members } = status;
   if (members.length === 1) return { tone: "good", line: "Serving · alone, a cluster of one" };
   if (status.leader !== status.node) {
-    return { tone: "good", line: `Serving · leader is instance ${status.leader}, and is heard` };
+    const line = `Serving · leader is instance ${status.leader}, and is heard`;
+    const silent = members.filter((member) => member.silent_ms !== null && !isHeard(member));
+    if (silent.length === 0) return { tone: "good", line };
+    const names = silent.map((member) => `instance ${member.node}`).join(", ");
+    return { tone: "warn", line: `${line} · no response from ${names}` };
   }
   const heard = members.filter(isHeard).length;
   const tone = heard === members.length ? "good" : "warn";
