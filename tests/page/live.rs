@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use super::{
     browser::Browser,
     crowd::{chain_of, join, sockets},
-    may_look,
+    require_browser,
     support::{Client, Member, Service, chain, reconnect, repaired, told},
 };
 
@@ -28,10 +28,9 @@ pub(crate) fn look_at(service: &Service) -> Browser {
 const HOSTILE: &str = "<img src=x onerror='document.title=1'><script>document.title=2</script>";
 
 #[test]
+#[ignore = "needs chromium, chromedriver"]
 fn privileged_a_chain_is_drawn_while_it_grows_breaks_and_heals() {
-    if !may_look("privileged_a_chain_is_drawn_while_it_grows_breaks_and_heals") {
-        return;
-    }
+    require_browser();
     let dir = TempDir::new().unwrap();
     let token = dir.path().join("token");
     fs::write(&token, "a word; that operators know").unwrap();
@@ -109,10 +108,9 @@ fn heads(members: &[Member]) -> Value {
 }
 
 #[test]
+#[ignore = "needs chromium, chromedriver"]
 fn privileged_a_client_is_explained_and_the_view_can_be_shared() {
-    if !may_look("privileged_a_client_is_explained_and_the_view_can_be_shared") {
-        return;
-    }
+    require_browser();
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let members: Vec<Member> = (1..=3).map(Member).collect();
@@ -145,10 +143,9 @@ fn privileged_a_client_is_explained_and_the_view_can_be_shared() {
 }
 
 #[test]
+#[ignore = "needs chromium, chromedriver"]
 fn privileged_a_long_chain_is_shown_in_part_and_searched() {
-    if !may_look("privileged_a_long_chain_is_shown_in_part_and_searched") {
-        return;
-    }
+    require_browser();
     let asked = std::env::var("EMNETCHAIN_PAGE_CLIENTS");
     let count: usize = asked.map_or(5000, |count| count.parse().unwrap());
     let dir = TempDir::new().unwrap();

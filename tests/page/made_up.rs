@@ -5,17 +5,16 @@ use emnetchain::plain::plain;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{browser::Browser, may_look, stage::Stage, support::Service};
+use super::{browser::Browser, require_browser, stage::Stage, support::Service};
 
 /// What would be a script if it were not text, with a character that turns the line around.
 const HOSTILE: &str =
     "\"><img src=x onerror=document.title=1><svg onload=document.title=2>\u{202e}";
 
 #[test]
+#[ignore = "needs chromium, chromedriver"]
 fn privileged_names_of_strangers_stay_text() {
-    if !may_look("privileged_names_of_strangers_stay_text") {
-        return;
-    }
+    require_browser();
     let (_dir, _service, stage) = begin();
     stage.play("api/v1/chains", 200, chains(&[HOSTILE, ""], 2));
     let mut chain = chain_of(vec![client(1, asking("offered", HOSTILE), open())]);
@@ -67,10 +66,9 @@ fn privileged_names_of_strangers_stay_text() {
 }
 
 #[test]
+#[ignore = "needs chromium, chromedriver"]
 fn privileged_each_state_of_a_gap_has_its_words() {
-    if !may_look("privileged_each_state_of_a_gap_has_its_words") {
-        return;
-    }
+    require_browser();
     let (_dir, _service, stage) = begin();
     stage.play("api/v1/chains", 200, chains(&[""], 1));
     let paired = json!({ "state": "paired", "partner": "10.9.9.9:9", "since_ms": 61_000 });
@@ -104,10 +102,9 @@ fn privileged_each_state_of_a_gap_has_its_words() {
 }
 
 #[test]
+#[ignore = "needs chromium, chromedriver"]
 fn privileged_each_state_of_a_cluster_has_its_words() {
-    if !may_look("privileged_each_state_of_a_cluster_has_its_words") {
-        return;
-    }
+    require_browser();
     let (_dir, _service, stage) = begin();
     let members = [
         member(1, true, Some(0), Some(120)),
@@ -156,10 +153,9 @@ fn status(role: &str, leader: Value, trouble: Value, members: &[Value]) -> Value
 }
 
 #[test]
+#[ignore = "needs chromium, chromedriver"]
 fn privileged_many_chains_are_listed_in_part_and_searched_by_name() {
-    if !may_look("privileged_many_chains_are_listed_in_part_and_searched_by_name") {
-        return;
-    }
+    require_browser();
     let (_dir, _service, stage) = begin();
     let names: Vec<String> = (0..50).map(|number| format!("chain {number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();

@@ -22,7 +22,6 @@ mod trouble;
 
 use support::cluster;
 
-/// Whether the browser may be used.
-fn may_look(test: &str) -> bool {
-    support::privileged::may_run(test, "packages", &["chromium", "chromedriver"])
+fn require_browser() {
+    support::privileged::require(&["chromium", "chromedriver"]);
 }

@@ -9,15 +9,14 @@ use super::{
     browser::Browser,
     cluster::{Cluster, chain_through},
     live::look_at,
-    may_look,
+    require_browser,
     support::{Member, Service, free_address},
 };
 
 #[test]
+#[ignore = "needs chromium, chromedriver"]
 fn privileged_a_cluster_without_a_leader_is_told() {
-    if !may_look("privileged_a_cluster_without_a_leader_is_told") {
-        return;
-    }
+    require_browser();
     let mut cluster = Cluster::start(&[]);
     let leader = cluster.leader();
     let [kept, lost] = cluster.followers()[..] else { panic!("there are two") };
@@ -40,6 +39,9 @@ fn privileged_a_cluster_without_a_leader_is_told() {
 
     drop(tip);
     cluster.kill(lost);
+    browser.until_text("#state", &["▲", "Serving", &format!("no response from instance {lost}")]);
+    browser.until_text("#members tr.warn th", &[&lost.to_string()]);
+    browser.assert_readable_everywhere("follower-with-a-dead-member");
     cluster.kill(leader);
     browser.until_text("#state", &["Not serving", "the cluster has no leader"]);
     browser.until_text("#trouble", &["No client that asks", "may be old", "since"]);
@@ -57,10 +59,9 @@ fn privileged_a_cluster_without_a_leader_is_told() {
 }
 
 #[test]
+#[ignore = "needs chromium, chromedriver"]
 fn privileged_an_instance_that_does_not_answer_is_told() {
-    if !may_look("privileged_an_instance_that_does_not_answer_is_told") {
-        return;
-    }
+    require_browser();
     let dir = TempDir::new().unwrap();
     let http = free_address();
     let mut service = start_at(&dir, http);
