@@ -77,7 +77,7 @@ pub fn read_token(path: &Path) -> Result<String, TokenFault> {
     let path = path.to_owned();
     let unreadable = |source| TokenFault::Unreadable { path: path.clone(), source };
     expect_private(&path, &fs::metadata(&path).map_err(unreadable)?)?;
-    let text = fs::read_to_string(&path).map_err(unreadable)?;
+    let text = read_text(&path).map_err(unreadable)?;
     let token = text.trim();
     // It travels in a header, where nothing else stands for itself (RFC 9110, 5.5).
     let is_visible = token.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
@@ -88,6 +88,26 @@ pub fn read_token(path: &Path) -> Result<String, TokenFault> {
         return Err(TokenFault::Length { path, length: token.len() });
     }
     Ok(token.to_owned())
+}
+
+/// Reads a token or PEM file; see [`decode_text`].
+pub(crate) fn read_text(path: &Path) -> io::Result<String> {
+    fs::read(path).map(|bytes| decode_text(&bytes))
+}
+
+/// Decodes a token or PEM file. Windows tools write a byte order mark, and PowerShell's `>` writes
+/// UTF-16. Marks are removed everywhere, because certificate chains are concatenated files.
+pub(crate) fn decode_text(bytes: &[u8]) -> String {
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
+        String::from_utf16_lossy(&units)
+    };
+    let text = match bytes {
+        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
+        _ => String::from_utf8_lossy(bytes).into_owned(),
+    };
+    text.replace('\u{feff}', "")
 }
 
 fn exposed(mode: u32, owner: u32) -> Option<u32> {
@@ -124,6 +144,17 @@ mod tests {
             }
         }
         assert!(read_token(dir.path()).is_err(), "a directory is no file");
+    }
+
+    #[test]
+    fn a_byte_order_mark_is_not_part_of_the_token() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = "\u{feff}s3cret!!\r\n";
+        let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
+        for bytes in [Vec::from(text), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            fs::write(&file, bytes).unwrap();
+            assert_eq!(read_token(file.path()).unwrap(), "s3cret!!");
+        }
     }
 
     #[test]

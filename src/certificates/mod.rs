@@ -3,22 +3,21 @@
 //! tells the operator days before.
 
 mod dates;
+pub(crate) mod pem;
 
 use std::{
     convert::Infallible,
     error::Error,
-    fmt, fs,
-    io::{self, Read as _},
+    fmt,
     path::{Path, PathBuf},
     sync::{Mutex, PoisonError},
     time::Duration,
 };
 
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
-
 pub use dates::{Dates, Stage, now};
+pub use pem::{read_certificates, read_key};
 
-use crate::secrets::{Exposed, expect_private};
+use crate::secrets::Exposed;
 
 /// Interval between looks at the dates while an instance runs: they can be told by the hour.
 const DATES_EVERY: Duration = Duration::from_secs(60);
@@ -136,34 +135,4 @@ impl fmt::Display for Notice {
         }?;
         f.write_str("; put new ones in place and send SIGHUP")
     }
-}
-
-/// Reads certificates, the first of which is the owner's.
-///
-/// # Errors
-/// If the file cannot be read, or holds none.
-pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CertificateFault> {
-    let bytes = fs::read(path).map_err(|error| CertificateFault::unusable(path, error))?;
-    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    let not_pem = |error| CertificateFault::unusable(path, format!("not PEM: {error}"));
-    let certificates = read.map_err(not_pem)?;
-    if certificates.is_empty() {
-        return Err(CertificateFault::unusable(path, "there is no certificate in it"));
-    }
-    Ok(certificates)
-}
-
-/// Reads a private key.
-///
-/// # Errors
-/// If the file cannot be read or holds none, or if other users can read it.
-pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, CertificateFault> {
-    let failed = |error: io::Error| CertificateFault::unusable(path, error);
-    let mut file = fs::File::open(path).map_err(failed)?;
-    expect_private(path, &file.metadata().map_err(failed)?)?;
-    let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes).map_err(failed)?;
-    let not_pem = |error| format!("not a private key in PEM: {error}");
-    PrivateKeyDer::from_pem_slice(&bytes)
-        .map_err(|error| CertificateFault::unusable(path, not_pem(error)))
 }
