@@ -29,10 +29,6 @@ pub(crate) fn unacknowledged(socket: &Socket) -> io::Result<Option<usize>> {
     system::unacknowledged(socket)
 }
 
-/// Whether a read that leaves room in its buffer has emptied the socket, so that the system tells
-/// of what comes next (epoll(7), question 9). Windows tells only after a read that found nothing.
-pub(crate) const SHORT_READ_EMPTIES: bool = cfg!(unix);
-
 /// Whether a batch of datagrams that is not full has emptied the socket; elsewhere a batch is one
 /// datagram, however many wait.
 pub(crate) const SHORT_BATCH_EMPTIES: bool = cfg!(target_os = "linux");
@@ -147,12 +143,19 @@ mod system {
 
     use socket2::Socket;
 
-    /// accept(2): a connection that broke before it was accepted reports its own error.
-    pub(super) const CONNECTION_FAILURES: [i32; 5] =
-        [libc::ECONNABORTED, libc::ECONNRESET, libc::EPROTO, libc::EPERM, libc::EINTR];
+    /// accept(2): a connection that broke before it was accepted reports its own error. On a
+    /// stream socket, `EOPNOTSUPP` can only be such an error.
+    pub(super) const CONNECTION_FAILURES: [i32; 6] = [
+        libc::ECONNABORTED,
+        libc::ECONNRESET,
+        libc::EPROTO,
+        libc::EPERM,
+        libc::EINTR,
+        libc::EOPNOTSUPP,
+    ];
 
-    pub(super) const LISTENER_FAILURES: [i32; 5] =
-        [libc::EBADF, libc::EFAULT, libc::EINVAL, libc::ENOTSOCK, libc::EOPNOTSUPP];
+    pub(super) const LISTENER_FAILURES: [i32; 4] =
+        [libc::EBADF, libc::EFAULT, libc::EINVAL, libc::ENOTSOCK];
 
     pub(super) fn unacknowledged(socket: &Socket) -> io::Result<Option<usize>> {
         #[cfg(target_os = "linux")]
@@ -380,6 +383,10 @@ mod tests {
         }
         for code in system::LISTENER_FAILURES {
             assert_eq!(of(code), AcceptFailure::Listener, "{code}");
+        }
+        #[cfg(unix)]
+        for code in [libc::EOPNOTSUPP, libc::ENETDOWN, libc::ENOPROTOOPT, libc::EHOSTUNREACH] {
+            assert_ne!(of(code), AcceptFailure::Listener, "accept(2) says to retry {code}");
         }
         // Out of descriptors, of this process and of the system, and of memory.
         let short = if cfg!(windows) { [10024, 10055, 14] } else { [24, 23, 12] };

@@ -21,6 +21,7 @@ mod line;
 mod listener;
 mod options;
 mod outbox;
+mod proxy;
 mod reader;
 mod reflector;
 mod requests;

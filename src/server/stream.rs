@@ -13,7 +13,7 @@ use tokio::io::Interest;
 
 use crate::platform::{
     poller::ClientSocket,
-    sockets::{SHORT_READ_EMPTIES, send_held, unacknowledged},
+    sockets::{send_held, unacknowledged},
 };
 
 /// Bytes both ways, in order, read and written without waiting.
@@ -89,7 +89,7 @@ impl ClientStream for ClientSocket {
         let mut last = None;
         let read = self.try_io(Interest::READABLE, || {
             let count = (&*self.socket()).read(buffer)?;
-            if SHORT_READ_EMPTIES && (1..buffer.len()).contains(&count) {
+            if (1..buffer.len()).contains(&count) && self.short_read_empties() {
                 last = Some(count);
                 return Err(io::ErrorKind::WouldBlock.into());
             }

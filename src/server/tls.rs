@@ -8,7 +8,10 @@ use std::{
     fmt,
     io::{self, Read as _, Write as _},
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll, ready},
 };
 
@@ -17,7 +20,7 @@ use tokio_rustls::rustls::{
     self, ServerConfig, ServerConnection, crypto::ring, pki_types::CertificateDer, version::TLS13,
 };
 
-use super::stream::ClientStream;
+use super::{proxy, stream::ClientStream};
 use crate::{
     certificates::{CertificateFault, Dates, read_certificates, read_key},
     platform::poller::ClientSocket,
@@ -78,6 +81,8 @@ impl fmt::Debug for ClientTls {
 pub(super) struct MaybeSecure {
     tcp: ClientSocket,
     tls: Arc<ClientTls>,
+    /// Whether a PROXY header was skipped; a second one is junk.
+    is_proxied: AtomicBool,
     /// Known with the first byte: `None` inside if it is not secure.
     secure: OnceLock<Option<Box<Mutex<Secure>>>>,
 }
@@ -88,6 +93,8 @@ struct Secure {
     connection: ServerConnection,
     /// Bytes that have arrived and were not read.
     unread: usize,
+    /// Whether `close_notify` has arrived. Like a FIN, it keeps the stream readable.
+    peer_has_closed: bool,
     /// Whether the FIN is to follow what is still to be sent.
     is_ending: bool,
 }
@@ -113,7 +120,7 @@ impl io::Write for TcpIo<'_> {
 
 impl MaybeSecure {
     pub(super) fn new(tcp: ClientSocket, tls: Arc<ClientTls>) -> Self {
-        Self { tcp, tls, secure: OnceLock::new() }
+        Self { tcp, tls, is_proxied: AtomicBool::new(false), secure: OnceLock::new() }
     }
 
     /// Returns the state of the connection, if it is a secure one.
@@ -122,16 +129,34 @@ impl MaybeSecure {
         Some(secure.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    fn read_past_proxy_header(&self, buffer: &mut [u8]) -> io::Result<usize> {
+        // Once per process, because any client can cause it.
+        static WARNING: Once = Once::new();
+        let count = self.tcp.try_read(buffer)?;
+        let Some(header) = proxy::header_length(&buffer[..count]) else { return Ok(count) };
+        if self.is_proxied.swap(true, Ordering::Relaxed) {
+            return Ok(count);
+        }
+        WARNING.call_once(|| {
+            tracing::warn!(
+                "a connection began with a PROXY protocol header, which is ignored: clients of \
+                 that load balancer share its address and its per-source limits"
+            );
+        });
+        buffer.copy_within(header..count, 0);
+        if header < count { Ok(count - header) } else { self.tcp.try_read(buffer) }
+    }
+
     /// Reads the first bytes, which tell what the connection is.
     fn begin(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.tcp.try_read(buffer)?;
+        let count = self.read_past_proxy_header(buffer)?;
         if buffer[..count].first() != Some(&HANDSHAKE) {
             let _ = self.secure.set(None);
             return Ok(count);
         }
         let connection =
             ServerConnection::new(Arc::clone(&self.tls.config)).map_err(io::Error::other)?;
-        let mut secure = Secure { connection, unread: 0, is_ending: false };
+        let mut secure = Secure { connection, unread: 0, peer_has_closed: false, is_ending: false };
         let mut first = &buffer[..count];
         while !first.is_empty() {
             secure.take(&mut first, &self.tcp)?;
@@ -165,7 +190,9 @@ impl Secure {
         // If it failed, an alert says why. A client that takes nothing more may have said much.
         let _ = self.send(tcp);
         let fault = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-        self.unread = taken.map_err(fault)?.plaintext_bytes_to_read();
+        let state = taken.map_err(fault)?;
+        self.unread = state.plaintext_bytes_to_read();
+        self.peer_has_closed = state.peer_has_closed();
         Ok(())
     }
 
@@ -231,7 +258,7 @@ impl ClientStream for MaybeSecure {
 
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let Some(mut secure) = self.secure() {
-            if secure.unread > 0 {
+            if secure.unread > 0 || secure.peer_has_closed {
                 return Poll::Ready(Ok(()));
             }
             // An answer of the handshake that the socket did not take: no other task sends it.

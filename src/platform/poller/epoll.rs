@@ -26,7 +26,7 @@ use tokio::{
 /// Reports that are fetched in one call.
 const REPORTS_MAX: usize = 256;
 
-/// The flags that come and go. All others tell of an end, and stay.
+/// The flags that come and go. All others tell of an end or of urgent data, and stay.
 const PASSING: EventFlags = EventFlags::IN.union(EventFlags::OUT);
 
 /// The watcher of all sockets that its listeners accept.
@@ -157,7 +157,7 @@ impl ClientSocket {
         let key = u32::try_from(key).expect("each has a descriptor, and those fit 31 bits");
         let watched = Self { socket, key, epoll: Arc::clone(epoll) };
         let data = EventData::new_u64(u64::from(number) << 32 | u64::from(key));
-        let flags = PASSING | EventFlags::RDHUP | EventFlags::ET;
+        let flags = PASSING | EventFlags::PRI | EventFlags::RDHUP | EventFlags::ET;
         epoll::add(&epoll.descriptor, &watched.socket, data, flags)?;
         Ok(watched)
     }
@@ -165,6 +165,12 @@ impl ClientSocket {
     /// Returns the socket, which does not block.
     pub(crate) fn socket(&self) -> SockRef<'_> {
         SockRef::from(&self.socket)
+    }
+
+    /// Returns whether a read that left room in its buffer has emptied the socket (epoll(7),
+    /// question 9). Not once the peer has sent urgent data: a read also stops at its mark.
+    pub(crate) fn short_read_empties(&self) -> bool {
+        self.with(|watch| !watch.reported.contains(EventFlags::PRI))
     }
 
     /// Makes a call that reads or writes, if the socket is ready for it.

@@ -67,6 +67,11 @@ mod portable {
             SockRef::from(&self.0)
         }
 
+        /// Urgent data is not reported here, and Windows rearms only after a read that would block.
+        pub(crate) fn short_read_empties(&self) -> bool {
+            false
+        }
+
         pub(crate) fn try_io<T>(
             &self,
             interest: Interest,

@@ -135,3 +135,34 @@ async fn a_handshake_has_the_time_of_a_first_request_and_counts_as_silent() {
     drop(secure(&connector, bench.chain().await).await);
     bench.all_gone().await;
 }
+
+#[tokio::test]
+async fn close_notify_in_one_segment_with_a_message_is_noticed() {
+    let (mut bench, connector) = start(ServerOptions::default());
+    let (mut tcp, mut tls) = secure(&connector, bench.chain().await).await.into_inner();
+    io::Write::write_all(&mut tls.writer(), CONNECT).unwrap();
+    tls.send_close_notify();
+    let mut segment = Vec::new();
+    while tls.write_tls(&mut segment).unwrap() > 0 {}
+    tcp.write_all(&segment).await.unwrap();
+    let session = bench.connected().await;
+    assert_eq!(bench.command().await, Command::HalfClose { session });
+}
+
+#[tokio::test]
+async fn a_proxy_header_before_the_handshake_is_skipped_and_not_trusted() {
+    for header in proxy::tests::HEADERS {
+        for is_read_alone in [false, true] {
+            let (mut bench, connector) = start(ServerOptions::default());
+            let mut tcp = bench.chain().await;
+            tcp.write_all(header).await.unwrap();
+            if is_read_alone {
+                sleep(Duration::from_millis(20)).await;
+            }
+            let mut client = secure(&connector, tcp).await;
+            client.write_all(CONNECT).await.unwrap();
+            let Command::Connect { source, .. } = bench.command().await else { panic!() };
+            assert_eq!(source, crate::ids::Source::of([127, 0, 0, 1].into()));
+        }
+    }
+}

@@ -261,3 +261,17 @@ async fn a_client_must_say_which_one_it_is() {
     }
     bench.all_gone().await;
 }
+
+#[tokio::test]
+async fn a_message_behind_an_urgent_mark_is_read() {
+    let mut bench = Bench::start(ServerOptions::default());
+    let (mut talker, _) = signed_in(&mut bench).await;
+    // No await in between, so the server gets one readiness event for all three.
+    let socket = SockRef::from(&talker.0);
+    socket.send(br#"{"msg":"PING"}"#).unwrap();
+    socket.send_out_of_band(b"\n").unwrap();
+    socket.send(br#"{"msg":"PING"}"#).unwrap();
+    for _ in 0..2 {
+        assert_eq!(talker.hear().await["msg"], "PONG");
+    }
+}
