@@ -12,6 +12,7 @@ use tracing::Instrument as _;
 use super::{
     LiveOptions, Outbox, Phase, Protocol,
     admission::Admission,
+    counters::SessionCounters,
     guesses::IdGuesses,
     line::Line,
     session::{Edge, Session},
@@ -43,10 +44,11 @@ impl Doors {
         phase: watch::Receiver<Phase>,
     ) -> Self {
         let admission = Arc::new(Admission::new(options.clone(), metrics.clone()));
+        let counters = SessionCounters::new(&metrics);
         let guesses = Arc::new(IdGuesses::new(metrics.clone()));
         let chain = ChainName::default();
         let (_, directory) = watch::channel(Directory::default());
-        let edge = Edge { commands, options, metrics, guesses, phase, chain, directory };
+        let edge = Edge { commands, options, metrics, counters, guesses, phase, chain, directory };
         Self { edge: Arc::new(edge), outbox, admission }
     }
 
@@ -76,7 +78,7 @@ impl Doors {
         // The id is the one that `explain` tells; addresses are for debugging.
         let span = tracing::debug_span!("request", id = %seat.session(), server = name, %peer);
         let _counted = GaugeGuard::raise(metrics.connections.with_label_values(&[name]));
-        let run = Session { edge, protocol, line, seat, permit, _counted }.run();
+        let run = Session { edge, protocol, line, seat, permit, labels: None, _counted }.run();
         // The first poll of a session reads what has arrived.
         let run = join(run, lazy(|_| drop(unseen))).map(drop);
         // A span that is not recorded would take 40 bytes of each session.

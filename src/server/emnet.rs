@@ -11,7 +11,9 @@ use tokio::{
 };
 
 use super::{
-    Protocol, Rejection, encode,
+    Protocol, Rejection,
+    counters::SessionProtocol,
+    encode,
     guesses::GuessTurn,
     line::Order,
     reader::RequestReader,
@@ -26,6 +28,7 @@ impl Session {
         let (edge, mut reader) = (Arc::clone(&self.edge), RequestReader::new(Protocol::Emnet));
         let mut deadline = edge.options.borrow().first_message_deadline;
         while let Some(request) = self.hear(&mut reader, deadline).await {
+            self.count_as(SessionProtocol::Emnet);
             consume_budget().await; // requests in one packet take turns with other clients'
             let command = match request {
                 Heard::Command(command) => command,

@@ -8,12 +8,13 @@
 //! - `session` is the life of a connection; `reader`, `line`, `stream` and `tls` are its bytes.
 //! - `requests` turns messages into commands. `emnet` is a conversation of several of them, and
 //!   `guesses` bounds those for wrong ids. `v2` is the conversation of protocol 2.
-//! - `reflector` is EMUDP and STUN.
+//! - `reflector` is EMUDP and STUN. `counters` are the metrics of sessions.
 //!
 //! The module deliberately lacks a decision about chains, a clock for clients' asks (the
 //! registry's log time decides), and any memory of a client beyond its connection.
 
 mod admission;
+mod counters;
 mod doors;
 mod emnet;
 mod guesses;
@@ -58,7 +59,7 @@ use reflector::{Limit, Reflector};
 use crate::{
     directory::{ClientAddrs, Directory},
     ids::ChainName,
-    metrics::Metrics,
+    metrics::{Metrics, labels::REJECTION_REASONS},
     platform::poller::{ClientListener, Poller},
     queue::Queued,
     registry::{Message, Refusal},
@@ -315,6 +316,8 @@ enum Rejection {
     SlowReader,
     /// Bytes that are no TLS, though they began so.
     Tls,
+    /// A protocol 2 error that no other variant covers.
+    V2(wire::v2::Code),
     /// Bytes that are no message.
     Wire(WireError),
 }
@@ -335,11 +338,14 @@ impl Rejection {
             Self::Silent => "silent",
             Self::SlowReader => "slow_reader",
             Self::Tls => "tls",
+            Self::V2(code) => counters::error_reason(code),
             Self::Wire(error) => error.reason(),
         }
     }
 
     fn count(self, metrics: &Metrics) {
-        metrics.rejected.with_label_values(&[self.as_str()]).inc();
+        let reason = self.as_str();
+        debug_assert!(REJECTION_REASONS.contains(&reason), "{reason} must be exported at zero");
+        metrics.rejected.with_label_values(&[reason]).inc();
     }
 }

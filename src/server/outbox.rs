@@ -13,7 +13,9 @@ use std::sync::{
 use tokio::sync::Notify;
 
 use super::{
-    Rejection, encode,
+    Rejection,
+    counters::count_news,
+    encode,
     line::{Line, Order},
 };
 use crate::{
@@ -80,6 +82,9 @@ impl Outbox {
             tracing::trace!(request = %effect.session(), ?effect, "answers");
             match effect {
                 Effect::Tell { message, then, .. } => {
+                    if let Message::News(news) = message {
+                        count_news(&self.metrics, news);
+                    }
                     let told = match message {
                         Message::Link { .. } | Message::Repair { .. } => {
                             line.tell(&encode(message), *then)

@@ -12,7 +12,7 @@ use super::{LiveOptions, Phase, listener::reached};
 use crate::{
     clock,
     ids::Endpoint,
-    metrics::Metrics,
+    metrics::{Metrics, labels::UDP_DROP_REASONS},
     ratelimit::RateLimit,
     sockets::{Batch, Datagrams, Ends},
     wire::reflector::{Reflection, Silence, answer},
@@ -133,6 +133,7 @@ impl Reflector {
     }
 
     fn dropped(&self, reason: &str) {
+        debug_assert!(UDP_DROP_REASONS.contains(&reason), "{reason} must be exported at zero");
         self.metrics.udp_dropped.with_label_values(&[reason]).inc();
     }
 }

@@ -29,6 +29,7 @@ use tokio::{
 use super::{
     LiveOptions, Phase, Protocol, Rejection,
     admission::Permit,
+    counters::{SessionCounters, SessionLabels, SessionProtocol},
     guesses::IdGuesses,
     line::{Line, Order},
     outbox::Seat,
@@ -54,6 +55,7 @@ pub(super) struct Edge {
     pub(super) commands: mpsc::Sender<Queued>,
     pub(super) options: LiveOptions,
     pub(super) metrics: Metrics,
+    pub(super) counters: SessionCounters,
     pub(super) guesses: Arc<IdGuesses>,
     pub(super) phase: watch::Receiver<Phase>,
     /// The chain of the clients that name none.
@@ -69,7 +71,17 @@ pub(super) struct Session {
     pub(super) line: Arc<Line>,
     pub(super) seat: Seat,
     pub(super) permit: Permit,
+    /// How it is counted, from its first request on.
+    pub(super) labels: Option<SessionLabels>,
     pub(super) _counted: GaugeGuard,
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        if let Some(labels) = self.labels {
+            self.edge.counters.end(labels);
+        }
+    }
 }
 
 /// The stages of a session of the chain or the repair server.
@@ -157,6 +169,7 @@ impl Session {
             // Only EMNet answers on the spot.
             Some(Heard::Answer(_)) | None => return SessionStage::Over,
         };
+        self.count_as(SessionProtocol::Legacy);
         let claim = Claim::default();
         match self.permit.heard() && self.submit(claim.on(command)).await {
             true => SessionStage::Waits { _claim: claim, reading: Reading::On { discarded: 0 } },
@@ -438,6 +451,18 @@ impl Session {
 
     pub(super) fn session(&self) -> SessionId {
         self.seat.session()
+    }
+
+    /// Counts the session under a protocol. A refused legacy client may switch to protocol 2.
+    pub(super) fn count_as(&mut self, protocol: SessionProtocol) {
+        match self.labels {
+            Some(labels) if labels.protocol == protocol => return,
+            Some(labels) => self.edge.counters.end(labels),
+            None => {}
+        }
+        let labels = SessionLabels { protocol, is_tls: self.line.stream().is_tls() };
+        self.edge.counters.start(labels);
+        self.labels = Some(labels);
     }
 
     pub(super) fn reject(&self, rejection: Rejection) {

@@ -50,6 +50,11 @@ pub trait ClientStream: fmt::Debug + Send + Sync + 'static {
         Ok(true)
     }
 
+    /// Returns whether the client uses TLS; known once its first byte was read.
+    fn is_tls(&self) -> bool {
+        false
+    }
+
     /// Waits for something to read, in the one task that reads.
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>>;
 

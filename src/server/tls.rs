@@ -256,6 +256,10 @@ impl ClientStream for MaybeSecure {
         self.secure().map_or(Ok(true), |mut secure| secure.send(&self.tcp))
     }
 
+    fn is_tls(&self) -> bool {
+        matches!(self.secure.get(), Some(Some(_)))
+    }
+
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let Some(mut secure) = self.secure() {
             if secure.unread > 0 || secure.peer_has_closed {

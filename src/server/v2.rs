@@ -16,6 +16,7 @@ use tokio::{
 
 use super::{
     Phase, Protocol, Rejection,
+    counters::{SessionProtocol, count_error},
     line::Order,
     listener::reached,
     reader::{Read, RequestReader, readable, receive},
@@ -91,6 +92,7 @@ impl Session {
     /// Talks until the client or the instance goes. `first` is the message that asked for it.
     pub(super) async fn talk(&mut self, begun: Box<Opening>) {
         let (first, mut reader) = *begun;
+        self.count_as(SessionProtocol::V2);
         reader.expect_json();
         let now = clock::now();
         let mut talk = Talk {
@@ -142,6 +144,7 @@ impl Session {
         }
         let session = self.session();
         if word == Some(Farewell::Leave) {
+            self.edge.metrics.v2_leaves.inc();
             self.submit(talk.on_behalf(Command::Leave { session })).await;
         }
         drop(talk);
@@ -204,12 +207,16 @@ impl Session {
                 talk.asked.pop_front();
                 self.obey(order).await
             }
-            Order::Refused(why) => self.complain(refused(why)).await,
+            // The outbox has counted the rejection.
+            Order::Refused(why) => self.send_error(refused(why)).await,
             Order::Release(Why::Left) => self.say_bye().await,
+            // No rejection: the client has resumed on another connection.
+            Order::Release(why @ Why::Superseded) => self.send_error(released(why)).await,
             Order::Release(why) => self.complain(released(why)).await,
             // Its place is needed: it hears why, if the socket takes that at once.
             Order::Yield => {
                 let complaint = made_room();
+                count_error(&self.edge.metrics, complaint.code);
                 self.line.say(&ServerMessage::from(&complaint).encode());
                 let _ = self.line.finish();
                 Next::Lost
@@ -229,14 +236,16 @@ impl Session {
             self.reject(Rejection::Wire(error));
             error.into()
         });
-        let message = message.and_then(|object| self.parse(&object));
+        let message = message.and_then(|object| {
+            self.parse(&object).inspect_err(|error| self.reject(Rejection::V2(error.code)))
+        });
         let session = self.session();
         // What is asked of the registry waits in vain, and the client may know no better.
         if talk.is_known && self.seat.is_deaf() && !matches!(self.say_move().await, Next::Wait) {
             return Next::Lost;
         }
         let command = match message {
-            Err(complaint) => return self.complain(complaint).await,
+            Err(error) => return self.send_error(error).await,
             Ok(ClientMessage::Connect(connect)) => return self.connect(*connect, talk).await,
             Ok(ClientMessage::Id) => return self.say(&ServerMessage::Id { id: new_id() }).await,
             Ok(ClientMessage::Ping) => return self.say(&ServerMessage::Pong).await,
@@ -247,8 +256,12 @@ impl Session {
                 let text = "say CONNECT first: the service must know which client this is";
                 return self.complain(complaint(Code::BadMessage, Some("msg"), text)).await;
             }
-            Ok(ClientMessage::Leave) => Command::Leave { session },
+            Ok(ClientMessage::Leave) => {
+                self.edge.metrics.v2_leaves.inc();
+                Command::Leave { session }
+            }
             Ok(ClientMessage::Lost { part, link }) => {
+                self.edge.metrics.v2_lost.inc();
                 Command::Lose { session, part, link: Serial(link) }
             }
             Ok(ClientMessage::Status) => Command::Count { session },
@@ -296,6 +309,7 @@ impl Session {
 
     /// Sends the client to another instance.
     async fn say_move(&self) -> Next {
+        self.edge.metrics.v2_moves.inc();
         let (servers, _) = &self.advertised();
         self.say(&ServerMessage::Move { servers, within: MOVE_WITHIN.as_secs() }).await
     }
@@ -319,8 +333,15 @@ impl Session {
         self.say_last(&ServerMessage::Bye { id: new_id() }).await
     }
 
-    /// Says what is wrong, which is the last word. The registry hears that the session is gone.
+    /// Counts a rejection and sends its error.
     async fn complain(&self, complaint: ErrorReply) -> Next {
+        self.reject(Rejection::V2(complaint.code));
+        self.send_error(complaint).await
+    }
+
+    /// Says what is wrong, which is the last word. The registry hears that the session is gone.
+    async fn send_error(&self, complaint: ErrorReply) -> Next {
+        count_error(&self.edge.metrics, complaint.code);
         tracing::debug!(?complaint, "complains");
         self.say_last(&(&complaint).into()).await
     }

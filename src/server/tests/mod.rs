@@ -3,6 +3,7 @@
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "what was not expected is a panic")]
 
+mod counters;
 mod limits;
 mod processes;
 mod reflection;

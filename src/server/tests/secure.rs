@@ -23,7 +23,7 @@ fn make_certificate(dir: &Path) -> ClientTls {
 }
 
 /// Servers with a certificate, and how clients trust it.
-fn start(options: ServerOptions) -> (Bench, TlsConnector) {
+pub(super) fn start(options: ServerOptions) -> (Bench, TlsConnector) {
     let dir = tempfile::tempdir().unwrap();
     let tls = Some(Arc::new(make_certificate(dir.path())));
     let mut roots = RootCertStore::empty();
@@ -38,7 +38,7 @@ fn start(options: ServerOptions) -> (Bench, TlsConnector) {
     (Bench::start(ServerOptions { tls, ..options }), TlsConnector::from(Arc::new(config)))
 }
 
-async fn secure(connector: &TlsConnector, stream: TcpStream) -> TlsStream<TcpStream> {
+pub(super) async fn secure(connector: &TlsConnector, stream: TcpStream) -> TlsStream<TcpStream> {
     let connecting = connector.connect("localhost".try_into().unwrap(), stream);
     timeout(PATIENCE, connecting).await.expect("in time").expect("a handshake")
 }

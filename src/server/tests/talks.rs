@@ -11,21 +11,21 @@ pub(super) const SIGN_IN: &str = concat!(
 );
 
 /// A client, and what it has heard of the next line.
-struct Talker(TcpStream, Vec<u8>);
+pub(super) struct Talker(TcpStream, Vec<u8>);
 
 impl Talker {
-    async fn start(bench: &Bench, first: &str) -> Self {
+    pub(super) async fn start(bench: &Bench, first: &str) -> Self {
         let mut talker = Self(bench.chain().await, Vec::new());
         talker.say(first).await;
         assert_eq!(talker.hear().await["msg"], "HELLO");
         talker
     }
 
-    async fn say(&mut self, line: &str) {
+    pub(super) async fn say(&mut self, line: &str) {
         self.0.write_all(line.as_bytes()).await.unwrap();
     }
 
-    async fn hear(&mut self) -> Value {
+    pub(super) async fn hear(&mut self) -> Value {
         loop {
             if let Some(end) = self.1.iter().position(|byte| *byte == b'\n') {
                 let rest = self.1.split_off(end + 1);
@@ -39,7 +39,7 @@ impl Talker {
     }
 }
 
-async fn signed_in(bench: &mut Bench) -> (Talker, SessionId) {
+pub(super) async fn signed_in(bench: &mut Bench) -> (Talker, SessionId) {
     let talker = Talker::start(bench, SIGN_IN).await;
     let Command::SignIn(request) = bench.command().await else { panic!("not a CONNECT") };
     assert_eq!(request.seq, 7);

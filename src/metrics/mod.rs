@@ -4,6 +4,8 @@
 //! counted again when a start applies what its log had already; what is counted at a connection, a
 //! disk or a datagram is the instance's own.
 
+pub(crate) mod labels;
+
 use std::{collections::BTreeMap, ops::Deref, sync::Arc};
 
 use prometheus::{
@@ -130,7 +132,7 @@ metrics! {
     /// Entries evicted for a newer one, because a table was full or its source had its share:
     /// client, wait (for a repair id), answer (kept for a caller that asks again), peer (EMNet).
     made_room: IntCounterVec = "emnetchain_made_room_total" ["what"];
-    /// Requests and connections turned away, by reason.
+    /// Requests and connections turned away, in any protocol, by reason.
     rejected: IntCounterVec = "emnetchain_rejected_total" ["reason"];
     /// Ids that clients asked EMNet for, by outcome: found, missed (no such id); limited counts
     /// those that first had to wait, after too many wrong ids from their source or its /48.
@@ -142,6 +144,25 @@ metrics! {
     connections: IntGaugeVec = "emnetchain_connections" ["listener"];
     /// Connections accepted, by listener.
     accepted: IntCounterVec = "emnetchain_accepted_total" ["listener"];
+    /// Open client connections that have sent a request, by protocol (2, legacy, emnet) and TLS
+    /// (true, false).
+    sessions: IntGaugeVec = "emnetchain_sessions" ["protocol", "tls"];
+    /// Client connections that sent a request, by protocol and TLS.
+    sessions_started: IntCounterVec = "emnetchain_sessions_started_total" ["protocol", "tls"];
+    /// Protocol 2 clients welcomed as new nodes.
+    v2_joins: IntCounter = "emnetchain_v2_joins_total";
+    /// Protocol 2 clients that resumed their place in a chain.
+    v2_resumes: IntCounter = "emnetchain_v2_resumes_total";
+    /// LEAVE messages received: a node left its chain.
+    v2_leaves: IntCounter = "emnetchain_v2_leaves_total";
+    /// LOST messages received: a node cannot reach its neighbour.
+    v2_lost: IntCounter = "emnetchain_v2_lost_total";
+    /// SUSPECT messages sent: the session of a node's neighbour has ended.
+    v2_suspects: IntCounter = "emnetchain_v2_suspects_total";
+    /// MOVE messages sent: this instance is draining or reaches no leader.
+    v2_moves: IntCounter = "emnetchain_v2_moves_total";
+    /// Protocol 2 ERROR messages sent, by their code, such as `BAD_ADDRESS`.
+    v2_errors: IntCounterVec = "emnetchain_v2_errors_total" ["code"];
     /// Waiting clients that closed their sending side, by listener; some of them have exited.
     half_closed: IntCounterVec = "emnetchain_half_closed_total" ["listener"];
     /// Pauses of the accept loop, by listener: out of descriptors or memory.
@@ -259,34 +280,6 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// A counter that appears with its first event hides that event from `rate()`, so what
-    /// is known to come begins at zero.
-    fn with_known_labels(self) -> Self {
-        let known: [(&IntCounterVec, &[&str]); 12] = [
-            (&self.links, &["again", "gather", "join", "repair"]),
-            (&self.repairs, &["expired", "linked", "paired"]),
-            (&self.expired, &["answer", "ask", "client", "peer", "repair"]),
-            (&self.accepted, &["chain", "emnet", "http", "repair"]),
-            (&self.accept_pauses, &["chain", "emnet", "http", "repair"]),
-            (&self.udp_answered, &["stun", "text"]),
-            (&self.rejected, &["not_owner"]),
-            (&self.made_room, &["answer", "client", "peer", "wait"]),
-            (&self.emnet_asks, &["found", "limited", "missed"]),
-            (&self.http_tokens_refused, &["rate", "wrong"]),
-            (&self.raft_connects, &["failed", "open"]),
-            (&self.snapshots, &["built", "received"]),
-        ];
-        for (counters, labels) in known {
-            for label in labels {
-                counters.with_label_values(&[*label]);
-            }
-        }
-        for listener in ["chain", "emnet", "http", "repair"] {
-            self.connections.with_label_values(&[listener]);
-        }
-        self
-    }
-
     /// Returns the Prometheus text exposition of all metrics and of the process.
     pub fn render(&self) -> String {
         let mut families = self.registry.gather();

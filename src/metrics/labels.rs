@@ -1,0 +1,130 @@
+//! The label values that are known in advance. Their series are exported at zero from the start.
+
+use prometheus::IntCounterVec;
+
+use super::Metrics;
+
+pub(crate) const SESSION_PROTOCOLS: [&str; 3] = ["legacy", "2", "emnet"];
+
+pub(crate) const REJECTION_REASONS: &[&str] = &[
+    "address_broadcast",
+    "address_inside",
+    "address_multicast",
+    "address_not_source",
+    "address_port",
+    "address_taken",
+    "address_unspecified",
+    "bad_address",
+    "bad_message",
+    "bad_token",
+    "chain_full",
+    "displaced",
+    "flood",
+    "head_is_tail",
+    "http",
+    "id_too_long",
+    "junk",
+    "malformed",
+    "missing_field",
+    "not_a_socket",
+    "not_owner",
+    "not_ready",
+    "overdue",
+    "silent",
+    "slow_reader",
+    "taken_over",
+    "tls",
+    "too_deep",
+    "too_large",
+    "too_many",
+    "unknown_message",
+];
+
+pub(crate) const UDP_DROP_REASONS: &[&str] =
+    &["own_address", "rate", "receive_error", "reflection", "send_error", "source", "stun"];
+
+pub(crate) const V2_ERROR_CODES: &[&str] = &[
+    "ADDRESS_TAKEN",
+    "BAD_ADDRESS",
+    "BAD_MESSAGE",
+    "BAD_TOKEN",
+    "CHAIN_FULL",
+    "NOT_READY",
+    "TAKEN_OVER",
+    "TOO_LARGE",
+    "TOO_MANY",
+];
+
+const RAFT_REFUSAL_REASONS: &[&str] = &[
+    "cluster",
+    "crowded",
+    "forged",
+    "frame",
+    "history",
+    "identity",
+    "preamble",
+    "removed",
+    "rolled-back",
+    "store",
+    "target",
+    "timeout",
+    "tls",
+    "version",
+];
+
+impl Metrics {
+    /// A counter that appears with its first event hides that event from `rate()`, so what
+    /// is known to come begins at zero.
+    pub(super) fn with_known_labels(self) -> Self {
+        let known: [(&IntCounterVec, &[&str]); _] = [
+            (&self.links, &["again", "gather", "join", "repair"]),
+            (&self.repairs, &["expired", "linked", "paired"]),
+            (&self.expired, &["answer", "ask", "client", "peer", "repair"]),
+            (&self.accepted, &["chain", "emnet", "http", "repair"]),
+            (&self.accept_pauses, &["chain", "emnet", "http", "repair"]),
+            (&self.udp_answered, &["stun", "text"]),
+            (&self.half_closed, &["chain", "repair"]),
+            (&self.rejected, REJECTION_REASONS),
+            (&self.udp_dropped, UDP_DROP_REASONS),
+            (&self.raft_refused, RAFT_REFUSAL_REASONS),
+            (&self.v2_errors, V2_ERROR_CODES),
+            (&self.made_room, &["answer", "client", "peer", "wait"]),
+            (&self.emnet_asks, &["found", "limited", "missed"]),
+            (&self.http_tokens_refused, &["rate", "wrong"]),
+            (&self.raft_connects, &["failed", "open"]),
+            (&self.snapshots, &["built", "received"]),
+        ];
+        for (counters, labels) in known {
+            for label in labels {
+                counters.with_label_values(&[*label]);
+            }
+        }
+        for listener in ["chain", "emnet", "http", "repair"] {
+            self.connections.with_label_values(&[listener]);
+        }
+        for kind in ["append", "calls", "snapshot"] {
+            self.raft_connections.with_label_values(&[kind]);
+        }
+        for protocol in SESSION_PROTOCOLS {
+            for tls in ["false", "true"] {
+                self.sessions.with_label_values(&[protocol, tls]);
+                self.sessions_started.with_label_values(&[protocol, tls]);
+            }
+        }
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_counter_is_exported_at_zero_from_the_start() {
+        let text = Metrics::new().render();
+        for metric in Metrics::TABLE.iter().filter(|metric| metric.name.ends_with("_total")) {
+            let is_zero = |line: &str| line.starts_with(metric.name) && line.ends_with(" 0");
+            assert!(text.lines().any(is_zero), "{}", metric.name);
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Metrics of client sessions.
+
+use prometheus::{IntCounter, IntGauge};
+
+use crate::{
+    metrics::{
+        Metrics,
+        labels::{SESSION_PROTOCOLS, V2_ERROR_CODES},
+    },
+    registry::News,
+    wire::v2::Code,
+};
+
+/// The protocol of a session's requests, in the order of [`SESSION_PROTOCOLS`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SessionProtocol {
+    Legacy,
+    V2,
+    Emnet,
+}
+
+/// The labels of a session. They fit its padding, where a gauge handle would enlarge every session.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SessionLabels {
+    pub(super) protocol: SessionProtocol,
+    pub(super) is_tls: bool,
+}
+
+/// The series of each combination of labels, resolved once so that a request hashes no label.
+#[derive(Clone, Debug)]
+pub(super) struct SessionCounters([[(IntGauge, IntCounter); 2]; SESSION_PROTOCOLS.len()]);
+
+impl SessionCounters {
+    pub(super) fn new(metrics: &Metrics) -> Self {
+        Self(SESSION_PROTOCOLS.map(|protocol| {
+            ["false", "true"].map(|tls| {
+                let open = metrics.sessions.with_label_values(&[protocol, tls]);
+                (open, metrics.sessions_started.with_label_values(&[protocol, tls]))
+            })
+        }))
+    }
+
+    pub(super) fn start(&self, labels: SessionLabels) {
+        let (open, started) = self.series(labels);
+        open.inc();
+        started.inc();
+    }
+
+    pub(super) fn end(&self, labels: SessionLabels) {
+        let (open, _) = self.series(labels);
+        open.dec();
+    }
+
+    fn series(&self, labels: SessionLabels) -> &(IntGauge, IntCounter) {
+        &self.0[labels.protocol as usize][usize::from(labels.is_tls)]
+    }
+}
+
+/// Counts a message from the registry to a protocol 2 client of this instance.
+pub(super) fn count_news(metrics: &Metrics, news: &News) {
+    match news {
+        News::Welcome { is_resumed: false, .. } => metrics.v2_joins.inc(),
+        News::Welcome { is_resumed: true, .. } => metrics.v2_resumes.inc(),
+        News::Suspect { .. } => metrics.v2_suspects.inc(),
+        News::Alone { .. } | News::Partner(_) | News::Status(_) => {}
+    }
+}
+
+/// Counts an ERROR message under its code as the wire spells it.
+pub(super) fn count_error(metrics: &Metrics, code: Code) {
+    let code = error_reason(code).to_ascii_uppercase();
+    debug_assert!(V2_ERROR_CODES.contains(&code.as_str()), "{code} must be exported at zero");
+    metrics.v2_errors.with_label_values(&[code]).inc();
+}
+
+/// Returns an error code as a `reason` label.
+pub(super) fn error_reason(code: Code) -> &'static str {
+    match code {
+        Code::AddressTaken => "address_taken",
+        Code::BadAddress => "bad_address",
+        Code::BadMessage => "bad_message",
+        Code::BadToken => "bad_token",
+        Code::ChainFull => "chain_full",
+        Code::NotReady => "not_ready",
+        Code::TakenOver => "taken_over",
+        Code::TooLarge => "too_large",
+        Code::TooMany => "too_many",
+    }
+}
