@@ -3,7 +3,7 @@
 use std::{future::poll_fn, io};
 
 use super::{Protocol, line::Line, stream::ClientStream};
-use crate::wire::{Decoder, Object, WireError};
+use crate::wire::{Decoder, Object, WireError, decoder::WireEvent};
 
 /// The state of a session that hears: the message so far, and bytes behind it.
 pub(super) struct RequestReader {
@@ -28,8 +28,17 @@ impl RequestReader {
 
     /// Returns the next message, or fault, among the bytes that have arrived.
     pub(super) fn next_object(&mut self) -> Option<Result<Object, WireError>> {
+        self.decode(Decoder::next)
+    }
+
+    /// Like [`Self::next_object`], while the client's protocol is not known yet.
+    pub(super) fn next_event(&mut self) -> Option<WireEvent> {
+        self.decode(Decoder::next_event)
+    }
+
+    fn decode<T>(&mut self, next: impl FnOnce(&mut Decoder, &mut &[u8]) -> T) -> T {
         let mut rest = self.unread.as_slice();
-        let decoded = self.decoder.next(&mut rest);
+        let decoded = next(&mut self.decoder, &mut rest);
         let read = self.unread.len() - rest.len();
         self.unread.drain(..read);
         if self.unread.is_empty() {

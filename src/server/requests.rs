@@ -10,8 +10,8 @@ use crate::{
     registry::{Command, Message, Profile, SecretHash, SignIn},
     runtime,
     wire::{
-        AddressPolicy, Object, chain::ConnectRequest, emnet::PeerRequest, repair::ReconnectRequest,
-        v2::Connect,
+        AddressPolicy, Object, chain::ConnectRequest, decoder::WireEvent, emnet::PeerRequest,
+        repair::ReconnectRequest, v2::Connect,
     },
 };
 
@@ -23,7 +23,7 @@ pub(super) enum Heard {
     /// EMNet: to be answered on the spot.
     Answer(Message),
     /// The first message of a client of protocol 2.
-    Talk(Object),
+    Talk(WireEvent),
 }
 
 impl Heard {

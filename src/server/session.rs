@@ -43,7 +43,7 @@ use crate::{
     metrics::{GaugeGuard, Metrics},
     queue::{Claim, Queued},
     registry::{Command, Then},
-    wire::{Object, v2},
+    wire::{Object, decoder::WireEvent, v2},
 };
 
 /// The first and the longest wait between two looks at unacknowledged bytes.
@@ -123,7 +123,7 @@ enum Event {
 }
 
 /// The first message of a client of protocol 2, and what has arrived behind it.
-pub(super) type Opening = (Object, RequestReader);
+pub(super) type Opening = (WireEvent, RequestReader);
 
 /// The next step of a session after an order.
 pub(super) enum Next {
@@ -231,13 +231,20 @@ impl Session {
     /// Returns the next request among the bytes received so far; faults before it are counted, and
     /// met with silence.
     fn next_request(&self, reader: &mut RequestReader) -> Option<Heard> {
-        while let Some(decoded) = reader.next_object() {
+        while let Some(event) = reader.next_event() {
+            let decoded = match event {
+                WireEvent::Message(decoded) => decoded,
+                WireEvent::OversizedV2 if self.protocol == Protocol::Chain => {
+                    return Some(Heard::Talk(event));
+                }
+                WireEvent::OversizedV2 => continue,
+            };
             let request = decoded.map_err(Rejection::Wire).and_then(|object| {
                 // A CONNECT at the repair server has the wrong port, and is told so.
                 let is_for_us =
                     self.protocol == Protocol::Chain || object.text("msg") == Some("CONNECT");
                 if is_for_us && self.protocol != Protocol::Emnet && v2::is_asked_for(&object) {
-                    return Ok(Heard::Talk(object));
+                    return Ok(Heard::Talk(WireEvent::Message(Ok(object))));
                 }
                 self.read(&object)
             });

@@ -35,6 +35,7 @@ use crate::{
     runtime,
     wire::{
         Object, WireError,
+        decoder::WireEvent,
         v2::{ClientMessage, Code, Connect, ErrorReply, ServerMessage},
     },
 };
@@ -106,7 +107,10 @@ impl Session {
         // A client may go as soon as it has spoken. What it said counts all the same.
         let is_greeted = Box::pin(self.say_hello()).await;
         // Only what waits has its room here; all else is in boxes for a moment.
-        let mut next = Box::pin(self.hear_out(Ok(first), &mut talk)).await;
+        let mut next = match first {
+            WireEvent::Message(found) => Box::pin(self.hear_out(found, &mut talk)).await,
+            WireEvent::OversizedV2 => Box::pin(self.send_error(WireError::TooLarge.into())).await,
+        };
         if !is_greeted {
             next = Next::Lost;
         }

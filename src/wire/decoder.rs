@@ -7,6 +7,7 @@
 use super::{
     Dialect, Object, WireError,
     scanner::{Scanner, Step},
+    version::VersionProbe,
 };
 use crate::limits::MESSAGE_BYTES_MAX;
 
@@ -31,10 +32,19 @@ pub struct Decoder {
     text: Vec<u8>,
 }
 
+/// What a decoder finds.
+#[derive(Debug)]
+pub(crate) enum WireEvent {
+    Message(Result<Object, WireError>),
+    /// The message that was last reported as too large asks for protocol 2.
+    OversizedV2,
+}
+
 #[derive(Clone, Copy, Debug)]
 enum State {
-    /// Within a message that is too large: it is followed to its end and not kept.
-    Beyond(Scanner),
+    /// Within a message that is too large: it is followed to its end and not kept. The probe is
+    /// gone once it has reported.
+    Beyond(Scanner, Option<VersionProbe>),
     /// Between messages; `junk` once something else than white space was seen, or a fault was
     /// reported to which what follows belongs.
     Between { junk: bool },
@@ -71,16 +81,25 @@ impl Decoder {
     /// Reads on in `input`, up to the end of the next message or fault, and leaves the rest there.
     /// `None` once all of it is read. After a fault the decoder looks for the next message.
     pub fn next(&mut self, input: &mut &[u8]) -> Option<Result<Object, WireError>> {
+        loop {
+            if let WireEvent::Message(found) = self.next_event(input)? {
+                return Some(found);
+            }
+        }
+    }
+
+    /// Like [`Self::next`], for a connection whose protocol is not known yet.
+    pub(crate) fn next_event(&mut self, input: &mut &[u8]) -> Option<WireEvent> {
         while !input.is_empty() {
             let found = match self.state {
-                State::Beyond(scanner) => self.follow(scanner, input),
-                State::Between { junk } => self.seek(junk, input),
+                State::Beyond(scanner, probe) => self.follow(scanner, probe, input),
+                State::Between { junk } => self.seek(junk, input).map(WireEvent::Message),
                 State::Deaf => {
                     *input = &[];
                     None
                 }
-                State::Opening(seen) => self.begin(seen, input).map(Err),
-                State::Within(scanner) => self.collect(scanner, 0, input),
+                State::Opening(seen) => self.begin(seen, input).map(Err).map(WireEvent::Message),
+                State::Within(scanner) => self.collect(scanner, 0, input).map(WireEvent::Message),
             };
             if found.is_some() {
                 return found;
@@ -146,7 +165,8 @@ impl Decoder {
         let fault = |error| Some(Err(error));
         for (at, byte) in input.iter().enumerate().skip(seen) {
             if self.text.len() + at == MESSAGE_BYTES_MAX {
-                (self.text, self.state) = (Vec::new(), State::Beyond(scanner));
+                let probe = VersionProbe::after(self.text.iter().chain(&input[..at]));
+                (self.text, self.state) = (Vec::new(), State::Beyond(scanner, Some(probe)));
                 *input = &input[at..];
                 return fault(WireError::TooLarge);
             }
@@ -192,23 +212,26 @@ impl Decoder {
     fn follow(
         &mut self,
         mut scanner: Scanner,
+        mut probe: Option<VersionProbe>,
         input: &mut &[u8],
-    ) -> Option<Result<Object, WireError>> {
+    ) -> Option<WireEvent> {
         while let [byte, rest @ ..] = *input {
-            match scanner.step(*byte) {
-                Step::Colon | Step::Comma | Step::Within => *input = rest,
-                Step::End | Step::TooDeep => {
-                    *input = rest;
-                    self.state = State::Between { junk: true };
-                    return None;
-                }
-                Step::Restart => {
-                    self.state = State::Between { junk: true };
-                    return None;
-                }
+            let step = scanner.step(*byte);
+            probe = probe.map(|probe| probe.next(*byte, step));
+            let is_v2 = probe.take_if(|probe| *probe == VersionProbe::Found).is_some();
+            if step != Step::Restart {
+                *input = rest;
+            }
+            if matches!(step, Step::End | Step::Restart | Step::TooDeep) {
+                self.state = State::Between { junk: true };
+                return is_v2.then_some(WireEvent::OversizedV2);
+            }
+            if is_v2 {
+                self.state = State::Beyond(scanner, None);
+                return Some(WireEvent::OversizedV2);
             }
         }
-        self.state = State::Beyond(scanner);
+        self.state = State::Beyond(scanner, probe);
         None
     }
 }

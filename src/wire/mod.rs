@@ -35,7 +35,7 @@
 
 mod address;
 pub mod chain;
-mod decoder;
+pub(crate) mod decoder;
 pub mod emnet;
 #[cfg(test)]
 mod fuzz;
@@ -51,6 +51,7 @@ pub mod repair;
 mod scanner;
 pub mod stun;
 pub mod v2;
+mod version;
 
 pub use address::{AddressPolicy, Forbidden, UnknownPolicy, allow};
 pub use decoder::Decoder;

@@ -275,3 +275,23 @@ async fn a_message_behind_an_urgent_mark_is_read() {
         assert_eq!(talker.hear().await["msg"], "PONG");
     }
 }
+
+#[tokio::test]
+async fn an_oversized_first_message_gets_too_large_only_in_protocol_2() {
+    let padded = |before: &str, bytes| {
+        SIGN_IN.replace(before, &format!(r#""data":"{}",{before}"#, "x".repeat(bytes)))
+    };
+    for first in [padded("\"v\"", 5000), padded("\"seq\"", 5000), padded("\"seq\"", 100_000)] {
+        let bench = Bench::start(ServerOptions::default());
+        let mut talker = Talker::start(&bench, &first).await;
+        counters::expect_error(&bench, &mut talker, "TOO_LARGE", "too_large").await;
+        assert_eq!(rest(&mut talker.0).await, b"");
+    }
+    let mut bench = Bench::start(ServerOptions::default());
+    let mut legacy = bench.chain().await;
+    let oversized = padded("\"seq\"", 5000).replace("\"v\":2,", "");
+    legacy.write_all(&[oversized.as_bytes(), CONNECT].concat()).await.unwrap();
+    let session = bench.connected().await;
+    bench.tell(session, Part::Head, Then::Close);
+    assert_eq!(rest(&mut legacy).await, HEAD);
+}
