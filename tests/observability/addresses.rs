@@ -8,7 +8,7 @@ use std::{
 
 use tempfile::TempDir;
 
-use super::support::{Service, command, eventually, privileged::may_run};
+use super::support::{Service, command, eventually, privileged::require};
 
 /// An address that the system does not have at first.
 const LATE: &str = "192.0.2.7";
@@ -38,11 +38,9 @@ impl Drop for Running {
 }
 
 #[test]
+#[ignore = "needs root, ip, unshare, nsenter"]
 fn privileged_an_address_that_comes_late_is_waited_for() {
-    let test = "privileged_an_address_that_comes_late_is_waited_for";
-    if !may_run(test, "root", &["ip", "unshare", "nsenter"]) {
-        return;
-    }
+    require(&["ip", "unshare", "nsenter"]);
     let dir = TempDir::new().unwrap();
     let network = network("");
     let network: Vec<&str> = network.iter().map(String::as_str).collect();
@@ -63,11 +61,9 @@ fn privileged_an_address_that_comes_late_is_waited_for() {
 
 /// `[::]` takes IPv4 as well, whatever the system's setting says.
 #[test]
+#[ignore = "needs root, ip, unshare, nsenter, bash"]
 fn privileged_ipv4_clients_are_taken_where_ipv6_is_kept_apart() {
-    let test = "privileged_ipv4_clients_are_taken_where_ipv6_is_kept_apart";
-    if !may_run(test, "root", &["ip", "unshare", "nsenter", "bash"]) {
-        return;
-    }
+    require(&["ip", "unshare", "nsenter", "bash"]);
     let dir = TempDir::new().unwrap();
     let network = network("echo 1 >/proc/sys/net/ipv6/bindv6only;");
     let network: Vec<&str> = network.iter().map(String::as_str).collect();
@@ -84,11 +80,9 @@ fn privileged_ipv4_clients_are_taken_where_ipv6_is_kept_apart() {
 
 /// The host's firewall says from which address nothing leaves. Another one is no way around it.
 #[test]
+#[ignore = "needs root, unshare, nsenter, bash, nft"]
 fn privileged_an_answer_that_the_firewall_refuses_leaves_from_no_other_address() {
-    let test = "privileged_an_answer_that_the_firewall_refuses_leaves_from_no_other_address";
-    if !may_run(test, "root", &["unshare", "nsenter", "bash", "nft"]) {
-        return;
-    }
+    require(&["unshare", "nsenter", "bash", "nft"]);
     let dir = TempDir::new().unwrap();
     let network = network(
         "nft 'add table ip wall; add chain ip wall out { type filter hook output priority 0; }; \

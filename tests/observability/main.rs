@@ -1,7 +1,7 @@
 //! What operators look at: dashboards and alerts name metrics that exist and pages that are there,
 //! and what `deploy/` says on a command line is what the program understands.
 //!
-//! With `EMNETCHAIN_PRIVILEGED=1` a real Prometheus watches a real cluster: every query of every
+//! In the ignored tests, a real Prometheus watches a real cluster: every query of every
 //! panel must find something, and the right alerts must fire and clear.
 
 #![allow(

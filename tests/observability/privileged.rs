@@ -17,14 +17,13 @@ use super::{
     crowd::Crowd,
     panels::{DASHBOARDS, queries},
     prometheus::{Prometheus, promtool, wait_for_all},
-    support::{Service, eventually, privileged::may_run},
+    support::{Service, eventually, privileged::require},
 };
 
 #[test]
+#[ignore = "needs promtool"]
 fn privileged_promtool_finds_no_fault() {
-    if !may_run("privileged_promtool_finds_no_fault", "packages", &["promtool"]) {
-        return;
-    }
+    require(&["promtool"]);
     for page in ["prometheus.yml", "local.yml"] {
         promtool(&["check", "config", "--lint=all", "--lint-fatal", page], None);
     }
@@ -33,10 +32,9 @@ fn privileged_promtool_finds_no_fault() {
 }
 
 #[test]
+#[ignore = "needs docker-compose"]
 fn privileged_the_compose_file_is_well_formed() {
-    if !may_run("privileged_the_compose_file_is_well_formed", "packages", &["docker-compose"]) {
-        return;
-    }
+    require(&["docker-compose"]);
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/docker/compose.yml");
     let checked = Command::new("docker-compose").args(["-f", page, "config", "-q"]).output();
     let checked = checked.unwrap();
@@ -44,11 +42,9 @@ fn privileged_the_compose_file_is_well_formed() {
 }
 
 #[test]
+#[ignore = "needs prometheus, promtool"]
 fn privileged_every_panel_shows_something_and_the_right_alerts_fire() {
-    let test = "privileged_every_panel_shows_something_and_the_right_alerts_fire";
-    if !may_run(test, "packages", &["prometheus", "promtool"]) {
-        return;
-    }
+    require(&["prometheus", "promtool"]);
     let mut cluster = Cluster::start(&["--udp-addr", "127.0.0.1:0"]);
     let prometheus = Prometheus::start();
     let mut known = [None; 3];

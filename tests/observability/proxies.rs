@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use super::{
     read,
     support::{
-        Client, Member, Service, chain, eventually, free_address, privileged::may_run, reconnect,
+        Client, Member, Service, chain, eventually, free_address, privileged::require, reconnect,
     },
 };
 
@@ -154,11 +154,9 @@ fn stranger_and_operator(proxy: &Proxy, below: &str) {
 }
 
 #[test]
+#[ignore = "needs nginx"]
 fn privileged_behind_nginx_strangers_change_nothing_and_operators_do_everything() {
-    let test = "privileged_behind_nginx_strangers_change_nothing_and_operators_do_everything";
-    if !may_run(test, "packages", &["nginx"]) {
-        return;
-    }
+    require(&["nginx"]);
     let dir = TempDir::new().unwrap();
     let (service, _clients) = begin(&dir);
     let behind = service.address("HTTP");
@@ -184,11 +182,9 @@ fn privileged_behind_nginx_strangers_change_nothing_and_operators_do_everything(
 }
 
 #[test]
+#[ignore = "needs haproxy"]
 fn privileged_behind_haproxy_strangers_change_nothing_and_operators_do_everything() {
-    let test = "privileged_behind_haproxy_strangers_change_nothing_and_operators_do_everything";
-    if !may_run(test, "packages", &["haproxy"]) {
-        return;
-    }
+    require(&["haproxy"]);
     let dir = TempDir::new().unwrap();
     let (service, _clients) = begin(&dir);
     let proxy = Proxy::start(dir.path(), &["haproxy", "-db", "-f"], |address| {

@@ -11,13 +11,12 @@ use std::{
 use super::*;
 use crate::platform::process::of::{cpu_ticks, resident_kib};
 
-/// The other half of the tests below: servers in a process of their own, until its input ends.
-/// Does nothing unless it is started as such.
-#[tokio::test]
-async fn child_process() {
-    if std::env::var_os("EMNETCHAIN_TEST_CHILD").is_none() {
-        return;
-    }
+/// Set when a test has re-executed itself to run its servers.
+const CHILD: &str = "EMNETCHAIN_TEST_CHILD";
+
+/// The child process: runs servers until its input ends.
+#[tokio::main(flavor = "current_thread")]
+async fn serve_for_parent() {
     let mut bench = Bench::start(ServerOptions { connections_max: 100_000, ..Default::default() });
     println!("\nlisten {} {}", bench.addresses.chains[0].0, bench.addresses.emnet.unwrap());
     let mut commands = std::mem::replace(&mut bench.commands, mpsc::channel(1).1);
@@ -42,13 +41,18 @@ struct ChildServers {
 }
 
 impl ChildServers {
+    /// Re-executes the calling test. In the child, this call serves and does not return.
     fn start(descriptors: usize) -> Self {
+        if std::env::var_os(CHILD).is_some() {
+            serve_for_parent();
+            panic!("the parent test is gone");
+        }
         let mut process = Process::new("bash")
             .args(["-c", r#"ulimit -n "$1"; exec "$2" --exact --nocapture "$3""#, "bash"])
             .arg(descriptors.to_string())
             .arg(std::env::current_exe().unwrap())
-            .arg("server::tests::processes::child_process")
-            .env("EMNETCHAIN_TEST_CHILD", "1")
+            .arg(std::thread::current().name().expect("a test thread has the name of its test"))
+            .env(CHILD, "1")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
