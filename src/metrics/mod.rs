@@ -193,8 +193,8 @@ metrics! {
     raft_failure_tolerance: IntGaugeVec = "emnetchain_raft_failure_tolerance" [];
     /// Raft entries that a member lags behind, by its node id; only the leader reports it.
     raft_peer_lag: IntGaugeVec = "emnetchain_raft_peer_lag_entries" ["peer"];
-    /// Seconds since this instance heard another one, by its node id: the leader reports all other
-    /// members, a follower the leader.
+    /// Seconds since this instance heard another one, by its node id: every instance reports all
+    /// other members.
     raft_peer_silence: GaugeVec = "emnetchain_raft_peer_silence_seconds" ["peer"];
     /// Lives that this instance began: one at its start, and one each time that the others had
     /// given it up or a snapshot brought it up to date. Its clients then have to reconnect.
