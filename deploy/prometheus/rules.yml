@@ -1,26 +1,54 @@
 # Alerts. Each names what a person should look at, and where the runbook says what to do.
 #
 # critical: clients are not answered, or will not be soon. warning: an operator should look today.
-# A cluster is one scrape job: all expressions are per job.
+# A cluster is one scrape job: all expressions are per job. The job may have any name and may
+# scrape other programs too, as `kubernetes-pods` does.
+# `runbook` is a path in the repository; "Alerts" in that file shows how to turn it into a link.
 
 groups:
   - name: emnetchain-cluster
     rules:
+      # Remembers the jobs that are clusters: targets that leave service discovery have no `up`.
+      - record: job:emnetchain_ready:count
+        expr: count by (job) (emnetchain_ready)
+
+      # Ready instances; 0, not absent, for a cluster that no longer reports.
+      - record: job:emnetchain_ready:sum
+        expr: |
+          sum by (job) (emnetchain_ready)
+          or 0 * group by (job) (up{job=~"emnetchain.*"})
+          or 0 * last_over_time(job:emnetchain_ready:count[7d])
+
+      - alert: EMNetChainDown
+        # `absent` covers a cluster that was never scraped, or not within those seven days.
+        expr: job:emnetchain_ready:sum == 0 or absent(job:emnetchain_ready:sum)
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ or $labels.job "EMNetChain" }}: no instance is up and ready'
+          runbook: deploy/RUNBOOK.md#total-outage
+
       - alert: EMNetChainNoLeader
         expr: max by (job) (emnetchain_raft_has_leader) == 0
         for: 15s
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: no instance hears a leader; clients wait"
-          runbook_url: deploy/RUNBOOK.md#no-leader
+          runbook: deploy/RUNBOOK.md#no-leader
 
       - alert: EMNetChainInstanceDown
-        expr: up{job=~"emnetchain.*"} == 0
+        # In a shared job, our targets are known by the pod's label or by what they exported.
+        expr: |
+          up == 0 and (
+            up{job=~"emnetchain.*"}
+            or up{app_kubernetes_io_name="emnetchain"}
+            or last_over_time(emnetchain_ready[1d])
+          )
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not answer Prometheus"
-          runbook_url: deploy/RUNBOOK.md#members-down
+          runbook: deploy/RUNBOOK.md#members-down
 
       - alert: EMNetChainMembersDown
         expr: |
@@ -32,7 +60,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: the leader does not hear {{ $value }} of the members"
-          runbook_url: deploy/RUNBOOK.md#members-down
+          runbook: deploy/RUNBOOK.md#members-down
 
       - alert: EMNetChainFailureToleranceZero
         expr: |
@@ -42,7 +70,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: one more failure stops the service"
-          runbook_url: deploy/RUNBOOK.md#no-failure-may-follow
+          runbook: deploy/RUNBOOK.md#no-failure-may-follow
 
       - alert: EMNetChainNotReady
         expr: emnetchain_ready == 0 and emnetchain_draining == 0
@@ -50,21 +78,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} runs and cannot answer clients; /readyz says why"
-          runbook_url: deploy/RUNBOOK.md#not-ready
+          runbook: deploy/RUNBOOK.md#not-ready
 
       - alert: EMNetChainReplicasDiffer
         expr: emnetchain_replicas_differ == 1
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: its registry differs from the others'; it has left service"
-          runbook_url: deploy/RUNBOOK.md#replicas-differ
+          runbook: deploy/RUNBOOK.md#replicas-differ
 
       - alert: EMNetChainLeaderFlapping
         expr: max by (job) (increase(emnetchain_raft_leader_changes_total[15m])) > 3
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: the leader changed {{ $value | humanize }} times in 15 minutes"
-          runbook_url: deploy/RUNBOOK.md#the-leader-keeps-changing
+          runbook: deploy/RUNBOOK.md#the-leader-keeps-changing
 
       - alert: EMNetChainProposalsFailing
         expr: rate(emnetchain_raft_proposals_retried_total[5m]) > 0.1
@@ -72,7 +100,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} proposes the same requests again and again"
-          runbook_url: deploy/RUNBOOK.md#proposals-fail
+          runbook: deploy/RUNBOOK.md#proposals-fail
 
       - alert: EMNetChainMemberLagging
         expr: emnetchain_raft_peer_lag_entries > 10000
@@ -80,7 +108,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: node {{ $labels.peer }} lags {{ $value }} entries behind"
-          runbook_url: deploy/RUNBOOK.md#a-member-lags
+          runbook: deploy/RUNBOOK.md#a-member-lags
 
       - alert: EMNetChainVersionsDiffer
         expr: count by (job) (count by (job, version) (emnetchain_build_info)) > 1
@@ -88,7 +116,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: an upgrade was started and not finished"
-          runbook_url: deploy/RUNBOOK.md#versions-differ
+          runbook: deploy/RUNBOOK.md#versions-differ
 
       - alert: EMNetChainAnswersStuck
         # The instance is out of service by then. Requests that are only slow do not add up to this.
@@ -97,7 +125,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: a request has waited for {{ $value | humanizeDuration }}"
-          runbook_url: deploy/RUNBOOK.md#answers-are-stuck
+          runbook: deploy/RUNBOOK.md#answers-are-stuck
 
   - name: emnetchain-disk
     rules:
@@ -107,7 +135,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: a write ({{ $labels.what }}) has hung for {{ $value | humanizeDuration }}"
-          runbook_url: deploy/RUNBOOK.md#the-disk-hangs
+          runbook: deploy/RUNBOOK.md#the-disk-hangs
 
       - alert: EMNetChainFsyncSlow
         # An election takes half a dozen syncs, one after the other, and until then no instance leads.
@@ -119,7 +147,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: syncs of the raft log take {{ $value | humanizeDuration }}"
-          runbook_url: deploy/RUNBOOK.md#the-disk-is-slow
+          runbook: deploy/RUNBOOK.md#the-disk-is-slow
 
       - alert: EMNetChainStoreGrowth
         # Of the first hours nothing can be concluded.
@@ -130,7 +158,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: at this rate the disk is full within four days"
-          runbook_url: deploy/RUNBOOK.md#the-disk-fills
+          runbook: deploy/RUNBOOK.md#the-disk-fills
 
       - alert: EMNetChainDiskAlmostFull
         expr: |
@@ -140,7 +168,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: the disk is almost full; a full disk ends the instance"
-          runbook_url: deploy/RUNBOOK.md#the-disk-fills
+          runbook: deploy/RUNBOOK.md#the-disk-fills
 
       - alert: EMNetChainNoBackup
         # `EMNetChain backup` tells the instance that it asked; one that was started again forgets.
@@ -152,7 +180,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: no backup of the registry within two days"
-          runbook_url: deploy/RUNBOOK.md#no-backup
+          runbook: deploy/RUNBOOK.md#no-backup
 
       - alert: EMNetChainCertificateEnds
         # 0: the instance has no TLS.
@@ -162,7 +190,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: its certificate or its CA expires in {{ $value }} days"
-          runbook_url: deploy/RUNBOOK.md#a-certificate-ends
+          runbook: deploy/RUNBOOK.md#a-certificate-ends
 
       - alert: EMNetChainClientCertificateEnds
         # 0: the instance has no TLS for clients.
@@ -172,7 +200,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: its certificate for clients expires in {{ $value }} days"
-          runbook_url: deploy/RUNBOOK.md#a-certificate-ends
+          runbook: deploy/RUNBOOK.md#a-certificate-ends
 
   - name: emnetchain-clients
     rules:
@@ -190,7 +218,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: repairs wait, and none has finished for 15 minutes"
-          runbook_url: deploy/RUNBOOK.md#repairs-wait
+          runbook: deploy/RUNBOOK.md#repairs-wait
 
       - alert: EMNetChainChainBroken
         expr: max by (job, chain) (emnetchain_chain_broken_links) > 0
@@ -198,7 +226,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: chain {{ $labels.chain }} has {{ $value }} broken links"
-          runbook_url: deploy/RUNBOOK.md#a-chain-is-broken
+          runbook: deploy/RUNBOOK.md#a-chain-is-broken
 
       - alert: EMNetChainAnswersSlow
         expr: |
@@ -209,7 +237,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: commits take {{ $value | humanizeDuration }}"
-          runbook_url: deploy/RUNBOOK.md#answers-are-slow
+          runbook: deploy/RUNBOOK.md#answers-are-slow
 
       - alert: EMNetChainManyTurnedAway
         expr: sum by (job, reason) (rate(emnetchain_rejected_total[5m])) > 50
@@ -217,13 +245,25 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: {{ $value | humanize }} a second turned away: {{ $labels.reason }}"
-          runbook_url: deploy/RUNBOOK.md#many-are-turned-away
+          runbook: deploy/RUNBOOK.md#many-are-turned-away
+
+      - alert: EMNetChainAddressesRefused
+        # Relative to the clients that are welcomed, so that it also works for a small service.
+        expr: |
+          sum by (job) (increase(emnetchain_v2_errors_total{code="BAD_ADDRESS"}[15m]))
+          > 5 + sum by (job) (
+            increase(emnetchain_v2_joins_total[15m]) + increase(emnetchain_v2_resumes_total[15m])
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: most joins fail with BAD_ADDRESS; is STUN reachable?"
+          runbook: deploy/RUNBOOK.md#addresses-are-refused
 
       - alert: EMNetChainFilesRunOut
-        expr: |
-          process_open_fds{job=~"emnetchain.*"} / process_max_fds{job=~"emnetchain.*"} > 0.85
+        expr: process_open_fds / process_max_fds > 0.85 and emnetchain_ready
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: few file descriptors are left for new clients"
-          runbook_url: deploy/RUNBOOK.md#files-run-out
+          runbook: deploy/RUNBOOK.md#files-run-out

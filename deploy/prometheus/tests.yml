@@ -63,21 +63,21 @@ tests:
           - exp_labels: {job: emnetchain, severity: critical}
             exp_annotations:
               summary: "emnetchain: no instance hears a leader; clients wait"
-              runbook_url: deploy/RUNBOOK.md#no-leader
+              runbook: deploy/RUNBOOK.md#no-leader
       - eval_time: 3m
         alertname: EMNetChainNotReady
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: a, severity: warning}
             exp_annotations:
               summary: "a runs and cannot answer clients; /readyz says why"
-              runbook_url: deploy/RUNBOOK.md#not-ready
+              runbook: deploy/RUNBOOK.md#not-ready
       - eval_time: 3m
         alertname: EMNetChainInstanceDown
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: b, severity: warning}
             exp_annotations:
               summary: "b does not answer Prometheus"
-              runbook_url: deploy/RUNBOOK.md#members-down
+              runbook: deploy/RUNBOOK.md#members-down
       - eval_time: 8m
         alertname: EMNetChainNoLeader
 
@@ -97,14 +97,14 @@ tests:
           - exp_labels: {job: emnetchain, severity: warning}
             exp_annotations:
               summary: "emnetchain: the leader does not hear 1 of the members"
-              runbook_url: deploy/RUNBOOK.md#members-down
+              runbook: deploy/RUNBOOK.md#members-down
       - eval_time: 4m
         alertname: EMNetChainFailureToleranceZero
         exp_alerts:
           - exp_labels: {job: emnetchain, severity: critical}
             exp_annotations:
               summary: "emnetchain: one more failure stops the service"
-              runbook_url: deploy/RUNBOOK.md#no-failure-may-follow
+              runbook: deploy/RUNBOOK.md#no-failure-may-follow
       - eval_time: 8m
         alertname: EMNetChainMembersDown
       - eval_time: 8m
@@ -133,7 +133,7 @@ tests:
           - exp_labels: {job: emnetchain, instance: b, severity: critical}
             exp_annotations:
               summary: "b: its registry differs from the others'; it has left service"
-              runbook_url: deploy/RUNBOOK.md#replicas-differ
+              runbook: deploy/RUNBOOK.md#replicas-differ
       - eval_time: 8m
         alertname: EMNetChainReplicasDiffer
 
@@ -150,21 +150,21 @@ tests:
           - exp_labels: {job: emnetchain, severity: warning}
             exp_annotations:
               summary: "emnetchain: the leader changed 15 times in 15 minutes"
-              runbook_url: deploy/RUNBOOK.md#the-leader-keeps-changing
+              runbook: deploy/RUNBOOK.md#the-leader-keeps-changing
       - eval_time: 20m
         alertname: EMNetChainProposalsFailing
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: a, severity: warning}
             exp_annotations:
               summary: "a proposes the same requests again and again"
-              runbook_url: deploy/RUNBOOK.md#proposals-fail
+              runbook: deploy/RUNBOOK.md#proposals-fail
       - eval_time: 20m
         alertname: EMNetChainMemberLagging
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: a, peer: "2", severity: warning}
             exp_annotations:
               summary: "emnetchain: node 2 lags 20000 entries behind"
-              runbook_url: deploy/RUNBOOK.md#a-member-lags
+              runbook: deploy/RUNBOOK.md#a-member-lags
 
   - name: an upgrade is left half done
     interval: 1m
@@ -180,7 +180,7 @@ tests:
           - exp_labels: {job: emnetchain, severity: warning}
             exp_annotations:
               summary: "emnetchain: an upgrade was started and not finished"
-              runbook_url: deploy/RUNBOOK.md#versions-differ
+              runbook: deploy/RUNBOOK.md#versions-differ
 
   - name: the disk hangs
     interval: 15s
@@ -196,7 +196,7 @@ tests:
           - exp_labels: {job: emnetchain, instance: a, what: log, severity: critical}
             exp_annotations:
               summary: "a: a write (log) has hung for 25s"
-              runbook_url: deploy/RUNBOOK.md#the-disk-hangs
+              runbook: deploy/RUNBOOK.md#the-disk-hangs
       - eval_time: 6m
         alertname: EMNetChainDiskHangs
 
@@ -213,7 +213,7 @@ tests:
           - exp_labels: {job: emnetchain, instance: a, severity: critical}
             exp_annotations:
               summary: "a: a request has waited for 1m 50s"
-              runbook_url: deploy/RUNBOOK.md#answers-are-stuck
+              runbook: deploy/RUNBOOK.md#answers-are-stuck
 
   - name: the disk is slow
     interval: 1m
@@ -231,14 +231,14 @@ tests:
           - exp_labels: {job: emnetchain, instance: a, severity: warning}
             exp_annotations:
               summary: "a: syncs of the raft log take 995ms"
-              runbook_url: deploy/RUNBOOK.md#the-disk-is-slow
+              runbook: deploy/RUNBOOK.md#the-disk-is-slow
       - eval_time: 15m
         alertname: EMNetChainAnswersSlow
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: a, severity: warning}
             exp_annotations:
               summary: "a: commits take 1.99s"
-              runbook_url: deploy/RUNBOOK.md#answers-are-slow
+              runbook: deploy/RUNBOOK.md#answers-are-slow
 
   - name: the disk fills
     interval: 5m
@@ -257,14 +257,14 @@ tests:
           - exp_labels: {job: emnetchain, instance: a, severity: warning}
             exp_annotations:
               summary: "a: at this rate the disk is full within four days"
-              runbook_url: deploy/RUNBOOK.md#the-disk-fills
+              runbook: deploy/RUNBOOK.md#the-disk-fills
       - eval_time: 8h
         alertname: EMNetChainDiskAlmostFull
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: b, severity: critical}
             exp_annotations:
               summary: "b: the disk is almost full; a full disk ends the instance"
-              runbook_url: deploy/RUNBOOK.md#the-disk-fills
+              runbook: deploy/RUNBOOK.md#the-disk-fills
 
   - name: no backups are made
     interval: 1h
@@ -280,7 +280,7 @@ tests:
           - exp_labels: {job: emnetchain, severity: warning}
             exp_annotations:
               summary: "emnetchain: no backup of the registry within two days"
-              runbook_url: deploy/RUNBOOK.md#no-backup
+              runbook: deploy/RUNBOOK.md#no-backup
 
   - name: backups were made, and then no more
     interval: 1h
@@ -297,40 +297,40 @@ tests:
           - exp_labels: {job: emnetchain, severity: warning}
             exp_annotations:
               summary: "emnetchain: no backup of the registry within two days"
-              runbook_url: deploy/RUNBOOK.md#no-backup
+              runbook: deploy/RUNBOOK.md#no-backup
 
   - name: a certificate ends, and one without TLS
     interval: 1m
     input_series:
-      - {series: 'emnetchain_raft_certificate_expiry_timestamp_seconds{job="emnetchain",instance="a"}', values: '2592000x13500'}
-      - {series: 'emnetchain_raft_certificate_expiry_timestamp_seconds{job="emnetchain",instance="b"}', values: '0x13500'}
-      - {series: 'emnetchain_raft_certificate_expiry_timestamp_seconds{job="emnetchain",instance="c"}', values: '67090118400x13500'}
+      - {series: 'emnetchain_raft_certificate_expiry_timestamp_seconds{job="emnetchain",instance="a"}', values: '1818000x120'}
+      - {series: 'emnetchain_raft_certificate_expiry_timestamp_seconds{job="emnetchain",instance="b"}', values: '0x120'}
+      - {series: 'emnetchain_raft_certificate_expiry_timestamp_seconds{job="emnetchain",instance="c"}', values: '67090118400x120'}
     alert_rule_test:
-      - eval_time: 215h
+      - eval_time: 55m
         alertname: EMNetChainCertificateEnds
-      - eval_time: 220h
+      - eval_time: 2h
         alertname: EMNetChainCertificateEnds
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: a, severity: warning}
             exp_annotations:
               summary: "a: its certificate or its CA expires in 20 days"
-              runbook_url: deploy/RUNBOOK.md#a-certificate-ends
+              runbook: deploy/RUNBOOK.md#a-certificate-ends
 
   - name: a certificate for clients ends
     interval: 1m
     input_series:
-      - {series: 'emnetchain_client_certificate_expiry_timestamp_seconds{job="emnetchain",instance="a"}', values: '2592000x13500'}
-      - {series: 'emnetchain_client_certificate_expiry_timestamp_seconds{job="emnetchain",instance="b"}', values: '0x13500'}
+      - {series: 'emnetchain_client_certificate_expiry_timestamp_seconds{job="emnetchain",instance="a"}', values: '1818000x120'}
+      - {series: 'emnetchain_client_certificate_expiry_timestamp_seconds{job="emnetchain",instance="b"}', values: '0x120'}
     alert_rule_test:
-      - eval_time: 215h
+      - eval_time: 55m
         alertname: EMNetChainClientCertificateEnds
-      - eval_time: 220h
+      - eval_time: 2h
         alertname: EMNetChainClientCertificateEnds
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: a, severity: warning}
             exp_annotations:
               summary: "a: its certificate for clients expires in 20 days"
-              runbook_url: deploy/RUNBOOK.md#a-certificate-ends
+              runbook: deploy/RUNBOOK.md#a-certificate-ends
 
   - name: a repair waits and a chain stays broken, as every instance sees it
     interval: 1m
@@ -350,7 +350,7 @@ tests:
           - exp_labels: {job: emnetchain, chain: blue, severity: warning}
             exp_annotations:
               summary: "emnetchain: chain blue has 1 broken links"
-              runbook_url: deploy/RUNBOOK.md#a-chain-is-broken
+              runbook: deploy/RUNBOOK.md#a-chain-is-broken
       - eval_time: 15m
         alertname: EMNetChainRepairStuck
       - eval_time: 30m
@@ -359,12 +359,13 @@ tests:
           - exp_labels: {job: emnetchain, severity: warning}
             exp_annotations:
               summary: "emnetchain: repairs wait, and none has finished for 15 minutes"
-              runbook_url: deploy/RUNBOOK.md#repairs-wait
+              runbook: deploy/RUNBOOK.md#repairs-wait
 
   - name: an attack, and the end of the descriptors
     interval: 1m
     input_series:
       - {series: 'emnetchain_rejected_total{job="emnetchain",instance="a",reason="junk"}', values: '0+6000x30'}
+      - {series: 'emnetchain_ready{job="emnetchain",instance="a"}', values: '1x30'}
       - {series: 'process_open_fds{job="emnetchain",instance="a"}', values: '900x30'}
       - {series: 'process_max_fds{job="emnetchain",instance="a"}', values: '1000x30'}
     alert_rule_test:
@@ -374,11 +375,141 @@ tests:
           - exp_labels: {job: emnetchain, reason: junk, severity: warning}
             exp_annotations:
               summary: "emnetchain: 100 a second turned away: junk"
-              runbook_url: deploy/RUNBOOK.md#many-are-turned-away
+              runbook: deploy/RUNBOOK.md#many-are-turned-away
       - eval_time: 20m
         alertname: EMNetChainFilesRunOut
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: a, severity: warning}
             exp_annotations:
               summary: "a: few file descriptors are left for new clients"
-              runbook_url: deploy/RUNBOOK.md#files-run-out
+              runbook: deploy/RUNBOOK.md#files-run-out
+
+  - name: a total outage is critical under any job name, until an instance is back
+    interval: 1m
+    input_series:
+      - {series: 'up{job="emnetchain",instance="a"}', values: '1x4 0x9 1x5'}
+      - {series: 'emnetchain_ready{job="emnetchain",instance="a"}', values: '1x4 stale _x9 1x5'}
+      - {series: 'up{job="kubernetes-pods",instance="a"}', values: '1x4 0x9 1x5'}
+      - {series: 'emnetchain_ready{job="kubernetes-pods",instance="a"}', values: '1x4 stale _x9 1x5'}
+      - {series: 'up{job="kubernetes-pods",instance="other-program"}', values: '1x20'}
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: EMNetChainDown
+      - eval_time: 6m
+        alertname: EMNetChainDown
+        exp_alerts:
+          - exp_labels: {job: emnetchain, severity: critical}
+            exp_annotations:
+              summary: "emnetchain: no instance is up and ready"
+              runbook: deploy/RUNBOOK.md#total-outage
+          - exp_labels: {job: kubernetes-pods, severity: critical}
+            exp_annotations:
+              summary: "kubernetes-pods: no instance is up and ready"
+              runbook: deploy/RUNBOOK.md#total-outage
+      - eval_time: 15m
+        alertname: EMNetChainDown
+
+  - name: targets vanish from discovery beside a healthy cluster, and the alert keeps firing
+    interval: 1m
+    input_series:
+      - {series: 'up{job="kubernetes-pods",instance="a"}', values: '1x4 stale'}
+      - {series: 'emnetchain_ready{job="kubernetes-pods",instance="a"}', values: '1x4 stale'}
+      - {series: 'emnetchain_ready{job="emnetchain",instance="a"}', values: '1x1500'}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: EMNetChainDown
+        exp_alerts:
+          - exp_labels: {job: kubernetes-pods, severity: critical}
+            exp_annotations:
+              summary: "kubernetes-pods: no instance is up and ready"
+              runbook: deploy/RUNBOOK.md#total-outage
+      - eval_time: 25h
+        alertname: EMNetChainDown
+        exp_alerts:
+          - exp_labels: {job: kubernetes-pods, severity: critical}
+            exp_annotations:
+              summary: "kubernetes-pods: no instance is up and ready"
+              runbook: deploy/RUNBOOK.md#total-outage
+
+  - name: no cluster was ever discovered
+    interval: 1m
+    input_series:
+      - {series: 'up{job="kubernetes-pods",instance="other-program"}', values: '1x5'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: EMNetChainDown
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: "EMNetChain: no instance is up and ready"
+              runbook: deploy/RUNBOOK.md#total-outage
+
+  - name: one cluster never started, and one runs without a ready instance
+    interval: 1m
+    input_series:
+      - {series: 'up{job="emnetchain",instance="a"}', values: '0x5'}
+      - {series: 'emnetchain_ready{job="kubernetes-pods",instance="a"}', values: '0x5'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: EMNetChainDown
+        exp_alerts:
+          - exp_labels: {job: emnetchain, severity: critical}
+            exp_annotations:
+              summary: "emnetchain: no instance is up and ready"
+              runbook: deploy/RUNBOOK.md#total-outage
+          - exp_labels: {job: kubernetes-pods, severity: critical}
+            exp_annotations:
+              summary: "kubernetes-pods: no instance is up and ready"
+              runbook: deploy/RUNBOOK.md#total-outage
+
+  - name: in a shared job, only our targets raise alerts
+    interval: 1m
+    input_series:
+      - {series: 'up{job="kubernetes-pods",instance="a"}', values: '1 0x9'}
+      - {series: 'emnetchain_ready{job="kubernetes-pods",instance="a"}', values: '1 stale'}
+      - {series: 'up{job="kubernetes-pods",instance="b",app_kubernetes_io_name="emnetchain"}', values: '0x10'}
+      - {series: 'emnetchain_ready{job="kubernetes-pods",instance="c"}', values: '1x10'}
+      - {series: 'up{job="kubernetes-pods",instance="other-program"}', values: '0x10'}
+      - {series: 'process_open_fds{job="kubernetes-pods",instance="c"}', values: '900x10'}
+      - {series: 'process_max_fds{job="kubernetes-pods",instance="c"}', values: '1000x10'}
+      - {series: 'process_open_fds{job="kubernetes-pods",instance="busy-program"}', values: '900x10'}
+      - {series: 'process_max_fds{job="kubernetes-pods",instance="busy-program"}', values: '1000x10'}
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: EMNetChainDown
+      - eval_time: 9m
+        alertname: EMNetChainInstanceDown
+        exp_alerts:
+          - exp_labels: {job: kubernetes-pods, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a does not answer Prometheus"
+              runbook: deploy/RUNBOOK.md#members-down
+          - exp_labels: {job: kubernetes-pods, instance: b, app_kubernetes_io_name: emnetchain, severity: warning}
+            exp_annotations:
+              summary: "b does not answer Prometheus"
+              runbook: deploy/RUNBOOK.md#members-down
+      - eval_time: 9m
+        alertname: EMNetChainFilesRunOut
+        exp_alerts:
+          - exp_labels: {job: kubernetes-pods, instance: c, severity: warning}
+            exp_annotations:
+              summary: "c: few file descriptors are left for new clients"
+              runbook: deploy/RUNBOOK.md#files-run-out
+
+  - name: refused addresses matter where they outnumber the joins
+    interval: 1m
+    input_series:
+      - {series: 'emnetchain_v2_errors_total{job="emnetchain",instance="a",code="BAD_ADDRESS"}', values: '0+2x20'}
+      - {series: 'emnetchain_v2_joins_total{job="emnetchain",instance="a"}', values: '0x20'}
+      - {series: 'emnetchain_v2_resumes_total{job="emnetchain",instance="a"}', values: '0x20'}
+      - {series: 'emnetchain_v2_errors_total{job="kubernetes-pods",instance="a",code="BAD_ADDRESS"}', values: '0+2x20'}
+      - {series: 'emnetchain_v2_joins_total{job="kubernetes-pods",instance="a"}', values: '0+10x20'}
+      - {series: 'emnetchain_v2_resumes_total{job="kubernetes-pods",instance="a"}', values: '0x20'}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: EMNetChainAddressesRefused
+        exp_alerts:
+          - exp_labels: {job: emnetchain, severity: warning}
+            exp_annotations:
+              summary: "emnetchain: most joins fail with BAD_ADDRESS; is STUN reachable?"
+              runbook: deploy/RUNBOOK.md#addresses-are-refused

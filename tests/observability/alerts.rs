@@ -22,7 +22,7 @@ fn every_alert_leads_to_a_page_of_the_runbook_and_is_tested() {
     assert_metrics_exist(&rules, "rules.yml");
     assert_metrics_exist(&tests, "tests.yml");
     let alerts = values(&rules, "alert:");
-    let pages = values(&rules, "runbook_url:");
+    let pages = values(&rules, "runbook:");
     assert!(alerts.len() >= 10 && alerts.len() == pages.len(), "{alerts:?}");
     let headings: Vec<String> =
         runbook.lines().filter(|line| line.starts_with('#')).map(anchor).collect();
