@@ -15,6 +15,7 @@ pub mod crowd;
 mod finish;
 pub mod history;
 pub mod links;
+pub mod load;
 pub mod mount;
 #[cfg(target_os = "linux")]
 pub mod net;

@@ -30,5 +30,5 @@ pub fn require(tools: &[&str]) {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let installed = |tool: &str| std::env::split_paths(&path).any(|dir| dir.join(tool).is_file());
     let missing: Vec<_> = tools.iter().filter(|tool| !installed(tool)).collect();
-    assert!(missing.is_empty(), "this test needs {missing:?}; `.ci/run` installs every tool");
+    assert!(missing.is_empty(), "this test needs {missing:?}; `.ci/install` installs every tool");
 }

@@ -1,0 +1,69 @@
+//! A cluster of the released binary is upgraded one instance at a time while clients join.
+
+use crate::{
+    Version::{self, Current, Released},
+    support::{
+        Finish as _,
+        cluster::Cluster,
+        eventually,
+        load::{Load, assert_nothing_is_lost, compare},
+    },
+};
+
+fn start(cluster: &mut Cluster, id: usize, version: Version) {
+    cluster.put(id, version.serve(&cluster.data_dir(id), cluster.arguments(id)));
+}
+
+fn restart_as(cluster: &mut Cluster, load: &Load, id: usize, version: Version) {
+    assert_eq!(cluster.take(id).stop().code(), Some(0));
+    // The other two must commit alone, and the restarted instance has entries to catch up on.
+    load.go_on(cluster);
+    load.wait_for(5);
+    start(cluster, id, version);
+    compare(cluster, load);
+}
+
+/// Runs `EMNetChain cluster ...` of one version against an instance; returns whether it succeeded.
+fn operate(version: Version, cluster: &Cluster, id: usize, words: &[&str]) -> bool {
+    let http = cluster.at(id).address("HTTP").to_string();
+    let mut command = version.command();
+    command.arg("cluster").args(words).args(["--http-addr", &http]).finish().status.success()
+}
+
+/// Has each instance lead in turn, so that each version replicates to the other.
+fn rotate_leadership(cluster: &Cluster, load: &Load) {
+    for id in cluster.ids() {
+        eventually(&format!("instance {id} leads"), || {
+            operate(Released, cluster, id, &["transfer-leader", &id.to_string()]);
+            (cluster.status(id)["leader"] == id).then_some(())
+        });
+        load.wait_for(5);
+        compare(cluster, load);
+        for version in [Released, Current] {
+            eventually(&format!("{version:?} reads the status of instance {id}"), || {
+                operate(version, cluster, id, &["status"]).then_some(())
+            });
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs the released binary: make compat"]
+fn a_released_cluster_is_upgraded_under_load() {
+    let mut cluster = Cluster::new(&["--emnet-addr", "127.0.0.1:0"]);
+    cluster.make_certificates();
+    for id in cluster.ids() {
+        start(&mut cluster, id, Released);
+    }
+    cluster.wait_ready();
+    let load = Load::begin(&cluster);
+    load.wait_for(10);
+
+    // The first instance is rolled back once, as an operator may do until the rules are raised.
+    for (id, version) in [(1, Current), (1, Released), (1, Current), (2, Current), (3, Current)] {
+        restart_as(&mut cluster, &load, id, version);
+        rotate_leadership(&cluster, &load);
+    }
+    let (joined, kept) = load.end();
+    assert_nothing_is_lost(&cluster, joined, &kept);
+}
