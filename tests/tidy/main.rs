@@ -3,8 +3,12 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod errors;
 mod modules;
 mod names;
+mod purity;
+#[cfg(target_os = "linux")]
+mod scripts;
 
 use modules::{Modules, sources};
 
@@ -50,17 +54,6 @@ fn no_line(files: &[PathBuf], wrong: impl Fn(&str) -> Option<String>) {
         }
     }
     assert!(faults.is_empty(), "\n{faults}");
-}
-
-/// Returns the files of a module of `src`, in a file or a folder.
-fn module(name: &str) -> Vec<PathBuf> {
-    let (file, folder) = (format!("src/{name}.rs"), format!("src/{name}"));
-    let mut all = Vec::new();
-    all.extend(Some(root().join(file)).filter(|file| file.exists()));
-    if root().join(&folder).exists() {
-        all.extend(files(&folder, &[".rs"]));
-    }
-    all
 }
 
 /// The modules from the bottom up, each with those that it may know. All of these stand before it,
@@ -153,25 +146,6 @@ fn each_layer_knows_only_those_below_it() {
     assert!(faults.is_empty(), "{faults:#?}");
 }
 
-#[test]
-fn the_pure_layers_are_pure() {
-    let banned = ["tokio", "sled", "openraft", "getrandom", "std::net::Tcp", "std::net::Udp"];
-    let banned_more = ["std::fs", "std::thread", "std::time", "async fn", ".await", "tracing"];
-    let pure: Vec<PathBuf> = [module("registry"), module("wire")]
-        .concat()
-        .into_iter()
-        .filter(|path| {
-            let name = path.to_string_lossy();
-            !["tests", "golden", "properties"].iter().any(|tests| name.contains(tests))
-        })
-        .collect();
-    no_line(&pure, |line| {
-        let code = line.split("//").next().unwrap_or_default();
-        let found = banned.iter().chain(&banned_more).find(|word| code.contains(**word))?;
-        Some(format!("a pure layer must not use {found}"))
-    });
-}
-
 /// A system that one module knows is a system that the next port forgets.
 #[test]
 fn what_is_the_systems_stays_in_its_room() {
@@ -200,14 +174,13 @@ fn what_is_the_systems_stays_in_its_room() {
     });
 }
 
-/// A text has no cause, and no program can tell it from another one.
+/// The reason is all that `cargo test` prints about a test that it did not run.
 #[test]
-fn errors_are_no_texts() {
-    let mut all = files("src", &[".rs"]);
-    all.retain(|path| !["tests", "golden"].iter().any(|it| path.to_string_lossy().contains(it)));
-    no_line(&all, |line| {
-        let is_text = line.contains("Result<") && line.contains(", String>");
-        is_text.then(|| "give the error a type".to_owned())
+fn an_ignored_test_is_long_or_names_what_it_needs() {
+    no_line(&[files("src", &[".rs"]), files("tests", &[".rs"])].concat(), |line| {
+        let reason = line.trim().strip_prefix("#[ignore")?;
+        let is_known = [" = \"long", " = \"needs "].iter().any(|it| reason.starts_with(it));
+        (!is_known).then(|| "the reason must be \"long\" or \"needs ...\"".to_owned())
     });
 }
 

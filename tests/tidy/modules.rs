@@ -53,7 +53,7 @@ fn join(path: &str, name: &str) -> String {
     if path.is_empty() { name.to_owned() } else { format!("{path}::{name}") }
 }
 
-fn is_within(path: &str, outer: &str) -> bool {
+pub(crate) fn is_within(path: &str, outer: &str) -> bool {
     path.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
 }
 
@@ -157,6 +157,25 @@ impl Modules {
                     .flatten()
                     .map(|it| below(&it))
             }
+        }
+    }
+
+    /// Returns every path that a module names, in full: `std::thread::scope`, `crate::clock::now`.
+    pub(crate) fn resolved_paths(&self, module: &str) -> BTreeSet<String> {
+        self.0[module].paths.iter().map(|path| self.resolve(module, path, 8)).collect()
+    }
+
+    /// Follows imports, renames and re-exports, into other crates too.
+    fn resolve(&self, module: &str, path: &str, hops: usize) -> String {
+        let path = path.trim_start_matches("::");
+        let absolute = self.absolute(module, path);
+        let owner = absolute.as_ref().map_or_else(|| module.to_owned(), |it| self.home(it, 0));
+        let item = absolute.as_ref().map_or(path, |it| it[owner.len()..].trim_start_matches("::"));
+        let (first, rest) = item.split_at(item.find("::").unwrap_or(item.len()));
+        let import = self.0.get(&owner).and_then(|named| named.imports.get(first));
+        match import.filter(|import| hops > 0 && !is_within(import, first)) {
+            Some(import) => self.resolve(&owner, &format!("{import}{rest}"), hops - 1),
+            None => absolute.map_or_else(|| path.to_owned(), |it| join("crate", &it)),
         }
     }
 

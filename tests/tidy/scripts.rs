@@ -1,0 +1,77 @@
+//! The scripts that decide whether CI passes must be able to fail.
+
+use std::{fs, process::Command};
+
+use tempfile::TempDir;
+
+use crate::root;
+
+fn run(command: &mut Command) -> (i32, String) {
+    let output = command.output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    (output.status.code().unwrap(), text)
+}
+
+fn run_stages(stages: &str, waived: &str) -> (i32, String) {
+    let script = r#"
+        set -euo pipefail
+        source tests/stages/runner.sh
+        STAGES=(good bad no-tool)
+        stage() {
+            case $1 in
+                good) echo "good ran" ;;
+                bad) false; echo "continued after an error" ;;
+                no-tool) ./no-such-tool | cat ;;
+            esac
+        }
+        check_names $0
+        run_stages $0
+        report"#;
+    run(Command::new("bash").args(["-c", script, stages]).env("WAIVE", waived).current_dir(root()))
+}
+
+#[test]
+#[ignore = "needs bash"]
+fn a_failed_stage_fails_the_run_after_the_other_stages() {
+    let (code, output) = run_stages("bad no-tool good", "");
+    assert_eq!(code, 1, "{output}");
+    assert!(output.contains("good ran") && !output.contains("continued"), "{output}");
+    assert!(output.contains("failed stages: bad no-tool\nwaived stages: none\n"), "{output}");
+    assert_eq!(run_stages("good", "").0, 0);
+}
+
+#[test]
+#[ignore = "needs bash"]
+fn a_waiver_covers_only_the_stage_that_it_names() {
+    let (code, output) = run_stages("bad good", "bad");
+    assert_eq!(code, 0, "{output}");
+    assert!(output.ends_with("waived stages: bad\n"), "{output}");
+    assert_eq!(run_stages("bad no-tool", "bad").0, 1);
+    assert_eq!(run_stages("bad no-tool", "no-tool bad").0, 0);
+    for (stages, waived) in [("good", "tool"), ("good", "*"), ("good typo", "")] {
+        let (code, output) = run_stages(stages, waived);
+        assert!(code == 2 && !output.contains("good ran"), "{output}");
+    }
+}
+
+#[test]
+#[ignore = "needs awk"]
+fn only_listed_additions_to_the_api_are_accepted() {
+    let dir = TempDir::new().unwrap();
+    let accepts = |listed: &str, lint: &str, findings: &str| {
+        let report = format!("--- failure {lint}: text ---\n\nFailed in:\n{findings}");
+        fs::write(dir.path().join("listed"), listed).unwrap();
+        fs::write(dir.path().join("report"), report).unwrap();
+        let mut awk = Command::new("awk");
+        awk.args(["-v", "status=100", "-f"]).arg(root().join("tests/releases/findings.awk"));
+        run(awk.args(["listed", "report"]).current_dir(&dir)).0 == 0
+    };
+    let (listed, added) = ("variant Command:Mark", "enum_variant_added");
+    let mark = "  variant Command:Mark in src/registry/command.rs:9\n";
+    assert!(accepts(listed, added, mark));
+    assert!(!accepts("", added, mark));
+    assert!(!accepts(listed, "enum_variant_marked_non_exhaustive", mark));
+    assert!(!accepts(listed, added, &format!("{mark}{}", mark.replace("Mark", "Marker"))));
+    assert!(!accepts(listed, added, "  variant Command:Mark in src/cli/mod.rs:9\n"));
+    assert!(!accepts(listed, added, ""), "a failure that cannot be parsed is still a failure");
+}
