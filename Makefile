@@ -4,17 +4,22 @@
 CARGO ?= cargo
 ADDRS ?= -dis-addr 127.0.0.1:8080 -chain-addr 127.0.0.1:8081
 EXAMPLE = deploy/emnetchain.example.toml
+SIM_SECONDS ?= 3600
 
 # Which mistakes `make mutants` makes: the seed draws a fifth of them, the piece takes a part of it.
 SEED ?= $(shell date +%s)
 PIECE ?= 0/1
 MUTATED ?= src/cluster src/registry src/server src/storage src/wire
-MUTANT_TESTS ?= --lib --test registry_model --test transcripts
+MUTANT_TESTS ?= --lib --test registry_model --test transcripts -- --include-ignored
 
-.PHONY: verify fmt clippy test doc deny advisories fix bench instructions mutants run help
+.PHONY: verify fmt clippy test test-all stages compat soak doc deny advisories fix bench instructions mutants run help
 
 help:
 	@echo 'make verify       format, lints, tests, documentation, dependencies; changes nothing'
+	@echo 'make test-all     everything, as root; STAGES="a b" to choose, WAIVE="c" to tolerate a failure'
+	@echo 'make stages       the names of those stages'
+	@echo 'make compat       API, programs, rolling upgrade and data against the last release'
+	@echo 'make soak         long runs of the test network (root) and the simulation; SIM_SECONDS=3600'
 	@echo 'make advisories   known faults of dependencies; needs the network'
 	@echo 'make fix          format, apply the lints, write the example configuration'
 	@echo 'make bench        all benchmarks'
@@ -22,30 +27,26 @@ help:
 	@echo 'make mutants      mistakes that tests must find: a fifth of them; SEED=N PIECE=0/8 to choose which'
 	@echo 'make run          one instance; ADDRS="-dis-addr A -chain-addr B" to choose where'
 
-verify: fmt clippy test doc deny
+# tests/stages/stages.sh defines the stages.
+verify:
+	@tests/stages/run fmt clippy doc python deny test features
 
-fmt:
-	$(CARGO) fmt --check
+fmt clippy doc deny test:
+	@tests/stages/run $@
 
-clippy:
-	$(CARGO) clippy --locked --all-targets --all-features -- -D warnings
-	$(CARGO) clippy --locked --lib --no-default-features --features client -- -D warnings
+test-all:
+	@tests/stages/run $(STAGES)
 
-test:
-	$(CARGO) test --locked
-	$(CARGO) test --locked --features otlp,rules-3 --test otlp --test upgrade
-	$(CARGO) test --locked --features otlp,rules-3 --lib -- codec fixtures golden version3
+stages:
+	@tests/stages/run --list
 
-doc:
-	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --locked --no-deps --document-private-items
+compat:
+	@tests/releases/run
 
-# Duplicates, licences and sources (deny.toml). `cargo install cargo-deny --locked`.
-deny:
-	@if $(CARGO) deny --version >/dev/null 2>&1; then \
-		$(CARGO) deny --locked check bans licenses sources; \
-	else \
-		echo 'cargo-deny is not installed; dependencies are not checked'; \
-	fi
+soak:
+	EMNETCHAIN_SOAK=1 $(CARGO) test --locked --test network -- --ignored --nocapture
+	EMNETCHAIN_SIM_SECONDS=$(SIM_SECONDS) $(CARGO) test --locked --profile sim --test sim seeds \
+		-- --include-ignored --nocapture
 
 # Known faults of dependencies; it fetches the list of them, so it is not part of verify.
 advisories:
@@ -54,13 +55,13 @@ advisories:
 fix:
 	$(CARGO) clippy --fix --allow-dirty --allow-staged --all-targets
 	$(CARGO) fmt
-	$(CARGO) run --quiet -- config print -chain-addr 0.0.0.0:8081 -dis-addr 0.0.0.0:8080 > $(EXAMPLE).new
+	$(CARGO) run --quiet -- config print -chain-addr '[::]:8081' -dis-addr '[::]:8080' > $(EXAMPLE).new
 	mv $(EXAMPLE).new $(EXAMPLE)
 
 bench:
 	$(CARGO) bench --locked
 
-# In the build that the tests use, because CI has it.
+# In the build that the long tests use, because CI has it.
 instructions:
 	$(CARGO) bench --locked --profile dev --config 'profile.dev.package.EMNetChain.opt-level=1' \
 		--bench instructions

@@ -1,0 +1,125 @@
+# shellcheck shell=bash
+# The stages of `make test-all` and of CI. CONTRIBUTING.md describes them.
+
+source tests/stages/runner.sh
+# Where .ci/install puts its tools.
+export PATH=${XDG_CACHE_HOME:-$HOME/.cache}/emnetchain/bin:$PATH
+
+# Test programs are found as cargo finds them, so a new one gets a stage without being listed.
+mapfile -t PROGRAMS < <(printf '%s\n' tests/*.rs tests/*/main.rs | cut -d/ -f2 | sed 's/\.rs$//' | sort)
+# Another stage runs these whole: `features` and `compat`.
+FEATURE_PROGRAMS=(otlp upgrade)
+COMPAT_PROGRAM=releases
+# These measure deadlines, so nothing heavy may run beside them.
+TIMED_PROGRAMS=(faults network)
+# These compute so much that optimising our own code saves more time than it takes.
+OPTIMISED_PROGRAMS=(faults registry_model sim)
+
+# CI prepares the builds of the late stages in the background of the early ones.
+EARLY_STAGES=(fmt clippy doc python deny test ignored-lib)
+for program in "${PROGRAMS[@]}"; do
+    contains "$program" "${FEATURE_PROGRAMS[@]}" "$COMPAT_PROGRAM" "${TIMED_PROGRAMS[@]}" ||
+        EARLY_STAGES+=("ignored-$program")
+done
+LATE_STAGES=(features instructions compat "${TIMED_PROGRAMS[@]/#/ignored-}" platforms)
+STAGES=("${EARLY_STAGES[@]}" "${LATE_STAGES[@]}")
+
+stage() {
+    case $1 in
+        ignored-*) run_ignored "${1#ignored-}" ;;
+        *) "stage_$1" ;;
+    esac
+}
+
+# Waits in tests have their own bounds; this one is for an unattended run that hangs all the same.
+# On a terminal, `timeout` would keep Ctrl-C from the tests.
+bounded() { if [ -t 0 ]; then "$@"; else timeout --kill-after=30 30m "$@"; fi; }
+
+stage_fmt() { cargo fmt --check; }
+
+stage_clippy() {
+    cargo clippy --locked --quiet --all-targets --all-features -- -D warnings
+    cargo clippy --locked --quiet --lib --no-default-features --features client -- -D warnings
+}
+
+stage_doc() {
+    RUSTDOCFLAGS='-D warnings' cargo doc --locked --quiet --no-deps --all-features \
+        --document-private-items
+}
+
+# These predate the linters, and get functional changes only.
+UNLINTED_PYTHON=(proto-docs/clients/{emnetchain,examples/chat,examples/hello}.py tests/nodes/nodes.py)
+
+stage_python() {
+    local files file status=0
+    ruff --version
+    mypy --version
+    files=$(git ls-files --cached --others --exclude-standard '*.py' "${UNLINTED_PYTHON[@]/#/:!}")
+    for file in $files; do
+        echo "$file"
+        ruff check --quiet --no-cache "$file" || status=1
+        [[ $file == tests/* ]] || MYPYPATH=proto-docs/clients mypy --strict --allow-untyped-calls \
+            --follow-imports=silent --cache-dir target/mypy "$file" || status=1
+    done
+    return "$status"
+}
+
+stage_deny() { cargo deny --locked check bans licenses sources; }
+
+# The README's command.
+stage_test() { bounded cargo test --locked --no-fail-fast; }
+
+run_ignored() {
+    local options=(--test "$1")
+    [ "$1" != lib ] || options=(--lib --bins)
+    if contains "$1" "${OPTIMISED_PROGRAMS[@]}"; then
+        options+=(--config profile.dev.package.EMNetChain.opt-level=1) # as `make instructions`
+    fi
+    if contains "$1" "${TIMED_PROGRAMS[@]}"; then
+        unset RUST_TEST_THREADS
+    fi
+    bounded cargo test --locked --no-fail-fast "${options[@]}" -- --ignored
+}
+
+# A folder of its own, because this build may run while tests use target/debug/EMNetChain.
+test_all_features() {
+    bounded cargo test --locked --all-features --target-dir "${CARGO_TARGET_DIR:-target}/features" "$@"
+}
+
+# Prints cargo's option for each target that has code behind a feature.
+targets_with_features() {
+    local program
+    echo --lib
+    for program in "${PROGRAMS[@]}"; do
+        if ! contains "$program" "${FEATURE_PROGRAMS[@]}" &&
+            grep -rqsE '^ *#!?\[cfg.*feature = ' "tests/$program" "tests/$program.rs"; then
+            echo "--test=$program"
+        fi
+    done
+}
+
+list_tests() { "$@" --quiet -- --list | sed -n 's/: test$//p' | sort; }
+
+stage_features() {
+    local target default all added
+    test_all_features "${FEATURE_PROGRAMS[@]/#/--test=}" --no-fail-fast -- --include-ignored
+    for target in $(targets_with_features); do
+        default=$(list_tests cargo test --locked "$target")
+        all=$(list_tests test_all_features "$target")
+        # Tests that only this build has, and those of stored bytes, which new rules must not change.
+        mapfile -t added < <(
+            comm -13 <(echo "$default") <(echo "$all")
+            grep -E 'codec|fixtures|golden' <<<"$all"
+        )
+        [ ${#added[@]} = 0 ] || test_all_features "$target" -- --include-ignored --exact "${added[@]}"
+    done
+}
+
+stage_instructions() {
+    valgrind --version
+    make instructions
+}
+
+stage_compat() { bounded tests/releases/run; }
+
+stage_platforms() { tests/platforms/run; }
