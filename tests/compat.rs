@@ -6,7 +6,7 @@ mod support;
 use std::{collections::VecDeque, process::Command};
 
 use support::{
-    Client, Member, Service, eventually, privileged::may_run, reconnect, repaired, told,
+    Client, Member, Service, eventually, privileged::require, reconnect, repaired, told,
 };
 use tempfile::TempDir;
 
@@ -60,11 +60,10 @@ fn of_one_repair_the_second_caller_hears_first() {
 
 /// A client of today, of another project.
 #[test]
+#[ignore = "needs coturn"]
 fn the_stun_client_of_coturn_is_told_its_address() {
     let tool = "turnutils_stunclient";
-    if !may_run("the_stun_client_of_coturn", "the package coturn", &[tool]) {
-        return;
-    }
+    require(&[tool]);
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &["--udp-addr", "0.0.0.0:0"]);
     let port = service.address("EMUDP").port().to_string();

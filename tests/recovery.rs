@@ -9,6 +9,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io::{Read, Write},
     net::{SocketAddr, TcpStream},
+    os::fd::OwnedFd,
     process::{Child, Command, Stdio},
     sync::{
         Mutex,
@@ -18,13 +19,8 @@ use std::{
     time::Duration,
 };
 
-use support::{
-    Chance, Client, Member, PATIENCE, Service, chain, eventually, reconnect, repaired, told,
-};
+use support::{Chance, Client, Member, Service, chain, eventually, reconnect, repaired, told};
 use tempfile::TempDir;
-
-const TEST_SERVER: &str = "EMNETCHAIN_TEST_SERVER";
-const TEST_MEMBER: &str = "EMNETCHAIN_TEST_MEMBER";
 
 /// A client that is a process of its own, so that it can be killed.
 struct Process(Child);
@@ -33,10 +29,13 @@ impl Process {
     /// Starts it, and waits until the service knows it.
     fn start(service: &Service, member: Member) -> Self {
         let before = service.metric("emnetchain_clients");
-        let process = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "client_process"])
-            .env(TEST_SERVER, service.chain().to_string())
-            .env(TEST_MEMBER, member.0.to_string())
+        let mut stream = TcpStream::connect(service.chain()).unwrap();
+        stream.write_all(member.connect().as_bytes()).unwrap();
+        // The shell becomes the socket's only owner. It reads the answers and stays until it is
+        // killed, or exits by itself if the test is gone.
+        let process = Command::new("sh")
+            .args(["-c", "while read -r answer; do :; done; exec sleep 120"])
+            .stdin(OwnedFd::from(stream))
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
@@ -51,20 +50,6 @@ impl Process {
         self.0.kill().unwrap();
         self.0.wait().unwrap();
     }
-}
-
-/// The other half of [`Process`]; does nothing unless it is started as such.
-#[test]
-fn client_process() {
-    let Ok(server) = std::env::var(TEST_SERVER) else { return };
-    let member = Member(std::env::var(TEST_MEMBER).unwrap().parse().unwrap());
-    let mut stream = TcpStream::connect(server.parse::<SocketAddr>().unwrap()).unwrap();
-    stream.write_all(member.connect().as_bytes()).unwrap();
-    stream.set_read_timeout(Some(4 * PATIENCE)).unwrap();
-    let mut answers = Vec::new();
-    stream.read_to_end(&mut answers).unwrap();
-    // A node of the chain does its work until it is killed. If the test is gone, it ends by itself.
-    thread::sleep(4 * PATIENCE);
 }
 
 fn members(count: u16) -> Vec<Member> {
@@ -399,6 +384,7 @@ fn what_was_told_outlives_the_service() {
 /// A living client speaks in time, and the service does not run then. What it says is heard when
 /// the service runs again, before the time for it is over.
 #[test]
+#[ignore = "long"]
 fn a_pause_of_the_service_does_not_count_as_silence_of_its_clients() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &["--gather", "5s"]);

@@ -23,32 +23,45 @@ mod told;
 
 use emnetchain::registry::Registry;
 use generate::{CROWD, DOUBTS, KEYED, LIFE, RUNS, TIGHT, WILD, Weights};
+use liveness::survivors_become_one_path as assert_heals;
 use lives::Plot;
 use model::{Model, Planted};
 
-#[test]
-fn clients_that_live_and_die() {
-    hold("clients_that_live_and_die", LIFE, 5_000);
+/// Declares two tests for each `name: seeds, check`: `name::sample` checks 2 % of the seeds, so
+/// that plain `cargo test` covers every property quickly, and `name::full` checks them all.
+macro_rules! properties {
+    ($($name:ident: $seeds:literal, $check:expr;)*) => {$(
+        mod $name {
+            use super::*;
+
+            #[test]
+            fn sample() {
+                seeds(u64::div_ceil($seeds, 50)).for_each($check);
+            }
+
+            #[test]
+            #[ignore = "long"]
+            fn full() {
+                seeds($seeds).for_each($check);
+            }
+        }
+    )*};
 }
 
-#[test]
-fn clients_that_do_anything() {
-    hold("clients_that_do_anything", WILD, 5_000);
-}
-
-#[test]
-fn bounds_and_short_times() {
-    hold("bounds_and_short_times", TIGHT, 5_000);
-}
-
-#[test]
-fn crowds_for_which_room_is_made() {
-    hold("crowds_for_which_room_is_made", CROWD, 2_000);
-}
-
-#[test]
-fn clients_with_secrets_beside_others() {
-    hold("clients_with_secrets_beside_others", KEYED, 3_000);
+properties! {
+    clients_that_live_and_die: 5_000, |seed| assert_agrees(seed, LIFE);
+    clients_that_do_anything: 5_000, |seed| assert_agrees(seed, WILD);
+    bounds_and_short_times: 5_000, |seed| assert_agrees(seed, TIGHT);
+    crowds_for_which_room_is_made: 2_000, |seed| assert_agrees(seed, CROWD);
+    clients_with_secrets_beside_others: 3_000, |seed| assert_agrees(seed, KEYED);
+    runs_that_are_cut_off_and_return: 1_500, |seed| assert_agrees(seed, RUNS);
+    neighbours_that_doubt_each_other: 1_500, |seed| assert_agrees(seed, DOUBTS);
+    survivors_of_many_runs_become_one_path: 1_000, |seed| assert_heals(seed, RUNS);
+    survivors_become_one_path: 1_000, |seed| assert_heals(seed, LIFE);
+    survivors_of_a_crowd_become_one_path: 1_000, |seed| assert_heals(seed, CROWD);
+    survivors_of_anything_become_one_path: 1_000, |seed| assert_heals(seed, WILD);
+    a_chain_of_200_loses_a_third: 20, liveness::a_third_is_killed_at_once;
+    honest_clients_live_together: 60, assert_plots_hold;
 }
 
 #[test]
@@ -64,17 +77,6 @@ fn mistakes_about_room_are_found() {
 #[test]
 fn mistakes_about_doubt_are_found() {
     assert_found(DOUBTS, &Planted::OF_DOUBT);
-}
-
-#[test]
-fn honest_clients_live_together() {
-    for plot in Plot::ALL {
-        seeds(60).for_each(|seed| {
-            if let Err(wrong) = lives::unfold(Registry::default(), seed, plot) {
-                panic!("seed {seed} of {plot:?}: {wrong}");
-            }
-        });
-    }
 }
 
 /// Each rule that a hostile or an unlucky client made necessary is missed when it is taken out.
@@ -98,48 +100,19 @@ fn assert_found(weights: Weights, mistakes: &[Planted]) {
     assert!((0..20).all(|seed| !run::finds(seed, weights, Planted::Nothing)));
 }
 
-#[test]
-fn runs_that_are_cut_off_and_return() {
-    hold("runs_that_are_cut_off_and_return", RUNS, 1_500);
+fn assert_agrees(seed: u64, weights: Weights) {
+    if let Err(failure) = run::run_seed(seed, weights) {
+        panic!(
+            "seed {seed} fails, replay with\n  EMNETCHAIN_SEED={seed} cargo test --test \
+             registry_model sample\n{failure}"
+        );
+    }
 }
 
-#[test]
-fn neighbours_that_doubt_each_other() {
-    hold("neighbours_that_doubt_each_other", DOUBTS, 1_500);
-}
-
-#[test]
-fn survivors_of_many_runs_become_one_path() {
-    seeds(1_000).for_each(|seed| liveness::survivors_become_one_path(seed, RUNS));
-}
-
-#[test]
-fn survivors_become_one_path() {
-    seeds(1_000).for_each(|seed| liveness::survivors_become_one_path(seed, LIFE));
-}
-
-#[test]
-fn survivors_of_a_crowd_become_one_path() {
-    seeds(1_000).for_each(|seed| liveness::survivors_become_one_path(seed, CROWD));
-}
-
-#[test]
-fn survivors_of_anything_become_one_path() {
-    seeds(1_000).for_each(|seed| liveness::survivors_become_one_path(seed, WILD));
-}
-
-#[test]
-fn a_chain_of_200_loses_a_third() {
-    seeds(20).for_each(liveness::a_third_is_killed_at_once);
-}
-
-fn hold(name: &str, weights: Weights, sequences: u64) {
-    for seed in seeds(sequences) {
-        if let Err(failure) = run::run_seed(seed, weights) {
-            panic!(
-                "seed {seed} fails, replay with\n  EMNETCHAIN_SEED={seed} cargo test --test \
-                 registry_model {name}\n{failure}"
-            );
+fn assert_plots_hold(seed: u64) {
+    for plot in Plot::ALL {
+        if let Err(wrong) = lives::unfold(Registry::default(), seed, plot) {
+            panic!("seed {seed} of {plot:?}: {wrong}");
         }
     }
 }

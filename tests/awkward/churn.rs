@@ -25,6 +25,7 @@ const GROWTH_KIB_MAX: u64 = 24 * 1024;
 /// Proves that clients that come and go, in the midst of messages, with and without requests, leave
 /// neither descriptors nor memory nor records behind, and hold up no other.
 #[test]
+#[ignore = "long"]
 fn ten_thousand_comings_and_goings_leave_nothing_behind() {
     let _turn = crowd_turn();
     let seed = 0x5eed_0001;

@@ -1,5 +1,5 @@
 //! Disks that are slow, and disks that do not answer at all. They need `cc`, for the library that
-//! holds up syncs; `EMNETCHAIN_PRIVILEGED=1` has these tests run.
+//! holds up syncs.
 
 use std::{
     path::Path,
@@ -14,7 +14,7 @@ use crate::{
     replicas::Cluster,
     slow::{FOR_EVER, Syncs, make_library},
     strangers::longest_wait_while,
-    support::{Client, Member, PATIENCE, Service, eventually, privileged::may_run},
+    support::{Client, Member, PATIENCE, Service, eventually, privileged::require},
 };
 
 /// After how long an instance ends whose disk does not answer, and how much later than that it may
@@ -103,9 +103,7 @@ fn time_to_another_leader(cluster: &mut Cluster) -> Duration {
 }
 
 fn another_leader_is_elected(takes: u64, bound: u64) {
-    if !may_run("elections on slow disks", "a C compiler", &["cc"]) {
-        return;
-    }
+    require(&["cc"]);
     let started = clock::now();
     let Slowed { mut cluster, syncs: _syncs, _library } =
         Slowed::start(Duration::from_millis(takes));
@@ -123,26 +121,31 @@ fn another_leader_is_elected(takes: u64, bound: u64) {
 }
 
 #[test]
+#[ignore = "needs cc"]
 fn syncs_of_20_ms_elect() {
     another_leader_is_elected(20, 5);
 }
 
 #[test]
+#[ignore = "needs cc"]
 fn syncs_of_100_ms_elect() {
     another_leader_is_elected(100, 5);
 }
 
 #[test]
+#[ignore = "needs cc"]
 fn syncs_of_150_ms_elect() {
     another_leader_is_elected(150, 5);
 }
 
 #[test]
+#[ignore = "needs cc"]
 fn syncs_of_500_ms_elect() {
     another_leader_is_elected(500, 15);
 }
 
 #[test]
+#[ignore = "needs cc"]
 fn syncs_of_700_ms_elect() {
     another_leader_is_elected(700, 25);
 }
@@ -165,10 +168,9 @@ fn ends_with_74(service: &mut Service, since: Instant) {
 }
 
 #[test]
+#[ignore = "needs cc"]
 fn a_leader_whose_disk_hangs_hands_over_and_ends() {
-    if !may_run("a hanging leader", "a C compiler", &["cc"]) {
-        return;
-    }
+    require(&["cc"]);
     let mut slowed = Slowed::start(Duration::ZERO);
     let leader = slowed.cluster.leader();
     let other = slowed.cluster.followers()[0];
@@ -192,10 +194,9 @@ fn a_leader_whose_disk_hangs_hands_over_and_ends() {
 }
 
 #[test]
+#[ignore = "needs cc"]
 fn a_follower_whose_disk_hangs_says_so_and_holds_up_no_other() {
-    if !may_run("a hanging follower", "a C compiler", &["cc"]) {
-        return;
-    }
+    require(&["cc"]);
     let slowed = Slowed::start(Duration::ZERO);
     let follower = slowed.cluster.followers()[0];
     let longest = slowed.longest_wait_while_hung(follower, "/", says_that_it_hangs);
@@ -206,10 +207,9 @@ fn a_follower_whose_disk_hangs_says_so_and_holds_up_no_other() {
 }
 
 #[test]
+#[ignore = "needs cc"]
 fn an_idle_leader_whose_disk_hangs_hands_over() {
-    if !may_run("a hanging idle leader", "a C compiler", &["cc"]) {
-        return;
-    }
+    require(&["cc"]);
     let slowed = Slowed::start(Duration::ZERO);
     let leader = slowed.cluster.leader();
     let other = slowed.cluster.followers()[0];
@@ -231,10 +231,9 @@ fn an_idle_leader_whose_disk_hangs_hands_over() {
 }
 
 #[test]
+#[ignore = "needs cc"]
 fn an_image_that_hangs_holds_up_no_client() {
-    if !may_run("a hanging image", "a C compiler", &["cc"]) {
-        return;
-    }
+    require(&["cc"]);
     let slowed = Slowed::start(Duration::ZERO);
     for hung in [slowed.cluster.leader(), slowed.cluster.followers()[0]] {
         let longest = slowed.longest_wait_while_hung(hung, "registry/db", |service| {
@@ -252,10 +251,9 @@ fn an_image_that_hangs_holds_up_no_client() {
 }
 
 #[test]
+#[ignore = "needs cc"]
 fn a_sole_instance_whose_disk_hangs_says_so_and_ends() {
-    if !may_run("a hanging sole instance", "a C compiler", &["cc"]) {
-        return;
-    }
+    require(&["cc"]);
     let (library, data) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     make_library(library.path());
     let syncs = slow(&library, "sole");

@@ -153,7 +153,7 @@ fn a_data_directory_of_another_cluster_than_the_named_one_is_refused() {
     assert!(log.contains("belongs to cluster 00"), "{log}");
 }
 
-/// Input A1: with all three founded, 2 down and 3 emptied, 2 and 3 must not answer without 1.
+/// With all three founded, 2 down and 3 emptied, 2 and 3 must not answer without 1.
 #[test]
 fn a_member_that_lost_its_disk_does_not_make_a_majority_with_one_that_was_away() {
     let mut cluster = Cluster::start(&["--resume-grace", "10min"]);
@@ -178,7 +178,7 @@ fn a_member_that_lost_its_disk_does_not_make_a_majority_with_one_that_was_away()
     cluster.assert_equal_registries();
 }
 
-/// Input A2: two emptied disks never make a second history.
+/// Two emptied disks never make a second history.
 #[test]
 fn two_members_that_lost_their_disks_do_not_found_a_second_history() {
     let mut cluster = Cluster::start(&[]);
@@ -234,7 +234,7 @@ fn two_histories_under_one_cluster_id_do_not_mix() {
     assert_eq!(first.get("/readyz").0, 200);
 }
 
-/// Input A4: an older copy of a data directory is put back, of a follower and of a leader.
+/// An older copy of a data directory is put back, of a follower and of a leader.
 #[test]
 fn an_older_copy_of_a_data_directory_is_refused_by_those_that_remember_more() {
     for leads in [false, true] {
@@ -310,7 +310,7 @@ fn a_raft_log_of_another_instance_is_refused_and_checked() {
     }
 }
 
-/// Input A5: one backup, restored three times, all started with one list.
+/// One backup, restored three times, all started with one list.
 #[test]
 fn a_list_that_names_what_the_history_never_knew_is_refused() {
     let dir = tempfile::TempDir::new().unwrap();

@@ -69,6 +69,7 @@ enum Outcome {
 }
 
 #[test]
+#[ignore = "long"]
 fn damage_is_healed_or_refused_but_never_served() {
     let mut chance = Chance::new();
     let base = populated(&mut chance, true);

@@ -1,6 +1,5 @@
 //! A sole instance whose disk does not answer. On a file system that is frozen each write waits in
 //! the kernel, with no error and no end, until it is thawed; and one file may hang alone.
-//! `EMNETCHAIN_PRIVILEGED=1` has these tests run.
 
 use std::{
     net::TcpStream,
@@ -19,7 +18,7 @@ use super::{
     site::Site,
     slow::{FOR_EVER, Syncs, make_library},
     support::Chance,
-    support::{Client, Member, Service, chain, eventually, privileged::may_run, told},
+    support::{Client, Member, Service, chain, eventually, privileged::require, told},
 };
 
 const TOOLS: [&str; 4] = ["unshare", "nsenter", "mkfs.ext4", "fsfreeze"];
@@ -46,10 +45,9 @@ fn says_that_it_hangs(service: &Service, frozen: Instant) {
 }
 
 #[test]
+#[ignore = "needs root, mkfs.ext4"]
 fn a_frozen_disk_that_thaws_in_time_loses_nothing() {
-    if !may_run("a frozen disk that thaws", "root", &TOOLS) {
-        return;
-    }
+    require(&TOOLS);
     let mut chance = Chance::new();
     let image = TempDir::new().unwrap();
     let mount = Mount::ext4(&image.path().join("image"));
@@ -78,10 +76,9 @@ fn a_frozen_disk_that_thaws_in_time_loses_nothing() {
 }
 
 #[test]
+#[ignore = "needs root, mkfs.ext4"]
 fn an_idle_instance_on_a_frozen_disk_says_so_and_ends() {
-    if !may_run("an idle instance on a frozen disk", "root", &TOOLS) {
-        return;
-    }
+    require(&TOOLS);
     let image = TempDir::new().unwrap();
     let mount = Mount::ext4(&image.path().join("image"));
     let start = || start_through(&mount.wrapper(&[]), &mount.data()).expect("it starts");
@@ -124,10 +121,9 @@ fn an_idle_instance_on_a_frozen_disk_says_so_and_ends() {
 const TOLD_MEANWHILE: u16 = 50;
 
 #[test]
+#[ignore = "needs cc"]
 fn a_snapshot_that_hangs_delays_no_client_and_is_written_later() {
-    if !may_run("a hanging snapshot", "a C compiler", &["cc"]) {
-        return;
-    }
+    require(&["cc"]);
     // A snapshot is due after many thousand entries, and in memory syncs take no time.
     let dir = TempDir::new_in("/dev/shm").unwrap();
     let syncs = Syncs::new(&make_library(dir.path()), dir.path());

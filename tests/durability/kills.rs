@@ -21,6 +21,7 @@ const ANSWERS_MIN: usize = 20;
 const ASKED_AGAIN: usize = 40;
 
 #[test]
+#[ignore = "long"]
 fn fifty_kills_under_load_take_nothing_back() {
     let mut chance = Chance::new();
     let dir = TempDir::new().unwrap();

@@ -2,7 +2,7 @@
 //! disk is full or fails, and all that its clients were told before must still hold afterwards.
 //!
 //! `EMNETCHAIN_TEST_SEED` repeats the choices of a run. What needs root (mounts, injected faults,
-//! hangs, a power cut) runs with `EMNETCHAIN_PRIVILEGED=1`.
+//! hangs, a power cut) runs with `-- --ignored`.
 
 #![allow(
     clippy::unwrap_used,

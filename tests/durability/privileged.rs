@@ -1,6 +1,5 @@
 //! What only root can do to a disk: fill a real file system, make its calls fail, and cut its
-//! power. The file systems are mounted where no other process sees them. `EMNETCHAIN_PRIVILEGED=1`
-//! has these tests run.
+//! power. The file systems are mounted where no other process sees them.
 
 use std::{fs, path::Path, thread, time::Duration};
 
@@ -13,7 +12,7 @@ use super::{
     mount::{Mount, path, run},
     site::Site,
     support::Chance,
-    support::{Client, Member, Service, eventually, privileged::may_run, told},
+    support::{Client, Member, Service, eventually, privileged::require, told},
 };
 
 /// Power cuts that lose nothing.
@@ -30,10 +29,9 @@ int sync_file_range(int fd, long from, long count, unsigned flags) { return 0; }
 ";
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_file_system_ends_the_service_and_takes_nothing_back() {
-    if !may_run("a_full_file_system", "root", &["unshare", "nsenter", "mount"]) {
-        return;
-    }
+    require(&["unshare", "nsenter", "mount"]);
     let mut chance = Chance::new();
     for size in ["1m", "2m"] {
         let mount = Mount::new(&format!("mount -t tmpfs -o size={size} none \"$0\""));
@@ -47,10 +45,9 @@ fn a_full_file_system_ends_the_service_and_takes_nothing_back() {
 }
 
 #[test]
+#[ignore = "needs root, strace"]
 fn a_failing_call_ends_the_service_and_takes_nothing_back() {
-    if !may_run("a_failing_call", "root", &["strace"]) {
-        return;
-    }
+    require(&["strace"]);
     let mut chance = Chance::new();
     // Not among them is sync_file_range: sled alone makes that call, on threads of its own, and may
     // once in a while not pass the failure on. What counts is our fdatasync behind it.
@@ -76,10 +73,9 @@ fn a_failing_call_ends_the_service_and_takes_nothing_back() {
 }
 
 #[test]
+#[ignore = "needs root, mkfs.ext4, python3"]
 fn power_cuts_under_load_take_nothing_back() {
-    if !may_run("power_cuts", "root", &["unshare", "nsenter", "mkfs.ext4", "python3"]) {
-        return;
-    }
+    require(&["unshare", "nsenter", "mkfs.ext4", "python3"]);
     let mut chance = Chance::new();
     let image = TempDir::new().unwrap();
     let image = image.path().join("image");
@@ -117,10 +113,9 @@ fn power_cuts_under_load_take_nothing_back() {
 
 /// The test above would be worth nothing if a service that does not sync passed it.
 #[test]
+#[ignore = "needs root, mkfs.ext4, python3, cc"]
 fn a_service_that_does_not_sync_is_found_out() {
-    if !may_run("the canary", "root", &["unshare", "nsenter", "mkfs.ext4", "python3", "cc"]) {
-        return;
-    }
+    require(&["unshare", "nsenter", "mkfs.ext4", "python3", "cc"]);
     let dir = TempDir::new().unwrap();
     let (source, stub) = (dir.path().join("stub.c"), dir.path().join("stub.so"));
     fs::write(&source, NO_SYNC).unwrap();

@@ -250,6 +250,7 @@ fn wanted() -> usize {
 }
 
 #[test]
+#[ignore = "long"]
 fn joins_while_instances_are_killed() {
     let mut chance = Chance::new();
     let mut cluster = Cluster::start(&UNHURRIED);

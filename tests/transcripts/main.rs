@@ -28,10 +28,7 @@ use std::{
 
 use elsewhere::Elsewhere;
 use replay::{Host, replay};
-use support::{
-    Service, eventually,
-    python::{PAGES, has_python},
-};
+use support::{Service, eventually, privileged::require, python::PAGES};
 use tempfile::TempDir;
 use transcript::{Script, Server};
 
@@ -44,12 +41,6 @@ const URL: &str = "'emnet://{chain}?dis={repair}&udp={udp}'";
 /// The command of a program whose client is in this folder.
 fn python(folder: &str) -> String {
     format!("PYTHONPATH='{folder}' python3 -B '{PAGES}/examples/hello.py' {URL}")
-}
-
-/// The commands of the project's own clients.
-fn own_clients() -> Vec<String> {
-    let rust = format!("'{}' node {URL}", env!("CARGO_BIN_EXE_EMNetChain"));
-    [Some(rust), has_python().then(|| python(PAGES))].into_iter().flatten().collect()
 }
 
 #[test]
@@ -66,16 +57,26 @@ fn a_server_holds_each_transcript() {
 
 #[test]
 fn a_client_plays_its_part_of_each_transcript() {
-    let clients = env::var("CONFORMANCE_CLIENT").map_or_else(|_| own_clients(), |it| vec![it]);
+    let rust = format!("'{}' node {URL}", env!("CARGO_BIN_EXE_EMNetChain"));
+    assert_conforms(&env::var("CONFORMANCE_CLIENT").unwrap_or(rust));
+}
+
+#[test]
+#[ignore = "needs python3"]
+fn python_plays_its_part_of_each_transcript() {
+    require(&["python3"]);
+    assert_conforms(&python(PAGES));
+}
+
+/// Runs the shell command `client` in every client role of the chosen transcripts.
+fn assert_conforms(client: &str) {
     let scripts = chosen_scripts();
     let mut plays = Vec::new();
     for (name, script) in &scripts {
-        for part in &script.parts {
-            plays.extend(clients.iter().map(|client| (name, script, part, client)));
-        }
+        plays.extend(script.parts.iter().map(|part| (name, script, part)));
     }
     assert!(!plays.is_empty(), "no client has a part in these transcripts");
-    let faults = all_at_once(&plays, |(name, script, part, client)| {
+    let faults = all_at_once(&plays, |(name, script, part)| {
         let outcome = part::play(script, part, client);
         let name = format!("{name}, as {}", part[0]);
         tell(&format!("{name}: {}", if outcome.is_ok() { "holds" } else { "DIFFERS" }));
@@ -157,10 +158,9 @@ fn a_program_is_started_for_each_transcript() {
 
 /// A copy of the Python client with one mistake in it is found out by the transcript that has it.
 #[test]
+#[ignore = "needs python3"]
 fn a_mistake_of_a_program_is_found_out() {
-    if !has_python() {
-        return;
-    }
+    require(&["python3"]);
     let mistakes = [
         (
             "v2_links.txt",
