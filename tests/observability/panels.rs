@@ -16,6 +16,19 @@ pub(crate) struct Query {
     pub(crate) place: String,
     /// PromQL, with Grafana's variables.
     pub(crate) text: String,
+    /// Whether its panel is a stat tile.
+    pub(crate) is_tile: bool,
+}
+
+impl Query {
+    /// Returns the PromQL with values for Grafana's variables.
+    pub(crate) fn interpolate(&self, job: &str, instance: &str) -> String {
+        self.text
+            .replace("$__rate_interval", "20s")
+            .replace("$job", job)
+            .replace("$instance", instance)
+            .replace("$chain", ".*")
+    }
 }
 
 fn dashboard(name: &str) -> Value {
@@ -30,7 +43,9 @@ pub(crate) fn queries(name: &str) -> Vec<Query> {
         let place = format!("{name}: {}", panel["title"].as_str().unwrap());
         let targets = panel["targets"].as_array().cloned().unwrap_or_default();
         let text = |target: &Value| target["expr"].as_str().unwrap().to_owned();
-        targets.iter().map(|it| Query { place: place.clone(), text: text(it) }).collect::<Vec<_>>()
+        let is_tile = panel["type"] == "stat";
+        let query = |target| Query { place: place.clone(), text: text(target), is_tile };
+        targets.iter().map(query).collect::<Vec<_>>()
     };
     panels.iter().flat_map(of_panel).collect()
 }
@@ -46,13 +61,26 @@ fn dashboards_are_alike_and_name_metrics_that_exist() {
         let variables = page["templating"]["list"].as_array().unwrap();
         let names: Vec<_> = variables.iter().map(|it| it["name"].as_str().unwrap()).collect();
         assert_eq!(names[..2], ["datasource", "job"], "{name}");
-        for Query { place, text } in queries(name) {
+        for Query { place, text, .. } in queries(name) {
             assert!(text.contains(r#"job="$job""#), "{place} mixes clusters: {text}");
             assert_metrics_exist(&text, &place);
             for variable in text.split('$').skip(1) {
                 let end = variable.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap();
                 let variable = &variable[..end];
                 assert!(variable == "__rate_interval" || names.contains(&variable), "{place}");
+            }
+        }
+    }
+}
+
+/// A range query would go on showing the last value from before an outage.
+#[test]
+fn tiles_use_instant_queries() {
+    for name in DASHBOARDS {
+        let page = dashboard(name);
+        for tile in page["panels"].as_array().unwrap().iter().filter(|it| it["type"] == "stat") {
+            for target in tile["targets"].as_array().unwrap() {
+                assert!(target["instant"] == true && target["range"] == false, "{name}: {target}");
             }
         }
     }

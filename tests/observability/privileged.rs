@@ -78,12 +78,7 @@ fn every_query_finds_something(prometheus: &Prometheus) {
     let mut count = 0;
     for query in DASHBOARDS.into_iter().flat_map(queries) {
         for instance in instances(&query.place) {
-            let asked = query
-                .text
-                .replace("$__rate_interval", "20s")
-                .replace("$job", "emnetchain")
-                .replace("$instance", instance)
-                .replace("$chain", ".*");
+            let asked = query.interpolate("emnetchain", instance);
             eventually(&format!("{} shows something: {asked}", query.place), || {
                 prometheus.ask(&asked).iter().any(|number| !number.is_nan()).then_some(())
             });
@@ -116,10 +111,10 @@ fn a_dead_leader_is_told(
     let first = cluster.leader();
     cluster.kill(first);
     prometheus.expect_firing(&one_down);
-    prometheus.expect_clear(&["EMNetChainNoLeader"]);
+    prometheus.expect_clear(&["EMNetChainNoLeader", "EMNetChainDown"]);
     let second = cluster.leader();
     cluster.kill(second);
-    prometheus.expect_firing(&["EMNetChainNoLeader", "EMNetChainNotReady"]);
+    prometheus.expect_firing(&["EMNetChainDown", "EMNetChainNoLeader", "EMNetChainNotReady"]);
     cluster.start_these(&[first, second]);
     cluster.wait_ready();
     prometheus.watch(cluster, known);

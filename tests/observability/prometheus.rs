@@ -79,8 +79,13 @@ impl Prometheus {
             let labels = json!({ "instance": format!("node{id}") });
             at.as_ref().map(|at| json!({ "targets": [at.to_string()], "labels": labels }))
         });
+        self.discover(targets.collect());
+    }
+
+    /// Replaces the target groups of its service discovery.
+    pub(crate) fn discover(&self, groups: Vec<Value>) {
         let draft = self.dir.path().join("targets.new");
-        fs::write(&draft, Value::from_iter(targets).to_string()).unwrap();
+        fs::write(&draft, Value::from(groups).to_string()).unwrap();
         fs::rename(draft, self.dir.path().join("targets.json")).unwrap();
     }
 
@@ -90,6 +95,11 @@ impl Prometheus {
         assert_eq!(answer["status"], "success", "{query}: {answer}");
         let samples = answer["data"]["result"].as_array().unwrap();
         samples.iter().map(|it| it["value"][1].as_str().unwrap().parse().unwrap()).collect()
+    }
+
+    /// Waits until a query gives numbers that satisfy `holds`.
+    pub(crate) fn expect(&self, query: &str, holds: impl Fn(&[f64]) -> bool) {
+        self.until(|_| holds(&self.ask(query)), &[query]);
     }
 
     /// The names of the alerts that fire.
@@ -174,7 +184,5 @@ pub(crate) fn promtool(arguments: &[&str], input: Option<&Path>) -> String {
 
 /// Waits until all three instances are scraped.
 pub(crate) fn wait_for_all(prometheus: &Prometheus) {
-    eventually("Prometheus reaches all three", || {
-        (prometheus.ask("sum(up)") == [3.0]).then_some(())
-    });
+    prometheus.expect("sum(up)", |up| up == [3.0]);
 }

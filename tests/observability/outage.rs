@@ -1,0 +1,51 @@
+//! A total outage as a real Prometheus sees it. `grafana` checks that a tile without data is red.
+
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::{
+    panels::{DASHBOARDS, queries},
+    prometheus::Prometheus,
+    support::{Service, privileged::require},
+};
+
+/// The job of the shipped configurations, and the usual one for the manifests' annotations.
+const JOBS: [&str; 2] = ["emnetchain", "kubernetes-pods"];
+
+#[test]
+#[ignore = "needs prometheus"]
+fn a_total_outage_fires_a_critical_alert_and_empties_every_tile() {
+    require(&["prometheus"]);
+    let (dir, prometheus) = (TempDir::new().unwrap(), Prometheus::start());
+    let start = || {
+        let service = Service::start(dir.path(), &[]);
+        let targets = [service.address("HTTP").to_string()];
+        let group = |job| json!({ "targets": targets, "labels": { "job": job, "instance": "a" } });
+        prometheus.discover(JOBS.map(group).into());
+        service
+    };
+    // One instance without peers or chains has the fewest series, and no tile may be empty.
+    let service = start();
+    expect_outage(&prometheus, false);
+
+    drop(service);
+    expect_outage(&prometheus, true);
+
+    prometheus.discover(Vec::new());
+    prometheus.expect("up offset 2s", <[f64]>::is_empty);
+    expect_outage(&prometheus, true);
+
+    let _service = start();
+    expect_outage(&prometheus, false);
+}
+
+fn expect_outage(prometheus: &Prometheus, is_down: bool) {
+    for job in JOBS {
+        for tile in DASHBOARDS.into_iter().flat_map(queries).filter(|query| query.is_tile) {
+            prometheus.expect(&tile.interpolate(job, "a"), |values| values.is_empty() == is_down);
+        }
+        let labels = r#"alertname="EMNetChainDown",alertstate="firing",severity="critical""#;
+        let alert = format!("ALERTS{{{labels},job={job:?}}}");
+        prometheus.expect(&alert, |firing| firing.len() == usize::from(is_down));
+    }
+}
