@@ -15,6 +15,34 @@ use serde::{Deserialize, Serialize};
 )]
 pub struct InstanceId(pub u64);
 
+/// Raft ids of replacements. An instance that lost its data must not vote under its old id, so
+/// instance 2 returns as 1000002, then as 2000002. The relation is arithmetic so that a
+/// configuration and a certificate for 2 stay valid without any stored mapping.
+#[cfg(feature = "server")]
+impl InstanceId {
+    const REPLACEMENT_STEP: u64 = 1_000_000;
+
+    /// Bounds the names that one certificate check tries.
+    const REPLACEMENTS_MAX: u64 = 999;
+
+    /// Returns this id, then the ids of its replacements in order.
+    pub(crate) fn and_successors(self) -> impl Iterator<Item = Self> {
+        (0..=Self::REPLACEMENTS_MAX)
+            .map_while(move |count| self.0.checked_add(count * Self::REPLACEMENT_STEP).map(Self))
+    }
+
+    /// Returns this id, then the ids that it may replace, latest first.
+    pub(crate) fn and_predecessors(self) -> impl Iterator<Item = Self> {
+        (0..=Self::REPLACEMENTS_MAX)
+            .map_while(move |count| self.0.checked_sub(count * Self::REPLACEMENT_STEP).map(Self))
+    }
+
+    /// Returns whether this is the id of a replacement of `older`, direct or not.
+    pub(crate) fn replaces(self, older: Self) -> bool {
+        self.and_predecessors().skip(1).any(|id| id == older)
+    }
+}
+
 /// One life of an instance: every start of the process gets a higher one from the registry.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,

@@ -526,7 +526,7 @@ fn http_answers_the_prober() {
 #[test]
 fn the_example_configuration_is_up_to_date_and_good() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/emnetchain.example.toml");
-    let flags = ["-chain-addr", "0.0.0.0:8081", "-dis-addr", "0.0.0.0:8080"];
+    let flags = ["-chain-addr", "[::]:8081", "-dis-addr", "[::]:8080"];
     let printed = run(&[&["config", "print"], &flags[..]].concat());
     let example = fs::read_to_string(&path).unwrap_or_default();
     assert!(text(&printed.stdout) == example, "run `make fix` to write {} again", path.display());

@@ -1,9 +1,15 @@
 //! One HTTP request to a running instance.
 
-use std::{fmt::Display, fs, net::SocketAddr, path::PathBuf, time::Duration};
+use std::{
+    fmt::Display,
+    fs, io,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    path::PathBuf,
+    time::Duration,
+};
 
 use axum::{
-    body::{Body, to_bytes},
+    body::{Body, Bytes, to_bytes},
     http::{Method, Request, Response, StatusCode, header},
 };
 use futures_util::StreamExt as _;
@@ -20,6 +26,7 @@ use crate::{
         api::Sentence,
         http::{DEFAULT_ADDR, gate::COMMAND},
     },
+    plain::plain,
 };
 
 /// Longest wait for an answer: longer than the service lets a change of the cluster take.
@@ -76,6 +83,21 @@ fn host(given: &str, reached: Option<SocketAddr>) -> String {
     }
 }
 
+/// Connects to an instance. Its own configuration may name a wildcard, which stands for loopback
+/// here. `[::]` takes both families, and a container often has no `::1`.
+async fn connect(address: &str) -> io::Result<TcpStream> {
+    match address.parse::<SocketAddr>() {
+        Ok(wildcard) if wildcard.ip().is_unspecified() => {
+            let ipv4 = TcpStream::connect((Ipv4Addr::LOCALHOST, wildcard.port())).await;
+            if ipv4.is_ok() || wildcard.is_ipv4() {
+                return ipv4;
+            }
+            TcpStream::connect((Ipv6Addr::LOCALHOST, wildcard.port())).await.or(ipv4)
+        }
+        Ok(_) | Err(_) => TcpStream::connect(address).await,
+    }
+}
+
 impl Remote {
     /// Returns the instance that the settings name.
     pub(super) fn of(sources: &Sources) -> Result<Self, Failure> {
@@ -110,6 +132,23 @@ impl Remote {
             Sentence::Done(done) => Ok(done),
             Sentence::Error(why) => Err(Failure::instance(why)),
         }
+    }
+
+    /// Fails, with the instance's reason, unless it can serve clients now.
+    pub(super) fn check_ready(&self) -> Result<(), Failure> {
+        let request = self.request(Method::GET, "/readyz", Body::empty())?;
+        let read = async |answer: Response<Body>| {
+            let status = answer.status();
+            if ![StatusCode::OK, StatusCode::SERVICE_UNAVAILABLE].contains(&status) {
+                return self.read(answer).await.map(drop);
+            }
+            match (status, String::from_utf8_lossy(&self.body(answer).await?).trim()) {
+                (StatusCode::OK, "ready") => Ok(()),
+                (StatusCode::OK, _) => Err(stranger(&self.address)),
+                (_, why) => Err(Failure::instance(format!("not ready: {}", plain(why)))),
+            }
+        };
+        runtime()?.block_on(self.ask(request, ANSWER_MAX, read))
     }
 
     fn call(&self, method: Method, path: &str, body: Body) -> Result<Json, Failure> {
@@ -179,14 +218,14 @@ impl Remote {
         answer_max: Duration,
         read: impl AsyncFnOnce(Response<Body>) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let unreachable = |error: std::io::Error| {
+        let unreachable = |error: io::Error| {
             Failure::instance(format!(
                 "no instance answers at {}: {error}; start it, or name another by --http-addr",
                 self.address
             ))
         };
         let late = |_| self.late();
-        let stream = timeout(answer_max, TcpStream::connect(&self.address)).await.map_err(late)?;
+        let stream = timeout(answer_max, connect(&self.address)).await.map_err(late)?;
         let stream = stream.map_err(unreachable)?;
         let host = host(&self.address, stream.peer_addr().ok());
         let wrong = |_| Failure::usage(format!("{host:?} is not the name of a host"));
@@ -210,14 +249,18 @@ impl Remote {
     /// Reads an answer in JSON.
     async fn read(&self, answer: Response<Body>) -> Result<Json, Failure> {
         let status = answer.status();
-        let body = timeout(ANSWER_MAX, to_bytes(answer.into_body(), ANSWER_BYTES_MAX)).await;
-        let body = body.map_err(|_| self.late())?.map_err(Failure::instance)?;
+        let body = self.body(answer).await?;
         let value: Json = serde_json::from_slice(&body).map_err(|_| stranger(&self.address))?;
         match value.get("error").and_then(Json::as_str) {
             Some(error) => Err(Failure::instance(error)),
             None if status == StatusCode::OK => Ok(value),
             None => Err(Failure::instance(format!("{} answers {status}", self.address))),
         }
+    }
+
+    async fn body(&self, answer: Response<Body>) -> Result<Bytes, Failure> {
+        let body = timeout(ANSWER_MAX, to_bytes(answer.into_body(), ANSWER_BYTES_MAX)).await;
+        body.map_err(|_| self.late())?.map_err(Failure::instance)
     }
 
     fn late(&self) -> Failure {

@@ -11,7 +11,7 @@ use super::{
     table::{OrDash as _, table},
 };
 use crate::{
-    cluster::{change::START_EMPTY, tcp::certs::make_certs},
+    cluster::{change::START_EMPTY, contact::LOST_AFTER, tcp::certs::make_certs},
     config::{InitialCluster, Sources, parse_member},
     console::try_say,
     ids::InstanceId,
@@ -103,6 +103,11 @@ fn page(status: &Status, with_cluster: bool) -> String {
         ]
     });
     page.push_str(&table(["NODE", "ROLE", "ADDRESS", "LAG", "HEARD", "RULES"], rows.collect()));
+    for member in status.members.iter().filter(|_| with_cluster) {
+        if member.silent_ms.is_some_and(|ms| u128::from(ms) > LOST_AFTER.as_millis()) {
+            let _ = writeln!(page, "\nInstance {} does not respond.", member.node.0);
+        }
+    }
     if let Some(why) = &status.trouble {
         let _ = writeln!(
             page,
@@ -111,7 +116,7 @@ fn page(status: &Status, with_cluster: bool) -> String {
     } else if let Some(InstanceId(leader)) =
         status.leader.filter(|leader| with_cluster && *leader != status.node)
     {
-        let _ = writeln!(page, "\nLag and silence are known to the leader; ask instance {leader}.");
+        let _ = writeln!(page, "\nLag is known to the leader; ask instance {leader}.");
     }
     page
 }

@@ -39,6 +39,8 @@ pub(super) fn command() -> Command {
     let explain = Command::new("explain")
         .about("Explains a socket: what it is linked to, since when and why, or what it waits for")
         .arg(operand_arg("IP:PORT", true, "The head or the tail socket of a client"));
+    let health = Command::new("health")
+        .about("Exits with 0 if an instance can serve clients now, else with 69 and the reason");
     let id = Command::new("id").about("Prints a new, unique repair id");
     with_settings(Command::new("EMNetChain"))
         .bin_name("EMNetChain")
@@ -52,6 +54,7 @@ pub(super) fn command() -> Command {
         .subcommand(chain())
         .subcommand(with_keys(explain, &AT).arg(json()))
         .subcommand(cluster())
+        .subcommand(with_keys(health, &AT))
         .subcommand(config)
         .subcommand(id)
         .subcommand(node())
@@ -156,6 +159,7 @@ fn cluster() -> Command {
         .subcommand(with(add, true, "ID=HOST:PORT", reached))
         .subcommand(with(promote, true, "ID", "The learner"))
         .subcommand(with(remove, true, "ID", "The instance"))
+        .subcommand(replace())
         .subcommand(with(transfer, false, "ID", leader))
         .subcommand(with_keys(drain, &AT))
         .subcommand(with_keys(upgrade, &AT))
@@ -164,6 +168,19 @@ fn cluster() -> Command {
             true,
             "The directory for the files; a ca.pem and ca.key in it are used again",
         )))
+}
+
+fn replace() -> Command {
+    let command = Command::new("replace")
+        .about("Brings back a member that lost its data, under a new raft id")
+        .long_about(REPLACE);
+    let member = "The lost member, and the raft address of its replacement [default: the same]";
+    let timeout = Arg::new("timeout")
+        .long("timeout")
+        .value_name("TIME")
+        .value_parser(value_parser!(OsString))
+        .help("Longest wait for the replacement to start and catch up [default: 10min]");
+    with_keys(command, &AT).arg(operand_arg("ID[=HOST:PORT]", true, member)).arg(timeout)
 }
 
 /// Returns the command that joins a chain.
@@ -212,8 +229,8 @@ const OPERAND: &str = "operand";
 const JSON: &str = "json";
 
 /// Arguments that are no keys of the configuration.
-pub(super) const OWN: [&str; 9] =
-    [OPERAND, JSON, "at", "broken", "from", "legacy", "limit", "max", "token-file"];
+pub(super) const OWN: [&str; 10] =
+    [OPERAND, JSON, "at", "broken", "from", "legacy", "limit", "max", "timeout", "token-file"];
 
 /// Returns the operand of the command, if it has one.
 pub(super) fn operand(matches: &ArgMatches) -> Option<OsString> {
@@ -287,6 +304,12 @@ const BACKUP: &str = "\
 Saves the registry to a new file. The running instance at --http-addr sends it and keeps serving.
 With --data-dir on the command line, the data directory of a stopped instance is read instead;
 the environment variable and the configuration file do not choose this.";
+
+const REPLACE: &str = "\
+Removes a member that is down, adds a learner in its place (2 becomes 1000002, then 2000002), and
+promotes it when it has caught up. Start the instance with an empty data directory and its old
+configuration and certificate: the cluster gives it the new id. A member that the leader hears is
+refused. After an interruption, run the same command again.";
 
 const NODE: &str = "\
 Joins the chain of a service as its newest node and stays in it until Ctrl-C. The node is linked

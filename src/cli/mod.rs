@@ -11,6 +11,7 @@ mod cluster;
 mod failure;
 mod line;
 mod node;
+mod replace;
 mod table;
 mod terms;
 mod view;
@@ -128,6 +129,11 @@ fn carry_out(matches: &ArgMatches, is_bare: bool) -> Result<Task, Failure> {
             Ok(Task::Restore { file: file(), data_dir, node })
         }
         "id" => Ok(Task::Nothing(say(&format!("{:032x}\n", random_id()?)))),
+        "health" => {
+            call::Remote::of(&sources)?.check_ready()?;
+            Ok(Task::Nothing(say("ready\n")))
+        }
+        "cluster replace" => Ok(ended(replace::run(matches, &sources))),
         command if command.starts_with("cluster ") => {
             let command = command.trim_start_matches("cluster ");
             let operand = operand.as_ref().and_then(|text| text.to_str()).map(str::trim);
@@ -153,7 +159,7 @@ fn carry_out(matches: &ArgMatches, is_bare: bool) -> Result<Task, Failure> {
 const WRITING: [&str; 2] = ["backup", "cluster certs"];
 
 /// The commands that ask a running instance, by their first words.
-const ASKING: [&str; 4] = ["backup", "chain", "cluster", "explain"];
+const ASKING: [&str; 5] = ["backup", "chain", "cluster", "explain", "health"];
 
 /// Ends a command that a running instance answers.
 fn ended(answer: Result<(), Failure>) -> Task {

@@ -83,7 +83,13 @@ impl Config {
     pub fn founding(&self, raft_addr: Option<SocketAddr>) -> Founding {
         let InitialCluster(members) = &self.initial_cluster;
         if self.lists_others() || (members.is_empty() && self.cluster_id.is_some()) {
-            return Founding::With(members.clone());
+            let mut members = members.clone();
+            // A replacement is listed under its old id, and must not dial its own address.
+            members.retain(|listed, _| {
+                !self.node_id.replaces(*listed)
+                    || self.initial_cluster.0.contains_key(&self.node_id)
+            });
+            return Founding::With(members);
         }
         let listening = || raft_addr.map(|at| at.to_string()).unwrap_or_default();
         let listed = members.get(&self.node_id).cloned();

@@ -189,7 +189,8 @@ settings! {
         /// Directory for the raft log, the registry and the identity of this instance. It is
         /// created if it does not exist. One running instance uses it at a time.
         data_dir: PathBuf = Default("./emnetchain-data");
-        /// Number of this instance in its cluster. The data directory records it.
+        /// Number of this instance in its cluster. The data directory records it. It stays the same
+        /// after `cluster replace`, which gives the instance a new raft id.
         node_id: InstanceId = Default("1");
     }
     "Cluster" {

@@ -5,8 +5,10 @@
 mod advertise;
 mod life;
 mod listeners;
+mod notify;
 pub mod offline;
 mod reload;
+mod replacement;
 
 use std::{
     net::SocketAddr,
@@ -58,7 +60,7 @@ use crate::{
     },
     registry::Applied,
     server::{LiveOptions, Outbox, Phase, ServerError},
-    storage::{ImageProgress, Stores, fault, refuse},
+    storage::{DataDir, ImageProgress, Stores, fault, refuse},
 };
 
 /// Entries whose effects wait for the dispatcher; it never waits for a client.
@@ -82,7 +84,7 @@ pub async fn run(config: Config, sources: Sources, logs: LogHandle) -> Exit {
             return Exit::Internal;
         }
     };
-    let (reload, live) = match Reload::new(config, sources, logs) {
+    let (mut reload, live) = match Reload::new(config, sources, logs) {
         Ok(all) => all,
         Err(why) => {
             tracing::error!("{why}");
@@ -92,14 +94,30 @@ pub async fn run(config: Config, sources: Sources, logs: LogHandle) -> Exit {
     if let Err(exit) = look_into_certificates(reload.config()) {
         return exit;
     }
-    tokio::select! {
-        started = Instance::start(reload.config(), live) => match started {
-            Ok(instance) => instance.run(reload, &mut signals).await,
-            Err(exit) => exit,
-        },
-        // While it starts, there is nothing to drain.
-        () = signals.stop() => Exit::Clean,
+    let mut node_id = DataDir::raft_id(&reload.config().data_dir, reload.config().node_id);
+    loop {
+        let config = Config { node_id, ..reload.config().clone() };
+        let instance = tokio::select! {
+            started = Instance::start(&config, live.clone()) => match started {
+                Ok(instance) => instance,
+                Err(exit) => return exit,
+            },
+            // While it starts, there is nothing to drain.
+            () = signals.stop() => return Exit::Clean,
+        };
+        match instance.run(&mut reload, &mut signals).await {
+            Shutdown::Exit(exit) => return exit,
+            Shutdown::RestartAs(id) => node_id = id,
+        }
+        replacement::wait_for_unlock(&config.data_dir).await;
     }
+}
+
+/// What follows when an instance has stopped.
+enum Shutdown {
+    Exit(Exit),
+    /// It is empty, and the cluster has given it this raft id.
+    RestartAs(InstanceId),
 }
 
 /// Everything that runs.
@@ -122,6 +140,9 @@ struct Instance {
     banner: Option<Banner>,
     /// Whether it needs no other instance.
     alone: bool,
+    started_empty: bool,
+    /// Changes when the cluster dials this instance under a new raft id.
+    assigned: watch::Receiver<NodeName>,
 }
 
 impl Instance {
@@ -133,6 +154,7 @@ impl Instance {
         let (applied, effects) = mpsc::channel(APPLIED_QUEUE_MAX);
         let stores = open_stores(config, applied, &metrics, &reporter).await?;
         let Stores { log, machine, view, image, pulses, cluster, guard, inbox } = stores;
+        let started_empty = log.last().is_none();
 
         let outbox = Arc::new(Outbox::new(config.node_id, metrics.clone()));
         let mut background = serve_sessions(effects, &outbox, live.options, &metrics);
@@ -163,7 +185,9 @@ impl Instance {
         let banner = listeners.banner();
         let alone = matches!(founding, Founding::Alone(_)) && cluster.status().members.len() <= 1;
         let Listeners { servers, http, raft } = listeners;
-        keep(&mut background, &cluster, raft_server(raft, security.clone(), &metrics), service);
+        let mut raft = raft_server(raft, security.clone(), &metrics);
+        let assigned = replacement::subscribe(me, raft.as_mut().filter(|_| started_empty));
+        keep(&mut background, &cluster, raft, service);
         background.spawn(Advertiser::new(&servers, &cluster, resolver, live.automatic).run());
         let watching = Watching::new(&cluster, &watch_phase, watch_progress);
         let readiness = watching.begin(&metrics, &mut background);
@@ -196,13 +220,18 @@ impl Instance {
             readiness,
             banner: Some(banner),
             alone,
+            started_empty,
+            assigned,
         })
     }
 
     /// Serves until a signal stops it or something fails.
-    async fn run(mut self, mut reload: Reload, signals: &mut Signals) -> Exit {
+    async fn run(mut self, reload: &mut Reload, signals: &mut Signals) -> Shutdown {
         let mut readiness = self.readiness.clone();
-        let failure = loop {
+        let (mut assigned, cluster) = (self.assigned.clone(), self.cluster.clone());
+        let awaits_peers = !self.alone && self.started_empty;
+        self.background.spawn(notify::report(readiness.clone(), awaits_peers));
+        let next = loop {
             // Others may be waiting for this one's banner before they start, so it waits for none.
             if !self.alone || *readiness.borrow_and_update() == Readiness::Ready {
                 self.banner.take().inspect(|banner| banner.announce(reload.logs()));
@@ -213,24 +242,26 @@ impl Instance {
                     Signal::Reload => {
                         reload.carry_out(self.security.as_ref(), &self.metrics);
                     },
-                    Signal::Stop => break None,
+                    Signal::Stop => break Shutdown::Exit(Exit::Clean),
                 },
-                exit = self.failure(&reload.config().data_dir) => break Some(exit),
+                id = replacement::new_id(&mut assigned, &cluster) => break Shutdown::RestartAs(id),
+                exit = self.failure(&reload.config().data_dir) => {
+                    // What is in doubt must not be told to a client: no drain, no goodbye.
+                    self.hang_up().await;
+                    return Shutdown::Exit(exit);
+                }
             }
         };
-        match failure {
-            Some(exit) => {
-                // What is in doubt must not be told to a client: no drain, no goodbye.
-                self.hang_up().await;
-                exit
+        // The stores close with the last clone.
+        drop(cluster);
+        tokio::select! {
+            exit = self.stop(reload.config().shutdown_deadline) => {
+                if exit == Exit::Clean { next } else { Shutdown::Exit(exit) }
             }
-            None => tokio::select! {
-                exit = self.stop(reload.config().shutdown_deadline) => exit,
-                () = signals.stop() => {
-                    tracing::warn!("stopping at once");
-                    Exit::Clean
-                }
-            },
+            () = signals.stop() => {
+                tracing::warn!("stopping at once");
+                Shutdown::Exit(Exit::Clean)
+            }
         }
     }
 

@@ -44,6 +44,7 @@ pub(super) enum ReloadFault {
 }
 
 /// Where the parts of an instance see what is in force.
+#[derive(Clone)]
 pub(super) struct Live {
     pub(super) options: LiveOptions,
     pub(super) policy: watch::Receiver<Policy>,

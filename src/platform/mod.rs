@@ -5,6 +5,7 @@
 //! | | Linux | macOS | Windows |
 //! |---|---|---|---|
 //! | [`files`]: names in a directory are synced | yes | yes | if the file system can |
+//! | [`notify`]: readiness is reported to | systemd | nothing | nothing |
 //! | [`poller`]: the sockets of clients are watched by | an epoll of their own | tokio | tokio |
 //! | [`private`]: only the owner reads a file | modes | modes | rights of the directory |
 //! | [`sockets`]: bytes not acknowledged | `SIOCOUTQ` | `SO_NWRITE` | not told |
@@ -20,6 +21,8 @@
 pub(crate) mod disk;
 #[cfg(feature = "server")]
 pub(crate) mod files;
+#[cfg(feature = "server")]
+pub(crate) mod notify;
 #[cfg(feature = "server")]
 pub(crate) mod poller;
 pub(crate) mod private;

@@ -141,7 +141,8 @@ fn read(path: &Path) -> Result<String, CertsError> {
     fs::read_to_string(path).map_err(|source| CertsError::Io { path: path.to_path_buf(), source })
 }
 
-/// Writes new files, readable by their owner only, if none of them is there.
+/// Writes new files, if none of them is there. Only keys are private: the service's user must be
+/// able to read a certificate that root has copied.
 fn write_all(dir: &Path, files: &[(PathBuf, String)]) -> Result<(), CertsError> {
     if let Some((path, _)) = files.iter().find(|(path, _)| path.exists()) {
         return Err(CertsError::Exists(path.clone()));
@@ -149,7 +150,13 @@ fn write_all(dir: &Path, files: &[(PathBuf, String)]) -> Result<(), CertsError> 
     let failed = |path: &Path, source| CertsError::Io { path: path.to_path_buf(), source };
     platform::files::create_private_dir(dir).map_err(|source| failed(dir, source))?;
     for (path, text) in files {
-        platform::private::for_owner_only(OpenOptions::new().write(true).create_new(true))
+        let mut options = OpenOptions::new();
+        if path.extension().is_none_or(|extension| extension != "pem") {
+            platform::private::for_owner_only(&mut options);
+        }
+        options
+            .write(true)
+            .create_new(true)
             .open(path)
             .and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
             .map_err(|source| failed(path, source))?;
@@ -200,8 +207,12 @@ mod tests {
         let hosts = vec!["one.example".to_owned(), "10.0.0.1".to_owned()];
         let first = make_certs(&path, cluster, &[(InstanceId(1), hosts)]).unwrap();
         assert_eq!(first.len(), 4);
+        let ordinary = dir.path().join("ordinary");
+        fs::write(&ordinary, "").unwrap();
         for file in &first {
-            assert_eq!(platform::files::mode(file), 0o600);
+            let is_key = read(file).unwrap().contains("PRIVATE KEY");
+            let expected = if is_key { 0o600 } else { platform::files::mode(&ordinary) };
+            assert_eq!(platform::files::mode(file), expected, "{}", file.display());
         }
         let before: Vec<String> = first.iter().map(|file| read(file).unwrap()).collect();
 

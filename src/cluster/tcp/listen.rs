@@ -12,23 +12,25 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use tokio::{
+    io::{AsyncBufReadExt as _, BufReader},
     net::{TcpListener, TcpStream},
+    sync::watch,
     task::{JoinError, JoinSet},
     time::{sleep, timeout},
 };
 
 use super::{
-    HANDSHAKE_MAX, Security,
+    HANDSHAKE_MAX, Security, names,
     places::{ConnectionPlace, Places},
-    set_options, tls,
+    set_options,
 };
 use crate::{
     clock,
     cluster::{
         greeter::Guest,
-        rpc::PeerRefusal,
+        rpc::{PeerRefusal, hello::Hello},
         service::{ServeError, Service},
-        transport::Stream,
+        transport::{NodeName, Stream},
     },
     metrics::Metrics,
 };
@@ -43,7 +45,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct RpcServer {
     listener: TcpListener,
-    door: Arc<Door>,
+    door: Door,
 }
 
 /// Why no more connections are taken.
@@ -65,13 +67,27 @@ struct Door {
     /// When a refusal was last logged.
     told: Mutex<Option<Instant>>,
     metrics: Metrics,
+    /// See [`RpcServer::report_replacement`].
+    assigned: Option<watch::Sender<NodeName>>,
 }
 
 impl RpcServer {
     /// Makes a server. Connections wait until [`RpcServer::run`].
     pub fn new(listener: TcpListener, security: Security, metrics: Metrics) -> Self {
-        let door = Door { security, places: Places::new(), told: Mutex::default(), metrics };
-        Self { listener, door: Arc::new(door) }
+        let door = Door {
+            security,
+            places: Places::new(),
+            told: Mutex::default(),
+            metrics,
+            assigned: None,
+        };
+        Self { listener, door }
+    }
+
+    /// Advances `assigned`, which holds this instance's name, when an authenticated peer dials
+    /// this address for a replacement of it. That connection is still refused.
+    pub(crate) fn report_replacement(&mut self, assigned: watch::Sender<NodeName>) {
+        self.door.assigned = Some(assigned);
     }
 
     /// Returns where it listens, as far as the system tells.
@@ -84,7 +100,7 @@ impl RpcServer {
     /// # Errors
     /// If the listener breaks or a task panics: the instance must not live on as half a service.
     pub async fn run(self, service: Service) -> Result<Infallible, RpcServerError> {
-        let service = Arc::new(service);
+        let (door, service) = (Arc::new(self.door), Arc::new(service));
         let mut connections = JoinSet::new();
         let mut warned = false;
         loop {
@@ -92,10 +108,10 @@ impl RpcServer {
                 biased;
                 Some(ended) = connections.join_next() => ended.map_err(RpcServerError::Connection)?,
                 accepted = self.listener.accept(),
-                    if self.door.places.has_room(connections.len()) => match accepted {
+                    if door.places.has_room(connections.len()) => match accepted {
                     Ok((stream, address)) => {
                         warned = false;
-                        let (door, service) = (Arc::clone(&self.door), Arc::clone(&service));
+                        let (door, service) = (Arc::clone(&door), Arc::clone(&service));
                         let place = door.places.admit(address.ip());
                         connections.spawn(door.welcome(stream, address, place, service));
                     }
@@ -125,6 +141,13 @@ fn is_of_one(error: &io::Error) -> bool {
         io::ErrorKind::Interrupted,
     ];
     kinds.contains(&error.kind())
+}
+
+/// Decodes the hello without consuming it. A hello is one small write; if it is split on the way
+/// all the same, the peer's next attempt brings another.
+async fn peek_hello(stream: &mut BufReader<Box<dyn Stream>>) -> Option<Hello> {
+    let mut received = stream.fill_buf().await.ok()?;
+    Hello::read(&mut received).await.ok().map(|(_version, hello)| hello)
 }
 
 impl Door {
@@ -200,7 +223,22 @@ impl Door {
                 Err(_) => return Err(Some(PeerRefusal::Timeout.as_str())),
             },
         };
-        let proven = |name| certificate.as_ref().is_none_or(|it| tls::is_of(it, name));
+        let proven = |name| certificate.as_ref().is_none_or(|it| names::is_of(it, name));
+        if let Some(assigned) = &self.assigned {
+            let mut buffered = BufReader::new(stream);
+            let hello = timeout(HANDSHAKE_MAX, peek_hello(&mut buffered)).await;
+            let hello = hello.map_err(|_| Some(PeerRefusal::Timeout.as_str()))?;
+            if let Some(hello) = hello.filter(|hello| proven(hello.from)) {
+                assigned.send_if_modified(|me| {
+                    let is_new = hello.from.cluster == me.cluster && hello.to.replaces(me.node);
+                    if is_new {
+                        me.node = hello.to;
+                    }
+                    is_new
+                });
+            }
+            stream = Box::new(buffered);
+        }
         let greeted = service.greet(&mut stream, proven).await;
         let guest = greeted.map_err(|error| Self::ended(address, &error))?;
         Ok((stream, guest))

@@ -12,6 +12,7 @@ pub mod certs;
 
 mod dial;
 mod listen;
+mod names;
 mod places;
 mod tls;
 

@@ -19,16 +19,19 @@ use tokio_rustls::{
     TlsAcceptor, TlsConnector, client, rustls,
     rustls::{
         CertificateError, ClientConfig, RootCertStore, ServerConfig,
-        client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name},
+        client::{Resumption, WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor},
         crypto::ring,
-        pki_types::{CertificateDer, ServerName, UnixTime},
+        pki_types::{CertificateDer, UnixTime},
         server::{ParsedCertificate, WebPkiClientVerifier},
         version::TLS13,
     },
     server,
 };
 
-use super::NodeName;
+use super::{
+    NodeName,
+    names::{PeerVerifier, is_of, server_name},
+};
 use crate::certificates::{self, CertificateFault, Dates, Reminder, read_certificates, read_key};
 
 /// Where certificates and key are, in PEM.
@@ -66,7 +69,8 @@ struct LoadedTls {
     chain: Vec<CertificateDer<'static>>,
     /// When all of them are good; `None` if a certificate does not tell.
     dates: Option<Dates>,
-    client: Arc<ClientConfig>,
+    client: ClientConfig,
+    verifier: Arc<WebPkiServerVerifier>,
     server: Arc<ServerConfig>,
 }
 
@@ -157,7 +161,11 @@ impl Tls {
         target: NodeName,
     ) -> io::Result<client::TlsStream<TcpStream>> {
         let name = server_name(target)?;
-        TlsConnector::from(Arc::clone(&self.current().client)).connect(name, stream).await
+        let current = self.current();
+        let verifier = PeerVerifier { standard: Arc::clone(&current.verifier), peer: target };
+        let mut client = current.client.clone();
+        client.dangerous().set_certificate_verifier(Arc::new(verifier));
+        TlsConnector::from(Arc::new(client)).connect(name, stream).await
     }
 
     /// Makes a connection secure that we accepted, and returns the certificate of its other end.
@@ -216,17 +224,6 @@ fn check_dates(files: &TlsFiles) -> Result<(), CertificateFault> {
     Ok(())
 }
 
-/// Returns whether a certificate, already known to be of our CA, is that of `name`.
-pub(super) fn is_of(certificate: &CertificateDer<'_>, name: NodeName) -> bool {
-    let Ok(server_name) = server_name(name) else { return false };
-    ParsedCertificate::try_from(certificate)
-        .is_ok_and(|parsed| verify_server_name(&parsed, &server_name).is_ok())
-}
-
-fn server_name(name: NodeName) -> io::Result<ServerName<'static>> {
-    ServerName::try_from(name.dns_name()).map_err(io::Error::other)
-}
-
 fn read(files: &TlsFiles, me: NodeName) -> Result<LoadedTls, CertificateFault> {
     let (chain, ca) = (read_certificates(&files.certificate)?, read_certificates(&files.ca)?);
     let is_ours = is_signed_by(&ca, &chain);
@@ -259,6 +256,10 @@ fn assemble(
     let roots = Arc::new(roots);
     let provider = Arc::new(ring::default_provider());
     let verifier =
+        WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
+            .build()
+            .map_err(|error| CertificateFault::unusable(&files.ca, error))?;
+    let client_verifier =
         WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
             .build()
             .map_err(|error| CertificateFault::unusable(&files.ca, error))?;
@@ -275,11 +276,11 @@ fn assemble(
     let mut server = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
         .map_err(of_certificate)?
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(client_verifier)
         .with_single_cert(chain.clone(), key)
         .map_err(of_certificate)?;
     server.send_tls13_tickets = 0;
-    Ok(LoadedTls { ca, chain, dates, client: Arc::new(client), server: Arc::new(server) })
+    Ok(LoadedTls { ca, chain, dates, client, verifier, server: Arc::new(server) })
 }
 
 /// Returns whether a certificate leads to one of these CAs. What is out of date is another matter,

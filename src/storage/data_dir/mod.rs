@@ -11,7 +11,8 @@
 //! A directory without any vote, entry or snapshot has promised nothing, and belongs to no cluster
 //! yet: at each start it takes the cluster that the present settings name. Else one that was once
 //! started with a wrong list would stay in that list's cluster; and a list that was made shorter
-//! would found a second cluster under the id of the first.
+//! would found a second cluster under the id of the first. For the same reason it may take the
+//! raft id of its node's replacement.
 //!
 //! A directory that turned out to be of no use is refused by each later start as well: it holds a
 //! file that says why.
@@ -96,6 +97,11 @@ impl DataDir {
         check_refusal(&*disk, path)?;
         let identity = match read_identity(&*disk, path)? {
             Some(identity) if identity.node == node => adopt(&*disk, path, identity, cluster)?,
+            Some(identity) if node.replaces(identity.node) && is_blank(&*disk, path, identity)? => {
+                let identity = Identity { node, ..identity };
+                write_identity(&*disk, path, identity)?;
+                adopt(&*disk, path, identity, cluster)?
+            }
             Some(identity) => identity,
             None => found_identity(&*disk, path, node, cluster)?,
         };
@@ -116,6 +122,19 @@ impl DataDir {
             });
         }
         Ok(dir)
+    }
+
+    /// Returns the raft id under which the instance `node` runs on this directory: that of a
+    /// replacement, if the directory records one. An unreadable identity is for
+    /// [`DataDir::open`] to report.
+    pub(crate) fn raft_id(path: &Path, node: InstanceId) -> InstanceId {
+        let recorded = read_identity(&RealDisk, path).ok().flatten().map(|identity| identity.node);
+        recorded.filter(|recorded| recorded.replaces(node)).unwrap_or(node)
+    }
+
+    /// Returns whether the directory is in use, by this process or another.
+    pub(crate) fn is_locked(path: &Path) -> bool {
+        matches!(lock(&RealDisk, path), Err(StorageError::Locked { .. }))
     }
 
     /// Returns the directory itself.

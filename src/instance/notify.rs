@@ -1,0 +1,57 @@
+//! What the service manager is told: when the start is complete, and the state of `/readyz`.
+//!
+//! An instance with data has started when it serves, so a rolling restart never takes down the
+//! next voter too early. An empty member has started when it listens: it waits for peers or for
+//! `cluster add`, and the operator can only see to those once `systemctl start` has returned.
+
+use std::{future::pending, time::Duration};
+
+use tokio::{sync::watch, time::sleep};
+
+use crate::{ops::Readiness, platform::notify::ServiceManager};
+
+const RETRY: Duration = Duration::from_secs(1);
+
+/// systemd drops a message over 4096 bytes, and a character has up to four.
+const STATUS_CHARS_MAX: usize = 1000;
+
+/// Reports every change of the readiness, if a service manager asks for it.
+pub(super) async fn report(
+    mut readiness: watch::Receiver<Readiness>,
+    awaits_peers: bool,
+) -> String {
+    let Some(manager) = ServiceManager::from_environment() else { return pending().await };
+    let mut has_warned = false;
+    loop {
+        let message = message(&readiness.borrow_and_update(), awaits_peers);
+        if let Err(error) = manager.send(&message) {
+            if !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(%error, "cannot notify the service manager at NOTIFY_SOCKET");
+            }
+            sleep(RETRY).await;
+        } else if readiness.changed().await.is_err() {
+            return "the readiness is no longer watched".to_owned();
+        }
+    }
+}
+
+fn message(readiness: &Readiness, awaits_peers: bool) -> String {
+    let Readiness::NotReady(why) = readiness else { return "READY=1\nSTATUS=serving\n".to_owned() };
+    // A line break would begin another assignment.
+    let why: String = why.replace(char::is_control, " ").chars().take(STATUS_CHARS_MAX).collect();
+    let ready = if awaits_peers { "READY=1\n" } else { "" };
+    format!("{ready}STATUS=not serving: {why}\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reason_is_one_line_that_fits_a_notification() {
+        let why = format!("a\nREADY=1\n{}", "🦀".repeat(5000));
+        let message = message(&Readiness::NotReady(why), false);
+        assert_eq!(message.lines().count(), 1);
+        assert!(message.len() < 4096);
+    }
+}

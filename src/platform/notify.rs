@@ -1,0 +1,42 @@
+//! The notification socket of systemd. The protocol, sd_notify(3), is one datagram of text.
+
+use std::{env, ffi::OsString, io};
+
+/// The service manager that started this process.
+pub(crate) struct ServiceManager {
+    socket: OsString,
+}
+
+impl ServiceManager {
+    /// Returns the manager, if one asks for notifications.
+    pub(crate) fn from_environment() -> Option<Self> {
+        env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()).map(|socket| Self { socket })
+    }
+
+    /// Sends a message without blocking.
+    ///
+    /// # Errors
+    /// If the socket is missing or its queue is full.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn send(&self, message: &str) -> io::Result<()> {
+        use std::os::{
+            linux::net::SocketAddrExt as _,
+            unix::net::{SocketAddr, UnixDatagram},
+        };
+
+        let address = match self.socket.as_encoded_bytes().strip_prefix(b"@") {
+            Some(name) => SocketAddr::from_abstract_name(name)?,
+            None => SocketAddr::from_pathname(&self.socket)?,
+        };
+        let socket = UnixDatagram::unbound()?;
+        socket.set_nonblocking(true)?;
+        socket.send_to_addr(message.as_bytes(), &address).map(drop)
+    }
+
+    /// Fails: only Linux has systemd.
+    #[cfg(not(target_os = "linux"))]
+    pub(crate) fn send(&self, _message: &str) -> io::Result<()> {
+        let why = format!("{} needs Linux", self.socket.display());
+        Err(io::Error::new(io::ErrorKind::Unsupported, why))
+    }
+}
