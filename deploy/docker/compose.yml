@@ -1,10 +1,10 @@
-# Three instances on one machine, with Prometheus and Grafana: to try it, or as a model.
+# Three instances on one machine, with Prometheus and Grafana, to try the service.
 #
 #     docker compose -f deploy/docker/compose.yml up --build
 #
-# Clients in its network reach any instance under the name `emnetchain`: Docker's DNS answers with
-# all three addresses, in turn. From the machine itself: 127.0.0.1:8081, 8083 and 8085
-# (chain), :8080, 8082 and 8084 (repair). Grafana is http://127.0.0.1:3000.
+# Everything runs in the host's network and listens on loopback only. Published ports would hide
+# the clients' addresses, and the instances would take the operator for a stranger.
+# Addresses and commands: ../README.md.
 
 x-instance: &instance
   image: emnetchain
@@ -16,40 +16,60 @@ x-instance: &instance
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   stop_grace_period: 20s
-  networks:
-    default: {aliases: [emnetchain]}
+  tmpfs: ["/tmp:mode=1777"]
+  network_mode: host
+  extra_hosts: ["emnetchain-1:127.0.0.1", "emnetchain-2:127.0.0.2", "emnetchain-3:127.0.0.3"]
 
 x-environment: &environment
-  EMNETCHAIN_RAFT_ADDR: 0.0.0.0:7000
   EMNETCHAIN_INITIAL_CLUSTER: 1=emnetchain-1:7000,2=emnetchain-2:7000,3=emnetchain-3:7000
-  # Only these containers reach port 7000. Over a real network: the raft_tls keys instead.
-  EMNETCHAIN_INSECURE_CLUSTER: "true"
 
 services:
   emnetchain-1:
     <<: *instance
-    environment: {<<: *environment, EMNETCHAIN_NODE_ID: "1"}
-    ports: ["127.0.0.1:8081:8081", "127.0.0.1:8080:8080", "127.0.0.1:9181:9180"]
+    environment:
+      <<: *environment
+      EMNETCHAIN_NODE_ID: "1"
+      EMNETCHAIN_CHAIN_ADDR: 127.0.0.1:8081
+      EMNETCHAIN_DIS_ADDR: 127.0.0.1:8080
+      EMNETCHAIN_UDP_ADDR: 127.0.0.1:3478
+      EMNETCHAIN_HTTP_ADDR: 127.0.0.1:9181
+      EMNETCHAIN_RAFT_ADDR: 127.0.0.1:7000
     volumes: ["data-1:/data"]
 
   emnetchain-2:
     <<: *instance
-    environment: {<<: *environment, EMNETCHAIN_NODE_ID: "2"}
-    ports: ["127.0.0.1:8083:8081", "127.0.0.1:8082:8080", "127.0.0.1:9182:9180"]
+    environment:
+      <<: *environment
+      EMNETCHAIN_NODE_ID: "2"
+      EMNETCHAIN_CHAIN_ADDR: 127.0.0.1:8083
+      EMNETCHAIN_DIS_ADDR: 127.0.0.1:8082
+      EMNETCHAIN_UDP_ADDR: 127.0.0.1:3479
+      EMNETCHAIN_HTTP_ADDR: 127.0.0.1:9182
+      EMNETCHAIN_RAFT_ADDR: 127.0.0.2:7000
     volumes: ["data-2:/data"]
 
   emnetchain-3:
     <<: *instance
-    environment: {<<: *environment, EMNETCHAIN_NODE_ID: "3"}
-    ports: ["127.0.0.1:8085:8081", "127.0.0.1:8084:8080", "127.0.0.1:9183:9180"]
+    environment:
+      <<: *environment
+      EMNETCHAIN_NODE_ID: "3"
+      EMNETCHAIN_CHAIN_ADDR: 127.0.0.1:8085
+      EMNETCHAIN_DIS_ADDR: 127.0.0.1:8084
+      EMNETCHAIN_UDP_ADDR: 127.0.0.1:3480
+      EMNETCHAIN_HTTP_ADDR: 127.0.0.1:9183
+      EMNETCHAIN_RAFT_ADDR: 127.0.0.3:7000
     volumes: ["data-3:/data"]
 
   prometheus:
     image: prom/prometheus:v3.5.0
     restart: unless-stopped
-    ports: ["127.0.0.1:9090:9090"]
+    network_mode: host
+    command:
+      - --config.file=/etc/prometheus/prometheus.yml
+      - --storage.tsdb.path=/prometheus
+      - --web.listen-address=127.0.0.1:9090
     volumes:
-      - ../prometheus/prometheus.yml:/etc/prometheus/prometheus.yml:ro
+      - ../prometheus/local.yml:/etc/prometheus/prometheus.yml:ro
       - ../prometheus/rules.yml:/etc/prometheus/rules.yml:ro
       - prometheus:/prometheus
 
@@ -59,7 +79,9 @@ services:
     environment:
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /var/lib/grafana/dashboards/overview.json
-    ports: ["127.0.0.1:3000:3000"]
+      GF_SERVER_HTTP_ADDR: 127.0.0.1
+    network_mode: host
+    extra_hosts: ["prometheus:127.0.0.1"]
     volumes:
       - ../grafana/datasource.yml:/etc/grafana/provisioning/datasources/emnetchain.yml:ro
       - ../grafana/dashboards.yml:/etc/grafana/provisioning/dashboards/emnetchain.yml:ro

@@ -21,6 +21,7 @@ metadata:
   labels: {app.kubernetes.io/name: emnetchain}
 spec:
   type: LoadBalancer
+  ipFamilyPolicy: PreferDualStack
   externalTrafficPolicy: Local
   selector: {app.kubernetes.io/name: emnetchain}
   ports:

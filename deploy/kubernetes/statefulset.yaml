@@ -1,4 +1,5 @@
 # Three instances. The node id is the number in the pod's name; it begins at 1, for 0 is none.
+# `ordinals` and the pod-index label need Kubernetes 1.28.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -8,7 +9,7 @@ spec:
   replicas: 3
   serviceName: emnetchain-raft
   ordinals: {start: 1}
-  # A cluster is founded by a majority of its first members: one after the other would wait for ever.
+  # Founding needs all first members at once: started in order, the first would never be ready.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app.kubernetes.io/name: emnetchain}
@@ -20,6 +21,8 @@ spec:
         prometheus.io/port: "9180"
     spec:
       automountServiceAccountToken: false
+      # The variables of a Service named emnetchain would look like misspelt settings.
+      enableServiceLinks: false
       # More than the shutdown deadline, within which clients are told and leadership is handed over.
       terminationGracePeriodSeconds: 30
       securityContext:
@@ -43,17 +46,17 @@ spec:
               valueFrom:
                 fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}
             - name: EMNETCHAIN_RAFT_ADDR
-              value: 0.0.0.0:7000
+              value: "[::]:7000"
             - name: EMNETCHAIN_INITIAL_CLUSTER
               value: >-
                 1=emnetchain-1.emnetchain-raft:7000,2=emnetchain-2.emnetchain-raft:7000,3=emnetchain-3.emnetchain-raft:7000
-            # The secret is made of what `EMNetChain cluster certs` writes; see deploy/README.md.
+            # The secret is made of what `EMNetChain cluster certs` writes; see README.md.
             - name: EMNETCHAIN_RAFT_TLS_CA
               value: /tls/ca.pem
             - name: EMNETCHAIN_RAFT_TLS_CERT
-              value: /tls/node-$(EMNETCHAIN_NODE_ID).pem
+              value: /tls/node.pem
             - name: EMNETCHAIN_RAFT_TLS_KEY
-              value: /tls/node-$(EMNETCHAIN_NODE_ID).key
+              value: /tls/node.key
             - name: EMNETCHAIN_LOG_FORMAT
               value: json
           ports:
@@ -85,8 +88,20 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
-            - {name: tls, mountPath: /tls, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+            # File by file, so that a container sees no key but its own.
+            - {name: tls, mountPath: /tls/ca.pem, subPath: ca.pem, readOnly: true}
+            - name: tls
+              mountPath: /tls/node.pem
+              subPathExpr: node-$(EMNETCHAIN_NODE_ID).pem
+              readOnly: true
+            - name: tls
+              mountPath: /tls/node.key
+              subPathExpr: node-$(EMNETCHAIN_NODE_ID).key
+              readOnly: true
       volumes:
+        - name: tmp
+          emptyDir: {}
         - name: tls
           secret: {secretName: emnetchain-raft-tls, defaultMode: 0400}
   volumeClaimTemplates:

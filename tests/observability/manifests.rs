@@ -7,11 +7,8 @@ use emnetchain::config::{Config, InitialCluster, Setting};
 use super::{read, words};
 
 /// Flags that are no keys of the configuration.
-const OTHER_FLAGS: [&str; 8] =
-    ["at", "broken", "config", "from", "help", "json", "limit", "version"];
-
-/// Read by the tests alone.
-const OF_TESTS: &str = "EMNETCHAIN_PRIVILEGED";
+const OTHER_FLAGS: [&str; 9] =
+    ["at", "broken", "config", "from", "help", "json", "limit", "timeout", "version"];
 
 /// Every file of `deploy/` that is text, by its name there.
 fn pages() -> Vec<(String, String)> {
@@ -37,8 +34,7 @@ fn every_variable_is_one_of_the_configuration() {
     for (name, text) in pages() {
         for word in words(&text, "EMNETCHAIN_") {
             let key = word.strip_prefix("EMNETCHAIN_").unwrap().to_lowercase();
-            let is_known = Config::key(&key).is_some() || word == OF_TESTS;
-            assert!(is_known, "{name}: there is no {word}");
+            assert!(Config::key(&key).is_some(), "{name}: there is no {word}");
             count += 1;
         }
     }
@@ -54,6 +50,8 @@ fn every_flag_is_one_of_the_program() {
             // A command of ours may go on over several lines; other programs have their own flags.
             is_command = line.contains("EMNetChain ") || (is_command && line.starts_with(' '));
             let command = line.split(" | ").next().unwrap_or_default();
+            // What precedes ours, as in `kubectl exec POD -- EMNetChain`, is another program's.
+            let command = command.split_once("EMNetChain ").map_or(command, |(_, ours)| ours);
             for flag in command.split("--").skip(1).filter(|_| is_command) {
                 let end = flag.find(|c: char| !c.is_ascii_lowercase() && c != '-');
                 let flag = &flag[..end.unwrap_or(flag.len())];

@@ -11,7 +11,7 @@ use std::{
 use tempfile::TempDir;
 
 use super::support::{
-    Client, Member, Service, chain, eventually, privileged::may_run, reconnect, repaired,
+    Client, Member, Service, chain, eventually, privileged::require, reconnect, repaired,
 };
 
 /// The most that `systemd-analyze security` may say, on its scale from 0 to 10.
@@ -26,10 +26,9 @@ fn output(program: &str, arguments: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "needs systemd-analyze"]
 fn privileged_the_unit_exposes_little() {
-    if !may_run("privileged_the_unit_exposes_little", "packages", &["systemd-analyze"]) {
-        return;
-    }
+    require(&["systemd-analyze"]);
     let unit = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/systemd/emnetchain.service");
     let arguments = ["security", "--offline=true", "--no-pager", unit.to_str().unwrap()];
     let said = output("systemd-analyze", &arguments);
@@ -55,10 +54,9 @@ fn use_it(service: &Service) {
 
 /// What the image of `deploy/docker/Dockerfile` holds: the program and what it loads.
 #[test]
+#[ignore = "needs bwrap"]
 fn privileged_the_program_needs_no_file_but_its_own() {
-    if !may_run("privileged_the_program_needs_no_file_but_its_own", "packages", &["bwrap", "ldd"]) {
-        return;
-    }
+    require(&["bwrap", "ldd"]);
     let (program, data) = (env!("CARGO_BIN_EXE_EMNetChain"), TempDir::new().unwrap());
     let loaded = output("ldd", &[program]);
     let loaded = loaded.split_whitespace().filter(|word| word.starts_with('/'));
@@ -83,11 +81,9 @@ fn privileged_the_program_needs_no_file_but_its_own() {
 }
 
 #[test]
+#[ignore = "needs systemd-analyze, strace"]
 fn privileged_the_unit_allows_every_system_call_it_makes() {
-    let test = "privileged_the_unit_allows_every_system_call_it_makes";
-    if !may_run(test, "packages", &["systemd-analyze", "strace"]) {
-        return;
-    }
+    require(&["systemd-analyze", "strace"]);
     let dir = TempDir::new().unwrap();
     let trace = dir.path().join("trace");
     let trace_name = trace.to_str().unwrap();
