@@ -1,0 +1,57 @@
+//! Reads the files of `deploy/`.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use serde_json::Value;
+
+use crate::{process::succeed, support::privileged::require};
+
+pub(crate) fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+pub(crate) fn deploy(name: &str) -> PathBuf {
+    repository().join("deploy").join(name)
+}
+
+/// Returns the lines of a file without comments, and with continuation lines joined.
+pub(crate) fn instructions(name: &str) -> Vec<String> {
+    logical_lines(&fs::read_to_string(deploy(name)).unwrap())
+}
+
+fn logical_lines(text: &str) -> Vec<String> {
+    let text = text.replace("\\\n", "");
+    let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    lines.map(str::to_owned).collect()
+}
+
+/// Returns the commands in the `shell` blocks of one section of a page.
+pub(crate) fn commands(page: &str, heading: &str) -> Vec<String> {
+    let page = fs::read_to_string(deploy(page)).unwrap();
+    let section = page.split("\n## ").find(|section| section.lines().next() == Some(heading));
+    let blocks = section.expect(heading).split("```shell\n").skip(1);
+    let commands: Vec<_> =
+        blocks.flat_map(|block| logical_lines(block.split_once("```").unwrap().0)).collect();
+    assert!(!commands.is_empty(), "{heading} has no commands");
+    commands
+}
+
+pub(crate) fn yaml(path: &Path) -> Value {
+    require(&["python3"]);
+    let convert = "import json, sys, yaml; print(json.dumps(yaml.safe_load(open(sys.argv[1]))))";
+    serde_json::from_str(&succeed(Command::new("python3").args(["-c", convert]).arg(path))).unwrap()
+}
+
+#[track_caller]
+pub(crate) fn text(value: &Value) -> &str {
+    value.as_str().expect("a string")
+}
+
+/// Returns the items of a list; none if the key is absent.
+pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}

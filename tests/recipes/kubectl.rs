@@ -1,0 +1,129 @@
+//! Replays the commands of `deploy/kubernetes/README.md`. An unknown one fails the test.
+
+use std::{fs, path::PathBuf};
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::{
+    files::{commands, items, repository, text, yaml},
+    pods::{StatefulSet, copy_all, user},
+    process::{Process, shell},
+    support::eventually,
+};
+
+const SET: &str = "statefulset/emnetchain";
+
+pub(crate) struct Operator {
+    pub(crate) set: StatefulSet,
+    workdir: TempDir,
+    /// The cluster id that a command printed last.
+    cluster: String,
+    /// The manifest of the maintenance pod, while that exists.
+    maintenance: Value,
+}
+
+impl Operator {
+    pub(crate) fn new() -> Self {
+        let (set, workdir) = (StatefulSet::new(), TempDir::new().unwrap());
+        Self { set, workdir, cluster: String::new(), maintenance: Value::Null }
+    }
+
+    /// Runs the commands of a section. Each must succeed.
+    pub(crate) fn follow(&mut self, heading: &str) {
+        for line in commands("kubernetes/README.md", heading) {
+            let line = line
+                .replace(" CLUSTER", &format!(" {}", self.cluster))
+                .replace("=CLUSTER", &format!("={}", self.cluster));
+            let output = self.run(&line);
+            let mut words = output.split(|c: char| !c.is_ascii_hexdigit());
+            if let Some(id) = words.find(|word| word.len() == 32) {
+                id.clone_into(&mut self.cluster);
+            }
+        }
+    }
+
+    pub(crate) fn run(&mut self, line: &str) -> String {
+        let Some(arguments) = line.strip_prefix("kubectl ") else {
+            return shell(self.workdir.path(), line);
+        };
+        let words = shell(self.workdir.path(), &format!("printf '%s\\n' {arguments}"));
+        match words.lines().collect::<Vec<_>>()[..] {
+            ["exec", pod, "--", ref command @ ..] => return self.exec(pod, command),
+            ["create", "secret", "generic", name, ref files @ ..] => {
+                self.create_secret(name, files)
+            }
+            ["delete", "secret", name] => fs::remove_dir_all(self.set.storage(name)).unwrap(),
+            ["apply", "-k", dir] => {
+                let dir = repository().join(dir);
+                let kustomization = yaml(&dir.join("kustomization.yaml"));
+                assert!(items(&kustomization["resources"]).any(|it| it == "statefulset.yaml"));
+                self.set.manifest = yaml(&dir.join("statefulset.yaml"));
+            }
+            ["scale", SET, replicas] => {
+                let replicas = replicas.strip_prefix("--replicas=").unwrap();
+                self.set.manifest["spec"]["replicas"] = replicas.parse().unwrap();
+            }
+            ["set", "env", SET, ref variables @ ..] => self.set_env(variables),
+            ["rollout", "status", SET] => self.set.wait_ready(),
+            ["rollout", "restart", SET] => {
+                for ordinal in self.set.pods.keys().rev().copied().collect::<Vec<_>>() {
+                    self.set.pods.remove(&ordinal).unwrap().process.stop();
+                    self.set.wait_ready();
+                }
+            }
+            ["wait", "--for=delete", ..] => assert!(self.set.pods.is_empty()),
+            ["apply", "-f", file] => self.maintenance = yaml(&repository().join(file)),
+            ["wait", "--for=condition=Ready", pod, _timeout] => {
+                assert_eq!(pod.strip_prefix("pod/"), self.maintenance["metadata"]["name"].as_str());
+            }
+            ["cp", from, to] => {
+                copy_all(&self.locate(from), &self.locate(to));
+                if to.contains(':') {
+                    let owner = user(&self.maintenance["spec"]);
+                    shell(&self.locate(to), &format!("chown -R {owner} ."));
+                }
+            }
+            ["delete", "pod", pod] => assert_eq!(self.maintenance.take()["metadata"]["name"], pod),
+            _ => panic!("not replayed: {line}"),
+        }
+        self.set.reconcile();
+        String::new()
+    }
+
+    fn exec(&mut self, pod: &str, command: &[&str]) -> String {
+        let ordinal = pod.strip_prefix("emnetchain-").unwrap().parse().unwrap();
+        let mut process = Process::spawn(self.set.pods[&ordinal].container.exec().args(command));
+        let status = eventually("the command ends", || {
+            self.set.reconcile();
+            process.exited()
+        });
+        assert!(status.success(), "{command:?}");
+        process.output()
+    }
+
+    fn create_secret(&self, name: &str, files: &[&str]) {
+        let secret = self.set.storage(name);
+        fs::create_dir(&secret).unwrap();
+        for file in files {
+            copy_all(&self.locate(file.strip_prefix("--from-file=").unwrap()), &secret);
+        }
+    }
+
+    fn set_env(&mut self, variables: &[&str]) {
+        let env = &mut self.set.manifest["spec"]["template"]["spec"]["containers"][0]["env"];
+        for (name, value) in variables.iter().map(|it| it.split_once('=').unwrap()) {
+            env.as_array_mut().unwrap().push(json!({"name": name, "value": value}));
+        }
+    }
+
+    /// Resolves a local path, or `POD:PATH` in the maintenance pod.
+    fn locate(&self, path: &str) -> PathBuf {
+        let Some((pod, path)) = path.split_once(':') else { return self.workdir.path().join(path) };
+        assert_eq!(self.maintenance["metadata"]["name"], pod);
+        let spec = &self.maintenance["spec"];
+        let claim = text(&spec["volumes"][0]["persistentVolumeClaim"]["claimName"]);
+        let mount = text(&spec["containers"][0]["volumeMounts"][0]["mountPath"]);
+        self.set.storage(&format!("{claim}{}", path.strip_prefix(mount).unwrap()))
+    }
+}
