@@ -2,8 +2,8 @@
 
 use std::{
     fmt::Display,
-    fs, io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    io,
+    net::{Ipv4Addr, SocketAddr},
     path::PathBuf,
     time::Duration,
 };
@@ -27,6 +27,7 @@ use crate::{
         http::{DEFAULT_ADDR, gate::COMMAND},
     },
     plain::plain,
+    secrets::read_text,
 };
 
 /// Longest wait for an answer: longer than the service lets a change of the cluster take.
@@ -88,11 +89,7 @@ fn host(given: &str, reached: Option<SocketAddr>) -> String {
 async fn connect(address: &str) -> io::Result<TcpStream> {
     match address.parse::<SocketAddr>() {
         Ok(wildcard) if wildcard.ip().is_unspecified() => {
-            let ipv4 = TcpStream::connect((Ipv4Addr::LOCALHOST, wildcard.port())).await;
-            if ipv4.is_ok() || wildcard.is_ipv4() {
-                return ipv4;
-            }
-            TcpStream::connect((Ipv6Addr::LOCALHOST, wildcard.port())).await.or(ipv4)
+            TcpStream::connect((Ipv4Addr::LOCALHOST, wildcard.port())).await
         }
         Ok(_) | Err(_) => TcpStream::connect(address).await,
     }
@@ -110,7 +107,7 @@ impl Remote {
         };
         let token_file: Option<PathBuf> = sources.read_key("admin_token_file")?;
         let read = |path: &PathBuf| {
-            let text = fs::read_to_string(path);
+            let text = read_text(path);
             let file = path.display();
             text.map_err(|error| Failure::usage(format!("--admin-token-file {file}: {error}")))
         };

@@ -201,8 +201,10 @@ fn node() -> Command {
             .value_parser(value_parser!(OsString))
             .help(help)
     };
-    let secret =
-        "Keeps the node's place over its own restarts; the file is made if it is not there";
+    let secret = "Keeps the node's place over its own restarts; the file is made if it is not \
+                  there; Ctrl-C then detaches instead of leaving";
+    let stdin = "Sends each line of standard input to all nodes. At its end, flushes and leaves; \
+                 exits with 69 if a line found no neighbour within 15 s";
     let token = "File with the token of the chain, readable by its owner only; emnets:// keeps it \
                  secret on its way";
     let ca = "File with the certificate of the service's own authority (PEM) [default: the \
@@ -217,7 +219,7 @@ fn node() -> Command {
         .arg(file("secret-file", secret))
         .arg(file("token-file", token))
         .arg(file("ca", ca))
-        .arg(switch("stdin", "Sends each line of standard input to all nodes; its end leaves"))
+        .arg(switch("stdin", stdin))
         .arg(
             switch("pass", "Sends a token to both ends of the chain and back, every second")
                 .conflicts_with("stdin"),

@@ -146,6 +146,7 @@ struct Instance {
 }
 
 impl Instance {
+    #[allow(clippy::too_many_lines, reason = "wiring in start order, without branches")]
     async fn start(config: &Config, live: Live) -> Result<Self, Exit> {
         let metrics = Metrics::new();
         events::tell_build(&metrics);

@@ -7,7 +7,7 @@
 //! The key of the CA is needed only to make more certificates. It should not stay on any instance.
 
 use std::{
-    fs::{self, OpenOptions},
+    fs::OpenOptions,
     io::{self, Write as _},
     path::{Path, PathBuf},
     sync::Arc,
@@ -26,7 +26,7 @@ use tokio_rustls::rustls::{
 };
 
 use super::NodeName;
-use crate::{ids::InstanceId, platform, storage::ClusterId};
+use crate::{certificates::pem, ids::InstanceId, platform, storage::ClusterId};
 
 /// A moment within the validity of every certificate that is made here (in the year 2025).
 const A_VALID_MOMENT: Duration = Duration::from_secs(1_750_000_000);
@@ -69,7 +69,11 @@ pub fn make_certs(
     let (ca_pem, ca_key) = (named("ca.pem".to_owned()), named("ca.key".to_owned()));
     let mut files = Vec::new();
     let authority = if ca_pem.exists() && ca_key.exists() {
-        let key = KeyPair::from_pem(&read(&ca_key)?)?;
+        let text = read(&ca_key)?;
+        // Unlike rcgen, this names a passphrase or an unsupported curve.
+        pem::parse_key(&text)
+            .map_err(|why| CertsError::Io { path: ca_key, source: io::Error::other(why) })?;
+        let key = KeyPair::from_pem(&text)?;
         Issuer::new(ca_params(cluster), key)
     } else {
         let key = KeyPair::generate()?;
@@ -138,7 +142,7 @@ fn is_signed_by(certificate: &CertificateDer<'_>, ca_pem: &str) -> bool {
 }
 
 fn read(path: &Path) -> Result<String, CertsError> {
-    fs::read_to_string(path).map_err(|source| CertsError::Io { path: path.to_path_buf(), source })
+    pem::read_text(path).map_err(|source| CertsError::Io { path: path.to_path_buf(), source })
 }
 
 /// Writes new files, if none of them is there. Only keys are private: the service's user must be
@@ -197,6 +201,8 @@ pub(super) mod forge {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
