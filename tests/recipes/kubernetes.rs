@@ -11,11 +11,14 @@ use crate::{
     support::{eventually, net::Access},
 };
 
-/// Installs the service, and registers one client.
+/// Installs the service, and links two clients.
 fn install() -> Operator {
     let mut operator = Operator::new();
     operator.follow("Install");
-    Process::node(operator.set.net.add(9, Access::Home).command(PROGRAM), "host2.test", "node");
+    let [first, _second] = [(8, "first"), (9, "second")].map(|(site, name)| {
+        Process::node(operator.set.net.add(site, Access::Home).command(PROGRAM), "host2.test", name)
+    });
+    first.wait_for_link("second");
     operator
 }
 
@@ -24,7 +27,7 @@ fn lose_volume(operator: &mut Operator, ordinal: u8) {
     fs::remove_dir_all(operator.set.storage(&format!("data-emnetchain-{ordinal}"))).unwrap();
 }
 
-/// Expects the pods, in order, to be the voters with these raft ids, and to have the client.
+/// Expects the pods, in order, to be the voters with these raft ids, and to have the clients.
 fn expect_ids(operator: &mut Operator, ids: &[u64]) {
     operator.set.wait_ready();
     for (ordinal, id) in (1..).zip(ids) {
@@ -34,7 +37,7 @@ fn expect_ids(operator: &mut Operator, ids: &[u64]) {
             (voters(&status) == ids.iter().copied().collect()).then_some(status)
         });
         assert_eq!(status["node"], *id);
-        assert_eq!(status["chains"]["clients"], 1);
+        assert_eq!(status["chains"]["clients"], 2);
     }
 }
 
