@@ -164,7 +164,7 @@ async fn attend(
     let mut input = pin!(send_lines(lines, chain.sender(), &screen.name, &unsent));
     let mut stop = pin!(signals::stopped());
     let mut second = tokio::time::interval(ROUND_EVERY);
-    let (mut flushed, mut is_stopped) = (None, false);
+    let (mut flushed, mut is_stopped, mut was_linked) = (None, false, false);
     loop {
         tokio::select! {
             () = &mut stop, if !is_stopped => {
@@ -173,6 +173,7 @@ async fn attend(
             }
             event = chain.next() => {
                 let Some(event) = event else { break };
+                was_linked |= matches!(event, Event::Up { .. });
                 match RoundToken::of(&event) {
                     Some((part, token)) => {
                         welcome(token, part, chain, screen, rounds.as_mut()).await?;
@@ -199,6 +200,8 @@ async fn attend(
     if let Err(error) = flushed {
         let deadline = if is_stopped { STOP_LINGER } else { LINK_DELIVERY_TIMEOUT };
         complain(&describe_loss(error, deadline, &chain.status()));
+    } else if reads_input && !was_linked {
+        complain("no other node was linked, so no line was received");
     }
     let has_failed = reads_input && (flushed.is_err() || unsent.get() > 0);
     Ok(if has_failed { Exit::Unavailable } else { Exit::Clean })
