@@ -14,10 +14,7 @@ use emnetchain::clock;
 use super::{
     ledger::{Book, Ledger},
     own::{Own, Place},
-    support::{
-        eventually,
-        python::{has_python, python},
-    },
+    support::{eventually, python::python},
 };
 
 /// Nodes that join at one time, and Python nodes in one process. The victims have processes of
@@ -80,9 +77,6 @@ impl Crowd {
         crowd.wait_until_whole();
         let last = count - 1;
         let mut pythons: Vec<usize> = (1..last).filter(|number| number % 2 == 1).collect();
-        if !has_python() {
-            pythons.clear();
-        }
         let others: Vec<usize> = (1..last).filter(|it| !pythons.contains(it)).collect();
         for numbers in others.chunks(TOGETHER) {
             for number in numbers {

@@ -2,11 +2,11 @@
 //! restarted and gone, and then while nodes are killed: no link between two living nodes may break,
 //! no application may see an error, and each message arrives once and in order.
 //!
-//! `EMNETCHAIN_NODES=200 cargo test --test nodes -- --nocapture` is the long run, with this
-//! number of nodes; it takes a quarter of an hour and prints its figures. Give it the machine: a
-//! node that gets no processor for a second counts as dead. `EMNETCHAIN_TEST_SEED` repeats the
-//! choices of a run, and not the timing. `EMNETCHAIN_NODES_NAME` has the nodes look for the service
-//! under this name, which must stand for 127.0.0.1, .2 and .3, as in `/etc/hosts`.
+//! `EMNETCHAIN_NODES=200 cargo test --test nodes -- --ignored --nocapture` is the long run,
+//! with this number of nodes; it takes a quarter of an hour and prints its figures. Give it the
+//! machine: a node that gets no processor for a second counts as dead. `EMNETCHAIN_TEST_SEED`
+//! repeats the choices of a run, and not the timing. `EMNETCHAIN_NODES_NAME` has the nodes look for
+//! the service under this name, which must stand for 127.0.0.1, .2 and .3, as in `/etc/hosts`.
 
 #![allow(
     clippy::unwrap_used,
@@ -141,7 +141,9 @@ fn percentiles(mut times: Vec<Duration>) -> String {
 }
 
 #[test]
+#[ignore = "needs python3"]
 fn links_outlive_the_service_and_close_over_dead_nodes() {
+    support::privileged::require(&["python3"]);
     let plan = Plan::of_this_run();
     let mut chance = Chance::new();
     let mut site = Site::start();

@@ -2,8 +2,10 @@
 //! twice and overtake each other. Time is counted, not waited for. All of it holds with the
 //! original and with a service that speaks protocol 2; the nodes find out which one it is.
 
+mod delivery;
 mod fuzz;
 mod instance;
+mod joining;
 mod original;
 mod scripts;
 

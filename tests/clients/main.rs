@@ -4,7 +4,12 @@
 #![expect(clippy::unwrap_used, reason = "a helper that cannot go on fails its test")]
 #![expect(clippy::print_stderr, reason = "a test that fails shows what its nodes read")]
 
+#[path = "../support/mod.rs"]
 mod support;
+
+mod delivery;
+#[cfg(target_os = "linux")]
+mod network;
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},
@@ -14,24 +19,27 @@ use std::{
     thread,
 };
 
+use emnetchain::client::{Scheme, ServiceUrl};
 use serde_json::Value;
 use support::{
     Finish as _, Service,
     cluster::Cluster,
     eventually, free_address,
     operator::run,
+    privileged::require,
     proofs::{make_certificate, write_token},
-    python::{PAGES, has_python, python},
+    python::{PAGES, python},
 };
 use tempfile::TempDir;
 
 /// The first program of `proto-docs/clients/README.md`.
 #[allow(clippy::print_stdout, clippy::wildcard_enum_match_arm, reason = "it is a user's program")]
 mod hello {
-    include!("../proto-docs/clients/examples/hello.rs");
+    include!("../../proto-docs/clients/examples/hello.rs");
 
-    pub(super) fn run() {
-        main().unwrap();
+    pub(super) fn run() -> ! {
+        let result = main().inspect_err(|error| eprintln!("{error}"));
+        std::process::exit(result.is_err().into())
     }
 }
 
@@ -41,6 +49,50 @@ import emnetchain, functools, runpy, sys
 _, program, *sys.argv[1:], token, ca = sys.argv
 emnetchain.join = functools.partial(emnetchain.join, token=token, ca=ca or None)
 runpy.run_path(program, run_name='__main__')";
+
+/// The client that plays some of the nodes of a scenario.
+#[derive(Clone, Copy)]
+enum Language {
+    Python,
+    Rust,
+}
+
+impl Language {
+    fn chat(self, url: &str, name: &str) -> Node {
+        match self {
+            Self::Python => Node::python(url, "chat.py", name),
+            Self::Rust => Node::command(url, &["--stdin", "--name", name]),
+        }
+    }
+}
+
+/// Makes two tests of each scenario, so that the result says which clients have run.
+macro_rules! in_both_languages {
+    ($($scenario:ident),* $(,)?) => {$(
+        mod $scenario {
+            #[test]
+            fn rust() {
+                super::$scenario(super::Language::Rust);
+            }
+
+            #[test]
+            #[ignore = "needs python3"]
+            fn python() {
+                super::require(&["python3"]);
+                super::$scenario(super::Language::Python);
+            }
+        }
+    )*};
+}
+
+in_both_languages!(
+    a_chat_goes_on_while_nodes_and_the_service_are_killed,
+    nodes_of_both_protocols_are_one_chain,
+    a_node_goes_to_another_instance_and_is_itself_after_its_own_restart,
+    a_wrong_port_is_told_with_the_right_one,
+    nodes_prove_themselves_and_so_does_the_service,
+    a_service_that_proves_nothing_is_told_with_the_way_out
+);
 
 /// A program with lines to type and to read.
 struct Node {
@@ -70,11 +122,8 @@ impl Node {
         Self::start(command)
     }
 
-    /// A Python program of the pages; without Python, the command with the same name.
+    /// A Python program of the pages.
     fn python(url: &str, program: &str, name: &str) -> Self {
-        if !has_python() {
-            return Self::command(url, &["--stdin", "--name", name]);
-        }
         let mut command = python();
         command.args(["-X", "dev", "-W", "error"]).arg(format!("{PAGES}/examples/{program}"));
         command.arg(url).args(Some(name).filter(|name| !name.is_empty()));
@@ -137,8 +186,7 @@ fn instance(dir: &Path, [chain, dis]: [&str; 2]) -> Service {
         .unwrap_or_else(|(status, log)| panic!("it ended with {status}:\n{log}"))
 }
 
-#[test]
-fn a_chat_goes_on_while_nodes_and_the_service_are_killed() {
+fn a_chat_goes_on_while_nodes_and_the_service_are_killed(language: Language) {
     let dir = TempDir::new().unwrap();
     let [chain, dis] = [free_address(), free_address()].map(|address| address.to_string());
     let mut service = instance(dir.path(), [&chain, &dis]);
@@ -146,11 +194,11 @@ fn a_chat_goes_on_while_nodes_and_the_service_are_killed() {
 
     let mut ada = Node::command(&url, &["--stdin", "--name", "ada"]);
     eventually("ada has joined", || (service.metric("emnetchain_clients") > 0.0).then_some(()));
-    let bob = Node::python(&url, "chat.py", "bob");
+    let bob = language.chat(&url, "bob");
     bob.hears("tail");
     let mut eve = Node::command(&url, &["--stdin", "--name", "eve"]);
     eve.hears("tail");
-    let mut dan = Node::python(&url, "chat.py", "dan");
+    let mut dan = language.chat(&url, "dan");
     dan.hears("tail");
 
     ada.types("all here?");
@@ -174,19 +222,18 @@ fn a_chat_goes_on_while_nodes_and_the_service_are_killed() {
 }
 
 /// A client of `emnet+seed` knows nothing of protocol 2.
-#[test]
-fn nodes_of_both_languages_and_both_protocols_are_one_chain() {
+fn nodes_of_both_protocols_are_one_chain(language: Language) {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let servers = format!("{}?dis={}", service.chain(), service.repair());
     let [url, legacy] = ["emnet", "emnet+seed"].map(|scheme| format!("{scheme}://{servers}"));
     let mut ada = Node::command(&url, &["--stdin", "--name", "ada"]);
     ada.hears("knows this node as n");
-    let bob = Node::python(&legacy, "chat.py", "bob");
+    let bob = language.chat(&legacy, "bob");
     ada.hears("* head linked with 127.0.0.1:");
     let mut eve = Node::command(&legacy, &["--stdin", "--name", "eve"]);
     eve.hears("tail");
-    let mut dan = Node::python(&url, "chat.py", "dan");
+    let mut dan = language.chat(&url, "dan");
     dan.hears("tail");
     let mut fay = Node::command(&url, &["--stdin", "--name", "fay"]);
     fay.hears("* tail linked with dan (127.0.0.1:");
@@ -227,8 +274,7 @@ fn a_node_that_leaves_is_not_waited_for() {
     }
 }
 
-#[test]
-fn a_node_goes_to_another_instance_and_is_itself_after_its_own_restart() {
+fn a_node_goes_to_another_instance_and_is_itself_after_its_own_restart(language: Language) {
     let dir = TempDir::new().unwrap();
     let chains = [(); 3].map(|()| free_address().to_string());
     let mut cluster = Cluster::new(&["--client-servers", &chains.join(",")]);
@@ -250,7 +296,7 @@ fn a_node_goes_to_another_instance_and_is_itself_after_its_own_restart() {
     let mut bob = start_bob(&urls[0]);
     let id = id_of(&bob);
     ada.hears("head linked with bob");
-    let mut dan = Node::python(&urls[0], "chat.py", "dan");
+    let mut dan = language.chat(&urls[0], "dan");
     dan.hears("tail");
 
     // Only a tip whose session is with another instance hears of the newcomer.
@@ -268,18 +314,14 @@ fn a_node_goes_to_another_instance_and_is_itself_after_its_own_restart() {
     all_hear([&ada, &bob, &eve], "dan: welcome back");
 }
 
-#[test]
-fn a_wrong_port_is_told_with_the_right_one() {
+fn a_wrong_port_is_told_with_the_right_one(language: Language) {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     for (port, why) in [
         (free_address(), "see that the service runs there: the URL names the port of -chain-addr"),
         (service.address("HTTP"), "is no chain server: the URL names the port of -chain-addr"),
     ] {
-        Node::command(&port.to_string(), &[]).hears(why);
-        if has_python() {
-            Node::python(&port.to_string(), "chat.py", "bob").hears(why);
-        }
+        language.chat(&port.to_string(), "bob").hears(why);
     }
     let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
     let output = command.args(["node", &service.repair().to_string()]).finish();
@@ -295,8 +337,7 @@ fn secure_service(dir: &Path) -> (Service, [String; 2]) {
     (Service::start(&dir.join("data"), &flags), [certificate, key])
 }
 
-#[test]
-fn nodes_prove_themselves_and_so_does_the_service() {
+fn nodes_prove_themselves_and_so_does_the_service(language: Language) {
     let dir = TempDir::new().unwrap();
     let (service, [certificate, _]) = secure_service(dir.path());
     let token = dir.path().join("token").display().to_string();
@@ -306,13 +347,19 @@ fn nodes_prove_themselves_and_so_does_the_service() {
     assert_eq!(code, 0, "{said}");
     let port = service.chain().port();
     let url = format!("emnets://localhost:{port}/blue");
+    // As an editor on Windows saves it.
+    let pem = std::fs::read_to_string(&certificate).unwrap().replace('\n', "\r\n");
+    let certificate = format!("{certificate}.txt");
+    std::fs::write(&certificate, format!("\u{feff}{pem}")).unwrap();
     let proofs = ["--token-file", &token, "--ca", &certificate];
 
     let mut ada = Node::command(&url, &[&proofs[..], &["--stdin", "--name", "ada"]].concat());
     ada.hears("knows this node");
-    let bob = match has_python() {
-        true => Node::proven(&url, "bob", ["open-sesame", &certificate]),
-        false => Node::command(&url, &[&proofs[..], &["--stdin", "--name", "bob"]].concat()),
+    let bob = match language {
+        Language::Python => Node::proven(&url, "bob", ["open-sesame", &certificate]),
+        Language::Rust => {
+            Node::command(&url, &[&proofs[..], &["--stdin", "--name", "bob"]].concat())
+        }
     };
     ada.hears("head linked with bob");
     ada.types("open");
@@ -324,13 +371,12 @@ fn nodes_prove_themselves_and_so_does_the_service() {
     let output = command.args(["node", &url, "--ca", &certificate]).finish();
     let told = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.code() == Some(69) && told.contains("ask its operator"), "{told}");
-    if has_python() {
+    if matches!(language, Language::Python) {
         Node::proven(&url, "eve", ["open-says-me", &certificate]).hears("BAD_TOKEN");
     }
 }
 
-#[test]
-fn a_service_that_proves_nothing_is_told_with_the_way_out() {
+fn a_service_that_proves_nothing_is_told_with_the_way_out(language: Language) {
     let dir = TempDir::new().unwrap();
     let (service, [certificate, key]) = secure_service(dir.path());
     let bare = Service::start(&dir.path().join("bare"), &[]);
@@ -345,10 +391,10 @@ fn a_service_that_proves_nothing_is_told_with_the_way_out() {
         (at("localhost", &bare), &certificate, "does not answer in TLS"),
         (http, &certificate, "see that the URL names the port of -chain-addr"),
     ] {
-        Node::command(&url, &["--ca", ca]).hears(why);
-        if has_python() {
-            Node::proven(&url, "bob", ["", ca]).hears(why);
-        }
+        match language {
+            Language::Python => Node::proven(&url, "bob", ["", ca]).hears(why),
+            Language::Rust => Node::command(&url, &["--ca", ca]).hears(why),
+        };
     }
     for (url, ca, why) in [
         ("emnets://localhost", &key, "there is no certificate in it"),
@@ -396,14 +442,6 @@ fn a_token_goes_to_both_ends_and_comes_home() {
     drop(first);
 }
 
-/// Runs the Rust program in a process that was started for it, by the name of a chain.
-#[test]
-fn program_of_the_page() {
-    if std::env::args().nth(1).is_some_and(|first| first.starts_with("emnet://")) {
-        hello::run();
-    }
-}
-
 #[test]
 fn the_programs_of_the_page_are_whole() {
     let page = std::fs::read_to_string(format!("{PAGES}/README.md")).unwrap();
@@ -412,22 +450,73 @@ fn the_programs_of_the_page_are_whole() {
         assert!(page.contains(&format!("```{language}\n{text}```\n")), "{program} is another one");
         assert!(text.lines().count() <= 20, "{program} has more than 20 lines");
     }
+}
 
-    let dir = TempDir::new().unwrap();
-    let service = Service::start(dir.path(), &[]);
-    let url = format!("emnet://{}?dis={}", service.chain(), service.repair());
+/// Runs `hello.rs`: this executable again, in which the test below finds a URL as its argument.
+fn hello_rs(url: &str) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
     // For the harness, the URL is the name of a test that it does not have.
-    command.args([&url, "program_of_the_page", "--exact", "--nocapture"]);
-    let rust = Node::start(command);
+    command.args([url, "hello_rs_greets_and_fails_when_refused", "--exact", "--nocapture"]);
+    command
+}
+
+fn greet_hello_rs(service: &Service, start_other: impl FnOnce(&str) -> Node) {
+    let url = format!("emnet://{}", service.chain());
+    let rust = Node::start(hello_rs(&url));
     eventually("it has joined", || (service.metric("emnetchain_clients") > 0.0).then_some(()));
-    if has_python() {
-        let mut python = Node::python(&url, "hello.py", "");
-        python.hears("hello, all");
-        rust.hears("head: linked with");
-        rust.hears("hello, all");
-        python.kill();
-        rust.hears("head: it does not answer");
+    let mut other = start_other(&url);
+    all_hear([&rust, &other], "hello, all");
+    rust.hears("head: linked with");
+    other.kill();
+    rust.hears("head: it does not answer");
+}
+
+#[test]
+fn hello_rs_greets_and_fails_when_refused() {
+    if std::env::args().nth(1).is_some_and(|first| first.starts_with("emnet://")) {
+        hello::run();
+    }
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &[]);
+    greet_hello_rs(&service, |url| Node::start(hello_rs(url)));
+    let refused = hello_rs(&format!("emnet://{}", service.repair())).finish();
+    let stderr = String::from_utf8(refused.stderr).unwrap();
+    assert!(!refused.status.success() && stderr.contains("BAD_MESSAGE"), "{stderr}");
+}
+
+#[test]
+#[ignore = "needs python3"]
+fn hello_py_greets_hello_rs() {
+    require(&["python3"]);
+    let dir = TempDir::new().unwrap();
+    greet_hello_rs(&Service::start(dir.path(), &[]), |url| Node::python(url, "hello.py", ""));
+}
+
+#[test]
+fn urls_are_parsed_as_the_shared_vectors_say() {
+    let vectors = std::fs::read_to_string(format!("{PAGES}/url-vectors.json")).unwrap();
+    let vectors: Value = serde_json::from_str(&vectors).unwrap();
+    let [valid, invalid] = ["valid", "invalid"].map(|key| vectors[key].as_array().unwrap());
+    assert!(!valid.is_empty() && !invalid.is_empty());
+    let parse = |vector: &Value| vector["url"].as_str().unwrap().parse::<ServiceUrl>();
+    for vector in valid {
+        let url = parse(vector).unwrap();
+        let scheme = match url.scheme {
+            Scheme::Legacy => "emnet+seed",
+            Scheme::Plain => "emnet",
+            Scheme::Secure => "emnets",
+        };
+        assert!(vector["scheme"] == scheme && vector["name"] == url.name, "{vector}");
+        for (key, address) in [("chain", url.chain), ("dis", url.dis), ("udp", url.udp)] {
+            assert_eq!(vector[key], address.to_string().to_lowercase(), "{vector}");
+        }
+    }
+    for vector in invalid {
+        let error = parse(vector).unwrap_err();
+        let text = error.to_string();
+        let (fault, _example) = text.split_once("; write it").unwrap();
+        assert!(fault.contains(vector["error"].as_str().unwrap()), "{vector}: {error}");
+        assert!(!format!("{error} {error:?}").contains("s3cret"), "{error}");
     }
 }
 

@@ -1,0 +1,191 @@
+//! Joining when instances or reflectors fail: one node behind a NAT, against scripted replies.
+
+use super::*;
+use crate::{client::core::talk::CallStage, ids::Endpoint, wire::reflector::answer};
+
+const HELLO: &str = r#"{"msg":"HELLO","v":2,"ping":3600}"#;
+const WELCOME: &str = r#"{"msg":"WELCOME","node":"n1"}"#;
+const BAD_ADDRESS: &str = r#"{"msg":"ERROR","code":"BAD_ADDRESS","retry":false,"text":"no"}"#;
+const STALE_SEQ: &str =
+    r#"{"msg":"ERROR","code":"TAKEN_OVER","retry":false,"text":"the last seq was 5000; go on"}"#;
+
+struct Newcomer {
+    core: Core,
+    /// The only reflector that answers.
+    reflector: SocketAddr,
+    /// Each connection, with its CONNECT and the addresses that it avoids.
+    calls: Vec<(CallId, String, Vec<SocketAddr>)>,
+    troubles: Vec<String>,
+}
+
+fn instance(number: u8, port: u16) -> SocketAddr {
+    ([192, 0, 2, number], port).into()
+}
+
+impl Newcomer {
+    fn start(reflector: SocketAddr) -> Self {
+        let own = (Card { fields: String::new(), key: NodeKey::new([1; 32]) }, 0);
+        let url = "a.test".parse().unwrap();
+        let core = Core::new([1, 2], url, own, clock::now(), Box::new(|| 1 << 31));
+        let mut node = Self { core, reflector, calls: Vec::new(), troubles: Vec::new() };
+        node.input(Input::Time);
+        node.wait(1000);
+        node
+    }
+
+    fn new() -> Self {
+        Self::start(instance(3, 3478))
+    }
+
+    fn input(&mut self, input: Input<'_>) {
+        for action in self.core.handle(input, self.core.now) {
+            match action {
+                Action::Call { call, words, tried, .. } => self.calls.push((call, words, tried)),
+                Action::Look { reflectors, .. } => {
+                    let advertised = reflectors.iter().map(|at| (at.ip().unwrap(), at.port).into());
+                    let reflectors = (1..=3).map(|n| instance(n, 3478)).chain(advertised).collect();
+                    let local = [10, 0, 0, 2].into();
+                    self.input(Input::Surroundings(Ok(Surroundings { local, reflectors })));
+                }
+                Action::Send { part, to, bytes } if to == self.reflector => {
+                    let source = Endpoint { ip: [203, 0, 113, 5].into(), port: 7 + part as u16 };
+                    let reply = answer(&bytes, source).unwrap();
+                    self.input(Input::Datagram { part, from: to, bytes: reply.as_bytes() });
+                }
+                Action::Tell(Event::Status(Status { trouble: Some(trouble), .. })) => {
+                    self.troubles.push(trouble.to_string());
+                }
+                Action::HangUp(_) | Action::Say { .. } | Action::Send { .. } | Action::Tell(_) => {}
+            }
+        }
+    }
+
+    /// Lets milliseconds pass, and returns the number of connections so far.
+    fn wait(&mut self, millis: u64) -> usize {
+        let end = self.core.now + Duration::from_millis(millis);
+        while self.core.wake_at() <= end {
+            self.core.now = self.core.wake_at();
+            self.input(Input::Time);
+        }
+        self.core.now = end;
+        self.calls.len()
+    }
+
+    fn accept(&mut self, number: u8, alternatives: Alternatives, replies: &[&str]) {
+        let call = self.calls.last().unwrap().0;
+        self.input(Input::Reached { call, at: instance(number, 8081), alternatives });
+        replies.iter().for_each(|reply| self.reply(reply));
+    }
+
+    fn reply(&mut self, text: &str) {
+        self.input(said((0, self.calls.last().unwrap().0), text.as_bytes()).1);
+    }
+}
+
+#[test]
+fn frozen_partitioned_and_unready_instances_are_skipped() {
+    let mut node = Newcomer::new();
+    assert!(node.calls[0].1.contains("203.0.113.5"), "the last reflector has answered");
+    node.accept(1, Alternatives::Untried, &[]);
+    assert_eq!(node.wait(400), 2);
+    node.accept(2, Alternatives::Untried, &[HELLO]);
+    assert_eq!(node.wait(1000), 3);
+    let not_ready = r#"{"msg":"ERROR","code":"NOT_READY","retry":true,"after":1}"#;
+    node.accept(3, Alternatives::Untried, &[HELLO, not_ready]);
+    assert_eq!(node.calls[3].2, [1, 2, 3].map(|number| instance(number, 8081)));
+    assert_eq!(node.troubles.len(), 3, "{:?}", node.troubles);
+    node.accept(4, Alternatives::Tried, &[HELLO, not_ready]);
+    assert_eq!((node.wait(999), node.wait(1001)), (4, 5), "backoff after the last one");
+
+    node.accept(1, Alternatives::Tried, &[HELLO, WELCOME]);
+    node.input(said((0, node.calls[1].0), STALE_SEQ.as_bytes()).1);
+    assert!(node.core.is_staying() && node.core.status().trouble.is_none());
+}
+
+#[test]
+fn timeouts_grow_until_a_slow_path_succeeds() {
+    let mut node = Newcomer::new();
+    let succeeded = (0..8).any(|attempt| {
+        let calls = node.wait(10_000);
+        node.accept(attempt % 3, Alternatives::Tried, &[]);
+        [(1500, HELLO), (3000, WELCOME)].into_iter().all(|(delay, reply)| {
+            let is_open = node.wait(delay) == calls && node.core.inquiry.call().is_some();
+            is_open.then(|| node.reply(reply)).is_some()
+        })
+    });
+    assert!(succeeded && node.core.status().id.is_some());
+}
+
+#[test]
+fn silence_everywhere_is_rechecked_until_a_protocol_is_proven() {
+    let legacy = r#"{"msg":"CONNECT","part":"tail","ip":"198.51.100.1:5"}"#;
+    for proof in [&[HELLO, WELCOME][..], &[legacy]] {
+        let mut node = Newcomer::new();
+        node.accept(1, Alternatives::Untried, &[]);
+        assert_eq!(node.wait(400), 2);
+        node.accept(2, Alternatives::Tried, &[]);
+        assert_eq!((node.wait(3000), node.wait(1000)), (2, 3));
+        node.accept(1, Alternatives::Tried, proof);
+        assert_eq!(node.wait(3500), 3);
+        assert!(matches!(node.core.talk.stage, CallStage::Welcome | CallStage::Silent));
+    }
+}
+
+#[test]
+fn the_stun_port_in_hello_is_tried_at_the_connected_address() {
+    let mut node = Newcomer::start(instance(1, 5000));
+    assert!(node.calls[0].1.contains("10.0.0.2"));
+    let hello = r#"{"msg":"HELLO","servers":["127.0.0.1:8081"],"udp":["172.16.0.1:5000"]}"#;
+    node.accept(1, Alternatives::None, &[hello, BAD_ADDRESS]);
+    assert!(node.calls[1].1.contains("203.0.113.5"), "without backoff");
+    assert_eq!(node.core.talk.reflectors, [HostPort::of(instance(1, 5000))]);
+    assert!(node.core.talk.servers.is_empty());
+}
+
+#[test]
+fn bad_address_is_final_only_for_a_confirmed_address() {
+    let mut node = Newcomer::start(instance(9, 9));
+    for attempt in 1..5 {
+        assert_eq!(node.wait(10_000), attempt);
+        node.accept(1, Alternatives::None, &[HELLO, BAD_ADDRESS]);
+    }
+    assert!(matches!(&node.troubles[..], [only] if only.contains("UDP may be blocked")));
+    let mut node = Newcomer::new();
+    node.accept(1, Alternatives::None, &[HELLO, BAD_ADDRESS]);
+    assert!(!node.core.is_staying());
+}
+
+#[test]
+fn a_stale_seq_is_raised_a_few_times_and_never_after_welcome() {
+    let mut node = Newcomer::new();
+    for _ in 0..4 {
+        assert!(node.core.is_staying());
+        node.accept(1, Alternatives::None, &[HELLO, STALE_SEQ]);
+        node.wait(2000);
+    }
+    assert!(node.calls[1].1.contains(r#""seq":6001"#) && node.core.is_gone());
+    let mut node = Newcomer::new();
+    node.accept(1, Alternatives::None, &[HELLO, WELCOME, STALE_SEQ]);
+    assert!(!node.core.is_staying());
+}
+
+#[test]
+fn an_unreachable_neighbour_is_reported_once_with_its_cause() {
+    for (ip, key, cause) in [
+        ("203.0.113.5:99", String::new(), "hairpinning"),
+        ("127.0.0.1:99", String::new(), "loopback"),
+        ("198.51.100.1:99", "A".repeat(43), "all-zero"),
+    ] {
+        let mut node = Newcomer::new();
+        node.accept(1, Alternatives::None, &[HELLO, WELCOME]);
+        for link in 1..4 {
+            let peer = format!(r#""ip":"{ip}","name":"bob","key":"{key}""#);
+            node.reply(&format!(r#"{{"msg":"CONNECT","part":"head","link":{link},{peer}}}"#));
+            node.wait(4500);
+        }
+        let [text] = &node.troubles[..] else { panic!("{:?}", node.troubles) };
+        assert!(["bob", ip, cause, "UNREACHABLE"].iter().all(|part| text.contains(part)), "{text}");
+        node.reply(r#"{"msg":"NONE","part":"head","link":9,"why":"tip"}"#);
+        assert_eq!(node.core.status().trouble, None);
+    }
+}

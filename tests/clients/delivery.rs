@@ -1,0 +1,116 @@
+//! Piped lines arrive or are reported, and a node ends in the way that was asked for.
+
+use std::{io::Read as _, time::Duration};
+
+use emnetchain::client::{Chain, CloseMode, Event, FlushError, NodeOptions, SendFailed};
+
+use super::{support::PATIENCE, *};
+
+/// Pipes text into a node, and returns its exit code and standard error.
+fn pipe(url: &str, text: &str) -> (Option<i32>, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
+    command.args(["node", url, "--stdin", "--name", "seq"]).stdout(Stdio::null());
+    let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    child.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
+    let status = eventually("it exits", || child.try_wait().unwrap());
+    let mut stderr = String::new();
+    child.stderr.take().unwrap().read_to_string(&mut stderr).unwrap();
+    (status.code(), stderr)
+}
+
+#[test]
+fn piped_lines_pass_a_forwarder_and_wait_for_a_slow_reader() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &[]);
+    let url = service.chain().to_string();
+    let reader = Node::command(&url, &[]);
+    reader.hears("knows this node");
+    let forwarder = Node::command(&url, &[]);
+    forwarder.hears("tail linked");
+
+    let lines: Vec<_> = (1..=3000).map(|number| format!("{number:0200}")).collect();
+    thread::scope(|scope| {
+        // The lock stops the thread that drains the reader's output.
+        let blocked = reader.lines.lock().unwrap();
+        service.signal("STOP");
+        let sender = scope.spawn(|| pipe(&url, &lines.join("\n")));
+        thread::sleep(support::SILENCE);
+        service.signal("CONT");
+        forwarder.hears(&lines[600]);
+        thread::sleep(Duration::from_secs(3));
+        drop(blocked);
+        assert_eq!(sender.join().unwrap(), (Some(0), String::new()));
+    });
+    reader.hears(&lines[2999]);
+    let output = reader.lines.lock().unwrap().clone();
+    assert!(output.iter().filter_map(|line| line.strip_prefix("seq: ")).eq(&lines));
+
+    let (code, stderr) = pipe(&url, &format!("short\n{}\n", "x".repeat(5000)));
+    assert!(code == Some(69) && stderr.contains("line 2 was not delivered"), "{stderr}");
+}
+
+#[test]
+#[ignore = "long"]
+fn without_a_service_the_command_fails_and_counts_the_lines() {
+    let (code, stderr) = pipe(&free_address().to_string(), &"hi\n".repeat(1000));
+    assert_eq!(code, Some(69));
+    assert!(stderr.contains("1000 lines were not delivered within 15 s"), "{stderr}");
+}
+
+#[tokio::test]
+async fn closing_counts_the_messages_behind_a_full_queue() {
+    let mut chain = Chain::join(&free_address().to_string()).await.unwrap();
+    for _ in 0..140 {
+        chain.broadcast("hi").await.unwrap();
+    }
+    chain.close(CloseMode::Leave, Duration::ZERO);
+    let flushed = chain.flush().await;
+    assert!(matches!(flushed, Err(FlushError::Undelivered { tail: 140, .. })), "{flushed:?}");
+    assert_eq!(chain.broadcast("late").await, Err(SendFailed::Ended));
+}
+
+#[tokio::test]
+async fn detach_keeps_the_identity_and_leave_forgets_it() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(&dir.path().join("data"), &[]);
+    let options = NodeOptions { secret_file: Some(dir.path().join("s")), ..Default::default() };
+    let join = async || {
+        let mut chain = Chain::join_with(&service.chain().to_string(), &options).await.unwrap();
+        while chain.status().id.is_none() {
+            let event = tokio::time::timeout(PATIENCE, chain.next()).await.unwrap();
+            assert!(matches!(event, Some(Event::Status(_))), "{event:?}");
+        }
+        (chain.status().id, chain)
+    };
+    let (first, chain) = join().await;
+    chain.detach().await;
+    let (second, chain) = join().await;
+    chain.leave().await;
+    assert_eq!(first, second);
+    assert_ne!(first, join().await.0);
+}
+
+#[test]
+fn a_secret_file_keeps_the_identity_over_a_signal_and_a_clock_that_went_back() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(&dir.path().join("data"), &[]);
+    let (file, secret) = (dir.path().join("secret").display().to_string(), "s".repeat(22));
+    std::fs::write(&file, &secret).unwrap();
+    let from_the_future = serde_json::json!({
+        "msg": "CONNECT", "v": 2, "head": "127.0.0.1:1", "tail": "127.0.0.1:2",
+        "secret": secret, "seq": 1_u64 << 50,
+    });
+    let mut earlier = support::Client::say(service.chain(), format!("{from_the_future}\n"));
+    assert!(earlier.object().contains("HELLO"));
+    let welcome: Value = serde_json::from_str(&earlier.object()).unwrap();
+    let start = || {
+        let node = Node::command(&service.chain().to_string(), &["--secret-file", &file]);
+        assert!(node.hears("knows this node").ends_with(welcome["node"].as_str().unwrap()));
+        node
+    };
+    start().leave();
+    let (mut older, mut newer) = (start(), start());
+    let ended = eventually("the older one ends", || older.child.try_wait().unwrap());
+    assert_eq!(ended.code(), Some(69));
+    newer.leave();
+}

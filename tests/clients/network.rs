@@ -1,0 +1,93 @@
+//! The Rust client between hosts: address families, DNS outages, NATs and hanging instances.
+
+use std::net::TcpListener;
+
+use super::{
+    support::net::{Access, Net, SERVICE_NAME},
+    *,
+};
+
+/// Starts a network whose name leads to one instance at site 1. Its STUN port is only in HELLO.
+fn hosted(dir: &Path) -> (Net, Service) {
+    let mut net = Net::new();
+    let wrapper = net.add(1, Access::Server).wrapper();
+    net.name(&[1]);
+    let wrapper = wrapper.each_ref().map(String::as_str);
+    let flags = ["--udp-addr", "[::]:5000", "--client-reflectors", "172.16.0.1:5000"];
+    let addresses = ["[::]:8081", "[::]:8080", "127.0.0.1:0"];
+    let service = net.host(1).within(|| {
+        Service::try_start_at(addresses, &wrapper, dir, flags.map(str::to_owned).to_vec())
+    });
+    (net, service.unwrap())
+}
+
+fn node(net: &Net, site: u8, url: &str) -> Node {
+    let mut command = net.host(site).command(env!("CARGO_BIN_EXE_EMNetChain"));
+    command.args(["node", url]);
+    Node::start(command)
+}
+
+fn block(net: &Net, site: u8, packets: &str) {
+    net.host(site).nft(&format!(
+        "add table inet fault
+         add chain inet fault out {{ type filter hook output priority 0; }}
+         add rule inet fault out {packets} drop"
+    ));
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn the_address_family_is_the_one_that_works() {
+    let dir = TempDir::new().unwrap();
+    let (mut net, _service) = hosted(dir.path());
+    net.add(2, Access::Ipv6Only);
+    net.add(3, Access::DualStack);
+    net.add(4, Access::DualStack);
+    block(&net, 3, &format!("ip daddr {}", net.ip(1)));
+    let only_v6 = node(&net, 2, SERVICE_NAME);
+    only_v6.hears("knows this node");
+    let broken_v4 = node(&net, 3, SERVICE_NAME);
+    broken_v4.hears("tail linked");
+    let prefers_v4 = node(&net, 4, SERVICE_NAME);
+    all_hear([&broken_v4, &prefers_v4], "other address family");
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn a_node_outlasts_failing_dns_blocked_udp_and_hanging_instances() {
+    let dir = TempDir::new().unwrap();
+    let (mut net, _service) = hosted(dir.path());
+    let _frozen = net.add(2, Access::Server).within(|| TcpListener::bind("[::]:8081")).unwrap();
+    net.add(3, Access::Server);
+    net.lose(100, 3);
+    net.name(&[1, 2, 3]);
+    net.add(4, Access::Home);
+    net.add(5, Access::Home);
+    block(&net, 4, "udp dport 53");
+    block(&net, 5, "udp dport != 53");
+    let [no_dns, no_udp] = [4, 5].map(|site| node(&net, site, SERVICE_NAME));
+    no_dns.hears("no service now");
+    no_udp.hears("UDP may be blocked");
+    net.heal(4);
+    net.heal(5);
+    all_hear([&no_dns, &no_udp], "linked with");
+
+    let typo =
+        net.host(4).command(env!("CARGO_BIN_EXE_EMNetChain")).args(["node", "typo.test"]).finish();
+    assert_eq!(typo.status.code(), Some(69));
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn a_loopback_node_links_within_its_host_and_is_reported_elsewhere() {
+    let dir = TempDir::new().unwrap();
+    let (mut net, _service) = hosted(dir.path());
+    net.add(2, Access::Home);
+    net.host(1).shell("ip addr add 192.168.9.1 dev wan");
+    let by_lan = node(&net, 1, "192.168.9.1");
+    by_lan.hears("knows this node");
+    let by_loopback = node(&net, 1, "127.0.0.1");
+    all_hear([&by_lan, &by_loopback], "linked with");
+    let remote = node(&net, 2, SERVICE_NAME);
+    all_hear([&by_loopback, &remote], "joined by a loopback address");
+}
