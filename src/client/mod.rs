@@ -396,7 +396,7 @@ impl Chain {
 
     /// Flushes for at most 15 seconds, and disconnects without leaving: a program that joins with
     /// the same [`NodeOptions::secret_file`] is this node again. The neighbours close the gap after
-    /// about two seconds.
+    /// about two seconds. A node that never had a neighbour has no place to keep, and is forgotten.
     pub async fn detach(self) {
         self.end(CloseMode::Detach).await;
     }

@@ -190,7 +190,7 @@ impl HostPort {
         // The colons of an IPv6 address are within brackets.
         let end_of_host = text.find(']').map_or(0, |bracket| bracket + 1);
         if end_of_host == 0 && text.matches(':').count() > 1 {
-            return Err(UrlFault::Brackets);
+            return Err(if text.contains('[') { UrlFault::Host } else { UrlFault::Brackets });
         }
         let (host, port) = match text[end_of_host..].find(':') {
             Some(colon) => text.split_at(end_of_host + colon),

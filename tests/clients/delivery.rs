@@ -6,6 +6,13 @@ use emnetchain::client::{Chain, CloseMode, Event, FlushError, NodeOptions, SendF
 
 use super::{support::PATIENCE, *};
 
+/// Starts a neighbour: the service keeps no place for a node that never had one.
+fn first_node(service: &Service) -> Node {
+    let node = Node::command(&service.chain().to_string(), &[]);
+    node.hears("knows this node");
+    node
+}
+
 /// Pipes text into a node, and returns its exit code and standard error.
 fn pipe(url: &str, text: &str) -> (Option<i32>, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
@@ -73,6 +80,7 @@ async fn closing_counts_the_messages_behind_a_full_queue() {
 async fn detach_keeps_the_identity_and_leave_forgets_it() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(&dir.path().join("data"), &[]);
+    let _neighbour = first_node(&service);
     let options = NodeOptions { secret_file: Some(dir.path().join("s")), ..Default::default() };
     let join = async || {
         let mut chain = Chain::join_with(&service.chain().to_string(), &options).await.unwrap();
@@ -94,6 +102,7 @@ async fn detach_keeps_the_identity_and_leave_forgets_it() {
 fn a_secret_file_keeps_the_identity_over_a_signal_and_a_clock_that_went_back() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(&dir.path().join("data"), &[]);
+    let _neighbour = first_node(&service);
     let (file, secret) = (dir.path().join("secret").display().to_string(), "s".repeat(22));
     std::fs::write(&file, &secret).unwrap();
     let from_the_future = serde_json::json!({

@@ -5,9 +5,12 @@ use std::{
     sync::Arc,
 };
 
-use super::{Action, Core};
+use super::{Action, Core, HalfState};
 use crate::{
-    client::event::{Event, PeerInfo, Trouble},
+    client::{
+        event::{Event, PeerInfo, Trouble},
+        words::Beyond,
+    },
     ids::{Endpoint, Part},
     wire::{AddressPolicy, Forbidden, allow},
 };
@@ -21,6 +24,20 @@ impl Core {
             let trouble = Arc::new(trouble);
             self.half(part).unreachable = Some(Arc::clone(&trouble));
             self.report(trouble);
+        }
+    }
+
+    /// Handles NONE for a side that is not up. A neighbour that may not send to our address rejects
+    /// the link before our own timeout, so this is the only chance to report it.
+    pub(super) fn withdraw_introduction(&mut self, part: Part, beyond: Beyond) {
+        let half = self.half(part);
+        let state = std::mem::replace(&mut half.state, HalfState::Joining);
+        let (HalfState::Linked(partner), Some(own)) = (state, half.mirror.address()) else {
+            return;
+        };
+        let (own, peer) = (own.ip(), partner.peer.socket.ip());
+        if beyond == Beyond::Nodes || (is_private(own) && !is_private(peer)) {
+            self.report_unreachable(part, &partner.peer, likely_cause(own, peer));
         }
     }
 

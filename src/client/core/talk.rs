@@ -219,7 +219,7 @@ impl Core {
             }
             // A link that works is not torn: the next partner takes its place.
             None if half.is_up() => half.partner().into_iter().for_each(|it| it.hurry(now)),
-            None => half.state = HalfState::Joining,
+            None => self.withdraw_introduction(part, beyond),
         }
         self.set_beyond(part, beyond);
     }

@@ -48,7 +48,7 @@ impl Newcomer {
                     self.input(Input::Surroundings(Ok(Surroundings { local, reflectors })));
                 }
                 Action::Send { part, to, bytes } if to == self.reflector => {
-                    let source = Endpoint { ip: [203, 0, 113, 5].into(), port: 7 + part as u16 };
+                    let source = Endpoint { ip: [203, 0, 113, 5].into(), port: 4000 + part as u16 };
                     let reply = answer(&bytes, source).unwrap();
                     self.input(Input::Datagram { part, from: to, bytes: reply.as_bytes() });
                 }
