@@ -15,3 +15,24 @@
 mod support;
 
 mod calibration;
+mod hosted;
+mod joining;
+mod manual;
+mod readme;
+mod regions;
+mod terminal;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_EMNetChain");
+
+/// Returns whether the long form was asked for. It expects an idle machine, and checks times too.
+fn is_soak() -> bool {
+    std::env::var_os("EMNETCHAIN_SOAK").is_some_and(|value| value == "1")
+}
+
+/// Runs one scenario at a time: a starved delay line would change what they test.
+fn exclusive() -> MutexGuard<'static, ()> {
+    static LOCK: Mutex<()> = Mutex::new(());
+    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
+}

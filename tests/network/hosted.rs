@@ -1,0 +1,180 @@
+//! Three instances, set up by the commands of "Host a service" and nothing else.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+    sync::MutexGuard,
+    time::Duration,
+};
+
+use tempfile::TempDir;
+
+use crate::{
+    PROGRAM, exclusive,
+    manual::{ROOT, blocks, page},
+    support::{
+        Service, eventually,
+        net::{Access, Net, SERVICE_NAME},
+        operator::is_ready,
+        privileged::require,
+    },
+    terminal::{Language, Terminal},
+};
+
+/// The sites and node ids of the instances.
+pub(crate) const INSTANCES: [u8; 3] = [1, 2, 3];
+
+/// The one-way delay of a client's line.
+const CLIENT_DELAY: Duration = Duration::from_millis(10);
+
+/// Stand-ins for the commands that need another machine or an init system. The harness does what
+/// `systemctl` is asked to.
+const STAND_INS: &str = r#"
+cargo() { [ "$*" = "build --release" ]; mkdir -p target/release; ln -s "$built" target/release/; }
+scp() { local to=${!#}; to=${to#root@}; cp "${@:1:$#-1}" "../${to%:}/home/"; }
+systemctl() { echo "systemctl $*"; }
+"#;
+
+/// Gives a host its own copy of every directory that the page writes to.
+const PRIVATE_DIRS: &str = "
+mkdir home etc work bin lib
+cat /etc/resolv.conf > etc/resolv.conf
+mount -t overlay -o lowerdir=/etc,upperdir=etc,workdir=work overlay /etc
+mount --bind bin /usr/local/bin
+mount --bind lib /var/lib
+";
+
+/// The service, and the network around it.
+pub(crate) struct Hosted {
+    instances: BTreeMap<u8, Service>,
+    pub(crate) net: Net,
+    /// The page's command for a chat.
+    chat: String,
+    /// The page's commands for TLS.
+    tls: String,
+    dir: TempDir,
+    _exclusive: MutexGuard<'static, ()>,
+}
+
+impl Hosted {
+    /// Follows the page, on hosts with this round trip between any two.
+    pub(crate) fn new(round_trip_ms: u64) -> Self {
+        require(&["curl", "systemd-sysusers"]);
+        let (_exclusive, page) = (exclusive(), page("deploy/HOSTING.md"));
+        let [build, install, check, chat, tls] = blocks(&page, "shell");
+        let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
+        for id in INSTANCES {
+            let files = dir.path().join(format!("host{id}.test"));
+            fs::create_dir(&files).unwrap();
+            net.add(id, Access::Server).shell(&format!("cd {}{PRIVATE_DIRS}", files.display()));
+            net.host(id).nft(&firewall(&page));
+            net.delay(id, Duration::from_millis(round_trip_ms) / 4);
+        }
+        net.name(&INSTANCES);
+        let mut hosted = Self { instances: BTreeMap::new(), net, chat, tls, dir, _exclusive };
+        let checkout = format!("mkdir ../../src; cd ../../src; ln -s '{ROOT}/deploy'");
+        hosted.run(1, &format!("{checkout}; built='{PROGRAM}'\n{build}"));
+        for id in INSTANCES {
+            let install = install.replacen("n=1\n", &format!("n={id}\n"), 1);
+            hosted.run(id, &install).expect("systemctl enable --now");
+            hosted.start(id);
+        }
+        INSTANCES.into_iter().for_each(|id| _ = hosted.run(id, &check).expect("leader"));
+        hosted
+    }
+
+    fn home(&self, id: u8) -> PathBuf {
+        self.dir.path().join(format!("host{id}.test/home"))
+    }
+
+    /// Runs commands as root on an instance's host.
+    fn run(&self, id: u8, commands: &str) -> Terminal {
+        let script = format!("{STAND_INS}{commands}");
+        Terminal::shell(self.net.host(id), &self.home(id), &script).succeed()
+    }
+
+    /// Starts an instance as the installed unit says: its command, user and state directory.
+    pub(crate) fn start(&mut self, id: u8) {
+        let host = self.net.host(id);
+        let unit = host.shell("cat /etc/systemd/system/emnetchain.service").replace("\\\n", " ");
+        let setting = |key| unit.lines().find_map(|line| line.strip_prefix(key)).expect(key);
+        let [user, group, state, line] =
+            ["User=", "Group=", "StateDirectory=", "ExecStart="].map(setting);
+        host.shell(&format!("install -d -m 700 -o {user} -g {group} /var/lib/{state}"));
+        let mut command = host.command("setpriv");
+        command.args(["--reuid", user, "--regid", group, "--clear-groups", "--reset-env"]);
+        command.args(["--pdeathsig", "KILL"]).args(line.split_whitespace());
+        let started = Service::try_start_as(command, Path::new(state), Vec::new());
+        self.instances.insert(id, started.unwrap());
+    }
+
+    pub(crate) fn kill(&mut self, id: u8) {
+        self.instances.remove(&id).expect("it runs").kill();
+    }
+
+    pub(crate) fn signal(&self, id: u8, name: &str) {
+        self.instances[&id].signal(name);
+    }
+
+    /// Follows the page's section on TLS, and returns the certificate that clients must trust.
+    pub(crate) fn enable_tls(&self) -> PathBuf {
+        let made = rcgen::generate_simple_self_signed([SERVICE_NAME.to_owned()]).unwrap();
+        for id in INSTANCES {
+            fs::write(self.home(id).join("fullchain.pem"), made.cert.pem()).unwrap();
+            fs::write(self.home(id).join("privkey.pem"), made.signing_key.serialize_pem()).unwrap();
+            self.run(id, &self.tls).expect("systemctl reload");
+            self.signal(id, "HUP");
+            let has_reloaded = || self.instances[&id].log().contains("client_tls_cert");
+            eventually("it has the certificate", || has_reloaded().then_some(()));
+        }
+        self.home(1).join("fullchain.pem")
+    }
+
+    /// Waits until all running instances are ready.
+    pub(crate) fn wait_ready(&self) {
+        for (id, instance) in &self.instances {
+            self.net.host(*id).within(|| eventually("it is ready", || is_ready(instance)));
+        }
+    }
+
+    /// Returns a metric of an instance, by its name without the prefix.
+    pub(crate) fn metric(&self, id: u8, name: &str) -> f64 {
+        self.net.host(id).within(|| self.instances[&id].metric(&format!("emnetchain_{name}")))
+    }
+
+    /// Adds a site for clients.
+    pub(crate) fn add_client(&mut self, site: u8, access: Access) {
+        self.net.add(site, access);
+        self.net.delay(site, CLIENT_DELAY);
+    }
+
+    /// Starts a chat program at a site.
+    pub(crate) fn chat(&self, site: u8, language: Language, url: &str, name: &str) -> Terminal {
+        Terminal::start(language.chat(self.net.host(site), url, name))
+    }
+
+    /// Starts the page's own chat command at a site, behind the start of a pipeline.
+    pub(crate) fn pipe_into_chat(&self, site: u8, source: &str) -> Terminal {
+        Terminal::shell(self.net.host(site), self.dir.path(), &format!("{source} | {}", self.chat))
+    }
+}
+
+/// Returns rules that admit only the ports in the page's table.
+fn firewall(page: &str) -> String {
+    let rules = page.lines().filter_map(|line| {
+        let (port, protocol) = line.strip_prefix("| ")?.split(' ').next()?.split_once('/')?;
+        Some(format!("{protocol} dport {port} accept\n"))
+    });
+    format!(
+        "table inet firewall {{
+            chain in {{
+                type filter hook input priority 1; policy drop
+                iifname lo accept; ct state established,related accept
+                meta l4proto ipv6-icmp accept
+                {}
+            }}
+        }}",
+        rules.collect::<String>()
+    )
+}

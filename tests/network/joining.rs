@@ -1,0 +1,187 @@
+//! Newcomers behind NATs, while an instance is out.
+
+use std::{thread, time::Duration};
+
+use crate::{
+    hosted::{Hosted, INSTANCES},
+    is_soak,
+    support::{
+        eventually,
+        net::{Access, SERVICE_NAME},
+    },
+    terminal::{Language, Terminal, python},
+};
+
+const HOME: u8 = 10;
+
+/// From the start of a newcomer's process to its WELCOME.
+const JOIN_TIME_MAX: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy, Debug)]
+enum Outage {
+    Killed,
+    Frozen,
+    /// Its host receives nothing.
+    Unplugged,
+    /// Clients reach it, but the other instances do not.
+    Partitioned,
+    /// The same, from its start on.
+    RestartedPartitioned,
+}
+
+impl Outage {
+    fn begin(self, hosted: &mut Hosted, id: u8) {
+        match self {
+            Self::Killed => hosted.kill(id),
+            Self::Frozen => hosted.signal(id, "STOP"),
+            Self::Unplugged => hosted.net.lose(100, id),
+            Self::Partitioned => INSTANCES.into_iter().for_each(|other| {
+                hosted.net.cut(other, id);
+                hosted.net.cut(id, other);
+            }),
+            Self::RestartedPartitioned => {
+                Self::Partitioned.begin(hosted, id);
+                hosted.kill(id);
+                hosted.start(id);
+            }
+        }
+    }
+
+    fn end(self, hosted: &mut Hosted, id: u8) {
+        match self {
+            Self::Killed => hosted.start(id),
+            Self::Frozen => hosted.signal(id, "CONT"),
+            Self::Unplugged | Self::Partitioned | Self::RestartedPartitioned => {
+                INSTANCES.into_iter().for_each(|id| hosted.net.heal(id));
+            }
+        }
+        hosted.wait_ready();
+    }
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, python3"]
+fn newcomers_join_while_each_instance_is_out() {
+    use Outage::{Frozen, Killed, Partitioned, RestartedPartitioned, Unplugged};
+    let mut hosted = Hosted::new(100);
+    hosted.add_client(HOME, Access::Home);
+    let mut slowest = Duration::ZERO;
+    for outage in [Killed, Frozen, Unplugged, Partitioned, RestartedPartitioned] {
+        for id in INSTANCES {
+            let role =
+                if hosted.metric(id, "raft_is_leader") > 0.0 { "leader" } else { "follower" };
+            outage.begin(&mut hosted, id);
+            // The first start with the outage, and the last after an election.
+            let newcomers = Language::BOTH.repeat(5).into_iter().map(|language| {
+                let chat = hosted.chat(HOME, language, SERVICE_NAME, "new");
+                thread::sleep(Duration::from_millis(200));
+                (language, chat)
+            });
+            let mut newcomers: Vec<_> = newcomers.collect();
+            let times = newcomers.iter().map(|(language, chat)| chat.expect(language.welcomed()));
+            let times: Vec<_> = times.collect();
+            eprintln!("{role} {id} {outage:?}: joined after {times:.1?}");
+            slowest = times.into_iter().fold(slowest, Duration::max);
+            newcomers.iter().for_each(|(_, chat)| chat.signal("INT"));
+            newcomers.iter_mut().for_each(|(_, chat)| _ = chat.close());
+            outage.end(&mut hosted, id);
+        }
+    }
+    assert!(!is_soak() || slowest <= JOIN_TIME_MAX, "the slowest took {slowest:?}");
+}
+
+/// Starts 100 nodes in one process, so that the interpreter's start does not spread them out.
+const PYTHON_CROWD: &str = "
+import asyncio, sys, emnetchain
+async def node():
+    async with emnetchain.join(sys.argv[1]) as chain:
+        joined = False
+        async for event in chain:
+            if not joined and getattr(event, 'id', None):
+                joined = True
+                print('joined')
+async def main():
+    await asyncio.gather(*(node() for _ in range(100)))
+asyncio.run(main())
+";
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, python3"]
+fn two_hundred_nodes_start_at_once_behind_one_nat() {
+    let mut hosted = Hosted::new(100);
+    hosted.add_client(HOME, Access::Home);
+    let mut command = python(hosted.net.host(HOME));
+    command.args(["-c", PYTHON_CROWD, SERVICE_NAME]);
+    let crowd = Terminal::start(command);
+    let nodes = [(); 100].map(|()| hosted.chat(HOME, Language::Rust, SERVICE_NAME, "one"));
+    let times = nodes.iter().map(|node| node.expect(Language::Rust.welcomed()));
+    let slowest = times.fold(crowd.expect_times("joined", 100), Duration::max);
+    eprintln!("200 nodes joined; the slowest after {slowest:.1?}");
+    for id in INSTANCES {
+        assert_eq!(hosted.metric(id, "udp_dropped_total{reason=\"rate\"}"), 0.0);
+    }
+}
+
+/// Starts a node of each language at two new sites, and waits until they have exchanged lines.
+fn assert_chat(hosted: &mut Hosted, site: u8, kinds: [Access; 2], url: &str) {
+    let mut chats = [0, 1].map(|index| {
+        hosted.add_client(site + index as u8, kinds[index]);
+        hosted.chat(site + index as u8, Language::BOTH[index], url, "node")
+    });
+    assert_linked(&mut chats);
+}
+
+/// Waits until a Rust and a Python chat, both named `node`, have exchanged lines.
+pub(crate) fn assert_linked(chats: &mut [Terminal; 2]) {
+    for (language, chat) in Language::BOTH.into_iter().zip(&mut *chats) {
+        chat.expect(language.linked());
+        chat.type_line("hello");
+    }
+    chats.iter().for_each(|chat| _ = chat.expect("node: hello"));
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, python3"]
+fn one_name_serves_both_address_families() {
+    use Access::{Carrier, DualStack, Home, Ipv6Only};
+    let mut hosted = Hosted::new(100);
+    let pairs = [[Ipv6Only, Ipv6Only], [DualStack, Home], [Carrier, DualStack]];
+    for (site, kinds) in (HOME..).step_by(2).zip(pairs) {
+        assert_chat(&mut hosted, site, kinds, &format!("emnet://{SERVICE_NAME}/room{site}"));
+    }
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, python3"]
+fn neighbours_that_cannot_link_both_say_so() {
+    let mut hosted = Hosted::new(0);
+    hosted.add_client(11, Access::Home);
+    hosted.add_client(12, Access::Symmetric);
+    let ada = hosted.chat(11, Language::Rust, SERVICE_NAME, "ada");
+    let bob = hosted.chat(12, Language::Python, SERVICE_NAME, "bob");
+    for (chat, neighbour) in [(ada, 12), (bob, 11)].each_ref() {
+        chat.expect("NAT");
+        chat.expect(&hosted.net.ip(*neighbour).to_string());
+    }
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, python3"]
+fn nodes_with_tls_fail_over_to_addresses_that_the_instances_learned() {
+    let mut hosted = Hosted::new(100);
+    let authority = hosted.enable_tls();
+    hosted.net.name(&[1]);
+    let mut chats = [(11, Language::Rust), (12, Language::Python)].map(|(site, language)| {
+        hosted.add_client(site, Access::Home);
+        let url = format!("emnets://{SERVICE_NAME}");
+        let mut command = language.chat(hosted.net.host(site), &url, "node");
+        command.env("SSL_CERT_FILE", &authority);
+        Terminal::start(command)
+    });
+    assert_linked(&mut chats);
+    hosted.kill(1);
+    eventually("both have resumed elsewhere", || {
+        let resumes = [2, 3].map(|id| hosted.metric(id, "v2_resumes_total"));
+        (resumes.iter().sum::<f64>() >= 2.0).then_some(())
+    });
+}

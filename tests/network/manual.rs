@@ -1,0 +1,20 @@
+//! The pages of the manual, as commands to run.
+
+use std::{fs, path::Path};
+
+/// The checkout.
+pub(crate) const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+
+/// Returns a page, with the names of the test network for its example names.
+pub(crate) fn page(path: &str) -> String {
+    fs::read_to_string(Path::new(ROOT).join(path)).unwrap().replace(".example", ".test")
+}
+
+/// Returns all code blocks of a language. The count is fixed, so that a block which is added to
+/// the page cannot go untested.
+pub(crate) fn blocks<const N: usize>(page: &str, language: &str) -> [String; N] {
+    let fenced = page.split("```").skip(1).step_by(2);
+    let found = fenced.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n'));
+    let found: Vec<_> = found.map(str::to_owned).collect();
+    found.try_into().unwrap_or_else(|found| panic!("the test knows {N} blocks: {found:#?}"))
+}

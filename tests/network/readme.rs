@@ -1,0 +1,121 @@
+//! The README, followed from top to bottom.
+
+use tempfile::TempDir;
+
+use crate::{
+    exclusive,
+    manual::{blocks, page},
+    support::{
+        eventually,
+        net::{Access, Host, Net},
+        privileged::require,
+        repaired, told,
+    },
+    terminal::{Language, Terminal, python},
+};
+
+/// Replaces the README's build by the program under test.
+fn without_cargo(run: &str) -> String {
+    format!("EMNetChain {}", run.strip_prefix("cargo run --release -- ").expect("it runs cargo"))
+}
+
+fn wait_for_clients(host: &Host, count: u32) {
+    eventually(&format!("the service has {count} clients"), || {
+        let metrics = host.shell("curl --noproxy '*' --silent http://127.0.0.1:9180/metrics");
+        metrics.contains(&format!("\nemnetchain_clients {count}\n")).then_some(())
+    });
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, python3, nc"]
+fn the_readme_works_from_top_to_bottom() {
+    require(&["nc", "curl"]);
+    let (_exclusive, mut net, dir) = (exclusive(), Net::new(), TempDir::new().unwrap());
+    let host = net.add(1, Access::Server);
+    let open = |typed: &str| Terminal::shell(host, dir.path(), typed);
+    let readme = page("README.md");
+    let [run, install, chat, by_hand @ .., cluster, at_first, failover, test] =
+        blocks::<12>(&readme, "shell");
+    // CI runs the second; the first would only build the program under test again.
+    assert_eq!([install, test], ["cargo install --locked --path .\n", "cargo test\n"]);
+    let service = open(&without_cargo(&run));
+    service.expect("HTTP Server listening on 127.0.0.1:9180");
+
+    follow_chat(host, open, &readme, &chat);
+    follow_by_hand(host, open, &by_hand);
+
+    let mut instances = open(&cluster);
+    instances.expect("leader");
+    let mut ada = open(&at_first);
+    ada.expect(Language::Rust.welcomed());
+    instances.type_line(failover.trim_end());
+    ada.expect("linked with bob");
+    ada.type_line("still here");
+    instances.expect("ada: still here");
+}
+
+fn follow_chat(host: &Host, open: impl Fn(&str) -> Terminal, readme: &str, chat: &str) {
+    let [mut first, mut middle, last] = [1, 2, 3].map(|count| {
+        let terminal = open(chat);
+        wait_for_clients(host, count);
+        terminal
+    });
+    middle.expect_times("linked with", 2);
+    middle.signal("INT");
+    middle.close();
+    first.expect_times("linked with", 2);
+    first.type_line("hello");
+    last.expect("ada: hello");
+
+    let [snippet] = blocks(readme, "python");
+    let body = snippet.replace('\n', "\n ");
+    let mut command = python(host);
+    let program = format!("import asyncio, emnetchain\nasync def main():\n {body}");
+    command.arg("-c").arg(program + "\nasyncio.run(main())");
+    let mut program = Terminal::start(command);
+    first.expect("hello, all");
+    program.signal("INT");
+    program.close();
+
+    let pass = open(readme.lines().find_map(|line| line.strip_prefix("$ ")).unwrap());
+    pass.expect("3 nodes there and back");
+    for mut terminal in [first, last, pass] {
+        terminal.signal("INT");
+        terminal.close();
+    }
+    wait_for_clients(host, 0);
+}
+
+fn follow_by_hand(host: &Host, open: impl Fn(&str) -> Terminal, blocks: &[String; 5]) {
+    let first = open(&blocks[0]);
+    wait_for_clients(host, 1);
+    assert_eq!(first.output(), "");
+    let second = open(&blocks[1]);
+    first.expect(&told("head", "127.0.0.1:1225"));
+    second.expect(&told("tail", "127.0.0.1:1222"));
+    let third = open(&blocks[2]);
+    third.expect(&told("tail", "127.0.0.1:1224"));
+    drop((first, third));
+    let (first, third) = (open(&blocks[3]), open(&blocks[4]));
+    first.expect(&repaired("127.0.0.1:1227"));
+    third.expect(&repaired("127.0.0.1:1222"));
+    open("EMNetChain explain 127.0.0.1:1222").succeed().expect("127.0.0.1:1227");
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, python3"]
+fn the_first_command_serves_nodes_behind_nats_even_if_the_stun_port_is_taken() {
+    let [run, ..] = blocks::<12>(&page("README.md"), "shell");
+    let run = without_cargo(&run).replace("127.0.0.1", "0.0.0.0");
+    for taken in [0, 3478] {
+        let (_exclusive, mut net, dir) = (exclusive(), Net::new(), TempDir::new().unwrap());
+        let host = net.add(1, Access::Server);
+        let _other = host.within(|| std::net::UdpSocket::bind(("0.0.0.0", taken))).unwrap();
+        let service = Terminal::shell(host, dir.path(), &run);
+        service.expect("HTTP Server listening");
+        let mut chats = [(11, Language::Rust), (12, Language::Python)].map(|(site, language)| {
+            Terminal::start(language.chat(net.add(site, Access::Home), "host1.test", "node"))
+        });
+        crate::joining::assert_linked(&mut chats);
+    }
+}
