@@ -88,7 +88,8 @@ impl Given {
     /// Returns whether none of these keys has a fault so far.
     pub(super) fn are_valid(&self, names: &[&str]) -> bool {
         !self.faults.iter().any(|fault| {
-            matches!(fault, ConfigFault::BadValue { place, .. } if names.contains(&place.key().name))
+            let ConfigFault::BadValue { place, .. } = fault else { return false };
+            names.contains(&place.key().name)
         })
     }
 

@@ -4,7 +4,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use tokio::{net::TcpListener, time::sleep};
 
-use super::{error_chain, reload::Live};
+use super::error_chain;
 use crate::{
     clock,
     config::{Automatic, ChainsOpen, Config},
@@ -12,7 +12,7 @@ use crate::{
     directory::{STUN_PORT, covers},
     logging::LogHandle,
     ops::http::{HttpOptions, HttpServer},
-    server::{Addresses, ClientTls, ServerError, ServerOptions, Servers},
+    server::{Addresses, ClientTls, LiveOptions, ServerError, ServerOptions, Servers},
     sockets,
 };
 
@@ -54,11 +54,15 @@ impl Unbound {
 }
 
 /// Binds every listener, or none; waits a while for addresses that the system does not have yet.
-pub(super) async fn bind(config: &Config, live: &Live) -> Result<Listeners, Exit> {
+pub(super) async fn bind(
+    config: &Config,
+    options: &LiveOptions,
+    automatic: Automatic,
+) -> Result<Listeners, Exit> {
     let deadline = clock::now() + WAIT_MAX;
     let mut is_told = false;
     loop {
-        let unbound = match bind_now(config, live) {
+        let unbound = match bind_now(config, options, automatic) {
             Ok(listeners) => return Ok(listeners),
             Err(unbound) => unbound,
         };
@@ -75,25 +79,28 @@ pub(super) async fn bind(config: &Config, live: &Live) -> Result<Listeners, Exit
     }
 }
 
-fn bind_now(config: &Config, live: &Live) -> Result<Listeners, Unbound> {
+fn bind_now(
+    config: &Config,
+    options: &LiveOptions,
+    automatic: Automatic,
+) -> Result<Listeners, Unbound> {
     let wanted = addresses(config);
-    let mut servers =
-        Servers::bind(&wanted, live.options.clone()).map_err(|error| match &error {
-            ServerError::Bind { server, source, .. } => {
-                Unbound { flag: flag_of(server), why: error_chain(&error), kind: source.kind() }
-            }
-            ServerError::Accept { source, .. } => Unbound::new("", source),
-            ServerError::Poller { .. } | ServerError::Session { .. } => {
-                Unbound::new("", &io::Error::other(error_chain(&error)))
-            }
-        })?;
+    let mut servers = Servers::bind(&wanted, options.clone()).map_err(|error| match &error {
+        ServerError::Bind { server, source, .. } => {
+            Unbound { flag: flag_of(server), why: error_chain(&error), kind: source.kind() }
+        }
+        ServerError::Accept { source, .. } => Unbound::new("", source),
+        ServerError::Poller { .. } | ServerError::Session { .. } => {
+            Unbound::new("", &io::Error::other(error_chain(&error)))
+        }
+    })?;
     let raft = |address| sockets::listen(address, |_| Ok(()));
     let raft = config.raft_addr.map(raft).transpose();
     let raft = raft.map_err(|error| Unbound::new("--raft-addr", &error))?;
     let http_options = HttpOptions { open: config.http_open, ..HttpOptions::default() };
     let http = HttpServer::bind(config.http_addr, http_options)
         .map_err(|error| Unbound::new("--http-addr", &error))?;
-    for wanted in default_reflectors(config, *live.automatic.borrow()) {
+    for wanted in default_reflectors(config, automatic) {
         match servers.bind_default_reflector(wanted) {
             Ok(address) if address == wanted || address.ip().is_loopback() => {
                 tracing::info!(%address, "STUN server listening");

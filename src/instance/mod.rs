@@ -150,7 +150,8 @@ impl Instance {
     async fn start(config: &Config, live: Live) -> Result<Self, Exit> {
         let metrics = Metrics::new();
         events::tell_build(&metrics);
-        let listeners = listeners::bind(config, &live).await?;
+        let automatic = *live.automatic.borrow();
+        let listeners = listeners::bind(config, &live.options, automatic).await?;
         let (reporter, faults) = fault::channel();
         let (applied, effects) = mpsc::channel(APPLIED_QUEUE_MAX);
         let stores = open_stores(config, applied, &metrics, &reporter).await?;

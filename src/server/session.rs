@@ -188,7 +188,7 @@ impl Session {
             let mut junk_bytes = 0;
             loop {
                 if let Some(request) = self.next_request(reader) {
-                    // The legacy protocols have no errors; a closed connection makes a client retry.
+                    // The legacy protocols have no errors; closing makes a client retry.
                     if matches!(request, Heard::Command(_)) && self.has_never_served() {
                         self.reject(Rejection::NotReady);
                         return None;
