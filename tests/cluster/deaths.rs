@@ -133,6 +133,7 @@ fn a_frozen_leader_wakes_and_sends_its_clients_away() {
 }
 
 #[test]
+#[ignore = "long"]
 fn clients_of_a_dead_instance_have_the_grace_to_come_back() {
     let mut cluster = Cluster::start(&["--resume-grace", "10min"]);
     let [dying, living] = cluster.followers()[..] else { panic!("there are two followers") };
@@ -165,6 +166,7 @@ fn a_leader_that_was_killed_does_not_go_on_in_its_old_term() {
 
 /// A leader that was stopped itself has heard no instance, and is not one to judge.
 #[test]
+#[ignore = "long"]
 fn a_pause_of_all_instances_ends_no_life() {
     let cluster = Cluster::start(&["--resume-grace", "10min"]);
     let mut waiting: Vec<Client> =

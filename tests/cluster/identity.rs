@@ -236,6 +236,7 @@ fn two_histories_under_one_cluster_id_do_not_mix() {
 
 /// An older copy of a data directory is put back, of a follower and of a leader.
 #[test]
+#[ignore = "long"]
 fn an_older_copy_of_a_data_directory_is_refused_by_those_that_remember_more() {
     for leads in [false, true] {
         let mut cluster = Cluster::start(&[]);

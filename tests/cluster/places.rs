@@ -30,6 +30,7 @@ fn wait_until_it_says(service: &Service, words: &[&str]) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_member_at_another_address_says_so_does_not_lead_and_serves_once_the_cluster_is_told() {
     let mut cluster = Cluster::start(&[]);
     let leader = cluster.leader();

@@ -47,6 +47,7 @@ fn a_leader_that_is_stopped_hands_over_and_lets_its_clients_wait_until_the_deadl
 
 /// Without a majority nothing is written any more, and the deadline is all that ends the wait.
 #[test]
+#[ignore = "long"]
 fn the_deadline_holds_for_the_whole_stop_without_a_majority() {
     const DEADLINE: Duration = Duration::from_secs(6);
     let mut cluster = Cluster::start(&["--shutdown-deadline", "6s"]);

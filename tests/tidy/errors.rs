@@ -15,8 +15,6 @@ const KNOWN: &[&str] = &[
     "config ValueFault",
     "ops parse",
     // Private: the text only ends in a message or a metric label.
-    "client parse",
-    "client parse",
     "server answer",
     "storage DataFault",
     "storage decode",

@@ -268,7 +268,7 @@ fn every_module_opens_with_prose() {
 #[test]
 fn the_page_of_metrics_is_the_code() {
     let mut page = String::from(
-        "# Metrics\n\nEvery metric of `/metrics`, as `src/metrics.rs` declares it; the \
+        "# Metrics\n\nEvery metric of `/metrics`, as `src/metrics/` declares it; the \
          process's own (`process_*`) come on top.\nLinks, repairs and expiries are counted when \
          entries are applied: every instance counts the same, so take\n`max` over instances. \
          Entries that were in the log at a start are not counted again. All other metrics are\n\
