@@ -40,8 +40,11 @@ pub(crate) enum KeyError {
     Missing,
     #[error("not a private key in PEM: {0}")]
     Malformed(pem::Error),
-    #[error("{0} is not supported; use ECDSA P-256 or P-384, Ed25519, or RSA of 2048 to 4096 bits")]
-    Unsupported(&'static str),
+    #[error(
+        "{key_type} is not supported; use ECDSA P-256 or P-384, Ed25519, or RSA of 2048 to 4096 \
+         bits"
+    )]
+    Unsupported { key_type: &'static str },
 }
 
 /// Reads certificates, the first of which is the owner's.
@@ -87,7 +90,8 @@ pub(crate) fn parse_key(text: &str) -> Result<PrivateKeyDer<'static>, KeyError> 
     }
     let contains = |oid: &[u8]| key.secret_der().windows(oid.len()).any(|bytes| bytes == oid);
     let known = UNSUPPORTED.iter().find(|(oid, _)| contains(oid));
-    Err(KeyError::Unsupported(known.map_or("the type or size of this key", |(_, name)| name)))
+    let key_type = known.map_or("the type or size of this key", |(_, name)| name);
+    Err(KeyError::Unsupported { key_type })
 }
 
 #[cfg(test)]
