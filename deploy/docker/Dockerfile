@@ -15,8 +15,8 @@ RUN mkdir -p /image/usr/bin /image/data && mkdir -m 1777 /image/tmp
 RUN if [ "$PROFILE" = dev ]; then built=target/debug; else built="target/$PROFILE"; fi \
     && strip -g -o /image/usr/bin/EMNetChain "$built/EMNetChain"
 # The libraries that it loads, and the public CAs for `node emnets://`.
-RUN ldd /image/usr/bin/EMNetChain | grep -o '/[^ ]*' | xargs -I {} cp -L --parents {} /image \
-    && cp -L --parents /etc/ssl/certs/ca-certificates.crt /image
+RUN ldd /image/usr/bin/EMNetChain | grep -o '/[^ ]*' | xargs -I {} cp -L --parents {} /image
+RUN cp -L --parents /etc/ssl/certs/ca-certificates.crt /image
 
 FROM scratch
 COPY --from=build --chown=65532:65532 /image/ /
