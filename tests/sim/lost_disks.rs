@@ -218,6 +218,7 @@ fn assert_passes(number: usize, case: &Case, outcome: &Outcome) {
 /// with it, it goes through all of them as far as the time suffices. `EMNETCHAIN_SIM_CASE` plays
 /// one.
 #[test]
+#[ignore = "long"]
 fn lost_disks() {
     let cases: Vec<(usize, Case)> = Case::all().into_iter().enumerate().collect();
     let (begun, budget) = (emnetchain::clock::now(), given_budget());

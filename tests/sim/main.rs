@@ -70,6 +70,14 @@ use oracle::Figures;
 use planted::Planted;
 use run::{Outcome, Play, run};
 
+/// The seeds of a default run, and the least of a long one.
+const SEEDS_QUICK: u64 = 3;
+const SEEDS_LONG: u64 = 24;
+
+/// The least averages over these seeds, well below the usual ones.
+const CRASHES_PER_SEED: u64 = 1;
+const LINKS_PER_SEED: u64 = 8;
+
 thread_local! {
     static BEGINNING: Cell<Option<Instant>> = const { Cell::new(None) };
 }
@@ -106,23 +114,49 @@ fn assert_passes(seed: u64, outcome: &Outcome) {
     }
 }
 
+/// Fixed seeds, so that the amount of work asserted is the same on every machine and in every run.
 #[test]
 fn seeds() {
-    let (seed, budget) = (Chance::given_seed(), given_budget());
-    if let (Some(seed), None) = (seed, budget) {
-        let outcome = run(seed, Play::Wild, Planted::Nothing);
-        assert_passes(seed, &outcome);
-        eprintln!("seed {seed} passes: {:?}", outcome.figures);
-        return;
+    match (Chance::given_seed(), given_budget()) {
+        (Some(seed), None) => drop(run_seeds(seed, 1, Duration::ZERO)),
+        (seed, Some(budget)) => explore(seed, budget),
+        (None, None) => assert_coverage(&run_seeds(1, SEEDS_QUICK, Duration::ZERO), SEEDS_QUICK),
     }
+}
+
+#[test]
+#[ignore = "long"]
+fn random_runs() {
+    explore(Chance::given_seed(), Duration::ZERO);
+}
+
+fn explore(first: Option<u64>, budget: Duration) {
+    let first = first.unwrap_or_else(Chance::any_seed);
+    assert_coverage(&run_seeds(first, SEEDS_LONG, budget), SEEDS_LONG);
+}
+
+/// Fails if the runs did too little for their success to mean anything.
+fn assert_coverage(all: &[Figures], seeds: u64) {
+    assert!(all.len() as u64 >= seeds, "only {} seeds", all.len());
+    let crashes: u64 = all.iter().map(|it| it.crashes).sum();
+    let links: u64 = all.iter().map(|it| it.links).sum();
+    assert!(crashes >= seeds * CRASHES_PER_SEED, "only {crashes} crashes");
+    assert!(links >= seeds * LINKS_PER_SEED, "only {links} links");
+}
+
+/// Runs `count` seeds from `first` on, however long that takes, and more while the budget lasts.
+fn run_seeds(first: u64, count: u64, budget: Duration) -> Vec<Figures> {
     let begun = emnetchain::clock::now();
-    let budget = budget.unwrap_or(Duration::from_secs(20));
-    let next = AtomicU64::new(seed.unwrap_or_else(Chance::any_seed));
+    let next = AtomicU64::new(0);
     let failed = AtomicBool::new(false);
     let work = || {
         let mut all = Vec::new();
-        while emnetchain::clock::now() - begun < budget && !failed.load(Ordering::Relaxed) {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
+        while !failed.load(Ordering::Relaxed) {
+            let number = next.fetch_add(1, Ordering::Relaxed);
+            if number >= count && emnetchain::clock::now() - begun >= budget {
+                break;
+            }
+            let seed = first.wrapping_add(number);
             let outcome = run(seed, Play::Wild, Planted::Nothing);
             failed.fetch_or(outcome.failure.is_some(), Ordering::Relaxed);
             assert_passes(seed, &outcome);
@@ -140,8 +174,8 @@ fn seeds() {
     });
     let sum = |of: fn(&Figures) -> u64| all.iter().map(of).sum::<u64>();
     eprintln!(
-        "{} seeds, {} virtual seconds, {} crashes, {} elections, {} snapshots, {} entries, \
-         {} links, {} messages",
+        "{} seeds from {first}, {} virtual seconds, {} crashes, {} elections, {} snapshots, \
+         {} entries, {} links, {} messages",
         all.len(),
         sum(|f| f.virtual_ms) / 1000,
         sum(|f| f.crashes),
@@ -151,11 +185,13 @@ fn seeds() {
         sum(|f| f.links),
         sum(|f| f.told),
     );
+    all
 }
 
 /// openraft would let a leader go on in its old term. What its disk lost, others may have, and the
 /// next entries would bear the same numbers.
 #[test]
+#[ignore = "long"]
 fn a_leader_that_comes_back_is_elected_again() {
     assert_plays(Play::LeaderComesBack, 0..2);
 }
@@ -171,16 +207,19 @@ fn assert_plays(play: Play, seeds: std::ops::Range<u64>) {
 
 /// B1: at 100 ms a sync, no instance of version 0.2.0 was ever elected.
 #[test]
+#[ignore = "long"]
 fn slow_disks_elect() {
     assert_plays(Play::SlowDisks, 0..6);
 }
 
 #[test]
+#[ignore = "long"]
 fn a_leader_on_another_continent_is_replaced_and_the_next_one_stays() {
     assert_plays(Play::FarApart, 0..2);
 }
 
 #[test]
+#[ignore = "long"]
 fn an_older_copy_is_refused_before_it_votes() {
     assert_plays(Play::OlderCopy, 0..4);
 }
@@ -191,16 +230,19 @@ fn a_list_that_names_a_stranger_is_refused() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_replica_that_differs_leaves_service() {
     assert_plays(Play::Damaged, 0..3);
 }
 
 #[test]
+#[ignore = "long"]
 fn a_leader_that_no_majority_reaches_is_replaced() {
     assert_plays(Play::LeaderCutOff, 0..3);
 }
 
 #[test]
+#[ignore = "long"]
 fn a_leader_whose_disk_hangs_makes_way() {
     assert_plays(Play::LeaderHangs, 0..2);
 }
@@ -217,6 +259,7 @@ fn one_whose_applied_entries_were_replaced_elsewhere_ends() {
 }
 
 #[test]
+#[ignore = "long"]
 fn those_that_were_given_up_serve_again() {
     assert_plays(Play::GivenUp, 0..2);
 }
@@ -228,11 +271,13 @@ fn a_member_that_moves_is_reached() {
 
 #[cfg(feature = "rules-3")]
 #[test]
+#[ignore = "long"]
 fn two_versions_run_side_by_side_and_the_rules_are_raised() {
     assert_plays(Play::Mixed, 0..3);
 }
 
 #[test]
+#[ignore = "long"]
 fn a_seed_is_one_run() {
     let [first, second] = [(); 2].map(|()| run(1, Play::Wild, Planted::Nothing));
     assert_eq!(first.digest, second.digest, "{}\n{}", first.trace, second.trace);

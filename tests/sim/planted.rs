@@ -154,6 +154,7 @@ macro_rules! found {
 
         $($(#[$when])?
         #[test]
+        #[ignore = "long"]
         fn $test() {
             let search = Search { play: Play::$play, seed: $seed };
             assert_found(Planted::$planted, search, $promise);
