@@ -13,7 +13,9 @@ pub enum Turned {
          store{}: the disk was lost or replaced, and with it the votes of number {me}, so the \
          number cannot be used again; give this instance an empty data directory and a number that \
          no instance had: on a member, `EMNetChain cluster add` it, `EMNetChain cluster promote` \
-         it when it has caught up, and `EMNetChain cluster remove {me}`",
+         it when it has caught up, and `EMNetChain cluster remove {me}`; or keep \
+         its configuration, empty its data directory, and run `EMNetChain cluster replace {me}` \
+         on a member",
         .recorded.map(|store| format!(" ({store})")).unwrap_or_default(),
         by = by.0, me = me.0
     )]
@@ -31,7 +33,9 @@ pub enum Turned {
          this store ({store}) acknowledged {remembered}; it has forgotten votes or entries that \
          count, so refilling it is not safe; give this instance an empty data directory and a \
          number that no instance had: on a member, `EMNetChain cluster add` it, `EMNetChain \
-         cluster promote` it when it has caught up, and `EMNetChain cluster remove {me}`",
+         cluster promote` it when it has caught up, and `EMNetChain cluster remove {me}`; or keep \
+         its configuration, empty its data directory, and run `EMNetChain cluster replace {me}` \
+         on a member",
         by = by.0, me = me.0
     )]
     RolledBack {
