@@ -7,7 +7,7 @@
 //! The key of the CA is needed only to make more certificates. It should not stay on any instance.
 
 use std::{
-    fs::OpenOptions,
+    fs::{self, OpenOptions},
     io::{self, Write as _},
     path::{Path, PathBuf},
     sync::Arc,
@@ -142,7 +142,8 @@ fn is_signed_by(certificate: &CertificateDer<'_>, ca_pem: &str) -> bool {
 }
 
 fn read(path: &Path) -> Result<String, CertsError> {
-    pem::read_text(path).map_err(|source| CertsError::Io { path: path.to_path_buf(), source })
+    let failed = |source| CertsError::Io { path: path.to_path_buf(), source };
+    Ok(fs::read_to_string(path).map_err(failed)?.trim_start_matches('\u{feff}').to_owned())
 }
 
 /// Writes new files, if none of them is there. Only keys are private: the service's user must be
@@ -201,8 +202,6 @@ pub(super) mod forge {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
 
     #[test]
