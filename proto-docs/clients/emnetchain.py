@@ -1471,11 +1471,11 @@ class Chain:
 
     # --- the own addresses --------------------------------------------------------------------
 
-    def _bind(self, family: int) -> None:
-        """Open both sockets in an address family, in place of any earlier ones."""
+    def _bind(self, family: int, parts: Tuple[str, ...] = (TAIL, HEAD)) -> None:
+        """Open sockets in an address family, in place of any earlier ones."""
         sockets = {}
         with contextlib.ExitStack() as undo:
-            for part in (TAIL, HEAD):
+            for part in parts:
                 sockets[part] = _UdpSocket(family, functools.partial(self._hear, part))
                 undo.callback(sockets[part].close)
             undo.pop_all()
@@ -1923,9 +1923,15 @@ class Chain:
                 hint = "; no STUN server has answered yet: UDP may be blocked, or name one by ?udp="
                 # The same address will be refused again. A STUN answer ends this pause.
                 self._line.not_before = now + random.uniform(5.0, 10.0)
+        after, side = _seconds(words, "after"), self._sides.get(why.field)
+        if why.code == "ADDRESS_TAKEN" and side is not None and side.partner is None:
+            # A NAT may give two sockets the same public port toward different reflectors.
+            with contextlib.suppress(OSError):
+                self._bind(self._family, (side.part,))
+                after, self._look_at = 1.0, now
         if words["retry"] or is_temporary:
             self._give_up(f"{why.text}{hint} ({why.code})")
-            until = now + _seconds(words, "after") * random.uniform(1.0, 2.0)
+            until = now + after * random.uniform(1.0, 2.0)
             self._line.not_before = max(self._line.not_before, until)
         else:
             self._refuse(why)

@@ -193,7 +193,7 @@ impl NodeTask {
         }
     }
 
-    async fn execute(&self, action: Action, open: &mut NodeOperations) {
+    async fn execute(&mut self, action: Action, open: &mut NodeOperations) {
         match action {
             Action::Call { call, to, tried, is_v4, words } => {
                 let (sender, more) = mpsc::channel(WORDS_MAX);
@@ -212,6 +212,16 @@ impl NodeTask {
                     let _ = reporter.send(Input::Surroundings(found)).await;
                 });
                 open.discovery = Some(AbortOnDrop(task.abort_handle()));
+            }
+            // If no socket can be opened, the node retries with the old one.
+            Action::Rebind(part) => {
+                let Ok(socket) = LinkSocket::bind() else { return };
+                let Ok(report) = open.reporter.try_reserve() else { return };
+                report.send(Input::Rebound { part, port: socket.port() });
+                match part {
+                    Part::Tail => self.tail = socket,
+                    Part::Head => self.head = socket,
+                }
             }
             Action::Say { call, words } => {
                 if let Some(call) = open.calls.get(&call) {

@@ -66,6 +66,17 @@ class BehindNat(Case):
             reflector.transport.sendto(reflect(request, sender), sender)
         await welcomed(node)
 
+    async def test_a_socket_whose_public_port_is_taken_is_replaced(self):
+        heads = []
+
+        def answer(request):
+            heads.append(request["head"])
+            taken = {**error("ADDRESS_TAKEN"), "field": "head", "retry": True, "after": 10}
+            return [HELLO, taken if request["head"] == heads[0] else WELCOME]
+
+        await welcomed(await self.join(await self.url(await self.udp(reflect), answer)))
+        self.assertTrue(heads[-1].startswith(PUBLIC))
+
     async def test_a_refusal_of_a_confirmed_address_is_final(self):
         url = await self.url(await self.udp(reflect), [HELLO, error("BAD_ADDRESS")])
         await expect(await self.join(url), emnetchain.Refused)

@@ -2,7 +2,7 @@
 //!
 //! TCP handshakes race, but only one connection at a time carries a CONNECT. That one has the
 //! highest `seq`, so an abandoned attempt that is processed late cannot take the session over.
-//! Timeouts start short, to get past a frozen or partitioned instance, and double with each expiry,
+//! Timeouts start short, to get past a frozen or partitioned instance, and double as they expire,
 //! so that a slow path still succeeds.
 
 use std::{net::SocketAddr, time::Duration};
@@ -80,7 +80,8 @@ impl Failover {
         if self.alternatives == Alternatives::None {
             return TIMEOUT_MAX;
         }
-        doubled(WELCOME_TIMEOUT, self.welcome_timeouts).min(TIMEOUT_MAX)
+        // The first expiry may be an election, and the next instance the leader that was cut off.
+        doubled(WELCOME_TIMEOUT, self.welcome_timeouts.saturating_sub(1)).min(TIMEOUT_MAX)
     }
 
     /// Ends a round in which every address was silent. Returns the wait before the next one, if

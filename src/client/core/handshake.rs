@@ -7,10 +7,11 @@ use crate::{
     client::{
         call::Alternatives,
         event::Trouble,
+        mirror::Mirror,
         url::{HostPort, Scheme},
         words,
     },
-    ids::Endpoint,
+    ids::{Endpoint, Part},
     wire::{AddressPolicy, allow},
 };
 
@@ -80,6 +81,11 @@ impl Core {
             self.look_at = self.now;
         }
         self.talk.reflectors = reflectors;
+    }
+
+    pub(super) fn handle_rebound(&mut self, part: Part, port: u16) {
+        self.half(part).mirror = Mirror::new(port);
+        self.look_at = self.now;
     }
 
     /// Returns whether STUN has confirmed the addresses of both sockets.
@@ -153,6 +159,16 @@ impl Core {
                 }
                 talk.awaits_address = true;
                 (self.look_at, retry_after) = (self.now, Some(BAD_ADDRESS_BACKOFF));
+            }
+            // A NAT may give two sockets the same public port toward different reflectors. Both
+            // keep their mappings alive, so only another socket ends the conflict.
+            "ADDRESS_TAKEN" => {
+                if let Some(part) = PARTS.into_iter().find(|part| part.as_str() == trouble.field)
+                    && self.half(part).partner().is_none()
+                {
+                    self.actions.push(Action::Rebind(part));
+                    retry_after = Some(BAD_ADDRESS_BACKOFF);
+                }
             }
             // The clock went back since the last run. After a WELCOME the error is final, or two
             // programs with one secret would take turns.

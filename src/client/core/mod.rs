@@ -90,6 +90,8 @@ pub(super) enum Input<'a> {
     OnlyFamily { is_v4: bool },
     /// The service was reached by a call, at this address.
     Reached { call: CallId, at: SocketAddr, alternatives: Alternatives },
+    /// The answer to [`Action::Rebind`].
+    Rebound { part: Part, port: u16 },
     /// The service said something, or something else than a message.
     Said { call: CallId, said: Result<Object, WireError> },
     /// The application has a message for a neighbour, which may be lost unless `reliable`.
@@ -111,6 +113,8 @@ pub(super) enum Action {
     HangUp(CallId),
     /// Find out the [`Surroundings`], with the reflectors that the service advertised.
     Look { reflectors: Vec<HostPort>, prefers_v4: bool },
+    /// Replace a socket by one with another port.
+    Rebind(Part),
     /// Say something more over an open call.
     Say { call: CallId, words: String },
     /// Send a datagram from one of the two sockets.
@@ -223,6 +227,7 @@ impl Core {
             Input::Close { mode, linger } => self.close(mode, linger),
             Input::OnlyFamily { is_v4 } => self.prefer_family(is_v4),
             Input::Reached { call, at, alternatives } => self.reached(call, at, alternatives),
+            Input::Rebound { part, port } => self.handle_rebound(part, port),
             Input::Said { call, said } => self.said(call, said),
             Input::Send { part, bytes, reliable: true } => {
                 let parcel = Parcel { cast: None, bytes: bytes.into() };

@@ -40,6 +40,7 @@ fn service() {
                             alternatives: Alternatives::None,
                         });
                     }
+                    Action::Rebind(_) => {}
                     Action::Look { .. } => {
                         let local = [127, 0, 0, 1].into();
                         let around = Surroundings { local, reflectors: Vec::new() };

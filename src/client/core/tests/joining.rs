@@ -16,6 +16,8 @@ struct Newcomer {
     /// Each connection, with its CONNECT and the addresses that it avoids.
     calls: Vec<(CallId, String, Vec<SocketAddr>)>,
     troubles: Vec<String>,
+    /// The public port of each socket.
+    ports: [u16; 2],
 }
 
 fn instance(number: u8, port: u16) -> SocketAddr {
@@ -27,7 +29,8 @@ impl Newcomer {
         let own = (Card { fields: String::new(), key: NodeKey::new([1; 32]) }, 0);
         let url = "a.test".parse().unwrap();
         let core = Core::new([1, 2], url, own, clock::now(), Box::new(|| 1 << 31));
-        let mut node = Self { core, reflector, calls: Vec::new(), troubles: Vec::new() };
+        let mut node =
+            Self { core, reflector, calls: Vec::new(), troubles: Vec::new(), ports: [4000, 4001] };
         node.input(Input::Time);
         node.wait(1000);
         node
@@ -48,9 +51,14 @@ impl Newcomer {
                     self.input(Input::Surroundings(Ok(Surroundings { local, reflectors })));
                 }
                 Action::Send { part, to, bytes } if to == self.reflector => {
-                    let source = Endpoint { ip: [203, 0, 113, 5].into(), port: 4000 + part as u16 };
+                    let source =
+                        Endpoint { ip: [203, 0, 113, 5].into(), port: self.ports[part as usize] };
                     let reply = answer(&bytes, source).unwrap();
                     self.input(Input::Datagram { part, from: to, bytes: reply.as_bytes() });
+                }
+                Action::Rebind(part) => {
+                    self.ports[part as usize] = 5000;
+                    self.input(Input::Rebound { part, port: 3 });
                 }
                 Action::Tell(Event::Status(Status { trouble: Some(trouble), .. })) => {
                     self.troubles.push(trouble.to_string());
@@ -100,6 +108,26 @@ fn frozen_partitioned_and_unready_instances_are_skipped() {
     node.accept(1, Alternatives::Tried, &[HELLO, WELCOME]);
     node.input(said((0, node.calls[1].0), STALE_SEQ.as_bytes()).1);
     assert!(node.core.is_staying() && node.core.status().trouble.is_none());
+}
+
+#[test]
+fn a_socket_whose_public_port_is_taken_is_replaced() {
+    let mut node = Newcomer::new();
+    let taken = r#"{"msg":"ERROR","code":"ADDRESS_TAKEN","field":"head","retry":true,"after":10}"#;
+    node.accept(1, Alternatives::None, &[HELLO, taken]);
+    assert_eq!(node.wait(2000), 2);
+    let connect = &node.calls[1].1;
+    assert!(connect.contains(r#""head":"203.0.113.5:5000""#), "{connect}");
+    assert!(connect.contains(r#""tail":"203.0.113.5:400"#), "{connect}");
+}
+
+#[test]
+fn an_election_does_not_lengthen_the_wait_at_the_next_instance() {
+    let mut node = Newcomer::new();
+    for number in [1, 2] {
+        node.accept(number, Alternatives::Untried, &[HELLO]);
+        assert_eq!(node.wait(1000), usize::from(number) + 1);
+    }
 }
 
 #[test]

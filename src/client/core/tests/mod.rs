@@ -186,6 +186,7 @@ impl World {
             Action::Say { call, words } => {
                 inputs.extend(self.service.hear((node, call), &words));
             }
+            Action::Rebind(part) => panic!("no other node has the {part}'s address"),
             Action::Look { .. } => {
                 let local = [127, 0, 0, 1].into();
                 let around = Surroundings { local, reflectors: Vec::new() };

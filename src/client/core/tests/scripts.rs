@@ -138,6 +138,7 @@ impl Script {
                 }
                 Action::Say { call, words } => _ = write!(output, "says ({}): {words}", call.0),
                 Action::HangUp(call) => _ = writeln!(output, "hangs up ({})", call.0),
+                Action::Rebind(part) => panic!("no other node has the {part}'s address"),
                 Action::Look { .. } => {
                     let local = [127, 0, 0, 1].into();
                     let around = Surroundings { local, reflectors: Vec::new() };
