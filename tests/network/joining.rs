@@ -21,7 +21,7 @@ const JOIN_TIME_MAX: Duration = Duration::from_secs(3);
 enum Outage {
     Killed,
     Frozen,
-    /// Its host receives nothing.
+    /// Its host neither sends nor receives.
     Unplugged,
     /// Clients reach it, but the other instances do not.
     Partitioned,
@@ -34,7 +34,10 @@ impl Outage {
         match self {
             Self::Killed => hosted.kill(id),
             Self::Frozen => hosted.signal(id, "STOP"),
-            Self::Unplugged => hosted.net.lose(100, id),
+            Self::Unplugged => {
+                Self::Partitioned.begin(hosted, id);
+                hosted.net.lose(100, id);
+            }
             Self::Partitioned => INSTANCES.into_iter().for_each(|other| {
                 hosted.net.cut(other, id);
                 hosted.net.cut(id, other);
@@ -65,6 +68,8 @@ fn newcomers_join_while_each_instance_is_out() {
     use Outage::{Frozen, Killed, Partitioned, RestartedPartitioned, Unplugged};
     let mut hosted = Hosted::new(100);
     hosted.add_client(HOME, Access::Home);
+    // Fills the cache of bytecode, as an installation does.
+    hosted.chat(HOME, Language::Python, SERVICE_NAME, "first").succeed();
     let mut slowest = Duration::ZERO;
     for outage in [Killed, Frozen, Unplugged, Partitioned, RestartedPartitioned] {
         for id in INSTANCES {

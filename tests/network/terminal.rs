@@ -5,7 +5,7 @@ use std::{
     os::unix::process::CommandExt as _,
     path::Path,
     process::{Child, Command, ExitStatus, Stdio},
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
     thread,
     time::Duration,
 };
@@ -62,9 +62,13 @@ impl Language {
 
 /// Returns an interpreter that finds the client.
 pub(crate) fn python(host: &Host) -> Command {
+    // A version manager's wrapper script, and compiling the client anew, would count as join time.
+    static INTERPRETER: OnceLock<String> = OnceLock::new();
     require(&["python3"]);
-    let mut command = host.command("python3");
-    command.arg("-Bu").env("PYTHONPATH", PAGES);
+    let find = || host.shell("python3 -c 'import sys; print(sys.executable)'");
+    let mut command = host.command(INTERPRETER.get_or_init(find).trim());
+    command.arg("-u").env("PYTHONPATH", PAGES).env_remove("PYTHONDONTWRITEBYTECODE");
+    command.env("PYTHONPYCACHEPREFIX", concat!(env!("CARGO_TARGET_TMPDIR"), "/pycache"));
     command
 }
 

@@ -13,7 +13,7 @@ COMPAT_PROGRAM=releases
 # These measure deadlines, so nothing heavy may run beside them.
 TIMED_PROGRAMS=(faults network)
 # These compute so much that optimising our own code saves more time than it takes.
-OPTIMISED_PROGRAMS=(faults registry_model sim)
+OPTIMISED_PROGRAMS=(faults network registry_model sim)
 
 # CI prepares the builds of the late stages in the background of the early ones.
 EARLY_STAGES=(fmt clippy doc python deny test ignored-lib)

@@ -44,7 +44,11 @@ impl DelayLine {
         let (_stop, stopped) = oneshot::channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let forwarding = forward(device, Arc::clone(&delays), stopped);
-        thread::spawn(move || runtime.block_on(forwarding));
+        thread::spawn(move || {
+            // A busy machine should not lengthen the line. On Linux this affects one thread.
+            let _ = rustix::process::nice(-15);
+            runtime.block_on(forwarding);
+        });
         core.shell(ROUTES);
         Self { delays, _stop }
     }
