@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, fmt, net::SocketAddr};
 
-use super::{Config, ConfigFault, Setting, ValueFault, given::Given};
+use super::{Config, ConfigFault, Origin, Setting, ValueFault, given::Given};
 use crate::{
+    certificates::CertificateFault,
     cluster::{
         found::Founding,
         tcp::{TlsFiles, Unprotected, check_files},
@@ -126,16 +127,36 @@ impl Config {
         let me = self.founded_cluster().map(|cluster| NodeName { cluster, node: self.node_id });
         let me = me.filter(|_| given.are_valid(&IDENTITY_KEYS));
         if let Some(Err(why)) = files.map(|files| check_files(&files, me)) {
-            let place = given.place("raft_tls_cert");
+            let place = self.place_of(&why, "raft_tls_cert", given);
+            let why = match why {
+                CertificateFault::Foreign { .. } => {
+                    format!("{why}; node_id and initial_cluster must be as for `cluster certs`")
+                }
+                CertificateFault::Exposed(_) | CertificateFault::Unusable { .. } => why.to_string(),
+            };
             given.faults.push(ConfigFault::BadValue { place, why: why.into() });
         }
         let are_there = [&self.client_tls_cert, &self.client_tls_key]
             .iter()
             .all(|path| path.as_ref().is_none_or(|path| path.exists()));
         if let Some(Err(why)) = are_there.then(|| self.client_tls()) {
-            let place = given.place("client_tls_cert");
+            let place = self.place_of(&why, "client_tls_cert", given);
             given.faults.push(ConfigFault::BadValue { place, why: why.into() });
         }
+    }
+
+    /// Returns the setting that names the faulty file, or else that of the certificate.
+    fn place_of(&self, fault: &CertificateFault, certificate: &str, given: &Given) -> Origin {
+        let CertificateFault::Unusable { path, .. } = fault else {
+            return given.place(certificate);
+        };
+        let files = [
+            ("raft_tls_ca", &self.raft_tls_ca),
+            ("raft_tls_key", &self.raft_tls_key),
+            ("client_tls_key", &self.client_tls_key),
+        ];
+        let named = files.into_iter().find(|(_, file)| file.as_ref() == Some(path));
+        given.place(named.map_or(certificate, |(key, _)| key))
     }
 
     /// Adds a fault for each key of the cluster that another one needs or forbids.

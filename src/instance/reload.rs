@@ -109,7 +109,7 @@ impl Reload {
             match tls.reload() {
                 Ok(are_others) => {
                     let told = if are_others { "they have changed" } else { "they are the same" };
-                    tracing::info!("the certificates were reloaded; {told}");
+                    tracing::info!("the certificates were reloaded; {told} (raft)");
                     metrics.raft_certificate.set(tls.good_until());
                     tls.tell_dates();
                 }
