@@ -1010,7 +1010,8 @@ class Chain:
             await self._resolver.wait(self._chain[0])
             error = self._resolver.errors.get(self._chain[0])
             if isinstance(error, socket.gaierror) and error.errno == socket.EAI_NONAME:
-                raise error  # a name that does not exist is a mistake, not an outage
+                # A name that does not exist is a mistake, not an outage.
+                raise socket.gaierror(error.errno, f"{self._chain[0]}: {error.strerror}")
             self._bind(next(iter(self._routes()), socket.AF_INET))
         except BaseException:
             self._resolver.refresh(set())
@@ -1920,7 +1921,10 @@ class Chain:
             is_temporary = self._talk.was_welcome or not self._is_confirmed
             self._is_address_refused = True
             if not self._is_confirmed:
-                hint = "; no STUN server has answered yet: UDP may be blocked, or name one by ?udp="
+                hint = (
+                    "; no STUN server has answered yet: UDP may be blocked (usually port 3478), "
+                    "or name one by ?udp="
+                )
                 # The same address will be refused again. A STUN answer ends this pause.
                 self._line.not_before = now + random.uniform(5.0, 10.0)
         after, side = _seconds(words, "after"), self._sides.get(why.field)

@@ -201,10 +201,10 @@ fn node() -> Command {
             .value_parser(value_parser!(OsString))
             .help(help)
     };
-    let secret = "Keeps the node's place over its own restarts; the file is made if it is not \
+    let secret = "Keeps the node's id over its own restarts; the file is made if it is not \
                   there; Ctrl-C then detaches instead of leaving";
     let stdin = "Sends each line of standard input to all nodes. At its end, flushes and leaves; \
-                 exits with 69 if a line found no neighbour within 15 s";
+                 waits up to 15 s for the service, and exits with 69 if a line was not delivered";
     let token = "File with the token of the chain, readable by its owner only; emnets:// keeps it \
                  secret on its way";
     let ca = "File with the certificate of the service's own authority (PEM) [default: the \
@@ -317,7 +317,8 @@ const NODE: &str = "\
 Joins the chain of a service as its newest node and stays in it until Ctrl-C. The node is linked
 with the one before it (its tail) and the one after it (its head), directly, by UDP. When a
 neighbour leaves or crashes, the next one takes its place; when the service is gone, the links stay.
-With a secret file, a node that starts again is the same one, and takes its place again.
+With a secret file, a node that starts again is the same one. It has its old place unless its
+neighbours have closed the gap, which takes about two seconds.
 
 Messages between nodes are not encrypted.";
 

@@ -164,7 +164,7 @@ async fn attend(
     let mut input = pin!(send_lines(lines, chain.sender(), &screen.name, &unsent));
     let mut stop = pin!(signals::stopped());
     let mut second = tokio::time::interval(ROUND_EVERY);
-    let (mut flushed, mut is_stopped, mut was_linked) = (None, false, false);
+    let (mut flushed, mut is_stopped) = (None, false);
     loop {
         tokio::select! {
             () = &mut stop, if !is_stopped => {
@@ -173,7 +173,6 @@ async fn attend(
             }
             event = chain.next() => {
                 let Some(event) = event else { break };
-                was_linked |= matches!(event, Event::Up { .. });
                 match RoundToken::of(&event) {
                     Some((part, token)) => {
                         welcome(token, part, chain, screen, rounds.as_mut()).await?;
@@ -200,8 +199,6 @@ async fn attend(
     if let Err(error) = flushed {
         let deadline = if is_stopped { STOP_LINGER } else { LINK_DELIVERY_TIMEOUT };
         complain(&describe_loss(error, deadline, &chain.status()));
-    } else if reads_input && !was_linked {
-        complain("no other node was linked, so no line was received");
     }
     let has_failed = reads_input && (flushed.is_err() || unsent.get() > 0);
     Ok(if has_failed { Exit::Unavailable } else { Exit::Clean })
@@ -235,11 +232,10 @@ fn describe_loss(error: FlushError, deadline: Duration, status: &Status) -> Stri
         1 => "1 line was".to_owned(),
         count => format!("{count} lines were"),
     };
-    let cause = match &status.trouble {
-        Some(trouble) => trouble.to_string(),
-        None => format!("{tail} unacknowledged at the tail, {head} at the head"),
-    };
-    format!("{lines} not delivered within {} s: {cause}", deadline.as_secs())
+    match &status.trouble {
+        Some(cause) => format!("{lines} not delivered within {} s: {cause}", deadline.as_secs()),
+        None => format!("{lines} not delivered: the node was alone, or a neighbour did not answer"),
+    }
 }
 
 /// Returns whether a trouble concerns a neighbour, and not the service.

@@ -179,6 +179,10 @@ pub struct Chain {
     close: Option<oneshot::Sender<(CloseMode, Duration)>>,
 }
 
+// Part of the released API. `oneshot::Sender` lacks both, but a panic cannot leave it half-updated.
+impl std::panic::UnwindSafe for Chain {}
+impl std::panic::RefUnwindSafe for Chain {}
+
 /// Why a chain cannot be joined. A service that does not answer is no such reason: the node waits
 /// for it, and [`Status::trouble`] says why.
 #[derive(Debug, thiserror::Error)]
@@ -382,8 +386,8 @@ impl Chain {
     /// neighbour is awaited until 15 seconds after the join, or after the loss of the last one.
     ///
     /// # Errors
-    /// If messages were dropped since the last flush. A broadcast of a node that is alone in its
-    /// chain has no addressee, and does not count.
+    /// If messages were dropped since the last flush. That includes broadcasts that reached no
+    /// other node, for which a node that is alone waits two seconds.
     pub async fn flush(&self) -> Result<(), FlushError> {
         self.sender.flush().await
     }

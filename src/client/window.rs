@@ -4,7 +4,10 @@
 
 use std::{
     collections::VecDeque,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -30,6 +33,9 @@ pub(super) struct Parcel {
     pub(super) bytes: Arc<[u8]>,
 }
 
+/// Shared by the two copies of a node's own broadcast: whether any neighbour has acknowledged it.
+pub(super) type DeliveryReceipt = Arc<AtomicBool>;
+
 #[derive(Debug)]
 struct QueuedParcel {
     parcel: Parcel,
@@ -38,20 +44,32 @@ struct QueuedParcel {
     position: u64,
     /// False for a broadcast at an end of the chain, which is only kept for a newcomer.
     has_addressee: bool,
+    receipt: Option<DeliveryReceipt>,
 }
 
-/// Messages that were dropped although they had an addressee.
+impl QueuedParcel {
+    fn has_reached_nobody(&self) -> bool {
+        self.receipt.as_ref().is_some_and(|receipt| !receipt.load(Ordering::Relaxed))
+    }
+}
+
+/// Dropped messages that are to be reported.
 #[derive(Debug, Default)]
 pub(super) struct DropCounts {
-    pub(super) direct: u64,
+    /// Messages for the neighbour, and own broadcasts that reached no node at all.
+    pub(super) certain: u64,
+    /// Other broadcasts, which are only missed if the chain goes on at this side.
     pub(super) broadcasts: u64,
 }
 
 impl DropCounts {
     fn add(&mut self, queued: &QueuedParcel) {
-        let is_broadcast = queued.parcel.cast.is_some();
-        let count = if is_broadcast { &mut self.broadcasts } else { &mut self.direct };
-        *count += u64::from(queued.has_addressee);
+        let is_last_copy = queued.receipt.as_ref().is_some_and(|it| Arc::strong_count(it) == 1);
+        if queued.parcel.cast.is_none() || is_last_copy && queued.has_reached_nobody() {
+            self.certain += 1;
+        } else {
+            self.broadcasts += u64::from(queued.has_addressee);
+        }
     }
 }
 
@@ -85,8 +103,15 @@ impl SendWindow {
     }
 
     /// Queues a message. The caller bounds the queue, by [`Self::has_room`] or [`Self::trim`].
-    pub(super) fn push(&mut self, parcel: Parcel, has_addressee: bool, since: Instant) {
-        self.waiting.push_back(QueuedParcel { parcel, since, position: self.end, has_addressee });
+    pub(super) fn push(
+        &mut self,
+        parcel: Parcel,
+        receipt: Option<DeliveryReceipt>,
+        has_addressee: bool,
+        since: Instant,
+    ) {
+        let position = self.end;
+        self.waiting.push_back(QueuedParcel { parcel, since, position, has_addressee, receipt });
         self.end += 1;
     }
 
@@ -97,6 +122,13 @@ impl SendWindow {
     /// Returns whether a message before this position has yet to reach its addressee.
     pub(super) fn is_pending(&self, end: u64) -> bool {
         self.waiting.iter().take_while(|it| it.position < end).any(|it| it.has_addressee)
+    }
+
+    /// Returns when the newest own broadcast before this position that has reached no node was
+    /// queued.
+    pub(super) fn unreceived_since(&self, end: u64) -> Option<Instant> {
+        let newest = self.waiting.iter().rfind(|it| it.position < end && it.has_reached_nobody());
+        newest.map(|it| it.since)
     }
 
     /// Returns whether any message before this position is unacknowledged.
@@ -137,7 +169,7 @@ impl SendWindow {
 
     /// Drops the pending messages before a position.
     pub(super) fn abandon(&mut self, end: u64) {
-        while self.is_pending(end) {
+        while self.is_pending(end) || self.unreceived_since(end).is_some() {
             self.drop_oldest();
         }
     }
@@ -156,7 +188,9 @@ impl SendWindow {
         if count == 0 || count > self.sent {
             return;
         }
-        self.waiting.drain(..count);
+        for receipt in self.waiting.drain(..count).filter_map(|it| it.receipt) {
+            receipt.store(true, Ordering::Relaxed);
+        }
         (self.first, self.sent, self.repeats) = (next, self.sent - count, 0);
         self.moved_at = Some(now);
         self.repeat_at = (self.sent > 0).then(|| now + pause(round_trip, 0));
@@ -280,7 +314,7 @@ mod tests {
             let mut now = clock::now();
             let (mut from, mut to) = (SendWindow::default(), ReceiveWindow::new());
             (from.first, to.next) = (u32::MAX - 40, u32::MAX - 40);
-            (0..100).for_each(|number| from.push(parcel(number), true, now));
+            (0..100).for_each(|number| from.push(parcel(number), None, true, now));
             let (mut flying, mut arrived) = (Vec::new(), Vec::new());
             let mut choices = choices.into_iter();
             while arrived.len() < 100 {
@@ -325,7 +359,7 @@ mod tests {
     fn what_a_lost_neighbour_did_not_take_waits_for_the_next_for_a_while() {
         let (now, round_trip) = (clock::now(), Duration::ZERO);
         let mut window = SendWindow::default();
-        (0..3).for_each(|number| window.push(parcel(number), true, now));
+        (0..3).for_each(|number| window.push(parcel(number), None, true, now));
         assert_eq!(window.due(now, round_trip).len(), 3);
         window.acknowledge(1, now, round_trip);
         window.restart();
@@ -344,10 +378,10 @@ mod tests {
         let mut window = SendWindow::default();
         for number in 0..2 * WAITING_MAX as u32 {
             assert_eq!(window.has_room(), number < WAITING_MAX as u32);
-            window.push(parcel(number), true, now);
+            window.push(parcel(number), None, true, now);
         }
         window.trim();
-        assert_eq!(window.dropped.direct, WAITING_MAX as u64);
+        assert_eq!(window.dropped.certain, WAITING_MAX as u64);
         let sent = window.due(now, Duration::ZERO);
         assert_eq!(sent.len(), ON_THE_WAY_MAX);
         assert_eq!(sent[0].1, parcel(WAITING_MAX as u32), "the oldest are given up");

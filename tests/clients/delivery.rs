@@ -57,6 +57,14 @@ fn piped_lines_pass_a_forwarder_and_wait_for_a_slow_reader() {
 }
 
 #[test]
+fn without_a_receiver_the_command_fails_and_counts_the_lines() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &[]);
+    let (code, stderr) = pipe(&service.chain().to_string(), &"hi\n".repeat(1000));
+    assert!(code == Some(69) && stderr.contains("1000 lines were not delivered"), "{stderr}");
+}
+
+#[test]
 #[ignore = "long"]
 fn without_a_service_the_command_fails_and_counts_the_lines() {
     let (code, stderr) = pipe(&free_address().to_string(), &"hi\n".repeat(1000));

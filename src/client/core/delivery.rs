@@ -1,5 +1,6 @@
 //! Accounts for reliable messages: each is acknowledged by a neighbour or counted as undelivered.
-//! A broadcast that reaches an end of the chain has no addressee left, and is neither.
+//! A broadcast that reaches an end of the chain has no addressee left, and is neither,
+//! unless it never left the node that sent it.
 
 use std::{sync::Arc, time::Duration};
 

@@ -13,7 +13,7 @@ use crate::{
         event::{Neighbour, Trouble},
         mirror::Mirror,
         partner::Partner,
-        window::{Parcel, SendWindow},
+        window::{DeliveryReceipt, Parcel, SendWindow},
         words::Beyond,
     },
     limits::LINK_DELIVERY_TIMEOUT,
@@ -22,6 +22,9 @@ use crate::{
 /// The time in which most repairs bring the next neighbour. No message is given up meanwhile: the
 /// application waits instead.
 const REPAIR_TIME: Duration = Duration::from_secs(5);
+
+/// The time for which a node that is alone keeps its last messages for a newcomer.
+pub(super) const ALONE_LINGER: Duration = Duration::from_secs(2);
 
 /// One side of the node.
 #[derive(Debug)]
@@ -128,9 +131,14 @@ impl Half {
         self.outgoing.has_room() || !self.expects_neighbour(self.send_deadline, now)
     }
 
-    pub(super) fn enqueue(&mut self, parcel: Parcel, now: Instant) {
+    pub(super) fn enqueue(
+        &mut self,
+        parcel: Parcel,
+        receipt: Option<DeliveryReceipt>,
+        now: Instant,
+    ) {
         let has_addressee = parcel.cast.is_none() || self.beyond != Beyond::End;
-        self.outgoing.push(parcel, has_addressee, now);
+        self.outgoing.push(parcel, receipt, has_addressee, now);
         if !self.expects_neighbour(self.send_deadline, now) {
             self.outgoing.trim();
         }
@@ -142,19 +150,27 @@ impl Half {
             return self.outgoing.holds(end);
         }
         self.outgoing.is_pending(end) && self.expects_neighbour(self.flush_deadline, now)
+            || self.newcomer_deadline(end).is_some_and(|at| now < at)
+    }
+
+    /// Returns until when a flush waits for a newcomer to take broadcasts that reached no node.
+    fn newcomer_deadline(&self, end: u64) -> Option<Instant> {
+        let since = (self.beyond == Beyond::End).then(|| self.outgoing.unreceived_since(end))??;
+        Some(since + ALONE_LINGER)
     }
 
     pub(super) fn count_dropped(&mut self, with_broadcasts: bool) {
         let dropped = &mut self.outgoing.dropped;
         let broadcasts = if with_broadcasts { std::mem::take(&mut dropped.broadcasts) } else { 0 };
-        let count = std::mem::take(&mut dropped.direct) + broadcasts;
+        let count = std::mem::take(&mut dropped.certain) + broadcasts;
         self.undelivered += count;
         self.unreported += count;
     }
 
     /// Returns the times at which waiting messages need attention.
-    pub(super) fn deadlines(&self) -> [Option<Instant>; 4] {
+    pub(super) fn deadlines(&self) -> [Option<Instant>; 5] {
         let expiry = self.outgoing.expires_at();
-        [Some(self.send_deadline), Some(self.flush_deadline), expiry, self.report_at]
+        let newcomer = self.newcomer_deadline(self.outgoing.end());
+        [Some(self.send_deadline), Some(self.flush_deadline), expiry, newcomer, self.report_at]
     }
 }

@@ -154,8 +154,9 @@ impl Core {
             // STUN may still answer, or the address has changed since it did.
             "BAD_ADDRESS" if !talk.announced_confirmed || talk.was_welcome => {
                 if !talk.announced_confirmed {
-                    trouble.text += "; no STUN server has answered yet: UDP may be blocked, or the \
-                                     service has STUN off (then name a server with ?udp=)";
+                    trouble.text += "; no STUN server has answered yet: UDP may be blocked \
+                                     (usually port 3478), or the service has STUN off (then name a \
+                                     server with ?udp=)";
                 }
                 talk.awaits_address = true;
                 (self.look_at, retry_after) = (self.now, Some(BAD_ADDRESS_BACKOFF));

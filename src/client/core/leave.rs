@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Action, Core, PARTS, talk::CallStage};
+use super::{Action, Core, PARTS, half::ALONE_LINGER, talk::CallStage};
 use crate::{
     client::{
         datagram::Content,
@@ -15,9 +15,6 @@ use crate::{
     },
     ids::Part,
 };
-
-/// The time for which a node that is alone keeps its last messages for a newcomer.
-const ALONE_LINGER: Duration = Duration::from_secs(2);
 
 /// Longest wait for the service's BYE, which comes when the leave is on its disks.
 const BYE_MAX: Duration = Duration::from_secs(1);

@@ -135,7 +135,7 @@ impl Core {
             if cast.origin != self.cast.origin && is_new(&mut self.seen, cast) {
                 let event = Event::Broadcast { part, bytes: parcel.bytes.to_vec() };
                 self.actions.push(Action::Tell(event));
-                other.enqueue(parcel, now);
+                other.enqueue(parcel, None, now);
             }
         }
         let next = partner.received.next();

@@ -56,7 +56,7 @@ use super::{
     partner::Partner,
     proof::NodeKey,
     url::{HostPort, ServiceUrl},
-    window::Parcel,
+    window::{DeliveryReceipt, Parcel},
 };
 use crate::{
     ids::Part,
@@ -214,8 +214,9 @@ impl Core {
             Input::Broadcast(bytes) => {
                 self.cast.count += 1;
                 let parcel = Parcel { cast: Some(self.cast), bytes: bytes.into() };
-                self.tail.enqueue(parcel.clone(), now);
-                self.head.enqueue(parcel, now);
+                let receipt = Some(DeliveryReceipt::default());
+                self.tail.enqueue(parcel.clone(), receipt.clone(), now);
+                self.head.enqueue(parcel, receipt, now);
             }
             Input::Datagram { part, from, bytes } => self.hear(part, from, bytes),
             Input::Distrusted { call, why } => {
@@ -231,7 +232,7 @@ impl Core {
             Input::Said { call, said } => self.said(call, said),
             Input::Send { part, bytes, reliable: true } => {
                 let parcel = Parcel { cast: None, bytes: bytes.into() };
-                self.half(part).enqueue(parcel, now);
+                self.half(part).enqueue(parcel, None, now);
             }
             Input::Send { part, bytes, reliable: false } => {
                 let partner = self.half(part).partner().filter(|partner| !partner.is_pressed());

@@ -52,13 +52,22 @@ fn without_a_service_all_is_reported_after_one_timeout() {
 }
 
 #[test]
-fn a_node_that_is_alone_never_blocks_and_only_loses_direct_messages() {
+fn a_node_that_is_alone_never_blocks_and_reports_what_reached_nobody() {
     let mut world = World::new(SERVICES[1](), 1, 0);
     world.join();
     let start = world.now;
     world.give(0, Input::Send { part: Part::Head, bytes: b"for one", reliable: true });
     world.pipe(&[0], 0..1000);
-    assert_eq!((world.flush(0), world.now), ([0, 1], start));
+    assert_eq!(world.now, start);
+    assert_eq!((world.flush(0), world.flush(0)), ([0, 1001], [0, 0]));
+
+    world.pipe(&[0], 0..10);
+    world.join();
+    assert_eq!((world.flush(0), world.heard(1).len()), ([0, 0], 10), "a newcomer came in time");
+    world.give(1, close(CloseMode::Leave));
+    world.pass(Duration::from_secs(5));
+    world.pipe(&[0], 0..1000);
+    assert_eq!(world.flush(0), [0, 1000], "it is alone again");
 }
 
 #[test]
