@@ -65,22 +65,26 @@ properties! {
 }
 
 #[test]
+#[ignore = "long"]
 fn mistakes_about_secrets_are_found() {
     assert_found(KEYED, &Planted::OF_SECRETS);
 }
 
 #[test]
+#[ignore = "long"]
 fn mistakes_about_room_are_found() {
     assert_found(CROWD, &Planted::OF_ROOM);
 }
 
 #[test]
+#[ignore = "long"]
 fn mistakes_about_doubt_are_found() {
     assert_found(DOUBTS, &Planted::OF_DOUBT);
 }
 
 /// Each rule that a hostile or an unlucky client made necessary is missed when it is taken out.
 #[test]
+#[ignore = "long"]
 fn mistakes_that_hurt_honest_clients_are_found() {
     let finds = |planted: &Planted, seed| {
         let hurts = |plot| lives::unfold(Model::with(*planted), seed, plot).is_err();

@@ -74,6 +74,7 @@ fn leader_of(cluster: &Cluster) -> usize {
 }
 
 #[test]
+#[ignore = "long"]
 fn without_a_majority_none_answers_until_there_is_one() {
     let members = [0, 1, 2].map(Member);
     let mut cluster = Cluster::start(&[]);

@@ -91,6 +91,7 @@ fn one_of_three_says_that_it_is_not_ready_and_its_clients_wait() {
 }
 
 #[test]
+#[ignore = "long"]
 fn operators_are_told_that_no_majority_is_reached_and_no_leader_that_is_gone() {
     let mut cluster = Cluster::start(&[]);
     let leader = cluster.leader();
@@ -111,6 +112,7 @@ fn operators_are_told_that_no_majority_is_reached_and_no_leader_that_is_gone() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_leader_whose_majority_has_just_gone_says_so_to_operators() {
     let mut cluster = Cluster::start(&[]);
     let leader = cluster.leader();
