@@ -1,5 +1,5 @@
-//! What the oracle knows of founding and of lost disks: a cluster is founded once (A2), and a
-//! number whose store was lost, or went back to an older state, votes no more (A1, A4).
+//! What the oracle knows of founding and of lost disks: a cluster is founded once, and a
+//! number whose store was lost, or went back to an older state, votes no more.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +39,7 @@ impl Founding {
     /// An instance writes a founding entry. True if nothing was left of an earlier one.
     pub(crate) fn writes(&mut self, who: InstanceId, entry: u64) -> Result<bool, String> {
         if let Some((other, _)) = self.holders.iter().find(|(_, known)| **known != entry) {
-            return Err(format!("A2: a cluster is founded once: {who:?} and {other:?}"));
+            return Err(format!("bootstrap: a cluster is founded once: {who:?} and {other:?}"));
         }
         let is_new = self.holders.is_empty();
         if is_new {
@@ -74,12 +74,12 @@ impl Founding {
     /// An instance gives a vote.
     pub(crate) fn votes(&self, who: InstanceId) -> Result<(), String> {
         match self.banned.get(&who) {
-            Some(Loss::Lost) => {
-                Err(format!("A1: a store that was lost votes no more: it was that of {who:?}"))
-            }
-            Some(Loss::Older) => {
-                Err(format!("A4: a store that went back votes no more: it was that of {who:?}"))
-            }
+            Some(Loss::Lost) => Err(format!(
+                "lost-disk: a store that was lost votes no more: it was that of {who:?}"
+            )),
+            Some(Loss::Older) => Err(format!(
+                "rollback: a store that went back votes no more: it was that of {who:?}"
+            )),
             None => Ok(()),
         }
     }

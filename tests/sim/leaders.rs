@@ -1,5 +1,5 @@
 //! The leaders, as the entries tell them: the checks of raft's promises about leaders (S14) and of
-//! what leaders say about time (B5).
+//! what leaders say about time.
 
 use std::{collections::BTreeMap, mem::take};
 
@@ -181,7 +181,7 @@ impl Leaders {
             return Ok(());
         }
         Err(format!(
-            "B5: log time passes while its stamper runs: entry {index} of {leader:?} at {} and \
+            "log-time: log time passes while its stamper runs: entry {index} of {leader:?} at {} and \
              not {most}, at {}",
             proposal.at.0,
             now_ms()

@@ -173,22 +173,22 @@ async fn settle(world: &mut World, case: &Case, holders: &BTreeSet<InstanceId>) 
         let back = |world: &World| good.iter().all(|id| serves(world, id));
         if !world.wait_for(SERVES_MAX, back).await {
             let says: Vec<_> = good.iter().map(|id| world.instances[id].says()).collect();
-            return world.oracle.fail(format!("A1: what was not lost comes back: {says:?}"));
+            return world.oracle.fail(format!("lost-disk: what was not lost comes back: {says:?}"));
         }
     } else {
         world.pass(WAITS).await;
         let named = |world: &World| IDS.iter().all(|id| names(world, *id).is_ok());
         if up.iter().any(|id| serves(world, id)) {
-            return world.oracle.fail(format!("A1: without a majority none serves: {up:?}"));
+            return world.oracle.fail(format!("lost-disk: without a majority none serves: {up:?}"));
         }
         if !world.wait_for(SERVES_MAX, named).await {
             let all: Result<(), String> = IDS.iter().try_for_each(|id| names(world, *id));
             let why = all.err().unwrap_or_default();
-            return world.oracle.fail(format!("A1: what is waited for is named: {why}"));
+            return world.oracle.fail(format!("lost-disk: what is waited for is named: {why}"));
         }
     }
     if !world.wait_for(SERVES_MAX, have_ended).await {
-        world.oracle.fail(format!("A1: an instance whose disk was lost ends: {lost:?}"));
+        world.oracle.fail(format!("lost-disk: an instance whose disk was lost ends: {lost:?}"));
     }
 }
 

@@ -205,7 +205,7 @@ fn assert_plays(play: Play, seeds: std::ops::Range<u64>) {
     }
 }
 
-/// B1: at 100 ms a sync, no instance of version 0.2.0 was ever elected.
+/// At 100 ms a sync, no instance of version 0.2.0 was ever elected.
 #[test]
 #[ignore = "long"]
 fn slow_disks_elect() {

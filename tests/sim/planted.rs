@@ -166,18 +166,20 @@ found! {
     answer_before_commit AnswerBeforeCommit Wild 1 "S12: nothing is told before it is committed"
     applied_twice AppliedTwice AnswersLost 0 "S1: a command takes effect once"
     clock_in_apply ClockInApply Wild 1 "S10: replicas agree"
-    clock_runs_in_pauses ClockRunsInPauses AllSleep 0 "B5: log time passes while its stamper runs"
+    clock_runs_in_pauses ClockRunsInPauses AllSleep 0
+        "log-time: log time passes while its stamper runs"
     commands_lost CommandsLost Wild 1
         "L3: a majority that is well answers or I7: everything comes right"
-    differs_and_serves DiffersAndServes Damaged 0 "A6: a replica that differs leaves service"
+    differs_and_serves DiffersAndServes Damaged 0
+        "divergence: a replica that differs leaves service"
     durable_too_early DurableTooEarly Wild 1 "S12: what is applied is on the disks of a majority"
     entries_changed EntriesChanged Wild 1 "S14: logs match"
     founded_without_all FoundedWithoutAll LostDisks 0
-        "A1: without a majority none serves or A2: a cluster is founded once"
-    gate_always_open GateAlwaysOpen OlderCopy 0 "A4: a store that went back votes no more"
-    hangs_unseen HangsUnseen LeaderHangs 0 "B3: an instance whose disk hangs ends"
-    heirs_unasked HeirsUnasked HandsOver 0 "B7: the leadership goes to a voter that is there"
-    leader_believed LeaderBelieved Forgotten 0 "A3: what was applied is never another entry"
+        "lost-disk: without a majority none serves or bootstrap: a cluster is founded once"
+    gate_always_open GateAlwaysOpen OlderCopy 0 "rollback: a store that went back votes no more"
+    hangs_unseen HangsUnseen LeaderHangs 0 "hung-disk: an instance whose disk hangs ends"
+    heirs_unasked HeirsUnasked HandsOver 0 "transfer: the leadership goes to a voter that is there"
+    leader_believed LeaderBelieved Forgotten 0 "overwrite: what was applied is never another entry"
     leader_never_quiet LeaderNeverQuiet LeaderCutOff 0 "L3: a majority that is well answers"
     links_go_back LinksGoBack Wild 1 "P1: the numbers of links rise"
     log_purged_too_early LogPurgedTooEarly Wild 1 "S6: a store opens again after a crash"
@@ -187,7 +189,7 @@ found! {
     newer_rules_claimed NewerRulesClaimed Mixed 0
         "U: rules are raised when every member knows them"
     numbers_mixed NumbersMixed Wild 1 "P2: a number is one link"
-    old_address_kept OldAddressKept Moves 0 "B8: a member is reached where it is now"
+    old_address_kept OldAddressKept Moves 0 "move: a member is reached where it is now"
     old_copy_taken OldCopyTaken Wild 8
         "S6: what was durable survives a crash or S14: a vote never goes back"
     secrets_by_prefix SecretsByPrefix Wild 1 "P5: a wrong secret never gets a place"
@@ -197,13 +199,13 @@ found! {
     sides_swapped SidesSwapped Wild 1 "P6: the present state follows WELCOME"
     snapshot_without_callers SnapshotWithoutCallers Wild 1 "S10: replicas agree"
     stores_look_alike StoresLookAlike LostDisks 0
-        "A1: a store that was lost votes no more or S6: a store opens again after a crash"
-    stranger_taken StrangerTaken Stranger 0 "A5: a list that names a stranger is refused"
+        "lost-disk: a store that was lost votes no more or S6: a store opens again after a crash"
+    stranger_taken StrangerTaken Stranger 0 "member-list: a list that names a stranger is refused"
     suspects_tear SuspectsTear Wild 1 "P3: SUSPECT tears no link"
     sync_removed SyncRemoved Wild 1 "S6: "
-    term_keeps_time_base TermKeepsTimeBase Wild 1 "B5: log time passes while its stamper runs"
+    term_keeps_time_base TermKeepsTimeBase Wild 1 "log-time: log time passes while its stamper runs"
     vote_not_stored VoteNotStored Wild 20 "S14: a vote never goes back or S6: a store opens again"
-    votes_hurried VotesHurried SlowDisks 0 "B1: with syncs of "
+    votes_hurried VotesHurried SlowDisks 0 "slow-disk: with syncs of "
     waiter_not_told WaiterNotTold Wild 1 "L2: every caller that waits is told"
     wiped_disk_taken WipedDiskTaken Wild 1 "S6: what was durable survives a crash"
 }

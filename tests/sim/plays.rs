@@ -99,7 +99,7 @@ pub(crate) async fn leader_comes_back(world: &mut World) {
     }
 }
 
-/// B1: every sync takes long, and again and again the leader dies.
+/// Every sync takes long, and again and again the leader dies.
 pub(crate) async fn slow_disks(world: &mut World) {
     let (sync, elected_max) = world.chance.pick(&[(150, 5), (500, 15)]);
     let elected_max = Duration::from_secs(elected_max);
@@ -110,7 +110,7 @@ pub(crate) async fn slow_disks(world: &mut World) {
         let leads = |world: &World| world.leader().is_some();
         if !world.wait_for(elected_max, leads).await {
             return world.oracle.fail(format!(
-                "B1: with syncs of {sync} ms a leader is elected within {elected_max:?}"
+                "slow-disk: with syncs of {sync} ms a leader is elected within {elected_max:?}"
             ));
         }
         world.pass(Duration::from_secs(1)).await;
@@ -145,7 +145,7 @@ pub(crate) async fn far_apart(world: &mut World) {
     }
 }
 
-/// A4: an older copy of a disk is put back while the only one that knows better is slow to reach,
+/// An older copy of a disk is put back while the only one that knows better is slow to reach,
 /// and one that has forgotten asks for a vote.
 pub(crate) async fn older_copy(world: &mut World) {
     if !world.all_serve().await {
@@ -172,10 +172,10 @@ pub(crate) async fn older_copy(world: &mut World) {
     world.start(old);
     world.pass(ms(3_000)).await;
     world.heal_ways();
-    world.ends(old, "A4: an older copy is refused").await;
+    world.ends(old, "rollback: an older copy is refused").await;
 }
 
-/// A5: an instance comes back with a list that names a stranger.
+/// An instance comes back with a list that names a stranger.
 pub(crate) async fn stranger(world: &mut World) {
     if !world.all_serve().await {
         return;
@@ -186,10 +186,10 @@ pub(crate) async fn stranger(world: &mut World) {
     instance.list.insert(InstanceId(9), Member::at("instance-9:1".to_owned()));
     instance.may_end = Some("which this history never knew");
     world.start(others[0]);
-    world.ends(others[0], "A5: a list that names a stranger is refused").await;
+    world.ends(others[0], "member-list: a list that names a stranger is refused").await;
 }
 
-/// A6: the registry of one instance is damaged in its memory.
+/// The registry of one instance is damaged in its memory.
 pub(crate) async fn damaged(world: &mut World) {
     if !world.all_serve().await {
         return;
@@ -202,13 +202,13 @@ pub(crate) async fn damaged(world: &mut World) {
     let serving: Vec<_> =
         world.ids().into_iter().filter(|id| world.instances[id].is_serving()).collect();
     if serving.contains(&hurt) {
-        world.oracle.fail(format!("A6: a replica that differs leaves service: {hurt:?}"));
+        world.oracle.fail(format!("divergence: a replica that differs leaves service: {hurt:?}"));
     } else if serving.len() != 2 {
-        world.oracle.fail(format!("A6: those that agree go on serving: {serving:?}"));
+        world.oracle.fail(format!("divergence: those that agree go on serving: {serving:?}"));
     }
 }
 
-/// B4: the leader of five reaches one other only; that one and two more reach each other, and the
+/// The leader of five reaches one other only; that one and two more reach each other, and the
 /// fifth is down.
 pub(crate) async fn leader_cut_off(world: &mut World) {
     if !world.all_serve().await {
@@ -227,7 +227,7 @@ pub(crate) async fn leader_cut_off(world: &mut World) {
     world.heal(Fault::Down(*gone));
 }
 
-/// B8: a member comes back at another address, which the operator tells the others.
+/// A member comes back at another address, which the operator tells the others.
 pub(crate) async fn moves(world: &mut World) {
     if !world.all_serve().await {
         return;
@@ -248,7 +248,7 @@ pub(crate) async fn moves(world: &mut World) {
     world.start(moved);
     let serves = |world: &World| world.instances[&moved].is_serving();
     if !world.wait_for(SERVES_MAX, serves).await {
-        world.oracle.fail(format!("B8: a member is reached where it is now: {moved:?}"));
+        world.oracle.fail(format!("move: a member is reached where it is now: {moved:?}"));
     }
 }
 
@@ -259,7 +259,7 @@ impl World {
     }
 }
 
-/// B5: all stand still, as on a machine that sleeps, and go on.
+/// All stand still, as on a machine that sleeps, and go on.
 pub(crate) async fn all_sleep(world: &mut World) {
     if !world.all_serve().await {
         return;
@@ -320,7 +320,7 @@ pub(crate) async fn given_up(world: &mut World) {
     world.pass(Duration::from_secs(14)).await;
 }
 
-/// L3, B3: the leader's disk hangs. The others serve, and in the end it gives up.
+/// The leader's disk hangs. The others serve, and in the end it gives up.
 pub(crate) async fn leader_hangs(world: &mut World) {
     for id in world.ids() {
         world.crash(id);
@@ -338,10 +338,10 @@ pub(crate) async fn leader_hangs(world: &mut World) {
     }
     world.feel();
     world.pass(DISK_WAIT_MAX).await;
-    world.ends(leader, "B3: an instance whose disk hangs ends").await;
+    world.ends(leader, "hung-disk: an instance whose disk hangs ends").await;
 }
 
-/// B7: a voter is down when the leadership is to be handed to it, and then to any other.
+/// A voter is down when the leadership is to be handed to it, and then to any other.
 pub(crate) async fn hands_over(world: &mut World) {
     if !world.all_serve().await {
         return;
@@ -362,12 +362,12 @@ pub(crate) async fn hands_over(world: &mut World) {
         matches!(to_gone, Err(ChangeError::Refused(why)) if keeps(why)) && to_any.is_ok()
     });
     if !is_right {
-        let promise = "B7: the leadership goes to a voter that is there";
+        let promise = "transfer: the leadership goes to a voter that is there";
         world.oracle.fail(format!("{promise}: {gone:?} is down: {:?}", answers.get()));
     }
 }
 
-/// A3: what the leader and one other have applied is forgotten by that one, whose disk goes back,
+/// What the leader and one other have applied is forgotten by that one, whose disk goes back,
 /// and was never heard of by the third. These two go on without it, and then the leader comes back.
 pub(crate) async fn forgotten(world: &mut World) {
     if !world.all_serve().await {
@@ -392,7 +392,7 @@ pub(crate) async fn forgotten(world: &mut World) {
     // With any words: openraft has assertions of its own in debug builds.
     world.instances.get_mut(&knows).expect("it is there").may_end = Some("");
     world.start(knows);
-    let promise = "A3: what was applied is never another entry";
+    let promise = "overwrite: what was applied is never another entry";
     world.ends(knows, promise).await;
     let words = world.instances[&knows].last_words().unwrap_or_default();
     if !words.contains("two histories were mixed") {
