@@ -96,7 +96,7 @@ async fn a_disk_that_went_back_and_a_disk_that_was_exchanged_are_refused() {
     let refused = greeted.connect(InstanceId(1), &Member::default(), Lane::Calls).await;
     let why = refused.err().unwrap().to_string();
     assert!(why.contains(PeerRefusal::RolledBack.words()), "{why}");
-    assert_eq!(node.refused("rolled-back"), 1);
+    until("the refusal is counted", || node.refused("rolled-back") == 1).await;
     let turned = back.learnt().borrow().turned.clone().unwrap().to_string();
     assert!(turned.contains("entry 7 of term 3-1") && turned.contains("no entry"), "{turned}");
     back.gate().open();
@@ -106,7 +106,7 @@ async fn a_disk_that_went_back_and_a_disk_that_was_exchanged_are_refused() {
     let other = Greeter::new(name(2), StoreId(3), acknowledged, Rules::NEWEST, node.view.clone());
     let greeted = Greeted::new(Arc::new(world.transport(2, world.security(2))), other);
     assert!(greeted.connect(InstanceId(1), &Member::default(), Lane::Calls).await.is_err());
-    assert_eq!(node.refused("store"), 1);
+    until("the refusal is counted", || node.refused("store") == 1).await;
 
     // What it holds is enough.
     let same = Greeter::new(name(2), StoreId(2), acknowledged, Rules::NEWEST, node.view.clone());
