@@ -21,6 +21,7 @@ pub(super) struct Listeners {
     pub(super) servers: Servers,
     pub(super) http: Option<HttpServer>,
     pub(super) raft: Option<TcpListener>,
+    default_stun: Vec<SocketAddr>,
 }
 
 /// Longest wait for an address: at boot the network may be late, and the last process may
@@ -100,21 +101,16 @@ fn bind_now(
     let http_options = HttpOptions { open: config.http_open, ..HttpOptions::default() };
     let http = HttpServer::bind(config.http_addr, http_options)
         .map_err(|error| Unbound::new("--http-addr", &error))?;
-    for wanted in default_reflectors(config, automatic) {
-        match servers.bind_default_reflector(wanted) {
-            Ok(address) if address == wanted || address.ip().is_loopback() => {
-                tracing::info!(%address, "STUN server listening");
-            }
-            Ok(address) => tracing::warn!(
-                %address,
-                "UDP port {STUN_PORT} is taken, so the STUN server listens on a free port; behind \
-                 a firewall, choose one with --udp-addr"
-            ),
-            // The operator did not ask for it, so it must not prevent a start.
-            Err(error) => tracing::warn!(%error, "no STUN server: nodes behind a NAT cannot join"),
-        }
-    }
-    Ok(Listeners { servers, http, raft })
+    let bind_stun = |wanted| {
+        let bound = servers.bind_default_reflector(wanted);
+        // The operator did not ask for it, so it must not prevent a start.
+        bound
+            .inspect_err(|error| tracing::warn!(%error, "no STUN: nodes behind a NAT cannot join"))
+            .ok()
+    };
+    let default_stun =
+        default_reflectors(config, automatic).into_iter().filter_map(bind_stun).collect();
+    Ok(Listeners { servers, http, raft, default_stun })
 }
 
 /// Returns the addresses that `udp_addr = "auto"` stands for: one for each IP of the chain server.
@@ -148,17 +144,31 @@ impl Listeners {
         lines.extend(addresses.emnet.map(|address| ("EMNet", address)));
         lines.extend(self.raft_address().map(|address| ("Raft", address)));
         lines.extend(self.http.as_ref().map(|http| ("HTTP", http.address())));
-        Banner(lines)
+        Banner { lines, default_stun: self.default_stun.clone() }
     }
 }
 
 /// The lines that tell where the servers of an instance listen.
-pub(super) struct Banner(Vec<(&'static str, SocketAddr)>);
+pub(super) struct Banner {
+    lines: Vec<(&'static str, SocketAddr)>,
+    /// Only logged: scripts count on the lines of standard output.
+    default_stun: Vec<SocketAddr>,
+}
 
 impl Banner {
     /// Has them written to standard output.
     pub(super) fn announce(&self, logs: &LogHandle) {
-        for (server, address) in &self.0 {
+        for address in &self.default_stun {
+            match address.port() == STUN_PORT || address.ip().is_loopback() {
+                true => tracing::info!(%address, "STUN server listening"),
+                false => tracing::warn!(
+                    %address,
+                    "UDP port {STUN_PORT} is taken, so the STUN server listens on a free port; \
+                     behind a firewall, choose one with --udp-addr"
+                ),
+            }
+        }
+        for (server, address) in &self.lines {
             logs.say(&format!("{server} Server listening on {address}"));
         }
     }

@@ -186,7 +186,7 @@ impl Instance {
         watch_disk(&mut background, &cluster, config, &metrics, reporter);
         let banner = listeners.banner();
         let alone = matches!(founding, Founding::Alone(_)) && cluster.status().members.len() <= 1;
-        let Listeners { servers, http, raft } = listeners;
+        let Listeners { servers, http, raft, .. } = listeners;
         let mut raft = raft_server(raft, security.clone(), &metrics);
         let assigned = replacement::subscribe(me, raft.as_mut().filter(|_| started_empty));
         keep(&mut background, &cluster, raft, service);
