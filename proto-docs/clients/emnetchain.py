@@ -1928,7 +1928,8 @@ class Chain:
                 # The same address will be refused again. A STUN answer ends this pause.
                 self._line.not_before = now + random.uniform(5.0, 10.0)
         after, side = _seconds(words, "after"), self._sides.get(why.field)
-        if why.code == "ADDRESS_TAKEN" and side is not None and side.partner is None:
+        is_behind_nat = side and side.address and side.address[0] != self._local
+        if why.code == "ADDRESS_TAKEN" and side and is_behind_nat and side.partner is None:
             # A NAT may give two sockets the same public port toward different reflectors.
             with contextlib.suppress(OSError):
                 self._bind(self._family, (side.part,))

@@ -166,6 +166,7 @@ impl Core {
             "ADDRESS_TAKEN" => {
                 if let Some(part) = PARTS.into_iter().find(|part| part.as_str() == trouble.field)
                     && self.half(part).partner().is_none()
+                    && self.half(part).mirror.is_confirmed()
                 {
                     self.actions.push(Action::Rebind(part));
                     retry_after = Some(BAD_ADDRESS_BACKOFF);
