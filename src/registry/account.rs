@@ -3,7 +3,7 @@
 //!
 //! The other rules know nothing of that: such a client asks and is linked like any other. What it
 //! is told follows from what its sockets are once a command is carried out and all is settled
-//! ([`Registry::say_changes`]), so no rule can forget to tell it.
+//! (`Registry::say_changes`), so no rule can forget to tell it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -181,8 +181,8 @@ impl Leaders {
             return Ok(());
         }
         Err(format!(
-            "log-time: log time passes while its stamper runs: entry {index} of {leader:?} at {} and \
-             not {most}, at {}",
+            "log-time: log time passes while its stamper runs: entry {index} of {leader:?} \
+             at {} and not {most}, at {}",
             proposal.at.0,
             now_ms()
         ))

@@ -9,7 +9,7 @@
 //! - everything is in one tree, and each batch carries, beside its records, a *stamp*: the log
 //!   position, the number of records and a digest over all of them. A scan at open counts and
 //!   digests again; what does not agree with its stamp, or has none, is no image.
-//! - after sled's `flush` we sync the data file through our own handle ([`DiskImage::flush`]).
+//! - after sled's `flush` we sync the data file through our own handle (`DiskImage::flush`).
 //! - values are cut into pieces of 6 KiB, because sled moves large leaves into `blobs/`, which it
 //!   never syncs. A file found there makes the image worthless.
 //! - opening happens on a thread of its own, which may panic or hang.
