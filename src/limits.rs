@@ -37,6 +37,10 @@ pub const PROFILE_KEY_BYTES_MAX: usize = 44;
 /// The text of a client of protocol 2 for its neighbours, in bytes: it travels through the log.
 pub const PROFILE_DATA_BYTES_MAX: usize = 256;
 
+/// Default time for which a protocol 2 client is kept without a session or a live neighbour: long
+/// enough for a closed laptop, short enough that finished game rooms do not pile up.
+pub const ABANDONED_RETENTION: Duration = Duration::from_secs(60 * 60);
+
 /// Between two messages of a client of protocol 2 at its full rate. One that says more is not
 /// listened to for a moment, so the network makes it wait.
 pub const TALK_INTERVAL: Duration = Duration::from_millis(100);

@@ -2,9 +2,16 @@
 //! only for as long as its client does: while no leader is heard that can be seconds, and carried
 //! out then, it could undo what another instance has told the client meanwhile.
 
-use std::sync::{Arc, Weak};
+use std::{
+    sync::{Arc, Weak},
+    time::{Duration, Instant},
+};
 
-use crate::registry::Command;
+use crate::{clock, registry::Command};
+
+/// A request's age is reported only beyond this delay, and without it. That keeps ordinary requests
+/// in their short encoding, and absorbs the coarse clock of the kernel's measurement.
+const AGE_TOLERANCE: Duration = Duration::from_millis(50);
 
 /// A command in the queue, or on its way into the log.
 #[derive(Clone, Debug)]
@@ -15,6 +22,8 @@ pub struct Queued {
     claim: Option<Weak<()>>,
     /// Has the request before it count as long as this one waits.
     _before: Option<Arc<()>>,
+    /// When the request reached this host, if the registry is to know its age.
+    arrived: Option<Instant>,
 }
 
 /// The handle of a session while its client waits for the result of a request. Dropping it takes
@@ -25,17 +34,31 @@ pub struct Claim(Arc<()>);
 impl Claim {
     /// Returns a request for the queue that counts until this is dropped.
     pub fn on(&self, command: Command) -> Queued {
-        Queued { command, claim: Some(Arc::downgrade(&self.0)), _before: None }
+        Queued { command, claim: Some(Arc::downgrade(&self.0)), _before: None, arrived: None }
     }
 
     /// Returns a request that counts even when the client goes, as does from then on the one that
     /// this is for: it means nothing without it.
     pub fn behind(&self, command: Command) -> Queued {
-        Queued { command, claim: None, _before: Some(Arc::clone(&self.0)) }
+        Queued { command, claim: None, _before: Some(Arc::clone(&self.0)), arrived: None }
     }
 }
 
 impl Queued {
+    /// Records when the request reached this host. Needs rules version 3.
+    pub(crate) fn arrived_at(self, arrived: Option<Instant>) -> Self {
+        Self { arrived, ..self }
+    }
+
+    /// Returns the command as it is proposed now: with its age, if it has waited.
+    pub(crate) fn to_proposed(&self) -> Command {
+        let waited = self.arrived.map(|at| clock::now().saturating_duration_since(at));
+        match waited.and_then(|waited| waited.checked_sub(AGE_TOLERANCE)) {
+            Some(age) => self.command.clone().delayed(age.as_millis() as u64),
+            None => self.command.clone(),
+        }
+    }
+
     /// Returns whether the command still counts.
     pub fn is_wanted(&self) -> bool {
         self.claim.as_ref().is_none_or(|claim| claim.strong_count() > 0)
@@ -45,6 +68,6 @@ impl Queued {
 /// A command that counts even when the client goes.
 impl From<Command> for Queued {
     fn from(command: Command) -> Self {
-        Self { command, claim: None, _before: None }
+        Self { command, claim: None, _before: None, arrived: None }
     }
 }

@@ -98,7 +98,8 @@ fn chain() -> Command {
         .subcommand_required(true)
         .subcommand(with_options(create))
         .subcommand(with_options(change))
-        .subcommand(terms("delete", "Takes the terms of a chain away; its clients stay in it"))
+        .subcommand(terms("delete", "Deletes a chain's terms, token included; its clients stay"))
+        .subcommand(terms("drop", "Removes all clients of a chain; its terms stay"))
         .subcommand(
             with_keys(list, &AT)
                 .arg(broken)

@@ -1,5 +1,5 @@
-//! `EMNetChain chain create`, `chain change` and `chain delete`: the terms on which clients join a
-//! chain.
+//! `EMNetChain chain create`, `chain change`, `chain delete` and `chain drop`: the terms on which
+//! clients join a chain, and the removal of its clients.
 
 use std::path::Path;
 
@@ -18,7 +18,7 @@ pub(super) fn run(command: &str, matches: &ArgMatches, sources: &Sources) -> Res
     let name = line::chain_name(matches)?;
     let path = format!("/api/v1/{}", command.replace(' ', "/"));
     let done = match command {
-        "chain delete" => instance.post(&path, &OneChain { name })?,
+        "chain delete" | "chain drop" => instance.post(&path, &OneChain { name })?,
         _ => instance.post(&path, &terms(name, matches)?)?,
     };
     Ok(try_say(&format!("{done}\n"))?)

@@ -30,12 +30,15 @@ struct State {
     term: u64,
     /// The registry's time when the term began here, and how long this process had run then.
     base: (Timestamp, Duration),
+    /// Since when log time has kept pace with real time: the start of the term, or the last pause.
+    steady_since: Instant,
 }
 
 impl Default for LogClock {
     fn default() -> Self {
         let base = (Timestamp(0), Duration::ZERO);
-        Self(Mutex::new(State { run: Duration::ZERO, looked_at: clock::now(), term: 0, base }))
+        let (run, now) = (Duration::ZERO, clock::now());
+        Self(Mutex::new(State { run, looked_at: now, term: 0, base, steady_since: now }))
     }
 }
 
@@ -48,6 +51,7 @@ impl LogClock {
         if state.term != term {
             state.term = term;
             state.base = (applied(), run);
+            state.steady_since = clock::now();
         }
         let (log_time, began) = state.base;
         let elapsed = (run - began).as_millis();
@@ -59,8 +63,21 @@ impl LogClock {
     pub fn look(&self) {
         let now = clock::now();
         let mut state = self.state();
+        if state.is_paused(now) {
+            state.steady_since = now;
+        }
         state.run = state.run_until(now);
         state.looked_at = now;
+    }
+
+    /// Returns for how long log time has kept pace with real time. A longer real duration cannot be
+    /// converted to log time, which stood still during an election or a pause before that.
+    pub(super) fn steady_for(&self) -> Duration {
+        let (state, now) = (self.state(), clock::now());
+        match state.is_paused(now) {
+            true => Duration::ZERO,
+            false => now.saturating_duration_since(state.steady_since),
+        }
     }
 
     /// A thread that panicked between two assignments left the time of some moment.
@@ -70,6 +87,10 @@ impl LogClock {
 }
 
 impl State {
+    fn is_paused(&self, now: Instant) -> bool {
+        now.saturating_duration_since(self.looked_at) > GAP_MAX
+    }
+
     /// For how long this process has run. Between two looks it never goes back.
     fn run_until(&self, now: Instant) -> Duration {
         self.run + now.saturating_duration_since(self.looked_at).min(GAP_MAX)

@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use super::{
     Cluster, ClusterError,
     accord::UNFIT,
+    change::Change,
     contact::{LOST_AFTER, silence_of},
     found::Founding,
     proposer::{EntryWriter, WriteError, WrittenEntry},
@@ -30,7 +31,7 @@ use crate::{
     clock,
     ids::{HistoryId, Incarnation, InstanceId},
     raft::Member,
-    registry::{Command, Policy, Registry},
+    registry::{Command, Policy, Registry, Rules},
     runtime::Runtime,
 };
 
@@ -45,6 +46,11 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// Pause before a write is tried again.
 const RETRY: Duration = Duration::from_millis(20);
+
+/// Attempts to raise the rules of a new cluster, and the pause between them. If a member stays
+/// unreachable, the leader raises them later, as after an upgrade.
+const RAISE_ATTEMPTS: usize = 3;
+const RAISE_RETRY: Duration = Duration::from_millis(100);
 
 /// One life of this instance.
 #[derive(Clone, Copy, Debug)]
@@ -75,6 +81,7 @@ impl Cluster {
         self.check_list(founding)?;
         self.settle_member(founding).await?;
         if self.view().read(|registry| registry.history().is_none()) {
+            self.start_at_newest_rules().await?;
             // Each member may propose a name; the first one in the log stays.
             let history = HistoryId(Runtime::thread_rng().random());
             self.insist(Command::Found { history }).await?;
@@ -84,6 +91,36 @@ impl Cluster {
             self.insist(Command::SetPolicy(policy)).await?;
         }
         Ok(())
+    }
+
+    /// Raises the rules of a new cluster to the newest that all members know. It has nothing to roll
+    /// back to, so the usual wait would only give its first clients the old behaviour. This happens
+    /// before the history is named, so that no member serves earlier.
+    async fn start_at_newest_rules(&self) -> Result<(), ClusterError> {
+        for _ in 0..RAISE_ATTEMPTS {
+            let in_force = self.view().read(Registry::rules);
+            let mut known = self.members().into_keys().filter_map(|id| self.newest_rules(id));
+            if known.any(|newest| newest <= in_force) {
+                break;
+            }
+            if let Err(error) = self.change(Change::Upgrade).await {
+                tracing::debug!(%error, "the rules of the new cluster were not raised");
+                tokio::time::sleep(RAISE_RETRY).await;
+            }
+            self.catch_up().await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until these rules or newer ones are in force here, and returns them.
+    pub(crate) async fn rules_reached(&self, wanted: Rules) -> Rules {
+        loop {
+            let rules = self.view().read(Registry::rules);
+            if rules >= wanted {
+                return rules;
+            }
+            self.looks.next().await;
+        }
     }
 
     /// Holds the list that this instance was started with against its history: it must name nothing
@@ -241,7 +278,7 @@ impl Cluster {
     }
 
     /// Writes a command that may be repeated, until it is written.
-    async fn insist(&self, command: Command) -> Result<WrittenEntry, ClusterError> {
+    pub(crate) async fn insist(&self, command: Command) -> Result<WrittenEntry, ClusterError> {
         loop {
             match self.router.write(None, vec![command.clone()]).await {
                 Ok(written) => return Ok(written),
@@ -251,7 +288,7 @@ impl Cluster {
         }
     }
 
-    pub(super) async fn applied(&self, index: u64) -> Result<(), ClusterError> {
+    pub(crate) async fn applied(&self, index: u64) -> Result<(), ClusterError> {
         let applied = self.raft.wait(None).applied_index_at_least(Some(index), "caught up").await;
         applied.map(drop).map_err(ClusterError::raft)
     }

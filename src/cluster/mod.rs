@@ -51,11 +51,11 @@ mod node;
 mod pipeline;
 mod place;
 mod status;
+#[cfg(feature = "rules-3")]
+mod test_version;
 #[cfg(test)]
 mod tests;
 mod trouble;
-#[cfg(feature = "rules-3")]
-mod version3;
 mod waiting;
 
 pub use keeper::LogBounds;

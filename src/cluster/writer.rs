@@ -81,7 +81,7 @@ impl EntryWriter for LocalWriter {
     fn write(
         &self,
         batch: Option<BatchId>,
-        commands: Vec<Command>,
+        mut commands: Vec<Command>,
     ) -> BoxFuture<'static, Result<WrittenEntry, WriteError>> {
         let this = self.clone();
         async move {
@@ -95,6 +95,11 @@ impl EntryWriter for LocalWriter {
             let Some(at) = this.log_time() else {
                 return Err(WriteError::Again("this instance does not lead".to_owned()));
             };
+            for command in &mut commands {
+                if let Command::Late(request) = command {
+                    request.limit_age(this.0.clock.steady_for().as_millis() as u64);
+                }
+            }
             match this.0.raft.client_write(Proposal { at, batch, commands }).await {
                 Ok(written) => {
                     Ok(WrittenEntry { index: written.log_id.index, verdict: written.data })

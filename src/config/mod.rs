@@ -8,6 +8,7 @@
 //! serves them all, and every fault is found before anything starts ([`Faults`]).
 
 mod cluster;
+mod extra;
 mod fault;
 #[cfg(test)]
 mod fuzz;
@@ -125,7 +126,7 @@ macro_rules! settings {
                 is_list: <$type as Setting>::IS_LIST,
                 is_live: !stringify!($($live)?).is_empty(),
                 preset: $preset,
-            },)+)+];
+            },)+)+ extra::ABANDONED_RETENTION_KEY];
 
             /// Reads every key, so that all faults are found at once; `given` keeps the faults.
             fn read(given: &mut Given) -> Option<Self> {
@@ -134,6 +135,7 @@ macro_rules! settings {
                     $(within(&value, &$range)?;)?
                     Ok(value)
                 });)+)+
+                extra::Extra::read(given)?;
                 Some(Self { $($($name: $name?,)+)+ })
             }
 
@@ -292,7 +294,8 @@ settings! {
         /// reported and has no partner, is kept for the longer of this and ask_max, but no longer
         /// than client_retention.
         @live retention: Duration = Default("10min"), seconds(1)..=days(3650);
-        /// Time that a client is kept after its last request; 0 keeps it for ever.
+        /// Time that a client is kept after its last request; 0 keeps it for ever. If it is set,
+        /// it is also the default of abandoned_retention.
         @live client_retention: Duration = Default("30d"), Duration::ZERO..=days(3650);
         /// Most clients kept, over all chains. At this number, each new client replaces one.
         @live clients_max: u64 = Default("2000000"), 1..=1_000_000_000;

@@ -6,10 +6,12 @@ use std::{
     ffi::OsString,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
+    time::Duration,
 };
 
 use super::{
     Config, ConfigFault, Faults, Key, Origin, Setting,
+    extra::Extra,
     given::{Given, key},
     near,
     page::page,
@@ -24,6 +26,7 @@ pub struct Sources {
     file: Option<PathBuf>,
     /// Kept from the last reading, because a pipe cannot be read a second time.
     automatic: Arc<Mutex<Automatic>>,
+    extra: Arc<Mutex<Extra>>,
 }
 
 /// Which lists of addresses the instance works out itself. [`Config`] has an empty list both for
@@ -77,6 +80,8 @@ impl Sources {
             Some(config) if given.faults.is_empty() => {
                 *self.automatic.lock().unwrap_or_else(PoisonError::into_inner) =
                     Automatic::of(&given);
+                *self.extra.lock().unwrap_or_else(PoisonError::into_inner) =
+                    Extra::read(&mut given).unwrap_or_default();
                 Ok(config)
             }
             Some(_) | None => Err(Faults(given.faults)),
@@ -86,6 +91,11 @@ impl Sources {
     /// Returns the keys that were `auto` in the configuration that was read last.
     pub(crate) fn automatic(&self) -> Automatic {
         *self.automatic.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns how long abandoned clients are kept under `config`, which was read last.
+    pub(crate) fn abandoned_retention(&self, config: &Config) -> Duration {
+        self.extra.lock().unwrap_or_else(PoisonError::into_inner).abandoned_retention(config)
     }
 
     /// Reads everything as [`Self::read`] does, opens the files that it names, and looks for slips

@@ -13,7 +13,7 @@ use crate::{
         proposer::ProposerError,
     },
     queue::Queued,
-    registry::Policy,
+    registry::{Policy, Registry, Rules},
     server::{Outbox, Phase},
 };
 
@@ -36,8 +36,14 @@ impl Living {
     /// If this instance cannot get into the cluster, or raft stops.
     pub(super) async fn run(self, queue: mpsc::Receiver<Queued>) -> Result<(), ClusterError> {
         let cluster = self.cluster.clone();
+        let outbox = Arc::clone(&self.outbox);
+        let upgrading = async {
+            outbox.set_rules(cluster.rules_reached(Rules::V3).await);
+            std::future::pending().await
+        };
         tokio::select! {
             biased;
+            never = upgrading => never,
             turned = cluster.turned() => Err(turned.into()),
             lived = self.live(queue) => lived,
         }
@@ -59,6 +65,7 @@ impl Living {
         }
         loop {
             let Some(life) = self.begin(&mut queue).await? else { return Ok(()) };
+            self.outbox.set_rules(self.cluster.view().read(Registry::rules));
             self.outbox.begin(life.incarnation);
             self.progress.send_replace(String::new());
             tracing::info!(life = life.incarnation.0, "serving");

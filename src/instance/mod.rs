@@ -9,6 +9,7 @@ mod notify;
 pub mod offline;
 mod reload;
 mod replacement;
+mod retention;
 
 use std::{
     net::SocketAddr,
@@ -200,6 +201,8 @@ impl Instance {
         let (commands, queue) = mpsc::channel(PROPOSER_QUEUE_MAX);
         let servers = servers.serve(commands, &outbox, &metrics, &watch_phase);
         background.spawn(reload::follow(cluster.clone(), founding.clone(), live.policy));
+        let retention = live.abandoned_retention;
+        background.spawn(retention::replicate(cluster.clone(), watch_phase, retention));
         let living = Living {
             cluster: cluster.clone(),
             outbox: Arc::clone(&outbox),

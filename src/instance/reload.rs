@@ -2,6 +2,8 @@
 //! take new values, its certificates and the operators' secret. A fault is logged, and
 //! leaves everything as it was.
 
+use std::time::Duration;
+
 use tokio::sync::watch;
 
 use super::listeners::server_options;
@@ -27,6 +29,7 @@ pub(super) struct Reload {
     policy: watch::Sender<Policy>,
     token: watch::Sender<AdminToken>,
     automatic: watch::Sender<Automatic>,
+    abandoned_retention: watch::Sender<Duration>,
 }
 
 /// Why a configuration cannot be put into force.
@@ -50,6 +53,7 @@ pub(super) struct Live {
     pub(super) policy: watch::Receiver<Policy>,
     pub(super) token: watch::Receiver<AdminToken>,
     pub(super) automatic: watch::Receiver<Automatic>,
+    pub(super) abandoned_retention: watch::Receiver<Duration>,
 }
 
 impl Reload {
@@ -69,13 +73,18 @@ impl Reload {
         let (policy, live_policy) = watch::channel(config.policy());
         let (token, live_token) = watch::channel(token);
         let automatic = watch::Sender::new(sources.automatic());
+        let abandoned_retention = watch::Sender::new(sources.abandoned_retention(&config));
         let live = Live {
             options: live_options,
             policy: live_policy,
             token: live_token,
             automatic: automatic.subscribe(),
+            abandoned_retention: abandoned_retention.subscribe(),
         };
-        Ok((Self { sources, logs, config, options, policy, token, automatic }, live))
+        Ok((
+            Self { sources, logs, config, options, policy, token, automatic, abandoned_retention },
+            live,
+        ))
     }
 
     /// Returns the configuration in force.
@@ -129,9 +138,11 @@ impl Reload {
             changes.postponed.push("udp_addr");
         }
         let automatic = Automatic { udp_addr: before.udp_addr, ..wanted };
+        let retention = self.sources.abandoned_retention(&self.config);
         // Changes that leave the `Config` as it is: a file's content, and `auto` against `none`.
         for (name, is_same) in [
             ("admin_token_file", *self.token.borrow() == token),
+            ("abandoned_retention", *self.abandoned_retention.borrow() == retention),
             ("client_tls_cert", is_same_tls),
             ("client_servers", before.client_servers == wanted.client_servers),
             ("client_reflectors", before.client_reflectors == wanted.client_reflectors),
@@ -144,6 +155,7 @@ impl Reload {
         self.options.send_replace(server_options(&self.config, automatic, tls));
         self.automatic.send_replace(automatic);
         self.policy.send_replace(self.config.policy());
+        self.abandoned_retention.send_replace(retention);
         self.token.send_replace(token);
         Ok(changes)
     }

@@ -48,6 +48,7 @@ pub(crate) const V2_ERROR_CODES: &[&str] = &[
     "BAD_ADDRESS",
     "BAD_MESSAGE",
     "BAD_TOKEN",
+    "CHAIN_DROPPED",
     "CHAIN_FULL",
     "NOT_READY",
     "TAKEN_OVER",

@@ -97,6 +97,9 @@ metrics! {
     broken_links: IntGauge = "emnetchain_broken_links";
     /// Clients that are cut off from the paths of their chains.
     cut_off: IntGauge = "emnetchain_cut_off";
+    /// Protocol 2 clients with neither a session nor a live neighbour. They expire after
+    /// `abandoned_retention`, and are evicted first.
+    abandoned: IntGauge = "emnetchain_abandoned_clients";
     /// Sockets that wait for a partner by RECONNECT.
     repairs_pending: IntGauge = "emnetchain_repairs_pending";
     /// EMNet entries kept.
@@ -120,7 +123,9 @@ metrics! {
     repairs: IntCounterVec = "emnetchain_repairs_total" ["outcome"];
     /// Seconds that the first caller of a finished repair waited, in log time.
     repair_seconds: Histogram = "emnetchain_repair_seconds";
-    /// Clients that left their chains: silent for the retention time, or replaced.
+    /// Legacy requests that were ignored or ended because their client had sent a newer one.
+    superseded: IntCounter = "emnetchain_requests_superseded_total";
+    /// Clients removed from their chains: they left, expired, or were replaced or dropped.
     taken_out: IntCounter = "emnetchain_clients_taken_out_total";
     /// Clients cut off from their runs, because a neighbour reported them or they stayed silent.
     clients_cut_off: IntCounter = "emnetchain_clients_cut_off_total";
@@ -159,6 +164,10 @@ metrics! {
     v2_lost: IntCounter = "emnetchain_v2_lost_total";
     /// SUSPECT messages sent: the session of a node's neighbour has ended.
     v2_suspects: IntCounter = "emnetchain_v2_suspects_total";
+    /// PROBE messages sent: a neighbour has reported the node.
+    v2_probes: IntCounter = "emnetchain_v2_probes_total";
+    /// Probes that were answered: the node was running, or has woken up.
+    v2_probes_answered: IntCounter = "emnetchain_v2_probes_answered_total";
     /// MOVE messages sent: this instance is draining or reaches no leader.
     v2_moves: IntCounter = "emnetchain_v2_moves_total";
     /// Protocol 2 ERROR messages sent, by their code, such as `BAD_ADDRESS`.

@@ -35,6 +35,7 @@ pub fn count(notes: &[Note], metrics: &Metrics) {
             }
             What::CutOff { clients, .. } => metrics.clients_cut_off.inc_by(clients),
             What::Returned { clients } => metrics.clients_returned.inc_by(clients),
+            What::Ended(Ended::Superseded) => metrics.superseded.inc(),
             What::Ended(Ended::MadeRoom) => made_room("wait"),
             What::MadeRoom(Forgotten::Answer) => made_room("answer"),
             What::MadeRoom(Forgotten::Client) | What::TakenOut(Cause::MadeRoom) => {
@@ -51,7 +52,7 @@ pub fn count(notes: &[Note], metrics: &Metrics) {
             | What::CameBack
             | What::CountsAsFirst
             | What::Detached
-            | What::Ended(Ended::HungUp | Ended::Superseded)
+            | What::Ended(Ended::HungUp)
             | What::Joined
             | What::Parted
             | What::Refused(_) => {}

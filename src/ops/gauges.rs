@@ -34,6 +34,7 @@ pub fn refresh(cluster: &Cluster, image: &ImageProgress, metrics: &Metrics) {
     metrics.links_now.set(signed(totals.links));
     metrics.broken_links.set(signed(totals.broken_links));
     metrics.cut_off.set(signed(totals.cut_off));
+    metrics.abandoned.set(signed(cluster.view().read(|it| it.abandoned_clients())));
     metrics.repairs_pending.set(signed(totals.repairs_pending));
     metrics.peers.set(signed(totals.peers));
     let durable = image.durable().map_or(0, |entry| entry.index);

@@ -29,6 +29,18 @@ pub(crate) fn unacknowledged(socket: &Socket) -> io::Result<Option<usize>> {
     system::unacknowledged(socket)
 }
 
+/// Returns how long ago the kernel last received data on a connection, whether or not this process
+/// was running. Zero on systems other than Linux, and if the kernel does not say.
+pub(crate) fn time_since_last_data(socket: &Socket) -> Duration {
+    #[cfg(target_os = "linux")]
+    return linux::time_since_last_data(socket);
+    #[cfg(not(target_os = "linux"))]
+    {
+        let _ = socket;
+        Duration::ZERO
+    }
+}
+
 /// Whether a batch of datagrams that is not full has emptied the socket; elsewhere a batch is one
 /// datagram, however many wait.
 pub(crate) const SHORT_BATCH_EMPTIES: bool = cfg!(target_os = "linux");
@@ -301,6 +313,17 @@ mod linux {
             return Err(io::Error::last_os_error());
         }
         Ok(usize::try_from(bytes).expect("the kernel counts from zero"))
+    }
+
+    pub(super) fn time_since_last_data(socket: &Socket) -> std::time::Duration {
+        // SAFETY: the struct has only integers, for which zero is valid.
+        let mut info: libc::tcp_info = unsafe { mem::zeroed() };
+        let (value, mut length) = ((&raw mut info).cast(), size_of_val(&info) as libc::socklen_t);
+        let (descriptor, level) = (socket.as_raw_fd(), libc::IPPROTO_TCP);
+        // SAFETY: the descriptor is open for as long as `socket` is borrowed, and the call writes
+        // at most `length` bytes to `info`. If it fails, the zeros stay.
+        unsafe { libc::getsockopt(descriptor, level, libc::TCP_INFO, value, &raw mut length) };
+        std::time::Duration::from_millis(info.tcpi_last_data_recv.into())
     }
 }
 

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::Serial;
+use super::{Probe, Serial};
 use crate::ids::{
     ChainName, HeadAddr, Incarnation, InstanceId, Part, SessionId, Socket, Source, TailAddr,
 };
@@ -34,6 +34,9 @@ pub struct Account {
     pub head_word: LastWord,
     /// The last word on its tail.
     pub tail_word: LastWord,
+    /// Whether its session answers probes, and whether one is outstanding.
+    #[serde(with = "crate::codec::Since::<3>")]
+    pub probe: Probe,
 }
 
 /// SHA-256 of a chain's name and a secret, so the same secret in another chain is another client's.

@@ -109,6 +109,13 @@ impl Registry {
         }
     }
 
+    /// The same for the ask whose address was offered. Returns whether there was such an offer.
+    pub(super) fn conclude_offer_of(&mut self, at: AskRef) -> bool {
+        let Some(offered) = self.index.offers.get(&at).copied() else { return false };
+        self.conclude(offered, at, Some(offered), LinkedBy::Repair);
+        true
+    }
+
     /// Two asks meet: they are told each other, or the half-closed one is offered the other first.
     pub(super) fn engage(&mut self, a: AskRef, b: AskRef, by: LinkedBy) {
         if self.is_engaged(a) || self.is_engaged(b) {
@@ -245,8 +252,8 @@ impl Registry {
     /// Ends an ask without a partner. An offer that may have been read stands: unless the client
     /// hung up, which says that the offer was not read, the two become partners after all.
     pub(super) fn withdraw(&mut self, at: AskRef, why: Ended) {
-        if let Some(offered) = self.index.offers.get(&at).copied() {
-            return self.conclude(offered, at, Some(offered), LinkedBy::Repair);
+        if self.conclude_offer_of(at) {
+            return;
         }
         if let Some(Line::Offered(partner)) = self.ask(at).map(|ask| ask.line.clone()) {
             if why != Ended::HungUp {
@@ -257,8 +264,9 @@ impl Registry {
         self.note_ask(at, What::Ended(why));
         match at {
             AskRef::Side(serial, part) => {
-                let Some(past) = self.ask(at).map(|ask| ask.past) else { return };
-                self.edit_client(serial, |client| *client.side_mut(part) = Side::Open(past));
+                if !self.stop_asking(serial, part) {
+                    return;
+                }
                 let leaves = |client: &Client| client.is_idle() && client.is_new();
                 if self.client(serial).is_some_and(leaves) && self.session_of(serial).is_none() {
                     self.remove(serial);
@@ -268,6 +276,15 @@ impl Registry {
                 self.remove(serial);
             }
         }
+    }
+
+    /// Opens an asking socket, which remembers its last partner. Returns whether it was asking.
+    pub(super) fn stop_asking(&mut self, serial: Serial, part: Part) -> bool {
+        let Some(past) = self.ask(AskRef::Side(serial, part)).map(|ask| ask.past) else {
+            return false;
+        };
+        self.edit_client(serial, |client| *client.side_mut(part) = Side::Open(past));
+        true
     }
 
     /// A neighbour did not take the offer of this ask. It may have asked elsewhere meanwhile, and
@@ -311,6 +328,9 @@ impl Registry {
     }
 
     pub(super) fn delivered(&mut self, session: SessionId) {
+        if let Some(client) = self.index.accounts.at(session) {
+            self.end_probe(client, session);
+        }
         for at in self.index.asks_of(session) {
             self.conclude_offer(at);
         }

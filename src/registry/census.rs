@@ -86,6 +86,11 @@ impl Registry {
         Census { largest, others }
     }
 
+    /// Returns the number of clients of a chain, including those that are cut off.
+    pub fn clients_of(&self, chain: &ChainName) -> u64 {
+        self.chain(chain).map_or(0, |known| known.len())
+    }
+
     /// Returns the first chains in some order.
     pub fn chains(&self, order: ChainOrder<'_>, max: usize) -> Vec<(ChainName, ChainTotals)> {
         let totals = |name: &ChainName| {

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
     AskRef, Cause, Client, LinkedBy, Message, Note, Parting, Past, Record, Refusal, Registry,
-    Request, Serial, Side, Then, What, Why, path::Chain,
+    Request, Rules, Serial, Side, Then, What, Why, path::Chain, policy::SHORT_V2_MS,
 };
 use crate::ids::{ChainName, HeadAddr, Part, SessionId, Socket, Source, TailAddr};
 
@@ -92,6 +92,7 @@ impl Registry {
             refreshed: now,
             session,
             is_marked: false,
+            is_abandoned: false,
             head_side,
             tail_side,
         }))
@@ -180,22 +181,40 @@ impl Registry {
             }
             Side::Linked { .. } | Side::Paired { .. } | Side::Open(_) | Side::Asking(_) => u32::MAX,
         };
-        let parted = |from, is_reported| match is_report {
-            true => Past::Parted(Parting { from, since: now, lasted_ms, is_reported }),
-            false => Past::Lost,
+        let parted = |owner, from, is_reported| {
+            // Judged by the socket's own client: a hostile reporter must not choose the threshold.
+            let has_worked = lasted_ms >= SHORT_V2_MS
+                && self.rules() >= Rules::V3
+                && self.account_of(owner).is_some();
+            let lasted_ms = if has_worked { u32::MAX } else { lasted_ms };
+            match is_report {
+                true => Past::Parted(Parting { from, since: now, lasted_ms, is_reported }),
+                false => Past::Lost,
+            }
         };
-        let own_past = partner.map_or(Past::Lost, |(from, _)| parted(from, false));
+        let own_past = partner.map_or(Past::Lost, |(from, _)| parted(serial, from, false));
+        let past = partner.map_or(Past::Lost, |(other, _)| parted(other, serial, true));
         let other = partner.and_then(|(serial, part)| Some(self.client(serial)?.socket(part)));
         let about = [Some(own), other.map(Socket::endpoint)];
         self.note(Note { about, session, what: What::Parted });
         self.edit_client(serial, |client| *client.side_mut(part) = Side::Open(own_past));
         if let Some((other, of)) = partner {
-            let past = parted(serial, true);
             self.edit_client(other, |client| *client.side_mut(of) = Side::Open(past));
             // What was reported may be cut off at once, also if no link of its path has changed.
             if let Some(chain) = self.client(other).map(|client| client.chain.clone()) {
                 self.index.unsettled.insert((chain, other));
             }
+            if is_report {
+                self.begin_probe(other);
+            }
+        }
+    }
+
+    /// Removes all clients of a chain, and closes their sessions.
+    pub(super) fn drop_clients(&mut self, chain: &ChainName) {
+        let clients = self.chain(chain).into_iter().flat_map(|known| known.clients.iter());
+        for client in clients.collect::<Vec<_>>() {
+            self.forget_client(client, Cause::Forgotten, None);
         }
     }
 
@@ -207,11 +226,8 @@ impl Registry {
         session: Option<SessionId>,
     ) {
         for part in [Part::Tail, Part::Head] {
-            let at = AskRef::Side(serial, part);
             // A socket that was offered this client has been told it: that stands, and ends.
-            if let Some(offered) = self.index.offers.get(&at).copied() {
-                self.conclude(offered, at, Some(offered), LinkedBy::Repair);
-            }
+            self.conclude_offer_of(AskRef::Side(serial, part));
             self.part(serial, part, false, session);
         }
         let Some(client) = self.client(serial) else { return };
@@ -219,7 +235,11 @@ impl Registry {
         let mut sessions: Vec<SessionId> = asks.map(|ask| ask.session).collect();
         sessions.extend(self.session_of(serial));
         sessions.dedup();
-        let why = if cause == Cause::Left { Why::Left } else { Why::TakenOut };
+        let why = match cause {
+            Cause::Forgotten => Why::Expired,
+            Cause::Left => Why::Left,
+            Cause::Lost | Cause::MadeRoom | Cause::Replaced | Cause::Silent => Why::TakenOut,
+        };
         self.note_client(serial, session, What::TakenOut(cause));
         self.remove(serial);
         for session in sessions {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Policy, Rules, Serial, SignIn, Terms};
+use super::{LateRequest, Policy, Rules, Serial, SignIn, Terms};
 use crate::ids::{
     ChainName, HeadAddr, HistoryId, Incarnation, InstanceId, OrphanAddr, Part, PeerId, RepairId,
     SessionId, Source, TailAddr, Timestamp,
@@ -66,7 +66,7 @@ pub enum Command {
         tail: TailAddr,
     },
     /// The kernel at the far end of a half-closed session took the bytes of an [`super::Effect`]
-    /// that asked for a confirmation.
+    /// that asked for a confirmation; or a protocol 2 client answered a probe.
     Delivered {
         /// Whose kernel.
         session: SessionId,
@@ -143,9 +143,21 @@ pub enum Command {
         /// The chain.
         chain: ChainName,
     },
-    /// The made-up version 3 counts these.
-    #[cfg(feature = "rules-3")]
+    /// A legacy CONNECT or RECONNECT that was delayed in an instance; see [`Self::delayed`].
     #[serde(with = "crate::codec::Only::<3>")]
+    Late(Box<LateRequest>),
+    /// The protocol 2 client of this session answers probes.
+    #[serde(with = "crate::codec::Only::<3>")]
+    AcceptProbes(SessionId),
+    /// Sets how long abandoned clients are kept, in milliseconds of log time; 0 for ever.
+    #[serde(with = "crate::codec::Only::<3>")]
+    SetAbandonedRetention(u64),
+    /// An operator removes all clients of a chain. Its terms stay.
+    #[serde(with = "crate::codec::Only::<3>")]
+    DropChain(ChainName),
+    /// The made-up version 4 counts these.
+    #[cfg(feature = "rules-3")]
+    #[serde(with = "crate::codec::Only::<4>")]
     Mark(super::Mark),
 }
 
@@ -155,15 +167,23 @@ impl Command {
     pub fn rules(&self) -> Rules {
         #[cfg(feature = "rules-3")]
         if matches!(self, Self::Mark(_)) {
-            return Rules(3);
+            return Rules(4);
         }
-        Rules::FIRST
+        let is_v3 = matches!(
+            self,
+            Self::AcceptProbes(_)
+                | Self::DropChain(_)
+                | Self::Late(_)
+                | Self::SetAbandonedRetention(_)
+        );
+        if is_v3 { Rules::V3 } else { Rules::FIRST }
     }
 
     /// Returns the session that it comes from, if it comes from one.
     pub fn session(&self) -> Option<SessionId> {
         match self {
-            Self::AddPeer { session, .. }
+            Self::AcceptProbes(session)
+            | Self::AddPeer { session, .. }
             | Self::AskIp { session, .. }
             | Self::Connect { session, .. }
             | Self::Count { session }
@@ -174,7 +194,10 @@ impl Command {
             | Self::Lose { session, .. }
             | Self::Reconnect { session, .. } => Some(*session),
             Self::SignIn(request) => Some(request.session),
-            Self::DropTerms { .. }
+            Self::Late(request) => request.command().session(),
+            Self::DropChain(_)
+            | Self::DropTerms { .. }
+            | Self::SetAbandonedRetention(_)
             | Self::Found { .. }
             | Self::Raise { .. }
             | Self::SetPolicy(_)

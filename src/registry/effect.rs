@@ -156,7 +156,8 @@ pub enum Then {
     /// Everything this session asked for is answered: close it.
     Close,
     /// The far end had half-closed: report [`super::Command::Delivered`] once its kernel has
-    /// acknowledged the bytes, or [`super::Command::Disconnect`] if it resets the connection.
+    /// acknowledged the bytes, or [`super::Command::Disconnect`] if it resets the connection. For a
+    /// protocol 2 session: probe the client, and report the same command when it answers.
     Confirm,
     /// More answers will come.
     Stay,
@@ -167,7 +168,7 @@ pub enum Then {
 pub enum Why {
     /// Everything it can be told has been told.
     Answered,
-    /// The ask reached the end of its time.
+    /// The ask reached the end of its time, or an operator dropped the chain.
     Expired,
     /// The client said LEAVE.
     Left,
@@ -270,7 +271,7 @@ pub enum Ended {
     HungUp,
     /// It made room for another one.
     MadeRoom,
-    /// The same client asked in another way.
+    /// The same client has sent a newer request.
     Superseded,
 }
 
@@ -308,7 +309,7 @@ pub enum Forgotten {
 /// Why a client was taken out, or cut off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Cause {
-    /// It was silent for the retention time.
+    /// It was silent for the retention time, or an operator dropped its chain.
     Forgotten,
     /// It was silent, or in doubt, and those beside it have lost it.
     Lost,

@@ -56,6 +56,8 @@ pub(super) struct Index {
     pub(super) terms: BTreeMap<ChainName, Serial>,
     /// The clients by their owners.
     pub(super) client_shares: Shares,
+    /// Those of them that are abandoned.
+    pub(super) abandoned_shares: Shares,
     /// The waits of sockets that no chain knows, by their owners.
     pub(super) caller_shares: Shares,
     /// The answers by those that may ask again.
@@ -95,7 +97,7 @@ impl Index {
                 runs.push((serial, alone, section));
             } else {
                 index.update_all_but_sockets(serial, None, Some(record));
-                index.reorder(serial, None, Some(record), &image.meta.policy);
+                index.reorder(serial, None, Some(record), &image.meta);
                 index.unsettled.clear();
             }
         }

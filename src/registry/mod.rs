@@ -34,6 +34,7 @@
 //! Every command is O(log n) in the number of clients, amortised: taking out a run of silent
 //! clients and detaching a dead instance's asks touch each of them once.
 
+mod abandoned;
 mod account;
 mod ask;
 mod census;
@@ -45,10 +46,12 @@ mod follow;
 mod history;
 mod index;
 mod invariant;
+mod late;
 mod orders;
 mod path;
 mod peers;
 mod policy;
+mod probe;
 mod record;
 mod repair;
 mod room;
@@ -61,12 +64,12 @@ mod sockets;
 mod sorted;
 mod table;
 mod terms;
+#[cfg(feature = "rules-3")]
+mod test_version;
 #[cfg(test)]
 mod tests;
 mod time;
 mod timers;
-#[cfg(feature = "rules-3")]
-mod version3;
 mod window;
 
 pub use account::{Account, Lack, LastWord, Profile, SecretHash, SignIn};
@@ -78,17 +81,23 @@ pub use effect::{
 };
 pub use history::{Event, History, Look};
 pub use invariant::Violation;
+pub use late::LateRequest;
 pub use policy::{Policy, Rules, Terms};
+pub use probe::Probe;
 pub use record::{
     Answer, Ask, AskRef, Caller, Client, Cut, Image, Instance, Line, Meta, Parting, Past, Peer,
     Record, Request, Section, Side,
 };
 pub use table::{Serial, Table};
 #[cfg(feature = "rules-3")]
-pub use version3::{Mark, Marks};
+pub use test_version::{Mark, Marks};
 pub use window::{CutOff, Place, Window};
 
-use std::{collections::BTreeMap, panic::resume_unwind, thread};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    panic::resume_unwind,
+    thread,
+};
 
 use crate::ids::{HistoryId, Incarnation, InstanceId, SessionId, Socket, StoreId, Timestamp};
 use index::Index;
@@ -109,6 +118,8 @@ pub struct Registry {
     soonest: Timestamp,
     /// The records that changed since the last [`Self::take_changed`], but for those touched.
     changed: Moves,
+    /// Clients whose [`Client::is_abandoned`] may be out of date; empty once all is settled.
+    abandonment_checks: BTreeSet<Serial>,
     applied: Applied,
 }
 
@@ -293,9 +304,11 @@ impl Registry {
             Command::Start { instance, incarnation } => self.start(*instance, *incarnation),
             Command::Tick => {}
             Command::Found { history } => drop(self.image.meta.history.get_or_insert(*history)),
-            Command::Raise { rules } => {
-                self.image.meta.rules = self.image.meta.rules.max(*rules);
-            }
+            Command::Raise { rules } => self.raise(*rules),
+            Command::Late(request) => self.execute_late(request),
+            Command::AcceptProbes(session) => self.accept_probes(*session),
+            Command::SetAbandonedRetention(ms) => self.set_abandoned_retention(*ms),
+            Command::DropChain(chain) => self.drop_clients(chain),
             #[cfg(feature = "rules-3")]
             Command::Mark(_) => self.mark(),
         }
@@ -351,13 +364,27 @@ impl Registry {
 
     fn set_policy(&mut self, policy: Policy) {
         if self.image.meta.policy != policy {
-            self.reorder();
-            self.image.meta.policy = policy;
-            // Deadlines follow from records and settings; a change of settings is rare enough to
-            // derive them all again.
-            let sockets = std::mem::take(&mut self.index.sockets);
-            self.index = Index::build(&self.image, sockets);
+            self.reconfigure(|meta| meta.policy = policy);
         }
+    }
+
+    fn raise(&mut self, rules: Rules) {
+        let before = self.rules();
+        if rules > before {
+            self.reconfigure(|meta| meta.rules = rules);
+        }
+        if before < Rules::V3 && rules >= Rules::V3 {
+            self.mark_all_abandoned();
+        }
+    }
+
+    /// Changes settings or rules. Deadlines follow from them and from the records; such a change is
+    /// rare enough to derive them all again.
+    fn reconfigure(&mut self, change: impl FnOnce(&mut Meta)) {
+        self.reorder();
+        change(&mut self.image.meta);
+        let sockets = std::mem::take(&mut self.index.sockets);
+        self.index = Index::build(&self.image, sockets);
     }
 
     fn next_serial(&mut self) -> Serial {

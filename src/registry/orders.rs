@@ -5,8 +5,10 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Answer, AskRef, Caller, Peer, Policy, Record, Registry, Serial, Table, index::Index,
-    shares::Spare, timers::Timer,
+    Answer, AskRef, Caller, Meta, Peer, Record, Registry, Serial, Table,
+    index::Index,
+    shares::{Shares, Spare},
+    timers::Timer,
 };
 use crate::ids::{Part, Source, Timestamp};
 
@@ -46,7 +48,7 @@ impl Registry {
     /// Notes that a record has changed, and how it was before if it is not new.
     pub(super) fn touch(&mut self, serial: Serial, before: Option<&Record>) {
         let record = self.image.records.get(serial);
-        let deadline = record.and_then(|record| deadline_of(serial, record, self.policy()));
+        let deadline = record.and_then(|record| deadline_of(serial, record, &self.image.meta));
         self.soonest = deadline.map_or(self.soonest, |(at, _)| self.soonest.min(at));
         if let Some(before) = before {
             self.touched.keep(serial, before);
@@ -59,7 +61,7 @@ impl Registry {
         let next = Moves::since(self.image.meta.next_serial);
         for (serial, before) in std::mem::replace(&mut self.touched, next).all(records) {
             let now = records.get(serial);
-            self.index.reorder(serial, before.as_deref(), now, &self.image.meta.policy);
+            self.index.reorder(serial, before.as_deref(), now, &self.image.meta);
             if let Some(before) = before {
                 self.changed.keep(serial, &before);
             }
@@ -90,37 +92,57 @@ impl Index {
         serial: Serial,
         old: Option<&Record>,
         new: Option<&Record>,
-        policy: &Policy,
+        meta: &Meta,
     ) {
-        let [was, is] = [old, new].map(|record| deadline_of(serial, record?, policy));
+        let [was, is] = [old, new].map(|record| deadline_of(serial, record?, meta));
         if was != is {
             was.inspect(|(at, timer)| self.timers.remove(*at, *timer));
             is.inspect(|(at, timer)| self.timers.insert(*at, *timer));
         }
         let shares = match old.or(new) {
-            Some(Record::Client(_)) => &mut self.client_shares,
+            Some(Record::Client(_)) => {
+                follow(&mut self.abandoned_shares, serial, [old, new], abandoned_share_of);
+                &mut self.client_shares
+            }
             Some(Record::Caller(_)) => &mut self.caller_shares,
             Some(Record::Answer(_)) => &mut self.answer_shares,
             Some(Record::Peer(_)) => &mut self.peer_shares,
             Some(Record::Account(_) | Record::Section(_) | Record::Terms(_)) | None => return,
         };
-        let [was, is] = [old, new].map(|record| share_of(record?));
-        if was != is {
-            was.inspect(|(source, spare)| shares.change(*source, serial, Some(*spare), None));
-            is.inspect(|(source, spare)| shares.change(*source, serial, None, Some(*spare)));
-        }
+        follow(shares, serial, [old, new], share_of);
     }
+}
+
+/// Moves a record within `shares`, given its old and its new state.
+fn follow(
+    shares: &mut Shares,
+    serial: Serial,
+    states: [Option<&Record>; 2],
+    share_of: impl Fn(&Record) -> Option<(Source, Spare)>,
+) {
+    let [was, is] = states.map(|record| share_of(record?));
+    if was != is {
+        was.inspect(|(source, spare)| shares.change(*source, serial, Some(*spare), None));
+        is.inspect(|(source, spare)| shares.change(*source, serial, None, Some(*spare)));
+    }
+}
+
+fn abandoned_share_of(record: &Record) -> Option<(Source, Spare)> {
+    record.client().filter(|client| client.is_abandoned).map(|it| (it.source, Spare::Aging))
 }
 
 /// Returns the one deadline of a record. That of a client is when the first of its asks is given
 /// up, or else when it is forgotten.
-fn deadline_of(serial: Serial, record: &Record, policy: &Policy) -> Option<(Timestamp, Timer)> {
+fn deadline_of(serial: Serial, record: &Record, meta: &Meta) -> Option<(Timestamp, Timer)> {
     match record {
         Record::Client(client) => {
             let asks = [&client.tail_side, &client.head_side].map(|side| side.ask());
             match asks.into_iter().flatten().map(|ask| ask.until).min() {
                 Some(until) => Some((until, Timer::Ask(AskRef::Side(serial, Part::Tail)))),
-                None => Some((client.forgotten_at(policy)?, Timer::Forget(serial))),
+                None => {
+                    let ends = [client.forgotten_at(&meta.policy), client.abandoned_until(meta)];
+                    Some((ends.into_iter().flatten().min()?, Timer::Forget(serial)))
+                }
             }
         }
         Record::Caller(caller) => Some((caller.ask.until, Timer::Ask(AskRef::Caller(serial)))),

@@ -60,6 +60,8 @@ pub struct Rules(pub u32);
 impl Rules {
     /// The first version that the log knows of; version 0.2.0 had no such number.
     pub const FIRST: Self = Self(codec::FIRST);
+    /// Brings probes, abandoned clients, superseded requests and shorter hold-downs.
+    pub const V3: Self = Self(3);
     /// The newest version that this binary can apply.
     pub const NEWEST: Self = Self(codec::NEWEST);
 }
@@ -77,6 +79,10 @@ pub(super) const NETWORK_SHARES: u64 = 4;
 /// A repaired link that is reported within this time gives rise to doubt (rule 7), in milliseconds.
 /// It has to do with how soon clients notice a loss, and not with how long a gap may wait.
 pub(super) const SHORT_MS: u32 = 60_000;
+
+/// The same for the sockets of protocol 2 clients, from rules version 3 on. They notice a dead link
+/// within five seconds, so a link that lasted longer has worked.
+pub(super) const SHORT_V2_MS: u32 = 10_000;
 
 /// The time by which a doubt outlasts the link that gave rise to it (rule 7), in milliseconds.
 pub(super) const DOUBT_MS: u32 = 5_000;

@@ -10,11 +10,12 @@ use super::{
     policy::{DOUBT_MS, SHORT_MS},
     shares::Spare,
 };
-#[cfg(feature = "rules-3")]
-use crate::codec;
-use crate::ids::{
-    ChainName, Endpoint, HeadAddr, HistoryId, Incarnation, InstanceId, Part, PeerId, RepairId,
-    SessionId, Socket, Source, StoreId, TailAddr, Timestamp,
+use crate::{
+    codec,
+    ids::{
+        ChainName, Endpoint, HeadAddr, HistoryId, Incarnation, InstanceId, Part, PeerId, RepairId,
+        SessionId, Socket, Source, StoreId, TailAddr, Timestamp,
+    },
 };
 
 /// One thing that the registry knows.
@@ -56,6 +57,10 @@ pub struct Client {
     pub session: SessionId,
     /// Whether it counts as first: nothing is known of those before it.
     pub is_marked: bool,
+    /// Whether it speaks protocol 2 and has neither a session nor a live partner. It has been so
+    /// since [`Self::refreshed`].
+    #[serde(with = "codec::Since::<3>")]
+    pub is_abandoned: bool,
     /// The state of its head.
     pub head_side: Side,
     /// The state of its tail.
@@ -198,9 +203,9 @@ pub struct Peer {
     pub address: String,
     /// When it is forgotten.
     pub until: Timestamp,
-    /// The rules by which it was made, from the made-up version 3 on.
+    /// The rules by which it was made, from the made-up version 4 on.
     #[cfg(feature = "rules-3")]
-    #[serde(with = "codec::Since::<3>")]
+    #[serde(with = "codec::Since::<4>")]
     pub made_by: Option<Rules>,
 }
 
@@ -245,9 +250,12 @@ pub struct Meta {
     pub history: Option<HistoryId>,
     /// The rules version by which entries are applied.
     pub rules: Rules,
-    /// Counters of the made-up version 3.
-    #[cfg(feature = "rules-3")]
+    /// See [`super::Command::SetAbandonedRetention`]; `None` for the default.
     #[serde(with = "codec::Since::<3>")]
+    pub abandoned_retention_ms: Option<u64>,
+    /// Counters of the made-up version 4.
+    #[cfg(feature = "rules-3")]
+    #[serde(with = "codec::Since::<4>")]
     pub marks: super::Marks,
 }
 

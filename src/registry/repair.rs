@@ -16,13 +16,16 @@ impl Registry {
         id: &RepairId,
         orphan: &Socket,
     ) {
-        let owned = self.find(orphan.endpoint()).filter(|(serial, _)| self.owns(source, *serial));
+        let owned = self.find_owned(source, orphan);
         if let Some((serial, _)) = owned {
             self.hear_from(serial, session);
             // It may have begun to wait before it joined its chain.
             if let Some((before, _)) = self.caller(id, orphan).filter(|(_, of)| *of == source) {
                 self.give_up(before, Ended::Superseded);
             }
+        }
+        if owned.is_some_and(|socket| self.is_superseded_id(source, id, orphan, socket)) {
+            return self.ignore_superseded(session, orphan, owned);
         }
         if let Some(partner) = self.answer_again(source, id, orphan, owned) {
             return self.tell(session, Message::Repair { ip: partner }, Then::Close);
@@ -38,6 +41,12 @@ impl Registry {
         }
     }
 
+    /// Returns the client and the side of a socket, if legacy requests from `source` may speak for
+    /// it.
+    pub(super) fn find_owned(&self, source: Source, socket: &Socket) -> Option<(Serial, Part)> {
+        self.find(socket.endpoint()).filter(|(serial, _)| self.owns(source, *serial))
+    }
+
     /// Returns whether a legacy request from this source may speak for a client (rule 1).
     pub(super) fn owns(&self, source: Source, client: Serial) -> bool {
         let is_its = self.client(client).is_some_and(|client| client.source == source);
@@ -45,7 +54,7 @@ impl Registry {
     }
 
     /// Returns the wait of a socket that no chain knows under this id, and its owner.
-    fn caller(&self, id: &RepairId, orphan: &Socket) -> Option<(AskRef, Source)> {
+    pub(super) fn caller(&self, id: &RepairId, orphan: &Socket) -> Option<(AskRef, Source)> {
         self.index.asks_with(id).find_map(|at| match at {
             AskRef::Caller(serial) => {
                 let caller = self.image.records.get(serial)?.caller()?;
@@ -80,7 +89,7 @@ impl Registry {
 
     /// Returns whether the partner of a client's socket was reported by its other neighbour, or cut
     /// off, since the two are partners.
-    fn is_doubted(&self, serial: Serial, part: Part) -> bool {
+    pub(super) fn is_doubted(&self, serial: Serial, part: Part) -> bool {
         let Some(
             Side::Linked { since: partners_since, .. } | Side::Paired { since: partners_since, .. },
         ) = self.client(serial).map(|client| client.side(part))

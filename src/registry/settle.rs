@@ -3,8 +3,8 @@
 //! do. So every rule about partners stands in one place, for every event that brings two together.
 
 use super::{
-    Ask, AskRef, Cause, Client, LinkedBy, Note, Past, Record, Registry, Request, Serial, Side,
-    What, Why, policy::SHORT_MS, timers::Timer,
+    Ask, AskRef, Cause, Client, LinkedBy, Note, Past, Record, Registry, Request, Rules, Serial,
+    Side, What, Why, policy::SHORT_MS, timers::Timer,
 };
 use crate::ids::{ChainName, Part, RepairId, Timestamp};
 
@@ -24,10 +24,12 @@ impl Registry {
             }
             if let Some((chain, place)) = self.index.unsettled.pop_first() {
                 self.settle_place(&chain, place);
-            } else if self.index.unsettled_asks.is_empty() {
-                return self.say_changes();
-            } else {
+            } else if !self.index.unsettled_asks.is_empty() {
                 self.settle_asks();
+            } else if !self.abandonment_checks.is_empty() {
+                self.settle_abandonment();
+            } else {
+                return self.say_changes();
             }
         }
     }
@@ -78,6 +80,7 @@ impl Registry {
             self.index.unsettled.insert((chain.clone(), place));
             return;
         }
+        self.settle_hold_downs_around(chain, place);
         let Some(known) = self.chain(chain) else { return };
         let (tail, head) = ((place, Part::Tail), (place, Part::Head));
         let around = [known.next_ask(tail, false), known.next_ask(head, true)];
@@ -191,10 +194,15 @@ impl Registry {
             self.cut(chain, inner, last, Cause::Lost);
             return None;
         }
-        // The word of one alone has to stand for twice as long.
-        let ends = |ask: &Ask, is_confirmed| {
-            let windows = if is_confirmed { 1 } else { 2 };
-            ask.since.plus_ms(self.policy().gather_ms.saturating_mul(windows))
+        let window_ms = self.policy().gather_ms;
+        let are_absent = self.is_absent(inner, Part::Tail) && self.is_absent(last, Part::Head);
+        let ends = |ask: &Ask, is_confirmed: bool| {
+            ask.since.plus_ms(match (is_confirmed, are_absent) {
+                (true, true) => window_ms / 2,
+                (true, false) => window_ms,
+                // The word of one alone has to stand for twice as long.
+                (false, _) => window_ms.saturating_mul(2),
+            })
         };
         Some(ends(a, is_b_sure).max(ends(b, is_a_sure)))
     }
@@ -253,12 +261,46 @@ impl Registry {
         self.client(serial).is_some_and(|client| client.side(part).is_reported())
     }
 
+    /// Rule 9: returns whether a reported client is known to be away. A protocol 2 client would ask
+    /// again at once, unless it has no session or has not answered its probe.
+    fn is_absent(&self, serial: Serial, part: Part) -> bool {
+        self.rules() >= Rules::V3
+            && self.is_reported(serial, part)
+            && self.account_of(serial).is_some()
+    }
+
     /// Rule 7: until when an asking socket doubts its neighbour, if it does.
     pub(super) fn doubted_until(&self, serial: Serial, part: Part) -> Option<Timestamp> {
         let ask = self.ask(AskRef::Side(serial, part))?;
         let Past::Parted(parting) = ask.past else { return None };
         let is_neighbour = || self.neighbour(serial, part) == Some(parting.from);
-        parting.doubt_ends().filter(|until| *until > self.now() && is_neighbour())
+        // The hold-down waits for another partner: the client beyond, or the tip for a run that is
+        // cut off. At an end of the path there is none.
+        let is_useful = || {
+            self.rules() < Rules::V3
+                || self.neighbour(parting.from, part).is_some()
+                || !self.is_path(serial)
+        };
+        parting.doubt_ends().filter(|until| *until > self.now() && is_neighbour() && is_useful())
+    }
+
+    /// Rule 7: a hold-down depends on the client beyond, so a change at `place` can start or end
+    /// one between the two clients on either side.
+    fn settle_hold_downs_around(&mut self, chain: &ChainName, place: Serial) {
+        let known = self.chain(chain).filter(|known| known.doubts > 0);
+        let Some(known) = known.filter(|_| self.rules() >= Rules::V3) else { return };
+        let before = known.neighbour(place, Part::Tail);
+        let further = before.and_then(|before| known.neighbour(before, Part::Tail));
+        for left in [further, known.neighbour(place, Part::Head)].into_iter().flatten() {
+            let right = self.neighbour(left, Part::Head);
+            let asks = |serial, part| self.ask(AskRef::Side(serial, part)).is_some();
+            if let Some(right) = right.filter(|it| asks(left, Part::Head) && asks(*it, Part::Tail))
+            {
+                self.look_again(left, Part::Head);
+                self.look_again(right, Part::Tail);
+                self.settle_head(chain, left);
+            }
+        }
     }
 
     /// Rule 8: cuts off what two sockets around `place` doubt. What changed at a place can be the
@@ -338,7 +380,8 @@ impl Registry {
             return None;
         }
         let known = self.chain(chain)?;
-        let is_first = known.neighbour(serial, Part::Tail).is_none();
+        let before = known.neighbour(serial, Part::Tail);
+        let is_first = before.is_none();
         let is_path = known.is_path(serial);
         if is_first && !is_path {
             self.put_back(chain, serial);
@@ -346,7 +389,10 @@ impl Registry {
         }
         let ask = self.ask(at)?;
         let waits = match is_path {
-            true => ask.past != Past::New && !is_first && !self.client(serial)?.is_marked,
+            true => {
+                let is_front_gone = |before| ask.past != Past::New || self.is_abandoned(before);
+                before.is_some_and(is_front_gone) && !self.client(serial)?.is_marked
+            }
             false => true,
         };
         let ends = ask.since.plus_ms(self.policy().gather_ms);

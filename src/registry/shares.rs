@@ -10,7 +10,7 @@ use crate::ids::{Holder, Source};
 /// reported or is new, else a silent one, else any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Spare {
-    /// Every entry that is no client. Its oldest goes; of clients it is the newest.
+    /// An abandoned client, or an entry that is no client. The oldest goes; of others the newest.
     Aging,
     /// A client that asks, most likely over a connection that lives.
     Asks,

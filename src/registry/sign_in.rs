@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{
     Account, AskRef, Cause, Client, Lack, LastWord, Line, LinkedBy, Message, News, PartnerNews,
-    Profile, Record, Refusal, Registry, Serial, Side, SignIn, Then, What, Why, path::Chain,
+    Probe, Profile, Record, Refusal, Registry, Serial, Side, SignIn, Then, What, Why, path::Chain,
 };
 use crate::ids::{ChainName, Part, SessionId, Source};
 
@@ -36,7 +36,7 @@ impl Registry {
         self.neighbour(client, part).filter(|_| is_linked)
     }
 
-    fn edit_account(&mut self, client: Serial, change: impl FnOnce(&mut Account)) {
+    pub(super) fn edit_account(&mut self, client: Serial, change: impl FnOnce(&mut Account)) {
         let Some(account) = self.index.accounts.of(client) else { return };
         self.edit(account, |record| {
             if let Record::Account(account) = record {
@@ -117,6 +117,7 @@ impl Registry {
             profile: Profile::default(),
             head_word: LastWord::default(),
             tail_word: LastWord::default(),
+            probe: Probe::default(),
         })));
         Some(client)
     }
@@ -133,6 +134,7 @@ impl Registry {
             profile: profile.clone(),
             head_word: LastWord::default(),
             tail_word: LastWord::default(),
+            probe: Probe::default(),
         })));
         self.welcome(client, *session, false);
     }
@@ -146,8 +148,12 @@ impl Registry {
             return;
         };
         self.edit_account(client, |account| {
+            // The capability belongs to the session.
+            let answers = before == Some(session) && account.probe != Probe::Unsupported;
+            account.probe = if answers { Probe::Idle } else { Probe::Unsupported };
             (account.session, account.seq) = (Some(session), request.seq);
         });
+        self.check_abandonment_around(client);
         self.hear_from(client, session);
         self.note_client(client, Some(session), What::CameBack);
         for part in PARTS {
@@ -190,6 +196,7 @@ impl Registry {
     /// LOST: as RECONNECT (rule 7), if it is about the present partner.
     pub(super) fn lose(&mut self, session: SessionId, part: Part, link: Serial) {
         let Some(client) = self.index.accounts.at(session) else { return };
+        self.end_probe(client, session);
         let present = Some(LastWord { link, lack: None });
         if self.account_of(client).map(|account| account.word(part)) == present {
             self.hear_from(client, session);
@@ -224,7 +231,10 @@ impl Registry {
     /// to be well, and to come back.
     pub(super) fn end_session(&mut self, client: Serial, session: SessionId) {
         self.hear_from(client, session);
-        self.edit_account(client, |account| account.session = None);
+        self.edit_account(client, |account| {
+            (account.session, account.probe) = (None, Probe::Unsupported);
+        });
+        self.check_abandonment_around(client);
     }
 
     /// STATUS: the chain of the client in numbers; without one, the chain of legacy clients.
@@ -238,8 +248,10 @@ impl Registry {
     /// Has the sockets ask that changed, have no partner, and belong to a client with a session.
     pub(super) fn settle_accounts(&mut self) {
         while let Some((client, _)) = self.index.accounts.next_stirred() {
-            if let Some(session) = self.session_of(client) {
-                self.ask_where_open(client, session);
+            match self.account_of(client).map(|account| (account.session, account.probe)) {
+                Some((Some(_), Probe::Pending)) | None => {}
+                Some((Some(session), _)) => self.ask_where_open(client, session),
+                Some((None, _)) => self.check_abandonment(client),
             }
         }
     }
@@ -297,6 +309,10 @@ impl Registry {
         if self.partner(client, part).is_some() {
             return None;
         }
+        if let Some(account) = self.account_of(client).filter(|it| it.probe == Probe::Pending) {
+            // It does not ask, so changes around it are not its concern until it has answered.
+            return account.word(part).lack.or(Some(Lack::Lost));
+        }
         let Some(neighbour) = self.neighbour(client, part) else {
             return Some(match (part, self.is_path(client)) {
                 (Part::Head, true) => Lack::Tip,
@@ -310,6 +326,11 @@ impl Registry {
         let is_new = |client: &Client| client.side(part).is_new();
         Some(if ends.into_iter().all(asks) && ends.into_iter().any(doubts) {
             Lack::Unreachable
+        } else if part == Part::Tail
+            && self.client(client).is_some_and(|client| client.is_marked)
+            && self.is_abandoned(neighbour)
+        {
+            Lack::First
         } else if self.client(client).is_some_and(is_new) {
             Lack::Waiting
         } else {
@@ -322,6 +343,7 @@ impl Registry {
         let Some(account) = self.account_of(client) else { return };
         let Some(session) = account.session else { return };
         let LastWord { link, lack } = account.word(part);
+        let then = if account.probe == Probe::Pending { Then::Confirm } else { Then::Stay };
         let news = match (lack, self.partner(client, part).cloned()) {
             (Some(why), _) => News::Alone { part, link, why },
             (None, Some(ip)) => {
@@ -339,7 +361,7 @@ impl Registry {
             }
             (None, None) => return,
         };
-        self.tell_news(session, news);
+        self.tell(session, Message::News(news), then);
     }
 
     fn tell_news(&mut self, session: SessionId, news: News) {

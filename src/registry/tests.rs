@@ -2,6 +2,10 @@
 //! name; `a` owns the sockets `a.head` and `a.tail`. After each line stand the effects, and the
 //! chain as it then is: `a=b` are linked, `a b` are not, `?` marks a socket that asks.
 //!
+//! The scripts of `testscripts/` run under rules version 2, which is frozen, and again under the
+//! newest rules. Those of `testscripts/rules-2/` show what only version 2 does, and those of
+//! `testscripts/rules-3/` raise the rules themselves, often after showing the old behaviour.
+//!
 //! `UPDATE_GOLDENFILES=1 cargo test registry` writes the outputs again; read the difference.
 
 use std::{collections::BTreeMap, error::Error, fmt::Write};
@@ -24,7 +28,7 @@ struct Script {
 }
 
 impl Script {
-    fn new() -> Self {
+    fn new(rules: Rules) -> Self {
         let mut script = Self {
             registry: Registry::default(),
             sockets: BTreeMap::new(),
@@ -35,6 +39,7 @@ impl Script {
             seq: 0,
         };
         script.start();
+        script.apply(Command::Raise { rules });
         script
     }
 
@@ -127,6 +132,7 @@ impl Script {
                 };
                 let then = match then {
                     Then::Close => ", close",
+                    Then::Confirm if matches!(message, Message::News(_)) => ", probe",
                     Then::Confirm => ", confirm",
                     Then::Stay => "",
                 };
@@ -138,8 +144,8 @@ impl Script {
     }
 
     /// `sign-in NAME [on=SESSION] [chain=NAME] [token=TEXT] [listed=true] [from=IP] [secret=NAME]
-    /// [seq=N] [key=TEXT] [head=SOCKET] [tail=SOCKET]`: CONNECT by protocol 2; `seq` rises by
-    /// itself.
+    /// [seq=N] [key=TEXT] [head=SOCKET] [tail=SOCKET] [probes=yes]`: CONNECT by protocol 2; `seq`
+    /// rises by itself.
     fn sign_in(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<Applied, Box<dyn Error>> {
         let name = args.next_pos().ok_or("whose?")?;
         let session = self.session(args, name);
@@ -165,7 +171,11 @@ impl Script {
             seq,
             profile: Profile { key, ..Profile::default() },
         };
-        Ok(self.apply(Command::SignIn(Box::new(request))))
+        let applied = self.apply(Command::SignIn(Box::new(request)));
+        if args.take_key("probes").is_some() {
+            self.apply(Command::AcceptProbes(session));
+        }
+        Ok(applied)
     }
 
     /// `lose SESSION PART [link=NUMBER]`, for the present link unless another is named;
@@ -206,6 +216,12 @@ impl Script {
         let takes_legacy = args.take_key("legacy") != Some("no");
         let terms = Terms { chain, token, connected_max, takes_legacy };
         Ok(self.apply(Command::SetTerms(Box::new(terms))))
+    }
+
+    fn totals(&self) -> String {
+        let Totals { clients, broken_links, .. } = self.registry.totals();
+        let abandoned = self.registry.abandoned_clients();
+        format!("{clients} clients, {abandoned} abandoned, {broken_links} broken links\n")
     }
 
     fn draw(&self) -> String {
@@ -258,7 +274,7 @@ impl goldenscript::Runner for Script {
     fn run(&mut self, line: &Line, _: &Context) -> Result<String, Box<dyn Error>> {
         let mut args = line.consume_args();
         let applied = match line.name.as_str() {
-            // connect NAME [on=SESSION] [chain=NAME] [from=IP] [head=SOCKET] [tail=SOCKET]
+            // connect NAME [on=SESSION] [chain=NAME] [from=IP] [head=SOCKET] [tail=SOCKET] [age=S]
             "connect" => {
                 let name = args.next_pos().ok_or("whose?")?;
                 let session = self.session(&mut args, name);
@@ -267,16 +283,19 @@ impl goldenscript::Runner for Script {
                 let head = args.take_key("head").map_or(format!("{name}.head"), str::to_owned);
                 let tail = args.take_key("tail").map_or(format!("{name}.tail"), str::to_owned);
                 let (head, tail) = (HeadAddr(self.socket(&head)), TailAddr(self.socket(&tail)));
-                self.apply(Command::Connect { session, source, chain, head, tail })
+                self.apply(aged(
+                    Command::Connect { session, source, chain, head, tail },
+                    &mut args,
+                )?)
             }
-            // reconnect SOCKET id=ID [on=SESSION] [from=IP]
+            // reconnect SOCKET id=ID [on=SESSION] [from=IP] [age=S]
             "reconnect" => {
                 let name = args.next_pos().ok_or("which socket?")?;
                 let session = self.session(&mut args, &format!("repair {name}"));
                 let source = Source::of(args.take_key("from").unwrap_or("10.0.0.1").parse()?);
                 let id = RepairId(args.take_key("id").ok_or("id?")?.into());
                 let orphan = OrphanAddr(self.socket(name));
-                self.apply(Command::Reconnect { session, source, id, orphan })
+                self.apply(aged(Command::Reconnect { session, source, id, orphan }, &mut args)?)
             }
             "sign-in" => self.sign_in(&mut args)?,
             "lose" | "leave" | "count" => self.talk(&line.name, &mut args)?,
@@ -315,6 +334,10 @@ impl goldenscript::Runner for Script {
                 self.start()
             }
             "terms" | "drop-terms" => self.terms(&line.name, &mut args)?,
+            "drop-chain" | "keep-abandoned" | "raise" => {
+                self.apply(operator_command(&line.name, args.next_pos().ok_or("operand?")?)?)
+            }
+            "totals" => return Ok(self.totals()),
             "policy" => {
                 let policy = settings(*self.registry.policy(), &mut args)?;
                 self.apply(Command::SetPolicy(policy))
@@ -331,6 +354,23 @@ impl goldenscript::Runner for Script {
     fn end_block(&mut self, _: &Block) -> Result<String, Box<dyn Error>> {
         Ok(self.draw())
     }
+}
+
+/// Returns a request that reached its instance `age=SECONDS` ago, if the line says so.
+fn aged(request: Command, args: &mut ArgumentConsumer<'_>) -> Result<Command, Box<dyn Error>> {
+    Ok(match args.take_key("age") {
+        Some(seconds) => request.delayed(seconds.parse::<u64>()? * 1000),
+        None => request,
+    })
+}
+
+/// `drop-chain CHAIN`; `keep-abandoned SECONDS`; `raise VERSION`.
+fn operator_command(name: &str, operand: &str) -> Result<Command, Box<dyn Error>> {
+    Ok(match name {
+        "drop-chain" => Command::DropChain(ChainName(operand.into())),
+        "keep-abandoned" => Command::SetAbandonedRetention(operand.parse::<u64>()? * 1000),
+        _ => Command::Raise { rules: Rules(operand.parse()?) },
+    })
 }
 
 /// Stands for the hash of a short text.
@@ -356,17 +396,24 @@ fn settings(mut policy: Policy, args: &mut ArgumentConsumer<'_>) -> Result<Polic
     Ok(policy)
 }
 
+/// Runs the scripts of a folder from these rules on, and returns how many there are.
+fn run_scripts(folder: &str, rules: Rules) -> usize {
+    let folder = format!("{}/src/registry/testscripts/{folder}", env!("CARGO_MANIFEST_DIR"));
+    let paths = std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path());
+    let run = |path: &std::path::PathBuf| {
+        goldenscript::run(&mut Script::new(rules), path)
+            .unwrap_or_else(|error| panic!("{} at {rules:?}: {error}", path.display()));
+    };
+    paths.filter(|path| path.is_file()).inspect(run).count()
+}
+
 #[test]
 fn scripts() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/registry/testscripts");
-    let mut count = 0;
-    for file in std::fs::read_dir(folder).unwrap() {
-        let path = file.unwrap().path();
-        goldenscript::run(&mut Script::new(), &path)
-            .unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-        count += 1;
-    }
-    assert!(count > 20, "the scripts are where they belong");
+    // One after the other, because an update rewrites the files.
+    assert!(run_scripts(".", Rules::V3) > 80);
+    assert!(run_scripts(".", Rules::FIRST) > 80);
+    assert!(run_scripts("rules-2", Rules::FIRST) > 0);
+    assert!(run_scripts("rules-3", Rules::FIRST) > 10);
 }
 
 #[test]

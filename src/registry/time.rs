@@ -62,6 +62,10 @@ impl Registry {
         if let Some(session) = self.session_of(serial) {
             return self.hear_from(serial, session); // a session that stays is as good as a word
         }
+        if self.is_vouched_for(serial) {
+            let now = self.now();
+            return self.edit_client(serial, |client| client.refreshed = now);
+        }
         let (about, what) = match self.image.records.get(serial) {
             Some(Record::Client(client)) => {
                 let about = client.sockets();

@@ -22,6 +22,7 @@ mod line;
 mod listener;
 mod options;
 mod outbox;
+mod probe;
 mod proxy;
 mod reader;
 mod reflector;

@@ -7,7 +7,7 @@
 
 use std::sync::{
     Arc, Mutex, MutexGuard,
-    atomic::{AtomicBool, Ordering},
+    atomic::{AtomicBool, AtomicU32, Ordering},
 };
 
 use tokio::sync::Notify;
@@ -21,7 +21,7 @@ use super::{
 use crate::{
     ids::{Incarnation, InstanceId, SessionId},
     metrics::Metrics,
-    registry::{Effect, Message, News},
+    registry::{Effect, Message, News, Rules},
     roll::Roll,
 };
 
@@ -34,6 +34,8 @@ pub struct Outbox {
     /// Whether the instance has reached no leader for a while.
     is_deaf: AtomicBool,
     deaf_changed: Notify,
+    /// The rules version in force, or an older one.
+    rules: AtomicU32,
 }
 
 #[derive(Debug, Default)]
@@ -47,7 +49,14 @@ impl Outbox {
     /// Creates an outbox without sessions, before the first life.
     pub fn new(instance: InstanceId, metrics: Metrics) -> Self {
         let (is_deaf, deaf_changed) = (AtomicBool::new(false), Notify::new());
-        Self { instance, metrics, sessions: Mutex::default(), is_deaf, deaf_changed }
+        let rules = AtomicU32::new(Rules::FIRST.0);
+        Self { instance, metrics, sessions: Mutex::default(), is_deaf, deaf_changed, rules }
+    }
+
+    /// Records the rules in force. Sessions propose no command of newer ones, which the leader
+    /// would refuse together with its whole batch.
+    pub fn set_rules(&self, rules: Rules) {
+        self.rules.store(rules.0, Ordering::Relaxed);
     }
 
     /// Notes whether the instance can have no request answered. Clients that stay are sent to
@@ -155,6 +164,10 @@ pub(super) struct Seat {
 impl Seat {
     pub(super) fn session(&self) -> SessionId {
         self.session
+    }
+
+    pub(super) fn rules(&self) -> Rules {
+        Rules(self.outbox.rules.load(Ordering::Relaxed))
     }
 
     /// Returns whether the instance can have no request answered.

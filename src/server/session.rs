@@ -13,7 +13,7 @@ use std::{
     io,
     sync::Arc,
     task::{Context, Poll, ready},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use futures_util::{FutureExt as _, future::BoxFuture};
@@ -37,12 +37,13 @@ use super::{
     requests::Heard,
 };
 use crate::{
+    clock,
     directory::Directory,
     ids::{ChainName, SessionId},
     limits::{DISCARDED_BYTES_MAX, JUNK_BYTES_MAX},
     metrics::{GaugeGuard, Metrics},
     queue::{Claim, Queued},
-    registry::{Command, Then},
+    registry::{Command, Rules, Then},
     wire::{Object, decoder::WireEvent, v2},
 };
 
@@ -171,10 +172,18 @@ impl Session {
         };
         self.count_as(SessionProtocol::Legacy);
         let claim = Claim::default();
-        match self.permit.heard() && self.submit(claim.on(command)).await {
+        let queued = claim.on(command).arrived_at(self.arrival());
+        match self.permit.heard() && self.submit(queued).await {
             true => SessionStage::Waits { _claim: claim, reading: Reading::On { discarded: 0 } },
             false => SessionStage::Over,
         }
+    }
+
+    /// Returns when the request that was just read reached this host, if the rules in force have a
+    /// use for it.
+    fn arrival(&self) -> Option<Instant> {
+        let has_use = self.seat.rules() >= Rules::V3;
+        has_use.then(|| clock::now().checked_sub(self.line.stream().time_since_last_data()))?
     }
 
     /// Reads until a request is complete. `None` if none will come: the client is gone, its

@@ -13,7 +13,7 @@ use tokio::io::Interest;
 
 use crate::platform::{
     poller::ClientSocket,
-    sockets::{send_held, unacknowledged},
+    sockets::{send_held, time_since_last_data, unacknowledged},
 };
 
 /// Bytes both ways, in order, read and written without waiting.
@@ -79,6 +79,12 @@ pub trait ClientStream: fmt::Debug + Send + Sync + 'static {
         None
     }
 
+    /// Returns how long ago the latest data reached this host; zero if that is unknown. A request
+    /// may wait in the kernel for as long as the process is paused.
+    fn time_since_last_data(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Returns whether the far end's kernel has taken everything that was written, as far as the
     /// system tells.
     ///
@@ -139,6 +145,10 @@ impl ClientStream for ClientSocket {
 
     fn local_ip(&self) -> Option<IpAddr> {
         Some(self.socket().local_addr().ok()?.as_socket()?.ip().to_canonical())
+    }
+
+    fn time_since_last_data(&self) -> Duration {
+        time_since_last_data(&self.socket())
     }
 
     /// A reset empties the queue as well, so the error is looked at last.

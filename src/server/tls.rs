@@ -296,6 +296,10 @@ impl ClientStream for MaybeSecure {
         self.tcp.local_ip()
     }
 
+    fn time_since_last_data(&self) -> std::time::Duration {
+        self.tcp.time_since_last_data()
+    }
+
     fn is_acknowledged(&self) -> io::Result<bool> {
         self.tcp.is_acknowledged()
     }

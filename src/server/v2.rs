@@ -19,6 +19,7 @@ use super::{
     counters::{SessionProtocol, count_error},
     line::Order,
     listener::reached,
+    probe::Prober,
     reader::{Read, RequestReader, readable, receive},
     requests::sign_in,
     session::{Next, Opening, Session},
@@ -31,11 +32,12 @@ use crate::{
         JUNK_BYTES_MAX, MOVE_WITHIN, TALK_BURST, TALK_INTERVAL, TALK_PINGS_MISSED, TALK_READY_WAIT,
     },
     queue::{Claim, Queued},
-    registry::{Command, LinkedBy, News, PartnerNews, Profile, Refusal, Serial, Why},
+    registry::{Command, LinkedBy, News, PartnerNews, Profile, Refusal, Serial, Then, Why},
     runtime,
     wire::{
         Object, WireError,
         decoder::WireEvent,
+        extensions::{self, Capabilities},
         v2::{ClientMessage, Code, Connect, ErrorReply, ServerMessage},
     },
 };
@@ -58,6 +60,7 @@ struct Talk {
     is_known: bool,
     /// Whether the client was told that the instance stops.
     is_moved: bool,
+    prober: Prober,
 }
 
 /// A word behind which a connection has no more to say about a client.
@@ -103,9 +106,10 @@ impl Session {
             asked: VecDeque::new(),
             is_known: false,
             is_moved: false,
+            prober: Prober::default(),
         };
         // A client may go as soon as it has spoken. What it said counts all the same.
-        let is_greeted = Box::pin(self.say_hello()).await;
+        let is_greeted = Box::pin(self.say_hello(&first)).await;
         // Only what waits has its room here; all else is in boxes for a moment.
         let mut next = match first {
             WireEvent::Message(found) => Box::pin(self.hear_out(found, &mut talk)).await,
@@ -216,6 +220,10 @@ impl Session {
             Order::Release(Why::Left) => self.say_bye().await,
             // No rejection: the client has resumed on another connection.
             Order::Release(why @ Why::Superseded) => self.send_error(released(why)).await,
+            Order::Release(Why::Expired) => {
+                self.edge.metrics.v2_errors.with_label_values(&[extensions::CHAIN_DROPPED]).inc();
+                self.send(&extensions::chain_dropped()).await.and_close()
+            }
             Order::Release(why) => self.complain(released(why)).await,
             // Its place is needed: it hears why, if the socket takes that at once.
             Order::Yield => {
@@ -229,13 +237,30 @@ impl Session {
                 talk.is_known = false; // it keeps its asks, and comes back elsewhere
                 Next::Over
             }
+            Order::Told(Then::Confirm) if talk.prober.begin() => {
+                self.edge.metrics.v2_probes.inc();
+                self.send(extensions::PROBE).await
+            }
+            Order::Told(Then::Confirm) => self.obey(Order::Told(Then::Stay)).await,
             Order::Told(_) | Order::Broken => self.obey(order).await,
         }
     }
 
-    /// Sees to one message.
+    /// Handles one message, and then announces the client's capabilities if that is still due.
     async fn hear_out(&mut self, found: Result<Object, WireError>, talk: &mut Talk) -> Next {
+        match self.handle_message(found, talk).await {
+            Next::Wait => match talk.prober.poll_announcement(self.session(), self.seat.rules()) {
+                // Unlike other requests, it must not keep an abandoned CONNECT alive.
+                Some(command) => self.ask_for(command.into()).await,
+                None => Next::Wait,
+            },
+            next @ (Next::Lost | Next::Over) => next,
+        }
+    }
+
+    async fn handle_message(&mut self, found: Result<Object, WireError>, talk: &mut Talk) -> Next {
         talk.take_turn();
+        let capabilities = found.as_ref().ok().and_then(Capabilities::announced_in);
         let message = found.map_err(|error| {
             self.reject(Rejection::Wire(error));
             error.into()
@@ -250,9 +275,19 @@ impl Session {
         }
         let command = match message {
             Err(error) => return self.send_error(error).await,
-            Ok(ClientMessage::Connect(connect)) => return self.connect(*connect, talk).await,
+            Ok(ClientMessage::Connect(connect)) => {
+                talk.prober.handle_connect(capabilities);
+                return self.connect(*connect, talk).await;
+            }
             Ok(ClientMessage::Id) => return self.say(&ServerMessage::Id { id: new_id() }).await,
-            Ok(ClientMessage::Ping) => return self.say(&ServerMessage::Pong).await,
+            Ok(ClientMessage::Ping) => {
+                let next = self.say(&ServerMessage::Pong).await;
+                let (Next::Wait, Some(answer)) = (&next, talk.prober.handle_ping(session)) else {
+                    return next;
+                };
+                self.edge.metrics.v2_probes_answered.inc();
+                answer
+            }
             Ok(ClientMessage::Unknown) => return Next::Wait,
             Ok(ClientMessage::Leave | ClientMessage::Lost { .. } | ClientMessage::Status)
                 if !talk.is_known =>
@@ -304,11 +339,16 @@ impl Session {
         }
     }
 
-    async fn say_hello(&self) -> bool {
+    async fn say_hello(&self, first: &WireEvent) -> bool {
         let (ping, seen) = (self.edge.options.borrow().ping.as_secs(), self.permit.from());
         let (servers, udp) = &self.advertised();
         let hello = ServerMessage::Hello { v: 2, ping, seen, servers, udp };
-        matches!(self.say(&hello).await, Next::Wait)
+        let announced = match first {
+            WireEvent::Message(Ok(connect)) => Capabilities::announced_in(connect),
+            WireEvent::Message(Err(_)) | WireEvent::OversizedV2 => None,
+        };
+        let hello = announced.map_or_else(|| hello.encode(), |it| it.confirm_in(&hello));
+        matches!(self.send(&hello).await, Next::Wait)
     }
 
     /// Sends the client to another instance.
@@ -351,15 +391,26 @@ impl Session {
     }
 
     async fn say_last(&self, message: &ServerMessage<'_>) -> Next {
-        match self.say(message).await {
-            Next::Wait => Next::Over,
-            next @ (Next::Lost | Next::Over) => next,
-        }
+        self.say(message).await.and_close()
     }
 
     async fn say(&self, message: &ServerMessage<'_>) -> Next {
-        let is_said = self.line.say(&message.encode()) && self.flushed().await;
-        if is_said { Next::Wait } else { Next::Lost }
+        self.send(&message.encode()).await
+    }
+
+    async fn send(&self, bytes: &[u8]) -> Next {
+        let is_sent = self.line.say(bytes) && self.flushed().await;
+        if is_sent { Next::Wait } else { Next::Lost }
+    }
+}
+
+impl Next {
+    /// Ends the session after a message that was its last.
+    fn and_close(self) -> Self {
+        match self {
+            Self::Wait | Self::Over => Self::Over,
+            Self::Lost => Self::Lost,
+        }
     }
 }
 

@@ -37,6 +37,8 @@ mod address;
 pub mod chain;
 pub(crate) mod decoder;
 pub mod emnet;
+#[cfg(feature = "server")]
+pub(crate) mod extensions;
 #[cfg(test)]
 mod fuzz;
 #[cfg(test)]

@@ -97,9 +97,9 @@ pub enum RpcRequest {
     Announce(PeerFacts),
     /// Asks for the digests of the registry. See [`crate::cluster::compare`].
     Digests,
-    /// The made-up version 3: I know it too. For the leader.
+    /// The made-up version 4: I know it too. For the leader.
     #[cfg(feature = "rules-3")]
-    #[serde(with = "crate::codec::Only::<3>")]
+    #[serde(with = "crate::codec::Only::<4>")]
     Mark(crate::registry::Mark),
 }
 

@@ -106,7 +106,7 @@ impl Ask {
 /// Returns why a client left or was cut off.
 pub(super) fn of_cause(cause: Cause) -> &'static str {
     match cause {
-        Cause::Forgotten => "it was silent for the retention time",
+        Cause::Forgotten => "its retention ended, or an operator dropped its chain",
         Cause::Left => "it said that it leaves",
         Cause::Lost => "its neighbours have lost it",
         Cause::MadeRoom => "it made room for another one: a table was full, or its source's share",

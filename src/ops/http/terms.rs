@@ -1,5 +1,5 @@
-//! The terms of chains: `POST /api/v1/chain/<create|change|delete>` with a JSON object. The rights
-//! and the answers are those of [`super::admin`].
+//! The terms of chains: `POST /api/v1/chain/<create|change|delete|drop>` with a JSON object. The
+//! rights and the answers are those of [`super::admin`].
 
 use axum::{Router, extract::State, http::StatusCode, response::Response, routing::post};
 
@@ -12,7 +12,7 @@ use crate::{
     ids::ChainName,
     limits::{TERMS_MAX, TOKEN_BYTES},
     ops::api::{NewTerms, OneChain},
-    registry::{Command, Look, Terms},
+    registry::{Command, Look, Rules, Terms},
     server::hash_of,
 };
 
@@ -21,6 +21,7 @@ pub(super) fn routes() -> Router<HttpSources> {
         .route("/api/v1/chain/create", post(create))
         .route("/api/v1/chain/change", post(change))
         .route("/api/v1/chain/delete", post(delete))
+        .route("/api/v1/chain/drop", post(drop_clients))
 }
 
 async fn create(State(sources): State<HttpSources>, Wish(wish): Wish<NewTerms>) -> Response {
@@ -36,11 +37,46 @@ async fn delete(
     Wish(OneChain { name }): Wish<OneChain>,
 ) -> Response {
     let Some(chain) = ChainName::parse(&name) else { return TermsFault::Name.answer() };
-    if sources.see(|look| look.registry.terms_of(&chain).is_none()) {
+    let Some(terms) = sources.see(|look| look.registry.terms_of(&chain).cloned()) else {
         return TermsFault::NotMade(quoted(&chain)).answer();
+    };
+    let (name, operand) = (quoted(&chain), chain.shown());
+    let mut done = format!(
+        "chain {name} has no terms any more; its clients stay in it (`EMNetChain chain drop \
+         {operand}` removes them)"
+    );
+    if terms.token.is_some() {
+        done += "; WARNING: the chain is public now: anyone can join it without the token, unless \
+                 the instances run with --chains listed";
     }
-    let done = format!("chain {} has no terms any more; its clients stay in it", quoted(&chain));
     order(&sources, Command::DropTerms { chain }, done).await
+}
+
+async fn drop_clients(
+    State(sources): State<HttpSources>,
+    Wish(OneChain { name }): Wish<OneChain>,
+) -> Response {
+    let Some(chain) = ChainName::parse(&name) else { return TermsFault::Name.answer() };
+    match sources.see(|look| describe_drop(look, &chain)) {
+        Ok(done) => order(&sources, Command::DropChain(chain), done).await,
+        Err(refusal) => refusal.answer(),
+    }
+}
+
+/// Returns what dropping a chain does, or why it cannot be dropped.
+fn describe_drop(look: Look<'_>, chain: &ChainName) -> Result<String, TermsFault> {
+    if look.registry.rules() < Rules::V3 {
+        return Err(TermsFault::OldRules);
+    }
+    let (name, has_terms) = (quoted(chain), look.registry.terms_of(chain).is_some());
+    let clients = match look.registry.clients_of(chain) {
+        0 => return Err(TermsFault::Empty(name)),
+        1 => "1 client".to_owned(),
+        count => format!("{count} clients"),
+    };
+    let then =
+        if has_terms { "its terms stay" } else { "it has no terms, so clients can join again" };
+    Ok(format!("removed {clients} from chain {name}; {then}"))
 }
 
 async fn make(sources: &HttpSources, wish: NewTerms, is_new: bool) -> Response {
@@ -56,6 +92,8 @@ async fn make(sources: &HttpSources, wish: NewTerms, is_new: bool) -> Response {
 /// Why terms are not taken.
 #[derive(Debug, thiserror::Error)]
 enum TermsFault {
+    #[error("chain {0} has no clients; `EMNetChain chain list` shows the chains that have")]
+    Empty(String),
     #[error("there are {TERMS_MAX} chains with terms; delete one first")]
     Full,
     #[error("chain {0} was made before; `EMNetChain chain change` changes its terms")]
@@ -64,6 +102,8 @@ enum TermsFault {
     Name,
     #[error("no operator has made chain {0}")]
     NotMade(String),
+    #[error("dropping a chain needs rules version 3; run `EMNetChain cluster upgrade` first")]
+    OldRules,
     #[error(
         "the token must have {} to {} visible ASCII characters, without }}",
         TOKEN_BYTES.start(), TOKEN_BYTES.end()

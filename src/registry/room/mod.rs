@@ -77,12 +77,14 @@ impl Registry {
         chain: &ChainName,
     ) {
         let bounds = (self.policy().clients_max, self.policy().clients_per_source_max);
-        let spare = |registry: &Self, over| match over {
-            // The newest of all: clients that were linked long ago have no connection and are well,
-            // so one that floods the table behind an address of many pushes out what it has just
-            // made.
-            Over::Share(holder) => registry.index.client_shares.spare(holder),
-            Over::Whole => registry.spare_client(source, chain),
+        let spare = |registry: &Self, over| {
+            oldest(&registry.index.abandoned_shares, over, source).or_else(|| match over {
+                // The newest of all: clients that were linked long ago have no connection and are
+                // well, so one that floods the table behind an address of many pushes out what it
+                // has just made.
+                Over::Share(holder) => registry.index.client_shares.spare(holder),
+                Over::Whole => registry.spare_client(source, chain),
+            })
         };
         let evict = |registry: &mut Self, spare| {
             registry.forget_client(spare, Cause::MadeRoom, Some(session));
@@ -156,7 +158,7 @@ impl Registry {
     }
 }
 
-/// Returns the entry that gives way in a table without clients.
+/// Returns the entry to evict where the oldest goes first.
 fn oldest(shares: &Shares, over: Over, newcomer: Source) -> Option<Serial> {
     match over {
         Over::Share(holder) => shares.spare(holder),

@@ -107,6 +107,7 @@ fn client(head_side: Side, tail_side: Side) -> Record {
         refreshed: Timestamp(2000),
         session: session(),
         is_marked: true,
+        is_abandoned: false,
         head_side,
         tail_side,
     })
@@ -123,6 +124,7 @@ fn account(session: Option<SessionId>) -> Record {
         profile,
         head_word: LastWord { link: Serial(10), lack: Some(Lack::Tip) },
         tail_word: LastWord { link: Serial(11), lack: None },
+        probe: Default::default(),
     }))
 }
 

@@ -201,6 +201,7 @@ fn record(random: &mut Random) -> Record {
             refreshed: until,
             session,
             is_marked: false,
+            is_abandoned: false,
             head_side: Side::Asking(Arc::new(ask)),
             tail_side: Side::Paired { partner: socket(random).into(), since: until },
         }),

@@ -257,7 +257,7 @@ pub(super) fn of_note(own: &Own, note: &Note, reader: Reader) -> String {
         What::Ended(Ended::MadeRoom) => {
             format!("{its} waits no longer: it made room for another one")
         }
-        What::Ended(Ended::Superseded) => format!("{its} waits no longer: it asked in another way"),
+        What::Ended(Ended::Superseded) => format!("a newer request superseded one for {its}"),
         What::Forgotten(Forgotten::Answer) => "the answer kept for its retries expired".to_owned(),
         What::Forgotten(Forgotten::Client | Forgotten::Peer) => "it was forgotten".to_owned(),
         What::MadeRoom(Forgotten::Answer) => {

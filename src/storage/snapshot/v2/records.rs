@@ -62,6 +62,7 @@ impl From<Client> for registry::Client {
             refreshed: old.refreshed,
             session: old.session,
             is_marked: false,
+            is_abandoned: false,
             head_side: old.head_side.into(),
             tail_side: old.tail_side.into(),
         }

@@ -1,5 +1,5 @@
-//! The made-up version 3 between instances, in test builds only: once its rules are in force, every
-//! instance has the leader write that it knows them, by a request that version 2 does not have.
+//! The made-up version 4 between instances, in test builds only: once its rules are in force, every
+//! instance has the leader write that it knows them, by a request that older versions lack.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ impl Cluster {
     pub(super) async fn mark(&self) -> Result<(), WriteError> {
         loop {
             sleep(MARK_EVERY).await;
-            if self.view().read(Registry::rules) < Rules(3) {
+            if self.view().read(Registry::rules) < Rules(4) {
                 continue;
             }
             let mark = Mark { by: self.instance };

@@ -1,6 +1,6 @@
-//! A made-up version 3 of the rules, in test builds only (feature `rules-3`): a new command, a
+//! A made-up version 4 of the rules, in test builds only (feature `rules-3`): a new command, a
 //! field of a record and one beside them, and a rule that changes. Clusters of mixed versions are
-//! tried with it; the next real version replaces it.
+//! tried with it; it moves on with each real version.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +8,7 @@ use super::{Registry, Rules};
 use crate::ids::InstanceId;
 
 /// The rules.
-const VERSION_3: Rules = Rules(3);
+const VERSION_4: Rules = Rules(4);
 
 /// A new command: an instance says that it knows the new version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ impl Registry {
     /// rules it was made.
     pub(super) fn mark_peer(&mut self) -> Option<Rules> {
         let rules = self.rules();
-        (rules >= VERSION_3).then(|| {
+        (rules >= VERSION_4).then(|| {
             self.image.meta.marks.peers += 1;
             rules
         })
@@ -78,17 +78,17 @@ mod tests {
         assert_eq!(codec::encode(&registry.image().meta)[0], 2);
         assert_eq!(versions(&registry), [2]);
 
-        apply(&mut registry, Command::Raise { rules: VERSION_3 });
+        apply(&mut registry, Command::Raise { rules: VERSION_4 });
         apply(&mut registry, mark());
         add_peer(&mut registry, 2);
         assert_eq!(registry.image().meta.marks, Marks { marks: 1, peers: 1 });
-        assert_eq!(codec::encode(&registry.image().meta)[0], 3);
-        assert_eq!(versions(&registry), [2, 3], "what was there keeps its bytes");
+        assert_eq!(codec::encode(&registry.image().meta)[0], 4);
+        assert_eq!(versions(&registry), [2, 4], "what was there keeps its bytes");
         for (_, record) in registry.image().records.iter() {
             assert_eq!(codec::decode::<Record>(&codec::encode(record)).as_ref(), Ok(record));
         }
         // They are never lowered.
         apply(&mut registry, Command::Raise { rules: Rules::FIRST });
-        assert_eq!(registry.rules(), VERSION_3);
+        assert_eq!(registry.rules(), VERSION_4);
     }
 }

@@ -1,0 +1,83 @@
+//! Keys that have no field in [`Config`], which cannot gain one without breaking programs that
+//! build it. They are flags, variables and TOML keys like the others.
+
+use std::time::Duration;
+
+use super::{
+    Config, Key, Preset, Setting,
+    given::{Given, key},
+    value::{days, within},
+};
+use crate::{limits::ABANDONED_RETENTION, registry::Policy};
+
+pub(super) const ABANDONED_RETENTION_KEY: Key = Key {
+    name: "abandoned_retention",
+    section: "Registry",
+    help: "Time that a protocol 2 client is kept while it has neither a session nor a live\n\
+           neighbour; 0 for no limit but client_retention. `auto` is 1h, or client_retention if\n\
+           that is set. Needs rules version 3.\n",
+    placeholder: Duration::PLACEHOLDER,
+    is_switch: false,
+    is_list: false,
+    is_live: true,
+    preset: Preset::Default("auto"),
+};
+
+/// The values of these keys.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Extra {
+    /// `None` for `auto`.
+    abandoned_retention: Option<Duration>,
+    is_client_retention_set: bool,
+}
+
+impl Extra {
+    /// Reads them; `given` keeps the faults.
+    pub(super) fn read(given: &mut Given) -> Option<Self> {
+        let abandoned_retention = given.read(ABANDONED_RETENTION_KEY.name, |text| {
+            if text == "auto" {
+                return Ok(None);
+            }
+            let time = Duration::parse(text)?;
+            within(&time, &(Duration::ZERO..=days(3650)))?;
+            Ok(Some(time))
+        })?;
+        let is_client_retention_set = given.text(key("client_retention")).is_some();
+        Some(Self { abandoned_retention, is_client_retention_set })
+    }
+
+    /// An explicit `client_retention` applied to all clients before this key existed, and an
+    /// upgrade must not shorten it. A program may also have set the field directly.
+    pub(super) fn abandoned_retention(self, config: &Config) -> Duration {
+        let is_explicit = self.is_client_retention_set
+            || config.policy().client_retention_ms != Policy::default().client_retention_ms;
+        let automatic = if is_explicit { config.client_retention } else { ABANDONED_RETENTION };
+        self.abandoned_retention.unwrap_or(automatic)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Faults, Sources, value::hours};
+
+    fn retention(flags: &[(&str, &str)]) -> Result<Duration, Faults> {
+        let mut sources = Sources::default();
+        let addresses = [("chain_addr", "127.0.0.1:8081"), ("dis_addr", "127.0.0.1:8080")];
+        for (name, text) in flags.iter().chain(&addresses) {
+            sources.give_flag(key(name), text.into());
+        }
+        Ok(sources.abandoned_retention(&sources.read()?))
+    }
+
+    #[test]
+    fn an_explicit_client_retention_replaces_the_default_of_an_hour() {
+        assert_eq!(retention(&[]).unwrap(), hours(1));
+        assert_eq!(retention(&[("client_retention", "30d")]).unwrap(), days(30));
+        assert_eq!(retention(&[("client_retention", "0")]).unwrap(), Duration::ZERO);
+        let both = [("client_retention", "30d"), ("abandoned_retention", "2h")];
+        assert_eq!(retention(&both).unwrap(), hours(2));
+        let fault = retention(&[("abandoned_retention", "soon")]).unwrap_err().to_string();
+        assert!(fault.starts_with("--abandoned-retention") && fault.contains("a time"), "{fault}");
+    }
+}

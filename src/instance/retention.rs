@@ -1,0 +1,43 @@
+//! Replicates the `abandoned_retention` setting. It is not part of the registry's policy, because
+//! older rules cannot hold it: it is written only once rules version 3 is in force.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use crate::{
+    cluster::{Cluster, ClusterError},
+    registry::{Command, Registry, Rules},
+    server::Phase,
+};
+
+/// Writes the setting at the start and after each reload; the cluster takes the latest of any
+/// instance. Returns why it ended.
+pub(super) async fn replicate(
+    cluster: Cluster,
+    mut phase: watch::Receiver<Phase>,
+    mut retention: watch::Receiver<Duration>,
+) -> String {
+    // Before that, the local registry may be behind.
+    let _ = phase.wait_for(|phase| *phase >= Phase::Serving).await;
+    // Retention counts from the upgrade, by default for an hour, so nothing expires meanwhile.
+    cluster.rules_reached(Rules::V3).await;
+    loop {
+        let wanted = *retention.borrow_and_update();
+        if let Err(error) = write(&cluster, wanted).await {
+            return error.to_string();
+        }
+        if retention.changed().await.is_err() {
+            return "the configuration is no longer read".to_owned();
+        }
+    }
+}
+
+async fn write(cluster: &Cluster, retention: Duration) -> Result<(), ClusterError> {
+    let ms = u64::try_from(retention.as_millis()).expect("the key allows ten years at most");
+    if cluster.view().read(Registry::abandoned_retention_ms) != ms {
+        let written = cluster.insist(Command::SetAbandonedRetention(ms)).await?;
+        cluster.applied(written.index).await?;
+    }
+    Ok(())
+}
