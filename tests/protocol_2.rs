@@ -3,6 +3,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+#[path = "protocol_2/churn.rs"]
+mod churn;
 #[path = "protocol_2/defaults.rs"]
 mod defaults;
 #[path = "protocol_2/joins.rs"]

@@ -3,7 +3,8 @@
 //! Sequences of commands are drawn from seeds. After each command the registry, the model, a
 //! replica that is rebuilt at random points, and the invariants over what sessions were told must
 //! agree; at the end a replay of the whole log must give the same registry. A failure names its
-//! seed and the shortest sequence that shows it:
+//! seed and the shortest sequence that shows it. A quarter of the sequences stay at rules version 2,
+//! a quarter are raised to version 3 at a random step, and the rest from the start.
 //!
 //! - `EMNETCHAIN_SEED=7 cargo test --test registry_model` runs the sequences of one seed;
 //! - `EMNETCHAIN_SEQUENCES=1000000 cargo test --test registry_model` runs this number of each kind.
@@ -22,7 +23,7 @@ mod run;
 mod told;
 
 use emnetchain::registry::Registry;
-use generate::{CROWD, DOUBTS, KEYED, LIFE, RUNS, TIGHT, WILD, Weights};
+use generate::{CHURN, CROWD, DOUBTS, KEYED, LIFE, RUNS, TIGHT, WILD, Weights};
 use liveness::survivors_become_one_path as assert_heals;
 use lives::Plot;
 use model::{Model, Planted};
@@ -54,6 +55,7 @@ properties! {
     bounds_and_short_times: 5_000, |seed| assert_agrees(seed, TIGHT);
     crowds_for_which_room_is_made: 2_000, |seed| assert_agrees(seed, CROWD);
     clients_with_secrets_beside_others: 3_000, |seed| assert_agrees(seed, KEYED);
+    clients_that_sleep_and_are_abandoned: 2_000, |seed| assert_agrees(seed, CHURN);
     runs_that_are_cut_off_and_return: 1_500, |seed| assert_agrees(seed, RUNS);
     neighbours_that_doubt_each_other: 1_500, |seed| assert_agrees(seed, DOUBTS);
     survivors_of_many_runs_become_one_path: 1_000, |seed| assert_heals(seed, RUNS);
@@ -80,6 +82,12 @@ fn mistakes_about_room_are_found() {
 #[ignore = "long"]
 fn mistakes_about_doubt_are_found() {
     assert_found(DOUBTS, &Planted::OF_DOUBT);
+}
+
+#[test]
+#[ignore = "long"]
+fn mistakes_about_churn_are_found() {
+    assert_found(CHURN, &Planted::OF_CHURN);
 }
 
 /// Each rule that a hostile or an unlucky client made necessary is missed when it is taken out.

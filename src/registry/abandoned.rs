@@ -22,7 +22,7 @@ impl Meta {
 
 impl Client {
     /// Returns when it expires for being abandoned, if it does.
-    pub(super) fn abandoned_until(&self, meta: &Meta) -> Option<Timestamp> {
+    pub(crate) fn abandoned_until(&self, meta: &Meta) -> Option<Timestamp> {
         let retention_ms = meta.abandoned_retention_ms();
         (self.is_abandoned && retention_ms > 0).then(|| self.refreshed.plus_ms(retention_ms))
     }

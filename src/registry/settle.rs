@@ -62,7 +62,8 @@ impl Registry {
 
     /// Looks at what is around `place`, be there a client or not any more.
     fn settle_place(&mut self, chain: &ChainName, place: Serial) {
-        let Some(known) = self.chain(chain) else { return };
+        // A dropped chain goes with its first place, and leaves the windows of the others.
+        let Some(known) = self.chain(chain) else { return self.close_windows(place) };
         if known.clients.is_empty() {
             self.close_windows(place);
             return self.drop_chain(chain);
@@ -195,14 +196,15 @@ impl Registry {
             return None;
         }
         let window_ms = self.policy().gather_ms;
-        let are_absent = self.is_absent(inner, Part::Tail) && self.is_absent(last, Part::Head);
-        let ends = |ask: &Ask, is_confirmed: bool| {
-            ask.since.plus_ms(match (is_confirmed, are_absent) {
-                (true, true) => window_ms / 2,
-                (true, false) => window_ms,
-                // The word of one alone has to stand for twice as long.
-                (false, _) => window_ms.saturating_mul(2),
-            })
+        // With evidence about both edges, no witness is needed.
+        let edges = self.absent_since(inner, Part::Tail).zip(self.absent_since(last, Part::Head));
+        if let Some((one, other)) = edges {
+            return Some(one.max(other).plus_ms(window_ms / 2));
+        }
+        // The word of one alone has to stand for twice as long.
+        let ends = |ask: &Ask, is_confirmed| {
+            let windows = if is_confirmed { 1 } else { 2 };
+            ask.since.plus_ms(window_ms.saturating_mul(windows))
         };
         Some(ends(a, is_b_sure).max(ends(b, is_a_sure)))
     }
@@ -261,12 +263,13 @@ impl Registry {
         self.client(serial).is_some_and(|client| client.side(part).is_reported())
     }
 
-    /// Rule 9: returns whether a reported client is known to be away. A protocol 2 client would ask
-    /// again at once, unless it has no session or has not answered its probe.
-    fn is_absent(&self, serial: Serial, part: Part) -> bool {
-        self.rules() >= Rules::V3
-            && self.is_reported(serial, part)
-            && self.account_of(serial).is_some()
+    /// Rules 9 and 10: returns since when a client is known to be absent, as seen from one side. A
+    /// reported protocol 2 client asks again at once, unless it has no session or does not answer
+    /// its probe.
+    fn absent_since(&self, serial: Serial, part: Part) -> Option<Timestamp> {
+        let is_v2 = self.rules() >= Rules::V3 && self.account_of(serial).is_some();
+        let client = self.client(serial).filter(|_| is_v2)?;
+        client.side(part).reported_at().or(client.is_abandoned.then_some(client.refreshed))
     }
 
     /// Rule 7: until when an asking socket doubts its neighbour, if it does.
@@ -395,7 +398,10 @@ impl Registry {
             }
             false => true,
         };
-        let ends = ask.since.plus_ms(self.policy().gather_ms);
+        // A client that wakes up among sleepers need not wait for them.
+        let is_behind_absent = || before.and_then(|it| self.absent_since(it, Part::Head)).is_some();
+        let wait_ms = if !is_path && is_behind_absent() { 0 } else { self.policy().gather_ms };
+        let ends = ask.since.plus_ms(wait_ms);
         // A client at the front of what is cut off could ask for ever and never answer.
         let is_doubt = || self.doubted_until(serial, Part::Tail).is_some_and(|until| until >= ends);
         let has_gap = known.across((serial, Part::Tail)).is_some() && (is_path || !is_doubt());

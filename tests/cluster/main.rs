@@ -15,6 +15,7 @@ mod differing;
 mod disks;
 mod founding;
 mod identity;
+mod late;
 mod outages;
 mod places;
 mod stopping;

@@ -13,7 +13,8 @@ use emnetchain::{
         SessionId, Socket, Source, TailAddr,
     },
     registry::{
-        Command, Effect, Message, News, Policy, Profile, SecretHash, Serial, SignIn, Terms, Then,
+        Command, Effect, Message, News, Policy, Profile, Rules, SecretHash, Serial, SignIn, Terms,
+        Then,
     },
 };
 
@@ -161,6 +162,10 @@ pub(crate) const CROWD: Weights = Weights {
 pub(crate) const KEYED: Weights =
     Weights { connect: 30, reconnect: 30, death: 4, mixed: 16, joined: 5, keyed: true, ..RUNS };
 
+/// Mostly clients of protocol 2, whose links flap and whose sessions end, in a small table.
+pub(crate) const CHURN: Weights =
+    Weights { disconnect: 24, delivered: 12, flap: 14, policy: 2, mixed: 6, ..KEYED };
+
 /// SplitMix64: the whole sequence follows from its seed.
 #[derive(Clone, Debug)]
 pub(crate) struct Random(pub(crate) u64);
@@ -209,6 +214,13 @@ pub(crate) struct Generator {
     dead: BTreeSet<u64>,
     /// The sockets whose loss is reported next.
     reports: Vec<u64>,
+    /// Draws what rules version 3 adds, so that a seed has the same steps under both versions.
+    extra: Random,
+    /// The rules are raised when this many steps are left; `None` if they stay at version 2.
+    raise_at: Option<u64>,
+    is_raised: bool,
+    /// Commands that come next, beside the counted steps.
+    pending: Vec<Command>,
 }
 
 impl Generator {
@@ -223,7 +235,17 @@ impl Generator {
                 (people + left + random.below(8), people)
             }
         };
+        let mut extra = Random(!seed);
+        let raise_at = match extra.below(4) {
+            0 => None,
+            1 => Some(extra.below(left)),
+            _ => Some(left),
+        };
         Self {
+            extra,
+            raise_at,
+            is_raised: false,
+            pending: Vec::new(),
             random,
             weights,
             left,
@@ -275,6 +297,13 @@ impl Generator {
 
     /// The next step, until the sequence is long enough.
     pub(crate) fn step(&mut self) -> Option<Step> {
+        if self.raise_at.take_if(|at| *at == self.left).is_some() {
+            self.is_raised = true;
+            self.pending.push(Command::Raise { rules: Rules::V3 });
+        }
+        if let Some(command) = self.pending.pop() {
+            return Some(Step { wait_ms: 0, behind_ms: 0, command, rebuild: false });
+        }
         self.left = self.left.checked_sub(1)?;
         let wait_ms = match self.random.below(100) {
             0..65 => 0,
@@ -285,9 +314,25 @@ impl Generator {
             _ => self.random.below(4 * 24 * 3_600_000),
         };
         let command = self.command();
+        let command = if self.is_raised { self.extend(command) } else { command };
         let late = wait_ms == 0 && self.random.percent(4);
         let behind_ms = if late { 1 + self.random.below(20_000) } else { 0 };
         Some(Step { wait_ms, behind_ms, command, rebuild: self.random.percent(8) })
+    }
+
+    /// Adds what only rules version 3 has: ages, probes, and the operator's new commands.
+    fn extend(&mut self, command: Command) -> Command {
+        let extra = &mut self.extra;
+        if let Command::SignIn(request) = &command {
+            self.pending
+                .extend(extra.percent(70).then_some(Command::AcceptProbes(request.session)));
+        } else if matches!(command, Command::SetPolicy(_)) {
+            let ms = extra.pick(&[0, 3_000, 20_000, 3_600_000]);
+            self.pending.push(Command::SetAbandonedRetention(ms));
+        } else if extra.below(300) == 0 {
+            self.pending.push(Command::DropChain(ChainName(extra.pick(&["", "blue"]).into())));
+        }
+        if extra.percent(15) { command.delayed(extra.below(12_000)) } else { command }
     }
 
     fn command(&mut self) -> Command {

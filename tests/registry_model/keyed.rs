@@ -3,8 +3,8 @@
 use emnetchain::{
     ids::{Part, SessionId, Source},
     registry::{
-        Effect, Lack, LinkedBy, Message, News, PartnerNews, Profile, Refusal, SecretHash, Serial,
-        SignIn, Then, Why,
+        Effect, Lack, LinkedBy, Message, News, PartnerNews, Probe, Profile, Refusal, SecretHash,
+        Serial, SignIn, Then, Why,
     },
 };
 
@@ -16,6 +16,7 @@ pub(super) struct Keyed {
     secret: SecretHash,
     seq: u64,
     pub(super) session: Option<SessionId>,
+    pub(super) probe: Probe,
     profile: Profile,
     /// What it was told last of its tail and its head: a number, and why there is no partner.
     words: [(u64, Option<Lack>); 2],
@@ -65,7 +66,7 @@ impl Model {
         }
         holders.sort_unstable();
         holders.dedup();
-        holders.into_iter().for_each(|holder| self.forget(holder));
+        holders.into_iter().for_each(|holder| self.forget(holder, Why::TakenOut));
         if let Some(name) = known {
             return self.come_back(name, request);
         }
@@ -80,13 +81,16 @@ impl Model {
             repaired: [false; 2],
             again: [false; 2],
             source: *source,
+            joined: self.now,
             refreshed: self.now,
             counts_as_first: false,
+            is_abandoned: false,
             links: [0; 2],
             keyed: Some(Keyed {
                 secret: *secret,
                 seq: *seq,
                 session: Some(*session),
+                probe: Probe::Unsupported,
                 profile: profile.clone(),
                 words: [(0, None); 2],
                 again: false,
@@ -124,6 +128,7 @@ impl Model {
             secret: request.secret,
             seq: 0,
             session: None,
+            probe: Probe::Unsupported,
             profile: Profile::default(),
             words: [(0, None); 2],
             again: false,
@@ -157,6 +162,8 @@ impl Model {
         client.refreshed = now;
         let keyed = client.keyed.as_mut().expect("it was found by its secret");
         let before = keyed.session.replace(session);
+        let answers = before == Some(session) && keyed.probe != Probe::Unsupported;
+        keyed.probe = if answers { Probe::Idle } else { Probe::Unsupported }; // 23
         let is_there =
             PARTS.into_iter().all(|part| same(&client.sockets[at(part)], &sockets[at(part)]));
         let has_moved = !is_there || keyed.profile != request.profile;
@@ -203,6 +210,7 @@ impl Model {
 
     pub(super) fn lose(&mut self, session: SessionId, part: Part, link: u64) {
         let Some(name) = self.listener(session) else { return };
+        self.end_probe(session); // 23
         let known = self.client(name).keyed.as_ref().map(|keyed| keyed.words[at(part)]);
         if known == Some((link, None)) {
             self.client_mut(name).refreshed = self.now;
@@ -215,7 +223,8 @@ impl Model {
         let now = self.now;
         let client = self.client_mut(name);
         client.refreshed = now;
-        client.keyed.as_mut().expect("it listens").session = None;
+        let keyed = client.keyed.as_mut().expect("it listens");
+        (keyed.session, keyed.probe) = (None, Probe::Unsupported);
         for part in PARTS.into_iter().filter(|_| is_suspect) {
             if let Some((other, part)) = self.partner_client(name, part)
                 && let Some(session) = self.listens(other)
@@ -234,7 +243,8 @@ impl Model {
         let names: Vec<Name> = self.clients.iter().map(|client| client.name).collect();
         let mut found = false;
         for name in names {
-            let Some(session) = self.listens(name) else { continue };
+            let is_probed = self.probe(name) == Probe::Pending; // 23
+            let Some(session) = self.listens(name).filter(|_| !is_probed) else { continue };
             let is_first = self.path(&self.client(name).chain).first() == Some(&name);
             for part in PARTS {
                 if self.is_open(name, part) && !(is_first && part == Part::Tail) {
@@ -257,6 +267,10 @@ impl Model {
             let word = match (&partner, keyed.session) {
                 (Some(_), _) => (client.links[at(part)], None),
                 (None, None) => continue,
+                (None, Some(_)) if keyed.probe == Probe::Pending => match before {
+                    (_, Some(_)) => before,
+                    (_, None) => (self.new_name(), Some(Lack::Lost)), // 23
+                },
                 (None, Some(_)) => match self.lack(name, part) {
                     lack if before.1 == Some(lack) => before,
                     lack => (self.new_name(), Some(lack)),
@@ -282,7 +296,8 @@ impl Model {
                 }
                 (why, _) => News::Alone { part, link, why: why.expect("it has no partner") },
             };
-            self.tell_news(session, news);
+            let then = if keyed.probe == Probe::Pending { Then::Confirm } else { Then::Stay };
+            self.tell(session, Message::News(news), then);
         }
     }
 
@@ -304,6 +319,11 @@ impl Model {
         let doubts = |(name, part, of)| self.doubt(name, part).is_some_and(|(it, _)| it == of);
         if ends.into_iter().all(asks) && ends.into_iter().any(doubts) {
             Lack::Unreachable
+        } else if part == Part::Tail
+            && self.client(name).counts_as_first
+            && self.client(other).is_abandoned
+        {
+            Lack::First // 12
         } else if self.client(name).pasts[at(part)] == Past::New {
             Lack::Waiting
         } else {

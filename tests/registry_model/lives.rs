@@ -15,7 +15,7 @@ use emnetchain::{
         ChainName, Endpoint, HeadAddr, Incarnation, InstanceId, OrphanAddr, Part, RepairId,
         SessionId, Socket, Source, TailAddr, Timestamp,
     },
-    registry::{Command, Effect, Message, Proposal, Record, Registry, Then},
+    registry::{Command, Effect, Message, Proposal, Record, Registry, Rules, Then},
 };
 
 use crate::{generate::Random, model::Model};
@@ -92,6 +92,10 @@ pub(crate) fn unfold(service: impl Service, seed: u64, plot: Plot) -> Result<(),
         story: Vec::new(),
         wrong: None,
     };
+    // The defences against hostile clients must hold under both versions.
+    if seed % 2 == 1 {
+        world.apply(Command::Raise { rules: Rules::V3 });
+    }
     while world.now < END_MS && world.wrong.is_none() {
         world.step();
     }

@@ -6,6 +6,7 @@ mod keyed;
 mod planted;
 mod room;
 mod rules;
+mod version3;
 mod view;
 
 pub(crate) use planted::Planted;
@@ -18,7 +19,7 @@ use emnetchain::{
         ChainName, Endpoint, HeadAddr, Incarnation, InstanceId, Part, PeerId, RepairId, SessionId,
         Socket, Source, TailAddr, Timestamp,
     },
-    registry::{Command, Effect, Message, Policy, Refusal, Terms, Then, Why},
+    registry::{Command, Effect, Message, Policy, Probe, Refusal, Rules, Terms, Then, Why},
 };
 
 /// Tells clients and asks apart; the older one has the lower name.
@@ -65,8 +66,10 @@ struct Client {
     again: [bool; 2],
     pasts: [Past; 2],
     source: Source,
+    joined: Timestamp,
     refreshed: Timestamp,
     counts_as_first: bool,
+    is_abandoned: bool,
     /// The numbers of its links.
     links: [u64; 2],
     keyed: Option<keyed::Keyed>,
@@ -128,6 +131,9 @@ type Order = (bool, Name, Option<Part>);
 pub(crate) struct Model {
     now: Timestamp,
     policy: Policy,
+    rules: Rules,
+    /// The retention of abandoned clients, if it was set.
+    abandoned_ms: Option<u64>,
     last_name: Name,
     clients: Vec<Client>,
     runs: Vec<Run>,
@@ -159,6 +165,9 @@ const OFFER_MS: u64 = 5_000;
 
 /// How long it stands after a reset (15).
 const RETURN_MS: u64 = 2_000;
+
+/// Within what time a protocol 2 client's repaired link must be reported to cause doubt (7).
+const SHORT_V2_MS: u64 = 10_000;
 
 impl Model {
     /// Carries out one command at the given log time.
@@ -208,7 +217,8 @@ impl Model {
     fn next_due(&self) -> Option<(Timestamp, Due)> {
         let mut all: Vec<(Timestamp, Due)> = self.windows();
         for client in self.clients.iter().filter(|client| self.is_silent(client.name)) {
-            let end = self.forgotten_at(client);
+            let ends = [self.forgotten_at(client), self.abandoned_until(client.name)];
+            let end = ends.into_iter().flatten().min();
             all.extend(end.map(|end| (end, Due::Forget(client.name))));
         }
         all.extend(self.asks.iter().map(|ask| (ask.until, Due::Ask(order(ask), ask.name))));
@@ -243,12 +253,12 @@ impl Model {
                 Some(other) if self.lives_on(name) => self.fail_offer(name, other), // 15
                 Some(_) | None => self.give_up(name, Why::Expired),                 // 18
             },
-            Due::Forget(name) if self.listens(name).is_some() => {
-                self.client_mut(name).refreshed = self.now; // 21
+            Due::Forget(name) if self.is_present(name) => {
+                self.client_mut(name).refreshed = self.now; // 21 and 24
             }
             Due::Forget(name) => {
                 if self.clients.iter().any(|client| client.name == name) {
-                    self.forget(name);
+                    self.forget(name, Why::Expired);
                 }
                 self.answers.retain(|answer| answer.name != name);
                 self.peers.retain(|_, (other, _, _, _)| *other != name);
@@ -259,7 +269,18 @@ impl Model {
         }
     }
 
+    /// Whether a client of protocol 2 has a session or, in version 3, a live partner.
+    fn is_present(&self, name: Name) -> bool {
+        let is_its = |client: &Client| client.name == name && client.keyed.is_some();
+        let is_vouched_for = |client: &Client| self.is_v3() && !client.is_abandoned;
+        self.listens(name).is_some()
+            || self.clients.iter().any(|it| is_its(it) && is_vouched_for(it))
+    }
+
     fn execute(&mut self, command: &Command) {
+        if command.rules() > self.rules {
+            return;
+        }
         match command {
             Command::AddPeer { session, source, address, candidate } => {
                 let mut free = (0..1_000_000).map(|n| PeerId((candidate.0 + n) % 1_000_000));
@@ -281,6 +302,7 @@ impl Model {
                 self.connect(*session, *source, chain, head, tail);
             }
             Command::Delivered { session } => {
+                self.end_probe(*session); // 23
                 for ask in self.held_by(*session) {
                     if ask.offered.is_some() {
                         self.conclude_offer(ask.name);
@@ -300,9 +322,7 @@ impl Model {
             Command::Lose { session, part, link } => self.lose(*session, *part, link.0),
             Command::Leave { session } => {
                 if let Some(name) = self.listener(*session) {
-                    self.forget(name);
-                    let last = self.effects.last_mut().expect("its session was closed");
-                    *last = Effect::Release { session: *session, why: Why::Left };
+                    self.forget(name, Why::Left);
                 }
             }
             Command::Start { instance, incarnation } => self.start(*instance, *incarnation),
@@ -310,10 +330,19 @@ impl Model {
                 self.terms.insert(terms.chain.clone(), (**terms).clone());
             }
             Command::DropTerms { chain } => drop(self.terms.remove(chain)),
-            Command::Count { .. }
-            | Command::Found { .. }
-            | Command::Raise { .. }
-            | Command::Tick => {}
+            Command::Raise { rules } => self.rules = self.rules.max(*rules),
+            Command::Late(late) => self.late(late),
+            Command::AcceptProbes(session) => {
+                let listener = self.listener(*session);
+                listener.map(|name| self.advance_probe(name, Probe::Unsupported, Probe::Idle));
+            }
+            Command::SetAbandonedRetention(ms) => self.abandoned_ms = Some(*ms),
+            Command::DropChain(chain) => {
+                while let Some(client) = self.clients.iter().find(|it| it.chain == *chain) {
+                    self.forget(client.name, Why::Expired); // 22
+                }
+            }
+            Command::Count { .. } | Command::Found { .. } | Command::Tick => {}
             #[cfg(feature = "rules-3")]
             Command::Mark(_) => {}
         }
@@ -354,7 +383,7 @@ impl Model {
             false => [None, None],
         };
         for owner in owners {
-            self.forget(owner.name); // 3
+            self.forget(owner.name, Why::TakenOut); // 3
         }
         let name = self.new_name();
         self.clients.push(Client {
@@ -367,8 +396,10 @@ impl Model {
             repaired: [false; 2],
             again: [false; 2],
             source,
+            joined: self.now,
             refreshed: self.now,
             counts_as_first: false,
+            is_abandoned: false,
             links: [0; 2],
             keyed: None,
         });
@@ -429,11 +460,7 @@ impl Model {
     }
 
     fn reconnect(&mut self, session: SessionId, source: Source, id: &RepairId, socket: &Socket) {
-        let owner = self.clients.iter().find_map(|client| {
-            let part = PARTS.into_iter().find(|part| same(&client.sockets[at(*part)], socket))?;
-            let is_its = client.source == source && client.keyed.is_none();
-            is_its.then_some((client.name, part)) // 1
-        });
+        let owner = self.legacy_owner(source, socket);
         let by = match owner {
             Some((name, part)) => By::Client(name, part),
             None => By::Stranger(socket.clone(), source),
@@ -447,6 +474,10 @@ impl Model {
         let theirs = waiting.filter(|ask| self.source(&ask.by) != source);
         let asked = |a: &Answer| a.id == *id && same(&a.socket, socket) && a.source == source;
         if let Some(n) = self.answers.iter().position(asked) {
+            if let Some((name, _)) = owner.filter(|side| self.is_old_id(n, id, *side)) {
+                self.client_mut(name).refreshed = self.now;
+                return self.ignore(session, owner); // 25
+            }
             let partner = self.answers[n].partner.clone(); // 14
             let still = |(name, part)| {
                 self.partner(name, part).is_some_and(|p| same(&p, &partner))
@@ -500,14 +531,22 @@ impl Model {
         let is_again = is_again && matches!(client.partners[at(part)], Partner::Linked(..));
         let lasted_ms = is_again.then(|| self.now.ms_since(client.since[at(part)]));
         let since = self.now;
-        let parted = |from, reported| Past::Parted(Parted { from, since, lasted_ms, reported });
-        if let Some((gone, side)) = self.partner_client(name, part) {
-            let client = self.client_mut(gone);
-            (client.partners[at(side)], client.pasts[at(side)]) =
-                (Partner::None, parted(name, true)); // 7
-            self.client_mut(name).pasts[at(part)] = parted(gone, false);
-        }
+        let has_own_threshold = self.is_v3() && self.planted != Planted::WorkingLinksDoubted;
+        let parted = |owner: &Client, from, reported| {
+            let is_quick = has_own_threshold && owner.keyed.is_some();
+            let lasted_ms = lasted_ms.filter(|ms| !is_quick || *ms < SHORT_V2_MS);
+            Past::Parted(Parted { from, since, lasted_ms, reported })
+        };
+        let partner = self.partner_client(name, part);
         self.client_mut(name).partners[at(part)] = Partner::None;
+        if let Some((gone, side)) = partner {
+            for (owner, part, from) in [(gone, side, name), (name, part, gone)] {
+                let client = self.client_mut(owner);
+                client.partners[at(part)] = Partner::None;
+                client.pasts[at(part)] = parted(client, from, owner == gone); // 7
+            }
+            self.begin_probe(gone); // 23
+        }
     }
 
     fn wait_as_stranger(
@@ -692,7 +731,7 @@ impl Model {
     }
 
     /// Forgets a client (16), and closes what it has.
-    fn forget(&mut self, name: Name) {
+    fn forget(&mut self, name: Name, why: Why) {
         for ask in self.asks_of(name) {
             if self.find(ask).is_some_and(|ask| ask.offered.is_none()) {
                 self.conclude_offer(ask); // 15: it was the other one
@@ -708,11 +747,11 @@ impl Model {
         for ask in self.asks_of(name) {
             let ask = self.found(ask);
             self.asks.retain(|other| other.name != ask.name);
-            self.release_if_done(ask.session, Why::TakenOut);
+            self.release_if_done(ask.session, why);
         }
         self.leave(name);
         if let Some(session) = listens {
-            self.effects.push(Effect::Release { session, why: Why::TakenOut }); // 21
+            self.effects.push(Effect::Release { session, why }); // 21
         }
     }
 

@@ -7,6 +7,20 @@ pub(crate) enum Planted {
     /// None: this is the page.
     #[default]
     Nothing,
+    /// Abandoned clients are evicted no sooner than others.
+    AbandonedStay,
+    /// A late request is treated as a fresh one.
+    AgesIgnored,
+    /// A hold-down applies although no other client could take the place.
+    EndsHeldDown,
+    /// A client without a session is abandoned although its neighbour is connected.
+    NeighboursIgnored,
+    /// A repair id that the client used before its current one reports the current partner.
+    OldIdsCount,
+    /// A probed client keeps the asks that it had.
+    ProbedTipsAsk,
+    /// The threshold of doubt is a minute for protocol 2 clients too.
+    WorkingLinksDoubted,
     /// Of all answers the oldest makes room, whichever source has the most.
     AnswersByAge,
     /// Clients that ask make room as readily as silent ones.
@@ -95,6 +109,17 @@ impl Planted {
         Self::DoubtsCutAlone,
         Self::DoubtsFromTheFirst,
         Self::DoubtsNever,
+    ];
+
+    /// Those about what rules version 3 adds.
+    pub(crate) const OF_CHURN: [Self; 7] = [
+        Self::AbandonedStay,
+        Self::AgesIgnored,
+        Self::EndsHeldDown,
+        Self::NeighboursIgnored,
+        Self::OldIdsCount,
+        Self::ProbedTipsAsk,
+        Self::WorkingLinksDoubted,
     ];
 
     /// Those about rule 21.

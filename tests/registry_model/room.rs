@@ -26,7 +26,9 @@ impl Model {
             let policy = &self.policy;
             let (whole, each) = (policy.clients_max, policy.clients_per_source_max);
             let Some(too_many) = self.too_many(&sources, source, whole, each) else { break };
+            let abandoned = self.oldest_over(&self.abandoned(), source, &too_many); // 24
             let gone = match too_many {
+                _ if abandoned.is_some() => abandoned,
                 TooMany::OfSource => self.newest(|client| client.source == source),
                 TooMany::InNetwork => {
                     self.newest(|client| client.source.network() == source.network())
@@ -35,7 +37,7 @@ impl Model {
                 TooMany::Altogether => self.makes_room(source, self.path(chain).last().copied()),
             };
             let Some(gone) = gone else { return evicted > 0 };
-            self.forget(gone);
+            self.forget(gone, Why::TakenOut);
             self.settle();
         }
         true
@@ -173,8 +175,18 @@ impl Model {
         each: u64,
     ) -> Option<Name> {
         let sources: Vec<Source> = entries.iter().map(|(_, source)| *source).collect();
+        self.oldest_over(entries, source, &self.too_many(&sources, source, whole, each)?)
+    }
+
+    /// The oldest of these entries that counts against the bound that `source` exceeds.
+    fn oldest_over(
+        &self,
+        entries: &[(Name, Source)],
+        source: Source,
+        too_many: &TooMany,
+    ) -> Option<Name> {
         let network = source.network();
-        match self.too_many(&sources, source, whole, each)? {
+        match too_many {
             TooMany::OfSource => oldest(entries, |other| other == source),
             TooMany::InNetwork => oldest(entries, |other| other.network() == network),
             TooMany::Altogether => self.oldest_of_most(entries, Some(source)),

@@ -42,6 +42,7 @@ impl Model {
             || chains.iter().any(|chain| self.settle_chain(chain))
             || self.pair_same_id()
         {}
+        self.mark_abandoned(); // 24
         self.say(); // 21
     }
 
@@ -149,6 +150,11 @@ impl Model {
     fn gap_ends(&self, gap: &Gap) -> Timestamp {
         let window_ms = self.policy.gather_ms;
         let [head, tail] = self.witnesses(gap);
+        let first = gap.between.first().and_then(|it| self.absent_since(*it, Part::Tail));
+        let last = gap.between.last().and_then(|it| self.absent_since(*it, Part::Head));
+        if let (Some(first), Some(last)) = (first, last) {
+            return first.max(last).plus_ms(window_ms / 2);
+        }
         let head_ends = gap.head.since.plus_ms(if tail { window_ms } else { 2 * window_ms });
         let tail_ends = gap.tail.since.plus_ms(if head { window_ms } else { 2 * window_ms });
         head_ends.max(tail_ends)
@@ -175,7 +181,12 @@ impl Model {
         let since = if self.planted == Planted::DoubtsAnew { ask.since } else { parted.since };
         let lasted_ms = if self.planted == Planted::DoubtsAreShort { 0 } else { lasted_ms };
         let until = since.plus_ms(lasted_ms + DOUBT_MS);
-        let doubts = until > self.now && self.planted != Planted::DoubtsNever;
+        let beyond = self.neighbour(name, part).and_then(|next| self.neighbour(next, part));
+        let is_useless = self.is_v3()
+            && beyond.is_none()
+            && self.run(name).cut.is_none()
+            && self.planted != Planted::EndsHeldDown;
+        let doubts = until > self.now && !is_useless && self.planted != Planted::DoubtsNever;
         doubts.then_some((parted.from, until))
     }
 
@@ -331,9 +342,11 @@ impl Model {
         for run in &self.runs {
             let asks = self.asks_in(run);
             for (n, (client, part, ask)) in asks.iter().enumerate() {
-                let due = ask.since.plus_ms(gather_ms);
                 let is_first = run.clients.first() == Some(client);
                 let beside = self.neighbour(*client, Part::Tail);
+                let absent = beside.and_then(|it| self.absent_since(it, Part::Head));
+                let due =
+                    ask.since.plus_ms(if run.cut.and(absent).is_some() { 0 } else { gather_ms });
                 let doubt = self.doubt(*client, Part::Tail);
                 let doubts = doubt.is_some_and(|(of, until)| Some(of) == beside && until >= due);
                 // 10
@@ -343,7 +356,8 @@ impl Model {
                     continue;
                 }
                 let known = self.client(*client);
-                let lost = known.pasts[at(*part)] != Past::New;
+                let is_behind_abandoned = beside.is_some_and(|it| self.client(it).is_abandoned);
+                let lost = known.pasts[at(*part)] != Past::New || is_behind_abandoned;
                 if run.cut.is_some() || (lost && !known.counts_as_first) {
                     windows.push((due, Due::Front(*client)));
                 }

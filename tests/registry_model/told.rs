@@ -116,6 +116,12 @@ struct Tell<'a> {
 impl Told {
     /// Takes a step in and checks every invariant.
     pub(crate) fn see(&mut self, seen: Seen<'_>) -> Result<(), String> {
+        let request =
+            if let Command::Late(late) = seen.command { Some(late.command()) } else { None };
+        let seen = Seen { command: request.as_ref().unwrap_or(seen.command), ..seen };
+        if let Some(session) = superseded(seen) {
+            return self.see_superseded(seen, session);
+        }
         self.new_policy |= matches!(seen.command, Command::SetPolicy(_));
         let refused = seen.applied.effects.iter().any(|e| matches!(e, Effect::Refuse { .. }));
         (self.gone, self.said) = (Vec::new(), Vec::new());
@@ -159,6 +165,23 @@ impl Told {
         if news { self.invariant_s4_i3_paths() } else { Ok(()) }
     }
 
+    /// A superseded request changes nothing: all that may come of it is the socket's present
+    /// partner. The rest of the step is the work of time.
+    fn see_superseded(&mut self, seen: Seen<'_>, session: SessionId) -> Result<(), String> {
+        let mut applied = seen.applied.clone();
+        applied.effects.retain(|effect| effect.session() != session);
+        self.see(Seen { command: &Command::Tick, applied: &applied, ..seen })?;
+        let Command::Reconnect { source, orphan, .. } = seen.command else { return Ok(()) };
+        let key = (orphan.0.endpoint(), *source, None);
+        let known = self.facts.get(&key).filter(|fact| !fact.by_id && self.in_force(&key));
+        match (known, &told(seen.applied, session)[..]) {
+            (Some(fact), [partner]) if fact.partner != *partner => {
+                Err("S1: a socket has one partner".to_owned())
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Notes what a client asks for, and what that may end.
     fn ask(&mut self, seen: Seen<'_>) -> Result<(), String> {
         match seen.command {
@@ -177,7 +200,11 @@ impl Told {
             }
             Command::SignIn(request) => self.gone = self.signed_in(request),
             Command::Leave { .. } | Command::Lose { .. } => self.touch_talkers(),
-            Command::AddPeer { .. }
+            Command::AcceptProbes(_)
+            | Command::DropChain(_)
+            | Command::Late(_)
+            | Command::SetAbandonedRetention(_)
+            | Command::AddPeer { .. }
             | Command::AskIp { .. }
             | Command::Count { .. }
             | Command::Delivered { .. }
@@ -431,6 +458,14 @@ impl Told {
             request.gone = true;
         }
     }
+}
+
+/// The session of the step's request, if the registry has ignored it as superseded.
+fn superseded(seen: Seen<'_>) -> Option<SessionId> {
+    let session = seen.command.session()?;
+    let is_ignored =
+        |note: &Note| note.what == What::Ended(Ended::Superseded) && note.session == Some(session);
+    seen.applied.notes.iter().any(is_ignored).then_some(session)
 }
 
 /// The partners that a session is told in a step.

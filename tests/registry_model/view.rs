@@ -26,6 +26,7 @@ struct ClientView {
     source: Source,
     refreshed: Timestamp,
     counts_as_first: bool,
+    is_abandoned: bool,
     sides: [SideView; 2],
     /// Of a client of protocol 2.
     session: Option<Option<SessionId>>,
@@ -112,6 +113,7 @@ impl Model {
             source: client.source,
             refreshed: client.refreshed,
             counts_as_first: client.counts_as_first,
+            is_abandoned: client.is_abandoned,
             sides: PARTS.map(side),
             session: client.keyed.as_ref().map(|keyed| keyed.session),
         }
@@ -201,6 +203,7 @@ fn client_of(registry: &Registry, serial: Serial) -> ClientView {
         source: client.source,
         refreshed: client.refreshed,
         counts_as_first: client.is_marked,
+        is_abandoned: client.is_abandoned,
         sides: PARTS.map(side),
         session: registry.account_of(serial).map(|account| account.session),
     }

@@ -1,4 +1,5 @@
-//! A cluster of the released binary is upgraded one instance at a time while clients join.
+//! A cluster of the released binary is upgraded one instance at a time while clients join, and then
+//! raised to the newest rules.
 
 use crate::{
     Version::{self, Current, Released},
@@ -64,6 +65,15 @@ fn a_released_cluster_is_upgraded_under_load() {
         restart_as(&mut cluster, &load, id, version);
         rotate_leadership(&cluster, &load);
     }
+    let rules = |id| cluster.status(id)["rules"].clone();
+    assert!(cluster.ids().all(|id| rules(id) == 2), "only an operator or an hour raises them");
+    eventually("the rules are raised", || {
+        operate(Current, &cluster, 2, &["upgrade"]).then_some(())
+    });
+    eventually("all apply them", || cluster.ids().all(|id| rules(id) == 3).then_some(()));
+    rotate_leadership(&cluster, &load);
+    // From here on the instance depends on what it has stored under both versions.
+    restart_as(&mut cluster, &load, 1, Current);
     let (joined, kept) = load.end();
     assert_nothing_is_lost(&cluster, joined, &kept);
 }

@@ -71,6 +71,16 @@ impl World {
             return self.sign_in(person);
         }
         let instance = self.any_instance();
+        self.send_request(person, ask, instance);
+    }
+
+    /// A legacy client begins to ask, at this instance first.
+    pub(crate) fn ask_at(&mut self, person: usize, ask: Ask, instance: InstanceId) {
+        self.people[person].asks.push(ask.clone());
+        self.send_request(person, ask, instance);
+    }
+
+    fn send_request(&mut self, person: usize, ask: Ask, instance: InstanceId) {
         let (protocol, text) = self.people[person].request(&ask);
         let source = self.people[person].source();
         let Some((number, visit)) = self.visit(instance, protocol, source) else {
@@ -79,6 +89,10 @@ impl World {
         visit.say(text);
         if self.chance.percent(20) {
             self.plan(0, 100, Event::HalfClose(number));
+        }
+        if self.instances[&instance].is_paused() {
+            // The client times out and retries; its request stays in the instance's socket.
+            self.plan(200, 2_000, Event::Lose(number));
         }
         self.oracle.note(format!("{person} asks {ask:?} over {number} at {instance:?}"));
         self.connections.insert(number, Connection::new(person, ask, visit));

@@ -280,7 +280,8 @@ impl Instance {
         if *running.phase.borrow() >= Phase::Drained {
             return None;
         }
-        let (visit, guest) = Visit::begin(number, delays, self.shared.post.clone());
+        let (visit, mut guest) = Visit::begin(number, delays, self.shared.post.clone());
+        guest.knows_ages = self.shared.planted != Planted::AgesUnknown;
         let session = running.doors.enter(protocol, guest, SocketAddr::new(from, 9));
         tokio::spawn(running.process.run(session));
         Some(visit)

@@ -28,6 +28,7 @@ mod faults;
 mod founding;
 mod health;
 mod instance;
+mod late;
 mod leaders;
 #[path = "../support/links.rs"]
 #[allow(unreachable_pub, reason = "other test programs use it as well")]
@@ -269,7 +270,11 @@ fn a_member_that_moves_is_reached() {
     assert_plays(Play::Moves, 0..3);
 }
 
-#[cfg(feature = "rules-3")]
+#[test]
+fn a_request_that_waited_at_a_paused_instance_ends_no_newer_link() {
+    assert_plays(Play::LateRequest, 0..6);
+}
+
 #[test]
 #[ignore = "long"]
 fn two_versions_run_side_by_side_and_the_rules_are_raised() {

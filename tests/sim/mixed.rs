@@ -1,6 +1,5 @@
 //! Instances of two versions of the program side by side, while everything goes wrong: before,
-//! during and after the raise of the rules. Without the feature `rules-3` there is one version
-//! only, and nothing to raise.
+//! during and after the raise of the rules.
 
 use std::time::Duration;
 
@@ -66,9 +65,7 @@ pub(crate) async fn play(world: &mut World) {
                 .fail("U: the rules are raised when all know newer ones".to_owned());
         }
     }
-    if Rules::NEWEST > Rules::FIRST {
-        an_older_program_ends(world).await;
-    }
+    an_older_program_ends(world).await;
 }
 
 /// An older program is started where the newer rules are in force.

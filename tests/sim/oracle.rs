@@ -364,14 +364,9 @@ impl State {
 
     /// Nothing that newer rules brought is written before they are in force.
     fn is_in_force(&self, proposal: &Proposal) -> Result<(), String> {
-        #[cfg(feature = "rules-3")]
-        if self.registry.rules() < Rules(3) {
-            let early = proposal.commands.iter().find(|it| matches!(it, Command::Mark(_)));
-            let promise = "U: nothing of newer rules is written before they are in force";
-            return require(early.is_none(), promise, || format!("{early:?}"));
-        }
-        let _ = proposal;
-        Ok(())
+        let early = proposal.commands.iter().find(|it| it.rules() > self.registry.rules());
+        let promise = "U: nothing of newer rules is written before they are in force";
+        require(early.is_none(), promise, || format!("{early:?}"))
     }
 
     /// The first instance has applied this entry.
@@ -477,18 +472,7 @@ fn request_of(command: &Command) -> Option<(SessionId, String)> {
         Command::Reconnect { session, .. } => Some((*session, "reconnect".to_owned())),
         Command::SignIn(request) => Some((request.session, format!("sign in {}", request.seq))),
         Command::Leave { session } => Some((*session, "leave".to_owned())),
-        Command::Count { .. }
-        | Command::Delivered { .. }
-        | Command::Disconnect { .. }
-        | Command::Found { .. }
-        | Command::Lose { .. }
-        | Command::Raise { .. }
-        | Command::SetPolicy(_)
-        | Command::SetTerms(_)
-        | Command::DropTerms { .. }
-        | Command::Start { .. }
-        | Command::Tick => None,
-        #[cfg(feature = "rules-3")]
-        Command::Mark(_) => None,
+        Command::Late(late) => request_of(&late.command()),
+        _ => None,
     }
 }

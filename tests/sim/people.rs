@@ -139,9 +139,10 @@ impl Person {
     pub(crate) fn sign_in(&self, secret: &str, seq: u64) -> String {
         let (head, tail) = (self.head.to_string(), self.tail.to_string());
         let (name, v) = (self.number.to_string(), 2);
+        let caps: &[&str] = if self.number.is_multiple_of(3) { &[] } else { &["probe"] };
         let connect = json!({
             "msg": "CONNECT", "head": head, "tail": tail, "v": v, "secret": secret, "seq": seq,
-            "name": name,
+            "name": name, "caps": caps,
         });
         format!("{connect}\n")
     }

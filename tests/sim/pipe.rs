@@ -29,6 +29,8 @@ struct State {
     /// What is under way and when it arrives; no bytes are the end of the stream.
     chunks: VecDeque<(Instant, Vec<u8>)>,
     bytes: usize,
+    /// When the bytes that were taken last had arrived.
+    last_arrival: Option<Instant>,
     /// How long bytes take.
     delay: Duration,
     /// Nothing arrives, but it is not lost.
@@ -112,6 +114,11 @@ impl Pipe {
         Ok(!state.cut && last.is_none_or(|(due, _)| *due <= now()))
     }
 
+    /// How long ago the bytes that were taken last had arrived.
+    pub(crate) fn time_since_last_data(&self) -> Duration {
+        self.lock().last_arrival.map_or(Duration::ZERO, |at| now() - at)
+    }
+
     /// Puts bytes on their way; none are the end of the stream.
     pub(crate) fn push(&self, bytes: Vec<u8>) {
         let mut state = self.lock();
@@ -144,6 +151,7 @@ impl Pipe {
             let rest = bytes.split_off(most);
             state.chunks.push_front((due, rest));
         }
+        state.last_arrival = Some(due);
         state.bytes -= bytes.len();
         state.writer.take().into_iter().for_each(Waker::wake);
         Ok(Some(bytes))

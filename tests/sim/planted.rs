@@ -16,6 +16,8 @@ use crate::run::{Play, run};
 pub(crate) enum Planted {
     /// None: this is the real thing.
     Nothing,
+    /// An instance cannot tell how long a request has waited in its socket.
+    AgesUnknown,
     /// An instance answers when it has written an entry, and not when it has applied it.
     AnswerBeforeCommit,
     /// A batch that is proposed again has lost its number.
@@ -70,6 +72,8 @@ pub(crate) enum Planted {
     SidesSwapped,
     /// A caller that waits with a repair id, and is no client, is not in snapshots.
     SnapshotWithoutCallers,
+    /// The cluster stays at rules version 2, which takes a superseded request for a new one.
+    StaleRequestsCount,
     /// The name of a store follows from the number of its instance, and not from chance.
     StoresLookAlike,
     /// The list of an instance is not compared with its history.
@@ -143,17 +147,13 @@ fn assert_found(planted: Planted, Search { play, seed }: Search, promise: &str) 
 
 /// Has every mistake found by its promise, each in a test of its own.
 macro_rules! found {
-    ($(
-        $(#[$when:meta])?
-        $test:ident $planted:ident $play:ident $seed:literal $promise:literal
-    )*) => {
+    ($($test:ident $planted:ident $play:ident $seed:literal $promise:literal)*) => {
         /// Every mistake, where it is looked for, and the promise by which it is found.
         pub(crate) const TABLE: &[(Planted, Search, &str)] = &[
             $((Planted::$planted, Search { play: Play::$play, seed: $seed }, $promise)),*
         ];
 
-        $($(#[$when])?
-        #[test]
+        $(#[test]
         #[ignore = "long"]
         fn $test() {
             let search = Search { play: Play::$play, seed: $seed };
@@ -163,6 +163,7 @@ macro_rules! found {
 }
 
 found! {
+    ages_unknown AgesUnknown LateRequest 0 "superseded: a late request ends no newer link"
     answer_before_commit AnswerBeforeCommit Wild 1 "S12: nothing is told before it is committed"
     applied_twice AppliedTwice AnswersLost 0 "S1: a command takes effect once"
     clock_in_apply ClockInApply Wild 1 "S10: replicas agree"
@@ -185,7 +186,6 @@ found! {
     log_purged_too_early LogPurgedTooEarly Wild 1 "S6: a store opens again after a crash"
     map_order_in_apply MapOrderInApply Wild 0 "S10: replicas agree"
     names_not_synced NamesNotSynced Wild 1 "S6: "
-    #[cfg(feature = "rules-3")]
     newer_rules_claimed NewerRulesClaimed Mixed 0
         "U: rules are raised when every member knows them"
     numbers_mixed NumbersMixed Wild 1 "P2: a number is one link"
@@ -198,6 +198,8 @@ found! {
         "L3: a majority that is well answers or I7: "
     sides_swapped SidesSwapped Wild 1 "P6: the present state follows WELCOME"
     snapshot_without_callers SnapshotWithoutCallers Wild 1 "S10: replicas agree"
+    stale_requests_count StaleRequestsCount LateRequest 0
+        "superseded: a late request ends no newer link"
     stores_look_alike StoresLookAlike LostDisks 0
         "lost-disk: a store that was lost votes no more or S6: a store opens again after a crash"
     stranger_taken StrangerTaken Stranger 0 "member-list: a list that names a stranger is refused"

@@ -54,7 +54,7 @@ impl World {
     }
 
     /// Waits until all serve.
-    async fn all_serve(&mut self) -> bool {
+    pub(crate) async fn all_serve(&mut self) -> bool {
         let serves = |world: &Self| world.instances.values().all(|it| it.is_serving());
         let all = self.wait_for(SERVES_MAX, serves).await;
         if !all {
@@ -64,7 +64,7 @@ impl World {
     }
 
     /// The leader, and the others in any order.
-    fn roles(&mut self) -> (InstanceId, Vec<InstanceId>) {
+    pub(crate) fn roles(&mut self) -> (InstanceId, Vec<InstanceId>) {
         let mut others = self.ids();
         self.chance.shuffle(&mut others);
         let leader = self.leader().unwrap_or(others[0]);

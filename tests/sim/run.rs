@@ -14,6 +14,7 @@ use crate::{
     begin_time,
     chance::Chance,
     instance::Shared,
+    late,
     lost_disks::{self, Case},
     mixed,
     network::Network,
@@ -65,6 +66,8 @@ pub(crate) enum Play {
     HandsOver,
     /// An older copy of a disk is put back where no instance is left that knows better.
     Forgotten,
+    /// A legacy request waits at a paused follower while its client moves on.
+    LateRequest,
     /// Disks are lost around the founding of a cluster: one case of them all.
     LostDisks,
     /// Instances of two versions run side by side while everything goes wrong, and the rules are
@@ -139,6 +142,7 @@ async fn simulate(chance: Chance, play: Play, planted: Planted) -> Outcome {
         Play::LeaderHangs => plays::leader_hangs(&mut world).await,
         Play::HandsOver => plays::hands_over(&mut world).await,
         Play::Forgotten => plays::forgotten(&mut world).await,
+        Play::LateRequest => late::play(&mut world).await,
         Play::LostDisks => {
             let case = Case::drawn(&mut world.chance);
             lost_disks::play(&mut world, &case).await;
@@ -184,7 +188,8 @@ fn build(mut chance: Chance, play: Play, planted: Planted) -> World {
         members: (1..=count).map(member).collect(),
         policy: Policy { retention_ms: 30_000, ..Policy::default() },
         planted,
-        newest: (play == Play::Mixed).then_some(Rules::FIRST),
+        newest: (play == Play::Mixed || planted == Planted::StaleRequestsCount)
+            .then_some(Rules::FIRST),
     };
     play.begin(chance, shared)
 }

@@ -20,6 +20,7 @@ use crate::{
 const SLOW_MS: (u64, u64) = (300, 2_500);
 
 const LEAVE: &str = "{\"msg\":\"LEAVE\"}\n";
+const PING: &str = "{\"msg\":\"PING\"}\n";
 
 impl World {
     /// A client of protocol 2 connects to any instance, and says CONNECT with a higher `seq` than
@@ -94,6 +95,7 @@ impl World {
                 let within = u64::try_from(MOVE_WITHIN.as_millis()).expect("a few seconds");
                 self.plan(0, within, Event::Knock(person, Ask::Talk));
             }
+            Some("PROBE") => self.connections[&number].visit.say(PING.to_owned()),
             Some("PONG") => {
                 self.connections.get_mut(&number).expect("just seen").has_pinged = false;
             }
@@ -155,7 +157,7 @@ impl World {
             self.lose(id);
         } else {
             talk.has_pinged = true;
-            talk.visit.say("{\"msg\":\"PING\"}\n".to_owned());
+            talk.visit.say(PING.to_owned());
         }
         let person = &self.people[number];
         let is_in = person.talker.as_ref().is_some_and(|talker| talker.welcomed == talker.seq);

@@ -25,6 +25,8 @@ pub(crate) struct Guest {
     incoming: Arc<Pipe>,
     outgoing: Arc<Pipe>,
     arrival: Mutex<Option<Pin<Box<Sleep>>>>,
+    /// False for a planted mistake.
+    pub(crate) knows_ages: bool,
 }
 
 impl ClientStream for Guest {
@@ -65,6 +67,10 @@ impl ClientStream for Guest {
         Ok(())
     }
 
+    fn time_since_last_data(&self) -> Duration {
+        if self.knows_ages { self.incoming.time_since_last_data() } else { Duration::ZERO }
+    }
+
     fn is_acknowledged(&self) -> io::Result<bool> {
         self.outgoing.has_arrived()
     }
@@ -91,7 +97,7 @@ impl Visit {
     pub(crate) fn begin(number: u64, delays: [Duration; 2], post: Post) -> (Self, Box<Guest>) {
         let [there, back] = delays.map(|delay| Pipe::new(delay, false));
         let (incoming, outgoing) = (Arc::clone(&there), Arc::clone(&back));
-        let guest = Guest { incoming, outgoing, arrival: Mutex::default() };
+        let guest = Guest { incoming, outgoing, arrival: Mutex::default(), knows_ages: true };
         let end = End::new(&back, &there);
         let listening = tokio::spawn(listen(end, number, post)).abort_handle();
         (Self { there, back, listening }, Box::new(guest))

@@ -14,7 +14,9 @@ use emnetchain::{
     ids::{Incarnation, InstanceId, Part},
     queue::Queued,
     raft::{Entry, LogId, Vote},
-    registry::{Applied, BatchId, Command, Effect, Message, News, Proposal, Record, Serial},
+    registry::{
+        Applied, BatchId, Command, Effect, Message, News, Proposal, Record, Registry, Serial,
+    },
     server::Outbox,
     storage::RegistryView,
 };
@@ -190,6 +192,7 @@ impl Witness {
         };
         let view = self.view.get().expect("it sees the registry before it applies");
         self.oracle.applied(self.instance, entry, view);
+        self.outbox.set_rules(view.read(Registry::rules));
         if !self.is_deaf(entry) && self.planted != Planted::AnswerBeforeCommit {
             self.tell(index, self.mine(said));
         }

@@ -322,10 +322,16 @@ async fn the_leader_raises_the_rules_when_told_to_or_when_all_have_known_them_fo
     let newest = Rules(Rules::NEWEST.0 + 1);
     let mut three = Vec::new();
     for id in ids {
-        let rules = RulesOptions { newest, ..RulesOptions::default() };
-        three.push(Instance::start(&wires, Given { rules, ..Given::with(id, &ids) }).await);
+        three.push(Instance::start(&wires, Given::with(id, &ids)).await);
     }
     until("all serve", || three.iter().all(Instance::serves)).await;
+    assert_eq!(three[0].status().rules, Rules::NEWEST, "a new cluster starts at the newest rules");
+    for id in ids {
+        let (disk, rules) = (three.remove(0).stop(), RulesOptions { newest, ..Default::default() });
+        three
+            .push(Instance::start(&wires, Given { rules, ..Given::with(id, &ids).on(disk) }).await);
+        until("it serves", || three[2].serves()).await;
+    }
     lead(&three, 1).await;
     let upgrades = |it: &Instance, raise_after| {
         let (writer, view) = (Arc::new(Recorder::default()), it.view().clone());
@@ -336,7 +342,8 @@ async fn the_leader_raises_the_rules_when_told_to_or_when_all_have_known_them_fo
     let raise = Command::Raise { rules: newest };
     let (told, written) = upgrades(&three[0], Duration::from_secs(3600));
     let text = told.raise().await.unwrap();
-    assert_says(&text, &["rules version 3 is in force now, version 2 was before"]);
+    let (now, before) = (newest.0, Rules::NEWEST.0);
+    assert_says(&text, &[&format!("version {now} is in force now, version {before} was before")]);
     assert_eq!(written.0.lock().unwrap().first(), Some(&raise));
 
     let raise_after = Duration::from_secs(30);

@@ -5,7 +5,7 @@ use crate::{
     ids::{Endpoint, HistoryId, OrphanAddr, Part, Source},
     registry::{
         Account, AskRef, BatchId, Cause, Command, Cut, Lack, LastWord, LinkedBy, Parting, Past,
-        Policy, Profile, Rules, SecretHash, Section, SignIn, Terms,
+        Policy, Probe, Profile, Rules, SecretHash, Section, SignIn, Terms,
     },
 };
 
@@ -59,6 +59,32 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
         ("count", Command::Count { session }),
         ("set-terms", Command::SetTerms(Box::new(terms()))),
         ("drop-terms", Command::DropTerms { chain: terms().chain }),
+    ]
+}
+
+/// Each command that rules version 3 adds.
+fn commands_of_version_3() -> Vec<(&'static str, Command)> {
+    let late = |name| commands().into_iter().find(|it| it.0 == name).unwrap().1.delayed(7_000);
+    vec![
+        ("late-connect", late("connect")),
+        ("late-reconnect", late("reconnect")),
+        ("accept-probes", Command::AcceptProbes(session())),
+        ("set-abandoned-retention", Command::SetAbandonedRetention(7_200_000)),
+        ("drop-chain", Command::DropChain(terms().chain)),
+    ]
+}
+
+/// Each state of a record that rules version 3 adds.
+fn records_of_version_3() -> Vec<(&'static str, Record)> {
+    let Record::Client(lost) = client(Side::Open(Past::New), Side::Open(Past::Lost)) else {
+        unreachable!("it is a client")
+    };
+    let Record::Account(connected) = account(Some(session())) else { unreachable!("an account") };
+    let probed = |probe| Record::Account(Box::new(Account { probe, ..(*connected).clone() }));
+    vec![
+        ("client-abandoned", Record::Client(Client { is_abandoned: true, ..lost })),
+        ("account-idle", probed(Probe::Idle)),
+        ("account-probed", probed(Probe::Pending)),
     ]
 }
 
@@ -124,7 +150,7 @@ fn account(session: Option<SessionId>) -> Record {
         profile,
         head_word: LastWord { link: Serial(10), lack: Some(Lack::Tip) },
         tail_word: LastWord { link: Serial(11), lack: None },
-        probe: Default::default(),
+        probe: Probe::Unsupported,
     }))
 }
 
@@ -190,4 +216,21 @@ pub(super) fn records() -> Vec<(&'static str, Record)> {
         ("account-alone", account(None)),
         ("terms", Record::Terms(Box::new(terms()))),
     ]
+}
+
+#[test]
+fn golden_bytes_of_version_3() {
+    let mut page = crate::codec::golden::Page::open("../rules-3/storage.txt");
+    for (name, command) in commands_of_version_3() {
+        page.holds(&format!("command-{name}"), &command);
+    }
+    for (name, record) in records_of_version_3() {
+        page.holds(&format!("record-{name}"), &(Serial(300), record));
+    }
+    let (rules, abandoned_retention_ms) = (Rules::V3, Some(7_200_000));
+    page.holds(
+        "meta",
+        &crate::registry::Meta { rules, abandoned_retention_ms, ..Default::default() },
+    );
+    page.close();
 }

@@ -7,7 +7,7 @@ use crate::{
     ops::http::{chains::quoted, client::of_cause, gate::Reader},
     registry::{
         Account, Ask, Asked, Caller, Client, Cut, Ended, Forgotten, Line, LinkedBy, Look, Note,
-        Past, Refusal, Request, Serial, Side, What,
+        Past, Probe, Refusal, Request, Serial, Side, What,
     },
 };
 
@@ -36,19 +36,26 @@ pub(super) fn of_client(look: Look<'_>, serial: Serial, part: Part, reader: Read
         let link = link.map(|link| format!(" Its client knows this as link {link}."));
         side + &link.unwrap_or_default()
     }));
-    if let Some(at) = client.forgotten_at(look.registry.policy()).filter(|_| client.is_idle()) {
+    let idle_until = client.forgotten_at(look.registry.policy()).filter(|_| client.is_idle());
+    let abandoned_until = client.abandoned_until(&look.registry.image().meta);
+    if let Some(at) = idle_until.into_iter().chain(abandoned_until).min() {
         let left = Age(at.ms_since(look.now));
         says.push(format!("Unless it asks again, it is forgotten in {left}."));
     }
     says
 }
 
-fn of_account(Account { session, profile, .. }: &Account) -> String {
+fn of_account(Account { session, profile, probe, .. }: &Account) -> String {
     let name = match profile.name.as_str() {
         "" => String::new(),
         name => format!(", under the name {name:?}"),
     };
     match session {
+        Some(session) if *probe == Probe::Pending => format!(
+            "It speaks protocol 2{name}. It is connected to instance {} (request {session}), but \
+             has not answered a probe: it may be asleep, and gets no partner until it answers.",
+            session.instance.0
+        ),
         Some(session) => format!(
             "It speaks protocol 2{name}. It is connected to instance {} (request {session}), and \
              hears of every change.",

@@ -1,0 +1,158 @@
+//! Rules version 3 with real processes: probes, abandoned clients and dropped chains.
+
+use std::{path::Path, process::Command};
+
+use serde_json::json;
+use tempfile::TempDir;
+
+use crate::{
+    Talker, error_of,
+    support::{
+        Client, Finish as _, Member, Service, eventually,
+        operator::{done, is_ready, read_status, run},
+        proofs::write_token,
+    },
+};
+
+/// Joins a chain with the probe capability, and reads up to WELCOME.
+fn join(service: &Service, chain: &str, number: u16) -> Talker {
+    let (member, secret) = (Member(number), format!("{number:022}"));
+    let mut talker = Talker { secret, seq: 1, client: Client::connect(service.chain()) };
+    talker.say(&json!({
+        "msg": "CONNECT", "head": member.head(), "tail": member.tail(), "v": 2, "seq": 1,
+        "secret": talker.secret, "chain": chain, "caps": ["probe", "teleport"],
+    }));
+    assert_eq!(talker.hear("HELLO")["caps"], json!(["probe"]));
+    talker.hear("WELCOME");
+    talker
+}
+
+/// Returns a chain of two, whose first client has this number, and the number of their link.
+fn room(service: &Service, chain: &str, number: u16) -> (Talker, Talker, u64) {
+    let mut first = join(service, chain, number);
+    first.hear_none("tail", "first");
+    first.hear_none("head", "tip");
+    let mut second = join(service, chain, number + 1);
+    second.hear_partner("tail", &Member(number).head());
+    second.hear_none("head", "tip");
+    let link = first.hear_partner("head", &Member(number + 1).tail());
+    (first, second, link)
+}
+
+fn wait_for_metric(service: &Service, name: &str, value: f64) {
+    let name = format!("emnetchain_{name}");
+    eventually(&format!("{name} is {value}"), || (service.metric(&name) == value).then_some(()));
+}
+
+/// The first client reports the second, which is linked again only when it answers its probe.
+fn assert_probed(first: &mut Talker, second: &mut Talker, link: u64, number: u16) {
+    first.lose("head", link);
+    first.hear_none("head", "tip");
+    second.hear_none("tail", "lost");
+    second.hear("PROBE");
+    second.say(&json!({"msg": "PING"}));
+    second.hear("PONG");
+    let link = second.hear_partner("tail", &Member(number).head());
+    assert_eq!(first.hear_partner("head", &Member(number + 1).tail()), link);
+}
+
+#[test]
+fn a_reported_client_is_probed() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &[]);
+    let (mut first, mut second, link) = room(&service, "red", 0);
+    // The capability is announced right behind CONNECT, so it is in the log before the report.
+    assert_probed(&mut first, &mut second, link, 0);
+    wait_for_metric(&service, "v2_probes_answered_total", 1.0);
+}
+
+#[test]
+fn an_upgrade_enables_probes_for_open_sessions_and_dropping_chains() {
+    let dir = TempDir::new().unwrap();
+    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/rules-2/data");
+    let data = dir.path().join("data");
+    assert!(Command::new("cp").arg("-r").arg(released).arg(&data).finish().status.success());
+    let service = Service::start(&data, &[]);
+    eventually("it is ready", || is_ready(&service));
+    assert_eq!(read_status(&service, "/status")["rules"], 2, "an operator may still roll back");
+
+    let (mut first, mut second, link) = room(&service, "red", 900);
+    let (code, refusal) = run(&service, &["chain", "drop", "red"]);
+    assert!(code == 69 && refusal.contains("cluster upgrade"), "{refusal}");
+
+    done(&service, &["upgrade"]);
+    // The instance looks for new rules ten times a second, and a PING then announces the client.
+    std::thread::sleep(std::time::Duration::from_millis(1000));
+    for message in ["PING", "STATUS"] {
+        second.say(&json!({"msg": message}));
+    }
+    second.hear("PONG");
+    second.hear("STATUS");
+    assert_probed(&mut first, &mut second, link, 900);
+}
+
+#[test]
+fn abandoned_rooms_expire_and_a_client_with_a_live_neighbour_stays() {
+    for flag in ["--abandoned-retention", "--client-retention"] {
+        let dir = TempDir::new().unwrap();
+        let service = Service::start(dir.path(), &[flag, "1s"]);
+        let (_connected, disconnected, _) = room(&service, "live", 0);
+        drop(disconnected);
+        for number in 1..=3 {
+            room(&service, &format!("dead{number}"), 2 * number);
+        }
+        wait_for_metric(&service, "expired_total{what=\"client\"}", 6.0);
+        assert_eq!(service.metric("emnetchain_clients"), 2.0, "{flag}");
+        assert_eq!(service.metric("emnetchain_links"), 1.0, "{flag}");
+    }
+}
+
+#[test]
+fn abandoned_clients_are_evicted_before_connected_ones() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &["--clients-max", "20"]);
+    for number in 0..15 {
+        room(&service, &format!("dead{number}"), 2 * number);
+        wait_for_metric(&service, "abandoned_clients", f64::from(2 * number + 2).min(20.0));
+    }
+    let _connected = [100, 101, 102, 103].map(|number| join(&service, "live", number));
+    assert_eq!(service.metric("emnetchain_chain_clients{chain=\"live\"}"), 4.0);
+    assert_eq!(service.metric("emnetchain_abandoned_clients"), 16.0);
+}
+
+#[test]
+fn a_newcomer_behind_abandoned_clients_becomes_first() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &["--gather", "200ms"]);
+    drop((0..50).map(|number| join(&service, "red", number)).collect::<Vec<_>>());
+    wait_for_metric(&service, "abandoned_clients", 50.0);
+    let mut newcomer = join(&service, "red", 50);
+    newcomer.hear_none("tail", "waiting");
+    newcomer.hear_none("head", "tip");
+    newcomer.hear_none("tail", "first");
+    assert_eq!(service.metric("emnetchain_broken_links"), 0.0);
+}
+
+#[test]
+fn drop_removes_the_clients_and_delete_warns_that_the_token_is_gone() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(&dir.path().join("data"), &[]);
+    let (first, second, _) = room(&service, "red", 0);
+    let _other = join(&service, "blue", 2);
+    let token = dir.path().join("token");
+    write_token(&token, "open-sesame");
+    let operate = |words: &[&str]| run(&service, &[&["chain"], words].concat());
+    assert_eq!(operate(&["create", "red", "--token-file", token.to_str().unwrap()]).0, 0);
+
+    let (code, output) = operate(&["drop", "red"]);
+    assert!(code == 0 && output.contains("removed 2 clients"), "{output}");
+    assert_eq!([first.client, second.client].map(error_of), ["CHAIN_DROPPED"; 2]);
+    assert_eq!(service.metric("emnetchain_clients"), 1.0);
+    let (code, output) = operate(&["drop", "red"]);
+    assert!(code == 69 && output.contains("has no clients"), "{output}");
+
+    let (code, output) = operate(&["delete", "red"]);
+    assert!(code == 0 && output.contains("WARNING: the chain is public now"), "{output}");
+    assert_eq!(operate(&["create", "red", "--max", "5"]).0, 0);
+    assert!(!operate(&["delete", "red"]).1.contains("WARNING"), "it had no token");
+}

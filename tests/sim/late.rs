@@ -1,0 +1,69 @@
+//! Legacy requests that wait at a paused instance while their client retries elsewhere.
+
+use std::time::Duration;
+
+use emnetchain::ids::{InstanceId, Part, RepairId};
+
+use crate::{
+    people::{Ask, Person},
+    world::World,
+};
+
+/// Each step takes a few round trips. All of them together stay below the time after which the
+/// leader would end the paused instance's incarnation, and with it the stale request.
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Client 1 of five sends a RECONNECT to a paused follower, gives up, and retries elsewhere, with
+/// the same id or a new one. After its next repair the follower resumes.
+pub(crate) async fn play(world: &mut World) {
+    if !world.all_serve().await {
+        return;
+    }
+    let (leader, followers) = world.roles();
+    for number in 0..5 {
+        world.people.push(Person::new(number, true));
+        world.ask_at(number, Ask::Connect, leader);
+        world.pass(Duration::from_millis(300)).await;
+    }
+    // The first client would go on asking for its tail, at any instance.
+    world.people[0].asks.clear();
+    world.instances[&followers[0]].set_paused(true);
+
+    let (protocol, request) = world.people[1].request(&repair(Part::Head, "x"));
+    let source = world.people[1].source();
+    let (_, stale) = world.visit(followers[0], protocol, source).expect("its kernel accepts");
+    stale.say(request);
+    world.pass(Duration::from_millis(200)).await;
+    stale.die();
+
+    let retry = world.chance.pick(&["x", "new"]);
+    for (id, beyond) in [(retry, 3), ("y", 4)] {
+        if !repair_gap(world, id, beyond, leader).await {
+            return world.oracle.fail("I7: everything comes right: no repair".to_owned());
+        }
+    }
+    world.instances[&followers[0]].set_paused(false);
+    world.pass(Duration::from_secs(2)).await;
+
+    let [head, tail] = [&world.people[1].head, &world.people[4].tail].map(|it| it.endpoint());
+    let partner = world.oracle.read(|registry| {
+        let (client, part) = registry.find(head)?;
+        Some(registry.partner(client, part)?.endpoint())
+    });
+    if partner != Some(tail) {
+        world.oracle.fail(format!("superseded: a late request ends no newer link: {partner:?}"));
+    }
+}
+
+fn repair(part: Part, id: &str) -> Ask {
+    Ask::Repair(part, RepairId(id.into()))
+}
+
+/// Has the client before `beyond` die, and waits until client 1 is linked past it.
+async fn repair_gap(world: &mut World, id: &str, beyond: usize, instance: InstanceId) -> bool {
+    world.people[beyond - 1].alive = false;
+    world.ask_at(1, repair(Part::Head, id), instance);
+    world.ask_at(beyond, repair(Part::Tail, &format!("own {beyond}")), instance);
+    let tail = world.people[beyond].tail.endpoint();
+    world.wait_for(STEP_TIMEOUT, |world| world.people[1].told_head == Some(tail)).await
+}
