@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{clock, registry::Command};
+use crate::registry::Command;
 
 /// A request's age is reported only beyond this delay, and without it. That keeps ordinary requests
 /// in their short encoding, and absorbs the coarse clock of the kernel's measurement.
@@ -50,9 +50,9 @@ impl Queued {
         Self { arrived, ..self }
     }
 
-    /// Returns the command as it is proposed now: with its age, if it has waited.
-    pub(crate) fn to_proposed(&self) -> Command {
-        let waited = self.arrived.map(|at| clock::now().saturating_duration_since(at));
+    /// Returns the command as it is proposed at `now`: with its age, if it has waited.
+    pub(crate) fn to_proposed(&self, now: Instant) -> Command {
+        let waited = self.arrived.map(|at| now.saturating_duration_since(at));
         match waited.and_then(|waited| waited.checked_sub(AGE_TOLERANCE)) {
             Some(age) => self.command.clone().delayed(age.as_millis() as u64),
             None => self.command.clone(),

@@ -3,8 +3,8 @@
 //! Sequences of commands are drawn from seeds. After each command the registry, the model, a
 //! replica that is rebuilt at random points, and the invariants over what sessions were told must
 //! agree; at the end a replay of the whole log must give the same registry. A failure names its
-//! seed and the shortest sequence that shows it. A quarter of the sequences stay at rules version 2,
-//! a quarter are raised to version 3 at a random step, and the rest from the start.
+//! seed and the shortest sequence that shows it. A quarter of the sequences stay at rules version
+//! 2, a quarter are raised to version 3 at a random step, and the rest from the start.
 //!
 //! - `EMNETCHAIN_SEED=7 cargo test --test registry_model` runs the sequences of one seed;
 //! - `EMNETCHAIN_SEQUENCES=1000000 cargo test --test registry_model` runs this number of each kind.

@@ -156,4 +156,20 @@ mod tests {
             last = after;
         }
     }
+
+    /// A request that has waited through an election or a pause would otherwise seem older than
+    /// the last link before it, and be ignored.
+    #[tokio::test(start_paused = true)]
+    async fn an_election_and_a_pause_end_the_steady_time() {
+        let (clock, step) = (LogClock::default(), LOOK_EVERY);
+        run_for(&clock, 9 * step).await;
+        clock.now(1, || Timestamp(0));
+        run_for(&clock, 5 * step).await;
+        assert_eq!(clock.steady_for(), 5 * step);
+        advance(10 * step).await;
+        assert_eq!(clock.steady_for(), Duration::ZERO);
+        clock.look();
+        run_for(&clock, 2 * step).await;
+        assert_eq!(clock.steady_for(), 2 * step);
+    }
 }

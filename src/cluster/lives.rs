@@ -93,9 +93,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Raises the rules of a new cluster to the newest that all members know. It has nothing to roll
-    /// back to, so the usual wait would only give its first clients the old behaviour. This happens
-    /// before the history is named, so that no member serves earlier.
+    /// Raises the rules of a new cluster to the newest that all members know. It has nothing to
+    /// roll back to, so the usual wait would only give its first clients the old behaviour. This
+    /// happens before the history is named, so that no member serves earlier.
     async fn start_at_newest_rules(&self) -> Result<(), ClusterError> {
         for _ in 0..RAISE_ATTEMPTS {
             let in_force = self.view().read(Registry::rules);

@@ -190,7 +190,8 @@ impl<W: EntryWriter> Proposer<W> {
                 // Until then, clients may hang up.
                 writer.led().await;
                 let wanted = queued.iter().filter(|queued| queued.is_wanted());
-                let commands: Vec<Command> = wanted.map(Queued::to_proposed).collect();
+                let now = clock::now();
+                let commands: Vec<Command> = wanted.map(|queued| queued.to_proposed(now)).collect();
                 let left_out = queued.len() - commands.len();
                 let outcome = writer.write(Some(batch), commands).await;
                 seconds.observe(clock::now().duration_since(begun).as_secs_f64());

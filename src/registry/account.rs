@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Probe, Serial};
+use super::Serial;
 use crate::ids::{
     ChainName, HeadAddr, Incarnation, InstanceId, Part, SessionId, Socket, Source, TailAddr,
 };
@@ -36,7 +36,20 @@ pub struct Account {
     pub tail_word: LastWord,
     /// Whether its session answers probes, and whether one is outstanding.
     #[serde(with = "crate::codec::Since::<3>")]
-    pub probe: Probe,
+    pub probe: ProbeState,
+}
+
+/// The probe state of a protocol 2 session.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ProbeState {
+    /// There is no session, or its client has not announced that it answers probes.
+    #[default]
+    Unsupported,
+    /// The client answers probes, and none is outstanding.
+    Idle,
+    /// The client was reported, and has not answered since.
+    Pending,
 }
 
 /// SHA-256 of a chain's name and a secret, so the same secret in another chain is another client's.

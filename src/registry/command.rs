@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{LateRequest, Policy, Rules, Serial, SignIn, Terms};
+use super::{Policy, Rules, Serial, SignIn, Terms};
 use crate::ids::{
     ChainName, HeadAddr, HistoryId, Incarnation, InstanceId, OrphanAddr, Part, PeerId, RepairId,
     SessionId, Source, TailAddr, Timestamp,
@@ -161,7 +161,62 @@ pub enum Command {
     Mark(super::Mark),
 }
 
+/// A legacy request, and how long ago it reached the instance.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LateRequest {
+    pub(super) age_ms: u64,
+    pub(super) session: SessionId,
+    pub(super) source: Source,
+    pub(super) body: LateBody,
+}
+
+/// Not a boxed [`Command`]: a recursive type would let the bytes decide the decoder's stack depth.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum LateBody {
+    Connect { chain: ChainName, head: HeadAddr, tail: TailAddr },
+    Reconnect { id: RepairId, orphan: OrphanAddr },
+}
+
+impl LateRequest {
+    /// Returns the request without its age.
+    pub fn command(&self) -> Command {
+        let (session, source) = (self.session, self.source);
+        match self.body.clone() {
+            LateBody::Connect { chain, head, tail } => {
+                Command::Connect { session, source, chain, head, tail }
+            }
+            LateBody::Reconnect { id, orphan } => {
+                Command::Reconnect { session, source, id, orphan }
+            }
+        }
+    }
+
+    /// Returns a lower bound of the log time that has passed since it reached the instance.
+    pub fn age_ms(&self) -> u64 {
+        self.age_ms
+    }
+
+    /// Lowers the age to `max_ms`. One that is too low only makes the request look fresh.
+    pub(crate) fn limit_age(&mut self, max_ms: u64) {
+        self.age_ms = self.age_ms.min(max_ms);
+    }
+}
+
 impl Command {
+    /// Adds the age to a legacy CONNECT or RECONNECT; other commands are returned unchanged.
+    #[must_use]
+    pub fn delayed(self, age_ms: u64) -> Self {
+        let (session, source, body) =
+            if let Self::Connect { session, source, chain, head, tail } = self {
+                (session, source, LateBody::Connect { chain, head, tail })
+            } else if let Self::Reconnect { session, source, id, orphan } = self {
+                (session, source, LateBody::Reconnect { id, orphan })
+            } else {
+                return self;
+            };
+        Self::Late(Box::new(LateRequest { age_ms, session, source, body }))
+    }
+
     /// Returns the first rules that know it. Before they are in force it must not be written, and
     /// changes nothing.
     pub fn rules(&self) -> Rules {

@@ -1,7 +1,7 @@
 //! The promises of the registry as a check over all of it. It costs time in proportion to the
 //! registry, so the service runs it when it opens an image, and the tests after every command.
 
-use super::{Index, Lack, Line, Probe, Record, Registry, Serial, Side, sockets::Sockets};
+use super::{Index, Lack, Line, ProbeState, Record, Registry, Serial, Side, sockets::Sockets};
 use crate::ids::Part;
 
 /// A promise that does not hold: a damaged image, or a mistake in the registry.
@@ -144,7 +144,7 @@ impl Registry {
             let Some(known) = self.client(client) else {
                 return Err(Violation::new("an account is a client's"));
             };
-            let is_probed = account.probe == Probe::Pending;
+            let is_probed = account.probe == ProbeState::Pending;
             require(!is_probed || known.is_silent(), "a probed client does not ask", client)?;
             let is_current = known.is_abandoned == self.should_be_abandoned(client);
             require(is_current, "abandoned clients are marked", client)?;

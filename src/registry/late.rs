@@ -6,76 +6,15 @@
 //! as a report of whichever partner the socket has by then. Two things expose it: its age, which
 //! the instance measures, and a repair id that the client has used before its current one.
 
-use serde::{Deserialize, Serialize};
-
 use super::{
-    Ask, Command, Ended, Line, Message, Note, Record, Registry, Request, Rules, Serial, Side, Then,
-    What, Why,
+    Ask, Ended, LateRequest, Line, Message, Note, Record, Registry, Request, Rules, Serial, Side,
+    Then, What, Why, command::LateBody,
 };
-use crate::ids::{
-    ChainName, HeadAddr, OrphanAddr, Part, RepairId, SessionId, Socket, Source, TailAddr, Timestamp,
-};
+use crate::ids::{Part, RepairId, SessionId, Socket, Source, Timestamp};
 
 /// How long a superseded repair id is still recognised after its first repetition. Stale copies
 /// arrive together, when an instance recovers; a client that really reuses old ids keeps trying.
 const SUPERSEDED_MS: u64 = 5_000;
-
-/// A legacy request, and how long ago it reached the instance.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LateRequest {
-    age_ms: u64,
-    session: SessionId,
-    source: Source,
-    body: LateBody,
-}
-
-/// Not a boxed [`Command`]: a recursive type would let the bytes decide the decoder's stack depth.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum LateBody {
-    Connect { chain: ChainName, head: HeadAddr, tail: TailAddr },
-    Reconnect { id: RepairId, orphan: OrphanAddr },
-}
-
-impl Command {
-    /// Adds the age to a legacy CONNECT or RECONNECT; other commands are returned unchanged.
-    #[must_use]
-    pub fn delayed(self, age_ms: u64) -> Self {
-        let (session, source, body) =
-            if let Self::Connect { session, source, chain, head, tail } = self {
-                (session, source, LateBody::Connect { chain, head, tail })
-            } else if let Self::Reconnect { session, source, id, orphan } = self {
-                (session, source, LateBody::Reconnect { id, orphan })
-            } else {
-                return self;
-            };
-        Self::Late(Box::new(LateRequest { age_ms, session, source, body }))
-    }
-}
-
-impl LateRequest {
-    /// Returns the request without its age.
-    pub fn command(&self) -> Command {
-        let (session, source) = (self.session, self.source);
-        match self.body.clone() {
-            LateBody::Connect { chain, head, tail } => {
-                Command::Connect { session, source, chain, head, tail }
-            }
-            LateBody::Reconnect { id, orphan } => {
-                Command::Reconnect { session, source, id, orphan }
-            }
-        }
-    }
-
-    /// Returns a lower bound of the log time that has passed since it reached the instance.
-    pub fn age_ms(&self) -> u64 {
-        self.age_ms
-    }
-
-    /// Lowers the age to `max_ms`. One that is too low only makes the request look fresh.
-    pub(crate) fn limit_age(&mut self, max_ms: u64) {
-        self.age_ms = self.age_ms.min(max_ms);
-    }
-}
 
 impl Registry {
     pub(super) fn execute_late(&mut self, request: &LateRequest) {

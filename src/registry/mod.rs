@@ -72,18 +72,16 @@ mod time;
 mod timers;
 mod window;
 
-pub use account::{Account, Lack, LastWord, Profile, SecretHash, SignIn};
+pub use account::{Account, Lack, LastWord, ProbeState, Profile, SecretHash, SignIn};
 pub use census::{Census, ChainOrder, ChainTotals};
-pub use command::{BatchId, Command, Proposal};
+pub use command::{BatchId, Command, LateRequest, Proposal};
 pub use effect::{
     Applied, Asked, Cause, Effect, Ended, Forgotten, LinkedBy, Message, News, Note, PartnerNews,
     Refusal, Then, Verdict, What, Why,
 };
 pub use history::{Event, History, Look};
 pub use invariant::Violation;
-pub use late::LateRequest;
 pub use policy::{Policy, Rules, Terms};
-pub use probe::Probe;
 pub use record::{
     Answer, Ask, AskRef, Caller, Client, Cut, Image, Instance, Line, Meta, Parting, Past, Peer,
     Record, Request, Section, Side,

@@ -5,44 +5,29 @@
 //! Meanwhile it is silent, and the ordinary rules link its neighbours past it. No timeout is
 //! needed, and the session stays open for the moment that the client wakes up.
 
-use serde::{Deserialize, Serialize};
-
-use super::{AskRef, Registry, Serial};
+use super::{AskRef, ProbeState, Registry, Serial};
 use crate::ids::{Part, SessionId};
 
-/// The probe state of a protocol 2 session.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum Probe {
-    /// There is no session, or its client has not announced that it answers probes.
-    #[default]
-    Unsupported,
-    /// The client answers probes, and none is outstanding.
-    Idle,
-    /// The client was reported, and has not answered since.
-    Pending,
-}
-
 impl Registry {
-    fn probe_of(&self, client: Serial) -> Probe {
+    fn probe_of(&self, client: Serial) -> ProbeState {
         self.account_of(client).map(|account| account.probe).unwrap_or_default()
     }
 
     pub(super) fn accept_probes(&mut self, session: SessionId) {
         if let Some(client) = self.index.accounts.at(session)
-            && self.probe_of(client) == Probe::Unsupported
+            && self.probe_of(client) == ProbeState::Unsupported
         {
-            self.edit_account(client, |account| account.probe = Probe::Idle);
+            self.edit_account(client, |account| account.probe = ProbeState::Idle);
         }
     }
 
     /// Suspends the asks of a client that was just reported. The probe itself goes out with the
     /// news of the lost link.
     pub(super) fn begin_probe(&mut self, client: Serial) {
-        if self.probe_of(client) != Probe::Idle {
+        if self.probe_of(client) != ProbeState::Idle {
             return;
         }
-        self.edit_account(client, |account| account.probe = Probe::Pending);
+        self.edit_account(client, |account| account.probe = ProbeState::Pending);
         // Otherwise a frozen tip would be handed to every client that joins or returns.
         for part in [Part::Tail, Part::Head] {
             if !self.conclude_offer_of(AskRef::Side(client, part)) {
@@ -53,10 +38,10 @@ impl Registry {
 
     /// Resumes the asks of a client that has shown itself to be running.
     pub(super) fn end_probe(&mut self, client: Serial, session: SessionId) {
-        if self.probe_of(client) != Probe::Pending {
+        if self.probe_of(client) != ProbeState::Pending {
             return;
         }
-        self.edit_account(client, |account| account.probe = Probe::Idle);
+        self.edit_account(client, |account| account.probe = ProbeState::Idle);
         self.hear_from(client, session);
         for part in [Part::Tail, Part::Head] {
             if self.partner(client, part).is_none() {

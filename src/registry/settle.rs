@@ -14,6 +14,10 @@ type FreeKey = (RepairId, Option<ChainName>, AskRef);
 /// The most clients between two sockets that are cut off on the word of both, even if they ask.
 const DOUBTED_MAX: usize = 2;
 
+/// Between absent clients the gather window shrinks by this factor, to a second by default. Those
+/// that are awake have noticed the loss about as soon as the two ends of the gap.
+const ABSENT_WINDOW_DIVISOR: u64 = 5;
+
 impl Registry {
     /// Looks at everything that was touched. Gaps come first: an id pairs what they leave.
     pub(super) fn settle(&mut self) {
@@ -199,7 +203,7 @@ impl Registry {
         // With evidence about both edges, no witness is needed.
         let edges = self.absent_since(inner, Part::Tail).zip(self.absent_since(last, Part::Head));
         if let Some((one, other)) = edges {
-            return Some(one.max(other).plus_ms(window_ms / 2));
+            return Some(one.max(other).plus_ms(window_ms / ABSENT_WINDOW_DIVISOR));
         }
         // The word of one alone has to stand for twice as long.
         let ends = |ask: &Ask, is_confirmed| {

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use super::{
     Account, AskRef, Cause, Client, Lack, LastWord, Line, LinkedBy, Message, News, PartnerNews,
-    Probe, Profile, Record, Refusal, Registry, Serial, Side, SignIn, Then, What, Why, path::Chain,
+    ProbeState, Profile, Record, Refusal, Registry, Serial, Side, SignIn, Then, What, Why,
+    path::Chain,
 };
 use crate::ids::{ChainName, Part, SessionId, Source};
 
@@ -117,7 +118,7 @@ impl Registry {
             profile: Profile::default(),
             head_word: LastWord::default(),
             tail_word: LastWord::default(),
-            probe: Probe::default(),
+            probe: ProbeState::default(),
         })));
         Some(client)
     }
@@ -134,7 +135,7 @@ impl Registry {
             profile: profile.clone(),
             head_word: LastWord::default(),
             tail_word: LastWord::default(),
-            probe: Probe::default(),
+            probe: ProbeState::default(),
         })));
         self.welcome(client, *session, false);
     }
@@ -149,8 +150,8 @@ impl Registry {
         };
         self.edit_account(client, |account| {
             // The capability belongs to the session.
-            let answers = before == Some(session) && account.probe != Probe::Unsupported;
-            account.probe = if answers { Probe::Idle } else { Probe::Unsupported };
+            let answers = before == Some(session) && account.probe != ProbeState::Unsupported;
+            account.probe = if answers { ProbeState::Idle } else { ProbeState::Unsupported };
             (account.session, account.seq) = (Some(session), request.seq);
         });
         self.check_abandonment_around(client);
@@ -232,7 +233,7 @@ impl Registry {
     pub(super) fn end_session(&mut self, client: Serial, session: SessionId) {
         self.hear_from(client, session);
         self.edit_account(client, |account| {
-            (account.session, account.probe) = (None, Probe::Unsupported);
+            (account.session, account.probe) = (None, ProbeState::Unsupported);
         });
         self.check_abandonment_around(client);
     }
@@ -249,7 +250,7 @@ impl Registry {
     pub(super) fn settle_accounts(&mut self) {
         while let Some((client, _)) = self.index.accounts.next_stirred() {
             match self.account_of(client).map(|account| (account.session, account.probe)) {
-                Some((Some(_), Probe::Pending)) | None => {}
+                Some((Some(_), ProbeState::Pending)) | None => {}
                 Some((Some(session), _)) => self.ask_where_open(client, session),
                 Some((None, _)) => self.check_abandonment(client),
             }
@@ -309,7 +310,8 @@ impl Registry {
         if self.partner(client, part).is_some() {
             return None;
         }
-        if let Some(account) = self.account_of(client).filter(|it| it.probe == Probe::Pending) {
+        if let Some(account) = self.account_of(client).filter(|it| it.probe == ProbeState::Pending)
+        {
             // It does not ask, so changes around it are not its concern until it has answered.
             return account.word(part).lack.or(Some(Lack::Lost));
         }
@@ -343,7 +345,7 @@ impl Registry {
         let Some(account) = self.account_of(client) else { return };
         let Some(session) = account.session else { return };
         let LastWord { link, lack } = account.word(part);
-        let then = if account.probe == Probe::Pending { Then::Confirm } else { Then::Stay };
+        let then = if account.probe == ProbeState::Pending { Then::Confirm } else { Then::Stay };
         let news = match (lack, self.partner(client, part).cloned()) {
             (Some(why), _) => News::Alone { part, link, why },
             (None, Some(ip)) => {

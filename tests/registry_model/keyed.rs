@@ -3,8 +3,8 @@
 use emnetchain::{
     ids::{Part, SessionId, Source},
     registry::{
-        Effect, Lack, LinkedBy, Message, News, PartnerNews, Probe, Profile, Refusal, SecretHash,
-        Serial, SignIn, Then, Why,
+        Effect, Lack, LinkedBy, Message, News, PartnerNews, ProbeState, Profile, Refusal,
+        SecretHash, Serial, SignIn, Then, Why,
     },
 };
 
@@ -16,7 +16,7 @@ pub(super) struct Keyed {
     secret: SecretHash,
     seq: u64,
     pub(super) session: Option<SessionId>,
-    pub(super) probe: Probe,
+    pub(super) probe: ProbeState,
     profile: Profile,
     /// What it was told last of its tail and its head: a number, and why there is no partner.
     words: [(u64, Option<Lack>); 2],
@@ -90,7 +90,7 @@ impl Model {
                 secret: *secret,
                 seq: *seq,
                 session: Some(*session),
-                probe: Probe::Unsupported,
+                probe: ProbeState::Unsupported,
                 profile: profile.clone(),
                 words: [(0, None); 2],
                 again: false,
@@ -128,7 +128,7 @@ impl Model {
             secret: request.secret,
             seq: 0,
             session: None,
-            probe: Probe::Unsupported,
+            probe: ProbeState::Unsupported,
             profile: Profile::default(),
             words: [(0, None); 2],
             again: false,
@@ -162,8 +162,8 @@ impl Model {
         client.refreshed = now;
         let keyed = client.keyed.as_mut().expect("it was found by its secret");
         let before = keyed.session.replace(session);
-        let answers = before == Some(session) && keyed.probe != Probe::Unsupported;
-        keyed.probe = if answers { Probe::Idle } else { Probe::Unsupported }; // 23
+        let answers = before == Some(session) && keyed.probe != ProbeState::Unsupported;
+        keyed.probe = if answers { ProbeState::Idle } else { ProbeState::Unsupported }; // 23
         let is_there =
             PARTS.into_iter().all(|part| same(&client.sockets[at(part)], &sockets[at(part)]));
         let has_moved = !is_there || keyed.profile != request.profile;
@@ -224,7 +224,7 @@ impl Model {
         let client = self.client_mut(name);
         client.refreshed = now;
         let keyed = client.keyed.as_mut().expect("it listens");
-        (keyed.session, keyed.probe) = (None, Probe::Unsupported);
+        (keyed.session, keyed.probe) = (None, ProbeState::Unsupported);
         for part in PARTS.into_iter().filter(|_| is_suspect) {
             if let Some((other, part)) = self.partner_client(name, part)
                 && let Some(session) = self.listens(other)
@@ -243,7 +243,7 @@ impl Model {
         let names: Vec<Name> = self.clients.iter().map(|client| client.name).collect();
         let mut found = false;
         for name in names {
-            let is_probed = self.probe(name) == Probe::Pending; // 23
+            let is_probed = self.probe(name) == ProbeState::Pending; // 23
             let Some(session) = self.listens(name).filter(|_| !is_probed) else { continue };
             let is_first = self.path(&self.client(name).chain).first() == Some(&name);
             for part in PARTS {
@@ -267,7 +267,7 @@ impl Model {
             let word = match (&partner, keyed.session) {
                 (Some(_), _) => (client.links[at(part)], None),
                 (None, None) => continue,
-                (None, Some(_)) if keyed.probe == Probe::Pending => match before {
+                (None, Some(_)) if keyed.probe == ProbeState::Pending => match before {
                     (_, Some(_)) => before,
                     (_, None) => (self.new_name(), Some(Lack::Lost)), // 23
                 },
@@ -296,7 +296,7 @@ impl Model {
                 }
                 (why, _) => News::Alone { part, link, why: why.expect("it has no partner") },
             };
-            let then = if keyed.probe == Probe::Pending { Then::Confirm } else { Then::Stay };
+            let then = if keyed.probe == ProbeState::Pending { Then::Confirm } else { Then::Stay };
             self.tell(session, Message::News(news), then);
         }
     }

@@ -19,7 +19,7 @@ use emnetchain::{
         ChainName, Endpoint, HeadAddr, Incarnation, InstanceId, Part, PeerId, RepairId, SessionId,
         Socket, Source, TailAddr, Timestamp,
     },
-    registry::{Command, Effect, Message, Policy, Probe, Refusal, Rules, Terms, Then, Why},
+    registry::{Command, Effect, Message, Policy, ProbeState, Refusal, Rules, Terms, Then, Why},
 };
 
 /// Tells clients and asks apart; the older one has the lower name.
@@ -334,7 +334,9 @@ impl Model {
             Command::Late(late) => self.late(late),
             Command::AcceptProbes(session) => {
                 let listener = self.listener(*session);
-                listener.map(|name| self.advance_probe(name, Probe::Unsupported, Probe::Idle));
+                listener.map(|name| {
+                    self.advance_probe(name, ProbeState::Unsupported, ProbeState::Idle)
+                });
             }
             Command::SetAbandonedRetention(ms) => self.abandoned_ms = Some(*ms),
             Command::DropChain(chain) => {

@@ -153,7 +153,7 @@ impl Model {
         let first = gap.between.first().and_then(|it| self.absent_since(*it, Part::Tail));
         let last = gap.between.last().and_then(|it| self.absent_since(*it, Part::Head));
         if let (Some(first), Some(last)) = (first, last) {
-            return first.max(last).plus_ms(window_ms / 2);
+            return first.max(last).plus_ms(window_ms / 5);
         }
         let head_ends = gap.head.since.plus_ms(if tail { window_ms } else { 2 * window_ms });
         let tail_ends = gap.tail.since.plus_ms(if head { window_ms } else { 2 * window_ms });

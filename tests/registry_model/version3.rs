@@ -2,7 +2,7 @@
 
 use emnetchain::{
     ids::{Part, RepairId, SessionId, Socket, Source, Timestamp},
-    registry::{Command, Effect, LateRequest, Message, Probe, Rules, Then, Why},
+    registry::{Command, Effect, LateRequest, Message, ProbeState, Rules, Then, Why},
 };
 
 use super::{Ask, By, Model, Name, PARTS, Partner, Past, Planted, at, is_same, same};
@@ -18,19 +18,19 @@ impl Model {
         self.rules >= Rules::V3
     }
 
-    pub(super) fn probe(&self, name: Name) -> Probe {
+    pub(super) fn probe(&self, name: Name) -> ProbeState {
         self.client(name).keyed.as_ref().map(|keyed| keyed.probe).unwrap_or_default()
     }
 
     /// Moves a client's probe from one state to another; returns whether it was in the first.
-    pub(super) fn advance_probe(&mut self, name: Name, from: Probe, to: Probe) -> bool {
+    pub(super) fn advance_probe(&mut self, name: Name, from: ProbeState, to: ProbeState) -> bool {
         let keyed = self.client_mut(name).keyed.as_mut();
         keyed.filter(|keyed| keyed.probe == from).map(|keyed| keyed.probe = to).is_some()
     }
 
     /// A reported client stops asking until it answers (23).
     pub(super) fn begin_probe(&mut self, name: Name) {
-        if !self.advance_probe(name, Probe::Idle, Probe::Pending) {
+        if !self.advance_probe(name, ProbeState::Idle, ProbeState::Pending) {
             return;
         }
         for ask in self.asks_of(name) {
@@ -43,7 +43,7 @@ impl Model {
 
     pub(super) fn end_probe(&mut self, session: SessionId) {
         if let Some(name) = self.listener(session)
-            && self.advance_probe(name, Probe::Pending, Probe::Idle)
+            && self.advance_probe(name, ProbeState::Pending, ProbeState::Idle)
         {
             self.client_mut(name).refreshed = self.now;
         }

@@ -5,7 +5,7 @@ use crate::{
     ids::{Endpoint, HistoryId, OrphanAddr, Part, Source},
     registry::{
         Account, AskRef, BatchId, Cause, Command, Cut, Lack, LastWord, LinkedBy, Parting, Past,
-        Policy, Probe, Profile, Rules, SecretHash, Section, SignIn, Terms,
+        Policy, ProbeState, Profile, Rules, SecretHash, Section, SignIn, Terms,
     },
 };
 
@@ -83,8 +83,8 @@ fn records_of_version_3() -> Vec<(&'static str, Record)> {
     let probed = |probe| Record::Account(Box::new(Account { probe, ..(*connected).clone() }));
     vec![
         ("client-abandoned", Record::Client(Client { is_abandoned: true, ..lost })),
-        ("account-idle", probed(Probe::Idle)),
-        ("account-probed", probed(Probe::Pending)),
+        ("account-idle", probed(ProbeState::Idle)),
+        ("account-probed", probed(ProbeState::Pending)),
     ]
 }
 
@@ -150,7 +150,7 @@ fn account(session: Option<SessionId>) -> Record {
         profile,
         head_word: LastWord { link: Serial(10), lack: Some(Lack::Tip) },
         tail_word: LastWord { link: Serial(11), lack: None },
-        probe: Probe::Unsupported,
+        probe: ProbeState::Unsupported,
     }))
 }
 

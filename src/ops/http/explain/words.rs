@@ -7,7 +7,7 @@ use crate::{
     ops::http::{chains::quoted, client::of_cause, gate::Reader},
     registry::{
         Account, Ask, Asked, Caller, Client, Cut, Ended, Forgotten, Line, LinkedBy, Look, Note,
-        Past, Probe, Refusal, Request, Serial, Side, What,
+        Past, ProbeState, Refusal, Request, Serial, Side, What,
     },
 };
 
@@ -51,7 +51,7 @@ fn of_account(Account { session, profile, probe, .. }: &Account) -> String {
         name => format!(", under the name {name:?}"),
     };
     match session {
-        Some(session) if *probe == Probe::Pending => format!(
+        Some(session) if *probe == ProbeState::Pending => format!(
             "It speaks protocol 2{name}. It is connected to instance {} (request {session}), but \
              has not answered a probe: it may be asleep, and gets no partner until it answers.",
             session.instance.0
