@@ -49,6 +49,11 @@ impl Script {
         self.apply(Command::Start { instance: InstanceId(1), incarnation })
     }
 
+    fn restart(&mut self) -> Result<Applied, Violation> {
+        self.registry = Registry::from_image(self.registry.image().clone())?;
+        Ok(self.start())
+    }
+
     fn apply(&mut self, command: Command) -> Applied {
         let at = self.registry.now();
         self.registry.apply(&Proposal { at, batch: None, commands: vec![command] })
@@ -328,11 +333,7 @@ impl goldenscript::Runner for Script {
                 self.registry.apply(&Proposal { at, batch: None, commands: vec![Command::Tick] })
             }
             // restart: the instance was killed and started again
-            "restart" => {
-                let image = self.registry.image().clone();
-                self.registry = Registry::from_image(image)?;
-                self.start()
-            }
+            "restart" => self.restart()?,
             "terms" | "drop-terms" => self.terms(&line.name, &mut args)?,
             "drop-chain" | "keep-abandoned" | "raise" => {
                 self.apply(operator_command(&line.name, args.next_pos().ok_or("operand?")?)?)

@@ -283,13 +283,7 @@ impl Model {
         }
         match command {
             Command::AddPeer { session, source, address, candidate } => {
-                let mut free = (0..1_000_000).map(|n| PeerId((candidate.0 + n) % 1_000_000));
-                self.room_for_peer(*source); // 19
-                let id = free.find(|id| !self.peers.contains_key(id)).expect("few are");
-                let until = self.now.plus_ms(self.policy.retention_ms);
-                let entry = (self.new_name(), *source, address.clone(), until);
-                self.peers.insert(id, entry);
-                self.tell(*session, Message::PeerAdded { id }, Then::Stay);
+                self.add_peer(*session, *source, address, *candidate);
             }
             Command::AskIp { session, id } => {
                 let message = match self.peers.remove(id) {
@@ -348,6 +342,16 @@ impl Model {
             #[cfg(feature = "rules-3")]
             Command::Mark(_) => {}
         }
+    }
+
+    fn add_peer(&mut self, session: SessionId, source: Source, address: &str, candidate: PeerId) {
+        let mut free = (0..1_000_000).map(|n| PeerId((candidate.0 + n) % 1_000_000));
+        self.room_for_peer(source); // 19
+        let id = free.find(|id| !self.peers.contains_key(id)).expect("few are");
+        let until = self.now.plus_ms(self.policy.retention_ms);
+        let entry = (self.new_name(), source, address.to_owned(), until);
+        self.peers.insert(id, entry);
+        self.tell(session, Message::PeerAdded { id }, Then::Stay);
     }
 
     fn connect(
