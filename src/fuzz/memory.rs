@@ -59,3 +59,9 @@ pub(super) fn peak_of<T>(run: impl FnOnce() -> T) -> (T, usize) {
     let result = run();
     (result, usize::try_from(TAKEN.get().1).unwrap_or(0))
 }
+
+/// Returns the bytes that this thread has allocated and not freed. `benches/rooms.rs` and
+/// `tests/memory` include this file for it.
+pub(super) fn allocated() -> isize {
+    TAKEN.get().0
+}
