@@ -1,0 +1,34 @@
+//! The counts that each section has, and that the trees of sections add up.
+
+/// The sums over sections.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::registry) struct Sums {
+    /// Clients.
+    pub(in crate::registry) clients: u64,
+    /// Clients whose heads are not linked.
+    pub(in crate::registry) loose: u64,
+    /// Clients that count as first.
+    pub(in crate::registry) marked: u64,
+    /// Clients that ask.
+    pub(in crate::registry) asking: u64,
+}
+
+impl Sums {
+    pub(in crate::registry) fn plus(self, other: Self) -> Self {
+        self.with(other, |one, other| one + other)
+    }
+
+    /// Returns the rest without `other`, which is a part of it.
+    pub(in crate::registry) fn minus(self, other: Self) -> Self {
+        self.with(other, |one, other| one - other)
+    }
+
+    fn with(self, other: Self, of: impl Fn(u64, u64) -> u64) -> Self {
+        Self {
+            clients: of(self.clients, other.clients),
+            loose: of(self.loose, other.loose),
+            marked: of(self.marked, other.marked),
+            asking: of(self.asking, other.asking),
+        }
+    }
+}
