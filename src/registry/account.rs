@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::Serial;
+use super::{Serial, sorted::Sorted};
 use crate::ids::{
     ChainName, HeadAddr, Incarnation, InstanceId, Part, SessionId, Socket, Source, TailAddr,
 };
@@ -145,8 +145,8 @@ pub struct SignIn {
 /// The clients of protocol 2 as they are looked up, derived from their accounts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Accounts {
-    /// The account of a client.
-    by_client: BTreeMap<Serial, Serial>,
+    /// The account of a client. Serials rise, which would leave a B-tree half empty.
+    by_client: Sorted<(Serial, Serial)>,
     by_secret: BTreeMap<SecretHash, Serial>,
     by_session: BTreeMap<SessionId, Serial>,
     /// Clients with a session, of the chains that have any.
@@ -169,15 +169,22 @@ impl Accounts {
             (Some(account), None) => self.count_out(&account.chain),
             (Some(_), Some(_)) | (None, None) => {}
         }
-        if let Some(account) = old {
-            self.by_client.remove(&account.client);
-            self.by_secret.remove(&account.secret);
-            account.session.inspect(|session| _ = self.by_session.remove(session));
+        // Most changes touch no key.
+        let [was, is] = [old, new].map(|account| account.map(|it| (it.secret, it.client)));
+        if was != is {
+            if let Some((secret, client)) = was {
+                self.by_client.remove((client, serial));
+                self.by_secret.remove(&secret);
+            }
+            if let Some((secret, client)) = is {
+                self.by_client.insert((client, serial));
+                self.by_secret.insert(secret, client);
+            }
         }
-        if let Some(account) = new {
-            self.by_client.insert(account.client, serial);
-            self.by_secret.insert(account.secret, account.client);
-            account.session.inspect(|session| _ = self.by_session.insert(*session, account.client));
+        let [was, is] = [old, new].map(|it| it.and_then(|it| Some((it.session?, it.client))));
+        if was != is {
+            was.inspect(|(session, _)| _ = self.by_session.remove(session));
+            is.inspect(|(session, client)| _ = self.by_session.insert(*session, *client));
         }
         if let (None, Some(Account { client, .. })) = (old, new) {
             self.stirred.extend([(*client, Part::Tail), (*client, Part::Head)]);
@@ -212,7 +219,7 @@ impl Accounts {
 
     /// Notes that something changed beside a socket that asks.
     pub(super) fn look_again(&mut self, client: Serial, part: Part) {
-        if self.by_client.contains_key(&client) {
+        if self.of(client).is_some() {
             self.unsaid.insert((client, part));
         }
     }

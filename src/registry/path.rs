@@ -299,13 +299,12 @@ impl Chain {
 /// The chains by their names.
 #[derive(Clone, Debug, Default)]
 pub(super) struct NamedChains {
-    slots: Vec<Chain>,
-    /// The slots of chains that went, to be used again.
-    vacant: Vec<usize>,
+    /// Without holes, so that it can shrink: the last chain moves into the slot of one that goes.
+    slots: Vec<(ChainName, Chain)>,
     names: BTreeMap<ChainName, usize>,
-    /// The one that was changed last. A command asks for its chain some forty times, and only once
+    /// The slot that was changed last. A command asks for its chain some forty times, and only once
     /// is it looked for among all names.
-    last: Option<(ChainName, usize)>,
+    last: usize,
 }
 
 impl PartialEq for NamedChains {
@@ -322,57 +321,59 @@ impl NamedChains {
     }
 
     pub(super) fn get(&self, name: &ChainName) -> Option<&Chain> {
-        Some(&self.slots[self.slot(name)?])
+        Some(&self.slots[self.slot(name)?].1)
     }
 
     pub(super) fn get_mut(&mut self, name: &ChainName) -> Option<&mut Chain> {
         let slot = self.slot(name)?;
-        Some(&mut self.slots[slot])
+        Some(&mut self.slots[slot].1)
     }
 
     fn slot(&self, name: &ChainName) -> Option<usize> {
-        match &self.last {
-            Some((last, slot)) if Arc::ptr_eq(&last.0, &name.0) || last == name => Some(*slot),
+        match self.slots.get(self.last) {
+            Some((last, _)) if Arc::ptr_eq(&last.0, &name.0) || last == name => Some(self.last),
             Some(_) | None => self.names.get(name).copied(),
         }
     }
 
     /// Returns the name as all clients of the chain share it.
     pub(super) fn name(&self, name: &ChainName) -> ChainName {
-        self.names.get_key_value(name).map_or(name, |(shared, _)| shared).clone()
+        self.slot(name).map_or(name, |slot| &self.slots[slot].0).clone()
     }
 
     /// Returns a chain, which is made if there is none of that name.
     pub(super) fn get_or_make(&mut self, name: &ChainName) -> &mut Chain {
-        let slot = self.slot(name).unwrap_or_else(|| {
-            let slot = self.vacant.pop().unwrap_or(self.slots.len());
-            if slot == self.slots.len() {
-                self.slots.push(Chain::default());
+        self.last = self.slot(name).unwrap_or_else(|| {
+            let slot = self.slots.len();
+            // Doubling would leave up to half of the capacity unused.
+            if slot == self.slots.capacity() {
+                self.slots.reserve_exact(slot / 8 + 1);
             }
+            self.slots.push((name.clone(), Chain::default()));
             self.names.insert(name.clone(), slot);
             slot
         });
-        if self.last.as_ref().is_none_or(|(last, _)| last != name) {
-            self.last = Some((name.clone(), slot));
-        }
-        &mut self.slots[slot]
+        &mut self.slots[self.last].1
     }
 
     pub(super) fn remove(&mut self, name: &ChainName) {
-        if let Some(slot) = self.names.remove(name) {
-            self.slots[slot] = Chain::default();
-            self.vacant.push(slot);
-            self.last = None;
+        let Some(slot) = self.names.remove(name) else { return };
+        self.slots.swap_remove(slot);
+        if let Some((moved, _)) = self.slots.get(slot) {
+            self.names.insert(moved.clone(), slot);
+        }
+        if self.slots.len() < self.slots.capacity() / 2 {
+            self.slots.shrink_to(self.slots.len() * 9 / 8);
         }
     }
 
     /// Returns all chains, by their names.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&ChainName, &Chain)> {
-        self.names.iter().map(|(name, slot)| (name, &self.slots[*slot]))
+        self.names.iter().map(|(name, slot)| (name, &self.slots[*slot].1))
     }
 
     /// Returns the chains from a name on, by their names.
     pub(super) fn from(&self, first: ChainName) -> impl Iterator<Item = (&ChainName, &Chain)> {
-        self.names.range(first..).map(|(name, slot)| (name, &self.slots[*slot]))
+        self.names.range(first..).map(|(name, slot)| (name, &self.slots[*slot].1))
     }
 }

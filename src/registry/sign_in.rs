@@ -128,7 +128,7 @@ impl Registry {
         let client = self.join((*session, *source), chain, (head, tail), [None, None]);
         self.insert(Record::Account(Box::new(Account {
             client,
-            chain: chain.clone(),
+            chain: self.index.chains.name(chain),
             secret: *secret,
             seq: *seq,
             session: Some(*session),

@@ -123,6 +123,8 @@ impl<K: Clone + Ord> Sorted<K> {
         self.len -= 1;
         if keys.len() < BLOCK_MAX / 4 {
             self.merge(at);
+        } else if keys.len() < keys.capacity() / 2 {
+            keys.shrink_to(keys.len() * 5 / 4);
         }
     }
 
@@ -136,6 +138,9 @@ impl<K: Clone + Ord> Sorted<K> {
             {
                 keys.append(&mut next.keys);
                 self.blocks.remove(at + 1);
+                if self.blocks.len() < self.blocks.capacity() / 4 {
+                    self.blocks.shrink_to(2 * self.blocks.len());
+                }
                 return;
             }
         }
@@ -150,6 +155,23 @@ impl<K: Clone + Ord> Sorted<K> {
     }
 }
 
+/// A set of pairs serves as a map.
+impl<K: Ord, V> Sorted<(K, V)> {
+    /// Returns the value of the first pair with this key.
+    pub(super) fn get(&self, key: &K) -> Option<&V> {
+        // Rising keys are mostly looked up while they are in the last block.
+        let before = match self.blocks.last()? {
+            last if last.lowest.0 < *key => self.blocks.len(),
+            _ => self.blocks.partition_point(|block| block.lowest.0 < *key),
+        };
+        // The pair may also begin a later block.
+        let mut blocks = self.blocks[before.saturating_sub(1)..].iter();
+        let (found, value) = blocks
+            .find_map(|Block { keys, .. }| keys.get(keys.partition_point(|pair| pair.0 < *key)))?;
+        (found == key).then_some(value)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -157,6 +179,24 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn pairs_are_found_by_key_at_every_place_in_a_block() {
+        let mut map = Sorted::default();
+        assert_eq!(map.get(&0), None);
+        (0..2000_u32).for_each(|key| map.insert((2 * key, key + 7)));
+        let is_removed = |key: u32| key.is_multiple_of(256) || (600..900).contains(&key);
+        for removes in [false, true] {
+            for key in (0..2000).filter(|key| removes && is_removed(*key)) {
+                map.remove((2 * key, key + 7));
+            }
+            for key in 0..2000 {
+                let expected = Some(key + 7).filter(|_| !(removes && is_removed(key)));
+                assert_eq!(map.get(&(2 * key)).copied(), expected);
+                assert_eq!(map.get(&(2 * key + 1)), None);
+            }
+        }
+    }
 
     proptest! {
         /// Keys come and go in runs, as serials and deadlines do, so that blocks fill and merge.

@@ -18,7 +18,7 @@ const CHUNK_BITS: u32 = 7;
 /// Values by [`Serial`], in order.
 #[derive(Clone, Debug)]
 pub struct Table<V> {
-    /// By rising number. A chunk that lost all its values stays until half of them have.
+    /// By rising number. A chunk that lost all its values stays until a quarter of them have.
     chunks: Vec<(u64, Arc<Chunk<V>>)>,
     vacant: usize,
     len: usize,
@@ -78,8 +78,8 @@ impl<V> Chunk<V> {
         let from = &mut self.places[low_bits(serial)..];
         from[0] = 0;
         from.iter_mut().filter(|place| **place > 0).for_each(|place| *place -= 1);
-        if self.values.len() < self.values.capacity() / 2 {
-            self.values.shrink_to(self.values.len() * 5 / 4);
+        if self.values.len() < self.values.capacity() * 2 / 3 {
+            self.values.shrink_to(self.values.len() * 9 / 8);
         }
         Some(value)
     }
@@ -157,6 +157,10 @@ impl<V: Clone> Table<V> {
         let at = self.find(serial).unwrap_or_else(|at| {
             // About as many come as into the last one.
             let room = self.chunks.last().map_or(0, |(_, last)| last.values.len());
+            // Serials rise, so the last one is complete. One that a copy shares is left as it is.
+            if let Some(last) = self.chunks.last_mut().and_then(|(_, last)| Arc::get_mut(last)) {
+                last.values.shrink_to_fit();
+            }
             let chunk = Arc::new(Chunk::with_capacity(room));
             self.chunks.insert(at, (serial.0 >> CHUNK_BITS, chunk));
             self.vacant += 1;
@@ -176,8 +180,9 @@ impl<V: Clone> Table<V> {
         let removed = chunk.remove(serial)?;
         self.len -= 1;
         self.vacant += usize::from(chunk.values.is_empty());
-        if 2 * self.vacant > self.chunks.len() {
+        if 4 * self.vacant > self.chunks.len() {
             self.chunks.retain(|(_, chunk)| !chunk.values.is_empty());
+            self.chunks.shrink_to(2 * self.chunks.len());
             self.vacant = 0;
         }
         Some(removed)

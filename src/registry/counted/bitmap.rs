@@ -1,8 +1,8 @@
-//! A set of serials that counts those in a range without visiting each of them.
+//! The representation of a large set of serials: a sparse bitmap with counts per block.
 
 use std::{collections::BTreeMap, ops::Range};
 
-use super::Serial;
+use crate::registry::Serial;
 
 /// A word has a bit for each of 64 serials; a block is 64 words, or 64 blocks of the level below.
 const BITS: u32 = 6;
@@ -12,7 +12,7 @@ const LEVELS: usize = 3;
 
 /// Serials in order, and how many of them each block of serials holds.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Counted {
+pub(in crate::registry) struct Bitmap {
     /// The word of the newest serials, and its number. It stands apart from the others and is
     /// counted in no block, because most changes and most questions are about it.
     newest: (u64, u64),
@@ -23,21 +23,9 @@ pub(super) struct Counted {
     len: u64,
 }
 
-impl PartialEq for Counted {
-    fn eq(&self, other: &Self) -> bool {
-        self.len == other.len && self.iter().eq(other.iter())
-    }
-}
-
-impl Eq for Counted {}
-
-impl Counted {
+impl Bitmap {
     pub(super) fn len(&self) -> u64 {
         self.len
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.len == 0
     }
 
     pub(super) fn contains(&self, serial: Serial) -> bool {
@@ -216,33 +204,30 @@ mod tests {
 
     #[test]
     fn counts_are_those_of_a_look_at_each() {
-        let mut counted = Counted::default();
+        let mut bitmap = Bitmap::default();
         let serials = |n: u64| Serial(n * n * 7919 % 2_000_003);
         for n in 0..3000 {
-            counted.insert(serials(n));
-            counted.insert(serials(n));
+            bitmap.insert(serials(n));
+            bitmap.insert(serials(n));
         }
         for n in (0..3000).step_by(3) {
-            counted.remove(serials(n));
-            counted.remove(serials(n));
+            bitmap.remove(serials(n));
+            bitmap.remove(serials(n));
         }
         let ends = [0, 1, 31, 32, 33, 1024, 99_999, 1_048_576, 1_500_001, 3_000_000, u64::MAX];
         for first in ends {
             for end in ends {
-                let looked = counted.iter().filter(|at| (first..end).contains(&at.0)).count();
-                assert_eq!(counted.count(Serial(first), Serial(end)), looked as u64);
+                let looked = bitmap.iter().filter(|at| (first..end).contains(&at.0)).count();
+                assert_eq!(bitmap.count(Serial(first), Serial(end)), looked as u64);
                 let range = Serial(first)..Serial(end);
-                let mut within = counted.iter().filter(|at| range.contains(at));
-                assert_eq!(counted.first_in(range.clone()), within.next());
-                let last = counted.iter().filter(|at| range.contains(at)).last();
-                assert_eq!(counted.last_in(range.clone()), last);
+                let mut within = bitmap.iter().filter(|at| range.contains(at));
+                assert_eq!(bitmap.first_in(range.clone()), within.next());
+                let last = bitmap.iter().filter(|at| range.contains(at)).last();
+                assert_eq!(bitmap.last_in(range.clone()), last);
             }
         }
-        assert_eq!(
-            (counted.first(), counted.last()),
-            (counted.iter().next(), counted.iter().last())
-        );
-        counted.iter().collect::<Vec<_>>().into_iter().for_each(|at| counted.remove(at));
-        assert_eq!(counted, Counted::default());
+        assert_eq!((bitmap.first(), bitmap.last()), (bitmap.iter().next(), bitmap.iter().last()));
+        bitmap.iter().collect::<Vec<_>>().into_iter().for_each(|at| bitmap.remove(at));
+        assert_eq!((bitmap.len(), bitmap.iter().next()), (0, None));
     }
 }
