@@ -208,6 +208,33 @@ fn a_stop_closes_every_client_in_order_and_loses_none() {
 }
 
 #[test]
+fn the_bounds_in_force_are_exported_and_follow_a_reload() {
+    let dir = TempDir::new().unwrap();
+    let config = dir.path().join("emnetchain.toml");
+    let bounds = |base: u32| {
+        [("clients_max", 40 * base), ("repairs_max", 30 * base), ("peers_max", 20 * base)]
+            .into_iter()
+            .chain([("connections_max", base / 10)])
+    };
+    let write = |base| {
+        let lines: Vec<_> = bounds(base).map(|(key, bound)| format!("{key} = {bound}")).collect();
+        fs::write(&config, lines.join("\n")).unwrap();
+    };
+    write(1000);
+    let service = Service::start(&dir.path().join("data"), &["--config", config.to_str().unwrap()]);
+    let expect = |base| {
+        for (key, bound) in bounds(base) {
+            let exported = || service.metric(&format!("emnetchain_{key}"));
+            eventually(key, || (exported() == f64::from(bound)).then_some(()));
+        }
+    };
+    expect(1000);
+    write(2000);
+    service.signal("HUP");
+    expect(2000);
+}
+
+#[test]
 fn a_hangup_signal_reads_the_configuration_again() {
     let dir = TempDir::new().unwrap();
     let config = dir.path().join("emnetchain.toml");

@@ -260,6 +260,30 @@ groups:
           summary: "{{ $labels.job }}: most joins fail with BAD_ADDRESS; is STUN reachable?"
           runbook: deploy/RUNBOOK.md#addresses-are-refused
 
+      - alert: EMNetChainRegistryNearBound
+        # Every instance holds the same registry, so one alert per cluster and setting is enough.
+        expr: |
+          max by (job, setting) (
+            label_replace(emnetchain_clients / emnetchain_clients_max, "setting", "clients_max", "", "")
+            or label_replace(emnetchain_repairs_pending / emnetchain_repairs_max, "setting", "repairs_max", "", "")
+            or label_replace(emnetchain_peers / emnetchain_peers_max, "setting", "peers_max", "", "")
+          ) > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of {{ $labels.setting }} is in use"
+          runbook: deploy/RUNBOOK.md#a-bound-is-near
+
+      - alert: EMNetChainConnectionsNearBound
+        expr: |
+          sum by (job, instance) (emnetchain_connections{listener!="http"})
+          / max by (job, instance) (emnetchain_connections_max > 0) > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of connections_max is in use"
+          runbook: deploy/RUNBOOK.md#a-bound-is-near
+
       - alert: EMNetChainFilesRunOut
         expr: process_open_fds / process_max_fds > 0.85 and emnetchain_ready
         for: 5m

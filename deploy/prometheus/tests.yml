@@ -513,3 +513,53 @@ tests:
             exp_annotations:
               summary: "emnetchain: most joins fail with BAD_ADDRESS; is STUN reachable?"
               runbook: deploy/RUNBOOK.md#addresses-are-refused
+
+  - name: a table that fills alerts before its bound, once per cluster, and clears
+    interval: 1m
+    input_series:
+      - {series: 'emnetchain_clients{job="emnetchain",instance="a"}', values: '800x9 850x9 700x5'}
+      - {series: 'emnetchain_clients{job="emnetchain",instance="b"}', values: '800x9 849x9 700x5'}
+      - {series: 'emnetchain_clients_max{job="emnetchain",instance="a"}', values: '1000x25'}
+      - {series: 'emnetchain_clients_max{job="emnetchain",instance="b"}', values: '1000x25'}
+      - {series: 'emnetchain_repairs_pending{job="emnetchain",instance="a"}', values: '0x9 90x9 0x5'}
+      - {series: 'emnetchain_repairs_max{job="emnetchain",instance="a"}', values: '100x25'}
+      - {series: 'emnetchain_peers{job="emnetchain",instance="a"}', values: '0x9 190x9 0x5'}
+      - {series: 'emnetchain_peers_max{job="emnetchain",instance="a"}', values: '200x25'}
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: EMNetChainRegistryNearBound
+      - eval_time: 16m
+        alertname: EMNetChainRegistryNearBound
+        exp_alerts:
+          - exp_labels: {job: emnetchain, setting: clients_max, severity: warning}
+            exp_annotations:
+              summary: "emnetchain: 85% of clients_max is in use"
+              runbook: deploy/RUNBOOK.md#a-bound-is-near
+          - exp_labels: {job: emnetchain, setting: repairs_max, severity: warning}
+            exp_annotations:
+              summary: "emnetchain: 90% of repairs_max is in use"
+              runbook: deploy/RUNBOOK.md#a-bound-is-near
+          - exp_labels: {job: emnetchain, setting: peers_max, severity: warning}
+            exp_annotations:
+              summary: "emnetchain: 95% of peers_max is in use"
+              runbook: deploy/RUNBOOK.md#a-bound-is-near
+      - eval_time: 22m
+        alertname: EMNetChainRegistryNearBound
+
+  - name: client connections of all listeners count towards their bound, and HTTP does not
+    interval: 1m
+    input_series:
+      - {series: 'emnetchain_connections{job="emnetchain",instance="a",listener="chain"}', values: '70x10'}
+      - {series: 'emnetchain_connections{job="emnetchain",instance="a",listener="repair"}', values: '15x10'}
+      - {series: 'emnetchain_connections_max{job="emnetchain",instance="a"}', values: '100x10'}
+      - {series: 'emnetchain_connections{job="emnetchain",instance="b",listener="chain"}', values: '70x10'}
+      - {series: 'emnetchain_connections{job="emnetchain",instance="b",listener="http"}', values: '15x10'}
+      - {series: 'emnetchain_connections_max{job="emnetchain",instance="b"}', values: '100x10'}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: EMNetChainConnectionsNearBound
+        exp_alerts:
+          - exp_labels: {job: emnetchain, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a: 85% of connections_max is in use"
+              runbook: deploy/RUNBOOK.md#a-bound-is-near

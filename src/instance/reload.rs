@@ -97,6 +97,12 @@ impl Reload {
         &self.logs
     }
 
+    /// Exports the bound on connections that is in force.
+    pub(super) fn export_bound(&self, metrics: &Metrics) {
+        let bound = self.options.borrow().connections_max;
+        metrics.connections_max.set(i64::try_from(bound).unwrap_or(i64::MAX));
+    }
+
     /// Does what SIGHUP asks for.
     pub(super) fn carry_out(&mut self, security: Option<&Security>, metrics: &Metrics) {
         match self.read() {
@@ -114,6 +120,7 @@ impl Reload {
             }
             Err(why) => tracing::error!("the configuration was not reloaded: {why}"),
         }
+        self.export_bound(metrics);
         if let Some(Security::Tls(tls)) = security {
             match tls.reload() {
                 Ok(are_others) => {

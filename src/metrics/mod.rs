@@ -104,6 +104,12 @@ metrics! {
     repairs_pending: IntGauge = "emnetchain_repairs_pending";
     /// EMNet entries kept.
     peers: IntGauge = "emnetchain_peers";
+    /// The `clients_max` in force in the cluster; at this number, each new client evicts one.
+    clients_max: IntGauge = "emnetchain_clients_max";
+    /// The `repairs_max` in force in the cluster.
+    repairs_max: IntGauge = "emnetchain_repairs_max";
+    /// The `peers_max` in force in the cluster.
+    peers_max: IntGauge = "emnetchain_peers_max";
     /// Clients of a chain, including those that are cut off. The largest chains are labelled by
     /// name, the unnamed chain is `default`, and `_other` is the sum of the rest.
     chain_clients: IntGaugeVec = "emnetchain_chain_clients" ["chain"];
@@ -147,6 +153,8 @@ metrics! {
     http_tokens_refused: IntCounterVec = "emnetchain_http_tokens_refused_total" ["reason"];
     /// Open client connections by listener: chain, repair, emnet, http.
     connections: IntGaugeVec = "emnetchain_connections" ["listener"];
+    /// The `connections_max` of this instance; it bounds all listeners but http together.
+    connections_max: IntGauge = "emnetchain_connections_max";
     /// Connections accepted, by listener.
     accepted: IntCounterVec = "emnetchain_accepted_total" ["listener"];
     /// Open client connections that have sent a request, by protocol (2, legacy, emnet) and TLS

@@ -25,9 +25,9 @@ const OTHER_CHAINS: &str = "_other";
 /// Sets the gauges that follow from the registry and from raft.
 pub fn refresh(cluster: &Cluster, image: &ImageProgress, metrics: &Metrics) {
     let look = |registry: &crate::registry::Registry| {
-        (registry.totals(), registry.census(CHAIN_LABELS_MAX))
+        (registry.totals(), registry.census(CHAIN_LABELS_MAX), *registry.policy())
     };
-    let (totals, census) = cluster.view().read(look);
+    let (totals, census, policy) = cluster.view().read(look);
     metrics.clients.set(signed(totals.clients));
     metrics.chains.set(signed(totals.chains));
     metrics.asks.set(signed(totals.asks));
@@ -37,6 +37,9 @@ pub fn refresh(cluster: &Cluster, image: &ImageProgress, metrics: &Metrics) {
     metrics.abandoned.set(signed(cluster.view().read(|it| it.abandoned_clients())));
     metrics.repairs_pending.set(signed(totals.repairs_pending));
     metrics.peers.set(signed(totals.peers));
+    metrics.clients_max.set(signed(policy.clients_max));
+    metrics.repairs_max.set(signed(policy.repairs_max));
+    metrics.peers_max.set(signed(policy.peers_max));
     let durable = image.durable().map_or(0, |entry| entry.index);
     metrics.image_lag.set((metrics.raft_applied_index.get() - signed(durable)).max(0));
     metrics.raft_has_leader.set(i64::from(cluster.trouble().is_none()));
