@@ -16,12 +16,18 @@ x-instance: &instance
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   stop_grace_period: 20s
+  mem_limit: 2g
   tmpfs: ["/tmp:mode=1777"]
   network_mode: host
   extra_hosts: ["emnetchain-1:127.0.0.1", "emnetchain-2:127.0.0.2", "emnetchain-3:127.0.0.3"]
 
 x-environment: &environment
   EMNETCHAIN_INITIAL_CLUSTER: 1=emnetchain-1:7000,2=emnetchain-2:7000,3=emnetchain-3:7000
+  # These bounds fit mem_limit; change them together (../README.md#sizing).
+  EMNETCHAIN_CLIENTS_MAX: "150000"
+  EMNETCHAIN_CONNECTIONS_MAX: "20000"
+  EMNETCHAIN_REPAIRS_MAX: "20000"
+  EMNETCHAIN_PEERS_MAX: "20000"
 
 services:
   emnetchain-1:

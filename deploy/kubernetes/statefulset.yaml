@@ -59,6 +59,15 @@ spec:
               value: /tls/node.key
             - name: EMNETCHAIN_LOG_FORMAT
               value: json
+            # These bounds fit the memory limit below; change them together (../README.md#sizing).
+            - name: EMNETCHAIN_CLIENTS_MAX
+              value: "150000"
+            - name: EMNETCHAIN_CONNECTIONS_MAX
+              value: "20000"
+            - name: EMNETCHAIN_REPAIRS_MAX
+              value: "20000"
+            - name: EMNETCHAIN_PEERS_MAX
+              value: "20000"
           ports:
             - {name: chain, containerPort: 8081}
             - {name: repair, containerPort: 8080}

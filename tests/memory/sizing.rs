@@ -1,0 +1,56 @@
+//! The manifests' bounds against their memory limits, by the table in `deploy/README.md`.
+
+use std::{fs, path::Path};
+
+const BOUNDS: [&str; 4] = ["clients_max", "connections_max", "repairs_max", "peers_max"];
+
+fn read(name: &str) -> String {
+    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy").join(name)).unwrap()
+}
+
+/// Returns the first number after `marker`, and the text that follows it.
+fn number_after<'a>(text: &'a str, marker: &str) -> (u64, &'a str) {
+    let (_, rest) = text.split_once(marker).unwrap_or_else(|| panic!("no {marker}"));
+    let rest = rest.trim_start_matches(|c: char| !c.is_ascii_digit());
+    let (digits, rest) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit()).unwrap());
+    (digits.parse().unwrap(), rest)
+}
+
+/// Returns a column of a row of the sizing table.
+fn documented(row: &str, column: usize) -> u64 {
+    let page = read("README.md").replace(['`', ','], "");
+    let line = page.lines().find(|line| line.starts_with(&format!("| {row} |"))).unwrap();
+    line.split('|').nth(column + 1).unwrap().trim().parse().unwrap()
+}
+
+/// Returns the documented bytes for one copy of an entry.
+pub(crate) fn budget(row: &str) -> u64 {
+    1000 * documented(row, 1)
+}
+
+#[test]
+fn the_bounds_of_each_manifest_fit_its_memory_limit() {
+    let with_copies = |row| budget(row) * documented(row, 2);
+    for (name, marker, gibibytes) in [
+        ("kubernetes/statefulset.yaml", "limits: {memory:", "Gi"),
+        ("docker/compose.yml", "mem_limit:", "g"),
+    ] {
+        let manifest = read(name);
+        let (limit, unit) = number_after(&manifest, marker);
+        assert!(unit.starts_with(gibibytes), "{name}: the limit is in another unit");
+        let mut needed = with_copies("fixed");
+        for key in BOUNDS {
+            let (bound, _) = number_after(&manifest, &format!("EMNETCHAIN_{}", key.to_uppercase()));
+            assert_eq!(bound, documented(key, 4), "{name} and the README differ on {key}");
+            needed += bound * with_copies(key);
+        }
+        assert!(needed <= limit << 30, "{name}: the bounds need {needed} bytes");
+    }
+}
+
+/// A limit without bounds would turn a full registry into a crash loop.
+#[test]
+fn the_systemd_unit_has_no_limit_that_the_default_bounds_exceed() {
+    let unit = read("systemd/emnetchain.service");
+    assert!(!unit.contains("MemoryMax=") && !unit.contains("MemoryHigh="));
+}
