@@ -31,7 +31,7 @@ const PIECE_BYTES_MAX: usize = 6 * 1024;
 
 /// Memory for sled's page cache. The image is read once, at open, and most of what is written later
 /// is beside what was written last.
-const CACHE_BYTES: u64 = 16 * 1024 * 1024;
+const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 
 pub(super) const RECORD_PREFIX: u8 = b'R';
 
