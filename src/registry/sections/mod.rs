@@ -20,7 +20,7 @@ pub(super) type SectionId = Serial;
 
 /// A section and its range of serials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Extent {
+struct SectionRange {
     id: SectionId,
     first: Serial,
     /// `None`: to the end.
@@ -34,7 +34,7 @@ pub(super) struct Sections(Option<Box<Runs>>);
 
 #[derive(Clone, Debug)]
 struct Runs {
-    forest: Forest<Extent>,
+    forest: Forest<SectionRange>,
     slots: BTreeMap<SectionId, Slot>,
     by_first: BTreeMap<Serial, Slot>,
     /// The last of these, which takes newcomers: most questions are about it.
@@ -76,7 +76,7 @@ impl Sections {
         self.0.get_or_insert_with(|| Box::new(NO_RUNS.clone()))
     }
 
-    fn forest(&self) -> &Forest<Extent> {
+    fn forest(&self) -> &Forest<SectionRange> {
         &self.runs().forest
     }
 
@@ -101,7 +101,7 @@ impl Sections {
             Some(open) => open,
             None => *by_first.range(..=serial).next_back()?.1,
         };
-        let Extent { id, last, .. } = forest[slot];
+        let SectionRange { id, last, .. } = forest[slot];
         last.is_none_or(|last| serial <= last).then_some(id)
     }
 
@@ -121,7 +121,7 @@ impl Sections {
 
     /// Returns the range of a section: its first serial, and the first one behind it.
     pub(super) fn range(&self, id: SectionId) -> (Serial, Serial) {
-        let Extent { first, last, .. } = self.forest()[self.slot(id)];
+        let SectionRange { first, last, .. } = self.forest()[self.slot(id)];
         (first, last.map_or(Serial(u64::MAX), |last| Serial(last.0 + 1)))
     }
 
@@ -136,7 +136,7 @@ impl Sections {
 
     pub(super) fn insert(&mut self, id: SectionId) {
         let Runs { forest, slots, fronts, .. } = self.runs_mut();
-        slots.insert(id, forest.insert(Extent { id, first: Serial(0), last: None }));
+        slots.insert(id, forest.insert(SectionRange { id, first: Serial(0), last: None }));
         fronts.insert(id);
     }
 
