@@ -29,9 +29,10 @@ use clap::{Parser, ValueEnum};
 use driver::{Driver, Payload};
 use emnetchain::{ids::Age, registry::Totals};
 use report::{Table, whole};
+use support::cpu_time;
 
-/// The batches of joins just below each size. The fastest gives the cost at that size, so that a
-/// busy machine does not distort the ratio.
+/// The batches of joins just below each size. The fastest gives the cost at that size, which
+/// discards those that were preempted.
 const BATCHES_TIMED: usize = 50;
 
 /// Measures many small chains.
@@ -99,20 +100,30 @@ fn run_in_child(job: Job) -> bool {
 }
 
 fn pairs(payload: Payload, sizes: &[u64]) -> bool {
-    let mut table =
-        Table::new(&["pairs", "", "clients", "heap each", "resident each", "ns per join", "ratio"]);
+    let mut table = Table::new(&[
+        "pairs",
+        "clients",
+        "heap each",
+        "resident each",
+        "ns per join",
+        "ratio",
+        "CPU ns per client",
+    ]);
     let (mut driver, before) = (Driver::new(payload), Usage::now());
     let (mut is_right, mut rooms, mut first_cost) = (true, 0, None);
     for size in sizes {
-        let costs = driver.abandon((size / 2).saturating_sub(rooms), 2);
-        rooms = rooms.max(size / 2);
+        let (added, begun) = ((size / 2).saturating_sub(rooms), cpu_time(std::process::id()));
+        let costs = driver.abandon(added, 2);
+        let cpu = (cpu_time(std::process::id()) - begun).as_nanos() as f64 / (2 * added) as f64;
+        rooms += added;
         let cost = costs.into_iter().rev().take(BATCHES_TIMED).fold(f64::NAN, f64::min);
         let totals = driver.registry.totals();
         is_right &= (totals.clients, totals.chains, totals.links) == (2 * rooms, rooms, rooms);
         let [heap, resident] = before.growth().map(|bytes| whole(bytes / totals.clients as f64));
         let ratio = format!("{:.2}", cost / *first_cost.get_or_insert(cost));
-        let figures = [whole(totals.clients as f64), heap, resident, whole(cost), ratio];
-        table.row(["abandoned".to_owned(), String::new()].into_iter().chain(figures).collect());
+        let figures =
+            [whole(totals.clients as f64), heap, resident, whole(cost), ratio, whole(cpu)];
+        table.row(["abandoned".to_owned()].into_iter().chain(figures).collect());
     }
     table.print();
     let took = drain(&mut driver);

@@ -27,6 +27,7 @@ pub(crate) fn measure(program: &Path, sizes: &[u64]) -> bool {
         Table::new(&["server", "", "clients", "resident MiB", "peak MiB", "bytes each"]);
     let mut row = |state: &str, service: &Service, clients: u64| {
         let resident = service.resident_kib();
+        println!("{state}: {clients} clients, {resident} KiB resident");
         let each = (resident.saturating_sub(idle) * 1024).checked_div(clients);
         let mib = |kib: u64| whole(kib as f64 / 1024.0);
         let each = each.map(|each| whole(each as f64)).unwrap_or_default();
