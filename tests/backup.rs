@@ -245,8 +245,8 @@ fn what_version_0_2_0_answered_stays_answered() {
 }
 
 #[test]
-fn a_directory_of_version_0_2_0_is_refused_with_the_way_out() {
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v0.2.0/data");
+fn a_member_of_a_cluster_of_version_0_2_0_is_refused_with_the_way_out() {
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v0.2.0/cluster/1");
     let room = TempDir::new().unwrap();
     let old = room.path().join("old");
     let copied = Command::new("cp").arg("-r").args([&fixture, &old]).status().unwrap();
@@ -254,8 +254,7 @@ fn a_directory_of_version_0_2_0_is_refused_with_the_way_out() {
     let before = contents(&old);
     let (status, log) = Service::try_start(&old, Vec::new()).expect_err("it is refused");
     assert_eq!(status.code(), Some(78), "{log}");
-    let way_out = "run `EMNetChain backup --data-dir DIR FILE` of version 0.2.0, then `EMNetChain \
-                   restore FILE --data-dir NEW` of this version";
+    let way_out = "`EMNetChain migrate export FILE DIR...`";
     assert!(log.contains("a data directory of version 0.2.0"), "{log}");
     assert!(log.contains(way_out), "{log}");
     assert!(contents(&old) == before, "it is left as it was");

@@ -1,7 +1,10 @@
 //! The form of the command line: commands, flags and `--help`, made from the keys of the
 //! configuration, and one line of complaint for what does not have that form.
 
-use std::{ffi::OsString, path::Path};
+use std::{
+    ffi::OsString,
+    path::{Path, PathBuf},
+};
 
 use clap::{
     Arg, ArgAction, ArgMatches, Command, ValueHint,
@@ -48,9 +51,10 @@ pub(super) fn command() -> Command {
         .about(ABOUT)
         .after_help(AFTER_HELP)
         .subcommand(with_settings(serve))
-        .subcommand(with_keys(backup, &["http_addr", "admin_token_file", "data_dir"]))
-        .subcommand(with_keys(restore, &["data_dir", "node_id"]))
-        .subcommand(with_keys(check, &["data_dir"]))
+        .subcommand(offline(backup, &["http_addr", "admin_token_file", "data_dir"]))
+        .subcommand(offline(restore, &["data_dir", "node_id"]))
+        .subcommand(offline(check, &["data_dir"]))
+        .subcommand(migrate())
         .subcommand(chain())
         .subcommand(with_keys(explain, &AT).arg(json()))
         .subcommand(cluster())
@@ -58,6 +62,36 @@ pub(super) fn command() -> Command {
         .subcommand(config)
         .subcommand(id)
         .subcommand(node())
+}
+
+/// Gives a command its keys. Version 0.2.0 took every key here, and scripts pass the flags of the
+/// service; so the others are accepted, ignored, and left out of the help.
+fn offline(command: Command, names: &[&str]) -> Command {
+    let others = Config::KEYS.iter().filter(|key| !names.contains(&key.name));
+    with_keys(command, names).args(others.map(|key| flag(key).hide(true)))
+}
+
+/// Returns the commands that migrate a cluster of version 0.2.0.
+fn migrate() -> Command {
+    let directories = Arg::new(DIRECTORIES)
+        .required(true)
+        .num_args(1..)
+        .value_name("DIR")
+        .value_parser(value_parser!(PathBuf))
+        .help("The data directories of the stopped members, or copies: all that you have");
+    let export = Command::new("export")
+        .about("Saves every acknowledged entry of the cluster to a new file; changes no directory")
+        .arg(operand_arg("FILE", true, "The file to write; an existing file is never overwritten"))
+        .arg(directories);
+    let import = Command::new("import")
+        .about("Replaces the files in one member's data directory by the export")
+        .arg(operand_arg("FILE", true, "The export; every member needs the same one"));
+    Command::new("migrate")
+        .about("Migrates the data of a stopped cluster of version 0.2.0")
+        .long_about(MIGRATE)
+        .subcommand_required(true)
+        .subcommand(export)
+        .subcommand(with_keys(import, &["data_dir"]))
 }
 
 /// The keys of commands that a running instance answers.
@@ -230,14 +264,31 @@ fn node() -> Command {
 
 const OPERAND: &str = "operand";
 const JSON: &str = "json";
+const DIRECTORIES: &str = "directories";
 
 /// Arguments that are no keys of the configuration.
-pub(super) const OWN: [&str; 10] =
-    [OPERAND, JSON, "at", "broken", "from", "legacy", "limit", "max", "timeout", "token-file"];
+pub(super) const OWN: [&str; 11] = [
+    OPERAND,
+    JSON,
+    DIRECTORIES,
+    "at",
+    "broken",
+    "from",
+    "legacy",
+    "limit",
+    "max",
+    "timeout",
+    "token-file",
+];
 
 /// Returns the operand of the command, if it has one.
 pub(super) fn operand(matches: &ArgMatches) -> Option<OsString> {
     innermost(matches).try_get_one::<OsString>(OPERAND).ok().flatten().cloned()
+}
+
+/// Returns the directories that follow the operand.
+pub(super) fn directories(matches: &ArgMatches) -> Vec<PathBuf> {
+    innermost(matches).get_many(DIRECTORIES).into_iter().flatten().cloned().collect()
 }
 
 /// Returns the name of a chain that was given as the operand; empty if there is none.
@@ -307,6 +358,12 @@ const BACKUP: &str = "\
 Saves the registry to a new file. The running instance at --http-addr sends it and keeps serving.
 With --data-dir on the command line, the data directory of a stopped instance is read instead;
 the environment variable and the configuration file do not choose this.";
+
+const MIGRATE: &str = "\
+Migrates the data of a cluster of version 0.2.0; a single instance does that when it starts. Stop
+all instances, copy their data directories to one machine, and run `migrate export` there. Run
+`migrate import` with that file on every member, and start them with their old configuration and
+certificates. The export needs the directories of a majority of the voters.";
 
 const REPLACE: &str = "\
 Removes a member that is down, adds a learner in its place (2 becomes 1000002, then 2000002), and
@@ -460,7 +517,9 @@ pub(super) fn fault(error: &clap::Error) -> String {
         format!("{} is missing; {hint}", missing.trim_matches(['<', '>']))
     } else if kind == ErrorKind::MissingSubcommand {
         let text = error.render().to_string();
-        if text.contains("cluster") {
+        if text.contains("EMNetChain migrate") {
+            "migrate needs a command: `migrate export` or `migrate import`".to_owned()
+        } else if text.contains("cluster") {
             "cluster needs a command, such as `cluster status`; EMNetChain cluster --help"
                 .to_owned()
         } else if text.contains("chain <") || text.contains("EMNetChain chain") {

@@ -10,6 +10,7 @@ mod call;
 mod cluster;
 mod failure;
 mod line;
+mod migrate;
 mod node;
 mod replace;
 mod table;
@@ -116,18 +117,15 @@ fn carry_out(matches: &ArgMatches, is_bare: bool) -> Result<Task, Failure> {
             Ok(Task::Backup { data_dir, file: file() })
         }
         "check" => Ok(Task::Check { data_dir: sources.read_key("data_dir")? }),
-        "config check" => {
-            let names: Vec<OsString> = std::env::vars_os().map(|(name, _)| name).collect();
-            let names = names.iter().filter_map(|name| name.to_str());
-            sources.check(names)?;
-            Ok(Task::Nothing(say("the configuration is good\n")))
-        }
+        "config check" => check_config(&sources),
         "config print" => Ok(Task::Nothing(say(&sources.page()?))),
         "restore" => {
             let data_dir = sources.read_key("data_dir")?;
             let node = sources.read_key("node_id")?;
             Ok(Task::Restore { file: file(), data_dir, node })
         }
+        "migrate export" => Ok(ended(migrate::export(&file(), &line::directories(matches)))),
+        "migrate import" => Ok(ended(migrate::import(&file(), &sources))),
         "id" => Ok(Task::Nothing(say(&format!("{:032x}\n", random_id()?)))),
         "health" => {
             call::Remote::of(&sources)?.check_ready()?;
@@ -155,13 +153,19 @@ fn carry_out(matches: &ArgMatches, is_bare: bool) -> Result<Task, Failure> {
     }
 }
 
+fn check_config(sources: &Sources) -> Result<Task, Failure> {
+    let names: Vec<OsString> = std::env::vars_os().map(|(name, _)| name).collect();
+    sources.check(names.iter().filter_map(|name| name.to_str()))?;
+    Ok(Task::Nothing(say("the configuration is good\n")))
+}
+
 /// The commands whose operand is written.
-const WRITING: [&str; 2] = ["backup", "cluster certs"];
+const WRITING: [&str; 3] = ["backup", "cluster certs", "migrate export"];
 
 /// The commands that ask a running instance, by their first words.
 const ASKING: [&str; 5] = ["backup", "chain", "cluster", "explain", "health"];
 
-/// Ends a command that a running instance answers.
+/// Ends a command that was carried out here.
 fn ended(answer: Result<(), Failure>) -> Task {
     Task::Nothing(answer.map_or_else(Failure::tell, |()| Exit::Clean))
 }

@@ -15,13 +15,14 @@ use std::{
 
 use super::{
     StorageError,
-    check::{self, ImageCopy},
+    check::{self, Held, ImageCopy},
     contradictions::{contradiction, other_store},
     data_dir::{self, Identity},
     disk::{Access, Disk as _, DiskFile},
     error::Unusable,
     files,
     image_store::{FoundImage, Intact},
+    legacy,
     log_store::LogStore,
     real_disk::RealDisk,
     scratch::Scratch,
@@ -57,6 +58,10 @@ impl Backup {
     /// Reads a whole file, checks its checksums, and counts what it holds, record by record: it may
     /// be larger than memory.
     fn survey(file: &dyn DiskFile) -> Result<Self, Unusable> {
+        // An instance of version 0.2.0 may have sent it.
+        if let Some(old) = legacy::load_backup(file)? {
+            return Ok(Self::new(&old.registry, &old.at, old.check));
+        }
         let (mut clients, mut links) = (0, 0);
         let Contents { header, check, .. } = snapshot::verify(file, |records| {
             for (_, record) in records {
@@ -163,13 +168,31 @@ fn rename_new(from: &Path, to: &Path) -> Result<(), StorageError> {
 /// # Errors
 /// If a process uses the directory, its registry cannot be restored, or the file is there already.
 pub fn backup(data_dir: &Path, to: &Path) -> Result<Backup, StorageError> {
-    let (_lock, identity) = check::hold(data_dir)?;
+    let (_lock, held) = check::hold(data_dir)?;
     let draft = BackupDraft::create(to)?;
-    let (registry, at) = gather(data_dir, identity)?;
+    let (cluster, (registry, at)) = match held {
+        Held::Current(identity) => (identity.cluster, gather(data_dir, identity)?),
+        Held::Legacy(old) => {
+            let at = SnapshotMeta { last_log_id: old.last(), ..SnapshotMeta::default() };
+            (old.identity.cluster, (old.into_registry()?, at))
+        }
+    };
     let image = registry.image();
-    let header = snapshot::Header { cluster: identity.cluster, at, meta: image.meta.clone() };
+    let header = snapshot::Header { cluster, at, meta: image.meta.clone() };
     snapshot::fill(&*draft.file, &header, &image.records, files::WritePace::FULL)?;
     draft.finish()
+}
+
+/// Writes what a cluster of version 0.2.0 is migrated with into a new file, and changes nothing in
+/// the data directories. Also returns the one whose log was chosen.
+pub(crate) fn export_legacy(
+    data_dirs: &[PathBuf],
+    to: &Path,
+) -> Result<(Backup, PathBuf), StorageError> {
+    let draft = BackupDraft::create(to)?;
+    let (header, image, from) = legacy::export(&RealDisk, data_dirs)?;
+    snapshot::fill(&*draft.file, &header, &image.records, files::WritePace::FULL)?;
+    Ok((draft.finish()?, from))
 }
 
 /// Returns the registry as image or snapshot have it, whichever is newer, and then the log.

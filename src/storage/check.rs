@@ -12,6 +12,7 @@ use super::{
     disk::{Disk as _, DiskLock},
     image::tree,
     image_store::FoundImage,
+    legacy::{self, OldDirectory},
     real_disk::RealDisk,
     scratch::ScratchDir,
     snapshot::{self, SnapshotSurvey},
@@ -20,6 +21,7 @@ use super::{
 use crate::{
     ids::{ClusterId, StoreId},
     raft::{LogId, SnapshotMeta},
+    registry::Totals,
 };
 
 /// The contents of a data directory. [`fmt::Display`] prints a line for each part.
@@ -37,6 +39,8 @@ pub struct CheckReport {
     pub refusal: Option<StorageError>,
     /// The store that the raft log makes of the directory.
     log_store: Option<StoreId>,
+    /// For a directory of version 0.2.0: what it holds, and how it is migrated.
+    migration: Option<String>,
 }
 
 /// The result of a check in one place.
@@ -91,7 +95,7 @@ impl CheckReport {
     /// Returns the last entry that was purged from the log, if neither image nor snapshot covers
     /// it.
     fn gap(&self) -> Option<u64> {
-        if self.foreign_log().is_some() {
+        if self.foreign_log().is_some() || self.migration.is_some() {
             return None;
         }
         let purged = self.log.as_ref().ok()?.as_ref()?.purged?;
@@ -149,8 +153,13 @@ impl fmt::Display for CheckReport {
             true => "; nothing is lost: the next start makes a new one",
             false => "",
         };
-        writeln!(f, "image:    {}{way_out}", self.image)?;
+        if self.migration.is_none() {
+            writeln!(f, "image:    {}{way_out}", self.image)?;
+        }
         write!(f, "snapshot: {}", self.snapshot)?;
+        if let Some(migration) = &self.migration {
+            write!(f, "\nversion:  {migration}")?;
+        }
         if let Some(refusal) = &self.refusal {
             write!(f, "\nrefused:  {refusal}")?;
         }
@@ -197,7 +206,11 @@ impl fmt::Display for Finding {
 /// # Errors
 /// If a process uses the directory, it has no identity, is another cluster's, or cannot be read.
 pub fn check(data_dir: &Path) -> Result<CheckReport, StorageError> {
-    let (_lock, identity) = hold(data_dir)?;
+    let (_lock, held) = hold(data_dir)?;
+    let identity = match held {
+        Held::Current(identity) => identity,
+        Held::Legacy(old) => return check_legacy(*old),
+    };
     let log = check_log(data_dir, identity)?;
     let of_log = log.as_ref().ok().and_then(Option::as_ref);
     Ok(CheckReport {
@@ -207,14 +220,49 @@ pub fn check(data_dir: &Path) -> Result<CheckReport, StorageError> {
         refusal: data_dir::check_refusal(&RealDisk, data_dir).err(),
         log_store: of_log.map(OfflineLog::store),
         log: log.map(|log| log.map(|log| log.summary())),
+        migration: None,
     })
 }
 
+/// Reports on a directory of version 0.2.0 after a dry run of its migration, which needs no image.
+fn check_legacy(mut old: OldDirectory) -> Result<CheckReport, StorageError> {
+    let snapshot = match (old.damaged.first().cloned(), old.snapshot.take()) {
+        (Some((path, what)), _) => Finding::Damaged { path, what },
+        (None, Some((path, last_log_id, records))) => Finding::Intact {
+            path,
+            at: SnapshotMeta { last_log_id, ..SnapshotMeta::default() },
+            records,
+        },
+        (None, None) => Finding::Absent,
+    };
+    let next = match old.last() {
+        None => "it holds no entries, so there is nothing to migrate",
+        Some(_) if old.is_alone() => "the next start migrates it",
+        Some(_) => "it is of a cluster: see `EMNetChain migrate --help`",
+    };
+    let (identity, log) = (old.identity, Ok(old.log.take()));
+    let Totals { clients, links, .. } = old.into_registry()?.totals();
+    let migration = Some(format!("0.2.0, {clients} clients, {links} links; {next}"));
+    let (image, refusal, log_store) = (Finding::Absent, None, None);
+    Ok(CheckReport { identity, log, image, snapshot, refusal, log_store, migration })
+}
+
+/// What a locked data directory is.
+pub(super) enum Held {
+    Current(Identity),
+    /// One of version 0.2.0, read.
+    Legacy(Box<OldDirectory>),
+}
+
 /// Locks a data directory that is there, and says whose it is.
-pub(super) fn hold(data_dir: &Path) -> Result<(Option<DiskLock>, Identity), StorageError> {
+pub(super) fn hold(data_dir: &Path) -> Result<(Option<DiskLock>, Held), StorageError> {
     let lock = data_dir::lock_existing(&RealDisk, data_dir)?;
+    if let Some(old) = OldDirectory::read(&RealDisk, data_dir)? {
+        return Ok((lock, Held::Legacy(Box::new(old))));
+    }
     if let Some(identity) = data_dir::read_identity(&RealDisk, data_dir)? {
-        return Ok((lock, identity));
+        legacy::refuse_unfinished(&RealDisk, data_dir)?;
+        return Ok((lock, Held::Current(identity)));
     }
     // A restore that was interrupted says so.
     data_dir::check_refusal(&RealDisk, data_dir)?;

@@ -29,6 +29,20 @@ pub(super) fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, Disk
     Ok(Some(bytes))
 }
 
+/// Opens a file that the user named; `missing` says what to do if there is none.
+pub(super) fn open_named(
+    disk: &dyn Disk,
+    path: &Path,
+    missing: &'static str,
+) -> Result<Arc<dyn DiskFile>, StorageError> {
+    disk.open(path, Access::Read).map_err(|fault| {
+        match fault.source.kind() == io::ErrorKind::NotFound {
+            true => StorageError::Unfit { path: path.to_path_buf(), what: missing },
+            false => fault.into(),
+        }
+    })
+}
+
 /// Makes an empty file, in place of one that may be left from an interrupted try.
 pub(super) fn create_draft(disk: &dyn Disk, path: &Path) -> Result<Arc<dyn DiskFile>, DiskFault> {
     disk.remove(path)?;

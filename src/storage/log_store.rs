@@ -118,7 +118,7 @@ impl LogStore {
         vote: Vote,
         purged: Option<LogId>,
     ) -> Result<StoreId, LogError> {
-        wal::create(disk, dir, cluster_id, Beginning { vote: Some(vote), purged })
+        wal::create(disk, dir, cluster_id, Beginning { vote: Some(vote), purged, store: None })
     }
 
     /// Returns the last entry purged.

@@ -18,6 +18,8 @@
 //!
 //! # Order of opening
 //!
+//! [`Stores::open`] first migrates the directory of a single instance of version 0.2.0. Then:
+//!
 //! 1. [`DataDir::open`] locks the directory and makes sure whose it is. It refuses a directory
 //!    that has lost its raft log, so it must come before the log creates one.
 //! 2. The raft log is opened in [`DataDir::raft_dir`]; it gives its [`LogEnds`]. On the first
@@ -43,6 +45,7 @@ mod files;
 mod guard;
 mod image;
 mod image_store;
+mod legacy;
 mod log_store;
 mod points;
 mod pulse;
@@ -50,6 +53,7 @@ mod real_disk;
 mod replica;
 mod restore;
 mod scratch;
+mod sessions;
 mod snapshot;
 mod start;
 mod state_machine;
@@ -64,6 +68,7 @@ pub(crate) mod sim_disk;
 mod tests;
 
 pub use crate::ids::ClusterId;
+pub(crate) use backup::export_legacy;
 pub use backup::{Backup, BackupDraft, backup};
 pub use check::{CheckReport, Finding, check};
 pub use data_dir::{DataDir, Identity, refuse};
@@ -74,6 +79,7 @@ pub use image::ImageProgress;
 pub use image_store::{
     FoundImage, ImagePage, ImageStore, Intact, OpenImage, RunningDigest, Stamp, Tally, digest,
 };
+pub(crate) use legacy::import as import_legacy;
 pub use log_store::{LogOptions, LogReader, LogStore, LogSummary};
 pub use points::{Digests, Point};
 pub use pulse::{Beat, Pulse, Pulses};
@@ -148,6 +154,7 @@ impl Stores {
         metrics: &Metrics,
         faults: &FaultReporter,
     ) -> Result<Self, StorageError> {
+        legacy::migrate_at_start(&*disk, path, node)?;
         let mut dir = DataDir::open_on(Arc::clone(&disk), path, node, cluster)?;
         let options = LogOptions {
             dir: dir.raft_dir(),
@@ -169,7 +176,7 @@ impl Stores {
         let guard = log.guard();
         let options = StateMachineOptions::new(effects, metrics.clone(), faults.clone())
             .guarding(guard.clone());
-        let (machine, view, image) = StateMachine::open(&mut dir, ends, snapshots, options)?;
+        let (machine, view, image) = StateMachine::open_with(&mut dir, ends, snapshots, options)?;
         let (cluster, inbox) = (dir.cluster_id(), SnapshotInbox::of(&dir));
         let pulses = Pulses { log: log.pulse(), ..dir.pulses().clone() };
         Ok(Self { log, machine, view, image, pulses, cluster, guard, inbox })

@@ -21,16 +21,17 @@ use super::{
     StorageError,
     backup::Backup,
     data_dir::{self, Identity},
-    disk::{Access, Disk},
-    files,
+    disk::Disk,
+    files, legacy,
     log_store::LogStore,
     real_disk::RealDisk,
+    sessions::end_sessions,
     snapshot::{self, LoadedSnapshot},
 };
 use crate::{
     ids::{ClusterId, HistoryId, InstanceId, StoreId},
     raft::{LogId, Member, Membership, SnapshotMeta, TypeConfig, Vote},
-    registry::{Command, Image, Proposal, Registry},
+    registry::Image,
     runtime,
 };
 
@@ -86,15 +87,10 @@ pub fn restore(
 }
 
 fn read(disk: &dyn Disk, path: &Path) -> Result<LoadedSnapshot, StorageError> {
-    let file = disk.open(path, Access::Read).map_err(|fault| {
-        if fault.source.kind() != io::ErrorKind::NotFound {
-            return StorageError::from(fault);
-        }
-        let what = "there is no such file; name a backup";
-        StorageError::Unfit { path: path.to_path_buf(), what }
-    })?;
+    let file = files::open_named(disk, path, "there is no such file; name a backup")?;
+    let old = legacy::load_backup(&*file).transpose();
     let way_out = "nothing is restored from it; name another backup";
-    snapshot::load(&*file, None).map_err(|unusable| unusable.refusal(path, way_out))
+    old.unwrap_or_else(|| snapshot::load(&*file, None)).map_err(|bad| bad.refusal(path, way_out))
 }
 
 /// Returns the entry that stands for the restoration, and the vote of the term that it begins.
@@ -113,17 +109,6 @@ fn founding(entry: LogId, node: InstanceId, member: Member) -> SnapshotMeta {
     let members = members.expect("its one voter is a node");
     let last_membership = Membership::new(entry, members);
     SnapshotMeta { last_log_id: entry, last_membership }
-}
-
-/// Begins a new life of every instance, so that no session of an old one is waited for.
-fn end_sessions(registry: &mut Registry) {
-    let known = registry.image().meta.instances.iter();
-    let commands = known.map(|(instance, known)| Command::Start {
-        instance: *instance,
-        incarnation: known.incarnation.next(),
-    });
-    let commands = commands.collect();
-    registry.apply(&Proposal { at: registry.now(), batch: None, commands });
 }
 
 /// Makes a data directory whose raft log begins behind an entry after `last`, which makes this

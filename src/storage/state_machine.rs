@@ -96,7 +96,7 @@ impl StateMachine {
     ///
     /// # Errors
     /// If nothing in the directory connects with the log, or the disk fails.
-    pub(super) fn open(
+    pub(super) fn open_with(
         dir: &mut DataDir,
         log: LogEnds,
         snapshots: SnapshotSurvey,

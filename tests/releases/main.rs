@@ -8,6 +8,7 @@ mod support;
 
 mod chat;
 mod fixtures;
+mod legacy;
 mod rolling;
 
 use std::{

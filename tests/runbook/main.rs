@@ -39,6 +39,7 @@ scenarios! {
     remove = "Remove an instance";
     restart = "Restart one after the other";
     upgrade = "Upgrade";
+    migrate = "Migrate from 0.2.0";
     certificates = "Certificates";
     majority_lost = "When a majority is lost";
     replicas_differ = "When replicas differ";

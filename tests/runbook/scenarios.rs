@@ -6,7 +6,7 @@ use super::{
     page::{Section, Words},
     replicas::{Cluster, chain_through, tls_flags},
     support::{
-        Client, Member, Service, chain, eventually, free_address,
+        Client, Member, Service, chain, eventually, free_address, legacy,
         operator::{operate, read_status},
         reconnect, told,
     },
@@ -245,6 +245,42 @@ pub(crate) fn upgrade(section: &Section) {
     let said = section.run("EMNetChain cluster upgrade", &words);
     assert!(said.contains("rules version"), "{said}");
     assert_eq!(read_status(&service, "/status")["rules"], newest);
+}
+
+pub(crate) fn migrate(section: &Section) {
+    // The members are recorded in the fixture, so their addresses are not free to choose.
+    let raft = |id: usize| format!("127.2.0.{id}:7205");
+    let list = [1, 2, 3].map(|id| format!("{id}={}", raft(id))).join(",");
+    let dir = |id: usize| section.path(&format!("data-{id}"));
+    let words = |id| Words::default().at("DIR", &dir(id));
+    for id in 1..=3 {
+        legacy::copy(&format!("cluster/{id}"), &dir(id));
+        legacy::copy(&format!("cluster/{id}"), &section.path(&format!("copy-{id}")));
+        let checked = section.run("EMNetChain check --data-dir DIR", &words(id));
+        assert!(
+            checked.contains("version:  0.2.0") && checked.contains("migrate --help"),
+            "{checked}"
+        );
+    }
+    let export = "EMNetChain migrate export cluster.export copy-1 copy-2 copy-3";
+    let said = section.run(export, &Words::default());
+    assert!(said.starts_with("cluster.export: from copy-") && !said.contains("copy-1"), "{said}");
+    let mut services = [1, 2, 3].map(|id| {
+        section.run("EMNetChain migrate import cluster.export --data-dir DIR", &words(id));
+        let own =
+            ["--node-id", &id.to_string(), "--raft-addr", &raft(id), "--initial-cluster", &list];
+        let config = [flags(own), flags(legacy::FLAGS), data_dir(&dir(id))].concat();
+        section.start(START, &words(id), &config)
+    });
+    services.iter().for_each(wait_ready);
+    legacy::assert_answers("cluster", &services.each_ref());
+    // All three vote: any two go on.
+    let leader = read_status(&services[0], "/status")["leader"].as_u64().unwrap();
+    services.rotate_left(usize::try_from(leader).unwrap() - 1);
+    services[0].kill();
+    let mut first = Client::say(services[1].repair(), reconnect("new", &Member(1).head()));
+    let _second = Client::say(services[2].repair(), reconnect("new", &Member(2).tail()));
+    assert!(first.object().contains(&Member(2).tail()));
 }
 
 pub(crate) fn certificates(section: &Section) {

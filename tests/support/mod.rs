@@ -14,6 +14,7 @@ pub mod cluster;
 pub mod crowd;
 mod finish;
 pub mod history;
+pub mod legacy;
 pub mod links;
 pub mod load;
 pub mod mount;

@@ -17,7 +17,7 @@ const TWICE: &[(&str, usize, &str)] = &[
 
 /// Modules whose types are another module's, as others see them: as version 0.2.0 wrote them, and
 /// as operators read them.
-const VIEWS: [&str; 2] = ["storage::snapshot::v2", "ops::api"];
+const VIEWS: [&str; 2] = ["storage::legacy", "ops::api"];
 
 /// Returns the name of the type that a line declares for its whole module.
 fn declared(line: &str) -> Option<&str> {

@@ -11,15 +11,15 @@ use crate::{
 };
 
 /// The layout of the data directory that this version reads and writes.
-const FORMAT: u32 = 2;
+pub(super) const FORMAT: u32 = 2;
 
-/// The layout of version 0.2.0, which no later version reads.
+/// The layout of version 0.2.0, which is migrated.
 const FORMAT_OF_0_2: u32 = 1;
 
 /// The operator's way out with a directory of version 0.2.0.
-const CARRY_OVER: &str = "its clients are carried over by a backup: run `EMNetChain backup \
-                          --data-dir DIR FILE` of version 0.2.0, then `EMNetChain restore FILE \
-                          --data-dir NEW` of this version";
+pub(in crate::storage) const MIGRATE: &str = "a single instance migrates it when it starts; for a \
+    cluster, stop all instances, then run `EMNetChain migrate export FILE DIR...` on copies of \
+    their directories and `EMNetChain migrate import FILE --data-dir DIR` on each";
 
 /// The operator's way out with a directory of a later version.
 const NEWER: &str = "install a newer EMNetChain";
@@ -86,15 +86,27 @@ pub(in crate::storage) fn read_identity(
 ) -> Result<Option<Identity>, StorageError> {
     let path = directory.join(IDENTITY_FILE);
     let Some(bytes) = files::read(disk, &path)? else { return Ok(None) };
-    parse_identity(&bytes).map(Some).map_err(|(what, way_out)| StorageError::Damaged {
+    parse_identity(&bytes, FORMAT).map(Some).map_err(|(what, way_out)| StorageError::Damaged {
         path,
         what,
         way_out,
     })
 }
 
+/// Reads the identity of a directory of version 0.2.0; `None` for anything else, which
+/// [`read_identity`] then reads or reports.
+pub(in crate::storage) fn read_legacy_identity(
+    disk: &dyn Disk,
+    directory: &Path,
+) -> Option<Identity> {
+    parse_identity(&files::read(disk, &directory.join(IDENTITY_FILE)).ok()??, FORMAT_OF_0_2).ok()
+}
+
 /// Reads the identity, or says what is wrong with it and what can be done.
-pub(super) fn parse_identity(bytes: &[u8]) -> Result<Identity, (String, &'static str)> {
+pub(super) fn parse_identity(
+    bytes: &[u8],
+    expected: u32,
+) -> Result<Identity, (String, &'static str)> {
     let damaged = |what: String| (what, WAY_OUT);
     let file: IdentityFile =
         serde_json::from_slice(bytes).map_err(|error| damaged(format!("not readable: {error}")))?;
@@ -102,11 +114,10 @@ pub(super) fn parse_identity(bytes: &[u8]) -> Result<Identity, (String, &'static
         return Err(damaged("its checksum does not match".into()));
     }
     let format = file.format;
-    if format == FORMAT_OF_0_2 {
-        let what = "a data directory of version 0.2.0, which this version does not read";
-        return Err((what.into(), CARRY_OVER));
-    }
-    if format != FORMAT {
+    if format != expected {
+        if format == FORMAT_OF_0_2 {
+            return Err(("a data directory of version 0.2.0".into(), MIGRATE));
+        }
         let what = format!("format {format}, where this version knows format {FORMAT}");
         return Err((what, NEWER));
     }

@@ -27,7 +27,7 @@ use std::{
 };
 
 pub use identity::Identity;
-pub(super) use identity::{read_identity, write_identity};
+pub(super) use identity::{MIGRATE, read_identity, read_legacy_identity, write_identity};
 pub use refusal::refuse;
 pub(super) use refusal::{accept, check_refusal, refuse_on};
 
@@ -332,7 +332,10 @@ fn is_blank(disk: &dyn Disk, path: &Path, identity: Identity) -> Result<bool, St
 mod tests {
     use std::fs;
 
-    use super::{identity::parse_identity, *};
+    use super::{
+        identity::{FORMAT, parse_identity},
+        *,
+    };
     use crate::platform::files::mode;
 
     const NODE: InstanceId = InstanceId(3);
@@ -403,16 +406,16 @@ mod tests {
         drop(DataDir::open(temp.path(), NODE, None).unwrap());
         let path = temp.path().join(IDENTITY_FILE);
         let good = fs::read(&path).unwrap();
-        let identity = parse_identity(&good).unwrap();
+        let identity = parse_identity(&good, FORMAT).unwrap();
         for bit in 0..good.len() * 8 {
             let mut bytes = good.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            if let Ok(read) = parse_identity(&bytes) {
+            if let Ok(read) = parse_identity(&bytes, FORMAT) {
                 assert_eq!(read, identity, "bit {bit} changed the identity unseen");
             }
         }
         for length in 0..good.len() - 2 {
-            assert!(parse_identity(&good[..length]).is_err(), "cut to {length} bytes");
+            assert!(parse_identity(&good[..length], FORMAT).is_err(), "cut to {length} bytes");
         }
     }
 }

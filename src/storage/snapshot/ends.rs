@@ -17,9 +17,9 @@ pub(in crate::storage) struct Header {
 
 /// The end of a snapshot, which a file that was cut lacks.
 #[derive(Serialize, Deserialize)]
-pub(super) struct End {
+pub(in crate::storage) struct End {
     /// The number of records.
-    pub(super) records: u64,
+    pub(in crate::storage) records: u64,
     /// The checksum over every byte before this frame.
-    pub(super) check: u32,
+    pub(in crate::storage) check: u32,
 }

@@ -9,19 +9,16 @@
 //! ```
 //!
 //! One `H`, any number of `R`, one `E`, and nothing after it. *Coded* is the encoding of
-//! [`crate::codec`]. Format 2 is version 0.2.0's, which is read and never written ([`v2`]).
+//! [`crate::codec`]. Format 2, that of version 0.2.0, has the same frames with other bodies.
 
 use std::io::{self, Read, Write};
 
-use super::{
-    ends::{End, Header},
-    v2,
-};
+use super::ends::{End, Header};
 use crate::{
-    codec::{self, Newer},
+    codec::{self, Newer, Undecodable},
     ids::ClusterId,
     registry::{Record, Rules, Serial, Table},
-    storage::error::Unusable,
+    storage::{disk::DiskFile, error::Unusable},
 };
 
 const MAGIC: &[u8; 8] = b"EMNETSNP";
@@ -94,98 +91,85 @@ pub(in crate::storage) fn read(
     cluster: Option<ClusterId>,
     mut take: impl FnMut(Vec<(Serial, Record)>),
 ) -> Result<Contents, Unusable> {
-    let mut input = Checked::new(input);
-    let (header, format) = read_header(&mut input)?;
+    let (frames, header) = SnapshotFrames::open(input, FORMAT)?;
+    let header: Header = codec::decode(&header)?;
     if header.meta.rules > Rules::NEWEST {
         return Err(Newer { found: header.meta.rules.0, newest: codec::NEWEST }.into());
     }
     if let Some(expected) = cluster.filter(|cluster| *cluster != header.cluster) {
         return Err(Unusable::Foreign { found: header.cluster, expected });
     }
-    let mut records = 0;
-    loop {
-        let check = input.check();
-        let (kind, body) = read_frame(&mut input)?;
-        match kind {
-            RECORDS => {
-                let some = format.records(&body)?;
-                records += u64::try_from(some.len()).expect("a frame's length fits 32 bits");
-                take(some.into_iter().flatten().collect());
-            }
-            END => {
-                let end = format.end(&body)?;
-                if (end.records, end.check) != (records, check) {
-                    return Err(damaged("frames are missing from it"));
-                }
-                if input.read(&mut [0]).map_err(unreadable)? != 0 {
-                    return Err(damaged("something follows its end"));
-                }
-                return Ok(Contents { header, records, check });
-            }
-            _ => return Err(damaged("it holds a frame of no known kind")),
-        }
-    }
-}
-
-/// The form in which a snapshot was written.
-#[derive(Clone, Copy)]
-enum Format {
-    /// By version 0.2.0.
-    V2,
-    /// By this version.
-    Coded,
-}
-
-impl Format {
-    fn header(self, body: &[u8]) -> Result<Header, Unusable> {
-        match self {
-            Self::V2 => Ok(v2::header(body)?),
-            Self::Coded => Ok(codec::decode(body)?),
-        }
-    }
-
-    /// Returns the records of a frame; `None` stands for one that means nothing any more.
-    fn records(self, mut body: &[u8]) -> Result<Vec<Option<(Serial, Record)>>, Unusable> {
-        if let Self::V2 = self {
-            return Ok(v2::records(body)?);
-        }
+    let End { records, check } = frames.read(codec::decode, |mut body| {
         let mut records = Vec::new();
         while !body.is_empty() {
             let (pair, rest) = codec::take(body)?;
-            records.push(Some(pair));
+            records.push(pair);
             body = rest;
         }
-        Ok(records)
-    }
-
-    fn end(self, body: &[u8]) -> Result<End, Unusable> {
-        match self {
-            Self::V2 => Ok(v2::end(body)?),
-            Self::Coded => Ok(codec::decode(body)?),
-        }
-    }
+        let count = records.len();
+        take(records);
+        Ok(count)
+    })?;
+    Ok(Contents { header, records, check })
 }
 
-fn read_header(input: &mut impl Read) -> Result<(Header, Format), Unusable> {
+/// Returns whether a file begins like a snapshot of this format.
+pub(in crate::storage) fn has_format(file: &dyn DiskFile, format: u32) -> bool {
     let mut prologue = [0; 12];
-    input.read_exact(&mut prologue).map_err(unreadable)?;
-    let [magic @ .., a, b, c, d] = prologue;
-    if magic != *MAGIC {
-        return Err(damaged("it does not begin like a snapshot"));
-    }
-    let format = match u32::from_le_bytes([a, b, c, d]) {
-        v2::FORMAT => Format::V2,
-        FORMAT => Format::Coded,
+    file.read_at(&mut prologue, 0).is_ok()
+        && prologue == *[&MAGIC[..], &format.to_le_bytes()].concat()
+}
+
+/// The frames of a snapshot after its header, whatever the encoding of their bodies.
+pub(in crate::storage) struct SnapshotFrames<R>(Checked<R>);
+
+impl<R: Read> SnapshotFrames<R> {
+    /// Begins to read a snapshot of this format; also returns the body of its header.
+    pub(in crate::storage) fn open(input: R, format: u32) -> Result<(Self, Vec<u8>), Unusable> {
+        let mut input = Checked::new(input);
+        let mut prologue = [0; 12];
+        input.read_exact(&mut prologue).map_err(unreadable)?;
+        let [magic @ .., a, b, c, d] = prologue;
+        if magic != *MAGIC {
+            return Err(damaged("it does not begin like a snapshot"));
+        }
         // Like every number before the checksum, it may be damage as well as a later make.
-        _ => {
+        if u32::from_le_bytes([a, b, c, d]) != format {
             return Err(damaged(
                 "its format is not known here: it is damaged, or a newer EMNetChain wrote it",
             ));
         }
-    };
-    match read_frame(input)? {
-        (HEADER, body) => Ok((format.header(&body)?, format)),
-        _ => Err(damaged("it has no header")),
+        match read_frame(&mut input)? {
+            (HEADER, body) => Ok((Self(input), body)),
+            _ => Err(damaged("it has no header")),
+        }
+    }
+
+    /// Reads the rest, and verifies that no frame is missing. `take` decodes a frame of records and
+    /// returns their number.
+    pub(in crate::storage) fn read(
+        mut self,
+        decode_end: fn(&[u8]) -> Result<End, Undecodable>,
+        mut take: impl FnMut(&[u8]) -> Result<usize, Undecodable>,
+    ) -> Result<End, Unusable> {
+        let mut records = 0;
+        loop {
+            let check = self.0.check();
+            match read_frame(&mut self.0)? {
+                (RECORDS, body) => records += take(&body)? as u64,
+                (END, body) => {
+                    let end = decode_end(&body)?;
+                    if (end.records, end.check) != (records, check) {
+                        return Err(damaged("frames are missing from it"));
+                    }
+                    if self.0.read(&mut [0]).map_err(unreadable)? != 0 {
+                        return Err(damaged("something follows its end"));
+                    }
+                    return Ok(end);
+                }
+                _ => return Err(damaged("it holds a frame of no known kind")),
+            }
+        }
     }
 }
 

@@ -78,8 +78,7 @@ fn coded() {
 #[test]
 fn snapshot() {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
-    let names = ["rules-2/chain.backup", "v0.2.0/chain.backup"];
-    let corpus = names.map(|name| fs::read(fixtures.join(name)).expect("a fixture"));
+    let corpus = [fs::read(fixtures.join("rules-2/chain.backup")).expect("a fixture")];
     // A list is made with room for 1 MiB at most before its items are seen (serde).
     Target::new("snapshot", 3 << 20).with(corpus).run(5000, |input, chance| {
         let is_sealed = chance.percent(70);

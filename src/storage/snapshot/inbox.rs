@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// The way out of a damaged snapshot from a sender.
-pub(super) const SENT_AGAIN: &str = "it is of no use; the sender will try again";
+pub(in crate::storage) const SENT_AGAIN: &str = "it is of no use; the sender will try again";
 
 /// The place where snapshots of other instances arrive.
 #[derive(Clone, Debug)]

@@ -10,11 +10,10 @@ mod format;
 #[cfg(test)]
 mod fuzz;
 mod inbox;
-mod v2;
 
 pub(super) use ends::Header;
-pub(super) use format::Contents;
-pub(super) use inbox::wait_for;
+pub(super) use format::{Contents, SnapshotFrames, has_format};
+pub(super) use inbox::{SENT_AGAIN, wait_for};
 pub use inbox::{SnapshotDraft, SnapshotInbox};
 
 use std::{
@@ -23,7 +22,6 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use self::inbox::SENT_AGAIN;
 use super::{
     StorageError,
     data_dir::{self, DataDir},
@@ -56,7 +54,7 @@ pub struct SnapshotFile {
 impl SnapshotFile {
     /// Opens a file that holds a snapshot, be it one of ours or one just received, and checks all
     /// of it.
-    fn open(disk: &dyn Disk, path: &Path, cluster: ClusterId) -> Result<Self, Unusable> {
+    pub(super) fn open(disk: &dyn Disk, path: &Path, cluster: ClusterId) -> Result<Self, Unusable> {
         let file = disk.open(path, Access::Read)?;
         let bytes = file.size()?;
         let found = format::read(&mut in_sequence(&*file)?, Some(cluster), drop)?;
@@ -147,7 +145,8 @@ pub(super) fn verify(
     format::read(&mut in_sequence(file)?, None, take)
 }
 
-fn in_sequence(file: &dyn DiskFile) -> Result<BufReader<Cursor<'_>>, DiskFault> {
+/// Returns a reader of a whole file.
+pub(super) fn in_sequence(file: &dyn DiskFile) -> Result<BufReader<Cursor<'_>>, DiskFault> {
     Ok(BufReader::new(Cursor::new(file)?))
 }
 
@@ -306,6 +305,7 @@ pub(super) fn set_aside(disk: &dyn Disk, path: &Path) -> Result<PathBuf, DiskFau
     Ok(aside)
 }
 
-fn is_snapshot(path: &Path) -> bool {
+/// Returns whether a path has the name of a finished snapshot.
+pub(super) fn is_snapshot(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "snap")
 }

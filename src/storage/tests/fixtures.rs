@@ -72,21 +72,16 @@ async fn a_backup_of_version_0_2_0_is_restored_as_a_new_history() {
 }
 
 #[tokio::test]
-async fn a_directory_of_version_0_2_0_is_refused_with_the_way_out_and_left_alone() {
-    let dir = copy_of(&of_0_2("data"));
+async fn a_directory_of_version_0_2_0_is_checked_and_backed_up_and_left_alone() {
+    let (dir, room) = (copy_of(&of_0_2("data")), tempfile::tempdir().unwrap());
     let before = backup::contents(dir.path());
-    let refusals = [
-        DataDir::open(dir.path(), NODE, None).unwrap_err(),
-        storage::check(dir.path()).unwrap_err(),
-        storage::backup(dir.path(), &dir.path().join("no.backup")).unwrap_err(),
-    ];
-    for error in refusals {
-        assert_eq!(error.exit_code(), 78);
-        let text = error.to_string();
-        assert!(text.contains("a data directory of version 0.2.0"), "{text}");
-        assert!(text.contains("run `EMNetChain backup --data-dir DIR FILE` of version"), "{text}");
-        assert!(text.contains("`EMNetChain restore FILE --data-dir NEW`"), "{text}");
-    }
+    let error = DataDir::open(dir.path(), NODE, None).unwrap_err();
+    assert!(error.exit_code() == 78 && error.to_string().contains("migrate export"), "{error}");
+    let report = storage::check(dir.path()).unwrap();
+    let says = "0.2.0, 5 clients, 4 links; the next start migrates it";
+    assert!(!report.is_damaged() && report.to_string().ends_with(says), "{report}");
+    let backup = storage::backup(dir.path(), &room.path().join("backup")).unwrap();
+    assert_eq!((backup.clients, backup.links), (5, 4));
     assert!(backup::contents(dir.path()) == before);
     // Not even its parts are taken for ours.
     let identity = fs::read_to_string(dir.path().join("identity.json")).unwrap();
@@ -97,6 +92,15 @@ async fn a_directory_of_version_0_2_0_is_refused_with_the_way_out_and_left_alone
     let registry = dir.path().join("registry");
     let found = RealDisk.image_store(&registry, ClusterId(cluster)).open().unwrap();
     assert!(matches!(found, FoundImage::Damaged(_)), "{found:?}");
+}
+
+#[test]
+fn a_backup_that_an_instance_of_version_0_2_0_sends_is_kept() {
+    let room = tempfile::tempdir().unwrap();
+    let mut draft = storage::BackupDraft::create(&room.path().join("backup")).unwrap();
+    draft.write(&fs::read(of_0_2("chain.backup")).unwrap()).unwrap();
+    let says = "entries through 20, 5 clients, 4 links, checksum 56fa2a95";
+    assert_eq!(draft.finish().unwrap().to_string(), says);
 }
 
 /// Returns the entries of the fixture: members, the history, settings, and clients that join.

@@ -22,7 +22,7 @@ fn open(dir: &mut DataDir, log: LogEnds) -> (Opened, mpsc::Receiver<Applied>) {
     let (reporter, _) = fault::channel();
     let options = StateMachineOptions::new(effects, Metrics::new(), reporter);
     let snapshots = survey(dir).unwrap();
-    (StateMachine::open(dir, log, snapshots, options).unwrap(), receiver)
+    (StateMachine::open_with(dir, log, snapshots, options).unwrap(), receiver)
 }
 
 fn entry(index: u64, payload: EntryPayload<Proposal, u64, Member>) -> Entry {
@@ -232,7 +232,7 @@ async fn nothing_is_applied_from_a_raise_on_that_this_program_cannot_follow() {
     let (reporter, faults) = fault::channel();
     let options = StateMachineOptions::new(effects, Metrics::new(), reporter);
     let snapshots = survey(&dir).unwrap();
-    let opened = StateMachine::open(&mut dir, LogEnds::default(), snapshots, options);
+    let opened = StateMachine::open_with(&mut dir, LogEnds::default(), snapshots, options);
     let (mut machine, view, _) = opened.unwrap();
     let raise = |rules| {
         let commands = vec![Command::Tick, Command::Raise { rules }];

@@ -22,8 +22,8 @@
 
 use std::sync::Arc;
 
-/// The version that this code writes and reads.
-const FORMAT_VERSION: u32 = 2;
+use super::format::WalFormat;
+
 const SEGMENT_MAGIC: &[u8; 8] = b"EMNETWAL";
 const FRAME_MAGIC: &[u8; 4] = b"EMFR";
 
@@ -73,7 +73,7 @@ impl SegmentHeader {
     pub(super) fn encode(&self) -> ([u8; SEGMENT_HEADER_BYTES], u32) {
         let mut bytes = [0; SEGMENT_HEADER_BYTES];
         bytes[0..8].copy_from_slice(SEGMENT_MAGIC);
-        bytes[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        bytes[8..12].copy_from_slice(&WalFormat::Current.version().to_le_bytes());
         bytes[12..28].copy_from_slice(&self.cluster);
         bytes[28..44].copy_from_slice(&self.store);
         bytes[44..52].copy_from_slice(&self.first.to_le_bytes());
@@ -84,7 +84,10 @@ impl SegmentHeader {
     }
 
     /// Returns the header and its CRC, or what is wrong with it.
-    pub(super) fn decode(bytes: &[u8; SEGMENT_HEADER_BYTES]) -> Result<(Self, u32), &'static str> {
+    pub(super) fn decode(
+        bytes: &[u8; SEGMENT_HEADER_BYTES],
+        format: WalFormat,
+    ) -> Result<(Self, u32), &'static str> {
         if &bytes[0..8] != SEGMENT_MAGIC {
             return Err("this is not a segment of a raft log");
         }
@@ -100,7 +103,7 @@ impl SegmentHeader {
         if Seal::new(&header.cluster, &header.store).sum(&bytes[..60]) != sum {
             return Err("the segment's header is damaged");
         }
-        if u32_at(bytes, 8) != FORMAT_VERSION {
+        if u32_at(bytes, 8) != format.version() {
             return Err("the segment has a format that this version does not know");
         }
         Ok((header, sum))
@@ -258,11 +261,11 @@ mod tests {
     fn a_segment_header_is_read_back_and_every_flipped_bit_is_seen() {
         let header = SegmentHeader { cluster: CLUSTER, store: STORE, first: 77, chain: 5 };
         let (bytes, sum) = header.encode();
-        assert_eq!(SegmentHeader::decode(&bytes), Ok((header, sum)));
+        assert_eq!(SegmentHeader::decode(&bytes, WalFormat::Current), Ok((header, sum)));
         for bit in 0..bytes.len() * 8 {
             let mut damaged = bytes;
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(SegmentHeader::decode(&damaged).is_err(), "bit {bit}");
+            assert!(SegmentHeader::decode(&damaged, WalFormat::Current).is_err(), "bit {bit}");
         }
     }
 

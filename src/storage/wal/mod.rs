@@ -22,6 +22,7 @@
 //! module deliberately lacks: repair in place (a raft log has no spare copy; the other instances
 //! have), compression, and a record of what is committed (after a start raft finds out again).
 
+mod format;
 mod frame;
 mod ids;
 mod job;
@@ -42,6 +43,7 @@ use std::{
     sync::Arc,
 };
 
+pub(super) use format::WalFormat;
 pub(super) use frame::Encoded;
 pub(super) use ids::LogIds;
 pub(super) use job::{Append, Done, Flushed, LogJob, SharedLog, thread_ended};
@@ -199,7 +201,8 @@ impl Wal {
             }
             create(&*disk, &dir, cluster_id, Beginning::default())?;
         }
-        let recovered = recover(&*disk, &dir, &cluster_id, Access::Write, sizes)?;
+        let recovered =
+            recover(&*disk, &dir, &cluster_id, Access::Write, sizes, WalFormat::Current)?;
         let Recovered { state, state_file, seal, log, repairs } = recovered;
         // A killed process may have left in the kernel's cache what we have just read; from now
         // on it counts as durable.
@@ -267,25 +270,44 @@ pub(super) struct Beginning {
     pub(super) vote: Option<Vote>,
     /// The entry that counts as the last one purged.
     pub(super) purged: Option<LogId>,
+    /// The store that a membership names already; without one, a new one is drawn.
+    pub(super) store: Option<StoreId>,
 }
 
-/// Makes an empty log and returns the store that was drawn for it. The state gets its final name
-/// last: until then it is an interrupted creation, which the next start repeats.
+/// Makes an empty log in the place of one of the unversioned format. A call that was interrupted
+/// can be repeated, and a log of the current format is never touched.
+pub(super) fn replace_unversioned(
+    disk: &dyn Disk,
+    dir: &Path,
+    cluster: Id,
+    beginning: Beginning,
+) -> Result<(), LogError> {
+    if StateFile::open(disk, dir, Access::Read, WalFormat::Unversioned).is_ok() {
+        disk.remove(&dir.join(STATE_NAME))?;
+    }
+    if !disk.names(dir)?.iter().any(|name| name == STATE_NAME) {
+        create(disk, dir, cluster, beginning)?;
+    }
+    Ok(disk.sync_dir(dir)?)
+}
+
+/// Makes an empty log and returns its store. The state gets its final name last: until then it is
+/// an interrupted creation, which the next start repeats.
 pub(super) fn create(
     disk: &dyn Disk,
     dir: &Path,
     cluster: Id,
     beginning: Beginning,
 ) -> Result<StoreId, LogError> {
-    let Beginning { vote, purged } = beginning;
+    let Beginning { vote, purged, store } = beginning;
     let first = purged.map_or(0, |purged| purged.index + 1);
     disk.create_dir(dir)?;
     for name in disk.names(dir)?.iter().filter(|name| parse_segment_name(name).is_some()) {
         disk.remove(&dir.join(name))?;
     }
     disk.sync_dir(dir)?;
-    let store = runtime::random().map_err(files::failed("draw a random id for", dir))?;
-    let store = store.to_be_bytes();
+    let store = store.map_or_else(runtime::random, |store| Ok(store.0));
+    let store = store.map_err(files::failed("draw a random id for", dir))?.to_be_bytes();
     let state = SavedState {
         generation: 1,
         cluster,

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::{
     LogSummary, Sizes,
+    format::WalFormat,
     frame::Id,
     recover::{Recovered, log_exists, recover},
 };
@@ -34,11 +35,21 @@ impl OfflineLog {
         dir: &Path,
         cluster_id: Id,
     ) -> Result<Self, LogError> {
+        Self::open_as(disk, dir, cluster_id, WalFormat::Current)
+    }
+
+    /// Reads a log of the given format. Only [`Self::read_with`] reads the entries of an old one.
+    pub(in crate::storage) fn open_as(
+        disk: &dyn Disk,
+        dir: &Path,
+        cluster_id: Id,
+        format: WalFormat,
+    ) -> Result<Self, LogError> {
         if !log_exists(disk, dir)? {
             return Err(LogError::damaged(dir, 0, "there is no raft log"));
         }
         let sizes = Sizes::default();
-        Ok(Self { recovered: recover(disk, dir, &cluster_id, Access::Read, sizes)?, sizes })
+        Ok(Self { recovered: recover(disk, dir, &cluster_id, Access::Read, sizes, format)?, sizes })
     }
 
     /// Returns the store that it makes of its directory.
@@ -64,6 +75,16 @@ impl OfflineLog {
     /// Returns the id of the entry at an index, if the log holds it or purged it last.
     pub(in crate::storage) fn id_at(&self, index: u64) -> Option<LogId> {
         self.recovered.log.id_at(index)
+    }
+
+    /// Returns the next few entries from an index on, as `decode` reads them; none at the end.
+    pub(in crate::storage) fn read_with<T>(
+        &self,
+        from: u64,
+        decode: fn(&[u8]) -> T,
+    ) -> Result<Vec<T>, DiskFault> {
+        let Recovered { log, seal, .. } = &self.recovered;
+        log.plan(from, u64::MAX).read_with(seal, self.sizes.read_bytes, decode)
     }
 
     /// Hands over the entries from an index on, the oldest first.

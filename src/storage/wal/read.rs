@@ -42,7 +42,18 @@ impl Plan {
         seal: &Seal,
         bytes_max: usize,
     ) -> Result<Vec<Entry>, DiskFault> {
-        let mut reader = EntryReader { entries: Vec::new(), bytes_left: bytes_max };
+        let decode = |bytes: &[u8]| codec::decode(bytes).expect("this log encoded its entries");
+        self.read_with(seal, bytes_max, decode)
+    }
+
+    /// Does the same with another decoder.
+    pub(super) fn read_with<T>(
+        &self,
+        seal: &Seal,
+        bytes_max: usize,
+        decode: fn(&[u8]) -> T,
+    ) -> Result<Vec<T>, DiskFault> {
+        let mut reader = EntryReader { entries: Vec::new(), bytes_left: bytes_max, decode };
         for extent in &self.extents {
             extent.read(seal, &mut reader)?;
         }
@@ -56,7 +67,7 @@ impl Plan {
 }
 
 impl Extent {
-    fn read(&self, seal: &Seal, reader: &mut EntryReader) -> Result<(), DiskFault> {
+    fn read<T>(&self, seal: &Seal, reader: &mut EntryReader<T>) -> Result<(), DiskFault> {
         let mut index = self.mark.first;
         let file = &*self.file;
         let mut frames = LogFrameReader { file, seal, offset: self.mark.offset, end: self.end };
@@ -86,20 +97,20 @@ impl Extent {
 }
 
 /// Gathers entries up to a number of bytes.
-struct EntryReader {
-    entries: Vec<Entry>,
+struct EntryReader<T> {
+    entries: Vec<T>,
+    decode: fn(&[u8]) -> T,
     bytes_left: usize,
 }
 
-impl EntryReader {
+impl<T> EntryReader<T> {
     /// Returns whether there was room for the entry.
     fn take(&mut self, encoded: &[u8]) -> bool {
         if self.bytes_left == 0 {
             return false;
         }
         self.bytes_left = self.bytes_left.saturating_sub(encoded.len());
-        let entry = codec::decode(encoded);
-        self.entries.push(entry.expect("intact entries were encoded by this log"));
+        self.entries.push((self.decode)(encoded));
         true
     }
 }

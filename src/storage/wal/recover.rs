@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::{
     LogIds, Sizes,
+    format::WalFormat,
     frame::{Encoded, Id, SEGMENT_HEADER_BYTES, Seal, SegmentHeader, entries_of, vouched_for},
     log::{Log, WrittenFrames},
     segment::{
@@ -14,8 +15,7 @@ use super::{
     state::{NEW_STATE_NAME, OpenedState, STATE_NAME, SavedState, StateFile},
 };
 use crate::{
-    codec,
-    raft::{Entry, LogId},
+    raft::LogId,
     storage::{
         ErrorSource, LogError,
         disk::{Access, Disk},
@@ -72,8 +72,9 @@ pub(super) fn recover(
     cluster: &Id,
     access: Access,
     sizes: Sizes,
+    format: WalFormat,
 ) -> Result<Recovered, LogError> {
-    let opened = StateFile::open(disk, dir, access)?;
+    let opened = StateFile::open(disk, dir, access, format)?;
     let OpenedState { file: state_file, mut state, one_slot_stale, durable } = opened;
     if state.cluster != *cluster {
         let what = "the log belongs to another cluster";
@@ -81,7 +82,8 @@ pub(super) fn recover(
     }
     state.dropped.extend(find_leftovers(disk, dir, &state)?);
     let seal = Seal::new(&state.cluster, &state.store);
-    let mut replay = Replay { disk, dir, access, seal: &seal, state: &state, durable, sizes };
+    let mut replay =
+        Replay { disk, dir, access, seal: &seal, state: &state, durable, sizes, format };
     let (log, torn_bytes) = replay.run()?;
     let repairs = Repairs { torn_bytes, one_slot_stale };
     Ok(Recovered { state, state_file, seal, log, repairs })
@@ -93,7 +95,7 @@ pub(super) fn recover(
 /// # Errors
 /// If there is no intact state, or the disk does not answer.
 pub(in crate::storage) fn has_begun(disk: &dyn Disk, dir: &Path) -> Result<bool, LogError> {
-    let state = StateFile::open(disk, dir, Access::Read)?.state;
+    let state = StateFile::open(disk, dir, Access::Read, WalFormat::Current)?.state;
     Ok(state.vote.is_some() || state.purged.is_some())
 }
 
@@ -133,6 +135,7 @@ struct Replay<'a> {
     /// The least length of the last segment.
     durable: u64,
     sizes: Sizes,
+    format: WalFormat,
 }
 
 impl Replay<'_> {
@@ -174,7 +177,7 @@ impl Replay<'_> {
         }
         // The header names the last frame of the segment before: a segment that lost its end, or
         // another one in its place, breaks the chain.
-        let segment = Segment::open(self.disk, &path, self.access, &expected, chain)?;
+        let segment = Segment::open(self.disk, &path, self.access, &expected, chain, self.format)?;
         if log.end() != first {
             let what = format!("the segment starts at {first}, but the log is at {}", log.end());
             return Err(LogError::damaged(&path, 0, what));
@@ -187,7 +190,7 @@ impl Replay<'_> {
         loop {
             let offset = frames.offset;
             match frames.next() {
-                Ok(Some(frame)) => replay_frame(log, offset, &frame)
+                Ok(Some(frame)) => replay_frame(log, offset, &frame, self.format)
                     .map_err(|what| LogError::damaged(&path, offset, what))?,
                 Ok(None) if is_last && size < self.durable => {
                     let what = format!("the end is missing: {} bytes were durable", self.durable);
@@ -218,7 +221,12 @@ impl Replay<'_> {
 }
 
 /// Adds an intact frame to the log, or says why it does not belong there.
-fn replay_frame(log: &mut Log, offset: u64, frame: &LogFrame) -> Result<(), ErrorSource> {
+fn replay_frame(
+    log: &mut Log,
+    offset: u64,
+    frame: &LogFrame,
+    format: WalFormat,
+) -> Result<(), ErrorSource> {
     let header = &frame.header;
     if header.chain != log.current().chain {
         return Err("the frame does not follow the one before it".into());
@@ -230,7 +238,7 @@ fn replay_frame(log: &mut Log, offset: u64, frame: &LogFrame) -> Result<(), Erro
         if first > log.end() && !log.may_begin_anywhere() {
             return Err(format!("the log restarts at {first} and ends at {}", log.end()).into());
         }
-        let last = codec::decode(&frame.body)?;
+        let last = format.decode(&frame.body)?;
         log.wrote_restart(first, last, header.frame_bytes(), frame.sum);
         return Ok(());
     }
@@ -243,7 +251,7 @@ fn replay_frame(log: &mut Log, offset: u64, frame: &LogFrame) -> Result<(), Erro
     // newer version may have written them, and then nothing may be cut.
     let (mut last, mut ids) = (None, LogIds::default());
     for (index, entry) in (header.first..).zip(&entries) {
-        let id = log_id_of(entry, index)?;
+        let id = log_id_of(entry, index, format)?;
         ids.push(id);
         last = Some(id);
     }
@@ -259,12 +267,12 @@ fn replay_frame(log: &mut Log, offset: u64, frame: &LogFrame) -> Result<(), Erro
     Ok(())
 }
 
-fn log_id_of(encoded: &[u8], index: u64) -> Result<LogId, ErrorSource> {
-    let entry: Entry = codec::decode(encoded).map_err(|error| format!("entry {index}: {error}"))?;
-    if entry.log_id.index != index {
-        return Err(format!("entry {} stands where {index} belongs", entry.log_id.index).into());
+fn log_id_of(encoded: &[u8], index: u64, format: WalFormat) -> Result<LogId, ErrorSource> {
+    let id = format.log_id(encoded).map_err(|error| format!("entry {index}: {error}"))?;
+    if id.index != index {
+        return Err(format!("entry {} stands where {index} belongs", id.index).into());
     }
-    Ok(entry.log_id)
+    Ok(id)
 }
 
 /// Returns the path of a segment.

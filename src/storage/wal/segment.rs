@@ -2,7 +2,10 @@
 
 use std::{path::Path, sync::Arc};
 
-use super::frame::{FRAME_HEADER_BYTES, FrameHeader, SEGMENT_HEADER_BYTES, Seal, SegmentHeader};
+use super::{
+    format::WalFormat,
+    frame::{FRAME_HEADER_BYTES, FrameHeader, SEGMENT_HEADER_BYTES, Seal, SegmentHeader},
+};
 use crate::storage::{
     LogError,
     disk::{Access, Disk, DiskFile},
@@ -68,6 +71,7 @@ impl Segment {
         access: Access,
         expected: &SegmentHeader,
         chain: Option<u32>,
+        format: WalFormat,
     ) -> Result<Self, LogError> {
         let file = disk.open(path, access)?;
         if file.size()? < SEGMENT_HEADER_BYTES as u64 {
@@ -75,8 +79,8 @@ impl Segment {
         }
         let mut bytes = [0; SEGMENT_HEADER_BYTES];
         file.read_at(&mut bytes, 0)?;
-        let (header, sum) =
-            SegmentHeader::decode(&bytes).map_err(|what| LogError::damaged(path, 0, what))?;
+        let (header, sum) = SegmentHeader::decode(&bytes, format)
+            .map_err(|what| LogError::damaged(path, 0, what))?;
         let fault = if header.cluster != expected.cluster {
             "the segment belongs to another cluster"
         } else if header.store != expected.store {

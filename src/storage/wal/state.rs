@@ -28,7 +28,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::frame::{Id, Seal};
+use super::{
+    format::WalFormat,
+    frame::{Id, Seal},
+};
 use crate::{
     clock,
     codec::{self, Undecodable},
@@ -45,7 +48,6 @@ pub(super) const STATE_NAME: &str = "state";
 /// Its name until the directory is complete.
 pub(super) const NEW_STATE_NAME: &str = "state.new";
 
-const MAGIC: &[u8; 8] = b"EMSTATE2";
 const SLOT_BYTES: usize = 4096;
 const SLOT_HEADER_BYTES: usize = 16;
 const WATERMARK_AT: u64 = 2 * SLOT_BYTES as u64;
@@ -128,9 +130,10 @@ impl StateFile {
         disk: &dyn Disk,
         dir: &Path,
         access: Access,
+        format: WalFormat,
     ) -> Result<OpenedState, LogError> {
         let file = disk.open(&dir.join(STATE_NAME), access)?;
-        let slots = [read_slot(&*file, 0)?, read_slot(&*file, 1)?];
+        let slots = [read_slot(&*file, 0, format)?, read_slot(&*file, 1, format)?];
         let (state, next_slot, one_slot_stale) = match slots {
             [None, None] => {
                 let what = "both copies of the vote and the segment list are damaged";
@@ -211,7 +214,7 @@ impl StateFile {
 
 pub(super) fn encode_slot(state: &SavedState) -> Vec<u8> {
     let body = codec::encode(state);
-    let mut bytes = MAGIC.to_vec();
+    let mut bytes = WalFormat::Current.state_magic().to_vec();
     bytes.extend_from_slice(&u32::try_from(body.len()).unwrap_or(u32::MAX).to_le_bytes());
     bytes.extend_from_slice(&crc32fast::hash(&body).to_le_bytes());
     bytes.extend_from_slice(&body);
@@ -220,15 +223,20 @@ pub(super) fn encode_slot(state: &SavedState) -> Vec<u8> {
 }
 
 /// Returns the state in a slot; `None` if it is not intact.
-fn read_slot(file: &dyn DiskFile, slot: usize) -> Result<Option<SavedState>, LogError> {
+fn read_slot(
+    file: &dyn DiskFile,
+    slot: usize,
+    format: WalFormat,
+) -> Result<Option<SavedState>, LogError> {
     let bytes = read_page(file, (slot * SLOT_BYTES) as u64)?;
     let Some((header, rest)) = bytes.split_first_chunk::<SLOT_HEADER_BYTES>() else {
         return Ok(None);
     };
     let number = |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("4 bytes"));
     let body = usize::try_from(number(8)).ok().and_then(|length| rest.get(..length));
-    let intact = |body: &&[u8]| &header[..8] == MAGIC && crc32fast::hash(body) == number(12);
-    match body.filter(intact).map(codec::decode) {
+    let intact =
+        |body: &&[u8]| &header[..8] == format.state_magic() && crc32fast::hash(body) == number(12);
+    match body.filter(intact).map(|body| format.decode(body)) {
         Some(Err(Undecodable::Newer(newer))) => {
             Err(LogError::damaged(file.path(), (slot * SLOT_BYTES) as u64, newer.to_string()))
         }

@@ -127,7 +127,14 @@ fn canary_one_sync_for_both_copies_of_the_state_is_seen() {
         let names = [NEW_STATE_NAME, STATE_NAME].map(|name| sim_dir().join(name));
         disk.share().rename(&names[0], &names[1]).unwrap();
         disk.share().sync_dir(&sim_dir()).unwrap();
-        let open = |disk: &SimDisk| StateFile::open(&*disk.share(), &sim_dir(), Access::Write);
+        let open = |disk: &SimDisk| {
+            StateFile::open(
+                &*disk.share(),
+                &sim_dir(),
+                Access::Write,
+                crate::storage::wal::WalFormat::Current,
+            )
+        };
         let mut file = open(&disk).unwrap().file;
         if mistake {
             let raw = disk.share().open(&names[1], Access::Write).unwrap();

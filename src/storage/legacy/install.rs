@@ -1,0 +1,99 @@
+//! Replaces the files of version 0.2.0 so that a power cut at any step loses nothing.
+//!
+//! 1. The new snapshot is written beside the old files under a name that 0.2.0 ignores, synced and
+//!    read back. Until the next step the directory is one of 0.2.0 in every respect.
+//! 2. `identity.json` is replaced atomically. This is the commit.
+//! 3. The old files are removed, an empty log is made, and the snapshot gets its name. While it has
+//!    none, every start repeats this step.
+
+use std::path::{Path, PathBuf};
+
+use crate::{
+    ids::{InstanceId, StoreId},
+    raft::Vote,
+    registry::Image,
+    storage::{
+        StorageError,
+        data_dir::{self, Identity},
+        disk::{Access, Disk},
+        files,
+        image::tree,
+        snapshot::{self, Header},
+        wal::{self, Beginning},
+    },
+};
+
+fn staged(dir: &Path) -> PathBuf {
+    data_dir::snapshot_dir(dir).join("migrating")
+}
+
+pub(super) fn is_staged(disk: &dyn Disk, dir: &Path) -> bool {
+    disk.open(&staged(dir), Access::Read).is_ok()
+}
+
+/// Returns the store that the migration gives a member.
+pub(super) fn store_of(header: &Header, node: InstanceId) -> Option<StoreId> {
+    header.at.last_membership.membership().get_node(&node.0)?.store
+}
+
+/// Steps 1 and 2.
+pub(super) fn stage(
+    disk: &dyn Disk,
+    dir: &Path,
+    old: Identity,
+    header: &Header,
+    image: &Image,
+) -> Result<(), StorageError> {
+    let snapshots = data_dir::snapshot_dir(dir);
+    disk.create_dir(&snapshots)?;
+    let file = files::create_draft(disk, &staged(dir))?;
+    snapshot::fill(&*file, header, &image.records, files::WritePace::FULL)?;
+    file.sync()?;
+    disk.sync_dir(&snapshots)?;
+    read_staged(disk, dir, "the old files are intact; check the disk, and try again")?;
+    let store = store_of(header, old.node);
+    data_dir::write_identity(disk, dir, Identity { initialised: true, store, ..old })
+}
+
+/// Step 3, if it is still to be done.
+pub(super) fn finish(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
+    let identity = data_dir::read_identity(disk, dir)?;
+    let Some(identity) = identity.filter(|_| is_staged(disk, dir)) else { return Ok(()) };
+    let at = read_staged(disk, dir, data_dir::WAY_OUT)?.at;
+    // A process that was killed may have left the new identity unsynced.
+    disk.sync_dir(dir)?;
+    let purged = at.last_log_id;
+    let vote = purged.map(|it| Vote::new(it.leader_id.term, it.leader_id.node_id));
+    let beginning = Beginning { vote, purged, store: identity.store };
+    wal::replace_unversioned(disk, &data_dir::raft_dir(dir), identity.log_id(), beginning)?;
+    // sled's directories exist on the machine's own disk only, and no other disk lists them.
+    let image = data_dir::registry_dir(dir);
+    if files::list(disk, dir)?.contains(&image) {
+        tree::remove(&image)?;
+        disk.sync_dir(dir)?;
+    }
+    let snapshots = data_dir::snapshot_dir(dir);
+    for old in files::list(disk, &snapshots)?.iter().filter(|path| snapshot::is_snapshot(path)) {
+        disk.remove(old)?;
+    }
+    disk.sync_dir(&snapshots)?;
+    Ok(files::rename(disk, &staged(dir), &snapshot::path_of(&snapshots, &at))?)
+}
+
+fn read_staged(disk: &dyn Disk, dir: &Path, way_out: &'static str) -> Result<Header, StorageError> {
+    let file = disk.open(&staged(dir), Access::Read)?;
+    Ok(snapshot::verify(&*file, drop).map_err(|bad| bad.refusal(file.path(), way_out))?.header)
+}
+
+/// Keeps commands that only read from taking a directory in step 3 for a damaged one.
+pub(in crate::storage) fn refuse_unfinished(
+    disk: &dyn Disk,
+    dir: &Path,
+) -> Result<(), StorageError> {
+    if !is_staged(disk, dir) {
+        return Ok(());
+    }
+    let what = "the migration from version 0.2.0 was interrupted, and nothing is lost".to_owned();
+    let way_out = "start the instance, which finishes it";
+    Err(StorageError::Damaged { path: dir.to_owned(), what, way_out })
+}

@@ -1,0 +1,23 @@
+//! The data of version 0.2.0: its formats, its rules, and the migration to the current format.
+//!
+//! A directory is read from its newest intact snapshot and every later entry of its raft log
+//! ([`directory`]), replayed by the rules that clients were answered by ([`rules`]). The sled image
+//! is not read: the log was purged only behind a snapshot. The result becomes the first snapshot of
+//! a new history with the same cluster id and members ([`migrate`]), which then replaces the old
+//! files ([`install`]).
+
+mod convert;
+mod directory;
+mod install;
+mod migrate;
+mod rules;
+mod snapshot;
+#[cfg(test)]
+mod tests;
+mod types;
+
+pub(super) use directory::OldDirectory;
+pub(super) use install::refuse_unfinished;
+pub(crate) use migrate::import;
+pub(super) use migrate::{export, migrate_at_start};
+pub(super) use snapshot::load_backup;

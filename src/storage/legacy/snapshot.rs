@@ -1,0 +1,56 @@
+//! Snapshots of version 0.2.0, and so its backups: today's frames, with plain postcard in them.
+
+use std::{collections::BTreeMap, io::Read};
+
+use super::{
+    convert,
+    types::{Image, Position, Record, SnapshotHeader, decode},
+};
+use crate::{
+    ids::ClusterId,
+    raft::SnapshotMeta,
+    registry::Serial,
+    storage::{
+        disk::DiskFile,
+        error::Unusable,
+        snapshot::{self, LoadedSnapshot, SnapshotFrames},
+    },
+};
+
+/// The number in the head of the file.
+const FORMAT: u32 = 2;
+
+/// Reads a snapshot of this cluster, or of any; also returns its checksum.
+pub(super) fn read(
+    input: impl Read,
+    expected: Option<ClusterId>,
+) -> Result<(Image, Position, u32), Unusable> {
+    let (frames, header) = SnapshotFrames::open(input, FORMAT)?;
+    let SnapshotHeader { cluster, at, meta } = decode(&header)?;
+    if let Some(expected) = expected.filter(|expected| *expected != cluster) {
+        return Err(Unusable::Foreign { found: cluster, expected });
+    }
+    let mut records = BTreeMap::new();
+    let end = frames.read(decode, |body| {
+        let some: Vec<(Serial, Record)> = decode(body)?;
+        let count = some.len();
+        records.extend(some);
+        Ok(count)
+    })?;
+    Ok((Image { meta, records }, at, end.check))
+}
+
+/// Reads and converts a backup; `None` if it is not one of version 0.2.0.
+pub(in crate::storage) fn load_backup(
+    file: &dyn DiskFile,
+) -> Result<Option<LoadedSnapshot>, Unusable> {
+    if !snapshot::has_format(file, FORMAT) {
+        return Ok(None);
+    }
+    let (image, at, check) = read(snapshot::in_sequence(file)?, None)?;
+    let registry =
+        convert::registry(image).map_err(|error| Unusable::Damaged(error.to_string()))?;
+    // A restore has members of its own.
+    let at = SnapshotMeta { last_log_id: at.last_log_id, ..SnapshotMeta::default() };
+    Ok(Some(LoadedSnapshot { registry, at, check }))
+}

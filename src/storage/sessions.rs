@@ -1,0 +1,14 @@
+//! The end of all sessions, for a registry that a new history begins with.
+
+use crate::registry::{Command, Proposal, Registry};
+
+/// Begins a new life of every instance, so that no session of an old one is waited for.
+pub(super) fn end_sessions(registry: &mut Registry) {
+    let known = registry.image().meta.instances.iter();
+    let commands = known.map(|(instance, known)| Command::Start {
+        instance: *instance,
+        incarnation: known.incarnation.next(),
+    });
+    let commands = commands.collect();
+    registry.apply(&Proposal { at: registry.now(), batch: None, commands });
+}

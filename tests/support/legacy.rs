@@ -1,0 +1,42 @@
+//! Data directories of version 0.2.0, and the answers that their clients were given.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use super::{Client, Service};
+
+/// The flags with which a service can be asked for all answers, however slowly.
+pub const FLAGS: [&str; 4] = ["--emnet-addr", "127.0.0.1:0", "--resume-grace", "10min"];
+
+/// Returns the path of a fixture, or of a larger one that was made the same way.
+pub fn fixture(name: &str) -> PathBuf {
+    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v0.2.0");
+    std::env::var_os("EMNETCHAIN_LEGACY_FIXTURES").map_or(kept, PathBuf::from).join(name)
+}
+
+/// Copies a fixture to a path that does not exist yet.
+pub fn copy(name: &str, to: &Path) {
+    assert!(Command::new("cp").arg("-r").arg(fixture(name)).arg(to).status().unwrap().success());
+}
+
+/// Asks the services in turn for every link, pending repair and EMNet id of a fixture.
+pub fn assert_answers(name: &str, services: &[&Service]) {
+    let rows = fs::read_to_string(fixture(name).join("answers.txt")).unwrap();
+    assert!(rows.lines().count() > 10);
+    for (row, service) in rows.lines().zip(services.iter().cycle()) {
+        let cells: Vec<&str> = row.split('\t').collect();
+        let (address, key) = match cells[0] {
+            "chain" => (service.chain(), "ip"),
+            "dis" => (service.repair(), "ip"),
+            _ => (service.address("EMNet"), "IP"),
+        };
+        let mut client = Client::say(address, cells[1]);
+        for expected in &cells[2..] {
+            let answer: serde_json::Value = serde_json::from_str(&client.object()).unwrap();
+            assert_eq!(answer[key], *expected, "{row}");
+        }
+    }
+}
