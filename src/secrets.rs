@@ -65,8 +65,12 @@ const ROOT: u32 = 0;
 /// # Errors
 /// If others can read it.
 pub fn expect_private(path: &Path, file: &Metadata) -> Result<(), Exposed> {
-    let mode = mode_and_owner(file).and_then(|(mode, owner)| exposed(mode, owner));
-    mode.map_or(Ok(()), |mode| Err(Exposed { path: path.to_owned(), mode }))
+    exposure(file).map_or(Ok(()), |mode| Err(Exposed { path: path.to_owned(), mode }))
+}
+
+/// Returns the permissions of a file that is not [private](expect_private).
+pub fn exposure(file: &Metadata) -> Option<u32> {
+    mode_and_owner(file).and_then(|(mode, owner)| exposed(mode, owner))
 }
 
 /// Reads the operators' token from its file.

@@ -8,6 +8,7 @@
 mod backup;
 mod call;
 mod cluster;
+mod compat;
 mod failure;
 mod line;
 mod migrate;
@@ -25,10 +26,11 @@ use std::{
 
 use clap::ArgMatches;
 
+pub use self::compat::{Exit, announce, complain};
 use self::failure::Failure;
 use crate::{
     config::{Config, Sources},
-    console::{Exit, say, try_say},
+    console::{say, try_say},
     ids::InstanceId,
 };
 

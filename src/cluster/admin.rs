@@ -7,12 +7,15 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     Cluster,
-    change::{Change, ChangeError, Leading, apply},
+    change::{Leading, apply},
     proposer::EntryWriter as _,
     rpc::CallError,
     writer::Leader,
 };
 use crate::{ids::InstanceId, raft::Member, registry::Command};
+
+// Paths of version 0.2.0.
+pub use super::change::{Change, ChangeError, PROMOTE_LAG_MAX};
 
 /// Longest wait for the answer of a leader elsewhere; it gives up before that.
 const PASSED_ON_MAX: Duration = Duration::from_secs(12);

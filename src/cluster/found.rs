@@ -59,6 +59,9 @@ use crate::{
     storage::StateMachine,
 };
 
+// A path of version 0.2.0.
+pub use super::gate::RaftGate as Gate;
+
 /// Interval between questions to the others.
 const ASK_EVERY: Duration = Duration::from_millis(200);
 

@@ -22,7 +22,7 @@ use super::{
     Cluster, ClusterError,
     accord::UNFIT,
     change::Change,
-    contact::{LOST_AFTER, silence_of},
+    contact::silence_of,
     found::Founding,
     proposer::{EntryWriter, WriteError, WrittenEntry},
     turned::Learnt,
@@ -34,6 +34,9 @@ use crate::{
     registry::{Command, Policy, Registry, Rules},
     runtime::Runtime,
 };
+
+// A path of version 0.2.0.
+pub use super::contact::LOST_AFTER;
 
 /// Why a life is over that the leader has ended.
 pub const GIVEN_UP: &str = "the others had given this instance up";

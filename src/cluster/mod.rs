@@ -46,6 +46,7 @@ pub mod upgrade;
 pub mod watchdog;
 pub mod writer;
 
+mod compat;
 mod heartbeat;
 mod node;
 mod pipeline;

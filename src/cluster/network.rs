@@ -43,6 +43,9 @@ use crate::{
     storage::SnapshotFile,
 };
 
+// Paths of version 0.2.0.
+pub use self::{MemberClient as Peer, MemberNetwork as Network};
+
 /// Longest wait of entries for their answer. openraft's own limit is that of a heartbeat, but the
 /// other end syncs its disk first.
 const APPEND_WAIT_MAX: Duration = Duration::from_secs(3);

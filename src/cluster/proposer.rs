@@ -31,6 +31,9 @@ use crate::{
     storage::{Beat, ErrorSource, Pulse},
 };
 
+// Paths of version 0.2.0.
+pub use self::{EntryWriter as Writer, WrittenEntry as Written};
+
 /// The time between two batches while one is on its way. It is little beside the way to a distant
 /// leader. Where all processors are busy it halves the entries, each of which costs every instance
 /// a sync and several wake-ups.

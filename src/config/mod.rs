@@ -8,6 +8,7 @@
 //! serves them all, and every fault is found before anything starts ([`Faults`]).
 
 mod cluster;
+mod compat;
 mod extra;
 mod fault;
 #[cfg(test)]
@@ -25,6 +26,7 @@ use std::{
 };
 
 pub use cluster::{InitialCluster, parse_member};
+pub use compat::{Fault, Place, Value};
 pub use fault::{ConfigFault, Faults, ValueFault, near};
 pub use origin::Origin;
 pub(crate) use sources::Automatic;

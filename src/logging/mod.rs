@@ -3,6 +3,7 @@
 //! so that neither stream, if none reads it, holds the service up. A build with the feature `otlp`
 //! can also send the spans of requests to a collector.
 
+mod compat;
 #[cfg(feature = "otlp")]
 mod otlp;
 mod queue;

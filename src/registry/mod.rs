@@ -40,6 +40,7 @@ mod ask;
 mod census;
 mod chain;
 mod command;
+mod compat;
 mod counted;
 mod effect;
 mod follow;
@@ -75,6 +76,7 @@ mod window;
 pub use account::{Account, Lack, LastWord, ProbeState, Profile, SecretHash, SignIn};
 pub use census::{Census, ChainOrder, ChainTotals};
 pub use command::{BatchId, Command, LateRequest, Proposal};
+pub use compat::Order;
 pub use effect::{
     Applied, Asked, Cause, Effect, Ended, Forgotten, LinkedBy, Message, News, Note, PartnerNews,
     Refusal, Then, Verdict, What, Why,

@@ -14,6 +14,7 @@
 //! registry's log time decides), and any memory of a client beyond its connection.
 
 mod admission;
+mod compat;
 mod counters;
 mod doors;
 mod emnet;
@@ -42,6 +43,7 @@ use tokio::{
     task::{JoinError, JoinSet},
 };
 
+pub use compat::http;
 pub use doors::Doors;
 pub use options::{Addresses, LiveOptions, ServerOptions};
 pub use outbox::Outbox;

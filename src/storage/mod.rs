@@ -37,6 +37,7 @@ pub mod fault;
 
 mod backup;
 mod check;
+mod compat;
 mod contradictions;
 mod data_dir;
 mod disk;

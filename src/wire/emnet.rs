@@ -10,6 +10,9 @@
 use super::Object;
 use crate::{ids::PeerId, limits::PEER_TEXT_BYTES_MAX};
 
+// A path of version 0.2.0.
+pub use self::PeerRequest as Request;
+
 /// A request of a client of EMNet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerRequest {

@@ -9,6 +9,9 @@ use std::net::IpAddr;
 use super::stun;
 use crate::{ids::Endpoint, limits::SOCKET_TEXT_BYTES_MAX};
 
+// A path of version 0.2.0.
+pub use self::Reflection as Answer;
+
 /// Ports below this one belong to services (echo, chargen, DNS, NTP and so on), not to clients.
 const CLIENT_PORT_MIN: u16 = 1024;
 

@@ -9,6 +9,7 @@ mod support;
 mod chat;
 mod fixtures;
 mod legacy;
+mod paths;
 mod rolling;
 
 use std::{

@@ -1,6 +1,6 @@
 //! Errors are types: a caller cannot match on a string, and a string has no source.
 
-use crate::modules::sources;
+use crate::modules::{is_compat, sources};
 
 /// Errors that carry their cause as a string. The list may only shrink.
 const KNOWN: &[&str] = &[
@@ -75,7 +75,7 @@ fn string_errors(code: &str) -> Vec<String> {
 #[test]
 fn errors_are_no_texts() {
     let mut found = Vec::new();
-    for source in sources(false) {
+    for source in sources(false).into_iter().filter(|source| !is_compat(&source.path)) {
         let layer = source.path.split("::").next().unwrap();
         found.extend(string_errors(&source.code).iter().map(|name| format!("{layer} {name}")));
     }

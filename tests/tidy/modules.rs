@@ -53,6 +53,11 @@ fn join(path: &str, name: &str) -> String {
     if path.is_empty() { name.to_owned() } else { format!("{path}::{name}") }
 }
 
+/// Returns whether a module only keeps the paths and signatures of a release, which fix its shape.
+pub(crate) fn is_compat(path: &str) -> bool {
+    path.ends_with("::compat")
+}
+
 pub(crate) fn is_within(path: &str, outer: &str) -> bool {
     path.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
 }
@@ -207,7 +212,7 @@ impl Modules {
     /// own file belongs to all that are in it.
     pub(crate) fn folders(&self) -> BTreeMap<String, Folder> {
         let mut folders: BTreeMap<String, Folder> = BTreeMap::new();
-        for (module, named) in &self.0 {
+        for (module, named) in self.0.iter().filter(|(module, _)| !is_compat(module)) {
             for path in named.paths.iter().filter_map(|path| self.absolute(module, path)) {
                 let home = self.home(&path, 8);
                 let mut folder = String::new();

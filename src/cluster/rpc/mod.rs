@@ -2,7 +2,7 @@
 //!
 //! A [`Link`] is the asking side: one connection to one member, opened when there is something to
 //! ask and again when it was lost. Requests go out without waiting for earlier answers. A
-//! [`Service`](super::service::Service) is the answering side. [`hello`] is how a connection
+//! [`Service`] is the answering side. [`hello`] is how a connection
 //! begins. [`snapshot`] sends a snapshot.
 //!
 //! An answer that does not come means that the outcome is unknown: raft repeats, and proposals are
@@ -11,6 +11,7 @@
 pub mod hello;
 pub mod snapshot;
 
+mod compat;
 pub(super) mod frame;
 #[cfg(test)]
 mod fuzz;
@@ -23,6 +24,7 @@ mod golden;
 #[cfg(test)]
 pub(super) mod tests;
 
+pub use compat::*;
 pub use frame::{RpcFrame, RpcFrameError, RpcFrameReader};
 pub use hello::PeerRefusal;
 pub use link::{CallError, Link, PendingAnswer};

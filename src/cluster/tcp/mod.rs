@@ -10,6 +10,7 @@
 
 pub mod certs;
 
+mod compat;
 mod dial;
 mod listen;
 mod names;
@@ -27,6 +28,7 @@ use tokio::net::TcpStream;
 use crate::platform::sockets::{give_up_after, keep_alive};
 
 pub use super::transport::NodeName;
+pub use compat::{Refusal, TlsError};
 pub use dial::TcpTransport;
 pub use listen::{RpcServer, RpcServerError};
 pub use tls::{Tls, TlsFiles, check_files, look_into};

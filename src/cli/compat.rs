@@ -1,0 +1,10 @@
+//! Paths of version 0.2.0 whose items have moved or were renamed.
+
+use std::net::SocketAddr;
+
+pub use crate::console::{Exit, complain};
+
+/// Writes the line on standard output that tells where a server listens.
+pub fn announce(server: &str, address: SocketAddr) {
+    crate::console::say(&format!("{server} Server listening on {address}\n"));
+}

@@ -1,0 +1,35 @@
+//! Paths of version 0.2.0 whose items have moved or were renamed.
+
+use std::path::Path;
+
+use super::{
+    ClusterId, DataDir, ImageProgress, LogEnds, RealDisk, RegistryView, SnapshotFile, StateMachine,
+    StateMachineOptions, StorageError, snapshot,
+};
+
+impl SnapshotFile {
+    /// Opens a snapshot that another instance sent, and checks all of it. [`super::SnapshotInbox`]
+    /// also receives it.
+    ///
+    /// # Errors
+    /// If it is damaged, another cluster's, or cannot be read.
+    pub fn received(path: &Path, cluster: ClusterId) -> Result<Self, StorageError> {
+        Self::open(&RealDisk, path, cluster).map_err(|bad| bad.refusal(path, snapshot::SENT_AGAIN))
+    }
+}
+
+impl StateMachine {
+    /// Restores the registry from the data directory, and begins to write its image.
+    /// [`super::Stores::open`] opens the raft log as well, and checks one against the other.
+    ///
+    /// # Errors
+    /// If nothing in the directory connects with the log, or the disk fails.
+    pub fn open(
+        dir: &mut DataDir,
+        log: LogEnds,
+        options: StateMachineOptions,
+    ) -> Result<(Self, RegistryView, ImageProgress), StorageError> {
+        let snapshots = snapshot::survey(&**dir.disk(), dir.path(), dir.cluster_id())?;
+        Self::open_with(dir, log, snapshots, options)
+    }
+}
