@@ -204,6 +204,8 @@ _CONNECT_TIMEOUT, _DNS_SLOW, _LINGER = 2.0, 2.0, 2.0
 _EVENTS_HIGH, _READER_TIMEOUT = _EVENTS_MAX - 64, 8.0
 _DROP_REPORT_EVERY, _UNREACHABLE_REPORT_EVERY = 5.0, 60.0
 _ADDRESSES_MAX, _SEQ_JUMPS_MAX, _SEND_BACKLOG_MAX = 32, 3, 4096
+#: A node that has just lost its last link may be offline, and uses short timers for a while.
+_ISOLATED_FOR, _ISOLATED_PONG_TIMEOUT, _ISOLATED_DOUBLINGS = 30.0, 1.5, 3
 _PORT_HINT = "the URL names the port of -chain-addr, usually 8081"
 
 
@@ -513,7 +515,8 @@ class _Talk:
 
     def connect(self, sockets: str) -> bytes:
         self.seq, self.move_at = self.seq + 1, 0.0
-        return f'{{"msg":"CONNECT",{sockets},"v":2,"seq":{self.seq}{self.card}}}\n'.encode()
+        fields = f'{sockets},"v":2,"seq":{self.seq},"caps":["probe"]{self.card}'
+        return f'{{"msg":"CONNECT",{fields}}}\n'.encode()
 
 
 @dataclass
@@ -854,7 +857,9 @@ class _Race:
             if not self._failed:
                 node._service_is(None)
             return
-        self._slow_down()
+        # A longer timeout would leave an offline node waiting for the kernel's SYN backoff.
+        if attempt.step or not node._is_isolated():
+            self._slow_down()
         raise _HandshakeFailed(trouble)
 
     def _start_next(self, now: float) -> float:
@@ -991,6 +996,8 @@ class Chain:
         self._is_confirmed = self._is_address_refused = False
         #: Whether no instance could be reached in the present address family.
         self._is_route_doubted = False
+        #: Until when a node without a link presumes that its own network is down.
+        self._isolated_until = 0.0
         #: Until when senders wait for the node's first link; None once it has had one.
         self._joining_until: Optional[float] = None
         #: Until when neighbours wait for the program to read its events; 0 while it keeps up.
@@ -1392,7 +1399,13 @@ class Chain:
         self._renew_leave_id()
         self._look_at = now
         if partner.tag:
+            self._isolated_until = now + _ISOLATED_FOR
             self._tell(Down(side.part, why))
+
+    def _is_isolated(self) -> bool:
+        """Return whether the node has recently lost its last link."""
+        has_link = any(side.is_up() for side in self._sides.values())
+        return not has_link and time.monotonic() < self._isolated_until
 
     def _report_unreachable(self, side: _Side, peer: Peer, cause: str = "") -> None:
         now, last = time.monotonic(), side.unreachable
@@ -1839,6 +1852,10 @@ class Chain:
         # An instance behind a 1:1 NAT only knows its private address.
         learned = [(instance[0], port) for _, port in named] + _usable(named, instance)
         talk.reflectors = list(dict.fromkeys(learned + talk.reflectors))[:_ADDRESSES_MAX]
+        for side in self._sides.values():
+            # The network is back, and the NAT may have given the socket another address.
+            if side.probe is not None and side.trusted and self._is_isolated():
+                side.probe.restart(self._reflectors, time.monotonic())
         if not self._is_left:
             self._refresh_names()
             self._handle_addresses()
@@ -1875,6 +1892,8 @@ class Chain:
                 side.may_be_end = words.get("why") in ("lost", "waiting")
                 if side.is_end:
                     side.gap_until, side.maybe_lost, side.unreachable = 0.0, 0, None
+        elif msg == "PROBE":
+            talk.ping_at = now
         elif msg == "SUSPECT":
             side = self._sides[words["part"]]
             if side.link == words["link"] and side.partner is not None:
@@ -1907,6 +1926,9 @@ class Chain:
         elif peer is not None:
             if not self._meet(side, peer) and not side.is_up():
                 side.partner, side.lost = None, secrets.token_hex(16)
+            elif not is_known and side.is_up() and side.partner is not None:
+                # Hellos that went unanswered before say nothing about the new link.
+                side.partner.unanswered, side.partner.hello_at = 0, now
         elif side.is_up() and side.partner is not None:
             # A link that works is not torn: the next partner takes its place.
             side.partner.hello_at = now
@@ -1966,6 +1988,9 @@ class Chain:
             if talk.before is not None:
                 talk.before.reset()
             talk.before, self._line = self._line, _Line()
+        is_isolated = self._is_isolated()
+        if is_isolated:
+            self._line.attempts = min(self._line.attempts, _ISOLATED_DOUBLINGS)
         if self._line.is_free(now):
             return self._connect(addresses, now)
         if talk.stage != "welcome":
@@ -1980,6 +2005,8 @@ class Chain:
                 self._line.say(msg="LOST", part=side.part, link=side.link)
                 # It matters now whether the instance still hears us.
                 talk.ping_at = now
+                if is_isolated:
+                    talk.answer_by = min(talk.answer_by or math.inf, now + _ISOLATED_PONG_TIMEOUT)
         if talk.ping_at <= now:
             talk.ping_at, talk.answer_by = now + talk.ping_every, talk.answer_by or now + _PONG_MAX
             self._line.say(msg="PING")

@@ -16,6 +16,9 @@ use crate::{
 /// The longest wait before the first further attempt; it doubles with each, up to the other one.
 const BACK_OFF: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(10)];
 
+/// A limited backoff is at most two seconds, which an unanswered TCP handshake takes anyway.
+const LIMITED_DOUBLINGS: u32 = 3;
+
 /// A call that lasted this long was a good one: the next one waits for this time at most, so that
 /// the clients of an instance that is gone do not come to another one all at once.
 pub(super) const GOOD_AFTER: Duration = Duration::from_secs(10);
@@ -121,6 +124,11 @@ impl Inquiry {
     /// Allows the next attempt at once, because it will differ from the one that failed.
     pub(super) fn skip_backoff(&mut self) {
         (self.attempts, self.not_before) = (self.attempts.saturating_sub(1), None);
+    }
+
+    /// Keeps the backoff of the next attempt short.
+    pub(super) fn limit_backoff(&mut self) {
+        self.attempts = self.attempts.min(LIMITED_DOUBLINGS);
     }
 
     /// Makes no call before a time.

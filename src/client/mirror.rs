@@ -88,6 +88,14 @@ impl Mirror {
         self.probe.take_if(|_| self.address.is_some());
     }
 
+    /// Ends the backoff of a socket whose reflector used to answer, because the network is back.
+    /// The NAT may have given it another address meanwhile.
+    pub(super) fn retry_now(&mut self, now: Instant) {
+        if let Some(probe) = self.probe.as_mut().filter(|_| self.trusted.is_some()) {
+            (probe.sent, probe.send_at) = (0, now);
+        }
+    }
+
     /// Begins to find out the address. `chance` is a random number.
     pub(super) fn look(&mut self, around: &Surroundings, chance: u128, now: Instant) {
         let local = SocketAddr::new(around.local, self.port);

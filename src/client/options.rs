@@ -138,6 +138,14 @@ mod tests {
     }
 
     #[test]
+    fn the_longest_connect_fits_the_single_read_of_the_original() {
+        let socket = "[1111:2222:3333:4444:5555:6666:7777:8888]:65535".parse().unwrap();
+        let card = "x".repeat(CARD_BYTES_MAX);
+        let connect = crate::client::words::connect([socket; 2], 1 << 53, &card);
+        assert!(connect.len() <= 1000, "{}", connect.len());
+    }
+
+    #[test]
     fn a_token_goes_to_the_service_and_to_no_log() {
         let options =
             NodeOptions { token: "\u{feff}open sesame\r\n".into(), ..NodeOptions::default() };

@@ -234,6 +234,14 @@ impl Partner {
         self.hello_at = now;
     }
 
+    /// Starts the timeout anew, because the service has linked the two again. Hellos that went
+    /// unanswered before that say nothing about the new link.
+    pub(super) fn reset_timeout(&mut self, now: Instant) {
+        if self.known.is_some() {
+            (self.unanswered, self.hello_at) = (0, now);
+        }
+    }
+
     /// Returns what is due; a hello counts as said.
     pub(super) fn due(&mut self, now: Instant) -> Due {
         if now < self.hello_at {

@@ -18,6 +18,10 @@ use crate::{
 pub(super) const LEAVE: &str = "{\"msg\":\"LEAVE\"}\n";
 pub(super) const PING: &str = "{\"msg\":\"PING\"}\n";
 
+/// The capabilities that a CONNECT announces. The original ends a field at its first comma, so a
+/// second entry needs a check against its parser.
+const CAPABILITIES: &str = r#""caps":["probe"]"#;
+
 /// The longest time that a service may set for anything, in seconds.
 const TIME_MAX: f64 = 3600.0;
 
@@ -44,6 +48,8 @@ pub(super) enum ServiceWord {
     Hello { ping: Duration, servers: Vec<HostPort>, reflectors: Vec<HostPort> },
     /// This instance stops.
     Move { servers: Vec<HostPort>, within: Duration },
+    /// A neighbour has reported this node, which gets no new link until it answers.
+    Probe,
     /// A request has failed; `after` if the same one may succeed then.
     Refused { trouble: Trouble, after: Option<Duration> },
     /// A side has this partner, or none.
@@ -91,6 +97,7 @@ impl ServiceWord {
                 };
                 Self::Side { part: read_part(object)?, link: link()?, peer: None, beyond }
             }
+            "PROBE" => Self::Probe,
             "SUSPECT" => Self::Suspect { part: read_part(object)?, link: link()? },
             "WELCOME" => Self::Welcome { id: line("node") },
             _ => return None,
@@ -120,7 +127,7 @@ pub(super) fn highest_seq(text: &str) -> Option<u64> {
 /// before HELLO.
 pub(super) fn connect([tail, head]: [SocketAddr; 2], seq: u64, card: &str) -> String {
     let sockets = format!(r#""head":"{head}","tail":"{tail}""#);
-    format!("{{\"msg\":\"CONNECT\",{sockets},\"v\":2,\"seq\":{seq}{card}}}\n")
+    format!("{{\"msg\":\"CONNECT\",{sockets},\"v\":2,\"seq\":{seq},{CAPABILITIES}{card}}}\n")
 }
 
 /// Returns the message that the partner of a link does not answer.
@@ -179,7 +186,7 @@ mod tests {
         let text = connect(sockets, 7, &card);
         assert!(is_asked_for(&object(text.as_bytes())));
         assert_eq!(text.find('}'), Some(text.len() - 2), "{text}");
-        assert_eq!(text.matches(',').count(), 8, "only between fields: {text}");
+        assert_eq!(text.matches(',').count(), 9, "only between fields: {text}");
         let ClientMessage::Connect(sent) = heard(&text) else { panic!("{text}") };
         assert_eq!(
             [&sent.tail.0, &sent.head.0].map(Socket::to_string),

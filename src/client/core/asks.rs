@@ -71,7 +71,7 @@ impl Core {
         self.is_v4 == is_v4
     }
 
-    fn has_link(&self) -> bool {
+    pub(super) fn has_link(&self) -> bool {
         self.tail.is_up() || self.head.is_up()
     }
 

@@ -45,7 +45,11 @@ impl Core {
         self.learn_reflectors(reflectors);
         let welcome_by = self.now + self.failover.welcome_timeout();
         (self.talk.is_spoken, self.talk.stage) = (true, CallStage::Greeted { welcome_by });
+        let (now, is_isolated) = (self.now, self.is_isolated());
         for part in PARTS {
+            if is_isolated {
+                self.half(part).mirror.retry_now(now);
+            }
             let asked = self.half(part).inquiry.reset();
             self.actions.extend(asked.map(Action::HangUp));
         }

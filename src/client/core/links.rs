@@ -169,6 +169,7 @@ impl Core {
         self.renew_leave_id();
         self.look_at = now;
         if known.is_some() {
+            self.note_link_loss();
             self.actions.push(Action::Tell(Event::Down { part, why }));
         }
     }

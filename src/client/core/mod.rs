@@ -16,8 +16,9 @@
 //! | Joining | CONNECT, one call for both sides | nothing: the service knows it |
 //! | Lost | RECONNECT, a call of its own | LOST |
 //!
-//! `handshake` and `failover` find an instance that serves. `links` has the datagrams between
-//! neighbours, `delivery` accounts for their messages, and `leave` is the end.
+//! `handshake` and `failover` find an instance that serves, and `outage` hastens that after a
+//! network outage. `links` has the datagrams between neighbours, `delivery` accounts for their
+//! messages, and `leave` is the end.
 
 mod asks;
 mod delivery;
@@ -27,6 +28,7 @@ mod handshake;
 mod leave;
 mod legacy;
 mod links;
+mod outage;
 mod reachability;
 mod talk;
 #[cfg(test)]
@@ -139,6 +141,8 @@ pub(super) struct Core {
     prefers_v4: bool,
     /// When a pending [`Action::Look`] is reported as slow.
     slow_lookup_at: Option<Instant>,
+    /// Until then, a node without a link presumes that its own network is down.
+    isolated_until: Option<Instant>,
     /// While set, no messages are accepted from neighbours.
     pub(super) is_reader_behind: bool,
     /// The answers to a legacy CONNECT, and whether the head got a neighbour by one.
@@ -188,6 +192,7 @@ impl Core {
             is_v4: true,
             prefers_v4: true,
             slow_lookup_at: None,
+            isolated_until: None,
             is_reader_behind: false,
             answers: 0,
             is_head_told: false,

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Action, Core, HalfState, PARTS};
+use super::{Action, Core, HalfState, PARTS, outage::ISOLATED_PONG_TIMEOUT};
 use crate::{
     client::{
         call::CallId,
@@ -166,6 +166,7 @@ impl Core {
                 self.learn_servers(servers);
                 self.talk.move_at = Some(now + within.mul_f64(self.draw()));
             }
+            ServiceWord::Probe => self.talk.ping_at = now,
             ServiceWord::Refused { trouble, after } => self.handle_error(trouble, after),
             ServiceWord::Side { part, link, peer, beyond } => {
                 self.side_is(part, link, peer, beyond)
@@ -216,6 +217,9 @@ impl Core {
                 if !self.meet(part, peer) && !self.half(part).is_up() {
                     self.mark_lost(part);
                 }
+                if !is_known {
+                    self.half(part).partner().into_iter().for_each(|it| it.reset_timeout(now));
+                }
             }
             // A link that works is not torn: the next partner takes its place.
             None if half.is_up() => half.partner().into_iter().for_each(|it| it.hurry(now)),
@@ -242,6 +246,9 @@ impl Core {
         if self.talk.awaits_address && is_confirmed && self.announced != Some(sockets) {
             self.inquiry.skip_backoff();
         }
+        if self.is_isolated() {
+            self.inquiry.limit_backoff();
+        }
         if self.inquiry.is_free(now) {
             return self.connect(sockets);
         }
@@ -262,6 +269,10 @@ impl Core {
                 self.tell_service(words);
                 // It matters now whether the instance still hears us.
                 self.talk.ping_at = now;
+                if self.is_isolated() {
+                    let by = now + ISOLATED_PONG_TIMEOUT;
+                    self.talk.pong_by = Some(self.talk.pong_by.map_or(by, |at| at.min(by)));
+                }
             }
         }
         if self.talk.ping_at <= now {

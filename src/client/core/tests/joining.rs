@@ -3,24 +3,24 @@
 use super::*;
 use crate::{client::core::talk::CallStage, ids::Endpoint, wire::reflector::answer};
 
-const HELLO: &str = r#"{"msg":"HELLO","v":2,"ping":3600}"#;
-const WELCOME: &str = r#"{"msg":"WELCOME","node":"n1"}"#;
+pub(super) const HELLO: &str = r#"{"msg":"HELLO","v":2,"ping":3600}"#;
+pub(super) const WELCOME: &str = r#"{"msg":"WELCOME","node":"n1"}"#;
 const BAD_ADDRESS: &str = r#"{"msg":"ERROR","code":"BAD_ADDRESS","retry":false,"text":"no"}"#;
 const STALE_SEQ: &str =
     r#"{"msg":"ERROR","code":"TAKEN_OVER","retry":false,"text":"the last seq was 5000; go on"}"#;
 
-struct Newcomer {
-    core: Core,
+pub(super) struct Newcomer {
+    pub(super) core: Core,
     /// The only reflector that answers.
-    reflector: SocketAddr,
+    pub(super) reflector: SocketAddr,
     /// Each connection, with its CONNECT and the addresses that it avoids.
-    calls: Vec<(CallId, String, Vec<SocketAddr>)>,
+    pub(super) calls: Vec<(CallId, String, Vec<SocketAddr>)>,
     troubles: Vec<String>,
     /// The public port of each socket.
-    ports: [u16; 2],
+    pub(super) ports: [u16; 2],
 }
 
-fn instance(number: u8, port: u16) -> SocketAddr {
+pub(super) fn instance(number: u8, port: u16) -> SocketAddr {
     ([192, 0, 2, number], port).into()
 }
 
@@ -36,11 +36,11 @@ impl Newcomer {
         node
     }
 
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self::start(instance(3, 3478))
     }
 
-    fn input(&mut self, input: Input<'_>) {
+    pub(super) fn input(&mut self, input: Input<'_>) {
         for action in self.core.handle(input, self.core.now) {
             match action {
                 Action::Call { call, words, tried, .. } => self.calls.push((call, words, tried)),
@@ -69,7 +69,7 @@ impl Newcomer {
     }
 
     /// Lets milliseconds pass, and returns the number of connections so far.
-    fn wait(&mut self, millis: u64) -> usize {
+    pub(super) fn wait(&mut self, millis: u64) -> usize {
         let end = self.core.now + Duration::from_millis(millis);
         while self.core.wake_at() <= end {
             self.core.now = self.core.wake_at();
@@ -79,13 +79,13 @@ impl Newcomer {
         self.calls.len()
     }
 
-    fn accept(&mut self, number: u8, alternatives: Alternatives, replies: &[&str]) {
+    pub(super) fn accept(&mut self, number: u8, alternatives: Alternatives, replies: &[&str]) {
         let call = self.calls.last().unwrap().0;
         self.input(Input::Reached { call, at: instance(number, 8081), alternatives });
         replies.iter().for_each(|reply| self.reply(reply));
     }
 
-    fn reply(&mut self, text: &str) {
+    pub(super) fn reply(&mut self, text: &str) {
         self.input(said((0, self.calls.last().unwrap().0), text.as_bytes()).1);
     }
 }

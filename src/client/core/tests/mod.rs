@@ -7,6 +7,7 @@ mod fuzz;
 mod instance;
 mod joining;
 mod original;
+mod outage;
 mod scripts;
 
 use std::{
