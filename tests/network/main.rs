@@ -15,12 +15,15 @@
 mod support;
 
 mod calibration;
+mod churn;
+mod fleet;
 mod hosted;
 mod joining;
 mod manual;
 mod readme;
 mod regions;
 mod terminal;
+mod timeline;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -7,7 +7,7 @@ use std::{
     process::{Child, Command, ExitStatus, Stdio},
     sync::{Arc, Mutex, OnceLock},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use emnetchain::clock;
@@ -83,6 +83,7 @@ struct Screen {
 pub(crate) struct Terminal {
     title: String,
     child: Child,
+    started: Instant,
     screen: Arc<Mutex<Screen>>,
 }
 
@@ -102,7 +103,7 @@ impl Terminal {
                 reads.push((text.len(), clock::now() - started));
             }
         });
-        Self { title: format!("{command:?}"), child, screen }
+        Self { title: format!("{command:?}"), child, started, screen }
     }
 
     /// Opens a shell in a directory, and types into it. It exits when a command fails. The program
@@ -126,6 +127,18 @@ impl Terminal {
     /// Returns its standard output and error so far.
     pub(crate) fn output(&self) -> String {
         self.screen.lock().unwrap().text.clone()
+    }
+
+    /// Returns the complete lines after an offset, each with its arrival time, and advances it.
+    pub(crate) fn lines_after(&self, offset: &mut usize) -> Vec<(Instant, String)> {
+        let screen = self.screen.lock().unwrap();
+        let lines = screen.text[*offset..].split_inclusive('\n').filter(|it| it.ends_with('\n'));
+        let timed = lines.map(|line| {
+            *offset += line.len();
+            let read = screen.reads.partition_point(|(length, _)| length < offset);
+            (self.started + screen.reads[read].1, line.trim_end().to_owned())
+        });
+        timed.collect()
     }
 
     /// Waits for a text, and returns the time from the start until it was first printed.

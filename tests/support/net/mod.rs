@@ -155,6 +155,21 @@ impl Net {
         self.host(site).nft("add table inet fault; delete table inet fault");
     }
 
+    /// Takes a site's line down: every packet is dropped silently in both directions, DNS included.
+    pub fn unplug(&self, site: u8) {
+        self.core.nft(&format!(
+            "table inet unplugged{site} {{
+                chain from {{ type filter hook prerouting priority 0; iifname site{site} drop; }}
+                chain towards {{ type filter hook postrouting priority 0; oifname site{site} drop; }}
+            }}"
+        ));
+    }
+
+    /// Ends [`Self::unplug`].
+    pub fn plug_in(&self, site: u8) {
+        self.core.nft(&format!("delete table inet unplugged{site}"));
+    }
+
     fn drop_at(&self, site: u8, selector: &str) {
         self.host(site).nft(&format!(
             "add table inet fault

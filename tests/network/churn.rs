@@ -1,0 +1,200 @@
+//! Nodes that pause or lose their network, alone and in adjacent groups, while the service is well.
+
+use std::{
+    collections::BTreeMap,
+    thread,
+    time::{Duration, Instant},
+};
+
+use emnetchain::clock;
+
+use crate::{
+    fleet::{Fault, Fleet},
+    hosted::Hosted,
+    is_soak,
+    support::{Chance, eventually, net::Net},
+    terminal::Language,
+};
+
+/// From a fault until the awake nodes are one chain.
+const HEAL_TIME_MAX: Duration = Duration::from_secs(8);
+
+/// From waking until a node is in the chain again.
+const RETURN_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// Both bounds on a machine that may be busy.
+const BUSY_TIME_MAX: Duration = Duration::from_secs(15);
+
+const ROUND_TRIP_MS: u64 = 100;
+const GROUP_MAX: usize = 4;
+
+/// Most faults last longer than the time to the next one.
+const FAULT_MS: [u64; 2] = [1000, 20_000];
+const BETWEEN_FAULTS_MS: [u64; 2] = [5000, 10_000];
+
+/// A node that has just woken is spared, so that its return can be measured.
+const SPARED_FOR: Duration = Duration::from_secs(5);
+
+/// Long enough for the neighbours to report a link that a fault has broken unnoticed.
+const SETTLE_TIME: Duration = Duration::from_secs(3);
+
+/// One step of the schedule.
+enum Step {
+    Begin,
+    End(Fault, Vec<usize>),
+}
+
+/// The times at which faults began, and at which each node woke.
+#[derive(Default)]
+struct FaultHistory {
+    faults: Vec<(Instant, String)>,
+    wakings: Vec<(Instant, usize, String)>,
+}
+
+fn sleep_until(at: Instant) {
+    thread::sleep(at.saturating_duration_since(clock::now()));
+}
+
+fn draw(chance: &mut Chance, [least, most]: [u64; 2]) -> Duration {
+    Duration::from_millis(chance.between(least, most))
+}
+
+/// Picks nodes that are adjacent now. The groups are fewer than the nodes, so there always is one.
+fn pick_group(fleet: &mut Fleet, history: &FaultHistory, chance: &mut Chance) -> Vec<usize> {
+    let (size, place) = (1 + chance.below(GROUP_MAX), chance.next() as usize);
+    let groups = eventually("some nodes can fail", || {
+        let recent = history.wakings.iter().filter(|(at, ..)| clock::now() < *at + SPARED_FOR);
+        let spared: Vec<_> = recent.map(|(_, node, _)| *node).collect();
+        let segments = fleet.topology().segments();
+        let groups = segments.iter().filter(|it| it.len() > 1).flat_map(|it| it.windows(size));
+        let groups = groups.filter(|group| !group.iter().any(|node| spared.contains(node)));
+        Some(groups.map(<[usize]>::to_vec).collect::<Vec<_>>()).filter(|it| !it.is_empty())
+    });
+    groups[place % groups.len()].clone()
+}
+
+/// Begins faults for this long, and returns when the last one has ended.
+fn inject(fleet: &mut Fleet, net: &Net, duration: Duration, chance: &mut Chance) -> FaultHistory {
+    let (start, mut history) = (clock::now(), FaultHistory::default());
+    let mut schedule = BTreeMap::from([((start, 0), Step::Begin)]);
+    while let Some(((due, _), step)) = schedule.pop_first() {
+        sleep_until(due);
+        let elapsed = clock::now() - start;
+        match step {
+            Step::Begin => {
+                let group = pick_group(fleet, &history, chance);
+                let fault = chance.pick(&[Fault::Pause, Fault::Outage]);
+                let began = fleet.begin(fault, &group, net);
+                history.faults.push((began, format!("{fault:?} of {group:?} at {elapsed:.0?}")));
+                let together = if chance.percent(50) { group.len() } else { 1 };
+                for nodes in group.chunks(together) {
+                    let key = (began + draw(chance, FAULT_MS), 1 + nodes[0]);
+                    schedule.insert(key, Step::End(fault, nodes.to_vec()));
+                }
+                let next = began + draw(chance, BETWEEN_FAULTS_MS);
+                if next < start + duration {
+                    schedule.insert((next, 0), Step::Begin);
+                }
+            }
+            Step::End(fault, nodes) => {
+                let woken = fleet.end(fault, &nodes, net);
+                let label = |node| format!("node {node} after its {fault:?}, at {elapsed:.0?}");
+                history.wakings.extend(nodes.iter().map(|node| (woken, *node, label(node))));
+            }
+        }
+    }
+    history
+}
+
+/// Prints the distribution and the slowest cases, and returns one percentile by nearest rank.
+fn report(what: &str, mut times: Vec<(Duration, String)>, percent: usize) -> Duration {
+    times.sort();
+    let percentile = |percent: usize| times[(times.len() * percent).div_ceil(100) - 1].0;
+    let [p50, p95, p99, max] = [50, 95, 99, 100].map(percentile);
+    let count = times.len();
+    eprintln!("{what}, of {count}: p50 {p50:.2?}, p95 {p95:.2?}, p99 {p99:.2?}, max {max:.2?}");
+    times.iter().rev().take(5).for_each(|(time, label)| eprintln!("  {time:.2?}: {label}"));
+    percentile(percent)
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, python3"]
+fn the_chain_heals_and_nodes_return_under_random_pauses_and_outages() {
+    let (nodes, seconds) = if is_soak() { (50, 600) } else { (20, 20) };
+    let (mut hosted, mut chance) = (Hosted::new(ROUND_TRIP_MS), Chance::new());
+    let language = |index| if index % 5 == 2 { Language::Python } else { Language::Rust };
+    let mut fleet = Fleet::start(&mut hosted, 100..100 + nodes, language);
+    let history = inject(&mut fleet, &hosted.net, Duration::from_secs(seconds), &mut chance);
+    thread::sleep(SETTLE_TIME);
+    assert_eq!(fleet.wait_for_one_chain().len(), usize::from(nodes));
+
+    let timeline = fleet.timeline();
+    let heals = history.faults.into_iter().map(|(at, label)| {
+        (timeline.time_to_heal(at).unwrap_or_else(|| panic!("never healed: {label}")), label)
+    });
+    let heal = report("one chain after a fault", heals.collect(), 99);
+    let returns = history.wakings.into_iter().map(|(at, node, label)| {
+        (timeline.time_to_return(node, at).unwrap_or_else(|| panic!("never back: {label}")), label)
+    });
+    let back = report("back after waking", returns.collect(), 95);
+    if is_soak() {
+        assert!(heal <= HEAL_TIME_MAX && back <= RETURN_TIME_MAX, "p99 {heal:?}, p95 {back:?}");
+    }
+}
+
+/// Runs a scenario that returns a time on one chain of each language at once, and checks the time.
+fn assert_in_both_languages(
+    (first_site, nodes): (u8, u8),
+    idle_max: Duration,
+    scenario: impl Fn(&mut Fleet, &Net) -> Duration + Sync,
+) {
+    let mut hosted = Hosted::new(ROUND_TRIP_MS);
+    let fleets = [0, 1].map(|index| {
+        let (first, language) = (first_site + index * nodes, Language::BOTH[usize::from(index)]);
+        (language, Fleet::start(&mut hosted, first..first + nodes, |_| language))
+    });
+    let (net, scenario) = (&hosted.net, &scenario);
+    thread::scope(|scope| {
+        for (language, mut fleet) in fleets {
+            scope.spawn(move || {
+                let time = scenario(&mut fleet, net);
+                eprintln!("{language:?}: linked after {time:.2?}");
+                assert!(time <= if is_soak() { idle_max } else { BUSY_TIME_MAX }, "{language:?}");
+            });
+        }
+    });
+}
+
+/// A hold-down for the repaired link would keep the two apart for half a minute.
+#[test]
+#[ignore = "needs root, nft, dnsmasq, python3"]
+fn a_node_that_pauses_twice_is_linked_again_promptly() {
+    assert_in_both_languages((10, 2), RETURN_TIME_MAX, |fleet, net| {
+        let node = fleet.wait_for_one_chain()[1];
+        let times = [25, 0].map(|seconds_to_next| {
+            fleet.begin(Fault::Pause, &[node], net);
+            thread::sleep(Duration::from_secs(3));
+            let woken = fleet.end(Fault::Pause, &[node], net);
+            thread::sleep(SETTLE_TIME);
+            let time = eventually("it is back", || fleet.timeline().time_to_return(node, woken));
+            sleep_until(woken + Duration::from_secs(seconds_to_next));
+            time
+        });
+        times[0].max(times[1])
+    });
+}
+
+/// Without probes, their open sessions would stand between the other two for over a minute.
+#[test]
+#[ignore = "needs root, nft, dnsmasq, python3"]
+fn two_adjacent_paused_nodes_are_bypassed() {
+    assert_in_both_languages((20, 4), HEAL_TIME_MAX, |fleet, net| {
+        let [a, b, c, d] = fleet.wait_for_one_chain()[..] else { panic!("there are four") };
+        let began = fleet.begin(Fault::Pause, &[b, c], net);
+        assert_eq!(fleet.wait_for_one_chain(), [a, d]);
+        let time = fleet.timeline().time_to_heal(began).expect("they are one chain");
+        fleet.end(Fault::Pause, &[b, c], net);
+        assert_eq!(fleet.wait_for_one_chain().len(), 4);
+        time
+    });
+}
