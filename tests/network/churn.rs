@@ -129,6 +129,10 @@ fn the_chain_heals_and_nodes_return_under_random_pauses_and_outages() {
     assert_eq!(fleet.wait_for_one_chain().len(), usize::from(nodes));
 
     let timeline = fleet.timeline();
+    let gaps = history.faults.iter().cloned().map(|(at, label)| {
+        (timeline.time_to_close_gap(at).unwrap_or_else(|| panic!("never closed: {label}")), label)
+    });
+    report("no gap after a fault, apart from returning nodes", gaps.collect(), 99);
     let heals = history.faults.into_iter().map(|(at, label)| {
         (timeline.time_to_heal(at).unwrap_or_else(|| panic!("never healed: {label}")), label)
     });

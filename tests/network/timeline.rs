@@ -75,6 +75,13 @@ impl Topology {
         matches!(&self.segments()[..], [only] if only.len() == self.awake().count())
     }
 
+    /// Like [`Self::is_one_chain`], but ignores nodes that have woken and are not back yet.
+    fn has_no_gap(&self) -> bool {
+        let count = |nodes: &[usize]| nodes.iter().filter(|node| !self.0[**node].is_away).count();
+        let all = count(&self.awake().collect::<Vec<_>>());
+        self.segments().iter().any(|segment| count(segment) == all)
+    }
+
     fn is_back(&self, node: usize) -> bool {
         let is_linked = |segment: &Vec<usize>| segment.len() > 1 && segment.contains(&node);
         !self.0[node].is_away && self.segments().iter().any(is_linked)
@@ -119,6 +126,11 @@ impl Timeline {
         self.time_until(fault, Topology::is_one_chain)
     }
 
+    /// Like [`Self::time_to_heal`], but does not wait for nodes that are still returning.
+    pub(crate) fn time_to_close_gap(&mut self, fault: Instant) -> Option<Duration> {
+        self.time_until(fault, Topology::has_no_gap)
+    }
+
     /// Returns the time from waking until a node was linked into the chain again.
     pub(crate) fn time_to_return(&mut self, node: usize, woken: Instant) -> Option<Duration> {
         self.time_until(woken, |topology| topology.is_back(node))
@@ -157,6 +169,8 @@ fn only_lasting_mutual_links_between_awake_nodes_count() {
 
     [1, 2].into_iter().for_each(|node| timeline.record(at(9000), node, Change::Awake));
     assert_eq!(timeline.time_to_return(2, at(9000)), None, "it only has the other sleeper");
+    assert_eq!(timeline.time_to_heal(at(9000)), None);
+    assert_eq!(timeline.time_to_close_gap(at(9000)), Some(Duration::ZERO));
     link(&mut timeline, [9100, 9100], 3, 1);
     timeline.record(at(9200), 2, Change::Link(Part::Tail, None));
     link(&mut timeline, [9600, 9700], 1, 2);
