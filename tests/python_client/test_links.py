@@ -38,6 +38,8 @@ class Links(Case):
         (local,) = await self.linked(url, 1)
         self.patch("_is_loopback", lambda ip: ip == "127.0.0.1")
         self.patch("_local_address", lambda *_: "127.0.0.2")
+        # The reflector in HELLO would correct that address, at times before the link is up.
+        self.patch("_read_stun", lambda *_: None)
         await (await self.join(url)).broadcast(b"hi")
         self.assertEqual((await expect(local, emnetchain.Up)).peer.address[0], "127.0.0.2")
         await expect(local, emnetchain.Broadcast)
