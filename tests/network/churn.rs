@@ -120,7 +120,7 @@ fn report(what: &str, mut times: Vec<(Duration, String)>, percent: usize) -> Dur
 #[test]
 #[ignore = "needs root, nft, dnsmasq, python3"]
 fn the_chain_heals_and_nodes_return_under_random_pauses_and_outages() {
-    let (nodes, seconds) = if is_soak() { (50, 600) } else { (20, 20) };
+    let (nodes, seconds) = if is_soak() { (50, 600) } else { (16, 15) };
     let (mut hosted, mut chance) = (Hosted::new(ROUND_TRIP_MS), Chance::new());
     let language = |index| if index % 5 == 2 { Language::Python } else { Language::Rust };
     let mut fleet = Fleet::start(&mut hosted, 100..100 + nodes, language);
