@@ -90,6 +90,7 @@ in_both_languages!(
     nodes_of_both_protocols_are_one_chain,
     a_node_goes_to_another_instance_and_is_itself_after_its_own_restart,
     a_wrong_port_is_told_with_the_right_one,
+    dropping_a_chain_ends_its_nodes_with_the_reason,
     nodes_prove_themselves_and_so_does_the_service,
     a_service_that_proves_nothing_is_told_with_the_way_out
 );
@@ -184,6 +185,34 @@ fn all_hear<const N: usize>(nodes: [&Node; N], line: &str) {
 fn instance(dir: &Path, [chain, dis]: [&str; 2]) -> Service {
     Service::try_start_at([chain, dis, "127.0.0.1:0"], &[], dir, Vec::new())
         .unwrap_or_else(|(status, log)| panic!("it ended with {status}:\n{log}"))
+}
+
+fn dropping_a_chain_ends_its_nodes_with_the_reason(language: Language) {
+    let dir = TempDir::new().unwrap();
+    let service = instance(dir.path(), ["127.0.0.1:0"; 2]);
+    let url = format!("emnet://{}/blue", service.chain());
+    let mut command;
+    let (welcome, code) = match language {
+        Language::Python => {
+            command = python();
+            command.arg(format!("{PAGES}/examples/chat.py")).arg(&url);
+            ("id='n", 1)
+        }
+        Language::Rust => {
+            command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
+            command.args(["node", &url]);
+            ("knows this node", 69)
+        }
+    };
+    command.stderr(Stdio::piped());
+    let mut node = Node::start(command);
+    node.hears(welcome);
+    let (dropped, output) = run(&service, &["chain", "drop", "blue"]);
+    assert_eq!(dropped, 0, "{output}");
+    let status = eventually("it exits", || node.child.try_wait().unwrap());
+    let stderr = std::io::read_to_string(node.child.stderr.take().unwrap()).unwrap();
+    assert!(stderr.contains("CHAIN_DROPPED") && stderr.contains("operator"), "{stderr}");
+    assert_eq!(status.code(), Some(code));
 }
 
 fn a_chat_goes_on_while_nodes_and_the_service_are_killed(language: Language) {
