@@ -159,8 +159,8 @@ impl Net {
     pub fn unplug(&self, site: u8) {
         self.core.nft(&format!(
             "table inet unplugged{site} {{
-                chain from {{ type filter hook prerouting priority 0; iifname site{site} drop; }}
-                chain towards {{ type filter hook postrouting priority 0; oifname site{site} drop; }}
+                chain in {{ type filter hook prerouting priority 0; iifname site{site} drop; }}
+                chain out {{ type filter hook postrouting priority 0; oifname site{site} drop; }}
             }}"
         ));
     }
