@@ -26,7 +26,7 @@ pub(super) struct Keyed {
 
 impl Model {
     pub(super) fn sign_in(&mut self, request: &SignIn) {
-        let SignIn { session, source, chain, head, tail, secret, seq, profile, .. } = request;
+        let SignIn { session, source, chain, head, tail, secret, seq, .. } = request;
         let sockets = [tail.0.clone(), head.0.clone()];
         let by_prefix = self.planted == Planted::SecretsByPrefix;
         let is_its =
@@ -67,14 +67,19 @@ impl Model {
         holders.sort_unstable();
         holders.dedup();
         holders.into_iter().for_each(|holder| self.forget(holder, Why::TakenOut));
-        if let Some(name) = known {
-            return self.come_back(name, request);
+        match known {
+            Some(name) => self.come_back(name, request),
+            None => self.admit(request),
         }
+    }
+
+    fn admit(&mut self, request: &SignIn) {
+        let SignIn { session, source, chain, head, tail, secret, seq, profile, .. } = request;
         let name = self.new_name();
         self.clients.push(Client {
             name,
             chain: chain.clone(),
-            sockets,
+            sockets: [tail.0.clone(), head.0.clone()],
             pasts: [Past::New; 2],
             partners: [Partner::None, Partner::None],
             since: [self.now; 2],
