@@ -239,6 +239,15 @@ impl Service {
             .status()
             .expect("kill is there");
         assert!(status.success());
+        // Until one thread is scheduled to take the signal, the others go on serving.
+        if name == "STOP" {
+            eventually("the service is frozen", || self.is_frozen().then_some(()));
+        }
+    }
+
+    fn is_frozen(&self) -> bool {
+        let ps = Command::new("ps").args(["-o", "state=", "-p", &self.pid().to_string()]).output();
+        ps.expect("ps is there").stdout.trim_ascii().starts_with(b"T")
     }
 
     /// Waits for it to end by itself.
