@@ -108,6 +108,17 @@ fn abandoned_rooms_expire_and_a_client_with_a_live_neighbour_stays() {
 }
 
 #[test]
+fn explain_gives_the_shorter_of_two_retentions() {
+    let dir = TempDir::new().unwrap();
+    let flags = ["--abandoned-retention", "2h", "--client-retention", "10min"];
+    let service = Service::start(dir.path(), &flags);
+    room(&service, "red", 0);
+    wait_for_metric(&service, "abandoned_clients", 2.0);
+    let (_, page) = service.get(&format!("/api/v1/explain?address={}", Member(0).head()));
+    assert!(page.contains("forgotten in 9 min") || page.contains("forgotten in 10 min"), "{page}");
+}
+
+#[test]
 fn abandoned_clients_are_evicted_before_connected_ones() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &["--clients-max", "20"]);
@@ -150,6 +161,8 @@ fn drop_removes_the_clients_and_delete_warns_that_the_token_is_gone() {
     assert_eq!(service.metric("emnetchain_clients"), 1.0);
     let (code, output) = operate(&["drop", "red"]);
     assert!(code == 69 && output.contains("has no clients"), "{output}");
+    let (code, output) = operate(&["delete", "blue"]);
+    assert!(code == 69 && output.contains("chain drop"), "{output}");
 
     let (code, output) = operate(&["delete", "red"]);
     assert!(code == 0 && output.contains("WARNING: the chain is public now"), "{output}");

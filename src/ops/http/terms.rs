@@ -100,7 +100,7 @@ enum TermsFault {
     Known(String),
     #[error("a chain {}", ChainName::FORM)]
     Name,
-    #[error("no operator has made chain {0}")]
+    #[error("chain {0} has no terms to delete; `EMNetChain chain drop` removes its clients")]
     NotMade(String),
     #[error("dropping a chain needs rules version 3; run `EMNetChain cluster upgrade` first")]
     OldRules,

@@ -36,9 +36,10 @@ pub(super) fn of_client(look: Look<'_>, serial: Serial, part: Part, reader: Read
         let link = link.map(|link| format!(" Its client knows this as link {link}."));
         side + &link.unwrap_or_default()
     }));
-    let idle_until = client.forgotten_at(look.registry.policy()).filter(|_| client.is_idle());
+    let may_expire = client.is_idle() || client.is_abandoned;
+    let retained_until = client.forgotten_at(look.registry.policy()).filter(|_| may_expire);
     let abandoned_until = client.abandoned_until(&look.registry.image().meta);
-    if let Some(at) = idle_until.into_iter().chain(abandoned_until).min() {
+    if let Some(at) = retained_until.into_iter().chain(abandoned_until).min() {
         let left = Age(at.ms_since(look.now));
         says.push(format!("Unless it asks again, it is forgotten in {left}."));
     }
@@ -285,7 +286,7 @@ pub(super) fn of_note(own: &Own, note: &Note, reader: Reader) -> String {
             format!("a RECONNECT for {its} was paired with {other}, after {}", Age(*waited_ms))
         }
         What::Parted => {
-            format!("{its} has lost its partner {other}: one of the two reported the other")
+            format!("{its} has lost its partner {other}: one of the two was reported or removed")
         }
         What::CountsAsFirst => {
             "it counts as the first of its chain: no client before it asks".to_owned()

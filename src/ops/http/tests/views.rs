@@ -205,7 +205,7 @@ async fn a_socket_is_explained() {
             "its tail was linked with 10.0.0.1:1 as newcomer and tip, after 1 s",
             "its head was linked with 10.0.0.3:2 as newcomer and tip, after 1 s",
             "a new partner was asked for its head by RECONNECT with id \"<b>\"",
-            "its head has lost its partner 10.0.0.3:2: one of the two reported the other",
+            "its head has lost its partner 10.0.0.3:2: one of the two was reported or removed",
         ],
     )
     .await;
@@ -223,7 +223,7 @@ async fn a_socket_is_explained() {
             joined,
             "its tail was linked with 10.0.0.2:1 as newcomer and tip, after 1 s",
             "its head was linked with 10.0.0.4:2 as newcomer and tip, after 1 s",
-            "its tail has lost its partner 10.0.0.2:1: one of the two reported the other",
+            "its tail has lost its partner 10.0.0.2:1: one of the two was reported or removed",
         ],
     )
     .await;
