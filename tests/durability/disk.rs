@@ -53,7 +53,14 @@ pub(crate) fn serve_until_it_fails(
     let mut renewed = None;
     let (_, _tip) = crowd.work_while(chance, || {
         site.may_fail();
-        eventually("the disk fails", || service.log().contains(" ERROR ").then_some(()));
+        // Bounded in answers: how long a disk takes to fill depends on the machine.
+        let has_failed = || service.log().contains(" ERROR ");
+        while !has_failed() {
+            let next = history.count() + 100;
+            assert!(next < 50_000, "the disk never failed");
+            let has_progressed = || has_failed() || history.count() >= next;
+            eventually("clients are answered or the disk fails", || has_progressed().then_some(()));
+        }
         let began = clock::now();
         let status = service.wait();
         let took = clock::now() - began;
