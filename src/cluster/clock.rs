@@ -30,15 +30,15 @@ struct State {
     term: u64,
     /// The registry's time when the term began here, and how long this process had run then.
     base: (Timestamp, Duration),
-    /// Since when log time has kept pace with real time: the start of the term, or the last pause.
-    steady_since: Instant,
+    /// The first entry since which log time has kept pace with real time.
+    steady_since: Option<Timestamp>,
 }
 
 impl Default for LogClock {
     fn default() -> Self {
         let base = (Timestamp(0), Duration::ZERO);
         let (run, now) = (Duration::ZERO, clock::now());
-        Self(Mutex::new(State { run, looked_at: now, term: 0, base, steady_since: now }))
+        Self(Mutex::new(State { run, looked_at: now, term: 0, base, steady_since: None }))
     }
 }
 
@@ -51,7 +51,7 @@ impl LogClock {
         if state.term != term {
             state.term = term;
             state.base = (applied(), run);
-            state.steady_since = clock::now();
+            state.steady_since = None;
         }
         let (log_time, began) = state.base;
         let elapsed = (run - began).as_millis();
@@ -64,20 +64,24 @@ impl LogClock {
         let now = clock::now();
         let mut state = self.state();
         if state.is_paused(now) {
-            state.steady_since = now;
+            state.steady_since = None;
         }
         state.run = state.run_until(now);
         state.looked_at = now;
     }
 
-    /// Returns for how long log time has kept pace with real time. A longer real duration cannot be
-    /// converted to log time, which stood still during an election or a pause before that.
-    pub(super) fn steady_for(&self) -> Duration {
-        let (state, now) = (self.state(), clock::now());
-        match state.is_paused(now) {
-            true => Duration::ZERO,
-            false => now.saturating_duration_since(state.steady_since),
+    /// Returns the greatest age, in milliseconds, that a request in an entry stamped `at` may have.
+    /// A longer real duration cannot be converted to log time, which stood still before that.
+    ///
+    /// A term's clock may start behind entries of earlier terms that were not applied yet. Until it
+    /// `has_caught_up` with them all, an age would date a fresh request before their links.
+    pub(super) fn age_max_ms(&self, at: Timestamp, has_caught_up: impl FnOnce() -> bool) -> u64 {
+        let mut state = self.state();
+        if state.is_paused(clock::now()) {
+            return 0;
         }
+        state.steady_since = state.steady_since.or_else(|| has_caught_up().then_some(at));
+        state.steady_since.map_or(0, |since| at.0.saturating_sub(since.0))
     }
 
     /// A thread that panicked between two assignments left the time of some moment.
@@ -160,16 +164,29 @@ mod tests {
     /// A request that has waited through an election or a pause would otherwise seem older than
     /// the last link before it, and be ignored.
     #[tokio::test(start_paused = true)]
-    async fn an_election_and_a_pause_end_the_steady_time() {
+    async fn an_election_and_a_pause_limit_ages() {
         let (clock, step) = (LogClock::default(), LOOK_EVERY);
-        run_for(&clock, 9 * step).await;
-        clock.now(1, || Timestamp(0));
+        let age_max = |term| clock.age_max_ms(clock.now(term, || Timestamp(0)), || true);
+        assert_eq!(age_max(1), 0);
         run_for(&clock, 5 * step).await;
-        assert_eq!(clock.steady_for(), 5 * step);
+        assert_eq!(age_max(1), 500);
         advance(10 * step).await;
-        assert_eq!(clock.steady_for(), Duration::ZERO);
+        assert_eq!(age_max(1), 0);
         clock.look();
+        assert_eq!(age_max(1), 0);
         run_for(&clock, 2 * step).await;
-        assert_eq!(clock.steady_for(), 2 * step);
+        assert_eq!(age_max(1), 200);
+        assert_eq!(age_max(2), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_age_reaches_back_to_entries_of_earlier_terms() {
+        let clock = LogClock::default();
+        let last_of_earlier_term = Timestamp(250);
+        for age_max in [0, 0, 0, 0, 100, 200] {
+            let at = clock.now(1, || Timestamp(0));
+            assert_eq!(clock.age_max_ms(at, || at >= last_of_earlier_term), age_max);
+            run_for(&clock, LOOK_EVERY).await;
+        }
     }
 }

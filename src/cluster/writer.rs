@@ -75,6 +75,16 @@ impl LocalWriter {
         let view = &self.0.view;
         Some(self.0.clock.now(term, || view.read(|registry| registry.now())))
     }
+
+    /// Returns whether all entries of earlier terms are applied, and none is stamped after `at`.
+    fn has_caught_up(&self, at: Timestamp) -> bool {
+        let has_applied_own_term = {
+            let states = self.0.raft.metrics();
+            let now = states.borrow_watched();
+            now.last_applied.as_ref().is_some_and(|last| last.leader_id.term == now.current_term)
+        };
+        has_applied_own_term && at >= self.0.view.read(Registry::now)
+    }
 }
 
 impl EntryWriter for LocalWriter {
@@ -95,9 +105,10 @@ impl EntryWriter for LocalWriter {
             let Some(at) = this.log_time() else {
                 return Err(WriteError::Again("this instance does not lead".to_owned()));
             };
+            let age_max_ms = this.0.clock.age_max_ms(at, || this.has_caught_up(at));
             for command in &mut commands {
                 if let Command::Late(request) = command {
-                    request.limit_age(this.0.clock.steady_for().as_millis() as u64);
+                    request.limit_age(age_max_ms);
                 }
             }
             match this.0.raft.client_write(Proposal { at, batch, commands }).await {
