@@ -1,6 +1,6 @@
 //! Ten thousand connections that come and go in every way there is.
 
-use std::{net::SocketAddr, thread};
+use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, thread};
 
 use tempfile::TempDir;
 
@@ -8,7 +8,7 @@ use super::{
     honest::{Honest, expect_metric},
     kernel::{Cost, crowd_turn},
 };
-use crate::support::{Client, Member, Service, eventually, reconnect};
+use crate::support::{Client, Member, Service, reconnect};
 
 /// Connections of the whole test.
 const CLIENTS: u16 = 10_000;
@@ -35,20 +35,20 @@ fn ten_thousand_comings_and_goings_leave_nothing_behind() {
     // it may be a legal half-close: here both are short.
     let times = ["--client-retention", "2s", "--retention", "1s", "--ask-max", "5s"];
     let service = Service::start(dir.path(), &times);
-    let descriptors = service.descriptors();
+    let open_files = service.open_files();
     let mut honest = Honest::pairs(&service);
     honest.rounds(5);
 
     honest.beside("churn, to warm up", || churn(&service, seed, 0..WARMING));
-    all_gone(&service, descriptors);
+    all_gone(&service, &open_files);
     let cost = Cost::begin(&service);
     honest.beside("churn", || churn(&service, seed, WARMING..CLIENTS));
-    all_gone(&service, descriptors);
+    all_gone(&service, &open_files);
     cost.expect_kib(&service, "churn", GROWTH_KIB_MAX);
     honest.rounds(1);
 }
 
-fn all_gone(service: &Service, descriptors: usize) {
+fn all_gone(service: &Service, open_files: &BTreeSet<PathBuf>) {
     for gauge in [
         "emnetchain_connections{listener=\"chain\"}",
         "emnetchain_connections{listener=\"repair\"}",
@@ -60,7 +60,7 @@ fn all_gone(service: &Service, descriptors: usize) {
     ] {
         expect_metric(service, gauge, 0.0);
     }
-    eventually("the descriptors are back", || (service.descriptors() == descriptors).then_some(()));
+    service.expect_no_leak(open_files);
 }
 
 fn churn(service: &Service, seed: u64, numbers: std::ops::Range<u16>) {

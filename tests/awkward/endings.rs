@@ -22,7 +22,7 @@ fn until_applied<T>(service: &Service, act: impl FnOnce() -> T) -> T {
 fn a_client_that_goes_before_its_request_is_complete_leaves_nothing_behind() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
-    let descriptors = service.descriptors();
+    let open_files = service.open_files();
     let message = Member(1).connect();
     for cut in [0, 1, message.len() / 2, message.len() - 1] {
         for address in [service.chain(), service.repair()] {
@@ -40,7 +40,7 @@ fn a_client_that_goes_before_its_request_is_complete_leaves_nothing_behind() {
         expect_metric(&service, &name, 0.0);
     }
     expect_metric(&service, CLIENTS, 0.0);
-    eventually("the descriptors are back", || (service.descriptors() == descriptors).then_some(()));
+    service.expect_no_leak(&open_files);
 }
 
 /// Proves that a legal half-close after the request, by either side of a link or of a repair or by

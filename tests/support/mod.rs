@@ -35,6 +35,7 @@ pub use chance::Chance;
 pub use finish::{Finish, output_of};
 
 use std::{
+    collections::BTreeSet,
     io::{BufRead, BufReader, ErrorKind, Read, Write},
     net::{SocketAddr, TcpListener, TcpStream},
     os::unix::process::ExitStatusExt,
@@ -306,6 +307,26 @@ impl Service {
     /// Open file descriptors.
     pub fn descriptors(&self) -> usize {
         std::fs::read_dir(format!("/proc/{}/fd", self.pid())).unwrap().count()
+    }
+
+    /// What its descriptors refer to, such as `socket:[1234]` or a path.
+    pub fn open_files(&self) -> BTreeSet<PathBuf> {
+        let entries = std::fs::read_dir(format!("/proc/{}/fd", self.pid())).unwrap();
+        entries.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok()).collect()
+    }
+
+    /// Waits until everything that it opened since `before` is closed again. Counts would not do:
+    /// either one can include a file that a background task has open for a moment.
+    pub fn expect_no_leak(&self, before: &BTreeSet<PathBuf>) {
+        let deadline = clock::now() + PATIENCE;
+        loop {
+            let leaked = &self.open_files() - before;
+            if leaked.is_empty() {
+                return;
+            }
+            assert!(clock::now() < deadline, "still open: {leaked:?}");
+            thread::sleep(Duration::from_millis(20));
+        }
     }
 }
 
