@@ -33,60 +33,34 @@ extern crate self as emnetchain;
 #[cfg(all(feature = "rules-3", not(debug_assertions)))]
 compile_error!("the feature `rules-3` is a made-up version of the rules, for tests only");
 
-#[cfg(feature = "server")]
-pub mod certificates;
+mod base;
 #[cfg(feature = "server")]
 pub mod cli;
 #[cfg(feature = "client")]
 pub mod client;
-pub mod clock;
 #[cfg(feature = "server")]
 pub mod cluster;
-#[cfg(feature = "server")]
-pub mod codec;
+mod compat;
 #[cfg(feature = "server")]
 pub mod config;
-#[cfg(feature = "server")]
-pub mod console;
-#[cfg(feature = "server")]
-mod crowd;
-#[cfg(feature = "server")]
-mod descriptors;
-#[cfg(feature = "server")]
-mod directory;
 #[cfg(test)]
 mod fuzz;
-pub mod ids;
 #[cfg(feature = "server")]
 pub mod instance;
-pub mod limits;
 #[cfg(feature = "server")]
-pub mod logging;
-#[cfg(feature = "server")]
-pub mod metrics;
+mod net;
 #[cfg(feature = "server")]
 pub mod ops;
-pub mod plain;
 #[cfg(feature = "client")]
 mod platform;
 #[cfg(feature = "server")]
-pub mod queue;
-#[cfg(feature = "server")]
-pub mod raft;
-#[cfg(feature = "server")]
-mod ratelimit;
-#[cfg(feature = "server")]
 pub mod registry;
-#[cfg(feature = "server")]
-mod roll;
-#[cfg(feature = "server")]
-pub mod runtime;
-#[cfg(feature = "server")]
-pub mod secrets;
 #[cfg(feature = "server")]
 pub mod server;
 #[cfg(feature = "server")]
-pub mod sockets;
-#[cfg(feature = "server")]
 pub mod storage;
+#[cfg(feature = "server")]
+mod telemetry;
 pub mod wire;
+
+pub use compat::*;

@@ -5,9 +5,11 @@ use std::path::Path;
 use super::{call::Remote, failure::Failure};
 use crate::{
     config::Sources,
-    console::{complain, try_say},
     ops::{api::Nothing, http::backup::PREPARATION_MAX},
-    platform,
+    platform::{
+        self,
+        console::{complain, try_say},
+    },
     storage::BackupDraft,
 };
 

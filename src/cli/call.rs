@@ -21,13 +21,13 @@ use tokio::{net::TcpStream, time::timeout};
 
 use super::failure::Failure;
 use crate::{
+    base::sanitise::plain,
     config::{Setting, Sources, ValueFault},
     ops::{
         api::Sentence,
         http::{DEFAULT_ADDR, gate::COMMAND},
     },
-    plain::plain,
-    secrets::read_text,
+    platform::secrets::read_text,
 };
 
 /// Longest wait for an answer: longer than the service lets a change of the cluster take.

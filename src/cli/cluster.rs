@@ -11,11 +11,11 @@ use super::{
     table::{OrDash as _, table},
 };
 use crate::{
-    cluster::{change::START_EMPTY, contact::LOST_AFTER, tcp::certs::make_certs},
+    base::ids::InstanceId,
+    cluster::{membership::change::START_EMPTY, state::lease::LOST_AFTER, tcp::certs::make_certs},
     config::{InitialCluster, Sources, parse_member},
-    console::try_say,
-    ids::InstanceId,
     ops::api::{AnyMember, NewMember, Nothing, OneMember, Status},
+    platform::console::try_say,
     storage::ClusterId,
 };
 

@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-pub use crate::console::{Exit, complain};
+pub use crate::platform::console::{Exit, complain};
 
 /// Writes the line on standard output that tells where a server listens.
 pub fn announce(server: &str, address: SocketAddr) {
-    crate::console::say(&format!("{server} Server listening on {address}\n"));
+    crate::platform::console::say(&format!("{server} Server listening on {address}\n"));
 }

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use crate::{
     config::{Faults, ValueFault},
-    console::{Exit, Unsaid, complain},
+    platform::console::{Exit, Unsaid, complain},
     storage::StorageError,
 };
 

@@ -14,9 +14,9 @@ use clap::{
 
 use super::failure::Failure;
 use crate::{
+    base::ids::ChainName,
     config::{Config, Key, Preset},
-    ids::ChainName,
-    secrets::read_token,
+    platform::secrets::read_token,
 };
 
 /// Returns the whole command line, made from the keys of the configuration.

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use super::failure::Failure;
-use crate::{config::Sources, console::try_say, storage};
+use crate::{config::Sources, platform::console::try_say, storage};
 
 /// Writes what the cluster begins with into a new file.
 pub(super) fn export(file: &Path, directories: &[PathBuf]) -> Result<(), Failure> {

@@ -29,9 +29,9 @@ use clap::ArgMatches;
 pub use self::compat::{Exit, announce, complain};
 use self::failure::Failure;
 use crate::{
+    base::ids::InstanceId,
     config::{Config, Sources},
-    console::{say, try_say},
-    ids::InstanceId,
+    platform::console::{say, try_say},
 };
 
 /// The task that is left when the command line is read.

@@ -16,15 +16,19 @@ use tokio::sync::mpsc;
 
 use super::{failure::Failure, line};
 use crate::{
+    base::{
+        clock,
+        limits::{LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX},
+        sanitise::{escaped, plain},
+    },
     client::{
         Chain, ChainSender, CloseMode, Event, FlushError, JoinFailed, Neighbour, NodeOptions, Part,
         Scheme, SendFailed, ServiceUrl, Status, Trouble,
     },
-    clock,
-    console::{Exit, Unsaid, complain, say_on},
-    limits::{LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX},
-    plain::{escaped, plain},
-    platform::signals,
+    platform::{
+        console::{Exit, Unsaid, complain, say_on},
+        signals,
+    },
 };
 
 /// Between two rounds of the token, and how long one is waited for: a repair takes less.

@@ -10,12 +10,11 @@ use clap::ArgMatches;
 
 use super::{call::Remote, failure::Failure, line};
 use crate::{
-    clock,
-    cluster::{change::START_EMPTY, contact::LOST_AFTER},
+    base::{clock, ids::InstanceId},
+    cluster::{membership::change::START_EMPTY, state::lease::LOST_AFTER},
     config::{InitialCluster, Setting, Sources, parse_member},
-    console::try_say,
-    ids::InstanceId,
     ops::api::{Member, NewMember, OneMember, Status},
+    platform::console::try_say,
 };
 
 /// Twice the longest pause that Kubernetes makes before it restarts a container.

@@ -8,8 +8,8 @@ use clap::ArgMatches;
 use super::{call::Remote, failure::Failure, line};
 use crate::{
     config::Sources,
-    console::try_say,
     ops::api::{NewTerms, OneChain},
+    platform::console::try_say,
 };
 
 /// Carries out one of the commands.

@@ -13,12 +13,14 @@ use super::{
     table::{OrDash as _, table},
 };
 use crate::{
+    base::{
+        ids::{Age, ChainName, Socket},
+        limits::VIEW_ITEMS_MAX,
+        sanitise::{escaped, plain},
+    },
     config::Sources,
-    console::try_say,
-    ids::{Age, ChainName, Socket},
-    limits::VIEW_ITEMS_MAX,
     ops::api::{Client, Explanation, LastWord, List, Side, Window},
-    plain::{escaped, plain},
+    platform::console::try_say,
 };
 
 /// Reads an answer, and shows it to people.

@@ -9,7 +9,7 @@ use std::{
 
 use super::datagram::LeaveId;
 use crate::{
-    ids::{Part, Socket},
+    base::ids::{Part, Socket},
     wire::Object,
 };
 
@@ -146,10 +146,11 @@ impl Inquiry {
 mod tests {
     use super::*;
     use crate::{
-        clock,
+        base::clock,
         wire::{
-            AddressPolicy, Decoder, Dialect, chain, chain::ConnectRequest, repair,
-            repair::ReconnectRequest,
+            AddressPolicy, Decoder, Dialect,
+            chain::{self, ConnectRequest},
+            repair::{self, ReconnectRequest},
         },
     };
 

@@ -9,7 +9,7 @@
 
 use std::fmt;
 
-use crate::limits::LINK_MESSAGE_BYTES_MAX;
+use crate::base::limits::LINK_MESSAGE_BYTES_MAX;
 
 /// The number by which one side of a link knows that a datagram is meant for this link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

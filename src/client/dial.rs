@@ -23,7 +23,7 @@ use super::{
     url::HostPort,
 };
 use crate::{
-    limits::JUNK_BYTES_MAX,
+    base::limits::JUNK_BYTES_MAX,
     wire::{Decoder, Dialect},
 };
 

@@ -2,7 +2,7 @@
 
 use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
 
-use crate::{ids::Part, wire::v2::Secret};
+use crate::{base::ids::Part, wire::v2::Secret};
 
 /// Something that happened to this node.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -188,8 +188,7 @@ fn read_text(datagram: &[u8]) -> Option<SocketAddr> {
 mod tests {
     use super::*;
     use crate::{
-        clock,
-        ids::Endpoint,
+        base::{clock, ids::Endpoint},
         wire::reflector::{Reflection, answer},
     };
 

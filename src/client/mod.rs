@@ -69,7 +69,7 @@
 //!
 //! # Messages
 //!
-//! A message has at most 1,200 bytes ([`LINK_MESSAGE_BYTES_MAX`](crate::limits)).
+//! A message has at most 1,200 bytes ([`LINK_MESSAGE_BYTES_MAX`](crate::base::limits)).
 //!
 //! | call | reaches | arrives |
 //! |---|---|---|
@@ -150,7 +150,7 @@ pub use self::{
     sender::{ChainSender, FlushError},
     url::{HostPort, Scheme, ServiceUrl, UrlError},
 };
-pub use crate::ids::Part;
+pub use crate::base::ids::Part;
 
 use self::{
     core::Core,
@@ -159,7 +159,7 @@ use self::{
     trust::Trust,
     udp::LinkSocket,
 };
-use crate::{
+use crate::base::{
     clock,
     limits::{LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX},
 };

@@ -273,7 +273,7 @@ impl Partner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock;
+    use crate::base::clock;
 
     /// The first hellos are in vain, because the neighbour has not heard of us.
     #[test]

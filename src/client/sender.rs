@@ -8,7 +8,7 @@ use super::{
     SendFailed,
     task::{Errand, NodeShared},
 };
-use crate::{ids::Part, limits::LINK_MESSAGE_BYTES_MAX};
+use crate::base::{ids::Part, limits::LINK_MESSAGE_BYTES_MAX};
 
 /// Sends reliable messages for a [`Chain`](super::Chain). It does not keep the node alive.
 #[derive(Clone, Debug)]

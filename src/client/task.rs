@@ -27,7 +27,7 @@ use super::{
     udp::LinkSocket,
     url::ServiceUrl,
 };
-use crate::{clock, ids::Part, limits::LINK_DELIVERY_TIMEOUT};
+use crate::base::{clock, ids::Part, limits::LINK_DELIVERY_TIMEOUT};
 
 /// Events that wait for the application; beyond them the oldest are dropped.
 pub(super) const EVENTS_MAX: usize = 1024;

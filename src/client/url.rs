@@ -6,7 +6,7 @@ use std::{
     str::FromStr,
 };
 
-use crate::limits::CHAIN_NAME_BYTES_MAX;
+use crate::base::limits::CHAIN_NAME_BYTES_MAX;
 
 /// The usual ports, as in the first examples of the README.
 const CHAIN_PORT: u16 = 8081;

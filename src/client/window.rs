@@ -12,7 +12,7 @@ use std::{
 };
 
 use super::datagram::Cast;
-use crate::limits::LINK_DELIVERY_TIMEOUT;
+use crate::base::limits::LINK_DELIVERY_TIMEOUT;
 
 /// Messages on their way at one time; what the receiver may have to hold while one is missing.
 const ON_THE_WAY_MAX: usize = 32;
@@ -299,7 +299,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::clock;
+    use crate::base::clock;
 
     fn parcel(number: u32) -> Parcel {
         Parcel { cast: None, bytes: Arc::from(&number.to_be_bytes()[..]) }

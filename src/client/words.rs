@@ -10,8 +10,7 @@ use super::{
     url::HostPort,
 };
 use crate::{
-    ids::Part,
-    plain::plain,
+    base::{ids::Part, sanitise::plain},
     wire::{Object, Value, v2::Secret},
 };
 
@@ -156,7 +155,7 @@ pub(super) fn add_field(card: &mut String, key: &str, value: &str) {
 mod tests {
     use super::*;
     use crate::{
-        ids::{ChainName, Socket},
+        base::ids::{ChainName, Socket},
         wire::{
             AddressPolicy, Decoder, Dialect,
             v2::{ClientMessage, Code, ErrorReply, ServerMessage, is_asked_for},

@@ -13,53 +13,25 @@
 //! that it is not one. [`election`] decides when an instance stands for leader, [`watchdog`]
 //! sees that nothing hangs, and [`upgrade`] raises the rules.
 //!
-//! Other instances are reached through a [`transport::Transport`], which opens connections; [`tcp`]
+//! Other instances are reached through a [`rpc::transport::Transport`], which opens connections; [`tcp`]
 //! is the service's own, with TLS. [`rpc`] asks and answers over a connection, and [`network`] puts
 //! openraft's requests into that form.
 
-pub mod accord;
-pub mod admin;
-pub mod backup;
-pub mod change;
-pub mod clock;
-pub mod compare;
-pub mod contact;
-pub mod election;
-pub mod found;
-pub mod gate;
-pub mod greeted;
-pub mod greeter;
-pub mod keeper;
-pub mod lives;
-pub mod looks;
-pub mod network;
-pub mod patience;
-pub mod peers;
-pub mod progress;
-pub mod proposer;
 pub mod rpc;
 pub mod service;
 pub mod tcp;
-pub mod transport;
-pub mod turned;
-pub mod upgrade;
-pub mod watchdog;
-pub mod writer;
 
 mod compat;
-mod heartbeat;
-mod node;
-mod pipeline;
-mod place;
-mod status;
-#[cfg(feature = "rules-3")]
-mod test_version;
+pub(crate) mod handshake;
+pub(crate) mod membership;
+pub(crate) mod node;
+pub(crate) mod replication;
+pub(crate) mod state;
 #[cfg(test)]
 mod tests;
-mod trouble;
-mod waiting;
 
-pub use keeper::LogBounds;
+pub use compat::*;
+pub use membership::upgrade::RulesOptions;
+pub use node::status::{ClusterMember, ClusterStatus};
 pub use node::{Cluster, ClusterError, ClusterOptions, Started};
-pub use status::{ClusterMember, ClusterStatus};
-pub use upgrade::RulesOptions;
+pub use replication::housekeeping::LogBounds;

@@ -4,15 +4,17 @@ use std::{collections::BTreeMap, fmt, net::SocketAddr};
 
 use super::{Config, ConfigFault, Origin, Setting, ValueFault, given::Given};
 use crate::{
-    certificates::CertificateFault,
+    base::ids::InstanceId,
     cluster::{
-        found::Founding,
+        node::bootstrap::Founding,
+        rpc::transport::NodeName,
         tcp::{TlsFiles, Unprotected, check_files},
-        transport::NodeName,
     },
-    ids::InstanceId,
-    raft::{Member, MemberError},
-    storage::ClusterId,
+    net::certificates::CertificateFault,
+    storage::{
+        ClusterId,
+        raft_types::{Member, MemberError},
+    },
 };
 
 /// The first members of a cluster, by their numbers, and how the others reach them.

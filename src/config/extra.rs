@@ -8,7 +8,7 @@ use super::{
     given::{Given, key},
     value::{days, within},
 };
-use crate::{limits::ABANDONED_RETENTION, registry::Policy};
+use crate::{base::limits::ABANDONED_RETENTION, registry::Policy};
 
 pub(super) const ABANDONED_RETENTION_KEY: Key = Key {
     name: "abandoned_retention",

@@ -13,7 +13,7 @@ use std::{
 use toml::de::{DeTable, DeValue};
 
 use super::{Config, ConfigFault, Key, Origin, Preset, Setting, ValueFault, near};
-use crate::secrets::read_token;
+use crate::platform::secrets::read_token;
 
 /// A configuration file, in bytes: a hundred times what all keys with their comments take.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;

@@ -34,13 +34,13 @@ pub use sources::Sources;
 pub use value::{ChainAddrs, ChainsOpen, HostPorts, Setting, UdpAddrs};
 
 use crate::{
-    certificates::CertificateFault,
-    ids::InstanceId,
-    logging::{LogFormat, LogLevel, OtlpEndpoint},
+    base::ids::InstanceId,
+    net::certificates::CertificateFault,
     ops::http::{HttpAddr, gate::Open},
     registry::Policy,
     server::ClientTls,
     storage::ClusterId,
+    telemetry::logging::{LogFormat, LogLevel, OtlpEndpoint},
     wire::AddressPolicy,
 };
 use given::Given;

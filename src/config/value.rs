@@ -4,10 +4,10 @@ use std::{net::SocketAddr, num::NonZeroUsize, ops::RangeInclusive, path::PathBuf
 
 use super::ValueFault;
 use crate::{
-    ids::{ChainName, InstanceId},
-    logging::{LogFormat, LogLevel, OtlpEndpoint},
+    base::ids::{ChainName, InstanceId},
     ops::http::{HttpAddr, gate::Open},
     storage::ClusterId,
+    telemetry::logging::{LogFormat, LogLevel, OtlpEndpoint},
     wire::AddressPolicy,
 };
 

@@ -24,7 +24,7 @@ use std::{
 pub(crate) use chance::Chance;
 use tokio::io::{AsyncRead, ReadBuf};
 
-use crate::clock;
+use crate::base::clock;
 
 /// One reader of hostile bytes.
 pub(crate) struct Target {

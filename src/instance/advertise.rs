@@ -7,9 +7,9 @@ use futures_util::future::join_all;
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
-    cluster::{Cluster, greeter::Greeter, transport::Transport},
+    cluster::{Cluster, handshake::handshaker::Greeter, rpc::transport::Transport},
     config::Automatic,
-    directory::{ClientAddrs, Directory},
+    net::directory::{ClientAddrs, Directory},
     server::Servers,
 };
 

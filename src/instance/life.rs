@@ -8,12 +8,13 @@ use tokio::sync::{mpsc, watch};
 use crate::{
     cluster::{
         Cluster, ClusterError,
-        found::Founding,
-        lives::{GIVEN_UP, Life},
-        proposer::ProposerError,
+        node::{
+            bootstrap::Founding,
+            incarnation::{GIVEN_UP, Life},
+        },
+        replication::proposer::ProposerError,
     },
-    queue::Queued,
-    registry::{Policy, Registry, Rules},
+    registry::{Policy, Registry, Rules, queue::Queued},
     server::{Outbox, Phase},
 };
 

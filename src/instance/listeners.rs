@@ -6,14 +6,16 @@ use tokio::{net::TcpListener, time::sleep};
 
 use super::error_chain;
 use crate::{
-    clock,
+    base::clock,
     config::{Automatic, ChainsOpen, Config},
-    console::Exit,
-    directory::{STUN_PORT, covers},
-    logging::LogHandle,
+    net::{
+        directory::{STUN_PORT, covers},
+        listen,
+    },
     ops::http::{HttpOptions, HttpServer},
+    platform::console::Exit,
     server::{Addresses, ClientTls, LiveOptions, ServerError, ServerOptions, Servers},
-    sockets,
+    telemetry::logging::LogHandle,
 };
 
 /// Every listener of an instance, bound and not yet serving.
@@ -95,7 +97,7 @@ fn bind_now(
             Unbound::new("", &io::Error::other(error_chain(&error)))
         }
     })?;
-    let raft = |address| sockets::listen(address, |_| Ok(()));
+    let raft = |address| listen::listen(address, |_| Ok(()));
     let raft = config.raft_addr.map(raft).transpose();
     let raft = raft.map_err(|error| Unbound::new("--raft-addr", &error))?;
     let http_options = HttpOptions { open: config.http_open, ..HttpOptions::default() };

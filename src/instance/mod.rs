@@ -33,35 +33,35 @@ use self::{
     reload::{Live, Reload},
 };
 use crate::{
-    certificates::Reminder,
-    clock,
+    base::{
+        clock,
+        ids::InstanceId,
+        limits::{PROPOSER_QUEUE_MAX, TALK_READY_WAIT},
+    },
     cluster::{
         Cluster, ClusterError, ClusterOptions, LogBounds, RulesOptions, Started,
-        found::Founding,
-        gate::RaftGate,
-        patience::Patience,
+        node::bootstrap::Founding,
+        rpc::transport::{Alone, Transport},
         service::Service,
+        state::{gate::RaftGate, timeouts::Patience},
         tcp::{NodeName, RpcServer, Security, TcpTransport, Tls, look_into},
-        transport::{Alone, Transport},
     },
     config::{Config, Sources},
-    console::Exit,
-    ids::InstanceId,
-    limits::{PROPOSER_QUEUE_MAX, TALK_READY_WAIT},
-    logging::LogHandle,
-    metrics::Metrics,
+    net::certificates::Reminder,
     ops::{
         Readiness, Running, events, gauges,
         http::{HttpServer, HttpSources},
         readiness::Watching,
     },
     platform::{
+        console::Exit,
         process::raise_descriptor_limit,
         signals::{Signal, Signals},
     },
     registry::Applied,
     server::{LiveOptions, Outbox, Phase, ServerError},
     storage::{DataDir, ImageProgress, Stores, fault, refuse},
+    telemetry::{logging::LogHandle, metrics::Metrics},
 };
 
 /// Entries whose effects wait for the dispatcher; it never waits for a client.

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 
 use super::error_chain;
 use crate::{
-    console::{self, Exit},
-    ids::InstanceId,
-    platform::signals,
-    raft::Member,
-    storage::{self, StorageError},
+    base::ids::InstanceId,
+    platform::{
+        console::{self, Exit},
+        signals,
+    },
+    storage::{self, StorageError, raft_types::Member},
 };
 
 /// Checks a data directory.

@@ -8,15 +8,14 @@ use tokio::sync::watch;
 
 use super::listeners::server_options;
 use crate::{
-    certificates::CertificateFault,
-    cluster::{Cluster, found::Founding, tcp::Security},
+    cluster::{Cluster, node::bootstrap::Founding, tcp::Security},
     config::{Automatic, Changes, Config, Faults, Sources},
-    logging::LogHandle,
-    metrics::Metrics,
+    net::certificates::CertificateFault,
     ops::http::gate::AdminToken,
+    platform::secrets::TokenFault,
     registry::Policy,
-    secrets::TokenFault,
     server::{LiveOptions, ServerOptions},
+    telemetry::{logging::LogHandle, metrics::Metrics},
 };
 
 /// Reads again what can be read again.

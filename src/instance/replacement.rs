@@ -13,11 +13,11 @@ use tokio::{
 };
 
 use crate::{
+    base::ids::InstanceId,
     cluster::{
         Cluster,
         tcp::{NodeName, RpcServer},
     },
-    ids::InstanceId,
     storage::DataDir,
 };
 

@@ -9,7 +9,7 @@ use super::api::{Digest, Status};
 use crate::{
     cluster::{
         self,
-        change::{Change, ChangeError},
+        membership::change::{Change, ChangeError},
     },
     registry::{Command, Look},
 };

@@ -1,8 +1,8 @@
 //! Metrics that follow from what entries brought about.
 
 use crate::{
-    metrics::Metrics,
     registry::{Asked, Cause, Ended, Forgotten, LinkedBy, Note, What},
+    telemetry::metrics::Metrics,
 };
 
 /// Counts what entries brought about.

@@ -6,14 +6,15 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 use tokio::time::sleep;
 
 use crate::{
+    base::{ids::InstanceId, limits::CHAIN_LABELS_MAX},
     cluster::{Cluster, ClusterStatus},
-    ids::InstanceId,
-    limits::CHAIN_LABELS_MAX,
-    logging,
-    metrics::{Metrics, show},
     platform::disk,
     registry::{Census, ChainTotals},
     storage::ImageProgress,
+    telemetry::{
+        logging,
+        metrics::{Metrics, show},
+    },
 };
 
 /// Interval between questions to the disk for its free space.
@@ -112,7 +113,10 @@ mod tests {
 
     use super::*;
     use crate::{
-        cluster::ClusterMember, ids::ChainName, raft::Member, registry::Rules, storage::ClusterId,
+        base::ids::ChainName,
+        cluster::ClusterMember,
+        registry::Rules,
+        storage::{ClusterId, raft_types::Member},
     };
 
     fn chain(clients: u64) -> ChainTotals {

@@ -5,7 +5,7 @@ use std::time::Instant;
 use prometheus::IntGauge;
 use tokio::{sync::watch, task::JoinSet};
 
-use crate::{clock, cluster::Cluster, metrics::Metrics, server::Phase};
+use crate::{base::clock, cluster::Cluster, server::Phase, telemetry::metrics::Metrics};
 
 /// The reason of an instance that an operator had leave service.
 const DRAINED: &str = "an operator drained this instance (`EMNetChain cluster drain`), so it takes \

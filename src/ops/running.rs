@@ -13,12 +13,12 @@ use super::{
 use crate::{
     cluster::{
         Cluster,
-        change::{Change, ChangeError},
+        membership::change::{Change, ChangeError},
     },
-    metrics::Metrics,
     registry::{Command, Look, Registry},
     server::Phase,
     storage::{ImageProgress, Point},
+    telemetry::metrics::Metrics,
 };
 
 /// The listeners whose connections `/status` tells.

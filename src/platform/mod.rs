@@ -18,6 +18,8 @@
 //! | [`stdout`]: a closed standard output is an error | yes | yes | not noticed |
 
 #[cfg(feature = "server")]
+pub mod console;
+#[cfg(feature = "server")]
 pub(crate) mod disk;
 #[cfg(feature = "server")]
 pub(crate) mod files;
@@ -28,6 +30,8 @@ pub(crate) mod poller;
 pub(crate) mod private;
 #[cfg(feature = "server")]
 pub(crate) mod process;
+#[cfg(feature = "server")]
+pub mod secrets;
 #[cfg(feature = "server")]
 pub(crate) mod signals;
 #[cfg(feature = "server")]

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Serial, sorted::Sorted};
-use crate::ids::{
+use super::{Serial, collections::sorted::Sorted};
+use crate::base::ids::{
     ChainName, HeadAddr, Incarnation, InstanceId, Part, SessionId, Socket, Source, TailAddr,
 };
 
@@ -35,7 +35,7 @@ pub struct Account {
     /// The last word on its tail.
     pub tail_word: LastWord,
     /// Whether its session answers probes, and whether one is outstanding.
-    #[serde(with = "crate::codec::Since::<3>")]
+    #[serde(with = "crate::base::codec::Since::<3>")]
     pub probe: ProbeState,
 }
 

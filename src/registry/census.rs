@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Registry;
-use crate::ids::ChainName;
+use crate::base::ids::ChainName;
 
 /// The chains in figures.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -123,7 +123,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        ids::{
+        base::ids::{
             HeadAddr, Incarnation, InstanceId, OrphanAddr, RepairId, SessionId, Socket, Source,
             TailAddr, Timestamp,
         },

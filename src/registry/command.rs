@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Policy, Rules, Serial, SignIn, Terms};
-use crate::ids::{
+use crate::base::ids::{
     ChainName, HeadAddr, HistoryId, Incarnation, InstanceId, OrphanAddr, Part, PeerId, RepairId,
     SessionId, Source, TailAddr, Timestamp,
 };
@@ -40,7 +40,7 @@ pub enum Command {
         session: SessionId,
         /// The connection's source address.
         source: Source,
-        /// Any text, at most [`crate::limits::PEER_TEXT_BYTES_MAX`] bytes.
+        /// Any text, at most [`crate::base::limits::PEER_TEXT_BYTES_MAX`] bytes.
         address: String,
         /// A random id; the next free one is used if it is taken.
         candidate: PeerId,
@@ -144,20 +144,20 @@ pub enum Command {
         chain: ChainName,
     },
     /// A legacy CONNECT or RECONNECT that was delayed in an instance; see [`Self::delayed`].
-    #[serde(with = "crate::codec::Only::<3>")]
+    #[serde(with = "crate::base::codec::Only::<3>")]
     Late(Box<LateRequest>),
     /// The protocol 2 client of this session answers probes.
-    #[serde(with = "crate::codec::Only::<3>")]
+    #[serde(with = "crate::base::codec::Only::<3>")]
     AcceptProbes(SessionId),
     /// Sets how long abandoned clients are kept, in milliseconds of log time; 0 for ever.
-    #[serde(with = "crate::codec::Only::<3>")]
+    #[serde(with = "crate::base::codec::Only::<3>")]
     SetAbandonedRetention(u64),
     /// An operator removes all clients of a chain. Its terms stay.
-    #[serde(with = "crate::codec::Only::<3>")]
+    #[serde(with = "crate::base::codec::Only::<3>")]
     DropChain(ChainName),
     /// The made-up version 4 counts these.
     #[cfg(feature = "rules-3")]
-    #[serde(with = "crate::codec::Only::<4>")]
+    #[serde(with = "crate::base::codec::Only::<4>")]
     Mark(super::Mark),
 }
 

@@ -2,7 +2,7 @@
 
 pub use super::ChainOrder as Order;
 use super::Registry;
-use crate::ids::{Incarnation, InstanceId};
+use crate::base::ids::{Incarnation, InstanceId};
 
 impl Registry {
     /// The former name of [`Self::instances_with_sessions`].

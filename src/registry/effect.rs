@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ChainTotals, Lack, Profile, Serial};
-use crate::ids::{ChainName, Endpoint, Part, PeerId, RepairId, SessionId, Socket};
+use crate::base::ids::{ChainName, Endpoint, Part, PeerId, RepairId, SessionId, Socket};
 
 /// The result of applying one proposal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,8 +1,10 @@
 //! The promises of the registry as a check over all of it. It costs time in proportion to the
 //! registry, so the service runs it when it opens an image, and the tests after every command.
 
-use super::{Index, Lack, Line, ProbeState, Record, Registry, Serial, Side, sockets::Sockets};
-use crate::ids::Part;
+use super::{
+    Index, Lack, Line, ProbeState, Record, Registry, Serial, Side, index::sockets::Sockets,
+};
+use crate::base::ids::Part;
 
 /// A promise that does not hold: a damaged image, or a mistake in the registry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -34,64 +34,44 @@
 //! Every command is O(log n) in the number of clients, amortised: taking out a run of silent
 //! clients and detaching a dead instance's asks touch each of them once.
 
-mod abandoned;
 mod account;
-mod ask;
 mod census;
-mod chain;
+pub(crate) mod collections;
 mod command;
 mod compat;
-mod counted;
 mod effect;
-mod follow;
-mod history;
 mod index;
 mod invariant;
-mod late;
-mod orders;
-mod path;
-mod peers;
 mod policy;
-mod probe;
+pub(crate) mod query;
+#[cfg(feature = "server")]
+pub mod queue;
 mod record;
-mod repair;
-mod room;
-mod run;
-mod sections;
-mod settle;
-mod shares;
-mod sign_in;
-mod sockets;
-mod sorted;
-mod table;
-mod terms;
+pub(crate) mod rules;
 #[cfg(feature = "rules-3")]
 mod test_version;
 #[cfg(test)]
 mod tests;
-mod time;
-mod timers;
-mod window;
 
 pub use account::{Account, Lack, LastWord, ProbeState, Profile, SecretHash, SignIn};
 pub use census::{Census, ChainOrder, ChainTotals};
+pub use collections::table::{Serial, Table};
 pub use command::{BatchId, Command, LateRequest, Proposal};
 pub use compat::Order;
 pub use effect::{
     Applied, Asked, Cause, Effect, Ended, Forgotten, LinkedBy, Message, News, Note, PartnerNews,
     Refusal, Then, Verdict, What, Why,
 };
-pub use history::{Event, History, Look};
 pub use invariant::Violation;
 pub use policy::{Policy, Rules, Terms};
+pub use query::event_log::{Event, History, Look};
+pub use query::window::{CutOff, Place, Window};
 pub use record::{
     Answer, Ask, AskRef, Caller, Client, Cut, Image, Instance, Line, Meta, Parting, Past, Peer,
     Record, Request, Section, Side,
 };
-pub use table::{Serial, Table};
 #[cfg(feature = "rules-3")]
 pub use test_version::{Mark, Marks};
-pub use window::{CutOff, Place, Window};
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -99,10 +79,10 @@ use std::{
     thread,
 };
 
-use crate::ids::{HistoryId, Incarnation, InstanceId, SessionId, Socket, StoreId, Timestamp};
+use crate::base::ids::{HistoryId, Incarnation, InstanceId, SessionId, Socket, StoreId, Timestamp};
 use index::Index;
-use orders::Moves;
-use sockets::Sockets;
+use index::removal_order::Moves;
+use index::sockets::Sockets;
 
 /// The gap in the serials behind a backup that is restored: years of a busy cluster.
 const SERIALS_SKIPPED: u64 = 1 << 40;

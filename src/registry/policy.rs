@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::SecretHash;
-use crate::{codec, ids::ChainName};
+use crate::base::{codec, ids::ChainName};
 
 /// Deadlines and bounds of the registry. Times are milliseconds of log time; a bound counts as one
 /// at least.

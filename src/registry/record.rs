@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Account, Cause, LinkedBy, Policy, Rules, Serial, Table, Terms,
+    index::quotas::Spare,
     policy::{DOUBT_MS, SHORT_MS},
-    shares::Spare,
 };
-use crate::{
+use crate::base::{
     codec,
     ids::{
         ChainName, Endpoint, HeadAddr, HistoryId, Incarnation, InstanceId, Part, PeerId, RepairId,

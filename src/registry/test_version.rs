@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Registry, Rules};
-use crate::ids::InstanceId;
+use crate::base::ids::InstanceId;
 
 /// The rules.
 const VERSION_4: Rules = Rules(4);
@@ -46,8 +46,10 @@ impl Registry {
 mod tests {
     use super::*;
     use crate::{
-        codec,
-        ids::{Incarnation, PeerId, SessionId, Source, Timestamp},
+        base::{
+            codec,
+            ids::{Incarnation, PeerId, SessionId, Source, Timestamp},
+        },
         registry::{Command, Proposal, Record},
     };
 

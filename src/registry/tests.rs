@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, error::Error, fmt::Write};
 use goldenscript::{ArgumentConsumer, Block, Command as Line, Context};
 
 use super::*;
-use crate::{ids::*, registry::path::Chain};
+use crate::{base::ids::*, registry::index::path::Chain};
 
 struct Script {
     registry: Registry,

@@ -24,10 +24,12 @@ use super::{
     line::{Line, Order},
 };
 use crate::{
-    crowd::{Arrival, Crowd},
-    ids::{Holder, Source},
-    limits::{CLOSING_MAX, SILENT_SHARE, UNSEEN_MAX},
-    metrics::Metrics,
+    base::{
+        ids::{Holder, Source},
+        limits::{CLOSING_MAX, SILENT_SHARE, UNSEEN_MAX},
+    },
+    net::eviction::{Arrival, Crowd},
+    telemetry::metrics::Metrics,
 };
 
 /// Counts the connections of all listeners that share it.

@@ -3,11 +3,11 @@
 use prometheus::{IntCounter, IntGauge};
 
 use crate::{
-    metrics::{
+    registry::News,
+    telemetry::metrics::{
         Metrics,
         labels::{SESSION_PROTOCOLS, V2_ERROR_CODES},
     },
-    registry::News,
     wire::v2::Code,
 };
 

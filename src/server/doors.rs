@@ -19,10 +19,10 @@ use super::{
     stream::ClientStream,
 };
 use crate::{
-    directory::Directory,
-    ids::ChainName,
-    metrics::{GaugeGuard, Metrics},
-    queue::Queued,
+    base::ids::ChainName,
+    net::directory::Directory,
+    registry::queue::Queued,
+    telemetry::metrics::{GaugeGuard, Metrics},
 };
 
 /// The parts that the servers of one instance share.

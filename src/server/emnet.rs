@@ -20,7 +20,10 @@ use super::{
     requests::Heard,
     session::{Next, Session},
 };
-use crate::{ids::Source, queue::Claim, registry::Command};
+use crate::{
+    base::ids::Source,
+    registry::{Command, queue::Claim},
+};
 
 impl Session {
     /// Request and answer take turns, until the client has had enough or says no more.

@@ -9,15 +9,19 @@ use std::{
 use tokio::sync::oneshot;
 
 use crate::{
-    clock,
-    crowd::{Arrival, Crowd},
-    ids::{Holder, Source},
-    limits::{
-        LOCAL_RATE_FACTOR, NETWORK_SOURCES, PEER_GUESS_INTERVAL, PEER_GUESSES_BURST,
-        PEER_GUESSES_WAITING_MAX,
+    base::{
+        clock,
+        ids::{Holder, Source},
+        limits::{
+            LOCAL_RATE_FACTOR, NETWORK_SOURCES, PEER_GUESS_INTERVAL, PEER_GUESSES_BURST,
+            PEER_GUESSES_WAITING_MAX,
+        },
     },
-    metrics::Metrics,
-    ratelimit::{Clocks, Rate},
+    net::{
+        eviction::{Arrival, Crowd},
+        ratelimit::{Clocks, Rate},
+    },
+    telemetry::metrics::Metrics,
 };
 
 /// Decides when a source may ask for an id: wrong ones cost it, and its IPv6 site, their next

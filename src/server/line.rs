@@ -12,7 +12,7 @@ use std::{
 
 use super::stream::ClientStream;
 use crate::{
-    limits::UNSENT_BYTES_MAX,
+    base::limits::UNSENT_BYTES_MAX,
     registry::{Refusal, Then, Why},
 };
 

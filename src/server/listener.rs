@@ -13,13 +13,12 @@ use super::{
     stream::ClientStream, tls::MaybeSecure,
 };
 use crate::{
-    clock,
+    base::{clock, runtime::serving_threads},
+    net::listen,
     platform::{
         poller::{ClientListener, ClientSocket, Poller},
         sockets::{AcceptFailure, accept_failure, give_up_after, keep_alive},
     },
-    runtime::serving_threads,
-    sockets,
 };
 use futures_util::FutureExt as _;
 use tokio::{
@@ -42,7 +41,7 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_m
 /// # Errors
 /// If the address is taken, not ours or forbidden.
 pub(super) fn bind(address: SocketAddr, options: &ServerOptions) -> io::Result<TcpListener> {
-    sockets::listen(address, |socket| {
+    listen::listen(address, |socket| {
         socket.set_tcp_nodelay(true)?;
         socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
         socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;

@@ -60,13 +60,14 @@ use listener::Acceptor;
 use reflector::{Limit, Reflector};
 
 use crate::{
-    directory::{ClientAddrs, Directory},
-    ids::ChainName,
-    metrics::{Metrics, labels::REJECTION_REASONS},
+    base::ids::ChainName,
+    net::{
+        directory::{ClientAddrs, Directory},
+        listen::Datagrams,
+    },
     platform::poller::{ClientListener, Poller},
-    queue::Queued,
-    registry::{Message, Refusal},
-    sockets::Datagrams,
+    registry::{Message, Refusal, queue::Queued},
+    telemetry::metrics::{Metrics, labels::REJECTION_REASONS},
     wire::{self, Dialect, Ignored, WireError},
 };
 

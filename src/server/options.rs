@@ -7,11 +7,15 @@ use tokio::sync::watch;
 
 use super::tls::ClientTls;
 use crate::{
-    clock,
-    descriptors::DescriptorShares,
-    ids::ChainName,
-    limits::{NETWORK_SHARE, NETWORK_SOURCES},
-    ratelimit::{Rate, RateLimit},
+    base::{
+        clock,
+        ids::ChainName,
+        limits::{NETWORK_SHARE, NETWORK_SOURCES},
+    },
+    net::{
+        fd_budget::DescriptorShares,
+        ratelimit::{Rate, RateLimit},
+    },
     wire::AddressPolicy,
 };
 

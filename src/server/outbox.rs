@@ -19,10 +19,10 @@ use super::{
     line::{Line, Order},
 };
 use crate::{
-    ids::{Incarnation, InstanceId, SessionId},
-    metrics::Metrics,
+    base::ids::{Incarnation, InstanceId, SessionId},
+    net::sequence_map::Roll,
     registry::{Effect, Message, News, Rules},
-    roll::Roll,
+    telemetry::metrics::Metrics,
 };
 
 /// Carries effects out for the sessions of one instance.

@@ -2,7 +2,7 @@
 //! sends PROBE when the registry asks for a confirmation, and reports the next PING as the answer.
 
 use crate::{
-    ids::SessionId,
+    base::ids::SessionId,
     registry::{Command, Rules},
     wire::extensions::Capabilities,
 };

@@ -10,11 +10,12 @@ use tokio::{select, sync::watch, time::sleep};
 
 use super::{LiveOptions, Phase, listener::reached};
 use crate::{
-    clock,
-    ids::Endpoint,
-    metrics::{Metrics, labels::UDP_DROP_REASONS},
-    ratelimit::RateLimit,
-    sockets::{Batch, Datagrams, Ends},
+    base::{clock, ids::Endpoint},
+    net::{
+        listen::{Batch, Datagrams, Ends},
+        ratelimit::RateLimit,
+    },
+    telemetry::metrics::{Metrics, labels::UDP_DROP_REASONS},
     wire::reflector::{Reflection, Silence, answer},
 };
 

@@ -6,9 +6,11 @@ use ring::digest::{Context, SHA256};
 
 use super::Rejection;
 use crate::{
-    ids::{ChainName, PeerId, SessionId, Source},
+    base::{
+        ids::{ChainName, PeerId, SessionId, Source},
+        runtime,
+    },
     registry::{Command, Message, Profile, SecretHash, SignIn},
-    runtime,
     wire::{
         AddressPolicy, Object, chain::ConnectRequest, decoder::WireEvent, emnet::PeerRequest,
         repair::ReconnectRequest, v2::Connect,

@@ -17,7 +17,7 @@ use tokio::{
 
 /// The way to the runners. Once it is dropped, each of them ends with its last session.
 pub(super) struct Runners<F> {
-    /// [`crate::limits::UNSEEN_MAX`] bounds what waits in them.
+    /// [`crate::base::limits::UNSEEN_MAX`] bounds what waits in them.
     queues: Vec<UnboundedSender<F>>,
     last: usize,
 }

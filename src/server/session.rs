@@ -37,13 +37,17 @@ use super::{
     requests::Heard,
 };
 use crate::{
-    clock,
-    directory::Directory,
-    ids::{ChainName, SessionId},
-    limits::{DISCARDED_BYTES_MAX, JUNK_BYTES_MAX},
-    metrics::{GaugeGuard, Metrics},
-    queue::{Claim, Queued},
-    registry::{Command, Rules, Then},
+    base::{
+        clock,
+        ids::{ChainName, SessionId},
+        limits::{DISCARDED_BYTES_MAX, JUNK_BYTES_MAX},
+    },
+    net::directory::Directory,
+    registry::{
+        Command, Rules, Then,
+        queue::{Claim, Queued},
+    },
+    telemetry::metrics::{GaugeGuard, Metrics},
     wire::{Object, decoder::WireEvent, v2},
 };
 

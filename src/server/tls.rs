@@ -22,7 +22,7 @@ use tokio_rustls::rustls::{
 
 use super::{proxy, stream::ClientStream};
 use crate::{
-    certificates::{CertificateFault, Dates, read_certificates, read_key},
+    net::certificates::{CertificateFault, Dates, read_certificates, read_key},
     platform::poller::ClientSocket,
 };
 

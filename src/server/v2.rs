@@ -25,15 +25,20 @@ use super::{
     session::{Next, Opening, Session},
 };
 use crate::{
-    clock,
-    directory::Route,
-    ids::{Part, Source},
-    limits::{
-        JUNK_BYTES_MAX, MOVE_WITHIN, TALK_BURST, TALK_INTERVAL, TALK_PINGS_MISSED, TALK_READY_WAIT,
+    base::{
+        clock,
+        ids::{Part, Source},
+        limits::{
+            JUNK_BYTES_MAX, MOVE_WITHIN, TALK_BURST, TALK_INTERVAL, TALK_PINGS_MISSED,
+            TALK_READY_WAIT,
+        },
+        runtime,
     },
-    queue::{Claim, Queued},
-    registry::{Command, LinkedBy, News, PartnerNews, Profile, Refusal, Serial, Then, Why},
-    runtime,
+    net::directory::Route,
+    registry::{
+        Command, LinkedBy, News, PartnerNews, Profile, Refusal, Serial, Then, Why,
+        queue::{Claim, Queued},
+    },
     wire::{
         Object, WireError,
         decoder::WireEvent,

@@ -4,8 +4,8 @@
 
 use super::Identity;
 use crate::{
-    ids::StoreId,
-    raft::{LogId, SnapshotMeta},
+    base::ids::StoreId,
+    storage::raft_types::{LogId, SnapshotMeta},
 };
 
 /// Says what is wrong with an image or a snapshot that was written after entry `at`, where the log

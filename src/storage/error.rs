@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::fault::{DiskFault, failed};
-use crate::{
+use crate::base::{
     codec::{Newer, Undecodable},
     ids::ClusterId,
 };

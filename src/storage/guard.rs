@@ -13,8 +13,8 @@ use super::{
     wal::SharedLog,
 };
 use crate::{
-    ids::StoreId,
-    raft::{Entry, LogId, Vote},
+    base::ids::StoreId,
+    storage::raft_types::{Entry, LogId, Vote},
 };
 
 /// The operator's way out of two histories.

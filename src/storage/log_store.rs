@@ -23,10 +23,9 @@ use tokio::sync::oneshot;
 pub use super::wal::{LogOptions, LogSummary};
 use super::{
     LogError,
-    disk::Disk,
+    disk::{Disk, stall::Pulse},
     fault::{DataFault, DiskFault, FaultReporter},
     guard::LogGuard,
-    pulse::Pulse,
     real_disk::RealDisk,
     wal::{
         self, Append, Beginning, Done, Encoded, Flushed, LogIds, LogJob, OfflineLog, SharedLog,
@@ -34,10 +33,8 @@ use super::{
     },
 };
 use crate::{
-    codec,
-    ids::StoreId,
-    raft::{Entry, LogId, TypeConfig, Vote},
-    runtime::spawn_blocking,
+    base::{codec, ids::StoreId, runtime::spawn_blocking},
+    storage::raft_types::{Entry, LogId, TypeConfig, Vote},
 };
 
 /// The raft log and the vote of one instance.

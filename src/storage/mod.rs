@@ -35,44 +35,38 @@
 
 pub mod fault;
 
-mod backup;
-mod check;
 mod compat;
 mod contradictions;
 mod data_dir;
 mod disk;
 mod error;
-mod files;
 mod guard;
 mod image;
 mod image_store;
 mod legacy;
 mod log_store;
-mod points;
-mod pulse;
 mod real_disk;
 mod replica;
-mod restore;
-mod scratch;
-mod sessions;
 mod snapshot;
 mod start;
 mod state_machine;
 mod wal;
-mod watched;
-mod worker;
 
+mod digests;
+mod end_sessions;
+pub(crate) mod offline;
+#[cfg(feature = "server")]
+pub mod raft_types;
 #[cfg(test)]
 #[path = "../../tests/support/sim_disk/mod.rs"]
 pub(crate) mod sim_disk;
 #[cfg(test)]
 mod tests;
 
-pub use crate::ids::ClusterId;
-pub(crate) use backup::export_legacy;
-pub use backup::{Backup, BackupDraft, backup};
-pub use check::{CheckReport, Finding, check};
+pub use crate::base::ids::ClusterId;
 pub use data_dir::{DataDir, Identity, refuse};
+pub use digests::{Digests, Point};
+pub use disk::stall::{Beat, Pulse, Pulses};
 pub use disk::{Access, Disk, DiskFile, DiskLock};
 pub use error::{ErrorSource, LogError, StorageError};
 pub use guard::LogGuard;
@@ -82,12 +76,13 @@ pub use image_store::{
 };
 pub(crate) use legacy::import as import_legacy;
 pub use log_store::{LogOptions, LogReader, LogStore, LogSummary};
-pub use points::{Digests, Point};
-pub use pulse::{Beat, Pulse, Pulses};
+pub(crate) use offline::backup::export_legacy;
+pub use offline::backup::{Backup, BackupDraft, backup};
+pub use offline::check::{CheckReport, Finding, check};
+pub use offline::restore::{Restoration, restore};
+pub use offline::scratch::remove_scratch;
 pub use real_disk::RealDisk;
 pub use replica::RegistryView;
-pub use restore::{Restoration, restore};
-pub use scratch::remove_scratch;
 pub use snapshot::{SnapshotDraft, SnapshotFile, SnapshotInbox};
 pub use start::LogEnds;
 pub use state_machine::{SnapshotBuilder, StateMachine, StateMachineOptions};
@@ -97,9 +92,9 @@ use std::{panic::resume_unwind, path::Path, sync::Arc, thread};
 use tokio::sync::mpsc;
 
 use crate::{
-    ids::InstanceId,
-    metrics::Metrics,
+    base::ids::InstanceId,
     registry::{Applied, Rules},
+    telemetry::metrics::Metrics,
 };
 use fault::FaultReporter;
 

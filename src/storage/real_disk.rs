@@ -9,13 +9,15 @@ use std::{
 };
 
 use super::{
-    disk::{Access, Disk, DiskFile, DiskLock},
+    disk::{
+        Access, Disk, DiskFile, DiskLock,
+        files::{failed, parent},
+    },
     fault::DiskFault,
-    files::{failed, parent},
     image::{self, SledStore},
     image_store::ImageStore,
 };
-use crate::{ids::ClusterId, platform};
+use crate::{base::ids::ClusterId, platform};
 
 /// The machine's file system.
 #[derive(Clone, Copy, Debug)]

@@ -11,18 +11,16 @@ use std::{
 use tokio::sync::watch;
 
 use super::{
+    digests::{Digests, Point, Points},
     image::{ImageChanges, Unsaved},
     image_store::RunningDigest,
-    points::{Digests, Point, Points},
 };
 #[cfg(test)]
 use crate::registry::Command;
 use crate::{
-    clock,
-    ids::Timestamp,
-    limits::HISTORY_EVENTS,
-    raft::SnapshotMeta,
+    base::{clock, ids::Timestamp, limits::HISTORY_EVENTS},
     registry::{History, Image, Look, Registry},
+    storage::raft_types::SnapshotMeta,
 };
 
 /// The registry after some entry, and what is known beside it.

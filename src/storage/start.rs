@@ -19,8 +19,8 @@ use super::{
     snapshot::{self, SnapshotDir, SnapshotFile, SnapshotSurvey},
 };
 use crate::{
-    raft::{LogId, SnapshotMeta},
     registry::Registry,
+    storage::raft_types::{LogId, SnapshotMeta},
 };
 
 /// The two ends of the raft log, as it was opened.

@@ -36,13 +36,15 @@ use super::{
     start::{self, LogEnds, Restored},
 };
 use crate::{
-    clock,
-    codec::Newer,
-    ids::{InstanceId, Timestamp},
-    metrics::Metrics,
-    raft::{Entry, LogId, Membership, SnapshotMeta, TypeConfig},
+    base::{
+        clock,
+        codec::Newer,
+        ids::{InstanceId, Timestamp},
+        runtime::spawn_blocking,
+    },
     registry::{Applied, Command, Image, Registry, Rules, Verdict},
-    runtime::spawn_blocking,
+    storage::raft_types::{Entry, LogId, Membership, SnapshotMeta, TypeConfig},
+    telemetry::metrics::Metrics,
 };
 
 /// The parts that a state machine works with.

@@ -22,7 +22,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::Ignored;
-use crate::ids::{Endpoint, Socket};
+use crate::base::ids::{Endpoint, Socket};
 
 /// The operator's choice.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use serde::Serialize;
 
 use super::{AddressPolicy, Ignored, Object, address::announced};
-use crate::ids::{HeadAddr, Part, Socket, TailAddr};
+use crate::base::ids::{HeadAddr, Part, Socket, TailAddr};
 
 /// A client asks to be joined to the chain.
 #[derive(Clone, Debug, PartialEq, Eq)]

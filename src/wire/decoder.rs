@@ -9,7 +9,7 @@ use super::{
     scanner::{Scanner, Step},
     version::VersionProbe,
 };
-use crate::limits::MESSAGE_BYTES_MAX;
+use crate::base::limits::MESSAGE_BYTES_MAX;
 
 /// The messages in the bytes of one connection.
 ///

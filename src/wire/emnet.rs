@@ -8,7 +8,7 @@
 //! Keys are sorted and strings escaped as Go's encoder does, because the original is a Go program.
 
 use super::Object;
-use crate::{ids::PeerId, limits::PEER_TEXT_BYTES_MAX};
+use crate::base::{ids::PeerId, limits::PEER_TEXT_BYTES_MAX};
 
 // A path of version 0.2.0.
 pub use self::PeerRequest as Request;

@@ -12,9 +12,11 @@ use super::{
     v2::{ClientMessage, Connect},
 };
 use crate::{
+    base::{
+        ids::{ChainName, Endpoint, PeerId, Socket, is_local},
+        limits::{MESSAGE_BYTES_MAX, MESSAGE_DEPTH_MAX, PEER_TEXT_BYTES_MAX},
+    },
     fuzz::{Chance, Target, pieces},
-    ids::{ChainName, Endpoint, PeerId, Socket, is_local},
-    limits::{MESSAGE_BYTES_MAX, MESSAGE_DEPTH_MAX, PEER_TEXT_BYTES_MAX},
 };
 
 const KIB: usize = 1024;

@@ -20,7 +20,7 @@ use super::{
     AddressPolicy, Decoder, Dialect, Object, WireError, chain::ConnectRequest, emnet, reflector,
     repair::ReconnectRequest,
 };
-use crate::ids::{Part, PeerId, Socket};
+use crate::base::ids::{Part, PeerId, Socket};
 
 /// One test for each script, so that its name tells what broke.
 macro_rules! scripts {

@@ -22,8 +22,8 @@
 //!
 //! # Limits
 //!
-//! A message has at most [`MESSAGE_BYTES_MAX`](crate::limits::MESSAGE_BYTES_MAX) bytes and
-//! [`MESSAGE_DEPTH_MAX`](crate::limits::MESSAGE_DEPTH_MAX) open brackets. One that has more is
+//! A message has at most [`MESSAGE_BYTES_MAX`](crate::base::limits::MESSAGE_BYTES_MAX) bytes and
+//! [`MESSAGE_DEPTH_MAX`](crate::base::limits::MESSAGE_DEPTH_MAX) open brackets. One that has more is
 //! reported once and never kept; its bytes are followed to its end if they can be, so that what
 //! lies inside is not taken for messages, and the message behind it is heard.
 //!
@@ -71,10 +71,10 @@ pub enum WireError {
     /// A message that is not JSON where only JSON is understood, or one that has no end.
     #[error("malformed message")]
     Malformed,
-    /// A message that nests deeper than [`crate::limits::MESSAGE_DEPTH_MAX`].
+    /// A message that nests deeper than [`crate::base::limits::MESSAGE_DEPTH_MAX`].
     #[error("message nests too deep")]
     TooDeep,
-    /// A message of more than [`crate::limits::MESSAGE_BYTES_MAX`] bytes.
+    /// A message of more than [`crate::base::limits::MESSAGE_BYTES_MAX`] bytes.
     #[error("message too large")]
     TooLarge,
 }
@@ -101,7 +101,7 @@ pub enum Ignored {
     /// Head and tail are the same socket.
     #[error("head and tail are one socket")]
     HeadIsTail,
-    /// The repair id is longer than [`crate::limits::REPAIR_ID_BYTES_MAX`].
+    /// The repair id is longer than [`crate::base::limits::REPAIR_ID_BYTES_MAX`].
     #[error("id too long")]
     IdTooLong,
     /// A field that must be there is not, or is not a string.

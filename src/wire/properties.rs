@@ -4,7 +4,7 @@
 use proptest::{collection::vec, prelude::*};
 
 use super::{Decoder, Dialect, Object, Value, WireError, chain, emnet, repair};
-use crate::{
+use crate::base::{
     ids::{Endpoint, Part, PeerId, Socket},
     limits::{MESSAGE_BYTES_MAX, PEER_TEXT_BYTES_MAX},
 };

@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use proptest::prelude::*;
 
 use super::{AddressPolicy, Forbidden, allow};
-use crate::ids::Endpoint;
+use crate::base::ids::Endpoint;
 
 /// The use of a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@
 use std::net::IpAddr;
 
 use super::stun;
-use crate::{ids::Endpoint, limits::SOCKET_TEXT_BYTES_MAX};
+use crate::base::{ids::Endpoint, limits::SOCKET_TEXT_BYTES_MAX};
 
 // A path of version 0.2.0.
 pub use self::Reflection as Answer;
@@ -123,7 +123,7 @@ fn may_be_client(source: Endpoint) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::Socket;
+    use crate::base::ids::Socket;
 
     fn socket(text: &str) -> Endpoint {
         Socket::parse(text).unwrap().endpoint()

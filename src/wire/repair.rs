@@ -9,7 +9,7 @@ use std::{net::IpAddr, sync::Arc};
 use serde::Serialize;
 
 use super::{AddressPolicy, Ignored, Object, address::announced};
-use crate::{
+use crate::base::{
     ids::{OrphanAddr, RepairId, Socket},
     limits::REPAIR_ID_BYTES_MAX,
 };

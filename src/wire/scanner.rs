@@ -5,7 +5,7 @@
 //! message that lost its end does not swallow the next one if it was cut outside a string, because
 //! an opening brace where no value may begin is taken as the start of a new message.
 
-use crate::limits::MESSAGE_DEPTH_MAX;
+use crate::base::limits::MESSAGE_DEPTH_MAX;
 
 /// The meaning of one byte of a message for its structure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

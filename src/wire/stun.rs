@@ -12,7 +12,7 @@
 
 use std::net::IpAddr;
 
-use crate::ids::Endpoint;
+use crate::base::ids::Endpoint;
 
 const HEADER_BYTES: usize = 20;
 const MAGIC_COOKIE: [u8; 4] = [0x21, 0x12, 0xa4, 0x42];
@@ -210,7 +210,7 @@ fn be16(bytes: &[u8]) -> u16 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::Socket;
+    use crate::base::ids::Socket;
 
     /// RFC 5769, 2.1: a request of an ICE agent.
     const REQUEST: &str = "000100582112a442b7e7a701bc34d686fa87dfae\

@@ -9,7 +9,7 @@ use std::{fmt, net::IpAddr};
 use serde::Serialize;
 
 use super::{AddressPolicy, Ignored, Object, Value, WireError, address::announced};
-use crate::{
+use crate::base::{
     ids::{ChainName, HeadAddr, Part, Socket, TailAddr, is_local},
     limits::{
         ALTERNATIVES_MAX, CHAIN_NAME_BYTES_MAX, MESSAGE_BYTES_MAX, PROFILE_DATA_BYTES_MAX,

@@ -40,7 +40,7 @@ impl VersionProbe {
 #[cfg(test)]
 mod tests {
     use crate::{
-        limits::MESSAGE_BYTES_MAX,
+        base::limits::MESSAGE_BYTES_MAX,
         wire::{Decoder, Dialect, decoder::WireEvent},
     };
 

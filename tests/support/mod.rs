@@ -315,12 +315,13 @@ impl Service {
         entries.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok()).collect()
     }
 
-    /// Waits until everything that it opened since `before` is closed again. Counts would not do:
-    /// either one can include a file that a background task has open for a moment.
+    /// Waits until everything that it opened since `before` is closed again, except in its data
+    /// directory, where background threads open the image and log segments at their own pace.
     pub fn expect_no_leak(&self, before: &BTreeSet<PathBuf>) {
         let deadline = clock::now() + PATIENCE;
         loop {
-            let leaked = &self.open_files() - before;
+            let mut leaked = &self.open_files() - before;
+            leaked.retain(|file| !file.starts_with(&self.data_dir));
             if leaked.is_empty() {
                 return;
             }

@@ -7,6 +7,7 @@ use super::{
     Action, Core, HalfState, LOOK_EVERY, PARTS, reachability::likely_cause, talk::CallStage,
 };
 use crate::{
+    base::ids::{Endpoint, Part},
     client::{
         call::{self, Alternatives, CallId},
         datagram::{LeaveId, Tag},
@@ -16,7 +17,6 @@ use crate::{
         url::Scheme,
         words::Beyond,
     },
-    ids::{Endpoint, Part},
     wire::{AddressPolicy, Object, WireError, allow},
 };
 

@@ -6,8 +6,8 @@ use std::{sync::Arc, time::Duration};
 
 use super::{Core, PARTS};
 use crate::{
+    base::ids::Part,
     client::{event::Trouble, words::Beyond},
-    ids::Part,
 };
 
 /// Least time between two events about dropped messages.

@@ -7,6 +7,7 @@ use std::{
 };
 
 use crate::{
+    base::limits::LINK_DELIVERY_TIMEOUT,
     client::{
         call::Inquiry,
         datagram::LeaveId,
@@ -16,7 +17,6 @@ use crate::{
         window::{DeliveryReceipt, Parcel, SendWindow},
         words::Beyond,
     },
-    limits::LINK_DELIVERY_TIMEOUT,
 };
 
 /// The time in which most repairs bring the next neighbour. No message is given up meanwhile: the

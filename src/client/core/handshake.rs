@@ -4,6 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use super::{Action, Core, PARTS, talk::CallStage};
 use crate::{
+    base::ids::{Endpoint, Part},
     client::{
         call::Alternatives,
         event::Trouble,
@@ -11,7 +12,6 @@ use crate::{
         url::{HostPort, Scheme},
         words,
     },
-    ids::{Endpoint, Part},
     wire::{AddressPolicy, allow},
 };
 

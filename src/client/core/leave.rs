@@ -8,12 +8,12 @@ use std::{
 
 use super::{Action, Core, PARTS, half::ALONE_LINGER, talk::CallStage};
 use crate::{
+    base::ids::Part,
     client::{
         datagram::Content,
         event::{Event, Trouble},
         words::{Beyond, LEAVE},
     },
-    ids::Part,
 };
 
 /// Longest wait for the service's BYE, which comes when the leave is on its disks.

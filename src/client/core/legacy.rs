@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 
 use super::{Action, Core, HalfState, JOIN_AGAIN_AFTER, PARTS, talk::CallStage};
 use crate::{
+    base::ids::Part,
     client::{
         call::{self, read_part, read_socket},
         event::{Loss, Trouble},
         url::Scheme,
         words::Beyond,
     },
-    ids::Part,
     wire::Object,
 };
 

@@ -4,6 +4,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use super::{Action, Core, HalfState, reachability::likely_cause};
 use crate::{
+    base::ids::Part,
     client::{
         call::GOOD_AFTER,
         datagram::{Cast, Content, Datagram, Greeting, LeaveId},
@@ -11,7 +12,6 @@ use crate::{
         partner::Due,
         window::Parcel,
     },
-    ids::Part,
 };
 
 /// Origins whose messages to the chain are told apart from those seen before.

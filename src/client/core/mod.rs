@@ -61,7 +61,7 @@ use super::{
     window::{DeliveryReceipt, Parcel},
 };
 use crate::{
-    ids::Part,
+    base::ids::Part,
     wire::{Object, WireError},
 };
 

@@ -7,11 +7,11 @@ use std::{
 
 use super::{Action, Core, HalfState};
 use crate::{
+    base::ids::{Endpoint, Part},
     client::{
         event::{Event, PeerInfo, Trouble},
         words::Beyond,
     },
-    ids::{Endpoint, Part},
     wire::{AddressPolicy, Forbidden, allow},
 };
 

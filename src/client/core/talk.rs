@@ -8,13 +8,13 @@ use std::{
 
 use super::{Action, Core, HalfState, PARTS, outage::ISOLATED_PONG_TIMEOUT};
 use crate::{
+    base::ids::Part,
     client::{
         call::CallId,
         event::{Event, PeerInfo, Trouble},
         url::{HostPort, Scheme},
         words::{self, Beyond, PING, ServiceWord},
     },
-    ids::Part,
     wire::{Object, WireError},
 };
 

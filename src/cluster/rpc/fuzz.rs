@@ -9,19 +9,20 @@ use super::{
     hello::{Hello, Known, PeerFacts, VERSION, receive},
 };
 use crate::{
-    cluster::{
-        progress::Progress,
-        service::check_author,
-        transport::{Lane, NodeName},
+    base::{
+        codec,
+        ids::{ChainName, HistoryId, InstanceId, StoreId},
+        limits::RPC_FRAME_BYTES_MAX,
     },
-    codec,
-    directory::ClientAddrs,
+    cluster::{
+        rpc::transport::{Lane, NodeName},
+        service::check_author,
+        state::progress::Progress,
+    },
     fuzz::{Arriving, Chance, Target},
-    ids::{ChainName, HistoryId, InstanceId, StoreId},
-    limits::RPC_FRAME_BYTES_MAX,
-    raft::Vote,
+    net::directory::ClientAddrs,
     registry::Rules,
-    storage::ClusterId,
+    storage::{ClusterId, raft_types::Vote},
 };
 
 fn hello(lane: Lane, known: Known) -> Vec<u8> {

@@ -14,11 +14,13 @@ use openraft::{
 
 use super::{Response, RpcRequest};
 use crate::{
-    cluster::{proposer::WrittenEntry, rpc::Change},
-    codec::golden::Page,
-    ids::{Incarnation, InstanceId, StoreId},
-    raft::{Entry, LogId, Member, TypeConfig, Vote},
+    base::{
+        codec::golden::Page,
+        ids::{Incarnation, InstanceId, StoreId},
+    },
+    cluster::{replication::proposer::WrittenEntry, rpc::Change},
     registry::{BatchId, Command, Verdict},
+    storage::raft_types::{Entry, LogId, Member, TypeConfig, Vote},
 };
 
 fn log_id(index: u64) -> LogId {

@@ -13,7 +13,7 @@
 //! fields that its reader does not know, so later versions can add some. The first such field is
 //! the sender's client listeners, in the hello and the answer.
 //!
-//! Only the hello itself is checked here; [`Greeter`](crate::cluster::greeter::Greeter) holds it
+//! Only the hello itself is checked here; [`Greeter`](crate::cluster::handshake::handshaker::Greeter) holds it
 //! against what this instance knows.
 
 use std::io;
@@ -22,12 +22,12 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::{
+    base::ids::{HistoryId, InstanceId, StoreId},
     cluster::{
-        progress::Progress,
-        transport::{Lane, NodeName},
+        rpc::transport::{Lane, NodeName},
+        state::progress::Progress,
     },
-    directory::ClientAddrs,
-    ids::{HistoryId, InstanceId, StoreId},
+    net::directory::ClientAddrs,
     registry::Rules,
     storage::ClusterId,
 };
@@ -410,7 +410,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::raft::Vote;
+    use crate::storage::raft_types::Vote;
 
     fn name(cluster: u128, node: u64) -> NodeName {
         NodeName { cluster: ClusterId(cluster), node: InstanceId(node) }
@@ -475,7 +475,7 @@ mod tests {
         let hello = hello(5, 2, 1);
         assert_eq!(read(hello.encode()).await, (hello, ClientAddrs::default()));
         let address = "[2001:db8::1]:60000".parse().unwrap();
-        let chain = (address, crate::ids::ChainName::parse(&"x".repeat(64)).unwrap());
+        let chain = (address, crate::base::ids::ChainName::parse(&"x".repeat(64)).unwrap());
         let addrs =
             |n| ClientAddrs { chains: vec![chain.clone(); n], reflectors: vec![address; n] };
         assert_eq!(read(hello.encode_with(&addrs(2))).await, (hello, addrs(2)));

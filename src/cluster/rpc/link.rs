@@ -25,11 +25,9 @@ use super::{
     frame::{self, RpcFrameError, RpcFrameReader},
 };
 use crate::{
-    cluster::transport::{Lane, Stream, Transport},
-    ids::InstanceId,
-    raft::Member,
-    raft::TypeConfig,
-    runtime,
+    base::{ids::InstanceId, runtime},
+    cluster::rpc::transport::{Lane, Stream, Transport},
+    storage::raft_types::{Member, TypeConfig},
 };
 
 /// Requests that wait to be written; beyond it, a caller waits.

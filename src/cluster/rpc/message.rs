@@ -12,14 +12,16 @@ use openraft::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    base::ids::{InstanceId, StoreId},
     cluster::{
-        proposer::WrittenEntry,
+        replication::proposer::WrittenEntry,
         rpc::hello::{Known, PeerFacts},
     },
-    ids::{InstanceId, StoreId},
-    raft::{Member, TypeConfig, Vote},
     registry::{BatchId, Command},
-    storage::Digests,
+    storage::{
+        Digests,
+        raft_types::{Member, TypeConfig, Vote},
+    },
 };
 
 /// A change of the cluster.
@@ -95,11 +97,11 @@ pub enum RpcRequest {
     Change(Change),
     /// This is the case with me now, beside what I said when we were introduced.
     Announce(PeerFacts),
-    /// Asks for the digests of the registry. See [`crate::cluster::compare`].
+    /// Asks for the digests of the registry. See [`crate::cluster::node::consistency`].
     Digests,
     /// The made-up version 4: I know it too. For the leader.
     #[cfg(feature = "rules-3")]
-    #[serde(with = "crate::codec::Only::<4>")]
+    #[serde(with = "crate::base::codec::Only::<4>")]
     Mark(crate::registry::Mark),
 }
 

@@ -13,10 +13,12 @@ use super::{
     link::{CallError, write_out},
 };
 use crate::{
-    cluster::transport::Stream,
-    raft::{TypeConfig, Vote},
-    runtime::spawn_blocking,
-    storage::SnapshotFile,
+    base::runtime::spawn_blocking,
+    cluster::rpc::transport::Stream,
+    storage::{
+        SnapshotFile,
+        raft_types::{TypeConfig, Vote},
+    },
 };
 
 /// Bytes of the file in one frame.

@@ -19,13 +19,13 @@ use super::{
     frame::{decode, encode},
 };
 use crate::{
+    base::ids::InstanceId,
     cluster::{
-        greeter::Unwelcome,
+        handshake::handshaker::Unwelcome,
+        rpc::transport::{Lane, Stream, Transport},
         service::ServeError,
-        transport::{Lane, Stream, Transport},
     },
-    ids::InstanceId,
-    raft::{Member, TypeConfig, Vote},
+    storage::raft_types::{Member, TypeConfig, Vote},
 };
 
 /// Hands out connections that the test prepared.

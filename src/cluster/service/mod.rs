@@ -4,7 +4,7 @@
 //! The instance at the other end speaks for itself only: a vote, an entry or a batch in another's
 //! name ends the connection.
 
-mod door;
+mod connections;
 mod snapshot;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
@@ -24,30 +24,26 @@ use openraft::{
 use prometheus::IntGauge;
 use tokio::{sync::mpsc, time::timeout};
 
-use self::door::OpenConnections;
+use self::connections::OpenConnections;
 use super::{
-    change::Leading,
-    contact::Contact,
-    gate,
-    greeter::{Greeter, Guest, Unwelcome},
-    network::MemberNetwork,
-    progress::Progress,
-    proposer::EntryWriter,
+    handshake::handshaker::{Greeter, Guest, Unwelcome},
+    membership::{change::Leading, upgrade::Upgrades},
+    replication::{network::MemberNetwork, proposer::EntryWriter},
     rpc::{
         Change, FoundingAnswer, Response, RpcFrameError, RpcFrameReader, RpcRequest, frame,
         link::write_out,
+        transport::{Lane, NodeName, Stream},
     },
-    transport::{Lane, NodeName, Stream},
-    upgrade::Upgrades,
+    state::{gate, lease::Contact, progress::Progress},
 };
 use crate::{
-    ids::InstanceId,
-    metrics::Metrics,
-    raft::{TypeConfig, Vote},
+    base::ids::InstanceId,
     storage::{
         ClusterId, LogGuard, RegistryView, SnapshotInbox, StateMachine,
         fault::{DataFault, FaultReporter},
+        raft_types::{TypeConfig, Vote},
     },
+    telemetry::metrics::Metrics,
 };
 
 /// Requests of one connection that are worked on; beyond it, no more are read.

@@ -12,15 +12,16 @@ use tokio::{
 
 use super::{ServeError, ServiceOptions, check_author};
 use crate::{
-    cluster::{
-        rpc::{Response, RpcFrameError, RpcFrameReader, RpcRequest, frame, link::write_out},
+    base::{ids::InstanceId, limits::SNAPSHOT_BYTES_MAX, runtime::spawn},
+    cluster::rpc::{
+        Response, RpcFrameError, RpcFrameReader, RpcRequest, frame, link::write_out,
         transport::Stream,
     },
-    ids::InstanceId,
-    limits::SNAPSHOT_BYTES_MAX,
-    raft::{TypeConfig, Vote},
-    runtime::spawn,
-    storage::{SnapshotDraft, SnapshotInbox, StateMachine, StorageError, fault::FaultReporter},
+    storage::{
+        SnapshotDraft, SnapshotInbox, StateMachine, StorageError,
+        fault::FaultReporter,
+        raft_types::{TypeConfig, Vote},
+    },
 };
 
 /// The most that is taken in one frame.

@@ -26,7 +26,7 @@ use tokio_rustls::rustls::{
 };
 
 use super::NodeName;
-use crate::{certificates::pem, ids::InstanceId, platform, storage::ClusterId};
+use crate::{base::ids::InstanceId, net::certificates::pem, platform, storage::ClusterId};
 
 /// A moment within the validity of every certificate that is made here (in the year 2025).
 const A_VALID_MOMENT: Duration = Duration::from_secs(1_750_000_000);

@@ -17,10 +17,10 @@ use tokio::{
 
 use super::{HANDSHAKE_MAX, NodeName, Security, set_options};
 use crate::{
-    cluster::transport::{Lane, Stream, Transport},
-    ids::InstanceId,
-    metrics::Metrics,
-    raft::Member,
+    base::ids::InstanceId,
+    cluster::rpc::transport::{Lane, Stream, Transport},
+    storage::raft_types::Member,
+    telemetry::metrics::Metrics,
 };
 
 /// Longest time for the resolution of a name.

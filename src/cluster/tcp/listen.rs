@@ -20,19 +20,21 @@ use tokio::{
 };
 
 use super::{
-    HANDSHAKE_MAX, Security, names,
-    places::{ConnectionPlace, Places},
-    set_options,
+    HANDSHAKE_MAX, Security, names, set_options,
+    slots::{ConnectionPlace, Places},
 };
 use crate::{
-    clock,
+    base::clock,
     cluster::{
-        greeter::Guest,
-        rpc::{PeerRefusal, hello::Hello},
+        handshake::handshaker::Guest,
+        rpc::{
+            PeerRefusal,
+            hello::Hello,
+            transport::{NodeName, Stream},
+        },
         service::{ServeError, Service},
-        transport::{NodeName, Stream},
     },
-    metrics::Metrics,
+    telemetry::metrics::Metrics,
 };
 
 /// Between two log lines on refused connections.

@@ -14,9 +14,9 @@ mod compat;
 mod dial;
 mod listen;
 mod names;
-mod places;
 mod tls;
 
+mod slots;
 #[cfg(test)]
 mod tests;
 
@@ -27,7 +27,7 @@ use tokio::net::TcpStream;
 
 use crate::platform::sockets::{give_up_after, keep_alive};
 
-pub use super::transport::NodeName;
+pub use super::rpc::transport::NodeName;
 pub use compat::{Refusal, TlsError};
 pub use dial::TcpTransport;
 pub use listen::{RpcServer, RpcServerError};

@@ -17,7 +17,7 @@ use tokio_rustls::rustls::{
     server::ParsedCertificate,
 };
 
-use crate::cluster::transport::NodeName;
+use crate::cluster::rpc::transport::NodeName;
 
 /// Returns whether a certificate, already known to be of our CA, authenticates `name`.
 pub(super) fn is_of(certificate: &CertificateDer<'_>, name: NodeName) -> bool {
@@ -83,7 +83,7 @@ impl ServerCertVerifier for PeerVerifier {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::{ClusterId, InstanceId};
+    use crate::base::ids::{ClusterId, InstanceId};
 
     #[test]
     fn a_certificate_authenticates_its_instance_and_later_replacements_only() {

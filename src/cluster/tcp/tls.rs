@@ -32,7 +32,9 @@ use super::{
     NodeName,
     names::{PeerVerifier, is_of, server_name},
 };
-use crate::certificates::{self, CertificateFault, Dates, Reminder, read_certificates, read_key};
+use crate::net::certificates::{
+    self, CertificateFault, Dates, Reminder, read_certificates, read_key,
+};
 
 /// Where certificates and key are, in PEM.
 #[derive(Clone, Debug, PartialEq, Eq)]

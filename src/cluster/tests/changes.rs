@@ -5,12 +5,14 @@ use openraft::{ChangeMembers, RaftMetrics, async_runtime::WatchReceiver};
 use super::*;
 use crate::{
     cluster::{
-        change::{Change, ChangeError},
-        proposer::{EntryWriter, WriteError, WrittenEntry},
-        upgrade::Upgrades,
+        membership::{
+            change::{Change, ChangeError},
+            upgrade::Upgrades,
+        },
+        replication::proposer::{EntryWriter, WriteError, WrittenEntry},
     },
-    raft::TypeConfig,
     registry::{BatchId, Rules, Verdict},
+    storage::raft_types::TypeConfig,
 };
 
 fn add(id: u64, at: &str) -> Change {

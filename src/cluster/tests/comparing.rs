@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::cluster::{
-    accord::{Accord, UNFIT},
-    backup::BackupError,
+    node::backup::BackupError,
+    state::divergence::{Accord, UNFIT},
 };
 
 fn accord(instance: &Instance) -> Accord {

@@ -1,7 +1,7 @@
 //! Elections: the time until another instance leads when the leader is gone, and when none does.
 
 use super::*;
-use crate::cluster::contact::LEASE;
+use crate::cluster::state::lease::LEASE;
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_was_killed_is_missed_before_its_lease_is_over() {

@@ -4,9 +4,9 @@ use openraft::async_runtime::WatchReceiver as _;
 
 use super::*;
 use crate::{
-    ids::StoreId,
-    raft::{LeaderId, LogId},
+    base::ids::StoreId,
     registry::Registry,
+    storage::raft_types::{LeaderId, LogId},
 };
 
 fn stores(instance: &Instance) -> Vec<Option<StoreId>> {
@@ -171,7 +171,7 @@ async fn data_that_cannot_be_one_with_the_others_end_an_instance() {
 #[tokio::test(start_paused = true)]
 async fn one_that_was_named_later_waits_until_it_is_added_and_then_joins_without_a_vote() {
     runtime::follow_seed(5);
-    use crate::cluster::change::Change;
+    use crate::cluster::membership::change::Change;
     let wires = Wires::default();
     let three = found(&wires, &[1, 2, 3]).await;
     let newcomer = Instance::start(&wires, Given::with(4, &[1, 2, 3])).await;

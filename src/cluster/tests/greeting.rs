@@ -5,18 +5,19 @@ use tokio::io::AsyncReadExt as _;
 
 use super::*;
 use crate::{
+    base::ids::{HistoryId, StoreId},
     cluster::{
-        change::Change,
-        greeted::Greeted,
-        greeter::{Greeter, Guest, Unwelcome},
-        peers::Reach,
-        progress::Progress,
+        handshake::{
+            handshaker::{Greeter, Guest, Unwelcome},
+            peers::Reach,
+            verified::Greeted,
+        },
+        membership::change::Change,
         rpc::hello::{Hello, Known, PeerFacts, PeerRefusal},
-        turned::Turned,
+        state::{fenced::Turned, progress::Progress},
     },
-    ids::{HistoryId, StoreId},
-    raft::{LogId, TypeConfig, Vote},
     registry::Rules,
+    storage::raft_types::{LogId, TypeConfig, Vote},
 };
 
 type LeaderId = openraft::type_config::alias::LeaderIdOf<TypeConfig>;

@@ -4,9 +4,9 @@ use tokio::time::timeout;
 
 use super::*;
 use crate::{
-    cluster::proposer::EntryWriter as _,
-    ids::{OrphanAddr, RepairId},
-    queue::{Claim, Queued},
+    base::ids::{OrphanAddr, RepairId},
+    cluster::replication::proposer::EntryWriter as _,
+    registry::queue::{Claim, Queued},
 };
 
 /// Says, for a client of the third instance says that the partner of this socket is gone.

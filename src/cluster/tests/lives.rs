@@ -1,7 +1,7 @@
 //! The lives of instances: which ones end, when, and for what reason; and deadlines.
 
 use super::*;
-use crate::cluster::change::Change;
+use crate::cluster::membership::change::Change;
 
 /// Returns the life of an instance as the registry of another one has it.
 fn life(at: &Instance, of: u64) -> u64 {

@@ -32,22 +32,23 @@ use tokio::{
 
 use super::{
     Cluster, ClusterError, ClusterOptions, LogBounds, RulesOptions, Started,
-    found::Founding,
-    gate::RaftGate,
-    patience::Patience,
+    node::bootstrap::Founding,
+    rpc::transport::{Lane, NodeName, Stream, Transport},
     service::Service,
-    transport::{Lane, NodeName, Stream, Transport},
+    state::{gate::RaftGate, timeouts::Patience},
 };
 use crate::{
-    clock,
-    ids::{
-        ChainName, HeadAddr, Incarnation, InstanceId, PeerId, SessionId, Socket, Source, TailAddr,
+    base::{
+        clock,
+        ids::{
+            ChainName, HeadAddr, Incarnation, InstanceId, PeerId, SessionId, Socket, Source,
+            TailAddr,
+        },
+        runtime,
     },
-    metrics::Metrics,
-    raft::Member,
     registry::{Command, Policy},
-    runtime,
-    storage::{ClusterId, Stores, fault, sim_disk::SimDisk},
+    storage::{ClusterId, Stores, fault, raft_types::Member, sim_disk::SimDisk},
+    telemetry::metrics::Metrics,
 };
 
 const CLUSTER: ClusterId = ClusterId(0x7e57);
@@ -333,7 +334,7 @@ impl Instance {
 
     /// Writes commands at the leader.
     async fn write(&self, commands: Vec<Command>) {
-        use super::proposer::EntryWriter as _;
+        use super::replication::proposer::EntryWriter as _;
         let begun = clock::now();
         while let Err(error) = self.router.write(None, commands.clone()).await {
             assert!(clock::now() - begun < PATIENCE, "it is never written: {error}");
@@ -468,7 +469,7 @@ async fn leader(instances: &[Instance]) -> usize {
 
 /// Has the instance of this number lead.
 async fn lead(instances: &[Instance], id: u64) -> usize {
-    use super::change::Change;
+    use super::membership::change::Change;
     let id = InstanceId(id);
     let by = leader(instances).await;
     let changed = instances[by].change(Change::TransferLeader(Some(id))).await;

@@ -1,7 +1,7 @@
 //! Clusters across regions. Connecting takes a round trip each for TCP, TLS and the handshake.
 
 use super::*;
-use crate::cluster::change::Change;
+use crate::cluster::membership::change::Change;
 
 /// Asserts that nothing changes in an idle cluster. Entries would renew the lease as well, and so
 /// hide lost heartbeat responses.

@@ -5,13 +5,12 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::*;
 use crate::{
+    base::limits::SNAPSHOT_BYTES_MAX,
     cluster::{
-        greeted::Greeted,
+        handshake::verified::Greeted,
         rpc::{CallError, Response, RpcFrameReader, RpcRequest, frame, snapshot},
     },
-    limits::SNAPSHOT_BYTES_MAX,
-    raft::Vote,
-    storage::SnapshotFile,
+    storage::{SnapshotFile, raft_types::Vote},
 };
 
 const KIB: usize = 1024;

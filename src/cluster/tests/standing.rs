@@ -2,12 +2,14 @@
 //! are lost and come back.
 
 use super::*;
-use crate::cluster::{
-    ClusterStatus,
-    backup::BackupError,
-    change::{Change, ChangeError},
+use crate::{
+    cluster::{
+        ClusterStatus,
+        membership::change::{Change, ChangeError},
+        node::backup::BackupError,
+    },
+    storage::sim_disk::Pace,
 };
-use crate::storage::sim_disk::Pace;
 
 /// Lag and whether it was heard lately, by number.
 fn seen(status: &ClusterStatus) -> Vec<(Option<u64>, Option<bool>)> {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::InstanceId;
+use crate::base::ids::InstanceId;
 
 /// Takes an instance in as a learner, or changes where a member is reached.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

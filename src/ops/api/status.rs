@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Word;
-use crate::ids::InstanceId;
+use crate::base::ids::InstanceId;
 
 /// The instance as `/status` tells it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

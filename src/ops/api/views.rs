@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Terms, Word};
-use crate::ids::InstanceId;
+use crate::base::ids::InstanceId;
 
 /// Some chains.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

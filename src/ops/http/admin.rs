@@ -17,7 +17,7 @@ use axum::{
 
 use super::{HttpSources, fresh};
 use crate::{
-    cluster::change::{Change, ChangeError},
+    cluster::membership::change::{Change, ChangeError},
     ops::api::{AnyMember, NewMember, Nothing, OneMember, Sentence},
 };
 

@@ -37,7 +37,7 @@ use super::{
     life::{Kept, Lifetime},
 };
 use crate::{
-    clock,
+    base::clock,
     ops::{BackupFile, api::Nothing},
 };
 

@@ -12,8 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{HttpSources, client::of_cause, fresh, gate::Reader};
 use crate::{
-    ids::{ChainName, Socket},
-    limits::VIEW_ITEMS_MAX,
+    base::{
+        ids::{ChainName, Socket},
+        limits::VIEW_ITEMS_MAX,
+    },
     ops::api::{Chain, Client, List, Run, Terms, Totals, Window},
     registry::{self, ChainOrder, ChainTotals, CutOff, Look, Place, Serial},
 };

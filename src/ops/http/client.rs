@@ -2,7 +2,7 @@
 
 use super::gate::Reader;
 use crate::{
-    ids::{Part, SessionId, Timestamp},
+    base::ids::{Part, SessionId, Timestamp},
     ops::api::{Account, Ask, Client, LastWord, Side},
     registry::{self, Cause, Line, Look, Past, Request, Serial},
 };

@@ -10,7 +10,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use crate::clock;
+use crate::base::clock;
 
 /// The life of one connection.
 #[derive(Clone, Debug)]

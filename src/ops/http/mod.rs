@@ -56,11 +56,9 @@ use tracing::warn;
 use self::life::Lifetime;
 use super::{Backend, Readiness, api::Status};
 use crate::{
-    crowd::Crowd,
-    descriptors::DescriptorShares,
-    ids::Source,
-    metrics::{GaugeGuard, Metrics},
-    sockets,
+    base::ids::Source,
+    net::{eviction::Crowd, fd_budget::DescriptorShares, listen},
+    telemetry::metrics::{GaugeGuard, Metrics},
 };
 
 /// The default address of the operators' HTTP.
@@ -156,7 +154,7 @@ impl HttpServer {
     /// If the address cannot be bound. The default address may be taken: then it is a free port.
     pub fn bind(address: HttpAddr, options: HttpOptions) -> io::Result<Option<Self>> {
         let listener = match address {
-            HttpAddr::At(address) => sockets::listen(address, |_| Ok(()))?,
+            HttpAddr::At(address) => listen::listen(address, |_| Ok(()))?,
             HttpAddr::Auto => bind_default()?,
             HttpAddr::Off => return Ok(None),
         };
@@ -209,9 +207,9 @@ impl HttpServer {
 }
 
 fn bind_default() -> io::Result<TcpListener> {
-    match sockets::listen(DEFAULT_ADDR, |_| Ok(())) {
+    match listen::listen(DEFAULT_ADDR, |_| Ok(())) {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-            let listener = sockets::listen((DEFAULT_ADDR.ip(), 0).into(), |_| Ok(()))?;
+            let listener = listen::listen((DEFAULT_ADDR.ip(), 0).into(), |_| Ok(()))?;
             let instead = listener.local_addr()?;
             warn!(%instead, "{DEFAULT_ADDR} is taken; --http-addr sets the address of HTTP");
             Ok(listener)

@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::{HttpSources, fresh};
-use crate::clock;
+use crate::base::clock;
 
 /// The least time from one page to the next.
 const PACE: Duration = Duration::from_millis(20);

@@ -9,8 +9,10 @@ use super::{
     chains::quoted,
 };
 use crate::{
-    ids::ChainName,
-    limits::{TERMS_MAX, TOKEN_BYTES},
+    base::{
+        ids::ChainName,
+        limits::{TERMS_MAX, TOKEN_BYTES},
+    },
     ops::api::{NewTerms, OneChain},
     registry::{Command, Look, Rules, Terms},
     server::hash_of,

@@ -22,9 +22,11 @@ use tokio::{
 
 use super::*;
 use crate::{
-    clock,
-    ids::{ChainName, Incarnation, InstanceId, Part, SessionId, Socket},
-    limits::JUNK_BYTES_MAX,
+    base::{
+        clock,
+        ids::{ChainName, Incarnation, InstanceId, Part, SessionId, Socket},
+        limits::JUNK_BYTES_MAX,
+    },
     registry::{Command, Effect, Then},
 };
 

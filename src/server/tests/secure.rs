@@ -9,7 +9,7 @@ use tokio_rustls::{
 };
 
 use super::*;
-use crate::{certificates::read_certificates, platform::files::set_mode};
+use crate::{net::certificates::read_certificates, platform::files::set_mode};
 
 /// Writes a certificate for `localhost` and its key.
 fn make_certificate(dir: &Path) -> ClientTls {
@@ -162,7 +162,7 @@ async fn a_proxy_header_before_the_handshake_is_skipped_and_not_trusted() {
             let mut client = secure(&connector, tcp).await;
             client.write_all(CONNECT).await.unwrap();
             let Command::Connect { source, .. } = bench.command().await else { panic!() };
-            assert_eq!(source, crate::ids::Source::of([127, 0, 0, 1].into()));
+            assert_eq!(source, crate::base::ids::Source::of([127, 0, 0, 1].into()));
         }
     }
 }

@@ -17,8 +17,10 @@ use futures_util::future::BoxFuture;
 
 use super::*;
 use crate::{
-    ids::{PeerId, Source},
-    limits::DISCARDED_BYTES_MAX,
+    base::{
+        ids::{PeerId, Source},
+        limits::DISCARDED_BYTES_MAX,
+    },
     platform::poller::{ClientSocket, tests::Port},
     registry::Why,
 };

@@ -6,8 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::WAY_OUT;
 use crate::{
-    ids::{ClusterId, InstanceId, StoreId},
-    storage::{StorageError, disk::Disk, files},
+    base::ids::{ClusterId, InstanceId, StoreId},
+    storage::{
+        StorageError,
+        disk::{Disk, files},
+    },
 };
 
 /// The layout of the data directory that this version reads and writes.

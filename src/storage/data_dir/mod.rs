@@ -34,16 +34,13 @@ pub(super) use refusal::{accept, check_refusal, refuse_on};
 use self::identity::IDENTITY_FILE;
 use super::{
     StorageError,
-    disk::{Access, Disk, DiskLock},
+    disk::{Access, Disk, DiskLock, files, stall::Pulses, watched::WatchedDisk},
     fault::DiskFault,
-    files,
     image_store::{FoundImage, ImageStore},
     log_store::LogStore,
-    pulse::Pulses,
     real_disk::RealDisk,
-    watched::WatchedDisk,
 };
-use crate::{
+use crate::base::{
     ids::{ClusterId, InstanceId, StoreId},
     runtime,
 };

@@ -4,7 +4,12 @@
 use std::{io, path::Path};
 
 use super::WAY_OUT;
-use crate::storage::{StorageError, disk::Disk, fault::DiskFault, files, real_disk::RealDisk};
+use crate::storage::{
+    StorageError,
+    disk::{Disk, files},
+    fault::DiskFault,
+    real_disk::RealDisk,
+};
 
 /// Its name in the data directory. That it is there counts, also if a power cut took its text.
 const REFUSAL_FILE: &str = "REFUSED";

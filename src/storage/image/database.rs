@@ -12,12 +12,11 @@ use std::{
 
 use super::tree;
 use crate::{
-    codec,
-    ids::ClusterId,
+    base::{codec, ids::ClusterId},
     platform,
     storage::{
+        disk::files::{self, failed},
         fault::DiskFault,
-        files::{self, failed},
         image_store::{ImagePage, OpenImage, Stamp},
     },
 };

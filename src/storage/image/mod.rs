@@ -21,7 +21,7 @@
 //! | one of these, and the number of the piece as u8 | what follows the first 6 KiB |
 //!
 //! A stamp is its crc32 (little-endian), its format (u32, little-endian), and the cluster and
-//! itself by [`crate::codec`]. The checksum covers the rest.
+//! itself by [`crate::base::codec`]. The checksum covers the rest.
 //!
 //! The way of a change: an entry notes the pages that it changed ([`unsaved`]), and the writer,
 //! which rests most of the time, fetches them ([`writer`]). No entry waits for it.

@@ -22,8 +22,10 @@ use super::{
     tree,
 };
 use crate::{
-    codec::{self, Newer},
-    ids::ClusterId,
+    base::{
+        codec::{self, Newer},
+        ids::ClusterId,
+    },
     platform,
     registry::{Image, Record, Registry, Rules, Serial, Table},
     storage::{

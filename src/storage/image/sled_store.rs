@@ -10,12 +10,14 @@ use super::{
     open, tree,
 };
 use crate::{
-    ids::ClusterId,
+    base::ids::ClusterId,
     storage::{
         StorageError,
-        disk::Disk,
+        disk::{
+            Disk,
+            files::{self, failed},
+        },
         fault::DiskFault,
-        files::{self, failed},
         image_store::{FoundImage, ImageStore, OpenImage},
     },
 };

@@ -7,9 +7,11 @@ use std::{collections::BTreeSet, mem};
 use prometheus::IntCounter;
 
 use crate::{
-    raft::SnapshotMeta,
     registry::{Image, Serial},
-    storage::image_store::{ImagePage, Stamp, Tally, number_of},
+    storage::{
+        image_store::{ImagePage, Stamp, Tally, number_of},
+        raft_types::SnapshotMeta,
+    },
 };
 
 /// Pages in a batch; the writer is called before it has rested when this many wait. sled frees
@@ -134,7 +136,7 @@ pub(super) fn pages_of(numbers: impl IntoIterator<Item = u64>, image: &Image) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{metrics::Metrics, storage::RunningDigest};
+    use crate::{storage::RunningDigest, telemetry::metrics::Metrics};
 
     const PAGE_RECORDS: u64 = 16;
 

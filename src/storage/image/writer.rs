@@ -20,17 +20,19 @@ use super::{
     unsaved::{BATCH_PAGES, ImageChanges, pages_of},
 };
 use crate::{
-    clock,
-    metrics::Metrics,
-    raft::LogId,
+    base::clock,
     registry::Image,
     storage::{
-        disk::{Disk, DiskLock},
+        disk::{
+            Disk, DiskLock,
+            stall::Pulse,
+            worker::{self, JobQueue, Worker},
+        },
         fault::{DiskFault, FaultReporter, failed},
         image_store::{ImagePage, ImageStore, OpenImage, Stamp, numbers_in},
-        pulse::Pulse,
-        worker::{self, JobQueue, Worker},
+        raft_types::LogId,
     },
+    telemetry::metrics::Metrics,
 };
 
 /// The rest behind each sync. It bounds how long a change is in no image. Meanwhile the pages of a

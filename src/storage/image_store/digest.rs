@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    codec,
+    base::codec,
     registry::{Image, Meta, Record, Serial},
 };
 

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{StorageError, fault::DiskFault};
 use crate::{
-    raft::SnapshotMeta,
     registry::{Meta, Registry},
+    storage::raft_types::SnapshotMeta,
 };
 
 /// The place of one image.

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use super::digest::Tally;
 use crate::{
-    codec::{self, Undecodable},
+    base::codec::{self, Undecodable},
     registry::{Image, Record, Serial},
 };
 

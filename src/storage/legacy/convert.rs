@@ -4,7 +4,7 @@ use std::{net::Ipv4Addr, sync::Arc};
 
 use super::types::{Ask, AskRef, Image, Line, LinkedBy, Meta, Policy, Record, Side};
 use crate::{
-    ids::{HeadAddr, Source, TailAddr},
+    base::ids::{HeadAddr, Source, TailAddr},
     registry::{self, Past, Registry, Request, Rules, Violation},
 };
 

@@ -10,14 +10,14 @@ use super::{
     types::{Entry, Image, Payload, Position, decode},
 };
 use crate::{
-    raft::LogId,
     registry::Registry,
     storage::{
         StorageError,
         contradictions::contradiction,
         data_dir::{self, Identity},
-        disk::{Access, Disk},
-        files, snapshot,
+        disk::{Access, Disk, files},
+        raft_types::LogId,
+        snapshot,
         wal::{LogSummary, OfflineLog, WalFormat},
     },
 };

@@ -9,15 +9,14 @@
 use std::path::{Path, PathBuf};
 
 use crate::{
-    ids::{InstanceId, StoreId},
-    raft::Vote,
+    base::ids::{InstanceId, StoreId},
     registry::Image,
     storage::{
         StorageError,
         data_dir::{self, Identity},
-        disk::{Access, Disk},
-        files,
+        disk::{Access, Disk, files},
         image::tree,
+        raft_types::Vote,
         snapshot::{self, Header},
         wal::{self, Beginning},
     },

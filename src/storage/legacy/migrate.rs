@@ -8,16 +8,17 @@ use std::{
 
 use super::{directory::OldDirectory, install, snapshot::load_backup};
 use crate::{
-    ids::{ClusterId, HistoryId, InstanceId, StoreId},
-    raft::{LeaderId, LogId, Member, Membership, SnapshotMeta},
+    base::{
+        ids::{ClusterId, HistoryId, InstanceId, StoreId},
+        runtime,
+    },
     registry::{Image, Table},
-    runtime,
     storage::{
         StorageError,
         data_dir::{self, Identity},
-        disk::Disk,
-        files,
-        sessions::end_sessions,
+        disk::{Disk, files},
+        end_sessions::end_sessions,
+        raft_types::{LeaderId, LogId, Member, Membership, SnapshotMeta},
         snapshot::{self, Header},
     },
 };

@@ -7,12 +7,12 @@ use super::{
     types::{Image, Position, Record, SnapshotHeader, decode},
 };
 use crate::{
-    ids::ClusterId,
-    raft::SnapshotMeta,
+    base::ids::ClusterId,
     registry::Serial,
     storage::{
         disk::DiskFile,
         error::Unusable,
+        raft_types::SnapshotMeta,
         snapshot::{self, LoadedSnapshot, SnapshotFrames},
     },
 };

@@ -8,13 +8,15 @@ use openraft::{Membership, storage::SnapshotMeta};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
-    codec::Undecodable,
-    ids::{
-        ChainName, ClusterId, Endpoint, Incarnation, InstanceId, Part, PeerId, RepairId, SessionId,
-        Socket, Timestamp,
+    base::{
+        codec::Undecodable,
+        ids::{
+            ChainName, ClusterId, Endpoint, Incarnation, InstanceId, Part, PeerId, RepairId,
+            SessionId, Socket, Timestamp,
+        },
     },
-    raft::{LeaderId, LogId},
     registry::Serial,
+    storage::raft_types::{LeaderId, LogId},
 };
 
 /// Decodes one value that fills `bytes`.

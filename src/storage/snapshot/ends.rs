@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ids::ClusterId, raft::SnapshotMeta, registry::Meta};
+use crate::{base::ids::ClusterId, registry::Meta, storage::raft_types::SnapshotMeta};
 
 /// The header of a snapshot.
 #[derive(Clone, Debug, Serialize, Deserialize)]

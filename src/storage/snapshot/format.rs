@@ -9,14 +9,16 @@
 //! ```
 //!
 //! One `H`, any number of `R`, one `E`, and nothing after it. *Coded* is the encoding of
-//! [`crate::codec`]. Format 2, that of version 0.2.0, has the same frames with other bodies.
+//! [`crate::base::codec`]. Format 2, that of version 0.2.0, has the same frames with other bodies.
 
 use std::io::{self, Read, Write};
 
 use super::ends::{End, Header};
 use crate::{
-    codec::{self, Newer, Undecodable},
-    ids::ClusterId,
+    base::{
+        codec::{self, Newer, Undecodable},
+        ids::ClusterId,
+    },
     registry::{Record, Rules, Serial, Table},
     storage::{disk::DiskFile, error::Unusable},
 };

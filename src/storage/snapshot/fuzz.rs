@@ -11,11 +11,14 @@ use super::{
     format::{self, Contents},
 };
 use crate::{
-    codec::{self, Undecodable},
+    base::codec::{self, Undecodable},
     fuzz::Target,
-    raft::{Entry, SnapshotMeta},
     registry::{Image, Meta, Record, Registry, Serial, Table},
-    storage::{error::Unusable, real_disk::RealDisk},
+    storage::{
+        error::Unusable,
+        raft_types::{Entry, SnapshotMeta},
+        real_disk::RealDisk,
+    },
 };
 
 fn read(mut bytes: &[u8]) -> Result<(Contents, Table<Record>), Unusable> {

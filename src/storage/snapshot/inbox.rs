@@ -13,13 +13,14 @@ use std::{
 
 use super::SnapshotFile;
 use crate::{
-    ids::{ClusterId, InstanceId},
-    runtime::spawn_blocking,
+    base::{
+        ids::{ClusterId, InstanceId},
+        runtime::spawn_blocking,
+    },
     storage::{
         StorageError,
         data_dir::DataDir,
-        disk::{Disk, DiskFile},
-        files,
+        disk::{Disk, DiskFile, files},
     },
 };
 

@@ -25,15 +25,17 @@ use std::{
 use super::{
     StorageError,
     data_dir::{self, DataDir},
-    disk::{Access, Disk, DiskFile},
+    disk::{
+        Access, Disk, DiskFile,
+        files::{self, Cursor, WritePace},
+    },
     error::Unusable,
     fault::DiskFault,
-    files::{self, Cursor, WritePace},
 };
 use crate::{
-    ids::ClusterId,
-    raft::SnapshotMeta,
+    base::ids::ClusterId,
     registry::{Image, Record, Registry, Serial, Table},
+    storage::raft_types::SnapshotMeta,
 };
 
 /// Bytes that are gathered for one write.

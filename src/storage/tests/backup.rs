@@ -9,10 +9,13 @@ use tokio::sync::mpsc;
 
 use super::*;
 use crate::{
-    ids::{OrphanAddr, Source},
-    raft::{Entry, Member},
+    base::ids::{OrphanAddr, Source},
     registry::{Command, Proposal, Registry},
-    storage::{self, RealDisk, Stores, files},
+    storage::{
+        self, RealDisk, Stores,
+        disk::files,
+        raft_types::{Entry, Member},
+    },
 };
 
 const ENTRIES: u64 = 60;

@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 
 use super::{backup::contents, *};
-use crate::{
-    raft::{Member, Membership},
-    storage::{RealDisk, SnapshotFile, files},
+use crate::storage::{
+    RealDisk, SnapshotFile,
+    disk::files,
+    raft_types::{Member, Membership},
 };
 
 const ENTRIES: u64 = 250;

@@ -13,11 +13,16 @@ use tokio::sync::mpsc;
 
 use super::{backup::entry, golden as samples, *};
 use crate::{
-    codec::golden,
-    ids::{HistoryId, StoreId},
-    raft::{Entry, Member, Vote},
+    base::{
+        codec::golden,
+        ids::{HistoryId, StoreId},
+    },
     registry::{Command, Policy, Proposal, Registry, Rules},
-    storage::{self, ClusterId, RealDisk, Stores, disk::Disk as _},
+    storage::{
+        self, ClusterId, RealDisk, Stores,
+        disk::Disk as _,
+        raft_types::{Entry, Member, Vote},
+    },
 };
 
 const NEW_NODE: InstanceId = InstanceId(9);

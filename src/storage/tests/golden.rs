@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    ids::{Endpoint, HistoryId, OrphanAddr, Part, Source},
+    base::ids::{Endpoint, HistoryId, OrphanAddr, Part, Source},
     registry::{
         Account, AskRef, BatchId, Cause, Command, Cut, Lack, LastWord, LinkedBy, Parting, Past,
         Policy, ProbeState, Profile, Rules, SecretHash, Section, SignIn, Terms,
@@ -220,7 +220,7 @@ pub(super) fn records() -> Vec<(&'static str, Record)> {
 
 #[test]
 fn golden_bytes_of_version_3() {
-    let mut page = crate::codec::golden::Page::open("../rules-3/storage.txt");
+    let mut page = crate::base::codec::golden::Page::open("../rules-3/storage.txt");
     for (name, command) in commands_of_version_3() {
         page.holds(&format!("command-{name}"), &command);
     }

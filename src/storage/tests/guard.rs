@@ -10,11 +10,11 @@ use tokio::sync::mpsc;
 
 use super::*;
 use crate::{
-    raft::{Entry, Vote},
     registry::Applied,
     storage::{
         self, ClusterId, Stores,
         fault::{DataFault, Fault},
+        raft_types::{Entry, Vote},
         sim_disk::SimDisk,
     },
 };

@@ -15,13 +15,11 @@ use tokio::{
 
 use super::*;
 use crate::{
-    clock,
-    limits::DISK_WAIT_MAX,
-    raft::{Entry, Vote},
+    base::{clock, limits::DISK_WAIT_MAX, runtime},
     registry::{Applied, Command, Proposal},
-    runtime,
     storage::{
         Stores,
+        raft_types::{Entry, Vote},
         sim_disk::{Pace, SimDisk},
     },
 };

@@ -10,9 +10,12 @@ use tokio::sync::mpsc;
 
 use super::*;
 use crate::{
-    raft::{Entry, Member},
     registry::{Applied, Command, LinkedBy, Proposal, Rules, What},
-    storage::{Point, RealDisk, RegistryView, StateMachine, StateMachineOptions, digest, files},
+    storage::{
+        Point, RealDisk, RegistryView, StateMachine, StateMachineOptions, digest,
+        disk::files,
+        raft_types::{Entry, Member},
+    },
 };
 
 type Opened = (StateMachine, RegistryView, ImageProgress);

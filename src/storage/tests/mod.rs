@@ -33,15 +33,15 @@ use super::{
     start::{self, Restored},
 };
 use crate::{
-    ids::{
+    base::ids::{
         ChainName, HeadAddr, Incarnation, InstanceId, PeerId, RepairId, SessionId, Socket, Source,
         TailAddr, Timestamp,
     },
-    metrics::Metrics,
-    raft::{LogId, SnapshotMeta, TypeConfig},
     registry::{
         Answer, Ask, Caller, Client, Image, Line, Past, Peer, Record, Request, Serial, Side,
     },
+    storage::raft_types::{LogId, SnapshotMeta, TypeConfig},
+    telemetry::metrics::Metrics,
 };
 
 const NODE: InstanceId = InstanceId(1);

@@ -13,14 +13,12 @@ use tokio::sync::mpsc;
 
 use super::*;
 use crate::{
-    clock,
-    raft::{Entry, Member, SnapshotMeta, Vote},
+    base::{clock, runtime},
     registry::{Applied, Command, Proposal, Registry},
-    runtime,
     storage::{
         ClusterId, Identity, Stores,
         disk::Disk as _,
-        restore,
+        raft_types::{Entry, Member, SnapshotMeta, Vote},
         sim_disk::{Faults, Pace, Rng, SimDisk, Survives},
     },
 };
@@ -354,7 +352,7 @@ fn fill(disk: &SimDisk) -> Result<Identity, StorageError> {
     let cluster = ClusterId(7);
     let identity = Identity { cluster, seal: cluster, node: NODE, initialised: true, store: None };
     let image = |_, _: &SnapshotMeta| registry.image().clone();
-    restore::found(disk, Path::new(DIR), identity, None, Member::at("here:1"), image)
+    crate::storage::offline::restore::found(disk, Path::new(DIR), identity, None, Member::at("here:1"), image)
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,12 +7,12 @@ use tokio::sync::mpsc;
 
 use super::*;
 use crate::{
-    codec::golden,
+    base::codec::golden,
     platform,
-    raft::Vote,
     registry::Instance,
     storage::{
-        Finding, FoundImage, LogError, LogOptions, LogStore, Stores, check, data_dir, files,
+        Finding, FoundImage, LogError, LogOptions, LogStore, Stores, check, data_dir, disk::files,
+        raft_types::Vote,
     },
 };
 

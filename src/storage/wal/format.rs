@@ -4,8 +4,8 @@
 use serde::de::DeserializeOwned;
 
 use crate::{
-    codec::{self, Undecodable},
-    raft::{Entry, LogId},
+    base::codec::{self, Undecodable},
+    storage::raft_types::{Entry, LogId},
 };
 
 /// The format of a log.
@@ -13,7 +13,7 @@ use crate::{
 pub(in crate::storage) enum WalFormat {
     /// Values are plain postcard. It is read, and never written.
     Unversioned,
-    /// Values are encoded by [`crate::codec`].
+    /// Values are encoded by [`crate::base::codec`].
     Current,
 }
 

@@ -12,7 +12,7 @@
 //! 60  CRC-32 of bytes 0..60       36  CRC-32 of bytes 0..36
 //! ```
 //!
-//! *Coded* is the encoding of [`crate::codec`], which can grow while the format stays as it is.
+//! *Coded* is the encoding of [`crate::base::codec`], which can grow while the format stays as it is.
 //! *Chain* is the CRC that stands in the header before this one, so that headers follow each other
 //! in one order only. Every CRC starts from the cluster's and the store's id (see [`Seal`]): bytes
 //! of another log never pass as a frame of this one, nor do bytes that a client made us store.

@@ -1,7 +1,7 @@
 //! The ids of all entries of a log, in little room: the leader changes seldom, so only the entries
 //! are kept at which it did.
 
-use crate::raft::LogId;
+use crate::storage::raft_types::LogId;
 
 /// The ids of entries without a gap, from some index on.
 #[derive(Clone, Debug, Default)]
@@ -43,7 +43,7 @@ impl LogIds {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::LeaderId;
+    use crate::storage::raft_types::LeaderId;
 
     fn id(term: u64, index: u64) -> LogId {
         LogId::new(LeaderId { term, node_id: 1 }, index)

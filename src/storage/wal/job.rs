@@ -12,7 +12,7 @@ use super::{
     frame::{Encoded, Seal},
     log::Log,
 };
-use crate::raft::{LogId, TypeConfig, Vote};
+use crate::storage::raft_types::{LogId, TypeConfig, Vote};
 
 /// Tells the caller once the job is durable, or why it will never be.
 pub(in crate::storage) type Done = oneshot::Sender<io::Result<()>>;

@@ -10,7 +10,7 @@ use super::{
     read::{Extent, Plan},
     segment::{FrameMark, Segment},
 };
-use crate::raft::{LogId, Vote};
+use crate::storage::raft_types::{LogId, Vote};
 
 /// Frames of entries that are on disk now.
 #[derive(Debug, Default)]
@@ -258,7 +258,7 @@ impl Log {
 #[cfg(test)]
 mod tests {
     use super::{super::frame::SegmentHeader, *};
-    use crate::{raft::LeaderId, storage::RealDisk};
+    use crate::storage::{RealDisk, raft_types::LeaderId};
 
     fn id(index: u64) -> LogId {
         LogId::new(LeaderId { term: 1, node_id: 1 }, index)

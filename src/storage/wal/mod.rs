@@ -28,9 +28,9 @@ mod ids;
 mod job;
 mod log;
 mod offline;
+mod preallocate;
 mod read;
 mod recover;
-mod room;
 mod segment;
 mod state;
 #[cfg(test)]
@@ -59,18 +59,17 @@ use self::{
 };
 use super::{
     LogError,
-    disk::{Access, Disk},
+    disk::{
+        Access, Disk, files,
+        stall::Pulse,
+        worker::{self, JobQueue, WorkerThread},
+    },
     fault::FaultReporter,
-    files,
-    pulse::Pulse,
-    worker::{self, JobQueue, WorkerThread},
 };
 use crate::{
-    clock,
-    ids::StoreId,
-    metrics::Metrics,
-    raft::{LogId, Vote},
-    runtime,
+    base::{clock, ids::StoreId, runtime},
+    storage::raft_types::{LogId, Vote},
+    telemetry::metrics::Metrics,
 };
 
 /// Where a log is, and what it reports to.

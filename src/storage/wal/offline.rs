@@ -9,12 +9,12 @@ use super::{
     recover::{Recovered, log_exists, recover},
 };
 use crate::{
-    ids::StoreId,
-    raft::{Entry, LogId},
+    base::ids::StoreId,
     storage::{
         LogError,
         disk::{Access, Disk},
         fault::DiskFault,
+        raft_types::{Entry, LogId},
     },
 };
 

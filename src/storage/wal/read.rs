@@ -7,9 +7,8 @@ use super::{
     segment::{FrameMark, LogFrameError, LogFrameReader},
 };
 use crate::{
-    codec,
-    raft::Entry,
-    storage::{disk::DiskFile, fault::DiskFault},
+    base::codec,
+    storage::{disk::DiskFile, fault::DiskFault, raft_types::Entry},
 };
 
 /// A place to read from.

@@ -14,12 +14,10 @@ use super::{
     },
     state::{NEW_STATE_NAME, OpenedState, STATE_NAME, SavedState, StateFile},
 };
-use crate::{
-    raft::LogId,
-    storage::{
-        ErrorSource, LogError,
-        disk::{Access, Disk},
-    },
+use crate::storage::{
+    ErrorSource, LogError,
+    disk::{Access, Disk},
+    raft_types::LogId,
 };
 
 /// A log that may be used.

@@ -17,7 +17,7 @@
 //!  0  magic "EMSTATE2"                          0  generation u64
 //!  8  body length u32                           8  durable up to, offset u64
 //! 12  CRC-32 of the body                       16  sealed CRC-32 of bytes 0..16
-//! 16  body: [`SavedState`] by [`crate::codec`]
+//! 16  body: [`SavedState`] by [`crate::base::codec`]
 //! ```
 
 use std::{
@@ -33,13 +33,15 @@ use super::{
     frame::{Id, Seal},
 };
 use crate::{
-    clock,
-    codec::{self, Undecodable},
-    raft::{LogId, Vote},
+    base::{
+        clock,
+        codec::{self, Undecodable},
+    },
     storage::{
         LogError,
         disk::{Access, Disk, DiskFile},
         fault::DiskFault,
+        raft_types::{LogId, Vote},
     },
 };
 

@@ -29,15 +29,13 @@ use super::{
     state::{SavedState, StateFile},
 };
 use crate::{
-    clock, codec,
-    metrics::Metrics,
-    raft::{LogId, Vote},
+    base::{clock, codec},
     storage::{
-        disk::{Disk, DiskFile},
+        disk::{Disk, DiskFile, stall::Pulse, worker::Worker},
         fault::{DiskFault, FaultReporter},
-        pulse::Pulse,
-        worker::Worker,
+        raft_types::{LogId, Vote},
     },
+    telemetry::metrics::Metrics,
 };
 
 /// For how long nothing was asked of the disk before it is probed. A probe is a write of one page

@@ -1,7 +1,7 @@
 //! Each accepted message is delivered or reported.
 
 use super::*;
-use crate::limits::LINK_DELIVERY_TIMEOUT;
+use crate::base::limits::LINK_DELIVERY_TIMEOUT;
 
 impl World {
     fn core(&mut self, node: usize) -> &mut Core {

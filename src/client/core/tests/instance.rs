@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::{Answer, Open, Service, object, said};
 use crate::{
+    base::ids::{ChainName, Incarnation, InstanceId, SessionId, Source, Timestamp},
     client::core::Input,
-    ids::{ChainName, Incarnation, InstanceId, SessionId, Source, Timestamp},
     registry::{Command, Effect, Proposal, Registry, Then, Why},
     server::{encode, refused, released, sign_in},
     wire::{

@@ -18,12 +18,12 @@ use std::{
 use self::{instance::Instance, original::Original};
 use super::*;
 use crate::{
+    base::clock,
     client::{
         datagram::{Greeting, Tag},
         event::Loss,
         proof::LinkKey,
     },
-    clock,
     fuzz::Chance as Seeded,
     wire::{Decoder, Dialect},
 };
@@ -52,7 +52,7 @@ const SERVICES: [fn() -> Box<dyn Service>; 2] =
     [|| Box::new(Original::default()), || Box::new(Instance::default())];
 
 fn close(mode: CloseMode) -> Input<'static> {
-    Input::Close { mode, linger: crate::limits::LINK_DELIVERY_TIMEOUT }
+    Input::Close { mode, linger: crate::base::limits::LINK_DELIVERY_TIMEOUT }
 }
 
 fn object(bytes: &[u8]) -> Object {

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use super::{Answer, Open, Service, object, said};
 use crate::{
+    base::ids::{Part, Socket},
     client::{call::read_socket, core::Input},
-    ids::{Part, Socket},
     wire::{Object, chain, repair},
 };
 

@@ -4,8 +4,8 @@ use std::fs;
 
 use super::*;
 use crate::{
-    certificates::CertificateFault,
     cluster::tcp::{Security, certs, check_files},
+    net::certificates::CertificateFault,
     platform::files::set_mode,
 };
 

@@ -9,14 +9,16 @@ use tokio_rustls::{TlsConnector, rustls};
 
 use super::*;
 use crate::{
+    base::limits::RPC_STRANGERS_MAX,
     cluster::{
-        progress::Progress,
-        rpc::hello::{self, Hello, Known, PeerFacts},
-        rpc::{RpcFrameReader, RpcRequest, frame},
+        rpc::{
+            RpcFrameReader, RpcRequest, frame,
+            hello::{self, Hello, Known, PeerFacts},
+        },
+        state::progress::Progress,
         tcp::certs::forge,
     },
-    limits::RPC_STRANGERS_MAX,
-    raft::Vote,
+    storage::raft_types::Vote,
 };
 
 /// Returns a vote that would end every leadership, if an instance listened to it.

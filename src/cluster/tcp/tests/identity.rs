@@ -8,7 +8,7 @@ use crate::{
         CallError, Introduce, Link, Response, RpcRequest,
         hello::{Known, PeerFacts, PeerRefusal},
     },
-    raft::{LogId, Membership, Vote},
+    storage::raft_types::{LogId, Membership, Vote},
 };
 
 type LeaderId = openraft::type_config::alias::LeaderIdOf<TypeConfig>;

@@ -22,23 +22,30 @@ use tokio::{net::TcpListener, sync::mpsc, task::JoinSet};
 
 use super::{NodeName, RpcServer, Security, TcpTransport, Tls, TlsFiles, certs::make_certs};
 use crate::{
-    clock,
-    cluster::{
-        contact::Contact,
-        greeted::Greeted,
-        greeter::Greeter,
-        network::MemberNetwork,
-        progress::{self, Progress},
-        proposer::{EntryWriter, WriteError, WrittenEntry},
-        service::{Service, ServiceOptions},
-        transport::{Lane, Stream, Transport},
-        upgrade::{RAISE_AFTER, Upgrades},
+    base::{
+        clock,
+        ids::{Incarnation, InstanceId, PeerId, SessionId, StoreId, Timestamp},
     },
-    ids::{Incarnation, InstanceId, PeerId, SessionId, StoreId, Timestamp},
-    metrics::Metrics,
-    raft::{Member, TypeConfig},
+    cluster::{
+        handshake::{handshaker::Greeter, verified::Greeted},
+        membership::upgrade::{RAISE_AFTER, Upgrades},
+        replication::{
+            network::MemberNetwork,
+            proposer::{EntryWriter, WriteError, WrittenEntry},
+        },
+        rpc::transport::{Lane, Stream, Transport},
+        service::{Service, ServiceOptions},
+        state::{
+            lease::Contact,
+            progress::{self, Progress},
+        },
+    },
     registry::{BatchId, Command, Proposal, Rules},
-    storage::{ClusterId, ImageProgress, RegistryView, StateMachine, Stores, fault},
+    storage::{
+        ClusterId, ImageProgress, RegistryView, StateMachine, Stores, fault,
+        raft_types::{Member, TypeConfig},
+    },
+    telemetry::metrics::Metrics,
 };
 
 const CLUSTER: ClusterId = ClusterId(0x00c1_0575);
@@ -297,7 +304,7 @@ impl EntryWriter for LocalWriter {
 fn add(instance: InstanceId, connection: u64) -> Command {
     let session = SessionId { instance, incarnation: Incarnation(1), connection };
     let address = format!("{connection:0>200}");
-    let source = crate::ids::Source::of([10, 0, 0, 1].into());
+    let source = crate::base::ids::Source::of([10, 0, 0, 1].into());
     Command::AddPeer { session, source, address, candidate: PeerId((connection % 900_000) as u32) }
 }
 

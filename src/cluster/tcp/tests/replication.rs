@@ -10,8 +10,8 @@ use tokio::io::AsyncWriteExt as _;
 use super::*;
 use crate::{
     cluster::rpc::{CallError, Link, Response, RpcFrameReader, RpcRequest, frame},
-    raft::{Entry, LogId, Vote},
     registry::Verdict,
+    storage::raft_types::{Entry, LogId, Vote},
 };
 
 async fn three(world: &World, dirs: &[TempDir]) -> Vec<Node> {

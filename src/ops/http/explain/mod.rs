@@ -17,7 +17,7 @@ use super::{
     gate::Reader,
 };
 use crate::{
-    ids::{Endpoint, Part, Socket},
+    base::ids::{Endpoint, Part, Socket},
     ops::api::{Ask, Client, Explanation, Remembered, Told},
     registry::{Event, Look, What},
 };

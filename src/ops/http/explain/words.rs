@@ -3,7 +3,7 @@
 
 use super::Own;
 use crate::{
-    ids::{Age, Endpoint, Part, RepairId, Socket, Timestamp},
+    base::ids::{Age, Endpoint, Part, RepairId, Socket, Timestamp},
     ops::http::{chains::quoted, client::of_cause, gate::Reader},
     registry::{
         Account, Ask, Asked, Caller, Client, Cut, Ended, Forgotten, Line, LinkedBy, Look, Note,

@@ -27,11 +27,13 @@ use axum::{
 
 use super::{admin, facts::Token};
 use crate::{
-    clock,
-    ids::{Source, is_local},
-    limits::{TOKEN_GUESS_INTERVAL, TOKEN_GUESSES_BURST},
-    metrics::Metrics,
-    ratelimit::{Clocks, Rate},
+    base::{
+        clock,
+        ids::{Source, is_local},
+        limits::{TOKEN_GUESS_INTERVAL, TOKEN_GUESSES_BURST},
+    },
+    net::ratelimit::{Clocks, Rate},
+    telemetry::metrics::Metrics,
 };
 
 /// Returns the rate of a public source.

@@ -38,7 +38,7 @@ use self::{
     refusal::{Asker, Denial},
 };
 use super::{admin, sign_in};
-use crate::secrets::{TokenFault, read_token};
+use crate::platform::secrets::{TokenFault, read_token};
 
 /// The secret of the operators; without one, there are fewer ways in.
 #[derive(Clone, Default, PartialEq, Eq)]

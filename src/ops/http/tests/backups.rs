@@ -115,10 +115,10 @@ async fn a_reader_may_be_slow() {
     let life = Duration::from_secs(3);
     let options = HttpOptions { connection_life_max: life, ..HttpOptions::default() };
     let bench = Bench::start(options);
-    let began = crate::clock::now();
+    let began = crate::base::clock::now();
     let (mut slow, _) = ask(&bench, "").await;
     assert_eq!(take(&mut slow, Duration::from_millis(150)).await, BYTES);
-    assert!(crate::clock::now() - began > life, "it was not slow");
+    assert!(crate::base::clock::now() - began > life, "it was not slow");
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::ids::Holder;
+use crate::base::ids::Holder;
 
 const BY_A_PROXY: [&str; 5] = [
     "x-forwarded-for: 198.51.100.7\r\n",

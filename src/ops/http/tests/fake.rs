@@ -12,8 +12,8 @@ use super::{
     views::{Story, story},
 };
 use crate::{
-    cluster::change::{Change, ChangeError},
-    ids::InstanceId,
+    base::ids::InstanceId,
+    cluster::membership::change::{Change, ChangeError},
     ops::{
         Backend, BackupFile, NoBackup,
         api::{Chains, Digest, Member, Status},

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use super::Replay;
 use crate::{
-    ids::{Part, RepairId, SessionId, Socket},
+    base::ids::{Part, RepairId, SessionId, Socket},
     registry::Serial,
     storage::legacy::types::{Ask, AskRef, Client, Line, LinkedBy, Record, Side},
 };

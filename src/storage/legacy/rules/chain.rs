@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, net::IpAddr};
 
 use super::{PARTS, Replay, index::Held};
 use crate::{
-    ids::{ChainName, Part, SessionId, Socket},
+    base::ids::{ChainName, Part, SessionId, Socket},
     registry::Serial,
     storage::legacy::types::{AskRef, Client, LinkedBy, Meta, Record, Side},
 };

@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::{
-    ids::{Endpoint, Part, PeerId, RepairId, SessionId, Timestamp, is_local},
+    base::ids::{Endpoint, Part, PeerId, RepairId, SessionId, Timestamp, is_local},
     registry::Serial,
     storage::legacy::types::{Ask, AskRef, Image, Line, Policy, Record},
 };

@@ -11,7 +11,7 @@ mod repair;
 use self::index::{Index, Timer};
 use super::types::{AskRef, Client, Command, Image, Line, Meta, Proposal, Record};
 use crate::{
-    ids::{Incarnation, InstanceId, Part, PeerId, SessionId, Timestamp},
+    base::ids::{Incarnation, InstanceId, Part, PeerId, SessionId, Timestamp},
     registry::Serial,
 };
 

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use super::{Replay, index::Held};
 use crate::{
-    ids::{Endpoint, Part, RepairId, SessionId, Socket},
+    base::ids::{Endpoint, Part, RepairId, SessionId, Socket},
     registry::Serial,
     storage::legacy::types::{AskRef, LinkedBy, Meta, Record, Side},
 };

@@ -2,7 +2,7 @@
 //! that were never committed, and lacks later ones that were.
 
 use super::*;
-use crate::runtime;
+use crate::base::runtime;
 
 const ALL: [&str; 3] = ["/cluster/1", "/cluster/2", "/cluster/3"];
 

@@ -45,7 +45,7 @@ fn a_missing_file_is_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn a_torn_write_and_a_snapshot_that_the_log_makes_up_for_do_no_harm() {
-    crate::runtime::follow_seed(1);
+    crate::base::runtime::follow_seed(1);
     let disk = disk_with(&["killed/1"]);
     let (log, bytes) = file_of(&disk, "wal");
     write(&disk, &log, &[&bytes[..], b"EMFR and no more"].concat());

@@ -14,12 +14,13 @@ use tokio::sync::mpsc;
 
 use super::{OldDirectory, load_backup};
 use crate::{
-    ids::InstanceId,
-    metrics::Metrics,
+    base::ids::InstanceId,
     registry::{Record, Registry},
     storage::{
-        Access, Disk, RealDisk, StorageError, Stores, fault, files, sim_disk::SimDisk, snapshot,
+        Access, Disk, RealDisk, StorageError, Stores, disk::files, fault, sim_disk::SimDisk,
+        snapshot,
     },
+    telemetry::metrics::Metrics,
 };
 
 /// The fixtures, or larger ones that were made the same way.
@@ -73,7 +74,7 @@ fn import(disk: &SimDisk, dir: &str) -> Result<(), StorageError> {
 fn expected(backup: &str) -> Vec<Record> {
     let file = RealDisk.open(&fixture(backup), Access::Read).unwrap();
     let mut registry = load_backup(&*file).unwrap().unwrap().registry;
-    crate::storage::sessions::end_sessions(&mut registry);
+    crate::storage::end_sessions::end_sessions(&mut registry);
     records(&registry)
 }
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    runtime,
+    base::runtime,
     storage::{
         legacy::migrate_at_start,
         sim_disk::{Faults, Rng, Survives},
@@ -84,7 +84,8 @@ async fn a_repeated_last_step_keeps_the_new_log() {
     runtime::follow_seed(3);
     let mut all = interrupted(&disk_with(&["terminated/1"]), Faults::default(), migrate);
     let disk = all.swap_remove(all.len() - 2).after_kill();
-    let (mut stores, vote) = (start(&disk, DIR, 1).unwrap(), crate::raft::Vote::new(99, 1));
+    let (mut stores, vote) =
+        (start(&disk, DIR, 1).unwrap(), crate::storage::raft_types::Vote::new(99, 1));
     stores.log.save_vote(&vote).await.unwrap();
     let disk = disk.after_power_cut(Survives::Nothing, &mut Rng(3));
     assert_refused(

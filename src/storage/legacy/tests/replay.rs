@@ -78,7 +78,7 @@ fn a_directory_holds_what_version_0_2_0_read_from_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_single_instance_keeps_its_cluster_id_and_is_migrated_once() {
-    crate::runtime::follow_seed(1);
+    crate::base::runtime::follow_seed(1);
     let disk = disk_with(&["killed/1"]);
     let old = OldDirectory::read(&disk, Path::new("/killed/1")).unwrap().unwrap();
     let first = start(&disk, "/killed/1", 1).unwrap();

@@ -17,8 +17,11 @@ use tempfile::TempDir;
 use super::*;
 use crate::{
     platform::files::mode,
-    raft::{Membership, SnapshotMeta},
-    storage::{RealDisk, sim_disk::SimDisk},
+    storage::{
+        RealDisk,
+        raft_types::{Membership, SnapshotMeta},
+        sim_disk::SimDisk,
+    },
 };
 
 #[tokio::test]

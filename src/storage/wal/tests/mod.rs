@@ -22,14 +22,14 @@ use openraft::{
 
 use super::{LogOptions, OfflineLog, Sizes};
 use crate::{
-    ids::{Incarnation, InstanceId, PeerId, SessionId, Timestamp},
-    metrics::Metrics,
-    raft::{Entry, LogId, TypeConfig, Vote},
+    base::ids::{Incarnation, InstanceId, PeerId, SessionId, Timestamp},
     registry::{Command, Proposal},
     storage::{
         Disk, LogError, LogStore,
         fault::{self, FaultWatch},
+        raft_types::{Entry, LogId, TypeConfig, Vote},
     },
+    telemetry::metrics::Metrics,
 };
 
 const CLUSTER: [u8; 16] = *b"the test cluster";
@@ -65,7 +65,7 @@ fn sim_dir() -> PathBuf {
 }
 
 fn log_id(term: u64, index: u64) -> LogId {
-    LogId::new(crate::raft::LeaderId { term, node_id: 1 }, index)
+    LogId::new(crate::storage::raft_types::LeaderId { term, node_id: 1 }, index)
 }
 
 /// Returns an entry whose contents depend on all three numbers.
@@ -74,7 +74,7 @@ fn entry(term: u64, index: u64, bytes: usize) -> Entry {
         SessionId { instance: InstanceId(1), incarnation: Incarnation(term), connection: index };
     let address = "x".repeat(bytes);
     let candidate = PeerId(0);
-    let source = crate::ids::Source::of([10, 0, 0, 1].into());
+    let source = crate::base::ids::Source::of([10, 0, 0, 1].into());
     let command = Command::AddPeer { session, source, address, candidate };
     let proposal = Proposal { at: Timestamp(index), batch: None, commands: vec![command] };
     Entry { log_id: log_id(term, index), payload: EntryPayload::Normal(proposal) }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::{
-    clock,
+    base::clock,
     storage::{
         disk::Access,
         sim_disk::{Faults, Rng, SimDisk, Survives},

@@ -1,0 +1,11 @@
+//! Primitives that every layer uses: identifiers, limits, the clock, text sanitising, the storage
+//! encoding and the async runtime.
+
+pub mod clock;
+#[cfg(feature = "server")]
+pub mod codec;
+pub mod ids;
+pub mod limits;
+#[cfg(feature = "server")]
+pub mod runtime;
+pub mod sanitise;

@@ -1,0 +1,315 @@
+//! Changes of the cluster itself, made where the leader is: its members, its voters, its leader.
+//! Each says in words what it did or why it did not.
+//!
+//! An instance is added as a learner, which replicates and does not vote, and promoted when it has
+//! caught up. So a newcomer never makes the cluster wait for it.
+
+mod admit;
+
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use openraft::{
+    ChangeMembers, Raft,
+    async_runtime::WatchReceiver,
+    errors::{ChangeMembershipError, ClientWriteError, ForwardReason, RaftError},
+};
+use tokio::time::{sleep, timeout, timeout_at};
+
+pub use crate::cluster::rpc::Change;
+use crate::{
+    base::{clock, ids::InstanceId},
+    cluster::{
+        handshake::peers::{Peers, Reach},
+        replication::network::MemberNetwork,
+        rpc::{CallError, Introduce},
+        state::lease::{FRESH, silence_of},
+    },
+    storage::{
+        RegistryView, StateMachine,
+        raft_types::{Member, TypeConfig},
+    },
+};
+
+/// Longest time for a change at the leader.
+const CHANGE_MAX: Duration = Duration::from_secs(10);
+
+/// Pause while another change is being made.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Time for which a leader that is new, and has heard no other yet, listens before it says which
+/// are away. It learns their lag over new connections, which takes four round trips at least.
+const LISTEN_MAX: Duration = Duration::from_secs(3);
+
+/// Longest wait for a new leader to appear.
+const TRANSFER_MAX: Duration = Duration::from_secs(3);
+
+/// The advice in the answer to an addition when the instance has no data yet.
+pub const START_EMPTY: &str = "start it with an empty data directory";
+
+/// The most entries that a learner may lag behind and still be promoted, and a voter and still be
+/// given the leadership.
+pub const PROMOTE_LAG_MAX: u64 = 1000;
+
+/// Why a change was not made: a sentence for people, which says what to do.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ChangeError {
+    /// There is no leader.
+    #[error(
+        "the cluster has no leader, so nothing can be changed: start instances until a majority \
+         of the voters runs (`EMNetChain cluster status` on each tells which do)"
+    )]
+    NoLeader,
+    /// This instance reaches no leader that could write it, for this reason.
+    #[error("nothing can be changed now: {0}")]
+    NoMajority(String),
+    /// It is not possible like this.
+    #[error("{0}")]
+    Refused(String),
+    /// It may have been made or not.
+    #[error("{0}; see `EMNetChain cluster members`, and repeat it if necessary")]
+    Unknown(String),
+}
+
+/// The tools for a change where the leader is.
+pub(in crate::cluster) struct Leading<'a> {
+    pub(in crate::cluster) raft: &'a Raft<TypeConfig, StateMachine>,
+    pub(in crate::cluster) view: &'a RegistryView,
+    pub(in crate::cluster) network: &'a MemberNetwork,
+    pub(in crate::cluster) peers: &'a Peers,
+}
+
+impl Leading<'_> {
+    /// Makes a change.
+    pub(in crate::cluster) async fn carry_out(
+        &self,
+        change: Change,
+    ) -> Result<String, ChangeError> {
+        let making = async {
+            match change {
+                Change::Add { instance, member } => self.add(instance, member).await,
+                Change::Promote(instance) => self.promote(instance).await,
+                Change::Remove(instance) => remove(self.raft, instance).await,
+                Change::TransferLeader(to) => self.transfer(to).await,
+                Change::Upgrade => unreachable!("the rules are raised by `Upgrades`"),
+            }
+        };
+        let late = || ChangeError::Unknown("it was not finished in time".to_owned());
+        timeout(CHANGE_MAX, making).await.unwrap_or_else(|_| Err(late()))
+    }
+
+    async fn transfer(&self, to: Option<InstanceId>) -> Result<String, ChangeError> {
+        let raft = self.raft;
+        let me = *raft.node_id();
+        if to == Some(InstanceId(me)) {
+            return Ok(format!("instance {me} leads"));
+        }
+        let to = match to {
+            Some(to) => self.fit_to_lead(to).await?.0,
+            None => self.furthest().await.ok_or_else(|| {
+                ChangeError::Refused(format!(
+                    "no other voter is there and has caught up, so instance {me} keeps the \
+                     leadership"
+                ))
+            })?,
+        };
+        let asked = raft.trigger().transfer_leader(to).await;
+        asked.map_err(|error| ChangeError::Refused(error.to_string()))?;
+        let taken = raft.wait(Some(TRANSFER_MAX)).current_leader(to, "the transfer").await;
+        taken.map(|_| format!("instance {to} leads")).map_err(|_| {
+            let now = raft.metrics().borrow_watched().current_leader;
+            let leads = now.map_or_else(
+                || "no instance leads at the moment".to_owned(),
+                |leader| format!("instance {leader} leads"),
+            );
+            ChangeError::Refused(format!("instance {to} did not take the leadership; {leads}"))
+        })
+    }
+
+    /// Returns whether a member can take the leadership now.
+    async fn fit_to_lead(&self, to: InstanceId) -> Result<InstanceId, ChangeError> {
+        let (id, raft) = (to.0, self.raft);
+        let me = raft.node_id();
+        match find(raft, id) {
+            Some(true) => {}
+            Some(false) => {
+                return Err(ChangeError::Refused(format!(
+                    "instance {id} does not vote, so it cannot lead; promote it first"
+                )));
+            }
+            None => return Err(not_a_member(raft, id)),
+        }
+        if !self.answers(id).await {
+            return Err(ChangeError::Refused(format!(
+                "instance {id} is not heard{}, so instance {me} keeps the leadership",
+                self.why(to)
+            )));
+        }
+        wait_until(|| is_caught_up(raft, id)).await;
+        match lag(raft, id) {
+            Some(lag) if lag <= PROMOTE_LAG_MAX => Ok(to),
+            lag => Err(ChangeError::Refused(format!(
+                "instance {id} is {} entries behind, so instance {me} keeps the leadership; \
+                 repeat this when it has caught up",
+                lag.map_or_else(|| "all".to_owned(), |lag| lag.to_string())
+            ))),
+        }
+    }
+
+    /// Asks a member whether it is there. That it was heard a moment ago does not suffice: one that
+    /// has just died would cost clients the time of a transfer that comes to nothing.
+    async fn answers(&self, id: u64) -> bool {
+        let Some(member) = node(self.raft, id) else { return false };
+        let Some(within) = self.network.patience().heir else { return true };
+        let probe = || self.network.ask(InstanceId(id), &member, Introduce, within);
+        match probe().await {
+            // Only the connection may be gone, as after a restart of the member.
+            Err(CallError::Lost) => probe().await.is_ok(),
+            response => response.is_ok(),
+        }
+    }
+
+    /// Returns the other voter whose log goes furthest, of those that are there and have caught up.
+    async fn furthest(&self) -> Option<u64> {
+        let raft = self.raft;
+        let others = raft.voter_ids().filter(|id| id != raft.node_id());
+        let probes: FuturesUnordered<_> =
+            others.map(|id| self.fit_to_lead(InstanceId(id))).collect();
+        let mut probes = probes.filter_map(|probed| std::future::ready(probed.ok()));
+        // Once there is a target, a frozen voter must not hold the transfer up for its timeout.
+        let deadline = (clock::now() + FRESH).into();
+        let mut fit = vec![probes.next().await?];
+        while let Ok(Some(id)) = timeout_at(deadline, probes.next()).await {
+            fit.push(id);
+        }
+        fit.into_iter().filter_map(|id| Some((lag(raft, id.0)?, id.0))).min().map(|(_, id)| id)
+    }
+
+    /// Returns why a member is not reached, in parentheses.
+    fn why(&self, id: InstanceId) -> String {
+        match self.peers.reach(id) {
+            Reach::Lost(why) | Reach::Refused(why) => format!(" ({why})"),
+            Reach::Untried | Reach::Reached => String::new(),
+        }
+    }
+}
+
+async fn remove(
+    raft: &Raft<TypeConfig, StateMachine>,
+    instance: InstanceId,
+) -> Result<String, ChangeError> {
+    let id = instance.0;
+    match find(raft, id) {
+        None => return Err(not_a_member(raft, id)),
+        Some(true) if raft.voter_ids().eq([id]) => {
+            return Err(ChangeError::Refused(format!(
+                "instance {id} is the only voter; promote another one first"
+            )));
+        }
+        Some(true) => {
+            let rest: Vec<u64> = raft.voter_ids().filter(|voter| *voter != id).collect();
+            let count = || rest.iter().filter(|voter| is_heard(raft, **voter, FRESH)).count();
+            wait_until(|| 2 * count() > rest.len()).await;
+            let heard = count();
+            if 2 * heard <= rest.len() {
+                return Err(ChangeError::Refused(format!(
+                    "of the {} voters that would be left only {heard} are there, and nothing \
+                     could be written any more; start or replace the others first",
+                    rest.len()
+                )));
+            }
+            apply(raft, ChangeMembers::RemoveVoters([id].into())).await?;
+        }
+        Some(false) => apply(raft, ChangeMembers::RemoveNodes([id].into())).await?,
+    }
+    Ok(format!("instance {id} is no longer a member; stop it, and never use its number again"))
+}
+
+/// Returns the number of entries that a member lags behind; `None` if it has acknowledged none yet.
+fn lag(raft: &Raft<TypeConfig, StateMachine>, id: u64) -> Option<u64> {
+    let states = raft.metrics();
+    let now = states.borrow_watched();
+    let reached = now.replication.as_ref().and_then(|known| *known.get(&id)?);
+    reached.map(|at| now.last_log_index.unwrap_or(0).saturating_sub(at.index))
+}
+
+fn is_caught_up(raft: &Raft<TypeConfig, StateMachine>, id: u64) -> bool {
+    lag(raft, id).is_some_and(|lag| lag <= PROMOTE_LAG_MAX)
+}
+
+/// Waits up to [`LISTEN_MAX`] for a condition on the members: a new leader knows nothing of them
+/// yet, which does not mean that they are down or behind.
+async fn wait_until(condition: impl Fn() -> bool) {
+    let listen = async {
+        while !condition() {
+            sleep(PAUSE).await;
+        }
+    };
+    // One that is not heard by then is away, which the caller finds out for itself.
+    drop(timeout(LISTEN_MAX, listen).await);
+}
+
+/// Returns whether the leader has heard from a member within this time.
+fn is_heard(raft: &Raft<TypeConfig, StateMachine>, id: u64, within: Duration) -> bool {
+    let states = raft.metrics();
+    let now = states.borrow_watched();
+    id == now.id || silence_of(&now, id).is_some_and(|silence| silence < within)
+}
+
+/// Returns a member as the membership has it.
+fn node(raft: &Raft<TypeConfig, StateMachine>, id: u64) -> Option<Member> {
+    let states = raft.metrics();
+    let now = states.borrow_watched();
+    now.membership_config.membership().get_node(&id).cloned()
+}
+
+/// Returns whether a member votes; `None` if it is none.
+fn find(raft: &Raft<TypeConfig, StateMachine>, id: u64) -> Option<bool> {
+    let states = raft.metrics();
+    let now = states.borrow_watched();
+    let membership = now.membership_config.membership();
+    membership.get_node(&id)?;
+    Some(membership.voter_ids().any(|voter| voter == id))
+}
+
+fn not_a_member(raft: &Raft<TypeConfig, StateMachine>, id: u64) -> ChangeError {
+    let members: Vec<String> = {
+        let states = raft.metrics();
+        let now = states.borrow_watched();
+        now.membership_config.membership().nodes().map(|(id, _)| id.to_string()).collect()
+    };
+    ChangeError::Refused(format!("{id} is not a member; members are {}", members.join(", ")))
+}
+
+pub(in crate::cluster) async fn apply(
+    raft: &Raft<TypeConfig, StateMachine>,
+    change: ChangeMembers<u64, Member>,
+) -> Result<(), ChangeError> {
+    let deadline = clock::now() + LISTEN_MAX;
+    loop {
+        return match raft.change_membership(change.clone(), false).await {
+            Ok(_) => Ok(()),
+            Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
+                ChangeMembershipError::InProgress(_)
+                | ChangeMembershipError::UncommittedLeaderLog(_),
+            ))) => {
+                sleep(PAUSE).await;
+                continue;
+            }
+            Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => {
+                Err(ChangeError::Refused(error.to_string()))
+            }
+            // A new leader has no lease until a quorum has responded to it.
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))
+                if forward.reason == ForwardReason::LeaseExpired && clock::now() < deadline =>
+            {
+                sleep(PAUSE).await;
+                continue;
+            }
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
+                Err(ChangeError::Unknown("the leader was replaced meanwhile".to_owned()))
+            }
+            Err(error) => Err(ChangeError::Unknown(error.to_string())),
+        };
+    }
+}

@@ -1,0 +1,9 @@
+//! The write path: batching commands, routing them to the leader, and replicating entries to
+//! followers.
+
+pub(super) mod heartbeat;
+pub mod housekeeping;
+pub mod network;
+pub(super) mod pipeline;
+pub mod proposer;
+pub mod writer;

@@ -1,0 +1,250 @@
+//! Ways into the raft log: [`LocalWriter`] writes on this instance, if it leads;
+//! [`Router`] finds the leader, here or elsewhere.
+//!
+//! Neither repeats anything. A write that fails has an unknown outcome; one that was numbered may
+//! be repeated. But no write waits for a leader that has been replaced.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::{FutureExt, future::BoxFuture};
+use openraft::{
+    Raft, ServerState, async_runtime::WatchReceiver, errors::RaftError, metrics::RaftServerMetrics,
+    type_config::alias::WatchReceiverOf,
+};
+use tokio::time::timeout;
+
+use super::{
+    network::MemberNetwork,
+    proposer::{EntryWriter, WriteError, WrittenEntry},
+};
+use crate::{
+    base::ids::{InstanceId, Timestamp},
+    cluster::state::{lease::Contact, log_clock::LogClock},
+    registry::{BatchId, Command, Proposal, Registry, Rules},
+    storage::{
+        RegistryView, StateMachine,
+        raft_types::{Member, TypeConfig},
+    },
+};
+
+/// A leader that is silent for this time, three heartbeats, is waited for.
+const HEARD_WITHIN: Duration = Duration::from_millis(300);
+
+/// Longest wait of a write for a leader.
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// Longest wait of a write that failed at the leader for another leader, before it says so.
+const FAILED_PAUSE: Duration = Duration::from_millis(100);
+
+/// Longest wait for the leader with a write that was passed on to it; it gives up before that.
+const PASSED_ON_MAX: Duration = Duration::from_secs(6);
+
+/// Writes entries to raft, stamped with log time, if this instance leads.
+#[derive(Clone)]
+pub struct LocalWriter(Arc<Local>);
+
+struct Local {
+    raft: Raft<TypeConfig, StateMachine>,
+    clock: LogClock,
+    view: RegistryView,
+}
+
+impl std::fmt::Debug for LocalWriter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LocalWriter")
+    }
+}
+
+impl LocalWriter {
+    /// Creates a writer to this instance's raft.
+    pub fn new(raft: Raft<TypeConfig, StateMachine>, view: RegistryView) -> Self {
+        Self(Arc::new(Local { raft, clock: LogClock::default(), view }))
+    }
+
+    /// Counts the time since this was called last, as far as it counts; see [`LogClock::look`].
+    pub(in crate::cluster) fn count_time(&self) {
+        self.0.clock.look();
+    }
+
+    /// Log time now, if this instance leads.
+    pub fn log_time(&self) -> Option<Timestamp> {
+        let term = {
+            let states = self.0.raft.metrics();
+            let now = states.borrow_watched();
+            (now.state == ServerState::Leader).then_some(now.current_term)?
+        };
+        let view = &self.0.view;
+        Some(self.0.clock.now(term, || view.read(|registry| registry.now())))
+    }
+
+    /// Returns whether all entries of earlier terms are applied, and none is stamped after `at`.
+    fn has_caught_up(&self, at: Timestamp) -> bool {
+        let has_applied_own_term = {
+            let states = self.0.raft.metrics();
+            let now = states.borrow_watched();
+            now.last_applied.as_ref().is_some_and(|last| last.leader_id.term == now.current_term)
+        };
+        has_applied_own_term && at >= self.0.view.read(Registry::now)
+    }
+}
+
+impl EntryWriter for LocalWriter {
+    fn write(
+        &self,
+        batch: Option<BatchId>,
+        mut commands: Vec<Command>,
+    ) -> BoxFuture<'static, Result<WrittenEntry, WriteError>> {
+        let this = self.clone();
+        async move {
+            // Older members could not even read such an entry.
+            let needed = commands.iter().map(Command::rules).max().unwrap_or(Rules::FIRST);
+            if needed > this.0.view.read(Registry::rules) {
+                let why = format!("rules version {} is not in force yet", needed.0);
+                return Err(WriteError::Again(why));
+            }
+            // The leader stamps the time, so that no clock of another instance moves a deadline.
+            let Some(at) = this.log_time() else {
+                return Err(WriteError::Again("this instance does not lead".to_owned()));
+            };
+            let age_max_ms = this.0.clock.age_max_ms(at, || this.has_caught_up(at));
+            for command in &mut commands {
+                if let Command::Late(request) = command {
+                    request.limit_age(age_max_ms);
+                }
+            }
+            match this.0.raft.client_write(Proposal { at, batch, commands }).await {
+                Ok(written) => {
+                    Ok(WrittenEntry { index: written.log_id.index, verdict: written.data })
+                }
+                Err(RaftError::APIError(error)) => Err(WriteError::Again(error.to_string())),
+                Err(RaftError::Fatal(error)) => Err(WriteError::stopped(error)),
+            }
+        }
+        .boxed()
+    }
+}
+
+/// Writes at the leader.
+#[derive(Clone, Debug)]
+pub struct Router {
+    local: LocalWriter,
+    network: MemberNetwork,
+    contact: Contact,
+}
+
+/// The leader of a term.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::cluster) struct Leader {
+    term: u64,
+    pub(in crate::cluster) id: InstanceId,
+    pub(in crate::cluster) member: Member,
+}
+
+type ServerStates = WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
+
+/// Returns the leader that raft knows in these states.
+fn leader_in(states: &RaftServerMetrics<TypeConfig>) -> Option<Leader> {
+    let id = states.current_leader?;
+    let member = states.membership_config.membership().get_node(&id)?.clone();
+    Some(Leader { term: states.vote.leader_id.term, id: InstanceId(id), member })
+}
+
+impl Router {
+    /// Creates a router that writes with `local` while this instance leads. `contact` knows when
+    /// another leader was heard.
+    pub fn new(local: LocalWriter, network: MemberNetwork, contact: Contact) -> Self {
+        Self { local, network, contact }
+    }
+
+    /// Returns the leader, as far as this instance knows.
+    pub(in crate::cluster) fn leader(&self) -> Option<Leader> {
+        leader_in(&self.states().borrow_watched())
+    }
+
+    /// Returns the states of raft that a leader depends on. The others change with each entry, and
+    /// would wake every write that waits for a change of leader.
+    fn states(&self) -> ServerStates {
+        self.local.0.raft.server_metrics()
+    }
+
+    /// Waits for a leader, at most that long.
+    pub(in crate::cluster) async fn find_leader(&self, within: Duration) -> Option<Leader> {
+        timeout(within, self.any_leader()).await.ok().flatten()
+    }
+
+    /// Waits for a leader; `None` if raft has stopped.
+    async fn any_leader(&self) -> Option<Leader> {
+        let mut states = self.states();
+        loop {
+            if let Some(leader) = leader_in(&states.borrow_and_update()) {
+                return Some(leader);
+            }
+            states.changed().await.ok()?;
+        }
+    }
+
+    /// Waits until another instance leads, or the same in another term.
+    pub(in crate::cluster) async fn replaced(&self, leader: &Leader) {
+        let mut states = self.states();
+        while leader_in(&states.borrow_and_update()).as_ref() == Some(leader)
+            && states.changed().await.is_ok()
+        {}
+    }
+
+    async fn write_at_leader(
+        self,
+        batch: Option<BatchId>,
+        commands: Vec<Command>,
+    ) -> Result<WrittenEntry, WriteError> {
+        let Some(leader) = self.find_leader(LEADER_WAIT_MAX).await else {
+            return Err(WriteError::Again("no instance leads".to_owned()));
+        };
+        // Only the instance that leads now can say whether it is written; one that was replaced may
+        // never answer.
+        let writing = async {
+            if leader.id.0 == *self.local.0.raft.node_id() {
+                return self.local.write(batch, commands).await;
+            }
+            let Leader { id, member, .. } = &leader;
+            self.network.propose(*id, member, batch, commands, PASSED_ON_MAX).await
+        };
+        let replaced = self.replaced(&leader);
+        tokio::pin!(replaced);
+        tokio::select! {
+            biased;
+            written = writing => {
+                if matches!(written, Err(WriteError::Again(_))) {
+                    // To a leader that is gone, nothing can be written until there is another.
+                    let _ = timeout(FAILED_PAUSE, replaced).await;
+                }
+                written
+            }
+            () = &mut replaced => {
+                Err(WriteError::Again("the leader was replaced".to_owned()))
+            }
+        }
+    }
+}
+
+impl EntryWriter for Router {
+    fn write(
+        &self,
+        batch: Option<BatchId>,
+        commands: Vec<Command>,
+    ) -> BoxFuture<'static, Result<WrittenEntry, WriteError>> {
+        self.clone().write_at_leader(batch, commands).boxed()
+    }
+
+    fn led(&self) -> BoxFuture<'static, ()> {
+        let this = self.clone();
+        async move {
+            // A leader that went silent is still known, and what is sent to it may arrive much
+            // later, when its clients have asked elsewhere.
+            let known = this.any_leader().await;
+            if known.is_some_and(|leader| leader.id.0 != *this.local.0.raft.node_id()) {
+                this.contact.heard_within(HEARD_WITHIN).await;
+            }
+        }
+        .boxed()
+    }
+}

@@ -1,0 +1,245 @@
+//! The verdict on a replica from the digests of several: whether it is one. How they are asked for
+//! theirs is in `compare.rs`.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use tokio::sync::watch;
+
+use crate::base::ids::InstanceId;
+
+/// Why a life is over whose replica has left service.
+pub const UNFIT: &str = "the registry of this instance differs from that of others";
+
+/// The agreement of this instance's registry with those of the others.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Accord {
+    /// Nothing speaks against it.
+    #[default]
+    Fits,
+    /// Two digests contradicted each other at this entry when it was last looked; no majority was
+    /// heard for either of them, which may have been chance.
+    Suspect {
+        /// The entry.
+        entry: u64,
+    },
+    /// Two digests contradict each other at this entry, and no majority has either of them.
+    Contested {
+        /// The entry.
+        entry: u64,
+    },
+    /// A majority of the voters has another digest at this entry. That does not mend itself, so it
+    /// holds until another registry is installed.
+    Differs {
+        /// The entry.
+        entry: u64,
+    },
+}
+
+impl Accord {
+    /// Returns why this replica must not answer clients, and what to do: a sentence without its
+    /// full stop. `None` if it may.
+    pub fn trouble(self) -> Option<String> {
+        match self {
+            Self::Fits | Self::Suspect { .. } => None,
+            Self::Contested { entry } => Some(format!(
+                "the replicas differ at entry {entry}, and no majority of the voters has the same \
+                 registry: start the voters that are down, and see \"When replicas differ\" in \
+                 deploy/RUNBOOK.md"
+            )),
+            Self::Differs { entry } => Some(format!(
+                "the registry of this instance differs from that of a majority of the voters at \
+                 entry {entry}: stop it and give it theirs, by \"When replicas differ\" in \
+                 deploy/RUNBOOK.md"
+            )),
+        }
+    }
+
+    /// Returns the state after another comparison.
+    pub(in crate::cluster) fn after(self, verdict: Comparison) -> Self {
+        match (self, verdict) {
+            (Self::Differs { .. }, _) => self,
+            (_, Comparison::Differs(entry)) => Self::Differs { entry },
+            (Self::Contested { .. }, Comparison::Contested(_)) => self,
+            (_, Comparison::Agrees) => Self::Fits,
+            (Self::Fits, Comparison::Contested(entry)) => Self::Suspect { entry },
+            (_, Comparison::Contested(entry)) => Self::Contested { entry },
+            (_, Comparison::Nothing) => self,
+        }
+    }
+}
+
+/// Remembers how this replica stands; clones share it.
+#[derive(Clone, Debug, Default)]
+pub(in crate::cluster) struct SharedAccord(pub(in crate::cluster) Arc<watch::Sender<Accord>>);
+
+/// The digests of one replica, by entry.
+pub(in crate::cluster) type DigestsByEntry = BTreeMap<u64, u64>;
+
+/// The verdict on a replica from the digests of some.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::cluster) enum Comparison {
+    /// They have too little in common.
+    Nothing,
+    /// A majority has its digest.
+    Agrees,
+    /// At this entry others have another digest, and no majority has either.
+    Contested(u64),
+    /// At this entry a majority has another digest.
+    Differs(u64),
+}
+
+/// Judges replica `me`. The electorate is one set of voters, or two while the members change: then
+/// a majority is one of each.
+pub(in crate::cluster) fn judge(
+    me: InstanceId,
+    known: &BTreeMap<InstanceId, DigestsByEntry>,
+    electorate: &[BTreeSet<InstanceId>],
+) -> Comparison {
+    let mut holders: BTreeMap<u64, BTreeMap<u64, BTreeSet<InstanceId>>> = BTreeMap::new();
+    let votes = |id: &InstanceId| electorate.iter().any(|voters| voters.contains(id));
+    for (id, digests) in known.iter().filter(|(id, _)| votes(id)) {
+        for (entry, digest) in digests {
+            holders.entry(*entry).or_default().entry(*digest).or_default().insert(*id);
+        }
+    }
+    let is_majority = |some: &BTreeSet<InstanceId>| {
+        let of = |voters: &BTreeSet<_>| 2 * voters.intersection(some).count() > voters.len();
+        !electorate.is_empty() && electorate.iter().all(of)
+    };
+    let decided = |digests: &BTreeMap<u64, BTreeSet<InstanceId>>| {
+        digests.iter().find(|(_, some)| is_majority(some)).map(|(digest, _)| *digest)
+    };
+    let right: DigestsByEntry =
+        holders.iter().filter_map(|(entry, digests)| Some((*entry, decided(digests)?))).collect();
+    let differs = |digests: &DigestsByEntry| {
+        let mut differing = digests
+            .iter()
+            .filter(|(entry, digest)| right.get(entry).is_some_and(|majority| majority != *digest));
+        differing.next().map(|(entry, _)| *entry)
+    };
+    let Some(mine) = known.get(&me) else { return Comparison::Nothing };
+    if let Some(entry) = differs(mine) {
+        return Comparison::Differs(entry);
+    }
+    let agreed = mine.keys().rev().find(|entry| right.contains_key(entry));
+    // What a voter says that a majority contradicts elsewhere raises no doubt in the others.
+    let sound = |id: &InstanceId| known.get(id).is_some_and(|digests| differs(digests).is_none());
+    let contested = mine.iter().rev().find(|(entry, digest)| {
+        let others = holders.get(entry).into_iter().flatten().filter(|(other, _)| other != digest);
+        !right.contains_key(entry) && others.flat_map(|(_, some)| some).any(sound)
+    });
+    match (agreed, contested) {
+        (None, None) => Comparison::Nothing,
+        (agreed, Some((entry, _))) if agreed < Some(entry) => Comparison::Contested(*entry),
+        (_, _) => Comparison::Agrees,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Digests by entry, from `64:a 128:b`.
+    fn points(text: &str) -> DigestsByEntry {
+        let point = |text: &str| {
+            let (entry, digest) = text.split_once(':').unwrap();
+            (entry.parse().unwrap(), u64::from(digest.as_bytes()[0]))
+        };
+        text.split_whitespace().map(point).collect()
+    }
+
+    fn verdict(me: u64, electorate: &[&[u64]], known: &[(u64, &str)]) -> Comparison {
+        let set = |ids: &&[u64]| ids.iter().copied().map(InstanceId).collect();
+        let electorate: Vec<BTreeSet<InstanceId>> = electorate.iter().map(set).collect();
+        let known = known.iter().map(|(id, text)| (InstanceId(*id), points(text))).collect();
+        judge(InstanceId(me), &known, &electorate)
+    }
+
+    const THREE: &[&[u64]] = &[&[1, 2, 3]];
+    const FIVE: &[&[u64]] = &[&[1, 2, 3, 4, 5]];
+
+    #[test]
+    fn a_majority_decides() {
+        let all = [(1, "64:a"), (2, "64:a"), (3, "64:x")];
+        assert_eq!(verdict(1, THREE, &all), Comparison::Agrees);
+        assert_eq!(verdict(2, THREE, &all), Comparison::Agrees);
+        assert_eq!(verdict(3, THREE, &all), Comparison::Differs(64));
+        assert_eq!(verdict(1, THREE, &all[..2]), Comparison::Agrees, "two of three are a majority");
+        assert_eq!(verdict(1, &[&[1]], &[(1, "64:a")]), Comparison::Agrees, "one of one is");
+        let split = [(1, "64:a"), (2, "64:a"), (3, "64:x"), (4, "64:y"), (5, "64:a")];
+        assert_eq!(verdict(4, FIVE, &split), Comparison::Differs(64));
+    }
+
+    #[test]
+    fn without_a_majority_all_that_contradict_each_other_are_in_doubt() {
+        for me in [1, 3] {
+            let two = [(1, "64:a"), (3, "64:x")];
+            assert_eq!(verdict(me, THREE, &two), Comparison::Contested(64));
+            assert_eq!(verdict(me, &[&[1, 3]], &two), Comparison::Contested(64), "an even number");
+        }
+        let halves = [(1, "64:a"), (2, "64:a"), (3, "64:x"), (4, "64:x")];
+        for me in 1..=4 {
+            assert_eq!(verdict(me, FIVE, &halves), Comparison::Contested(64));
+        }
+        let three = [(1, "64:a"), (2, "64:b"), (3, "64:c")];
+        assert_eq!(verdict(2, THREE, &three), Comparison::Contested(64));
+    }
+
+    #[test]
+    fn nothing_follows_from_entries_that_are_not_shared() {
+        assert_eq!(verdict(1, THREE, &[(1, "64:a")]), Comparison::Nothing);
+        let apart = [(1, "64:a 70:b"), (2, "128:x 130:y"), (3, "128:x 131:z")];
+        assert_eq!(verdict(1, THREE, &apart), Comparison::Nothing, "one that lags");
+        let fresh = [(1, "131:z"), (2, "64:a 128:x 131:z"), (3, "64:a 128:x 130:y")];
+        assert_eq!(verdict(1, THREE, &fresh), Comparison::Agrees, "one that was just started");
+        assert_eq!(verdict(1, &[], &[(1, "0:a"), (2, "0:b")]), Comparison::Nothing, "not founded");
+    }
+
+    #[test]
+    fn a_voter_that_was_found_wrong_raises_no_doubt_later() {
+        let all = [(1, "64:a 70:b"), (2, "64:a 71:c"), (3, "64:x 70:y")];
+        assert_eq!(verdict(1, THREE, &all), Comparison::Agrees);
+        assert_eq!(verdict(3, THREE, &all), Comparison::Differs(64));
+        let since = [(1, "64:a 70:b"), (2, "64:a 71:c"), (3, "64:a 70:y")];
+        assert_eq!(verdict(1, THREE, &since), Comparison::Contested(70), "it is not found out yet");
+        let later = [(1, "64:a 70:b 72:d"), (2, "64:a 72:d"), (3, "64:a 70:y")];
+        assert_eq!(verdict(1, THREE, &later), Comparison::Agrees, "it was settled since");
+    }
+
+    #[test]
+    fn learners_are_judged_and_do_not_count() {
+        let all = [(1, "64:a"), (2, "64:a"), (4, "64:x")];
+        assert_eq!(verdict(4, THREE, &all), Comparison::Differs(64));
+        let alone = [(1, "64:a"), (4, "64:x"), (5, "64:x")];
+        assert_eq!(verdict(1, THREE, &alone), Comparison::Nothing);
+        assert_eq!(verdict(4, THREE, &alone), Comparison::Contested(64));
+        assert_eq!(verdict(4, &[&[1]], &alone), Comparison::Differs(64));
+    }
+
+    #[test]
+    fn while_voters_change_both_sets_must_agree() {
+        let joint: &[&[u64]] = &[&[1, 2, 3], &[3, 4, 5]];
+        let some = [(1, "64:a"), (2, "64:a"), (3, "64:x")];
+        assert_eq!(verdict(3, joint, &some), Comparison::Contested(64));
+        let more = [(1, "64:a"), (2, "64:a"), (3, "64:x"), (4, "64:a"), (5, "64:a")];
+        assert_eq!(verdict(3, joint, &more), Comparison::Differs(64));
+    }
+
+    #[test]
+    fn a_doubt_must_last_and_a_difference_stays() {
+        let doubt = Accord::Fits.after(Comparison::Contested(64));
+        assert_eq!((doubt, doubt.trouble()), (Accord::Suspect { entry: 64 }, None));
+        assert_eq!(doubt.after(Comparison::Agrees), Accord::Fits);
+        let contested = doubt.after(Comparison::Contested(70));
+        assert!(contested.trouble().unwrap().contains("at entry 70"));
+        assert_eq!(contested.after(Comparison::Nothing), contested, "silence settles nothing");
+        assert_eq!(contested.after(Comparison::Contested(99)), contested, "it is said once");
+        assert_eq!(contested.after(Comparison::Agrees), Accord::Fits);
+        let differs = contested.after(Comparison::Differs(64));
+        assert!(differs.trouble().unwrap().contains("at entry 64"));
+        assert_eq!(differs.after(Comparison::Agrees), differs);
+    }
+}

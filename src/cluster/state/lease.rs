@@ -1,0 +1,173 @@
+//! The times at which this instance last heard its leader, and a candidate that asked for its vote,
+//! and whether the leader's process is gone. They tell whether this instance is cut off, and
+//! whether it may stand for election itself.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use openraft::{Instant as _, RaftMetrics};
+use tokio::sync::Notify;
+
+use crate::{
+    base::{clock, runtime::VOTE_TTL},
+    storage::raft_types::TypeConfig,
+};
+
+/// For how long a voter that heard its leader lets no other lead. It is above [`VOTE_TTL`],
+/// because openraft wants it so, and below what a failover may take.
+pub const LEASE: Duration = Duration::from_millis(650);
+
+/// An instance that the leader has not heard from for this time is taken for dead. Its clients have
+/// the resume grace on top.
+pub const LOST_AFTER: Duration = Duration::from_secs(3);
+
+/// A voter that has answered no heartbeat for this time is not counted on, neither to lead nor to
+/// be one of a majority; there are ten a second.
+pub(in crate::cluster) const FRESH: Duration = Duration::from_millis(500);
+
+const _: () = assert!(VOTE_TTL.as_millis() < LEASE.as_millis());
+
+/// Remembers the moments; clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct Contact(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    heard: Mutex<Moments>,
+    /// Told whenever the leader is heard.
+    leader: Notify,
+    /// Told when the leader is gone.
+    gone: Notify,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Moments {
+    leader: Option<Instant>,
+    /// Since when it is known that the leader's process is gone.
+    gone: Option<Instant>,
+    candidate: Option<Instant>,
+}
+
+impl Contact {
+    /// The leader was heard, or it is this instance from now on.
+    pub fn heard_now(&self) {
+        let mut heard = self.heard();
+        (heard.leader, heard.gone) = (Some(clock::now()), None);
+        drop(heard);
+        self.0.leader.notify_waiters();
+    }
+
+    /// The process of the leader is gone.
+    pub fn leader_is_gone(&self) {
+        let mut heard = self.heard();
+        if heard.gone.is_none() {
+            heard.gone = Some(clock::now());
+            self.0.gone.notify_one();
+        }
+    }
+
+    /// Returns since when it is known that the leader's process is gone; `None` if it may be there.
+    pub fn leader_gone(&self) -> Option<Instant> {
+        self.heard().gone
+    }
+
+    /// Waits until the leader's process is gone.
+    pub async fn until_gone(&self) {
+        self.0.gone.notified().await;
+    }
+
+    /// A candidate asked for the vote of this instance, or was given it.
+    pub fn candidate_now(&self) {
+        self.heard().candidate = Some(clock::now());
+    }
+
+    /// Returns when the leader was heard; `None` if it never was.
+    pub fn leader_heard(&self) -> Option<Instant> {
+        self.heard().leader
+    }
+
+    /// Returns when a candidate was heard; `None` if none ever was.
+    pub fn candidate_heard(&self) -> Option<Instant> {
+        self.heard().candidate
+    }
+
+    /// For how long the leader was not heard; `None` if it never was.
+    pub fn silence(&self) -> Option<Duration> {
+        self.leader_heard().map(|at| clock::now().duration_since(at))
+    }
+
+    /// Waits until less than `within` has passed since the leader was heard, and it is not gone.
+    pub async fn heard_within(&self, within: Duration) {
+        loop {
+            let next = self.0.leader.notified();
+            let is_heard = self.silence().is_some_and(|silence| silence < within);
+            if is_heard && self.leader_gone().is_none() {
+                return;
+            }
+            next.await;
+        }
+    }
+
+    fn heard(&self) -> MutexGuard<'_, Moments> {
+        self.0.heard.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// For how long the leader, whose states these are, has not heard an instance; `None` if it never
+/// did, or does not lead.
+pub(in crate::cluster) fn silence_of(
+    states: &RaftMetrics<TypeConfig>,
+    id: u64,
+) -> Option<Duration> {
+    let heard = states.heartbeat.as_ref()?.get(&id)?.as_ref()?;
+    Some(heard.elapsed())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_and_a_candidate_are_heard_each_for_itself() {
+        let (contact, start) = (Contact::default(), clock::now());
+        assert_eq!((contact.leader_heard(), contact.candidate_heard()), (None, None));
+        assert_eq!(contact.silence(), None);
+        tokio::time::advance(Duration::from_secs(1)).await;
+        contact.candidate_now();
+        assert_eq!(contact.silence(), None, "it leads nothing yet");
+        tokio::time::advance(Duration::from_secs(2)).await;
+        contact.heard_now();
+        tokio::time::advance(Duration::from_secs(4)).await;
+        let after = |seconds| Some(start + Duration::from_secs(seconds));
+        assert_eq!((contact.leader_heard(), contact.candidate_heard()), (after(3), after(1)));
+        assert_eq!(contact.silence(), Some(Duration::from_secs(4)));
+        contact.heard_within(Duration::from_secs(5)).await;
+        let later = contact.clone();
+        let next = tokio::spawn(async move { later.heard_within(Duration::from_secs(3)).await });
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        assert!(!next.is_finished(), "it was not heard");
+        contact.heard_now();
+        next.await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_is_gone_from_the_first_word_of_it_until_one_is_heard() {
+        let contact = Contact::default();
+        contact.heard_now();
+        assert_eq!(contact.leader_gone(), None);
+        let since = clock::now();
+        contact.leader_is_gone();
+        tokio::time::advance(Duration::from_millis(1)).await;
+        contact.leader_is_gone();
+        contact.until_gone().await;
+        assert_eq!(contact.leader_gone(), Some(since));
+        let waiting = contact.heard_within(Duration::from_secs(9));
+        let waited = tokio::time::timeout(Duration::from_secs(1), waiting).await;
+        assert!(waited.is_err(), "nothing can be written through it");
+        contact.heard_now();
+        assert_eq!(contact.leader_gone(), None);
+        contact.heard_within(Duration::from_secs(9)).await;
+    }
+}

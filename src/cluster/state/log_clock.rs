@@ -1,0 +1,197 @@
+//! Log time: what the leader stamps on entries. It goes on from the registry's own time by the
+//! time that the leader's process has run since, so no wall clock can move a deadline, and an
+//! outage extends every deadline once.
+//!
+//! Only time in which this process ran counts. A process that was stopped, or whose machine was
+//! suspended, has heard no client meanwhile, and to let the clients' deadlines pass would take
+//! them for silent. So a task looks at the monotonic clock many times a second, and a longer gap
+//! between two looks counts as one of `GAP_MAX`.
+
+use std::{
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use crate::base::{clock, ids::Timestamp};
+
+/// A gap between two looks counts as this much time at most. A leader whose other tasks keep the
+/// looks further apart lets log time go more slowly, which does no harm.
+const GAP_MAX: Duration = Duration::from_millis(300);
+
+/// Stamps entries in one term after another.
+#[derive(Debug)]
+pub struct LogClock(Mutex<State>);
+
+#[derive(Debug)]
+struct State {
+    /// For how long this process has run, at the last look.
+    run: Duration,
+    looked_at: Instant,
+    term: u64,
+    /// The registry's time when the term began here, and how long this process had run then.
+    base: (Timestamp, Duration),
+    /// The first entry since which log time has kept pace with real time.
+    steady_since: Option<Timestamp>,
+}
+
+impl Default for LogClock {
+    fn default() -> Self {
+        let base = (Timestamp(0), Duration::ZERO);
+        let (run, now) = (Duration::ZERO, clock::now());
+        Self(Mutex::new(State { run, looked_at: now, term: 0, base, steady_since: None }))
+    }
+}
+
+impl LogClock {
+    /// Log time now, in the given term. `applied` is asked once a term for the registry's time,
+    /// from which the term's time goes on.
+    pub fn now(&self, term: u64, applied: impl FnOnce() -> Timestamp) -> Timestamp {
+        let mut state = self.state();
+        let run = state.run_until(clock::now());
+        if state.term != term {
+            state.term = term;
+            state.base = (applied(), run);
+            state.steady_since = None;
+        }
+        let (log_time, began) = state.base;
+        let elapsed = (run - began).as_millis();
+        log_time.plus_ms(u64::try_from(elapsed).unwrap_or(u64::MAX))
+    }
+
+    /// Counts the time since the last look; to be called at each of the instance's
+    /// [`Looks`](super::ticker::Looks).
+    pub fn look(&self) {
+        let now = clock::now();
+        let mut state = self.state();
+        if state.is_paused(now) {
+            state.steady_since = None;
+        }
+        state.run = state.run_until(now);
+        state.looked_at = now;
+    }
+
+    /// Returns the greatest age, in milliseconds, that a request in an entry stamped `at` may have.
+    /// A longer real duration cannot be converted to log time, which stood still before that.
+    ///
+    /// A term's clock may start behind entries of earlier terms that were not applied yet. Until it
+    /// `has_caught_up` with them all, an age would date a fresh request before their links.
+    pub(in crate::cluster) fn age_max_ms(
+        &self,
+        at: Timestamp,
+        has_caught_up: impl FnOnce() -> bool,
+    ) -> u64 {
+        let mut state = self.state();
+        if state.is_paused(clock::now()) {
+            return 0;
+        }
+        state.steady_since = state.steady_since.or_else(|| has_caught_up().then_some(at));
+        state.steady_since.map_or(0, |since| at.0.saturating_sub(since.0))
+    }
+
+    /// A thread that panicked between two assignments left the time of some moment.
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn is_paused(&self, now: Instant) -> bool {
+        now.saturating_duration_since(self.looked_at) > GAP_MAX
+    }
+
+    /// For how long this process has run. Between two looks it never goes back.
+    fn run_until(&self, now: Instant) -> Duration {
+        self.run + now.saturating_duration_since(self.looked_at).min(GAP_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+    use crate::cluster::state::ticker::LOOK_EVERY;
+
+    /// Lets time pass while the process runs.
+    async fn run_for(clock: &LogClock, time: Duration) {
+        let end = clock::now() + time;
+        while clock::now() < end {
+            advance(LOOK_EVERY).await;
+            clock.look();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_term_goes_on_from_the_registrys_time_and_from_nothing_else() {
+        let clock = LogClock::default();
+        run_for(&clock, Duration::from_secs(60)).await;
+        assert_eq!(clock.now(1, || Timestamp(5_000)), Timestamp(5_000), "the term begins now");
+        run_for(&clock, Duration::from_secs(40)).await;
+        assert_eq!(clock.now(1, || unreachable!("asked once a term")), Timestamp(45_000));
+        // The registry's time is less than this clock's: another one led, for less long.
+        assert_eq!(clock.now(2, || Timestamp(6_000)), Timestamp(6_000));
+        run_for(&clock, Duration::from_secs(1)).await;
+        assert_eq!(clock.now(2, || unreachable!("asked once a term")), Timestamp(7_000));
+        assert_eq!(clock.now(9, || Timestamp(70_000)), Timestamp(70_000));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn time_in_which_the_process_did_not_run_does_not_count() {
+        let clock = LogClock::default();
+        let first = clock.now(1, || Timestamp(0));
+        advance(Duration::from_secs(9)).await;
+        let asked_first = clock.now(1, || unreachable!("asked once a term"));
+        clock.look();
+        let woken = clock.now(1, || unreachable!("asked once a term"));
+        assert_eq!(first, Timestamp(0));
+        assert_eq!((asked_first, woken), (Timestamp(300), Timestamp(300)));
+        run_for(&clock, Duration::from_secs(9)).await;
+        let later = clock.now(1, || unreachable!("asked once a term"));
+        assert_eq!(later, Timestamp(9_300), "and then it counts again");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn log_time_never_goes_back_within_a_term() {
+        let clock = LogClock::default();
+        let mut last = clock.now(1, || Timestamp(1));
+        for pause in [0, 1, 99, 100, 299, 300, 301, 5000, 3, 0, 600_000] {
+            advance(Duration::from_millis(pause)).await;
+            let before = clock.now(1, || unreachable!("asked once a term"));
+            if pause % 2 == 0 {
+                clock.look();
+            }
+            let after = clock.now(1, || unreachable!("asked once a term"));
+            assert!(last <= before && before <= after);
+            last = after;
+        }
+    }
+
+    /// A request that has waited through an election or a pause would otherwise seem older than
+    /// the last link before it, and be ignored.
+    #[tokio::test(start_paused = true)]
+    async fn an_election_and_a_pause_limit_ages() {
+        let (clock, step) = (LogClock::default(), LOOK_EVERY);
+        let age_max = |term| clock.age_max_ms(clock.now(term, || Timestamp(0)), || true);
+        assert_eq!(age_max(1), 0);
+        run_for(&clock, 5 * step).await;
+        assert_eq!(age_max(1), 500);
+        advance(10 * step).await;
+        assert_eq!(age_max(1), 0);
+        clock.look();
+        assert_eq!(age_max(1), 0);
+        run_for(&clock, 2 * step).await;
+        assert_eq!(age_max(1), 200);
+        assert_eq!(age_max(2), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_age_reaches_back_to_entries_of_earlier_terms() {
+        let clock = LogClock::default();
+        let last_of_earlier_term = Timestamp(250);
+        for age_max in [0, 0, 0, 0, 100, 200] {
+            let at = clock.now(1, || Timestamp(0));
+            assert_eq!(clock.age_max_ms(at, || at >= last_of_earlier_term), age_max);
+            run_for(&clock, LOOK_EVERY).await;
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! The moments at which an instance looks after itself. Many of its loops look at something ten
+//! times a second. All do so at the same moments, so an idle instance wakes once for all of them.
+
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep_until;
+
+use crate::base::clock;
+
+/// Interval between looks.
+pub const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// The moments of one instance.
+#[derive(Clone, Copy, Debug)]
+pub struct Looks {
+    since: Instant,
+}
+
+impl Looks {
+    /// Begins now; the first look is due [`LOOK_EVERY`] later.
+    pub fn begin() -> Self {
+        Self { since: clock::now() }
+    }
+
+    /// Waits for the next one.
+    pub async fn next(self) {
+        let now = clock::now();
+        // A second is a whole number of looks.
+        let behind = now.duration_since(self.since).subsec_nanos() % LOOK_EVERY.subsec_nanos();
+        let next = now + LOOK_EVERY - Duration::from_nanos(behind.into());
+        sleep_until(next.into()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn all_loops_of_an_instance_look_at_the_same_moments() {
+        let looks = Looks::begin();
+        let since = clock::now();
+        for (wait, next) in [(0, 100), (1, 200), (1_099, 1_300), (99, 1_400)] {
+            advance(Duration::from_millis(wait)).await;
+            let (one, other) = tokio::join!(at(looks), at(looks));
+            assert_eq!((one - since, other), (Duration::from_millis(next), one));
+        }
+    }
+
+    async fn at(looks: Looks) -> Instant {
+        looks.next().await;
+        clock::now()
+    }
+}

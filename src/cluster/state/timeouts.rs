@@ -1,0 +1,30 @@
+//! The waits for others that decide whether there is a leader. The simulation has other values, to
+//! show that they matter.
+
+use std::time::Duration;
+
+use crate::base::runtime::VOTE_MAX;
+
+/// A probe may have to connect first: four round trips with TLS, of up to 300 ms each.
+const TRANSFER_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The waits of one instance for others.
+#[derive(Clone, Copy, Debug)]
+pub struct Patience {
+    /// For how long, in turns, a leader that no majority answers is silent and speaks; `None` if it
+    /// always speaks. While it is silent, the leases of those that it still reaches run out, and
+    /// they can elect another one with those that it does not reach.
+    pub quiet_turn: Option<Duration>,
+    /// The longest time for a vote, which the voter makes durable first.
+    pub vote: Duration,
+    /// The longest time in which a voter must say that it is there before the leadership is handed
+    /// to it; `None` if it is not asked.
+    pub heir: Option<Duration>,
+}
+
+impl Default for Patience {
+    fn default() -> Self {
+        let quiet_turn = Some(Duration::from_millis(1300));
+        Self { quiet_turn, vote: VOTE_MAX, heir: Some(TRANSFER_PROBE_TIMEOUT) }
+    }
+}

@@ -1,0 +1,267 @@
+//! The shares of a table: the entries of each source, and of each network of sources, in
+//! the order in which they make room (see [`crate::registry::rules::eviction`]).
+
+use std::collections::BTreeMap;
+
+use crate::{
+    base::ids::{Holder, Source},
+    registry::{Serial, collections::sorted::Sorted},
+};
+
+/// The rank of an entry in making room for another one: of those of one holder, a client that was
+/// reported or is new, else a silent one, else any.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::registry) enum Spare {
+    /// An abandoned client, or an entry that is no client. The oldest goes; of others the newest.
+    Aging,
+    /// A client that asks, most likely over a connection that lives.
+    Asks,
+    /// A client that is silent.
+    Silent,
+    /// A client that is silent, and whose partners, one or two, reported it to be gone.
+    Reported,
+    /// A client that is silent and never had a partner.
+    New,
+}
+
+/// An entry of a holder: in the order in which they make room, so the rank is in the highest bits,
+/// above the serial.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Ranked(u64);
+
+const SPARE_SHIFT: u32 = 61;
+
+impl Ranked {
+    fn new(spare: Spare, serial: Serial) -> Self {
+        Self((spare as u64) << SPARE_SHIFT | serial.0)
+    }
+
+    fn is(self, spare: Spare) -> bool {
+        self.0 >> SPARE_SHIFT == spare as u64
+    }
+
+    fn serial(self) -> Serial {
+        Serial(self.0 & ((1 << SPARE_SHIFT) - 1))
+    }
+}
+
+/// The entries of one holder.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+enum Share {
+    #[default]
+    Nothing,
+    /// Most holders have one, which needs no memory of its own.
+    One(Ranked),
+    Many(Box<Entries>),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Entries {
+    /// In the order in which they make room.
+    all: Sorted<Ranked>,
+    /// The number of clients that are silent and never had a partner.
+    new: u32,
+}
+
+/// Networks by how much they have, and by the age of what they would give: each is found by the
+/// entry that would go. An address decides nothing, so none is made up to have others go.
+type NetworkRanking = Sorted<(u32, Serial)>;
+
+/// The place of a network in the two rankings.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct NetworkRanks {
+    most: Option<(u32, Serial)>,
+    most_new: Option<(u32, Serial)>,
+}
+
+impl Entries {
+    fn insert(&mut self, entry: Ranked) {
+        self.all.insert(entry);
+        self.new += u32::from(entry.is(Spare::New));
+    }
+}
+
+impl Share {
+    fn len(&self) -> u32 {
+        match self {
+            Self::Nothing => 0,
+            Self::One(_) => 1,
+            Self::Many(entries) => entries.all.len() as u32,
+        }
+    }
+
+    fn insert(&mut self, entry: Ranked) {
+        match self {
+            Self::Nothing => *self = Self::One(entry),
+            Self::One(other) => {
+                let mut entries = Entries::default();
+                [*other, entry].into_iter().for_each(|entry| entries.insert(entry));
+                *self = Self::Many(Box::new(entries));
+            }
+            Self::Many(entries) => entries.insert(entry),
+        }
+    }
+
+    fn remove(&mut self, entry: Ranked) {
+        let Self::Many(entries) = self else {
+            *self = Self::Nothing;
+            return;
+        };
+        entries.all.remove(entry);
+        entries.new -= u32::from(entry.is(Spare::New));
+        if let (1, Some(last)) = (entries.all.len(), entries.all.last()) {
+            *self = Self::One(last);
+        }
+    }
+
+    /// Returns the entry that makes room: the newest client of those that make it the most
+    /// readily, or, in a table without clients, the oldest entry.
+    fn spare(&self) -> Option<Serial> {
+        let all = match self {
+            Self::Nothing => return None,
+            Self::One(entry) => return Some(entry.serial()),
+            Self::Many(entries) => &entries.all,
+        };
+        let last = all.last()?;
+        if last.is(Spare::Aging) {
+            return all.first().map(|first| first.serial());
+        }
+        if !last.is(Spare::New) {
+            return Some(last.serial());
+        }
+        // One that was reported goes as readily as a new one, so the newer of the two goes.
+        let before = all.before(Ranked::new(Spare::New, Serial(0)));
+        let reported = before.filter(|entry| entry.is(Spare::Reported));
+        Some(reported.map_or(last.serial(), |reported| last.serial().max(reported.serial())))
+    }
+
+    fn ranks(&self) -> NetworkRanks {
+        let (new, last) = match self {
+            Self::Nothing => return NetworkRanks::default(),
+            Self::One(entry) => (u32::from(entry.is(Spare::New)), Some(*entry)),
+            Self::Many(entries) => (entries.new, entries.all.last()),
+        };
+        NetworkRanks {
+            most: self.spare().map(|spare| (self.len(), spare)),
+            most_new: last.filter(|_| new > 0).map(|last| (new, last.serial())),
+        }
+    }
+}
+
+/// The entries of one table.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::registry) struct Shares {
+    /// By the numbers of the holders.
+    held: BTreeMap<u64, Share>,
+    /// The networks by all that they have.
+    most: NetworkRanking,
+    /// The networks by their clients that are silent and never had a partner.
+    most_new: NetworkRanking,
+    len: u64,
+}
+
+impl Shares {
+    pub(in crate::registry) fn len(&self) -> u64 {
+        self.len
+    }
+
+    /// Has an entry come, go, or make room more or less readily.
+    pub(in crate::registry) fn change(
+        &mut self,
+        source: Source,
+        serial: Serial,
+        old: Option<Spare>,
+        new: Option<Spare>,
+    ) {
+        self.len = self.len + u64::from(new.is_some()) - u64::from(old.is_some());
+        let network = network_of(source);
+        for holder in source.holders().map(Holder::number) {
+            let share = self.held.entry(holder).or_default();
+            let before = share.ranks();
+            old.inspect(|spare| share.remove(Ranked::new(*spare, serial)));
+            new.inspect(|spare| share.insert(Ranked::new(*spare, serial)));
+            let now = share.ranks();
+            if share.len() == 0 {
+                self.held.remove(&holder);
+            }
+            if holder == network {
+                replace(&mut self.most, before.most, now.most);
+                replace(&mut self.most_new, before.most_new, now.most_new);
+            }
+        }
+    }
+
+    fn ranks(&self, source: Source) -> NetworkRanks {
+        self.held.get(&network_of(source)).map(Share::ranks).unwrap_or_default()
+    }
+
+    /// Returns the number of entries of a holder.
+    pub(in crate::registry) fn of(&self, holder: Holder) -> u64 {
+        self.held.get(&holder.number()).map_or(0, |share| share.len().into())
+    }
+
+    /// Returns the entry of a holder that makes room.
+    pub(in crate::registry) fn spare(&self, holder: Holder) -> Option<Serial> {
+        self.held.get(&holder.number())?.spare()
+    }
+
+    /// Returns the client that makes room of the network that has the most; of equal ones of that
+    /// of the newcomer, or else of the one whose client is the newest. The `tip` that the newcomer
+    /// comes behind is passed over as long as another one has as many.
+    pub(in crate::registry) fn newest_of_most(
+        &self,
+        newcomer: Source,
+        tip: Option<Serial>,
+    ) -> Option<Serial> {
+        let own = self.ranks(newcomer).most;
+        let (most, last) = self.most.last()?;
+        let is_other = |(_, spare): &(u32, Serial)| Some(*spare) != tip;
+        let mut newest = self.most.from((most, Serial(0))).rev();
+        pick(&self.most, own.filter(is_other), newest.find(is_other)).or(Some(last))
+    }
+
+    /// Returns the newest client that is silent and never had a partner, of the network that has
+    /// the most such ones; of equal ones of that of the newcomer, or else of the one whose client
+    /// is the newest.
+    pub(in crate::registry) fn newest_of_most_new(&self, newcomer: Source) -> Option<Serial> {
+        let own = self.ranks(newcomer).most_new;
+        pick(&self.most_new, own, self.most_new.last())
+    }
+
+    /// Returns the entry that makes room in a table without clients: the oldest of the network that
+    /// has the most; of equal ones of that of the newcomer, if there is one, or else the oldest of
+    /// all of theirs.
+    pub(in crate::registry) fn oldest_of_most(&self, newcomer: Option<Source>) -> Option<Serial> {
+        let own = newcomer.and_then(|newcomer| self.ranks(newcomer).most);
+        let (most, _) = self.most.last()?;
+        pick(&self.most, own, self.most.from((most, Serial(0))).next())
+    }
+}
+
+/// Moves a network in a ranking.
+fn replace(
+    ranking: &mut NetworkRanking,
+    before: Option<(u32, Serial)>,
+    now: Option<(u32, Serial)>,
+) {
+    if before != now {
+        now.inspect(|rank| ranking.insert(*rank));
+        before.inspect(|rank| ranking.remove(*rank));
+    }
+}
+
+/// Returns the offer of the newcomer's own network, if that is among those that have the most, or
+/// else the offer of this other one.
+fn pick(
+    ranking: &NetworkRanking,
+    own: Option<(u32, Serial)>,
+    other: Option<(u32, Serial)>,
+) -> Option<Serial> {
+    let (most, _) = ranking.last()?;
+    let own = own.filter(|(has, _)| *has == most);
+    own.or(other).map(|(_, spare)| spare)
+}
+
+fn network_of(source: Source) -> u64 {
+    source.site().map_or(Holder::Source(source), Holder::Network).number()
+}

@@ -1,0 +1,166 @@
+//! The orders in which records go: each at its deadline, or earlier to make room for another one.
+//! An entry changes most records more than once, and seldom looks at these orders. So they follow
+//! when one is looked at, and at the end of the entry.
+
+use std::collections::BTreeMap;
+
+use super::{
+    Index,
+    quotas::{Shares, Spare},
+    timers::Timer,
+};
+use crate::{
+    base::ids::{Part, Source, Timestamp},
+    registry::{Answer, AskRef, Caller, Meta, Peer, Record, Registry, Serial, Table},
+};
+
+/// The records that have changed since some moment.
+#[derive(Clone, Debug, Default)]
+pub(in crate::registry) struct Moves {
+    /// Those of before, as they were then.
+    before: BTreeMap<Serial, Box<Record>>,
+    /// Records from this serial on are new.
+    new: Serial,
+}
+
+impl Moves {
+    /// Begins where `next` is the serial of the next record.
+    pub(in crate::registry) fn since(next: Serial) -> Self {
+        Self { before: BTreeMap::new(), new: next }
+    }
+
+    /// Keeps a record as it was before its first change.
+    fn keep(&mut self, serial: Serial, before: &Record) {
+        if serial < self.new {
+            self.before.entry(serial).or_insert_with(|| Box::new(before.clone()));
+        }
+    }
+
+    /// Returns each record as it was; `None` for one that is new.
+    pub(in crate::registry) fn all(
+        self,
+        records: &Table<Record>,
+    ) -> impl Iterator<Item = (Serial, Option<Box<Record>>)> {
+        let before = self.before.into_iter().map(|(serial, before)| (serial, Some(before)));
+        before.chain(records.from(self.new).map(|(serial, _)| (serial, None)))
+    }
+}
+
+impl Registry {
+    /// Notes that a record has changed, and how it was before if it is not new.
+    pub(in crate::registry) fn touch(&mut self, serial: Serial, before: Option<&Record>) {
+        let record = self.image.records.get(serial);
+        let deadline = record.and_then(|record| deadline_of(serial, record, &self.image.meta));
+        self.soonest = deadline.map_or(self.soonest, |(at, _)| self.soonest.min(at));
+        if let Some(before) = before {
+            self.touched.keep(serial, before);
+        }
+    }
+
+    /// Has the orders follow all that was touched.
+    pub(in crate::registry) fn reorder(&mut self) {
+        let records = &self.image.records;
+        let next = Moves::since(self.image.meta.next_serial);
+        for (serial, before) in std::mem::replace(&mut self.touched, next).all(records) {
+            let now = records.get(serial);
+            self.index.reorder(serial, before.as_deref(), now, &self.image.meta);
+            if let Some(before) = before {
+                self.changed.keep(serial, &before);
+            }
+        }
+        self.soonest = Timestamp(u64::MAX);
+    }
+
+    /// Returns the first deadline up to `now`.
+    pub(in crate::registry) fn next_due(&mut self, now: Timestamp) -> Option<(Timestamp, Timer)> {
+        let is_due = |first: Option<(Timestamp, _)>| first.is_some_and(|(at, _)| at <= now);
+        if self.soonest <= now || is_due(self.index.timers.first()) {
+            self.reorder(); // it may have moved
+        }
+        self.index.timers.first().filter(|(at, _)| *at <= now)
+    }
+
+    /// Returns the most entries that a share may lack, because it has not followed yet.
+    pub(in crate::registry) fn unordered(&self) -> u64 {
+        let new = self.image.meta.next_serial.0 - self.touched.new.0;
+        new + self.touched.before.len() as u64
+    }
+}
+
+impl Index {
+    /// Follows the change of one record; `None` stands for "not there".
+    pub(in crate::registry) fn reorder(
+        &mut self,
+        serial: Serial,
+        old: Option<&Record>,
+        new: Option<&Record>,
+        meta: &Meta,
+    ) {
+        let [was, is] = [old, new].map(|record| deadline_of(serial, record?, meta));
+        if was != is {
+            was.inspect(|(at, timer)| self.timers.remove(*at, *timer));
+            is.inspect(|(at, timer)| self.timers.insert(*at, *timer));
+        }
+        let shares = match old.or(new) {
+            Some(Record::Client(_)) => {
+                follow(&mut self.abandoned_shares, serial, [old, new], abandoned_share_of);
+                &mut self.client_shares
+            }
+            Some(Record::Caller(_)) => &mut self.caller_shares,
+            Some(Record::Answer(_)) => &mut self.answer_shares,
+            Some(Record::Peer(_)) => &mut self.peer_shares,
+            Some(Record::Account(_) | Record::Section(_) | Record::Terms(_)) | None => return,
+        };
+        follow(shares, serial, [old, new], share_of);
+    }
+}
+
+/// Moves a record within `shares`, given its old and its new state.
+fn follow(
+    shares: &mut Shares,
+    serial: Serial,
+    states: [Option<&Record>; 2],
+    share_of: impl Fn(&Record) -> Option<(Source, Spare)>,
+) {
+    let [was, is] = states.map(|record| share_of(record?));
+    if was != is {
+        was.inspect(|(source, spare)| shares.change(*source, serial, Some(*spare), None));
+        is.inspect(|(source, spare)| shares.change(*source, serial, None, Some(*spare)));
+    }
+}
+
+fn abandoned_share_of(record: &Record) -> Option<(Source, Spare)> {
+    record.client().filter(|client| client.is_abandoned).map(|it| (it.source, Spare::Aging))
+}
+
+/// Returns the one deadline of a record. That of a client is when the first of its asks is given
+/// up, or else when it is forgotten.
+fn deadline_of(serial: Serial, record: &Record, meta: &Meta) -> Option<(Timestamp, Timer)> {
+    match record {
+        Record::Client(client) => {
+            let asks = [&client.tail_side, &client.head_side].map(|side| side.ask());
+            match asks.into_iter().flatten().map(|ask| ask.until).min() {
+                Some(until) => Some((until, Timer::Ask(AskRef::Side(serial, Part::Tail)))),
+                None => {
+                    let ends = [client.forgotten_at(&meta.policy), client.abandoned_until(meta)];
+                    Some((ends.into_iter().flatten().min()?, Timer::Forget(serial)))
+                }
+            }
+        }
+        Record::Caller(caller) => Some((caller.ask.until, Timer::Ask(AskRef::Caller(serial)))),
+        Record::Answer(answer) => Some((answer.until, Timer::Forget(serial))),
+        Record::Peer(peer) => Some((peer.until, Timer::Forget(serial))),
+        Record::Account(_) | Record::Section(_) | Record::Terms(_) => None,
+    }
+}
+
+/// Returns the source that a record counts against, and its rank among those of that source.
+fn share_of(record: &Record) -> Option<(Source, Spare)> {
+    match record {
+        Record::Client(client) => Some((client.source, client.spare())),
+        Record::Caller(Caller { source, .. })
+        | Record::Answer(Answer { source, .. })
+        | Record::Peer(Peer { source, .. }) => Some((*source, Spare::Aging)),
+        Record::Account(_) | Record::Section(_) | Record::Terms(_) => None,
+    }
+}

@@ -1,0 +1,99 @@
+//! The clients by their sockets. There are two for each client, so they are kept small: 16 bytes
+//! for one of IPv4.
+
+use std::net::IpAddr;
+
+use crate::{
+    base::ids::{Endpoint, Part},
+    registry::{Client, Image, Serial, collections::sorted::Sorted},
+};
+
+/// The client that each socket belongs to, and which of its sockets it is: its serial, and a lowest
+/// bit that tells heads from tails.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::registry) struct Sockets {
+    /// By address and port, as one number.
+    v4: Sorted<(u64, u64)>,
+    v6: Sorted<([u8; 16], u16, u64)>,
+}
+
+impl Sockets {
+    /// Returns those of all clients.
+    pub(in crate::registry) fn of(image: &Image) -> Self {
+        let records = image.records.iter();
+        let sockets =
+            records.filter_map(|(serial, record)| Some(sockets_of(serial, record.client()?)));
+        sockets.flatten().collect()
+    }
+
+    /// Returns whether no two clients claim the same socket.
+    pub(in crate::registry) fn are_distinct(&self) -> bool {
+        self.v4.iter().is_sorted_by(|(one, _), (next, _)| one < next)
+            && self.v6.iter().is_sorted_by(|one, next| (one.0, one.1) < (next.0, next.1))
+    }
+
+    pub(in crate::registry) fn get(&self, socket: Endpoint) -> Option<(Serial, Part)> {
+        let bits = self.bits_of(socket)?;
+        Some((Serial(bits >> 1), if bits & 1 == 0 { Part::Tail } else { Part::Head }))
+    }
+
+    fn bits_of(&self, Endpoint { ip, port }: Endpoint) -> Option<u64> {
+        match ip {
+            IpAddr::V4(ip) => {
+                let key = v4_key(ip.to_bits(), port);
+                self.v4.from((key, 0)).next().filter(|(found, _)| *found == key).map(|it| it.1)
+            }
+            IpAddr::V6(ip) => {
+                let key = (ip.octets(), port);
+                let found = self.v6.from((key.0, key.1, 0)).next();
+                found.filter(|(ip, port, _)| (*ip, *port) == key).map(|it| it.2)
+            }
+        }
+    }
+
+    pub(in crate::registry) fn insert(&mut self, socket: Endpoint, serial: Serial, part: Part) {
+        let bits = bits_of(serial, part);
+        match socket.ip {
+            IpAddr::V4(ip) => self.v4.insert((v4_key(ip.to_bits(), socket.port), bits)),
+            IpAddr::V6(ip) => self.v6.insert((ip.octets(), socket.port, bits)),
+        }
+    }
+
+    pub(in crate::registry) fn remove(&mut self, socket: Endpoint) {
+        let Some(bits) = self.bits_of(socket) else { return };
+        match socket.ip {
+            IpAddr::V4(ip) => self.v4.remove((v4_key(ip.to_bits(), socket.port), bits)),
+            IpAddr::V6(ip) => self.v6.remove((ip.octets(), socket.port, bits)),
+        }
+    }
+}
+
+/// Returns the sockets of a client, as they are kept here.
+pub(in crate::registry) fn sockets_of(
+    serial: Serial,
+    client: &Client,
+) -> [(Endpoint, Serial, Part); 2] {
+    [Part::Tail, Part::Head].map(|part| (client.socket(part).endpoint(), serial, part))
+}
+
+/// All sockets of all clients.
+impl FromIterator<(Endpoint, Serial, Part)> for Sockets {
+    fn from_iter<I: IntoIterator<Item = (Endpoint, Serial, Part)>>(all: I) -> Self {
+        let (mut v4, mut v6) = (Vec::new(), Vec::new());
+        for (Endpoint { ip, port }, serial, part) in all {
+            match ip {
+                IpAddr::V4(ip) => v4.push((v4_key(ip.to_bits(), port), bits_of(serial, part))),
+                IpAddr::V6(ip) => v6.push((ip.octets(), port, bits_of(serial, part))),
+            }
+        }
+        Self { v4: v4.into_iter().collect(), v6: v6.into_iter().collect() }
+    }
+}
+
+fn bits_of(serial: Serial, part: Part) -> u64 {
+    serial.0 << 1 | u64::from(part == Part::Head)
+}
+
+fn v4_key(ip: u32, port: u16) -> u64 {
+    u64::from(ip) << 16 | u64::from(port)
+}

@@ -1,0 +1,115 @@
+//! Deadlines in their order. Each client that is silent has one, so they are kept small: 16 bytes.
+
+use crate::{
+    base::ids::{Part, Timestamp},
+    registry::{AskRef, Serial, collections::sorted::Sorted},
+};
+
+/// The subject of a deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::registry) enum Timer {
+    /// An ask is given up. That of a client's tail stands for the first of both of its asks.
+    Ask(AskRef),
+    /// A record is forgotten.
+    Forget(Serial),
+    /// The silent clients after the head of this one are cut off.
+    Gather(Serial),
+    /// The asking tail of this one has no asking head before it: it counts as first, or the run
+    /// that is cut off is split before it.
+    Front(Serial),
+    /// An ask may be paired by its id with a socket that it does not face.
+    Free(AskRef),
+}
+
+/// Deadlines, and of equal ones the order of their subjects.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::registry) struct Timers(Sorted<(Timestamp, Packed)>);
+
+/// A [`Timer`] as a number, in the same order: its kind, whether it is about a caller, the serial,
+/// and whether it is about a head.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Packed(u64);
+
+const KIND_SHIFT: u32 = 61;
+const CALLER: u64 = 1 << 60;
+
+impl From<Timer> for Packed {
+    fn from(timer: Timer) -> Self {
+        let ask = |ask| match ask {
+            AskRef::Side(serial, part) => serial.0 << 1 | u64::from(part == Part::Head),
+            AskRef::Caller(serial) => CALLER | serial.0 << 1,
+        };
+        let (kind, subject) = match timer {
+            Timer::Ask(at) => (0, ask(at)),
+            Timer::Forget(serial) => (1, serial.0 << 1),
+            Timer::Gather(serial) => (2, serial.0 << 1),
+            Timer::Front(serial) => (3, serial.0 << 1),
+            Timer::Free(at) => (4, ask(at)),
+        };
+        Self(kind << KIND_SHIFT | subject)
+    }
+}
+
+impl From<Packed> for Timer {
+    fn from(Packed(bits): Packed) -> Self {
+        let serial = Serial((bits & (CALLER - 1)) >> 1);
+        let ask = || match (bits & CALLER, bits & 1) {
+            (0, 0) => AskRef::Side(serial, Part::Tail),
+            (0, _) => AskRef::Side(serial, Part::Head),
+            _ => AskRef::Caller(serial),
+        };
+        match bits >> KIND_SHIFT {
+            0 => Self::Ask(ask()),
+            1 => Self::Forget(serial),
+            2 => Self::Gather(serial),
+            3 => Self::Front(serial),
+            _ => Self::Free(ask()),
+        }
+    }
+}
+
+impl Timers {
+    pub(in crate::registry) fn insert(&mut self, at: Timestamp, timer: Timer) {
+        self.0.insert((at, timer.into()));
+    }
+
+    pub(in crate::registry) fn remove(&mut self, at: Timestamp, timer: Timer) {
+        self.0.remove((at, timer.into()));
+    }
+
+    /// Returns the next deadline.
+    pub(in crate::registry) fn first(&self) -> Option<(Timestamp, Timer)> {
+        self.0.first().map(|(at, timer)| (at, timer.into()))
+    }
+
+    /// Returns the deadlines at a time, from one on.
+    pub(in crate::registry) fn at(
+        &self,
+        at: Timestamp,
+        from: Timer,
+    ) -> impl Iterator<Item = Timer> + '_ {
+        let later = self.0.from((at, from.into()));
+        later.take_while(move |(other, _)| *other == at).map(|(_, timer)| timer.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_keep_the_order_of_what_they_stand_for() {
+        let serials = [Serial(0), Serial(1), Serial(1 << 58)];
+        let asks = serials.map(|serial| AskRef::Side(serial, Part::Tail)).into_iter();
+        let asks = asks.chain(serials.map(|serial| AskRef::Side(serial, Part::Head)));
+        let asks: Vec<_> = asks.chain(serials.map(AskRef::Caller)).collect();
+        let of_asks = asks.iter().flat_map(|ask| [Timer::Ask(*ask), Timer::Free(*ask)]);
+        let kinds = [Timer::Forget, Timer::Gather, Timer::Front];
+        let others = serials.iter().flat_map(|serial| kinds.map(|kind| kind(*serial)));
+        let mut timers: Vec<Timer> = of_asks.chain(others).collect();
+        timers.sort();
+        let numbers: Vec<Packed> = timers.iter().map(|timer| (*timer).into()).collect();
+        assert!(numbers.is_sorted());
+        assert!(numbers.into_iter().map(Timer::from).eq(timers));
+    }
+}

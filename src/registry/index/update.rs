@@ -1,0 +1,215 @@
+//! The index follows the records. Each of its entries is a function of one record alone, so when
+//! a record changes, the entries that differ are moved and nothing else is touched.
+
+use super::{Index, path::Presence, sockets::sockets_of};
+use crate::{
+    base::ids::{ChainName, Part, RepairId},
+    registry::{Ask, AskRef, Caller, Client, Line, Past, Record, Request, Section, Serial},
+};
+
+/// Returns what goes and what comes, which is nothing if both are the same.
+fn moved<T: PartialEq>(old: Option<T>, new: Option<T>) -> (Option<T>, Option<T>) {
+    if old == new { (None, None) } else { (old, new) }
+}
+
+impl Index {
+    /// Follows the change of one record; `None` stands for "not there". A record stays of its kind,
+    /// and in its chain if it has one.
+    pub(in crate::registry) fn update(
+        &mut self,
+        serial: Serial,
+        old: Option<&Record>,
+        new: Option<&Record>,
+    ) {
+        // A client has the same sockets as long as it is there.
+        if let (None, Some(Record::Client(client))) = (old, new) {
+            let sockets = sockets_of(serial, client).into_iter();
+            sockets.for_each(|(socket, serial, part)| self.sockets.insert(socket, serial, part));
+        } else if let (Some(Record::Client(client)), None) = (old, new) {
+            let sockets = sockets_of(serial, client).into_iter();
+            sockets.for_each(|(socket, ..)| self.sockets.remove(socket));
+        }
+        self.update_all_but_sockets(serial, old, new);
+    }
+
+    /// Does the same, where the sockets are known already.
+    pub(in crate::registry) fn update_all_but_sockets(
+        &mut self,
+        serial: Serial,
+        old: Option<&Record>,
+        new: Option<&Record>,
+    ) {
+        match old.or(new) {
+            Some(Record::Client(client)) => {
+                self.note_change(&client.chain);
+                let [old, new] = [old, new].map(|record| record.and_then(Record::client));
+                self.change_client(serial, client, old, new);
+            }
+            Some(Record::Caller(caller)) => {
+                let [old, new] = [old, new].map(|record| record.and_then(Record::caller));
+                self.change_caller(serial, caller, old, new);
+            }
+            Some(Record::Section(section)) => {
+                self.note_change(&section.chain);
+                let [old, new] = [old, new].map(|record| record.and_then(Record::section));
+                self.change_section(serial, &section.chain, old, new);
+            }
+            Some(Record::Account(_)) => {
+                let [old, new] = [old, new].map(|record| match record {
+                    Some(Record::Account(account)) => Some(&**account),
+                    Some(_) | None => None,
+                });
+                self.accounts.change(serial, old, new);
+            }
+            // These never change: they come and go.
+            Some(Record::Answer(answer)) => {
+                let key = (answer.socket, answer.source, answer.id.clone());
+                match new {
+                    Some(_) => self.answers.insert(key, serial),
+                    None => self.answers.remove(&key),
+                };
+            }
+            Some(Record::Peer(peer)) => {
+                match new {
+                    Some(_) => self.peers.insert(peer.id, serial),
+                    None => self.peers.remove(&peer.id),
+                };
+            }
+            Some(Record::Terms(terms)) => {
+                let chain = terms.chain.clone();
+                match new {
+                    Some(_) => self.terms.insert(chain, serial),
+                    None => self.terms.remove(&chain),
+                };
+            }
+            None => {}
+        }
+    }
+
+    /// `client` is one of the two others.
+    fn change_client(
+        &mut self,
+        serial: Serial,
+        client: &Client,
+        old: Option<&Client>,
+        new: Option<&Client>,
+    ) {
+        let [was, is] = [old, new].map(|client| client.map(presence_of).unwrap_or_default());
+        if was != is {
+            self.chains.get_or_make(&client.chain).change_presence(serial, was, is);
+            let asks = |seat: Presence| seat.asks.into_iter().map(u64::from).sum::<u64>();
+            self.asks = self.asks + asks(is) - asks(was);
+            // A doubt alone brings no two together.
+            if (Presence { doubts: 0, ..was }) != (Presence { doubts: 0, ..is }) {
+                self.unsettled.insert((client.chain.clone(), serial));
+            }
+        }
+        if let (Some(old), Some(new), Some(_)) = (old, new, self.accounts.of(serial)) {
+            let changed = [Part::Tail, Part::Head].into_iter();
+            let changed = changed.filter(|part| old.side(*part) != new.side(*part));
+            changed.for_each(|part| self.accounts.stir(serial, part));
+        }
+        for part in [Part::Tail, Part::Head] {
+            let [old, new] = [old, new].map(|client| client.and_then(|it| it.side(part).ask()));
+            self.change_ask(AskRef::Side(serial, part), Some(&client.chain), old, new);
+        }
+    }
+
+    fn change_ask(
+        &mut self,
+        at: AskRef,
+        chain: Option<&ChainName>,
+        old: Option<&Ask>,
+        new: Option<&Ask>,
+    ) {
+        // The copies of a record share each ask that has not changed.
+        if old.map(std::ptr::from_ref) == new.map(std::ptr::from_ref) {
+            return;
+        }
+        let session = |ask: &Ask| ask.session;
+        let (was, is) = moved(old.map(session), new.map(session));
+        was.inspect(|session| self.sessions.remove((*session, at)));
+        is.inspect(|session| self.sessions.insert((*session, at)));
+
+        let (was, is) = moved(old.and_then(id_of), new.and_then(id_of));
+        if let Some(id) = was {
+            self.waiting.remove((id.clone(), at));
+            self.free.remove((id.clone(), chain.cloned(), at));
+        }
+        is.inspect(|id| self.waiting.insert((RepairId::clone(id), at)));
+        if was.or(is).is_some() {
+            self.unsettled_asks.insert(at);
+        }
+
+        let offered = |ask: &Ask| if let Line::Offered(to) = ask.line { Some(to) } else { None };
+        let (was, is) = moved(old.and_then(offered), new.and_then(offered));
+        was.inspect(|to| _ = self.offers.remove(to));
+        is.inspect(|to| _ = self.offers.insert(*to, at));
+        for to in [was, is].into_iter().flatten() {
+            self.unsettled_offers.extend([to, at]);
+        }
+    }
+
+    fn change_caller(
+        &mut self,
+        serial: Serial,
+        caller: &Caller,
+        old: Option<&Caller>,
+        new: Option<&Caller>,
+    ) {
+        let wait = (caller.socket.endpoint(), serial);
+        match (old, new) {
+            (None, Some(_)) => self.callers.insert(wait),
+            (Some(_), None) => self.callers.remove(wait),
+            (Some(_), Some(_)) | (None, None) => {}
+        }
+        let [old, new] = [old, new].map(|caller| caller.map(|caller| &caller.ask));
+        self.change_ask(AskRef::Caller(serial), None, old, new);
+    }
+
+    pub(in crate::registry) fn change_section(
+        &mut self,
+        serial: Serial,
+        chain: &ChainName,
+        old: Option<&Section>,
+        new: Option<&Section>,
+    ) {
+        let chain = self.chains.get_or_make(chain);
+        let next = moved(old.and_then(|it| it.next), new.and_then(|it| it.next));
+        let first = moved(old.map(|it| it.first), new.map(|it| it.first));
+        let last = moved(old.map(|it| it.last), new.map(|it| it.last));
+        // A section leaves its run before it goes, and is whole before it joins one.
+        next.0.inspect(|_| chain.sections.unlink(serial));
+        first.0.inspect(|first| chain.sections.forget_first(*first));
+        match (old, new) {
+            (None, Some(_)) => chain.sections.insert(serial),
+            (Some(_), None) => chain.sections.remove(serial),
+            (Some(_), Some(_)) | (None, None) => {}
+        }
+        first.1.inspect(|first| chain.sections.set_first(serial, *first));
+        if let Some(last) = last.1 {
+            chain.sections.set_last(serial, last);
+            chain.sum_section(serial);
+        }
+        next.1.inspect(|next| chain.sections.link(serial, *next));
+    }
+}
+
+fn id_of(ask: &Ask) -> Option<&RepairId> {
+    if let Request::Reconnect(id) = &ask.request { Some(id) } else { None }
+}
+
+fn presence_of(client: &Client) -> Presence {
+    let asks = [Part::Tail, Part::Head].map(|part| client.side(part).ask());
+    let doubts = |ask: &Ask| match ask.past {
+        Past::Parted(parting) => parting.doubt_ends().is_some(),
+        Past::New | Past::Lost => false,
+    };
+    Presence {
+        is_taken: true,
+        is_loose: !client.head_side.is_linked(),
+        is_marked: client.is_marked,
+        asks: asks.map(|ask| ask.is_some()),
+        doubts: asks.into_iter().flatten().filter(|ask| doubts(ask)).count() as u64,
+    }
+}

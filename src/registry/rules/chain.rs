@@ -1,0 +1,256 @@
+//! Chains: joining, returning, and leaving.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use crate::{
+    base::ids::{ChainName, HeadAddr, Part, SessionId, Socket, Source, TailAddr},
+    registry::{
+        AskRef, Cause, Client, LinkedBy, Message, Note, Parting, Past, Record, Refusal, Registry,
+        Request, Rules, Serial, Side, Then, What, Why, index::path::Chain, policy::SHORT_V2_MS,
+    },
+};
+
+impl Registry {
+    pub(in crate::registry) fn connect(
+        &mut self,
+        session: SessionId,
+        source: Source,
+        chain: &ChainName,
+        head: &HeadAddr,
+        tail: &TailAddr,
+    ) {
+        let sockets = [Some(&head.0), Some(&tail.0)];
+        let holders = [head.0.endpoint(), tail.0.endpoint()]
+            .map(|endpoint| self.find(endpoint).map(|(serial, _)| serial));
+        for holder in holders.into_iter().flatten() {
+            if !self.owns(source, holder) && !self.gives_way(holder, source) {
+                return self.refuse(session, Refusal::NotOwner, sockets);
+            }
+        }
+        if let Some(known) = holders[0].filter(|serial| {
+            let is_legacy = self.account_of(*serial).is_none();
+            self.client(*serial).is_some_and(|client| {
+                is_legacy
+                    && client.chain == *chain
+                    && client.head.0.endpoint() == head.0.endpoint()
+                    && client.tail.0.endpoint() == tail.0.endpoint()
+            })
+        }) {
+            return self.resume(known, session);
+        }
+        if self.bars_legacy(chain) {
+            return self.refuse(session, Refusal::BadToken, sockets);
+        }
+        // The same owner uses one of these sockets in another pair: that pair is history.
+        let history: BTreeSet<Serial> = holders.into_iter().flatten().collect();
+        // What it replaces makes room for it.
+        let mut partners = [None, None];
+        if history.is_empty() {
+            self.room_for_client(source, session, chain);
+            partners = [&tail.0, &head.0].map(|socket| self.partner_by_id(socket, source));
+        }
+        for holder in history {
+            self.forget_client(holder, Cause::Replaced, Some(session));
+        }
+        // Two sockets that waited with one id may turn out to be of one client.
+        let are_own =
+            |ip: &Socket| [&head.0, &tail.0].iter().any(|own| own.endpoint() == ip.endpoint());
+        let partners = partners.map(|partner| partner.filter(|ip| !are_own(ip)));
+        let serial = self.join((session, source), chain, (head, tail), partners);
+        self.tell_partners(serial, session);
+    }
+
+    /// Adds a client to the path. `partners` are those that an id gave to its tail and its head
+    /// before: it keeps them.
+    pub(in crate::registry) fn join(
+        &mut self,
+        (session, source): (SessionId, Source),
+        chain: &ChainName,
+        (head, tail): (&HeadAddr, &TailAddr),
+        partners: [Option<Socket>; 2],
+    ) -> Serial {
+        let is_first = self.chain(chain).and_then(Chain::path_ends).is_none();
+        let now = self.now();
+        let mut side = |partner: Option<Socket>, asks| match partner {
+            Some(partner) => Side::Paired { partner: Box::new(partner), since: now },
+            None if asks => {
+                Side::Asking(Arc::new(self.new_ask(session, Request::Connect, Past::New)))
+            }
+            None => Side::Open(Past::New),
+        };
+        let [of_tail, of_head] = partners;
+        let (tail_side, head_side) = (side(of_tail, !is_first), side(of_head, true));
+        self.note(Note {
+            about: [Some(head.0.endpoint()), Some(tail.0.endpoint())],
+            session: Some(session),
+            what: What::Joined,
+        });
+        self.insert(Record::Client(Client {
+            chain: self.index.chains.name(chain),
+            head: head.clone(),
+            tail: tail.clone(),
+            source,
+            joined: now,
+            refreshed: now,
+            session,
+            is_marked: false,
+            is_abandoned: false,
+            head_side,
+            tail_side,
+        }))
+    }
+
+    /// The client comes back: it gets its answers again, and asks for the rest.
+    fn resume(&mut self, serial: Serial, session: SessionId) {
+        for part in [Part::Tail, Part::Head] {
+            self.conclude_offer(AskRef::Side(serial, part));
+        }
+        self.hear_from(serial, session);
+        self.note_client(serial, Some(session), What::CameBack);
+        self.ask_where_open(serial, session);
+        for part in [Part::Tail, Part::Head] {
+            self.take_over(AskRef::Side(serial, part), session, Request::Connect);
+        }
+        self.tell_partners(serial, session);
+    }
+
+    /// Tells a client by CONNECT of the partners that it has, the one of its tail first.
+    fn tell_partners(&mut self, serial: Serial, session: SessionId) {
+        let partner = |part| Some((part, self.partner(serial, part)?.clone()));
+        let told: Vec<_> = [Part::Tail, Part::Head].into_iter().filter_map(partner).collect();
+        let last = told.len();
+        for (number, (part, ip)) in (1..).zip(told) {
+            let done = number == last && !self.index.holds_asks(session);
+            let then = if done { Then::Close } else { Then::Stay };
+            self.tell(session, Message::Link { part, ip }, then);
+        }
+    }
+
+    /// Both sockets ask that have no partner; the tail of the first client of the path does not.
+    pub(in crate::registry) fn ask_where_open(&mut self, serial: Serial, session: SessionId) {
+        for part in [Part::Tail, Part::Head] {
+            let is_open = self
+                .client(serial)
+                .is_some_and(|client| matches!(client.side(part), Side::Open(_)));
+            let may_ask = part == Part::Head
+                || self.neighbour(serial, Part::Tail).is_some()
+                || !self.is_path(serial);
+            if is_open && may_ask {
+                self.begin_ask(serial, part, session, Request::Connect);
+            }
+        }
+    }
+
+    /// A client is there: it has just asked.
+    pub(in crate::registry) fn hear_from(&mut self, serial: Serial, session: SessionId) {
+        let now = self.now();
+        self.edit_client(serial, |client| (client.refreshed, client.session) = (now, session));
+    }
+
+    pub(in crate::registry) fn note_client(
+        &mut self,
+        serial: Serial,
+        session: Option<SessionId>,
+        what: What,
+    ) {
+        let about = self.client(serial).map(Client::sockets).unwrap_or_default();
+        self.note(Note { about, session, what });
+    }
+
+    /// Ends the link or the pair of a client's socket on both sides: the client reports its
+    /// partner, or is gone itself. `session` is the connection whose request is the cause.
+    pub(in crate::registry) fn part(
+        &mut self,
+        serial: Serial,
+        part: Part,
+        is_report: bool,
+        session: Option<SessionId>,
+    ) {
+        let Some(client) = self.client(serial) else { return };
+        let own = client.socket(part).endpoint();
+        let partner = match client.side(part) {
+            Side::Linked { .. } => {
+                self.neighbour(serial, part).map(|serial| (serial, part.opposite()))
+            }
+            Side::Paired { partner, .. } => self.find(partner.endpoint()).filter(|(other, of)| {
+                self.client(*other).is_some_and(|other| match other.side(*of) {
+                    Side::Paired { partner, .. } => partner.endpoint() == own,
+                    Side::Open(_) | Side::Asking(_) | Side::Linked { .. } => false,
+                })
+            }),
+            Side::Open(_) | Side::Asking(_) => return,
+        };
+        let now = self.now();
+        // A link may end as soon as it was made, and be made again: that is no doubt yet.
+        let lasted_ms = match client.side(part) {
+            Side::Linked { since, by: LinkedBy::Again } => {
+                u32::try_from(now.ms_since(*since)).unwrap_or(u32::MAX)
+            }
+            Side::Linked { .. } | Side::Paired { .. } | Side::Open(_) | Side::Asking(_) => u32::MAX,
+        };
+        let parted = |owner, from, is_reported| {
+            // Judged by the socket's own client: a hostile reporter must not choose the threshold.
+            let has_worked = lasted_ms >= SHORT_V2_MS
+                && self.rules() >= Rules::V3
+                && self.account_of(owner).is_some();
+            let lasted_ms = if has_worked { u32::MAX } else { lasted_ms };
+            match is_report {
+                true => Past::Parted(Parting { from, since: now, lasted_ms, is_reported }),
+                false => Past::Lost,
+            }
+        };
+        let own_past = partner.map_or(Past::Lost, |(from, _)| parted(serial, from, false));
+        let past = partner.map_or(Past::Lost, |(other, _)| parted(other, serial, true));
+        let other = partner.and_then(|(serial, part)| Some(self.client(serial)?.socket(part)));
+        let about = [Some(own), other.map(Socket::endpoint)];
+        self.note(Note { about, session, what: What::Parted });
+        self.edit_client(serial, |client| *client.side_mut(part) = Side::Open(own_past));
+        if let Some((other, of)) = partner {
+            self.edit_client(other, |client| *client.side_mut(of) = Side::Open(past));
+            // What was reported may be cut off at once, also if no link of its path has changed.
+            if let Some(chain) = self.client(other).map(|client| client.chain.clone()) {
+                self.index.unsettled.insert((chain, other));
+            }
+            if is_report {
+                self.begin_probe(other);
+            }
+        }
+    }
+
+    /// Removes all clients of a chain, and closes their sessions.
+    pub(in crate::registry) fn drop_clients(&mut self, chain: &ChainName) {
+        let clients = self.chain(chain).into_iter().flat_map(|known| known.clients.iter());
+        for client in clients.collect::<Vec<_>>() {
+            self.forget_client(client, Cause::Forgotten, None);
+        }
+    }
+
+    /// Takes a client out for good.
+    pub(in crate::registry) fn forget_client(
+        &mut self,
+        serial: Serial,
+        cause: Cause,
+        session: Option<SessionId>,
+    ) {
+        for part in [Part::Tail, Part::Head] {
+            // A socket that was offered this client has been told it: that stands, and ends.
+            self.conclude_offer_of(AskRef::Side(serial, part));
+            self.part(serial, part, false, session);
+        }
+        let Some(client) = self.client(serial) else { return };
+        let asks = [client.tail_side.ask(), client.head_side.ask()].into_iter().flatten();
+        let mut sessions: Vec<SessionId> = asks.map(|ask| ask.session).collect();
+        sessions.extend(self.session_of(serial));
+        sessions.dedup();
+        let why = match cause {
+            Cause::Forgotten => Why::Expired,
+            Cause::Left => Why::Left,
+            Cause::Lost | Cause::MadeRoom | Cause::Replaced | Cause::Silent => Why::TakenOut,
+        };
+        self.note_client(serial, session, What::TakenOut(cause));
+        self.remove(serial);
+        for session in sessions {
+            self.release(session, why);
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! The terms of chains that operators have made: which clients may join (rule 22). A chain without
+//! terms begins with its first client, and is open to all.
+
+use crate::{
+    base::{ids::ChainName, limits::TERMS_MAX},
+    registry::{Record, Refusal, Registry, SignIn, Terms},
+};
+
+impl Registry {
+    /// Returns the terms of a chain, if an operator has made it.
+    pub fn terms_of(&self, chain: &ChainName) -> Option<&Terms> {
+        match self.image.records.get(*self.index.terms.get(chain)?)? {
+            Record::Terms(terms) => Some(terms),
+            Record::Account(_)
+            | Record::Answer(_)
+            | Record::Caller(_)
+            | Record::Client(_)
+            | Record::Peer(_)
+            | Record::Section(_) => None,
+        }
+    }
+
+    /// Returns all terms, in the order of the chains' names.
+    pub fn all_terms(&self) -> impl Iterator<Item = &Terms> {
+        self.index.terms.keys().filter_map(|chain| self.terms_of(chain))
+    }
+
+    /// Returns the number of clients of protocol 2 that are connected and in this chain.
+    pub fn connected(&self, chain: &ChainName) -> u64 {
+        self.index.accounts.connected(chain)
+    }
+
+    /// Gives a chain these terms, unless too many have some. Those that are in it stay.
+    pub(in crate::registry) fn set_terms(&mut self, terms: &Terms) {
+        if let Some(serial) = self.index.terms.get(&terms.chain).copied() {
+            self.edit(serial, |record| *record = Record::Terms(Box::new(terms.clone())));
+        } else if self.index.terms.len() < TERMS_MAX {
+            self.insert(Record::Terms(Box::new(terms.clone())));
+        }
+    }
+
+    /// Leaves a chain without terms.
+    pub(in crate::registry) fn drop_terms(&mut self, chain: &ChainName) {
+        if let Some(serial) = self.index.terms.get(chain).copied() {
+            self.remove(serial);
+        }
+    }
+
+    /// Returns why a client of protocol 2 may not be in the chain that it wants, if it may not.
+    pub(in crate::registry) fn bars(
+        &self,
+        request: &SignIn,
+        is_connected: bool,
+    ) -> Option<Refusal> {
+        let terms = self.terms_of(&request.chain);
+        let is_open = terms.map_or(!request.needs_terms, |it| it.token.is_none());
+        if !is_open && terms.is_none_or(|terms| terms.token != request.token) {
+            return Some(Refusal::BadToken);
+        }
+        let most = terms.and_then(|terms| terms.connected_max).filter(|_| !is_connected)?;
+        (self.connected(&request.chain) >= most).then_some(Refusal::ChainFull)
+    }
+
+    /// Returns whether legacy clients may not join a chain.
+    pub(in crate::registry) fn bars_legacy(&self, chain: &ChainName) -> bool {
+        self.terms_of(chain).is_some_and(|terms| !terms.takes_legacy)
+    }
+}

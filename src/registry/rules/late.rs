@@ -1,0 +1,126 @@
+//! Superseded requests: legacy requests that arrive after their client has moved on (rule 25).
+//!
+//! A client that gets no answer from a paused or partitioned instance retries elsewhere. The first
+//! copy stays in that instance's socket buffer or queue, and reaches the log when it recovers.
+//! Protocol 2 numbers its requests and links; a legacy request names neither, and would be taken
+//! as a report of whichever partner the socket has by then. Two things expose it: its age, which
+//! the instance measures, and a repair id that the client has used before its current one.
+
+use crate::{
+    base::ids::{Part, RepairId, SessionId, Socket, Source, Timestamp},
+    registry::{
+        Ask, Ended, LateRequest, Line, Message, Note, Record, Registry, Request, Rules, Serial,
+        Side, Then, What, Why, command::LateBody,
+    },
+};
+
+/// How long a superseded repair id is still recognised after its first repetition. Stale copies
+/// arrive together, when an instance recovers; a client that really reuses old ids keeps trying.
+const SUPERSEDED_MS: u64 = 5_000;
+
+impl Registry {
+    pub(in crate::registry) fn execute_late(&mut self, request: &LateRequest) {
+        let LateRequest { age_ms, session, source, ref body } = *request;
+        let arrived = Timestamp(self.now().0.saturating_sub(age_ms));
+        match body {
+            LateBody::Connect { head, tail, .. }
+                if [&head.0, &tail.0].iter().any(|it| self.has_rejoined(source, it, arrived)) =>
+            {
+                self.ignore_superseded(session, &head.0, None);
+            }
+            LateBody::Reconnect { id, orphan }
+                if self.has_asked_again(source, id, &orphan.0, arrived) =>
+            {
+                self.ignore_superseded(session, &orphan.0, self.find_owned(source, &orphan.0));
+            }
+            LateBody::Connect { .. } | LateBody::Reconnect { .. } => {
+                self.execute(&request.command());
+            }
+        }
+    }
+
+    /// Returns whether the owner of a socket has joined or asked after `time`.
+    fn has_rejoined(&self, source: Source, socket: &Socket, time: Timestamp) -> bool {
+        let owner = self.find_owned(source, socket).and_then(|(serial, _)| self.client(serial));
+        owner.is_some_and(|client| {
+            let mut asks = [client.tail_side.ask(), client.head_side.ask()].into_iter().flatten();
+            client.joined > time || asks.any(|ask| self.was_made_after(ask, time))
+        })
+    }
+
+    /// Returns whether a socket has asked, or has got its partner, after `time`. A request cannot
+    /// be a report of a partner that its sender did not know yet.
+    fn has_asked_again(
+        &self,
+        source: Source,
+        id: &RepairId,
+        socket: &Socket,
+        time: Timestamp,
+    ) -> bool {
+        let Some((serial, part)) = self.find_owned(source, socket) else {
+            let wait = self.caller(id, socket).filter(|(_, owner)| *owner == source);
+            let ask = wait.and_then(|(at, _)| self.ask(at));
+            return ask.is_some_and(|ask| self.was_made_after(ask, time));
+        };
+        match self.client(serial).map(|client| client.side(part)) {
+            Some(Side::Linked { since, .. } | Side::Paired { since, .. }) => *since > time,
+            Some(Side::Asking(ask)) => self.was_made_after(ask, time),
+            Some(Side::Open(_)) | None => false,
+        }
+    }
+
+    /// Each repetition of an ask restarts its timeout, so the deadline dates the latest one.
+    fn was_made_after(&self, ask: &Ask, time: Timestamp) -> bool {
+        ask.since > time || ask.until > time.plus_ms(self.policy().ask_ms_max)
+    }
+
+    /// Returns whether `id` was answered before, and the socket has since moved on to another
+    /// partner or another id. If so, the old answer is forgotten soon.
+    pub(in crate::registry) fn is_superseded_id(
+        &mut self,
+        source: Source,
+        id: &RepairId,
+        socket: &Socket,
+        (serial, part): (Serial, Part),
+    ) -> bool {
+        let key = (socket.endpoint(), source, id.clone());
+        let record = self.index.answers.get(&key).copied().filter(|_| self.rules() >= Rules::V3);
+        let Some(record) = record else { return false };
+        let Some(Record::Answer(answer)) = self.image.records.get(record) else { return false };
+        let is_superseded = match (self.partner(serial, part), self.client(serial)) {
+            // If the other neighbour has reported the partner too, the request is likely to be new.
+            (Some(partner), _) => {
+                partner.endpoint() != answer.partner.endpoint() && !self.is_doubted(serial, part)
+            }
+            (None, client) => client.and_then(|it| it.side(part).ask()).is_some_and(|ask| {
+                matches!(&ask.request, Request::Reconnect(current) if current != id)
+                    && ask.line != Line::Detached
+            }),
+        };
+        if is_superseded {
+            let until = answer.until.min(self.now().plus_ms(SUPERSEDED_MS));
+            self.edit(record, |record| {
+                if let Record::Answer(answer) = record {
+                    answer.until = until;
+                }
+            });
+        }
+        is_superseded
+    }
+
+    /// Ends the session of a superseded request. If `side` has a partner, that is the answer, as
+    /// for any retry.
+    pub(in crate::registry) fn ignore_superseded(
+        &mut self,
+        session: SessionId,
+        socket: &Socket,
+        side: Option<(Serial, Part)>,
+    ) {
+        let about = [Some(socket.endpoint()), None];
+        self.note(Note { about, session: Some(session), what: What::Ended(Ended::Superseded) });
+        match side.and_then(|(serial, part)| self.partner(serial, part)).cloned() {
+            Some(ip) => self.tell(session, Message::Repair { ip }, Then::Close),
+            None => self.release(session, Why::Superseded),
+        }
+    }
+}

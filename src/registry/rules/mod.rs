@@ -1,0 +1,15 @@
+//! The rules of `proto-docs/protocol/chains.md`, as methods of [`Registry`](super::Registry).
+
+pub(super) mod abandoned;
+pub(super) mod address_book;
+pub(super) mod chain;
+pub(super) mod eviction;
+pub(super) mod join_policy;
+pub(super) mod late;
+pub(super) mod pending;
+pub(super) mod probe;
+pub(super) mod repair;
+pub(super) mod run;
+pub(super) mod settle;
+pub(super) mod sign_in;
+pub(super) mod time;

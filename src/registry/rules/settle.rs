@@ -1,0 +1,542 @@
+//! The consequences of changed asks, clients and runs: the rules 5, 6 and 8 to 12 of
+//! `proto-docs/chains.md`, each looked at around the places that changed, until nothing is left to
+//! do. So every rule about partners stands in one place, for every event that brings two together.
+
+use crate::{
+    base::ids::{ChainName, Part, RepairId, Timestamp},
+    registry::{
+        Ask, AskRef, Cause, Client, LinkedBy, Note, Past, Record, Registry, Request, Rules, Serial,
+        Side, What, Why, index::timers::Timer, policy::SHORT_MS,
+    },
+};
+
+/// An ask that its id may pair: the id, the chain of its client, and the ask.
+type FreeKey = (RepairId, Option<ChainName>, AskRef);
+
+/// The most clients between two sockets that are cut off on the word of both, even if they ask.
+const DOUBTED_MAX: usize = 2;
+
+/// Between absent clients the gather window shrinks by this factor, to a second by default. Those
+/// that are awake have noticed the loss about as soon as the two ends of the gap.
+const ABSENT_WINDOW_DIVISOR: u64 = 5;
+
+impl Registry {
+    /// Looks at everything that was touched. Gaps come first: an id pairs what they leave.
+    pub(in crate::registry) fn settle(&mut self) {
+        loop {
+            self.settle_accounts();
+            while let Some(at) = self.index.unsettled_offers.pop_first() {
+                self.unsettle(at);
+            }
+            if let Some((chain, place)) = self.index.unsettled.pop_first() {
+                self.settle_place(&chain, place);
+            } else if !self.index.unsettled_asks.is_empty() {
+                self.settle_asks();
+            } else if !self.abandonment_checks.is_empty() {
+                self.settle_abandonment();
+            } else {
+                return self.say_changes();
+            }
+        }
+    }
+
+    /// Rule 11: first says which asks are free, then pairs them id by id, in their order.
+    fn settle_asks(&mut self) {
+        let asks = std::mem::take(&mut self.index.unsettled_asks);
+        let free = asks.into_iter().filter_map(|at| self.settle_free(at));
+        let mut free: Vec<_> = free.collect();
+        free.sort_by(|(a, _, _), (b, _, _)| a.cmp(b)); // stable
+        for (n, key) in free.iter().enumerate() {
+            if self.pair_by_id(key) {
+                // What concerns runs comes first.
+                self.index.unsettled_asks.extend(free[n + 1..].iter().map(|(_, _, at)| *at));
+                return;
+            }
+        }
+    }
+
+    /// Has an ask, and the place of its client, looked at.
+    pub(in crate::registry) fn unsettle(&mut self, at: AskRef) {
+        self.index.unsettled_asks.insert(at);
+        if let AskRef::Side(serial, _) = at
+            && let Some(client) = self.client(serial)
+        {
+            let chain = client.chain.clone();
+            self.index.unsettled.insert((chain, serial));
+        }
+    }
+
+    /// Looks at what is around `place`, be there a client or not any more.
+    fn settle_place(&mut self, chain: &ChainName, place: Serial) {
+        // A dropped chain goes with its first place, and leaves the windows of the others.
+        let Some(known) = self.chain(chain) else { return self.close_windows(place) };
+        if known.clients.is_empty() {
+            self.close_windows(place);
+            return self.drop_chain(chain);
+        }
+        if let Some(tip) = known.lone_ask(place) {
+            self.close_windows(place);
+            self.close_windows(tip);
+            return self.look_again(tip, Part::Head);
+        }
+        let section = known.sections.find(place);
+        self.drop_if_empty(chain, section);
+        self.close_windows_of_silent(chain, place);
+        self.spare_the_first(chain);
+        if self.cut_doubted_around(chain, place) {
+            self.index.unsettled.insert((chain.clone(), place));
+            return;
+        }
+        self.settle_hold_downs_around(chain, place);
+        let Some(known) = self.chain(chain) else { return };
+        let (tail, head) = ((place, Part::Tail), (place, Part::Head));
+        let around = [known.next_ask(tail, false), known.next_ask(head, true)];
+        let here = [tail, head].map(|at| known.asks.contains(&at).then_some(at));
+        let [before, after] = around;
+        let [tail, head] = here;
+        for (serial, part) in [before, tail, head, after].into_iter().flatten() {
+            match part {
+                Part::Head => {
+                    self.settle_head(chain, serial);
+                    self.settle_run_end(chain, serial);
+                }
+                Part::Tail => self.settle_tail(chain, serial),
+            }
+            if self.chain(chain).is_some_and(|known| known.lone_ask(place).is_some()) {
+                return; // what was linked is looked at next
+            }
+            self.look_again(serial, part);
+        }
+        self.settle_run_end(chain, place);
+        // The runs that wait for the path are known when all that was touched was looked at.
+        let next = self.index.unsettled.range((chain.clone(), Serial(0))..).next();
+        if next.is_none_or(|(other, _)| other != chain) {
+            self.settle_tip(chain);
+        }
+    }
+
+    /// Follows a change around an asking socket: its client may be told another reason for the lack
+    /// of a partner, and whether it is one end of a gap decides whether its id may pair it.
+    fn look_again(&mut self, serial: Serial, part: Part) {
+        self.index.accounts.look_again(serial, part);
+        let at = AskRef::Side(serial, part);
+        if self.ask(at).is_some_and(|ask| ask.request != Request::Connect) {
+            self.index.unsettled_asks.insert(at);
+        }
+    }
+
+    fn close_windows(&mut self, place: Serial) {
+        self.index.set_window(Timer::Gather(place), None);
+        self.index.set_window(Timer::Front(place), None);
+    }
+
+    fn close_windows_of_silent(&mut self, chain: &ChainName, place: Serial) {
+        let asks =
+            |part| self.chain(chain).is_some_and(|known| known.asks.contains(&(place, part)));
+        let (tail, head) = (asks(Part::Tail), asks(Part::Head));
+        if !head {
+            self.index.set_window(Timer::Gather(place), None);
+        }
+        if !tail {
+            self.index.set_window(Timer::Front(place), None);
+        }
+    }
+
+    /// Rule 6: no client is before the first, so its joining tail asks no longer.
+    fn spare_the_first(&mut self, chain: &ChainName) {
+        let Some((first, _)) = self.chain(chain).and_then(|known| known.path_ends()) else {
+            return;
+        };
+        if self.client(first).is_some_and(|client| client.is_marked) {
+            self.edit_client(first, |client| client.is_marked = false);
+        }
+        let at = AskRef::Side(first, Part::Tail);
+        let Some(ask) = self.ask(at) else { return };
+        if ask.request != Request::Connect || self.is_engaged(at) {
+            return;
+        }
+        let (session, past) = (ask.session, ask.past);
+        self.edit_client(first, |client| client.tail_side = Side::Open(past));
+        if !self.index.holds_asks(session) {
+            self.release(session, Why::Answered);
+        }
+    }
+
+    /// Rules 5, 8 and 9: a head that asks, and the next asking socket after it.
+    fn settle_head(&mut self, chain: &ChainName, left: Serial) {
+        let deadline = self.settle_gap(chain, left);
+        self.index.set_window(Timer::Gather(left), deadline);
+    }
+
+    /// Links the two ends of a gap, or says when what is between them is cut off.
+    fn settle_gap(&mut self, chain: &ChainName, left: Serial) -> Option<Timestamp> {
+        if self.cut_lost(chain, left, Part::Head) {
+            return None;
+        }
+        let known = self.chain(chain)?;
+        let right = known.across((left, Part::Head))?;
+        let (a, b) = (AskRef::Side(left, Part::Head), AskRef::Side(right, Part::Tail));
+        let (inner, last) =
+            (known.neighbour(left, Part::Head)?, known.neighbour(right, Part::Tail)?);
+        let are_two = known.neighbour(inner, Part::Head) == Some(last);
+        // While one has part in an offer, nothing is decided (rule 9).
+        if self.is_engaged(a) || self.is_engaged(b) {
+            return None;
+        }
+        if inner == right {
+            let until = self.doubt_between(left, right);
+            if until.is_none() {
+                self.engage(a, b, LinkedBy::Join);
+            }
+            return until;
+        }
+        let (a, b) = (self.ask(a)?, self.ask(b)?);
+        let (is_a_sure, is_b_sure) = (self.is_witness(a), self.is_witness(b));
+        let are_reported = || {
+            self.client(inner).is_some_and(|client| client.head_side.is_linked())
+                && self.is_reported(inner, Part::Tail)
+                && self.is_reported(last, Part::Head)
+        };
+        if is_a_sure && is_b_sure && are_two && are_reported() {
+            self.cut(chain, inner, last, Cause::Lost);
+            return None;
+        }
+        let window_ms = self.policy().gather_ms;
+        // With evidence about both edges, no witness is needed.
+        let edges = self.absent_since(inner, Part::Tail).zip(self.absent_since(last, Part::Head));
+        if let Some((one, other)) = edges {
+            return Some(one.max(other).plus_ms(window_ms / ABSENT_WINDOW_DIVISOR));
+        }
+        // The word of one alone has to stand for twice as long.
+        let ends = |ask: &Ask, is_confirmed| {
+            let windows = if is_confirmed { 1 } else { 2 };
+            ask.since.plus_ms(window_ms.saturating_mul(windows))
+        };
+        Some(ends(a, is_b_sure).max(ends(b, is_a_sure)))
+    }
+
+    /// Rule 9: returns whether an ask says that a client is gone, and may know. A newcomer does not
+    /// say it, and one that parts from every partner soon is rather to blame itself.
+    fn is_witness(&self, ask: &Ask) -> bool {
+        match ask.past {
+            Past::New => false,
+            Past::Lost => true,
+            Past::Parted(parting) => parting.doubt_ends().is_none(),
+        }
+    }
+
+    /// Rule 8: cuts off the client beside an asking socket, if it is silent and has lost its
+    /// partners. The first of the path stays: none before it can be linked past it.
+    fn cut_lost(&mut self, chain: &ChainName, serial: Serial, part: Part) -> bool {
+        let Some(known) = self.chain(chain) else { return false };
+        let Some(lost) = known.neighbour(serial, part) else { return false };
+        let is_lost = self.client(lost).is_some_and(|client| client.is_idle() && !client.is_new());
+        let is_first = || known.is_path(lost) && known.neighbour(lost, Part::Tail).is_none();
+        if !is_lost || is_first() || self.is_engaged(AskRef::Side(serial, part)) {
+            return false;
+        }
+        self.cut(chain, lost, lost, Cause::Lost);
+        true
+    }
+
+    /// Rule 9: the clients between the two ends of a gap kept silent for the gather window.
+    pub(in crate::registry) fn gather(&mut self, left: Serial) {
+        self.index.set_window(Timer::Gather(left), None);
+        let Some(chain) = self.client(left).map(|client| client.chain.clone()) else { return };
+        let Some(known) = self.chain(&chain) else { return };
+        let Some(right) = known.across((left, Part::Head)) else { return };
+        let inner = (known.neighbour(left, Part::Head), known.neighbour(right, Part::Tail));
+        if let (Some(first), Some(last)) = inner
+            && first != right
+        {
+            self.cut(&chain, first, last, Cause::Silent);
+        }
+        let (a, b) = (AskRef::Side(left, Part::Head), AskRef::Side(right, Part::Tail));
+        match self.doubt_between(left, right) {
+            None => self.engage(a, b, LinkedBy::Gather),
+            // They were neighbours before, and parted in doubt (rule 5).
+            Some(_) => self.unsettle(a),
+        }
+    }
+
+    /// Rule 7: returns until when two neighbours that ask are kept apart, because one doubts the
+    /// other.
+    fn doubt_between(&self, left: Serial, right: Serial) -> Option<Timestamp> {
+        self.doubted_until(left, Part::Head).max(self.doubted_until(right, Part::Tail))
+    }
+
+    fn is_reported(&self, serial: Serial, part: Part) -> bool {
+        self.client(serial).is_some_and(|client| client.side(part).is_reported())
+    }
+
+    /// Rules 9 and 10: returns since when a client is known to be absent, as seen from one side. A
+    /// reported protocol 2 client asks again at once, unless it has no session or does not answer
+    /// its probe.
+    fn absent_since(&self, serial: Serial, part: Part) -> Option<Timestamp> {
+        let is_v2 = self.rules() >= Rules::V3 && self.account_of(serial).is_some();
+        let client = self.client(serial).filter(|_| is_v2)?;
+        client.side(part).reported_at().or(client.is_abandoned.then_some(client.refreshed))
+    }
+
+    /// Rule 7: until when an asking socket doubts its neighbour, if it does.
+    pub(in crate::registry) fn doubted_until(
+        &self,
+        serial: Serial,
+        part: Part,
+    ) -> Option<Timestamp> {
+        let ask = self.ask(AskRef::Side(serial, part))?;
+        let Past::Parted(parting) = ask.past else { return None };
+        let is_neighbour = || self.neighbour(serial, part) == Some(parting.from);
+        // The hold-down waits for another partner: the client beyond, or the tip for a run that is
+        // cut off. At an end of the path there is none.
+        let is_useful = || {
+            self.rules() < Rules::V3
+                || self.neighbour(parting.from, part).is_some()
+                || !self.is_path(serial)
+        };
+        parting.doubt_ends().filter(|until| *until > self.now() && is_neighbour() && is_useful())
+    }
+
+    /// Rule 7: a hold-down depends on the client beyond, so a change at `place` can start or end
+    /// one between the two clients on either side.
+    fn settle_hold_downs_around(&mut self, chain: &ChainName, place: Serial) {
+        let known = self.chain(chain).filter(|known| known.doubts > 0);
+        let Some(known) = known.filter(|_| self.rules() >= Rules::V3) else { return };
+        let before = known.neighbour(place, Part::Tail);
+        let further = before.and_then(|before| known.neighbour(before, Part::Tail));
+        for left in [further, known.neighbour(place, Part::Head)].into_iter().flatten() {
+            let right = self.neighbour(left, Part::Head);
+            let asks = |serial, part| self.ask(AskRef::Side(serial, part)).is_some();
+            if let Some(right) = right.filter(|it| asks(left, Part::Head) && asks(*it, Part::Tail))
+            {
+                self.look_again(left, Part::Head);
+                self.look_again(right, Part::Tail);
+                self.settle_head(chain, left);
+            }
+        }
+    }
+
+    /// Rule 8: cuts off what two sockets around `place` doubt. What changed at a place can be the
+    /// last that was missing for any of the sockets whose word is about it or about a client beside
+    /// it. These need not be the nearest that ask: what is between them may ask as well.
+    fn cut_doubted_around(&mut self, chain: &ChainName, place: Serial) -> bool {
+        let Some(known) = self.chain(chain).filter(|known| known.doubts > 0) else { return false };
+        let before = std::iter::successors(Some(place), |at| known.neighbour(*at, Part::Tail));
+        let heads: Vec<Serial> = before.take(DOUBTED_MAX + 2).collect();
+        // Of two that could be cut off, the one nearer to the front is.
+        heads.into_iter().rev().any(|head| self.cut_doubted(chain, head))
+    }
+
+    /// Rule 8: cuts off the client behind a head, or the two, of which this head and the tail
+    /// beyond say that they are gone, and one of them doubts. What they ask does not count: it is
+    /// what kept the two apart.
+    fn cut_doubted(&mut self, chain: &ChainName, left: Serial) -> bool {
+        let Some(known) = self.chain(chain) else { return false };
+        let behind = |at: Serial| known.neighbour(at, Part::Head);
+        let Some(first) = behind(left) else { return false };
+        let mut lasts = std::iter::successors(Some(first), |at| behind(*at)).take(DOUBTED_MAX);
+        let last = lasts.find(|last| {
+            let Some(right) = behind(*last) else { return false };
+            let ends = [(left, Part::Head, first), (right, Part::Tail, *last)];
+            let doubts = |(end, part, _)| self.doubted_until(end, part).is_some();
+            ends.into_iter().all(|(end, part, of)| self.says_gone(end, part, of))
+                && ends.into_iter().any(doubts)
+                && (first == *last
+                    || self.are_old_partners(first, ends)
+                    || self.are_strangers(first, *last))
+        });
+        let Some(last) = last else { return false };
+        self.cut(chain, first, last, Cause::Lost);
+        true
+    }
+
+    /// Rule 8: returns whether a client and the next one had long been partners when those beside
+    /// them reported them. Else one of them may not have noticed the other yet.
+    fn are_old_partners(&self, first: Serial, ends: [(Serial, Part, Serial); 2]) -> bool {
+        let Some(Side::Linked { since, .. }) = self.client(first).map(|client| &client.head_side)
+        else {
+            return false;
+        };
+        let old = since.plus_ms(SHORT_MS.into());
+        let past = |(end, part, _)| self.ask(AskRef::Side(end, part)).map(|ask| ask.past);
+        ends.into_iter().any(|end| matches!(past(end), Some(Past::Parted(it)) if it.since >= old))
+    }
+
+    /// Rule 8: returns whether two neighbours ask for others, and not for each other.
+    fn are_strangers(&self, first: Serial, last: Serial) -> bool {
+        let asks = |serial, part| self.ask(AskRef::Side(serial, part)).is_some();
+        let is_linked = self.client(first).is_some_and(|client| client.head_side.is_linked());
+        asks(first, Part::Tail)
+            && asks(last, Part::Head)
+            && !(is_linked || asks(first, Part::Head) || asks(last, Part::Tail))
+    }
+
+    /// Returns whether a socket that asks, and has part in no offer, has reported the client
+    /// beside it, or asks that one in vain, as newcomers do too.
+    fn says_gone(&self, serial: Serial, part: Part, of: Serial) -> bool {
+        let at = AskRef::Side(serial, part);
+        let Some(past) = self.ask(at).map(|ask| ask.past) else { return false };
+        let is_away = self.ask(AskRef::Side(of, part.opposite())).is_none();
+        let is_gone = is_away || matches!(past, Past::Parted(parting) if parting.from == of);
+        is_gone && !self.is_engaged(at)
+    }
+
+    /// Rules 10 and 12: a tail that asks, with no asking head right before it.
+    fn settle_tail(&mut self, chain: &ChainName, serial: Serial) {
+        let deadline = self.settle_front(chain, serial);
+        self.index.set_window(Timer::Front(serial), deadline);
+    }
+
+    fn settle_front(&mut self, chain: &ChainName, serial: Serial) -> Option<Timestamp> {
+        let at = AskRef::Side(serial, Part::Tail);
+        if self.ask(at).is_none() || self.cut_lost(chain, serial, Part::Tail) {
+            return None;
+        }
+        let known = self.chain(chain)?;
+        let before = known.neighbour(serial, Part::Tail);
+        let is_first = before.is_none();
+        let is_path = known.is_path(serial);
+        if is_first && !is_path {
+            self.put_back(chain, serial);
+            return None;
+        }
+        let ask = self.ask(at)?;
+        let waits = match is_path {
+            true => {
+                let is_front_gone = |before| ask.past != Past::New || self.is_abandoned(before);
+                before.is_some_and(is_front_gone) && !self.client(serial)?.is_marked
+            }
+            false => true,
+        };
+        // A client that wakes up among sleepers need not wait for them.
+        let is_behind_absent = || before.and_then(|it| self.absent_since(it, Part::Head)).is_some();
+        let wait_ms = if !is_path && is_behind_absent() { 0 } else { self.policy().gather_ms };
+        let ends = ask.since.plus_ms(wait_ms);
+        // A client at the front of what is cut off could ask for ever and never answer.
+        let is_doubt = || self.doubted_until(serial, Part::Tail).is_some_and(|until| until >= ends);
+        let has_gap = known.across((serial, Part::Tail)).is_some() && (is_path || !is_doubt());
+        (waits && !has_gap).then_some(ends)
+    }
+
+    /// Rules 10 and 12: no head asked before this tail for the gather window.
+    pub(in crate::registry) fn front(&mut self, serial: Serial) {
+        self.index.set_window(Timer::Front(serial), None);
+        let Some(chain) = self.client(serial).map(|client| client.chain.clone()) else { return };
+        let Some(known) = self.chain(&chain) else { return };
+        if known.is_path(serial) {
+            self.edit_client(serial, |client| client.is_marked = true);
+            let about = self.client(serial).map(Client::sockets).unwrap_or_default();
+            return self.note(Note { about, session: None, what: What::CountsAsFirst });
+        }
+        let (Some((first, _)), Some(before)) =
+            (known.ends(serial), known.neighbour(serial, Part::Tail))
+        else {
+            return;
+        };
+        self.cut(&chain, first, before, Cause::Silent);
+        self.put_back(&chain, serial);
+    }
+
+    /// Rule 10: keeps account of runs that are cut off and whose last head asks.
+    fn settle_run_end(&mut self, chain: &ChainName, place: Serial) {
+        let Some(known) = self.index.chains.get_mut(chain) else { return };
+        let waits = known.asks.contains(&(place, Part::Head))
+            && !known.is_path(place)
+            && known.ends(place).is_some_and(|(_, last)| last == place);
+        if waits {
+            known.waiting_runs.insert(place);
+        } else {
+            known.waiting_runs.remove(&place);
+        }
+    }
+
+    /// Rule 10: a run whose last client's head asks comes back, unless the tip's does.
+    fn settle_tip(&mut self, chain: &ChainName) {
+        let Some(known) = self.chain(chain) else { return };
+        let waiting = known.waiting_run();
+        let Some((_, tip)) = known.path_ends() else {
+            waiting.into_iter().for_each(|of| self.put_back(chain, of));
+            return;
+        };
+        if !known.asks.contains(&(tip, Part::Head))
+            && let Some(of) = waiting
+        {
+            self.put_back(chain, of);
+        }
+    }
+
+    /// Opens or closes the window of an ask, and says whether its id may pair it.
+    fn settle_free(&mut self, at: AskRef) -> Option<FreeKey> {
+        let Some(Request::Reconnect(id)) = self.ask(at).map(|ask| ask.request.clone()) else {
+            self.index.set_window(Timer::Free(at), None);
+            return None;
+        };
+        let now = self.now();
+        let (chain, free_at) = match at {
+            AskRef::Caller(_) => (None, Some(now)),
+            AskRef::Side(serial, part) => {
+                let chain = self.client(serial)?.chain.clone();
+                let has_gap = self.chain(&chain)?.across((serial, part)).is_some();
+                let free_at = self.ask(at)?.since.plus_ms(self.policy().gather_ms);
+                (Some(chain), (!has_gap).then_some(free_at))
+            }
+        };
+        self.index.set_window(Timer::Free(at), free_at.filter(|free_at| *free_at > now));
+        let key = (id, chain, at);
+        if free_at.is_none_or(|free_at| free_at > now) || self.is_engaged(at) {
+            self.index.free.remove(key);
+            return None;
+        }
+        self.index.free.insert(key.clone());
+        Some(key)
+    }
+
+    /// Pairs an ask with the first one in the order of asks that fits it, unless an earlier one
+    /// fits that. Whether there was any.
+    fn pair_by_id(&mut self, key: &FreeKey) -> bool {
+        let Some(other) = self.first_fitting(key) else { return false };
+        let Some(first) = self.first_fitting(&other) else { return false };
+        self.engage(first.2, other.2, LinkedBy::Repair);
+        true
+    }
+
+    /// Returns the first ask that this one's id may pair it with.
+    fn first_fitting(&self, (id, chain, at): &FreeKey) -> Option<FreeKey> {
+        let from = |chain| (id.clone(), chain, crate::registry::index::LOWEST);
+        let strangers = self.index.free.from(from(None));
+        let strangers = strangers.take_while(|(of, chain, _)| of == id && chain.is_none());
+        let clients = chain.clone().unwrap_or_default();
+        let clients = self.index.free.from(from(Some(clients)));
+        let clients =
+            clients.take_while(|(of, other, _)| of == id && (chain.is_none() || other == chain));
+        let others = clients.chain(strangers);
+        let fits = |(_, _, other): &FreeKey| other != at && !self.is_same_party(*at, *other);
+        others.filter(fits).min_by_key(|(_, _, other)| *other)
+    }
+
+    /// Rule 11: the gather window of an ask by RECONNECT is over.
+    pub(in crate::registry) fn free(&mut self, at: AskRef) {
+        self.index.set_window(Timer::Free(at), None);
+        self.index.unsettled_asks.insert(at);
+    }
+
+    /// Returns whether two asks with one id are of one socket or of one client. A client's socket
+    /// may have begun to wait before it joined its chain, or another source may wait in its name.
+    fn is_same_party(&self, a: AskRef, b: AskRef) -> bool {
+        match (a, b) {
+            (AskRef::Side(client, _), AskRef::Side(other, _)) => client == other,
+            (AskRef::Side(client, part), AskRef::Caller(caller))
+            | (AskRef::Caller(caller), AskRef::Side(client, part)) => {
+                let caller = self.image.records.get(caller).and_then(Record::caller);
+                let (Some(owner), Some(caller)) = (self.client(client), caller) else {
+                    return false;
+                };
+                let holder = self.find(caller.socket.endpoint());
+                holder.is_some_and(|(holder, other)| {
+                    holder == client && (other == part || owner.source == caller.source)
+                })
+            }
+            (AskRef::Caller(a), AskRef::Caller(b)) => a == b, // others have other sockets
+        }
+    }
+}

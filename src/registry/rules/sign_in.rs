@@ -1,0 +1,378 @@
+//! The requests of clients of protocol 2, and what they are told (rule 21).
+
+use std::collections::BTreeSet;
+
+use crate::{
+    base::ids::{ChainName, Part, SessionId, Source},
+    registry::{
+        Account, AskRef, Cause, Client, Lack, LastWord, Line, LinkedBy, Message, News, PartnerNews,
+        ProbeState, Profile, Record, Refusal, Registry, Serial, Side, SignIn, Then, What, Why,
+        index::path::Chain,
+    },
+};
+
+/// The sides of a client, in the order of its news.
+const PARTS: [Part; 2] = [Part::Tail, Part::Head];
+
+impl Registry {
+    /// Returns what only protocol 2 knows of a client, if it speaks that.
+    pub fn account_of(&self, client: Serial) -> Option<&Account> {
+        match self.image.records.get(self.index.accounts.of(client)?)? {
+            Record::Account(account) => Some(account),
+            Record::Answer(_)
+            | Record::Caller(_)
+            | Record::Client(_)
+            | Record::Peer(_)
+            | Record::Section(_)
+            | Record::Terms(_) => None,
+        }
+    }
+
+    /// Returns the session of a client of protocol 2, while it has one.
+    pub(in crate::registry) fn session_of(&self, client: Serial) -> Option<SessionId> {
+        self.account_of(client)?.session
+    }
+
+    /// Returns the client that a socket of another one is linked with.
+    pub(in crate::registry) fn linked_with(&self, client: Serial, part: Part) -> Option<Serial> {
+        let is_linked = self.client(client)?.side(part).is_linked();
+        self.neighbour(client, part).filter(|_| is_linked)
+    }
+
+    pub(in crate::registry) fn edit_account(
+        &mut self,
+        client: Serial,
+        change: impl FnOnce(&mut Account),
+    ) {
+        let Some(account) = self.index.accounts.of(client) else { return };
+        self.edit(account, |record| {
+            if let Record::Account(account) = record {
+                change(account);
+            }
+        });
+    }
+
+    /// CONNECT: joins, comes back or moves.
+    pub(in crate::registry) fn sign_in(&mut self, request: &SignIn) {
+        let SignIn { session, source, chain, head, tail, secret, seq, .. } = request;
+        let sockets = [Some(&head.0), Some(&tail.0)];
+        let known = self.index.accounts.with(secret);
+        let account = known.and_then(|client| self.account_of(client));
+        let is_connected = account.is_some_and(|account| account.session.is_some());
+        let newest = account.map(|account| account.seq);
+        if let Some(why) = self.bars(request, is_connected) {
+            return self.refuse(*session, why, sockets);
+        }
+        if let Some(newest) = newest.filter(|newest| *seq <= *newest) {
+            return self.refuse(*session, Refusal::TakenOver { newest }, sockets);
+        }
+        // A connection speaks for one client.
+        if self.index.accounts.at(*session).is_some_and(|client| Some(client) != known) {
+            self.disconnect(*session);
+        }
+        let known = known.or_else(|| self.adopt(request));
+        let mut history = BTreeSet::new();
+        for (part, socket) in [(Part::Head, &head.0), (Part::Tail, &tail.0)] {
+            let holder = self.find(socket.endpoint()).map(|(holder, _)| holder);
+            let Some(holder) = holder.filter(|holder| Some(*holder) != known) else { continue };
+            if !self.gives_way(holder, *source) {
+                return self.refuse(*session, Refusal::AddressTaken(part), sockets);
+            }
+            history.insert(holder);
+        }
+        if known.is_none() && history.is_empty() {
+            self.room_for_client(*source, *session, chain);
+        }
+        for holder in history {
+            self.forget_client(holder, Cause::Replaced, Some(*session));
+        }
+        match known {
+            Some(client) => self.return_with(client, request),
+            None => self.join_with(request),
+        }
+    }
+
+    /// Returns whether a client gives its sockets up to another owner at the same address, as a NAT
+    /// does that gives a port to another host. One that asks or has a session is there, and one
+    /// that was there a moment ago is coming back.
+    pub(in crate::registry) fn gives_way(&self, holder: Serial, source: Source) -> bool {
+        let is_gone = |client: &Client| {
+            let back_until = client.refreshed.plus_ms(self.policy().resume_grace_ms);
+            client.source == source && client.is_silent() && back_until <= self.now()
+        };
+        self.client(holder).is_some_and(is_gone) && self.session_of(holder).is_none()
+    }
+
+    /// A legacy client that would give way to a request for both its sockets is the same program,
+    /// which has learnt protocol 2: it keeps its place and its partners.
+    fn adopt(&mut self, request: &SignIn) -> Option<Serial> {
+        let SignIn { source, chain, head, tail, secret, .. } = request;
+        let (client, part) = self.find(head.0.endpoint())?;
+        let is_same = part == Part::Head
+            && self.client(client).is_some_and(|client| {
+                client.chain == *chain && client.tail.0.endpoint() == tail.0.endpoint()
+            });
+        if !is_same || self.account_of(client).is_some() || !self.gives_way(client, *source) {
+            return None;
+        }
+        self.insert(Record::Account(Box::new(Account {
+            client,
+            chain: chain.clone(),
+            secret: *secret,
+            seq: 0,
+            session: None,
+            profile: Profile::default(),
+            head_word: LastWord::default(),
+            tail_word: LastWord::default(),
+            probe: ProbeState::default(),
+        })));
+        Some(client)
+    }
+
+    fn join_with(&mut self, request: &SignIn) {
+        let SignIn { session, source, chain, head, tail, secret, seq, profile, .. } = request;
+        let client = self.join((*session, *source), chain, (head, tail), [None, None]);
+        self.insert(Record::Account(Box::new(Account {
+            client,
+            chain: self.index.chains.name(chain),
+            secret: *secret,
+            seq: *seq,
+            session: Some(*session),
+            profile: profile.clone(),
+            head_word: LastWord::default(),
+            tail_word: LastWord::default(),
+            probe: ProbeState::default(),
+        })));
+        self.welcome(client, *session, false);
+    }
+
+    /// The client is back, or has moved: it keeps its place and its partners, and is told again
+    /// what it is known to have.
+    fn return_with(&mut self, client: Serial, request: &SignIn) {
+        let (session, until) = (request.session, self.now().plus_ms(self.policy().ask_ms_max));
+        let Some(Account { session: before, profile, .. }) = self.account_of(client).cloned()
+        else {
+            return;
+        };
+        self.edit_account(client, |account| {
+            // The capability belongs to the session.
+            let answers = before == Some(session) && account.probe != ProbeState::Unsupported;
+            account.probe = if answers { ProbeState::Idle } else { ProbeState::Unsupported };
+            (account.session, account.seq) = (Some(session), request.seq);
+        });
+        self.check_abandonment_around(client);
+        self.hear_from(client, session);
+        self.note_client(client, Some(session), What::CameBack);
+        for part in PARTS {
+            self.edit_ask(AskRef::Side(client, part), |ask| {
+                (ask.session, ask.line, ask.until) = (session, Line::Open, until);
+            });
+        }
+        self.ask_where_open(client, session);
+        if let Some(before) = before.filter(|before| *before != session) {
+            self.release(before, Why::Superseded);
+        }
+        self.welcome(client, session, true);
+        let is_there = |known: &Client| {
+            let sockets = PARTS.map(|part| known.socket(part).endpoint());
+            sockets == [request.tail.0.endpoint(), request.head.0.endpoint()]
+        };
+        let has_moved = !self.client(client).is_some_and(is_there) || profile != request.profile;
+        let is_elsewhere = self.client(client).is_some_and(|it| it.source != request.source);
+        if has_moved || is_elsewhere {
+            self.reindex_client(client, |client| {
+                client.source = request.source;
+                (client.head, client.tail) = (request.head.clone(), request.tail.clone());
+            });
+            self.edit_account(client, |account| account.profile = request.profile.clone());
+        }
+        // Its links are new ones. A legacy partner cannot be told, and asks when it notices.
+        for part in PARTS.into_iter().filter(|_| has_moved) {
+            if self.partner(client, part).is_some() {
+                self.index.accounts.stir(client, part);
+            }
+        }
+        self.index.accounts.repeat(client);
+    }
+
+    fn welcome(&mut self, node: Serial, session: SessionId, is_resumed: bool) {
+        let chain = self.client(node).map(|client| client.chain.clone()).unwrap_or_default();
+        self.tell_news(session, News::Welcome { node, chain, is_resumed });
+    }
+
+    /// LOST: as RECONNECT (rule 7), if it is about the present partner.
+    pub(in crate::registry) fn lose(&mut self, session: SessionId, part: Part, link: Serial) {
+        let Some(client) = self.index.accounts.at(session) else { return };
+        self.end_probe(client, session);
+        let present = Some(LastWord { link, lack: None });
+        if self.account_of(client).map(|account| account.word(part)) == present {
+            self.hear_from(client, session);
+            self.part(client, part, true, Some(session));
+        }
+    }
+
+    /// LEAVE: those beside it have lost it.
+    pub(in crate::registry) fn leave(&mut self, session: SessionId) {
+        if let Some(client) = self.index.accounts.at(session) {
+            self.forget_client(client, Cause::Left, Some(session));
+        }
+    }
+
+    /// The session of a client is gone, and it said nothing: its neighbours may want to look.
+    pub(in crate::registry) fn hang_up(&mut self, session: SessionId) {
+        let Some(client) = self.index.accounts.at(session) else { return };
+        self.end_session(client, session);
+        for part in PARTS {
+            let other = self.linked_with(client, part);
+            if let Some(account) = other.and_then(|other| self.account_of(other))
+                && let Some(session) = account.session
+            {
+                let part = part.opposite();
+                let link = account.word(part).link;
+                self.tell_news(session, News::Suspect { part, link });
+            }
+        }
+    }
+
+    /// The client listens no longer, and was there until now. If its instance is gone, it is likely
+    /// to be well, and to come back.
+    pub(in crate::registry) fn end_session(&mut self, client: Serial, session: SessionId) {
+        self.hear_from(client, session);
+        self.edit_account(client, |account| {
+            (account.session, account.probe) = (None, ProbeState::Unsupported);
+        });
+        self.check_abandonment_around(client);
+    }
+
+    /// STATUS: the chain of the client in numbers; without one, the chain of legacy clients.
+    pub(in crate::registry) fn count(&mut self, session: SessionId) {
+        let client = self.index.accounts.at(session).and_then(|client| self.client(client));
+        let chain = client.map_or_else(ChainName::default, |client| client.chain.clone());
+        let totals = self.chain(&chain).map(Chain::totals).unwrap_or_default();
+        self.tell_news(session, News::Status(totals));
+    }
+
+    /// Has the sockets ask that changed, have no partner, and belong to a client with a session.
+    pub(in crate::registry) fn settle_accounts(&mut self) {
+        while let Some((client, _)) = self.index.accounts.next_stirred() {
+            match self.account_of(client).map(|account| (account.session, account.probe)) {
+                Some((Some(_), ProbeState::Pending)) | None => {}
+                Some((Some(session), _)) => self.ask_where_open(client, session),
+                Some((None, _)) => self.check_abandonment(client),
+            }
+        }
+    }
+
+    /// Tells clients what has become of their sockets, once all is settled: what came and went
+    /// meanwhile is not worth a word.
+    pub(in crate::registry) fn say_changes(&mut self) {
+        let (changed, again) = self.index.accounts.take_unsaid();
+        if changed.is_empty() && again.is_empty() {
+            return;
+        }
+        let repeated = again.iter().flat_map(|client| PARTS.map(|part| (*client, part)));
+        let mut said = BTreeSet::new();
+        for (client, part) in changed.iter().copied().chain(repeated).collect::<BTreeSet<_>>() {
+            let Some(account) = self.account_of(client) else { continue };
+            let lack = self.lack(client, part);
+            if said.contains(&(client, part)) || lack.is_some() && account.session.is_none() {
+                continue;
+            }
+            let is_new = match lack {
+                Some(_) => account.word(part).lack != lack,
+                None => changed.contains(&(client, part)),
+            };
+            if is_new {
+                said.extend(self.make_word(client, part, lack));
+            } else if again.contains(&client) {
+                said.insert((client, part));
+            }
+        }
+        said.into_iter().for_each(|(client, part)| self.tell_word(client, part));
+    }
+
+    /// Makes the word on a socket, and on the partner's if that speaks protocol 2 as well. Returns
+    /// the sockets that it is about.
+    fn make_word(
+        &mut self,
+        client: Serial,
+        part: Part,
+        lack: Option<Lack>,
+    ) -> impl Iterator<Item = (Serial, Part)> + use<> {
+        let word = LastWord { link: self.next_serial(), lack };
+        let facing = self.linked_with(client, part);
+        let ends = [Some((client, part)), facing.map(|facing| (facing, part.opposite()))];
+        for (client, part) in ends.into_iter().flatten() {
+            self.edit_account(client, |account| match part {
+                Part::Head => account.head_word = word,
+                Part::Tail => account.tail_word = word,
+            });
+        }
+        ends.into_iter().flatten()
+    }
+
+    /// Returns why a client's socket has no partner; `None` if it has one.
+    pub fn lack(&self, client: Serial, part: Part) -> Option<Lack> {
+        if self.partner(client, part).is_some() {
+            return None;
+        }
+        if let Some(account) = self.account_of(client).filter(|it| it.probe == ProbeState::Pending)
+        {
+            // It does not ask, so changes around it are not its concern until it has answered.
+            return account.word(part).lack.or(Some(Lack::Lost));
+        }
+        let Some(neighbour) = self.neighbour(client, part) else {
+            return Some(match (part, self.is_path(client)) {
+                (Part::Head, true) => Lack::Tip,
+                (Part::Tail, true) => Lack::First,
+                (_, false) => Lack::Waiting,
+            });
+        };
+        let ends = [(client, part), (neighbour, part.opposite())];
+        let asks = |(client, part)| self.ask(AskRef::Side(client, part)).is_some();
+        let doubts = |(client, part)| self.doubted_until(client, part).is_some();
+        let is_new = |client: &Client| client.side(part).is_new();
+        Some(if ends.into_iter().all(asks) && ends.into_iter().any(doubts) {
+            Lack::Unreachable
+        } else if part == Part::Tail
+            && self.client(client).is_some_and(|client| client.is_marked)
+            && self.is_abandoned(neighbour)
+        {
+            Lack::First
+        } else if self.client(client).is_some_and(is_new) {
+            Lack::Waiting
+        } else {
+            Lack::Lost
+        })
+    }
+
+    /// Tells a client the last word on one of its sockets, if it has a session.
+    fn tell_word(&mut self, client: Serial, part: Part) {
+        let Some(account) = self.account_of(client) else { return };
+        let Some(session) = account.session else { return };
+        let LastWord { link, lack } = account.word(part);
+        let then = if account.probe == ProbeState::Pending { Then::Confirm } else { Then::Stay };
+        let news = match (lack, self.partner(client, part).cloned()) {
+            (Some(why), _) => News::Alone { part, link, why },
+            (None, Some(ip)) => {
+                let side = self.client(client).map(|client| client.side(part));
+                let by = match side {
+                    Some(Side::Linked { by, .. }) => *by,
+                    Some(Side::Asking(_) | Side::Open(_) | Side::Paired { .. }) | None => {
+                        LinkedBy::Repair
+                    }
+                };
+                let peer = self
+                    .linked_with(client, part)
+                    .and_then(|other| Some((other, self.account_of(other)?.profile.clone())));
+                News::Partner(Box::new(PartnerNews { part, ip, link, by, peer }))
+            }
+            (None, None) => return,
+        };
+        self.tell(session, Message::News(news), then);
+    }
+
+    fn tell_news(&mut self, session: SessionId, news: News) {
+        self.tell(session, Message::News(news), Then::Stay);
+    }
+}

@@ -1,0 +1,114 @@
+//! Log time: deadlines that pass, and instances that begin a new life.
+
+use crate::{
+    base::ids::{Incarnation, InstanceId, Part, SessionId, Timestamp},
+    registry::{
+        AskRef, Asked, Cause, Ended, Forgotten, Line, Note, Record, Registry, Request, Serial,
+        What, index::timers::Timer,
+    },
+};
+
+impl Registry {
+    /// Moves log time on and carries out every deadline that has passed, in their order.
+    pub(in crate::registry) fn advance(&mut self, at: Timestamp) {
+        let now = self.now().max(at);
+        while let Some((deadline, timer)) = self.next_due(now) {
+            self.image.meta.now = self.now().max(deadline);
+            // What is free by now may be paired, before what else is due at the same time.
+            let free = self.index.timers.at(deadline, Timer::Free(crate::registry::index::LOWEST));
+            for timer in free.collect::<Vec<_>>() {
+                if let Timer::Free(ask) = timer {
+                    self.free(ask);
+                }
+            }
+            match timer {
+                Timer::Ask(ask) => self.expire(ask),
+                Timer::Forget(serial) => self.forget(serial),
+                Timer::Gather(left) => self.gather(left),
+                Timer::Front(tail) => self.front(tail),
+                Timer::Free(_) => {} // above
+            }
+            self.settle();
+        }
+        self.image.meta.now = now;
+    }
+
+    /// An ask reaches the end of its time. A client has one deadline for its two.
+    fn expire(&mut self, at: AskRef) {
+        let at = match at {
+            AskRef::Side(serial, _) => {
+                let asks = [Part::Tail, Part::Head].map(|part| AskRef::Side(serial, part));
+                let until =
+                    |at: &AskRef| self.ask(*at).map_or(Timestamp(u64::MAX), |ask| ask.until);
+                asks.into_iter().min_by_key(until).unwrap_or(at)
+            }
+            AskRef::Caller(_) => at,
+        };
+        let Some(ask) = self.ask(at) else { return };
+        let why = match (&ask.line, &ask.request) {
+            // Its instance would have said so if its kernel had taken the offer.
+            (Line::Offered(_), _) if self.lives(ask.session) => Ended::HungUp,
+            (_, Request::Connect) => Ended::Expired(Asked::Connect),
+            (_, Request::Reconnect(_)) => Ended::Expired(Asked::Reconnect),
+        };
+        self.give_up(at, why);
+    }
+
+    /// Returns whether the instance of a session still has the life in which it began.
+    fn lives(&self, session: SessionId) -> bool {
+        self.incarnation(session.instance) <= session.incarnation
+    }
+
+    /// A record reaches the end of its time.
+    fn forget(&mut self, serial: Serial) {
+        if let Some(session) = self.session_of(serial) {
+            return self.hear_from(serial, session); // a session that stays is as good as a word
+        }
+        if self.is_vouched_for(serial) {
+            let now = self.now();
+            return self.edit_client(serial, |client| client.refreshed = now);
+        }
+        let (about, what) = match self.image.records.get(serial) {
+            Some(Record::Client(client)) => {
+                let about = client.sockets();
+                self.forget_client(serial, Cause::Forgotten, None);
+                (about, Forgotten::Client)
+            }
+            Some(Record::Answer(answer)) => ([Some(answer.socket), None], Forgotten::Answer),
+            Some(Record::Peer(_)) => ([None, None], Forgotten::Peer),
+            // They have no end of their own.
+            Some(
+                Record::Account(_) | Record::Caller(_) | Record::Section(_) | Record::Terms(_),
+            )
+            | None => return,
+        };
+        self.remove(serial);
+        self.note(Note { about, session: None, what: What::Forgotten(what) });
+    }
+
+    /// A new life of an instance begins: all that its earlier lives held is detached.
+    pub(in crate::registry) fn start(&mut self, instance: InstanceId, incarnation: Incarnation) {
+        let known = self.image.meta.instances.entry(instance).or_default();
+        if incarnation <= known.incarnation {
+            return;
+        }
+        let known_life = std::mem::replace(&mut known.incarnation, incarnation);
+        known.batches_through = 0;
+        let first = SessionId { instance, incarnation: Incarnation(0), connection: 0 };
+        let asks: Vec<_> = self
+            .index
+            .sessions
+            .from((first, crate::registry::index::LOWEST))
+            .take_while(|(session, _)| session.instance == instance)
+            .filter(|(session, _)| session.incarnation < incarnation)
+            .map(|(_, ask)| ask)
+            .collect();
+        for ask in asks {
+            self.detach(ask);
+        }
+        let gone = self.index.accounts.sessions_of(instance, known_life);
+        for (session, client) in gone.collect::<Vec<_>>() {
+            self.end_session(client, session);
+        }
+    }
+}

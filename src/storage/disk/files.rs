@@ -1,0 +1,202 @@
+//! The few things that this layer does with files beyond the calls of a [`Disk`]: writes that a
+//! power cut cannot tear, reading and writing in sequence, and an error that names the file.
+
+use std::{
+    io::{self, Read, Write},
+    path::{Path, PathBuf},
+    sync::Arc,
+    thread,
+    time::Duration,
+};
+
+use super::{Access, Disk, DiskFile};
+pub(in crate::storage) use crate::storage::fault::failed;
+use crate::{
+    base::clock,
+    storage::{StorageError, fault::DiskFault},
+};
+
+/// Reads a whole file; `None` if it does not exist.
+pub(in crate::storage) fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, DiskFault> {
+    let file = match disk.open(path, Access::Read) {
+        Ok(file) => file,
+        Err(fault) if fault.source.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(fault) => return Err(fault),
+    };
+    let mut bytes = Vec::new();
+    Cursor::new(&*file)?.read_to_end(&mut bytes).map_err(failed("read", path))?;
+    Ok(Some(bytes))
+}
+
+/// Opens a file that the user named; `missing` says what to do if there is none.
+pub(in crate::storage) fn open_named(
+    disk: &dyn Disk,
+    path: &Path,
+    missing: &'static str,
+) -> Result<Arc<dyn DiskFile>, StorageError> {
+    disk.open(path, Access::Read).map_err(|fault| {
+        match fault.source.kind() == io::ErrorKind::NotFound {
+            true => StorageError::Unfit { path: path.to_path_buf(), what: missing },
+            false => fault.into(),
+        }
+    })
+}
+
+/// Makes an empty file, in place of one that may be left from an interrupted try.
+pub(in crate::storage) fn create_draft(
+    disk: &dyn Disk,
+    path: &Path,
+) -> Result<Arc<dyn DiskFile>, DiskFault> {
+    disk.remove(path)?;
+    disk.create(path)
+}
+
+/// Makes a file for the user; one that is there is left alone.
+pub(in crate::storage) fn create_new(
+    disk: &dyn Disk,
+    path: &Path,
+) -> Result<Arc<dyn DiskFile>, StorageError> {
+    disk.create(path).map_err(|fault| {
+        let is_taken = fault.source.kind() == io::ErrorKind::AlreadyExists;
+        if is_taken { is_there(path) } else { fault.into() }
+    })
+}
+
+/// Returns the refusal of a name that is taken.
+pub(in crate::storage) fn is_there(path: &Path) -> StorageError {
+    let what = "exists already, and nothing is overwritten; name another file";
+    StorageError::Unfit { path: path.to_path_buf(), what }
+}
+
+/// Writes a whole file so that after a crash it holds either the old bytes or the new ones.
+pub(in crate::storage) fn write_atomically(
+    disk: &dyn Disk,
+    path: &Path,
+    bytes: &[u8],
+) -> Result<(), DiskFault> {
+    let draft = draft_of(path);
+    let file = create_draft(disk, &draft)?;
+    file.write_at(bytes, 0)?;
+    file.sync()?;
+    rename(disk, &draft, path)
+}
+
+/// Renames, and makes the new name durable.
+pub(in crate::storage) fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), DiskFault> {
+    disk.rename(from, to)?;
+    disk.sync_dir(parent(to))
+}
+
+/// Returns the name under which a file is written before it is whole.
+pub(in crate::storage) fn draft_of(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(".new");
+    PathBuf::from(name)
+}
+
+/// Returns the directory that holds `path`.
+pub(in crate::storage) fn parent(path: &Path) -> &Path {
+    match path.parent() {
+        Some(parent) if parent != Path::new("") => parent,
+        Some(_) | None => Path::new("."),
+    }
+}
+
+/// Returns the paths of what a directory holds, sorted; none if it does not exist.
+pub(in crate::storage) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, DiskFault> {
+    Ok(disk.names(dir)?.iter().map(|name| dir.join(name)).collect())
+}
+
+/// The steps in which a large file is written. One sync of all of it could take minutes, would keep
+/// the syncs of the raft log waiting, and could not be told from a disk that hangs.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::storage) struct WritePace {
+    /// Bytes between two syncs.
+    pub(in crate::storage) bytes: u64,
+    /// The pause behind each sync.
+    rest: Duration,
+}
+
+impl WritePace {
+    /// For an instance that answers no clients meanwhile.
+    pub(in crate::storage) const FULL: Self = Self { bytes: 2 * 1024 * 1024, rest: Duration::ZERO };
+
+    /// Beside clients: a step takes disk and processor for about as long as a link does, and then
+    /// leaves them to the links. A million clients take 160 steps.
+    pub(in crate::storage) const GENTLE: Self =
+        Self { bytes: 256 * 1024, rest: Duration::from_millis(8) };
+
+    /// Returns the bytes of the step behind a sync that took this time. On a slow disk links are
+    /// slow too, and small steps would take minutes.
+    fn step_after(self, sync: Duration) -> u64 {
+        let more = u128::from(self.bytes) * sync.as_millis() / Self::GENTLE.rest.as_millis();
+        self.bytes.saturating_add(more.try_into().unwrap_or(u64::MAX)).min(Self::FULL.bytes)
+    }
+}
+
+/// Reads a file from its beginning to its end, or writes one from its beginning on. Its errors do
+/// not name the file, because the caller knows more of what it does with it.
+#[derive(Debug)]
+pub(in crate::storage) struct Cursor<'a> {
+    file: &'a dyn DiskFile,
+    at: u64,
+    size: u64,
+    /// The offset from which on the next sync is due.
+    sync_at: u64,
+    pace: WritePace,
+}
+
+impl<'a> Cursor<'a> {
+    /// Creates a cursor at the beginning.
+    pub(in crate::storage) fn new(file: &'a dyn DiskFile) -> Result<Self, DiskFault> {
+        let pace = WritePace::FULL;
+        Ok(Self { file, at: 0, size: file.size()?, sync_at: pace.bytes, pace })
+    }
+
+    /// Has it write at this pace.
+    pub(in crate::storage) fn paced(self, pace: WritePace) -> Self {
+        Self { sync_at: pace.bytes, pace, ..self }
+    }
+}
+
+impl Read for Cursor<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let left = usize::try_from(self.size - self.at).unwrap_or(usize::MAX);
+        let length = buffer.len().min(left);
+        self.file.read_at(&mut buffer[..length], self.at).map_err(|fault| fault.source)?;
+        self.at += length as u64;
+        Ok(length)
+    }
+}
+
+impl Write for Cursor<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file.write_at(bytes, self.at).map_err(|fault| fault.source)?;
+        self.at += bytes.len() as u64;
+        if self.at >= self.sync_at {
+            let began = clock::now();
+            self.file.sync().map_err(|fault| fault.source)?;
+            self.sync_at = self.at + self.pace.step_after(clock::now() - began);
+            thread::sleep(self.pace.rest);
+        }
+        self.size = self.size.max(self.at);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gentle_steps_grow_to_full_ones_on_a_slow_disk() {
+        let kib = |pace: WritePace, ms| pace.step_after(Duration::from_millis(ms)) / 1024;
+        let syncs = [0, 7, 14, 50, 500, u64::MAX];
+        assert_eq!(syncs.map(|ms| kib(WritePace::GENTLE, ms)), [256, 480, 704, 1856, 2048, 2048]);
+        assert_eq!(syncs.map(|ms| kib(WritePace::FULL, ms)), [2048; 6]);
+    }
+}

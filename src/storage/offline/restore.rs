@@ -1,0 +1,162 @@
+//! A new data directory from a backup: the beginning of a new cluster, with one voter.
+//!
+//! The new cluster has an id and a history of its own, so that instances of the old one cannot
+//! join it by mistake and undo what was restored; the old numbers count as removed. A backup of
+//! version 0.2.0 is read as well. The restoration counts as one more entry of the log, in a
+//! new term: it makes this instance the only member, and ends all sessions of the old instances.
+//! Their clients have the resume grace to come back, from the moment that the new one serves.
+//!
+//! Until all is there the directory says that it is not whole, so one whose restoration was
+//! interrupted is refused.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt, io,
+    path::{Path, PathBuf},
+};
+
+use openraft::{type_config::alias::CommittedLeaderIdOf, vote::RaftLeaderId as _};
+
+use super::backup::Backup;
+use crate::{
+    base::{
+        ids::{ClusterId, HistoryId, InstanceId, StoreId},
+        runtime,
+    },
+    registry::Image,
+    storage::{
+        StorageError,
+        data_dir::{self, Identity},
+        disk::{Disk, files},
+        end_sessions::end_sessions,
+        legacy,
+        log_store::LogStore,
+        raft_types::{LogId, Member, Membership, SnapshotMeta, TypeConfig, Vote},
+        real_disk::RealDisk,
+        snapshot::{self, LoadedSnapshot},
+    },
+};
+
+/// The refusal of a directory until all is there.
+const INTERRUPTED: &str = "a restore into this directory was interrupted, and it holds no service; \
+                           remove the directory, and repeat the restore";
+
+/// The result of a restore. [`fmt::Display`] prints it on one line.
+#[derive(Clone, Debug)]
+pub struct Restoration {
+    /// The new data directory.
+    pub data_dir: PathBuf,
+    /// Whose it is.
+    pub identity: Identity,
+    /// The contents of the backup.
+    pub backup: Backup,
+}
+
+impl fmt::Display for Restoration {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { data_dir, identity, backup } = self;
+        let Identity { cluster, node, .. } = identity;
+        write!(f, "{}: cluster {cluster}, node {}, {backup}", data_dir.display(), node.0)
+    }
+}
+
+/// Founds a new cluster with the registry of a backup, in a data directory that is empty or does
+/// not exist. `node` will be its only member, which others reach as `member` says.
+///
+/// # Errors
+/// If the backup is damaged, the directory holds anything, or the disk fails.
+pub fn restore(
+    from: &Path,
+    data_dir: &Path,
+    node: InstanceId,
+    member: Member,
+) -> Result<Restoration, StorageError> {
+    let LoadedSnapshot { mut registry, at, check } = read(&RealDisk, from)?;
+    let backup = Backup::new(&registry, &at, check);
+    end_sessions(&mut registry);
+    registry.leave_history();
+    let random = || runtime::random().map_err(files::failed("draw an id for", data_dir));
+    let (cluster, history) = (ClusterId(random()?), HistoryId(random()?));
+    let identity = Identity { cluster, seal: cluster, node, initialised: true, store: None };
+    let identity = found(&RealDisk, data_dir, identity, at.last_log_id, member, |store, at| {
+        let index = at.last_log_id.map_or(0, |entry| entry.index);
+        registry.members_changed(index, [(node, Some(store))]);
+        let mut image = registry.image().clone();
+        image.meta.history = Some(history);
+        image
+    })?;
+    Ok(Restoration { data_dir: data_dir.to_path_buf(), identity, backup })
+}
+
+fn read(disk: &dyn Disk, path: &Path) -> Result<LoadedSnapshot, StorageError> {
+    let file = files::open_named(disk, path, "there is no such file; name a backup")?;
+    let old = legacy::load_backup(&*file).transpose();
+    let way_out = "nothing is restored from it; name another backup";
+    old.unwrap_or_else(|| snapshot::load(&*file, None)).map_err(|bad| bad.refusal(path, way_out))
+}
+
+/// Returns the entry that stands for the restoration, and the vote of the term that it begins.
+fn next_entry(last: Option<LogId>, node: InstanceId) -> (LogId, Vote) {
+    let term = last.map_or(0, |last| last.committed_leader_id().term) + 1;
+    let index = last.map_or(0, |last| last.index + 1);
+    let leader = CommittedLeaderIdOf::<TypeConfig>::new(term, node.0);
+    (LogId::new(leader, index), Vote::new(term, node.0))
+}
+
+/// Returns the members that the entry makes: one voter.
+fn founding(entry: LogId, node: InstanceId, member: Member) -> SnapshotMeta {
+    let entry = Some(entry);
+    let voters = vec![BTreeSet::from([node.0])];
+    let members = openraft::Membership::new(voters, BTreeMap::from([(node.0, member)]));
+    let members = members.expect("its one voter is a node");
+    let last_membership = Membership::new(entry, members);
+    SnapshotMeta { last_log_id: entry, last_membership }
+}
+
+/// Makes a data directory whose raft log begins behind an entry after `last`, which makes this
+/// member the only one, and that holds the registry of that entry. Returns whose it is.
+pub(in crate::storage) fn found(
+    disk: &dyn Disk,
+    dir: &Path,
+    identity: Identity,
+    last: Option<LogId>,
+    member: Member,
+    registry: impl FnOnce(StoreId, &SnapshotMeta) -> Image,
+) -> Result<Identity, StorageError> {
+    let not_empty = || {
+        let what = "is not empty, and nothing is overwritten; name a new directory by --data-dir";
+        StorageError::Unfit { path: dir.to_path_buf(), what }
+    };
+    match disk.names(dir) {
+        // A new file system has a directory of its own in its root.
+        Ok(names) if names.iter().all(|name| name == "lost+found") => disk.create_dir(dir)?,
+        Err(fault) if fault.source.kind() != io::ErrorKind::NotADirectory => {
+            return Err(fault.into());
+        }
+        Ok(_) => {
+            data_dir::check_refusal(disk, dir)?;
+            return Err(not_empty());
+        }
+        Err(_) => return Err(not_empty()),
+    }
+    let _lock = data_dir::lock(disk, dir)?;
+    data_dir::refuse_on(disk, dir, INTERRUPTED)?;
+    let (entry, vote) = next_entry(last, identity.node);
+    let store =
+        LogStore::found(disk, &data_dir::raft_dir(dir), identity.log_id(), vote, Some(entry))?;
+    let at = &founding(entry, identity.node, Member { store: Some(store), ..member });
+    let image = registry(store, at);
+    let snapshots = data_dir::snapshot_dir(dir);
+    disk.create_dir(&snapshots)?;
+    let file = files::create_new(disk, &snapshot::path_of(&snapshots, at))?;
+    let header =
+        snapshot::Header { cluster: identity.cluster, at: at.clone(), meta: image.meta.clone() };
+    snapshot::fill(&*file, &header, &image.records, files::WritePace::FULL)?;
+    file.sync()?;
+    disk.sync_dir(&snapshots)?;
+    disk.sync_dir(dir)?;
+    let identity = Identity { store: Some(store), ..identity };
+    data_dir::write_identity(disk, dir, identity)?;
+    data_dir::accept(disk, dir)?;
+    Ok(identity)
+}

@@ -1,0 +1,4 @@
+//! Logs, traces and Prometheus metrics.
+
+pub mod logging;
+pub mod metrics;
