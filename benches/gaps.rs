@@ -1,7 +1,7 @@
 //! What becomes of a chain when many are lost at once, or when two ends in one hostile hand cut it:
 //! the registry alone, in log time. Printed are how long the dearest entry takes to apply, how long
 //! a client that lives waits for its partner, and for how long it is cut off (rules 5 to 8 of
-//! `proto-docs/chains.md`). Each scenario ends with the path that it must end with.
+//! `proto-docs/protocol/chains.md`). Each scenario ends with the path that it must end with.
 
 #![expect(clippy::print_stdout, reason = "progress is printed as it is made")]
 

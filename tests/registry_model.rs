@@ -1,4 +1,4 @@
-//! Holds the registry against a second, independent implementation of `proto-docs/chains.md`.
+//! Holds the registry against a second, independent implementation of `proto-docs/protocol/chains.md`.
 //!
 //! Sequences of commands are drawn from seeds. After each command the registry, the model, a
 //! replica that is rebuilt at random points, and the invariants over what sessions were told must

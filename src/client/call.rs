@@ -1,5 +1,5 @@
 //! The calls of a node to the service: when it may make the next one, and the bytes of the legacy
-//! protocol (`proto-docs/messages.md`), whose calls are questions. Those of protocol 2 are in
+//! protocol (`proto-docs/protocol/messages.md`), whose calls are questions. Those of protocol 2 are in
 //! [`super::words`].
 
 use std::{

@@ -61,7 +61,7 @@
 //!
 //! # Two protocols
 //!
-//! The node prefers protocol 2 (`proto-docs/protocol-2.md`), by which neighbours have names and the
+//! The node prefers protocol 2 (`proto-docs/protocol/protocol-2.md`), by which neighbours have names and the
 //! service explains its errors. If none of its addresses sends HELLO, the service may be the
 //! original EMNetChain, or an older one; then the node speaks the legacy protocol, and everything
 //! else stays as it is. A chain with a name needs protocol 2, and so does `emnets://`, which is

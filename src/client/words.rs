@@ -1,5 +1,5 @@
 //! Protocol 2 from a node's end: its messages, and those of the service
-//! (`proto-docs/protocol-2.md`).
+//! (`proto-docs/protocol/protocol-2.md`).
 
 use std::{fmt::Write as _, net::SocketAddr, time::Duration};
 

@@ -31,7 +31,7 @@
 //!
 //! A legacy client sees silence and an open connection after every mistake. So nothing here
 //! makes an error reply; a [`WireError`] or an [`Ignored`] is for the metrics and the log. The page
-//! for authors of clients is `proto-docs/messages.md`.
+//! for authors of clients is `proto-docs/protocol/messages.md`.
 
 mod address;
 pub mod chain;

@@ -1,5 +1,5 @@
 //! Protocol 2: the messages of clients that ask for it, and those to them.
-//! `proto-docs/protocol-2.md` is the page for authors of clients.
+//! `proto-docs/protocol/protocol-2.md` is the page for authors of clients.
 //!
 //! Each message is one JSON object in a line of its own, with `msg` first. Both sides ignore fields
 //! and messages that they do not know.

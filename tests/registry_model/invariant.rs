@@ -1,4 +1,4 @@
-//! The promises themselves, by their names in `proto-docs/chains.md` (I) and in the checker of
+//! The promises themselves, by their names in `proto-docs/protocol/chains.md` (I) and in the checker of
 //! whole histories (S).
 
 use emnetchain::ids::{Endpoint, RepairId, SessionId, Source};

@@ -1,5 +1,5 @@
 //! Invariants over what sessions were told. They know the commands and the effects, and nothing of
-//! how the registry or the model comes to them. The names are those of `proto-docs/chains.md`
+//! how the registry or the model comes to them. The names are those of `proto-docs/protocol/chains.md`
 //! (I) and of the checker for histories of whole clusters (S).
 //!
 //! What a socket was told is *in force* until something happened that may end it: a RECONNECT for

@@ -1,11 +1,11 @@
-//! `proto-docs/simulation.md` names every planted mistake, the promise that finds it, and where it
+//! `proto-docs/internals/simulation.md` names every planted mistake, the promise that finds it, and where it
 //! is looked for.
 
 use crate::planted::TABLE;
 
 #[test]
 fn the_page_names_every_planted_mistake() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/proto-docs/simulation.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/proto-docs/internals/simulation.md");
     let page = std::fs::read_to_string(path).expect("the page is there");
     let rows = page.lines().filter(|line| line.starts_with("| `"));
     let named: Vec<[String; 3]> = rows

@@ -1,6 +1,6 @@
 //! Mistakes that are built into the doubles around the real code, one at a time, to show that the
 //! simulation finds them: each by a promise that is named beforehand, within a number of seeds.
-//! `proto-docs/simulation.md` has them as a table.
+//! `proto-docs/internals/simulation.md` has them as a table.
 
 use std::{
     collections::BTreeMap,

@@ -283,7 +283,7 @@ fn the_page_of_metrics_is_the_code() {
         };
         let _ = writeln!(page, "| `{name}` | {kind} | {} | {} |", labels.join(", "), help.trim());
     }
-    expect_page("proto-docs/metrics.md", &page);
+    expect_page("deploy/metrics.md", &page);
 }
 
 /// Compares a generated page with the one that is kept.

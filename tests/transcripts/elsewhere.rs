@@ -1,4 +1,4 @@
-//! Servers of other makes, which hold the same transcripts: `proto-docs/conformance.md`.
+//! Servers of other makes, which hold the same transcripts: `proto-docs/protocol/conformance.md`.
 
 use std::{
     env,

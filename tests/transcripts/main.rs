@@ -1,5 +1,5 @@
 //! Replays `proto-docs/transcripts/*.txt`, byte for byte, against the real service, and has the
-//! project's own clients play their parts in them. `proto-docs/conformance.md` tells how the same
+//! project's own clients play their parts in them. `proto-docs/protocol/conformance.md` tells how the same
 //! transcripts judge servers and clients of other makes.
 
 #![expect(clippy::unwrap_used, reason = "a helper that cannot go on fails its test")]

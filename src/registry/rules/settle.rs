@@ -1,5 +1,5 @@
 //! The consequences of changed asks, clients and runs: the rules 5, 6 and 8 to 12 of
-//! `proto-docs/chains.md`, each looked at around the places that changed, until nothing is left to
+//! `proto-docs/protocol/chains.md`, each looked at around the places that changed, until nothing is left to
 //! do. So every rule about partners stands in one place, for every event that brings two together.
 
 use crate::{

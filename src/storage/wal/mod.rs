@@ -18,7 +18,7 @@
 //! Entries that raft revokes stay where they are; a *restart* frame behind them says where the log
 //! goes on. Purging removes whole segments only.
 //!
-//! The bytes, and what to do when a log is refused, are in `proto-docs/storage-log.md`. What this
+//! The bytes, and what to do when a log is refused, are in `proto-docs/internals/storage-log.md`. What this
 //! module deliberately lacks: repair in place (a raft log has no spare copy; the other instances
 //! have), compression, and a record of what is committed (after a start raft finds out again).
 

@@ -1,5 +1,5 @@
 //! Room: the choice of an entry to evict when a table is full, or when one source has its share
-//! (rule 19 of `proto-docs/chains.md`). A bound keeps no client out for good: what one hand has
+//! (rule 19 of `proto-docs/protocol/chains.md`). A bound keeps no client out for good: what one hand has
 //! made too much of goes, and the newcomer comes in.
 //!
 //! The entry to go is found in O(log n): an index holds the entries of each source and network in
