@@ -401,9 +401,9 @@ impl Source {
     }
 
     /// Returns all that is counted against it: itself and its site.
-    pub fn holders(self) -> impl Iterator<Item = Holder> {
-        let site = self.site().map(Holder::Network);
-        [Some(Holder::Source(self)), site].into_iter().flatten()
+    pub fn holders(self) -> impl Iterator<Item = QuotaKey> {
+        let site = self.site().map(QuotaKey::Network);
+        [Some(QuotaKey::Source(self)), site].into_iter().flatten()
     }
 }
 
@@ -424,14 +424,14 @@ impl Source {
 
 /// A holder of places and turns. A bound for sources alone is none for an IPv6 site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Holder {
+pub enum QuotaKey {
     /// One source.
     Source(Source),
     /// All sources of one network.
     Network(Network),
 }
 
-impl Holder {
+impl QuotaKey {
     /// Returns a number that no other holder has. An IPv6 network has that of a source in `1::/16`,
     /// which is reserved too.
     pub fn number(self) -> u64 {
@@ -504,18 +504,18 @@ mod tests {
         assert_ne!(one.site(), of("2001:db8:8:1::1").site());
         assert_eq!(one.holders().count(), 2);
         let v4 = of("::ffff:203.0.113.7");
-        assert_eq!(v4.holders().collect::<Vec<_>>(), [Holder::Source(of("203.0.113.7"))]);
+        assert_eq!(v4.holders().collect::<Vec<_>>(), [QuotaKey::Source(of("203.0.113.7"))]);
     }
 
     #[test]
     fn loopback_and_private_sources_are_local_with_their_sites() {
         for address in ["127.0.0.1", "10.1.2.3", "100.64.0.1", "::1", "fd00:1:2:3::4", "fe80::1"] {
             let source = Source::of(address.parse().unwrap());
-            assert!(source.is_local() && source.holders().all(Holder::is_local), "{address}");
+            assert!(source.is_local() && source.holders().all(QuotaKey::is_local), "{address}");
         }
         for address in ["203.0.113.7", "2001:db8::1"] {
             let source = Source::of(address.parse().unwrap());
-            assert!(!source.holders().any(Holder::is_local), "{address}");
+            assert!(!source.holders().any(QuotaKey::is_local), "{address}");
         }
     }
 }

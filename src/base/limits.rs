@@ -43,17 +43,17 @@ pub const ABANDONED_RETENTION: Duration = Duration::from_secs(60 * 60);
 
 /// Between two messages of a client of protocol 2 at its full rate. One that says more is not
 /// listened to for a moment, so the network makes it wait.
-pub const TALK_INTERVAL: Duration = Duration::from_millis(100);
+pub const SESSION_MESSAGE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Messages that a client of protocol 2 may say at once.
-pub const TALK_BURST: u32 = 20;
+pub const SESSION_MESSAGE_BURST: u32 = 20;
 
 /// Pings that a client of protocol 2 may leave out: networks lose packets for some seconds, and
 /// phones sleep.
-pub const TALK_PINGS_MISSED: u32 = 3;
+pub const SESSION_PINGS_MISSED: u32 = 3;
 
 /// Longest time for a CONNECT of protocol 2 without a leader: an election takes half of it.
-pub const TALK_READY_WAIT: Duration = Duration::from_secs(5);
+pub const SESSION_READY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time in which clients of protocol 2 go over to other instances when one stops. They come one by
 /// one: a crowd that comes at once would wait longer.

@@ -4,8 +4,8 @@
 pub mod clock;
 #[cfg(feature = "server")]
 pub mod codec;
-pub mod ids;
-pub mod limits;
+pub(crate) mod ids;
+pub(crate) mod limits;
 #[cfg(feature = "server")]
 pub mod runtime;
 pub mod sanitise;

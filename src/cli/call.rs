@@ -22,7 +22,7 @@ use tokio::{net::TcpStream, time::timeout};
 use super::failure::Failure;
 use crate::{
     base::sanitise::plain,
-    config::{Setting, Sources, ValueFault},
+    config::{Setting, Sources, ValueError},
     ops::{
         api::Sentence,
         http::{DEFAULT_ADDR, gate::COMMAND},
@@ -57,7 +57,7 @@ enum Where {
 impl Setting for Where {
     const PLACEHOLDER: &'static str = "HOST:PORT";
 
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         match text {
             "auto" => return Ok(Self::Auto),
             "off" => return Ok(Self::Off),
@@ -67,7 +67,7 @@ impl Setting for Where {
         let is_host = !host.is_empty() && (!host.contains(':') || host.starts_with('['));
         match is_host && port.parse::<u16>().is_ok_and(|port| port > 0) {
             true => Ok(Self::At(text.to_owned())),
-            false => Err(ValueFault(format!(
+            false => Err(ValueError(format!(
                 "{text:?} is not the address of an instance; write HOST:PORT, such as \
                  localhost:9180, or ip:port or [ip]:port"
             ))),

@@ -3,8 +3,8 @@
 use std::fmt::Display;
 
 use crate::{
-    config::{Faults, ValueFault},
-    platform::console::{Exit, Unsaid, complain},
+    config::{ConfigErrors, ValueError},
+    platform::console::{Exit, OutputError, complain},
     storage::StorageError,
 };
 
@@ -55,14 +55,14 @@ impl Display for Failure {
     }
 }
 
-impl From<Faults> for Failure {
-    fn from(faults: Faults) -> Self {
+impl From<ConfigErrors> for Failure {
+    fn from(faults: ConfigErrors) -> Self {
         Self::usage(faults)
     }
 }
 
-impl From<ValueFault> for Failure {
-    fn from(fault: ValueFault) -> Self {
+impl From<ValueError> for Failure {
+    fn from(fault: ValueError) -> Self {
         Self::usage(fault)
     }
 }
@@ -73,8 +73,8 @@ impl From<StorageError> for Failure {
     }
 }
 
-impl From<Unsaid> for Failure {
-    fn from(Unsaid: Unsaid) -> Self {
+impl From<OutputError> for Failure {
+    fn from(OutputError: OutputError) -> Self {
         Self { why: String::new(), exit: Exit::Disk }
     }
 }

@@ -26,7 +26,7 @@ use crate::{
         Scheme, SendFailed, ServiceUrl, Status, Trouble,
     },
     platform::{
-        console::{Exit, Unsaid, complain, say_on},
+        console::{Exit, OutputError, complain, say_on},
         signals,
     },
 };
@@ -278,7 +278,7 @@ fn write(text: &str) -> Result<(), Mute> {
     match say_on(text) {
         Ok(true) => Ok(()),
         Ok(false) => Err(Mute::Unheard),
-        Err(Unsaid) => Err(Mute::Unsaid),
+        Err(OutputError) => Err(Mute::Unsaid),
     }
 }
 

@@ -19,7 +19,7 @@ use crate::{
         sanitise::{escaped, plain},
     },
     config::Sources,
-    ops::api::{Client, Explanation, LastWord, List, Side, Window},
+    ops::api::{Client, Explanation, LastSent, List, Side, Window},
     platform::console::try_say,
 };
 
@@ -180,7 +180,7 @@ fn chain(shown: &Window) -> String {
 /// Shows what only clients of protocol 2 have, if some of these are such.
 fn accounts(clients: &[Client]) -> String {
     let known = clients.iter().filter_map(|client| Some((client.serial, client.account.as_ref()?)));
-    let link = |LastWord { link, why }: &LastWord| match why {
+    let link = |LastSent { link, why }: &LastSent| match why {
         Some(why) => format!("{link} ({})", plain(why)),
         None => link.to_string(),
     };

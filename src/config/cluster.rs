@@ -2,15 +2,15 @@
 
 use std::{collections::BTreeMap, fmt, net::SocketAddr};
 
-use super::{Config, ConfigFault, Origin, Setting, ValueFault, given::Given};
+use super::{Config, ConfigError, Origin, Setting, ValueError, given::Given};
 use crate::{
     base::ids::InstanceId,
     cluster::{
-        node::bootstrap::Founding,
+        node::bootstrap::Bootstrap,
         rpc::transport::NodeName,
         tcp::{TlsFiles, Unprotected, check_files},
     },
-    net::certificates::CertificateFault,
+    net::certificates::CertificateFileError,
     storage::{
         ClusterId,
         raft_types::{Member, MemberError},
@@ -34,7 +34,7 @@ impl fmt::Display for InitialCluster {
 impl Setting for InitialCluster {
     const PLACEHOLDER: &'static str = "MEMBERS";
 
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         let mut members = BTreeMap::new();
         if text == "none" {
             return Ok(Self::default());
@@ -44,13 +44,13 @@ impl Setting for InitialCluster {
             let mut others = members.iter();
             if let Some((other, _)) = others.find(|(_, other): &(_, &Member)| **other == member) {
                 let InstanceId(other) = other;
-                return Err(ValueFault(format!(
+                return Err(ValueError(format!(
                     "instances {other} and {} are both listed at {}; each has its own address",
                     id.0, member.raft_addr
                 )));
             }
             if members.insert(id, member).is_some() {
-                return Err(ValueFault(format!("instance {} is listed twice", id.0)));
+                return Err(ValueError(format!("instance {} is listed twice", id.0)));
             }
         }
         Ok(Self(members))
@@ -61,14 +61,14 @@ impl Setting for InitialCluster {
 ///
 /// # Errors
 /// Says what is wrong with the text, and the form to write instead.
-pub fn parse_member(text: &str) -> Result<(InstanceId, Member), ValueFault> {
+pub fn parse_member(text: &str) -> Result<(InstanceId, Member), ValueError> {
     let form = "write ID=HOST:PORT, such as 1=10.0.0.1:7000";
-    let wrong = || ValueFault(format!("{text:?} is not a member; {form}"));
+    let wrong = || ValueError(format!("{text:?} is not a member; {form}"));
     let (id, address) = text.split_once('=').ok_or_else(wrong)?;
     let id: u64 = id.trim().parse().ok().filter(|id| *id > 0).ok_or_else(wrong)?;
     let member = address.parse::<Member>().map_err(|error| match error {
         MemberError::NoAddress(_) => wrong(),
-        MemberError::Unspecified(at) => ValueFault(format!(
+        MemberError::Unspecified(at) => ValueError(format!(
             "no instance can connect to {at}; write how the others reach instance {id}: \
              {id}=HOST:{}",
             at.port()
@@ -83,7 +83,7 @@ const IDENTITY_KEYS: [&str; 3] = ["node_id", "initial_cluster", "cluster_id"];
 impl Config {
     /// Returns the members that an instance with an empty data directory looks for. `raft_addr` is
     /// where it listens for others.
-    pub fn founding(&self, raft_addr: Option<SocketAddr>) -> Founding {
+    pub fn founding(&self, raft_addr: Option<SocketAddr>) -> Bootstrap {
         let InitialCluster(members) = &self.initial_cluster;
         if self.lists_others() || (members.is_empty() && self.cluster_id.is_some()) {
             let mut members = members.clone();
@@ -92,11 +92,11 @@ impl Config {
                 !self.node_id.replaces(*listed)
                     || self.initial_cluster.0.contains_key(&self.node_id)
             });
-            return Founding::With(members);
+            return Bootstrap::With(members);
         }
         let listening = || raft_addr.map(|at| at.to_string()).unwrap_or_default();
         let listed = members.get(&self.node_id).cloned();
-        Founding::Alone(listed.unwrap_or_else(|| Member::at(listening())))
+        Bootstrap::Alone(listed.unwrap_or_else(|| Member::at(listening())))
     }
 
     /// Returns the cluster that an empty data directory is founded for; `None` for one of its own.
@@ -131,25 +131,27 @@ impl Config {
         if let Some(Err(why)) = files.map(|files| check_files(&files, me)) {
             let place = self.place_of(&why, "raft_tls_cert", given);
             let why = match why {
-                CertificateFault::Foreign { .. } => {
+                CertificateFileError::Foreign { .. } => {
                     format!("{why}; node_id and initial_cluster must be as for `cluster certs`")
                 }
-                CertificateFault::Exposed(_) | CertificateFault::Unusable { .. } => why.to_string(),
+                CertificateFileError::Exposed(_) | CertificateFileError::Unusable { .. } => {
+                    why.to_string()
+                }
             };
-            given.faults.push(ConfigFault::BadValue { place, why: why.into() });
+            given.faults.push(ConfigError::BadValue { place, why: why.into() });
         }
         let are_there = [&self.client_tls_cert, &self.client_tls_key]
             .iter()
             .all(|path| path.as_ref().is_none_or(|path| path.exists()));
         if let Some(Err(why)) = are_there.then(|| self.client_tls()) {
             let place = self.place_of(&why, "client_tls_cert", given);
-            given.faults.push(ConfigFault::BadValue { place, why: why.into() });
+            given.faults.push(ConfigError::BadValue { place, why: why.into() });
         }
     }
 
     /// Returns the setting that names the faulty file, or else that of the certificate.
-    fn place_of(&self, fault: &CertificateFault, certificate: &str, given: &Given) -> Origin {
-        let CertificateFault::Unusable { path, .. } = fault else {
+    fn place_of(&self, fault: &CertificateFileError, certificate: &str, given: &Given) -> Origin {
+        let CertificateFileError::Unusable { path, .. } = fault else {
             return given.place(certificate);
         };
         let files = [
@@ -169,7 +171,7 @@ impl Config {
             given.are_valid(&["raft_tls_cert", "raft_tls_key", "raft_tls_ca", "insecure_cluster"]);
         let mut fault = |key: &str, why: String| {
             let place = given.place(key);
-            given.faults.push(ConfigFault::BadValue { place, why: why.into() });
+            given.faults.push(ConfigError::BadValue { place, why: why.into() });
         };
         let tls = [
             ("raft_tls_cert", self.raft_tls_cert.is_some()),
@@ -187,13 +189,13 @@ impl Config {
         let founding = self.founding(self.raft_addr);
         match (self.raft_addr, founding) {
             _ if !knows_members => {}
-            (None, Founding::With(_)) => fault(
+            (None, Bootstrap::With(_)) => fault(
                 "raft_addr",
                 "it is missing, and without it no other instance reaches this one; give where to \
                  listen, such as 127.0.0.1:7000"
                     .to_owned(),
             ),
-            (Some(address), Founding::Alone(member))
+            (Some(address), Bootstrap::Alone(member))
                 if address.ip().is_unspecified() && member.raft_addr == address.to_string() =>
             {
                 let (id, port) = (self.node_id.0, address.port());
@@ -205,7 +207,7 @@ impl Config {
                     ),
                 );
             }
-            (None | Some(_), Founding::Alone(_) | Founding::With(_)) => {}
+            (None | Some(_), Bootstrap::Alone(_) | Bootstrap::With(_)) => {}
         }
         if let Some(address) = self.raft_addr
             && !address.ip().to_canonical().is_loopback()
@@ -221,9 +223,9 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Faults, Sources};
+    use crate::config::{ConfigErrors, Sources};
 
-    fn read(flags: &[(&str, &str)]) -> Result<Config, Faults> {
+    fn read(flags: &[(&str, &str)]) -> Result<Config, ConfigErrors> {
         let mut sources = Sources::default();
         let addrs = [("chain_addr", "127.0.0.1:1"), ("dis_addr", "127.0.0.1:2")];
         for (name, text) in addrs.iter().chain(flags) {
@@ -278,7 +280,7 @@ mod tests {
         let second = read(&[list, raft, ("node_id", "2")]).unwrap();
         assert!(first.founded_cluster().is_some());
         assert_eq!(first.founded_cluster(), second.founded_cluster());
-        assert!(matches!(second.founding(second.raft_addr), Founding::With(_)));
+        assert!(matches!(second.founding(second.raft_addr), Bootstrap::With(_)));
         let joining = read(&[list, raft, ("node_id", "4")]).unwrap();
         assert_eq!(joining.founded_cluster(), first.founded_cluster());
         let alone = read(&[raft]).unwrap();
@@ -286,7 +288,7 @@ mod tests {
         let one = read(&[("initial_cluster", "1=a:1"), raft]).unwrap();
         assert_eq!(one.founded_cluster(), Some(ClusterId::derived_from("1=a:1")));
         let reached = Member::at("127.0.0.1:3");
-        assert_eq!(alone.founding(alone.raft_addr), Founding::Alone(reached));
+        assert_eq!(alone.founding(alone.raft_addr), Bootstrap::Alone(reached));
     }
 
     #[test]

@@ -1,3 +1,4 @@
-//! Paths of version 0.2.0 whose items have moved or were renamed.
+//! Paths and names of earlier releases.
 
-pub use super::{ConfigFault as Fault, Origin as Place, Setting as Value};
+pub use super::{ConfigError as ConfigFault, ConfigErrors as Faults, ValueError as ValueFault};
+pub use super::{ConfigError as Fault, Origin as Place, Setting as Value};

@@ -59,9 +59,9 @@ impl Extra {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Faults, Sources, value::hours};
+    use crate::config::{ConfigErrors, Sources, value::hours};
 
-    fn retention(flags: &[(&str, &str)]) -> Result<Duration, Faults> {
+    fn retention(flags: &[(&str, &str)]) -> Result<Duration, ConfigErrors> {
         let mut sources = Sources::default();
         let addresses = [("chain_addr", "127.0.0.1:8081"), ("dis_addr", "127.0.0.1:8080")];
         for (name, text) in flags.iter().chain(&addresses) {

@@ -8,11 +8,11 @@ use crate::storage::ErrorSource;
 /// The fault of a text that is no value, and the form to write instead.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct ValueFault(pub String);
+pub struct ValueError(pub String);
 
 /// One fault. Its text is one line and begins with the place to mend.
 #[derive(Debug, thiserror::Error)]
-pub enum ConfigFault {
+pub enum ConfigError {
     /// The value is not one that the key can have.
     #[error("{place}: {why}")]
     BadValue {
@@ -117,9 +117,9 @@ fn example(key: &Key) -> &'static str {
 
 /// All faults of a configuration, one line each.
 #[derive(Debug, thiserror::Error)]
-pub struct Faults(pub Vec<ConfigFault>);
+pub struct ConfigErrors(pub Vec<ConfigError>);
 
-impl fmt::Display for Faults {
+impl fmt::Display for ConfigErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let lines: Vec<String> = self.0.iter().map(ToString::to_string).collect();
         f.write_str(&lines.join("\n"))

@@ -12,7 +12,7 @@ use std::{
 
 use toml::de::{DeTable, DeValue};
 
-use super::{Config, ConfigFault, Key, Origin, Preset, Setting, ValueFault, near};
+use super::{Config, ConfigError, Key, Origin, Preset, Setting, ValueError, near};
 use crate::platform::secrets::read_token;
 
 /// A configuration file, in bytes: a hundred times what all keys with their comments take.
@@ -46,7 +46,7 @@ fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct Given {
     values: BTreeMap<&'static str, (Origin, String)>,
-    pub(super) faults: Vec<ConfigFault>,
+    pub(super) faults: Vec<ConfigError>,
 }
 
 impl Given {
@@ -65,21 +65,21 @@ impl Given {
     pub(super) fn read<T>(
         &mut self,
         name: &str,
-        parse: impl Fn(&str) -> Result<T, ValueFault>,
+        parse: impl Fn(&str) -> Result<T, ValueError>,
     ) -> Option<T> {
         let key = key(name);
         let (place, text) = match (self.values.get(name), key.preset) {
             (Some((place, text)), _) => (place.clone(), text.as_str()),
             (None, Preset::Default(text)) => (Origin::Default(key), text),
             (None, Preset::Required(_)) => {
-                self.faults.push(ConfigFault::Missing { key });
+                self.faults.push(ConfigError::Missing { key });
                 return None;
             }
         };
         match parse(text.trim()) {
             Ok(value) => Some(value),
             Err(why) => {
-                self.faults.push(ConfigFault::BadValue { place, why: why.into() });
+                self.faults.push(ConfigError::BadValue { place, why: why.into() });
                 None
             }
         }
@@ -88,7 +88,7 @@ impl Given {
     /// Returns whether none of these keys has a fault so far.
     pub(super) fn are_valid(&self, names: &[&str]) -> bool {
         !self.faults.iter().any(|fault| {
-            let ConfigFault::BadValue { place, .. } = fault else { return false };
+            let ConfigError::BadValue { place, .. } = fault else { return false };
             names.contains(&place.key().name)
         })
     }
@@ -112,7 +112,7 @@ impl Given {
             let mut seen: Vec<(SocketAddr, Origin)> = Vec::new();
             for (address, place) in listeners {
                 match seen.iter().find(|(other, _)| overlap(*other, address)) {
-                    Some((taken, other)) => self.faults.push(ConfigFault::SameAddress {
+                    Some((taken, other)) => self.faults.push(ConfigError::SameAddress {
                         place,
                         address,
                         other: other.clone(),
@@ -140,7 +140,7 @@ impl Given {
             && fs::metadata(path.trim()).is_ok_and(|there| !there.is_dir())
         {
             let why = format!("{} is not a directory", path.trim()).into();
-            self.faults.push(ConfigFault::BadValue { place: place.clone(), why });
+            self.faults.push(ConfigError::BadValue { place: place.clone(), why });
         }
         for name in FILES {
             let Some((place, path)) = self.values.get(name) else { continue };
@@ -151,9 +151,9 @@ impl Given {
             let (path, place) = (Path::new(path), place.clone());
             if name == "admin_token_file" {
                 let why = read_token(path).err();
-                self.faults.extend(why.map(|it| ConfigFault::BadValue { place, why: it.into() }));
+                self.faults.extend(why.map(|it| ConfigError::BadValue { place, why: it.into() }));
             } else if let Err(source) = fs::read(path) {
-                self.faults.push(ConfigFault::NoFile { place, path: path.to_owned(), source });
+                self.faults.push(ConfigError::NoFile { place, path: path.to_owned(), source });
             }
         }
     }
@@ -163,7 +163,7 @@ impl Given {
             Ok(text) => drop(self.values.insert(place.key().name, (place, text))),
             Err(_) => self
                 .faults
-                .push(ConfigFault::BadValue { place, why: "the value is not UTF-8 text".into() }),
+                .push(ConfigError::BadValue { place, why: "the value is not UTF-8 text".into() }),
         }
     }
 
@@ -171,7 +171,7 @@ impl Given {
         let text = match read_text(path) {
             Ok(text) => text,
             Err(source) => {
-                return self.faults.push(ConfigFault::Unreadable { path: path.to_owned(), source });
+                return self.faults.push(ConfigError::Unreadable { path: path.to_owned(), source });
             }
         };
         self.add_text(path, &text);
@@ -187,14 +187,14 @@ impl Given {
                 Some(found) => format!("{}; the line has {found}", error.message()),
                 None => error.message().to_owned(),
             };
-            self.faults.push(ConfigFault::NotToml { path: path.to_owned(), line, why });
+            self.faults.push(ConfigError::NotToml { path: path.to_owned(), line, why });
         }
         for (name, value) in table.get_ref() {
             let line = line_at(name.span().start);
             let Some(key) = Config::key(name.get_ref()) else {
                 let hint = near(name.get_ref(), Config::KEYS.iter().map(|key| key.name));
                 let (path, name) = (path.to_owned(), name.get_ref().to_string());
-                self.faults.push(ConfigFault::UnknownKey { path, line, name, hint });
+                self.faults.push(ConfigError::UnknownKey { path, line, name, hint });
                 continue;
             };
             let place = Origin::File { path: path.to_owned(), line, key };
@@ -205,7 +205,7 @@ impl Given {
                     let why = format!(
                         "a value of type {kind}; write a string, a whole number, true or false"
                     );
-                    self.faults.push(ConfigFault::BadValue { place, why: why.into() });
+                    self.faults.push(ConfigError::BadValue { place, why: why.into() });
                 }
             }
         }

@@ -5,7 +5,7 @@
 //! A key `shutdown_deadline` is the flag `--shutdown-deadline`, the environment variable
 //! `EMNETCHAIN_SHUTDOWN_DEADLINE` and the TOML key `shutdown_deadline`, and the first of them that
 //! is given wins. Every value is text of the same form in all three places, so one parser
-//! serves them all, and every fault is found before anything starts ([`Faults`]).
+//! serves them all, and every fault is found before anything starts ([`ConfigErrors`]).
 
 mod cluster;
 mod compat;
@@ -26,8 +26,8 @@ use std::{
 };
 
 pub use cluster::{InitialCluster, parse_member};
-pub use compat::{Fault, Place, Value};
-pub use fault::{ConfigFault, Faults, ValueFault, near};
+pub use compat::*;
+pub use fault::{ConfigError, ConfigErrors, ValueError, near};
 pub use origin::Origin;
 pub(crate) use sources::Automatic;
 pub use sources::Sources;
@@ -35,7 +35,7 @@ pub use value::{ChainAddrs, ChainsOpen, HostPorts, Setting, UdpAddrs};
 
 use crate::{
     base::ids::InstanceId,
-    net::certificates::CertificateFault,
+    net::certificates::CertificateFileError,
     ops::http::{HttpAddr, gate::Open},
     registry::Policy,
     server::ClientTls,
@@ -328,7 +328,7 @@ impl Config {
     ///
     /// # Errors
     /// If it or its key is missing or of no use.
-    pub fn client_tls(&self) -> Result<Option<ClientTls>, CertificateFault> {
+    pub fn client_tls(&self) -> Result<Option<ClientTls>, CertificateFileError> {
         match (&self.client_tls_cert, &self.client_tls_key) {
             (None, None) => Ok(None),
             (Some(certificate), Some(key)) => ClientTls::read(certificate, key).map(Some),
@@ -360,9 +360,9 @@ impl Config {
     }
 }
 
-fn alone(path: &Path, missing: &str) -> CertificateFault {
+fn alone(path: &Path, missing: &str) -> CertificateFileError {
     let why = format!("{missing} is missing; TLS needs a certificate and its key");
-    CertificateFault::unusable(path, why)
+    CertificateFileError::unusable(path, why)
 }
 
 #[cfg(test)]
@@ -370,7 +370,7 @@ mod tests {
     use super::*;
 
     /// Returns a configuration from these flags alone.
-    fn from_flags(flags: &[(&str, &str)]) -> Result<Config, Faults> {
+    fn from_flags(flags: &[(&str, &str)]) -> Result<Config, ConfigErrors> {
         let mut sources = Sources::default();
         for (name, text) in flags {
             sources.give_flag(Config::key(name).unwrap(), text.into());
@@ -400,7 +400,7 @@ mod tests {
 
     #[test]
     fn every_fault_is_told_at_once() {
-        let Faults(faults) = from_flags(&[
+        let ConfigErrors(faults) = from_flags(&[
             ("chain_addr", "localhost:8081"),
             ("silent_connections_max", "0"),
             ("peers_max", "900001"),

@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::{
-    Config, ConfigFault, Faults, Key, Origin, Setting,
+    Config, ConfigError, ConfigErrors, Key, Origin, Setting,
     extra::Extra,
     given::{Given, key},
     near,
@@ -74,7 +74,7 @@ impl Sources {
     ///
     /// # Errors
     /// All faults at once.
-    pub fn read(&self) -> Result<Config, Faults> {
+    pub fn read(&self) -> Result<Config, ConfigErrors> {
         let mut given = self.collect();
         match read(&mut given) {
             Some(config) if given.faults.is_empty() => {
@@ -84,7 +84,7 @@ impl Sources {
                     Extra::read(&mut given).unwrap_or_default();
                 Ok(config)
             }
-            Some(_) | None => Err(Faults(given.faults)),
+            Some(_) | None => Err(ConfigErrors(given.faults)),
         }
     }
 
@@ -103,7 +103,7 @@ impl Sources {
     ///
     /// # Errors
     /// All faults at once.
-    pub fn check<'a>(&self, variables: impl Iterator<Item = &'a str>) -> Result<(), Faults> {
+    pub fn check<'a>(&self, variables: impl Iterator<Item = &'a str>) -> Result<(), ConfigErrors> {
         let mut given = self.collect();
         let config = read(&mut given);
         given.check_files();
@@ -113,10 +113,10 @@ impl Sources {
         for name in variables.filter(|name| name.starts_with("EMNETCHAIN_")) {
             if name != "EMNETCHAIN_CONFIG" && !known.iter().any(|known| known == name) {
                 let hint = near(name, known.iter().map(String::as_str));
-                faults.push(ConfigFault::UnknownVariable { name: name.to_owned(), hint });
+                faults.push(ConfigError::UnknownVariable { name: name.to_owned(), hint });
             }
         }
-        if faults.is_empty() { Ok(()) } else { Err(Faults(faults)) }
+        if faults.is_empty() { Ok(()) } else { Err(ConfigErrors(faults)) }
     }
 
     /// Reads one key alone, for commands that need nothing else. The file is read if neither a flag
@@ -124,17 +124,17 @@ impl Sources {
     ///
     /// # Errors
     /// If its value is not good, or the file is at fault.
-    pub fn read_key<T: Setting>(&self, name: &str) -> Result<T, Faults> {
+    pub fn read_key<T: Setting>(&self, name: &str) -> Result<T, ConfigErrors> {
         let is_given = self.flags.contains_key(name) || self.environment.contains_key(name);
         let mut given = if is_given { self.collect_from(None) } else { self.collect() };
         // What is wrong with another key is no matter here.
         given.faults.retain(|fault| {
-            let ConfigFault::BadValue { place, .. } = fault else { return true };
+            let ConfigError::BadValue { place, .. } = fault else { return true };
             place.key().name == name
         });
         match given.read(name, T::parse) {
             Some(value) if given.faults.is_empty() => Ok(value),
-            Some(_) | None => Err(Faults(given.faults)),
+            Some(_) | None => Err(ConfigErrors(given.faults)),
         }
     }
 
@@ -143,12 +143,12 @@ impl Sources {
     ///
     /// # Errors
     /// All other faults at once.
-    pub fn page(&self) -> Result<String, Faults> {
+    pub fn page(&self) -> Result<String, ConfigErrors> {
         let mut given = self.collect();
         Config::read(&mut given);
         given.check_addresses();
-        given.faults.retain(|fault| !matches!(fault, ConfigFault::Missing { .. }));
-        if given.faults.is_empty() { Ok(page(&given)) } else { Err(Faults(given.faults)) }
+        given.faults.retain(|fault| !matches!(fault, ConfigError::Missing { .. }));
+        if given.faults.is_empty() { Ok(page(&given)) } else { Err(ConfigErrors(given.faults)) }
     }
 
     /// Returns whether the command line gives the key.

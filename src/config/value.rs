@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, num::NonZeroUsize, ops::RangeInclusive, path::PathBuf, time::Duration};
 
-use super::ValueFault;
+use super::ValueError;
 use crate::{
     base::ids::{ChainName, InstanceId},
     ops::http::{HttpAddr, gate::Open},
@@ -26,11 +26,11 @@ pub trait Setting: Sized {
     ///
     /// # Errors
     /// The fault of the text, and the form to write instead.
-    fn parse(text: &str) -> Result<Self, ValueFault>;
+    fn parse(text: &str) -> Result<Self, ValueError>;
 }
 
 /// Returns whether the value lies in the range; if not, says so.
-pub(super) fn within<T>(value: &T, range: &RangeInclusive<T>) -> Result<(), ValueFault>
+pub(super) fn within<T>(value: &T, range: &RangeInclusive<T>) -> Result<(), ValueError>
 where
     T: PartialOrd + Shown,
 {
@@ -38,7 +38,7 @@ where
         return Ok(());
     }
     let (value, least, most) = (value.shown(), range.start().shown(), range.end().shown());
-    Err(ValueFault(format!("{value} is out of range; write {least} to {most}")))
+    Err(ValueError(format!("{value} is out of range; write {least} to {most}")))
 }
 
 /// The form of a value in a message about its range.
@@ -50,9 +50,9 @@ pub(super) trait Shown {
 impl Setting for SocketAddr {
     const PLACEHOLDER: &'static str = "ADDR";
 
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         text.parse().map_err(|_| {
-            ValueFault(format!(
+            ValueError(format!(
                 "{text:?} is not an address; write ip:port or [ip]:port, such as 127.0.0.1:8081 \
                  (names are not looked up)"
             ))
@@ -63,7 +63,7 @@ impl Setting for SocketAddr {
 impl Setting for Option<SocketAddr> {
     const PLACEHOLDER: &'static str = "ADDR";
 
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         if text == "off" { Ok(None) } else { SocketAddr::parse(text).map(Some) }
     }
 }
@@ -76,11 +76,11 @@ impl Setting for ChainAddrs {
     const PLACEHOLDER: &'static str = "ADDR";
     const IS_LIST: bool = true;
 
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         let one = |text: &str| {
             let (address, name) = text.split_once('=').unwrap_or((text, ""));
             let chain = ChainName::parse(name.trim());
-            let wrong = || ValueFault(format!("{name:?}: a chain {}", ChainName::FORM));
+            let wrong = || ValueError(format!("{name:?}: a chain {}", ChainName::FORM));
             let chain = chain.ok_or_else(wrong)?;
             Ok((SocketAddr::parse(address.trim())?, chain))
         };
@@ -100,7 +100,7 @@ pub enum ChainsOpen {
 impl Setting for ChainsOpen {
     const PLACEHOLDER: &'static str = "WHICH";
 
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         choose(text, &[("open", Self::Open), ("listed", Self::Listed)])
     }
 }
@@ -113,7 +113,7 @@ impl Setting for UdpAddrs {
     const PLACEHOLDER: &'static str = "ADDR";
     const IS_LIST: bool = true;
 
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         if text == "off" || text == "auto" {
             return Ok(Self::default());
         }
@@ -130,14 +130,14 @@ impl Setting for HostPorts {
     const PLACEHOLDER: &'static str = "HOST:PORT";
     const IS_LIST: bool = true;
 
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         if text == "none" || text == "auto" {
             return Ok(Self::default());
         }
         let address = |text: &str| {
             let port = text.rsplit_once(':').filter(|(host, _)| !host.is_empty());
             let is_good = port.is_some_and(|(_, port)| port.parse::<u16>().is_ok_and(|it| it > 0));
-            let wrong = || ValueFault(format!("{text:?} is not an address; write HOST:PORT"));
+            let wrong = || ValueError(format!("{text:?} is not an address; write HOST:PORT"));
             is_good.then(|| text.to_owned()).ok_or_else(wrong)
         };
         text.split(',').map(|part| address(part.trim())).collect::<Result<_, _>>().map(Self)
@@ -147,7 +147,7 @@ impl Setting for HostPorts {
 impl Setting for HttpAddr {
     const PLACEHOLDER: &'static str = "ADDR";
 
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         match text {
             "auto" => Ok(Self::Auto),
             "off" => Ok(Self::Off),
@@ -159,10 +159,10 @@ impl Setting for HttpAddr {
 impl Setting for Open {
     const PLACEHOLDER: &'static str = "NAMES";
 
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         Self::parse(text).map_err(|name| {
             let names = Self::NAMES.join(", ");
-            ValueFault(format!("{name:?} cannot be open; write some of {names}, or none"))
+            ValueError(format!("{name:?} cannot be open; write some of {names}, or none"))
         })
     }
 }
@@ -170,7 +170,7 @@ impl Setting for Open {
 impl Setting for AddressPolicy {
     const PLACEHOLDER: &'static str = "POLICY";
 
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         choose(text, &[("auto", Self::Auto), ("source-ip", Self::SourceIp), ("any", Self::Any)])
     }
 }
@@ -178,25 +178,25 @@ impl Setting for AddressPolicy {
 impl Setting for LogFormat {
     const PLACEHOLDER: &'static str = "FORMAT";
 
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         choose(text, &[("text", Self::Text), ("json", Self::Json)])
     }
 }
 
-fn choose<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T, ValueFault> {
+fn choose<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T, ValueError> {
     if let Some((_, value)) = choices.iter().find(|(name, _)| name.eq_ignore_ascii_case(text)) {
         return Ok(*value);
     }
     let names: Vec<&str> = choices.iter().map(|(name, _)| *name).collect();
-    Err(ValueFault(format!("{text:?} is not known; write one of {}", names.join(", "))))
+    Err(ValueError(format!("{text:?} is not known; write one of {}", names.join(", "))))
 }
 
 impl Setting for LogLevel {
     const PLACEHOLDER: &'static str = "LEVEL";
 
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         Self::parse(text).ok_or_else(|| {
-            ValueFault(format!(
+            ValueError(format!(
                 "{text:?} is not a level; write one of {}, or levels of parts such as \
                  info,emnetchain::cluster=debug",
                 Self::NAMES.join(", ")
@@ -208,16 +208,16 @@ impl Setting for LogLevel {
 impl Setting for Option<OtlpEndpoint> {
     const PLACEHOLDER: &'static str = "URL";
 
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         if text == "none" {
             return Ok(None);
         }
         if !cfg!(feature = "otlp") {
             let way_out = "make one with `cargo build --release --features otlp`";
-            return Err(ValueFault(format!("this build sends no traces; {way_out}")));
+            return Err(ValueError(format!("this build sends no traces; {way_out}")));
         }
         OtlpEndpoint::parse(text).map(Some).ok_or_else(|| {
-            ValueFault(format!(
+            ValueError(format!(
                 "{text:?} is not the address of a collector; write http://HOST:PORT, of one on \
                  the same host if traces go further by TLS"
             ))
@@ -228,9 +228,9 @@ impl Setting for Option<OtlpEndpoint> {
 impl Setting for PathBuf {
     const PLACEHOLDER: &'static str = "DIR";
 
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         if text.is_empty() {
-            return Err(ValueFault("the name of a directory is empty".to_owned()));
+            return Err(ValueError("the name of a directory is empty".to_owned()));
         }
         Ok(Self::from(text))
     }
@@ -239,9 +239,9 @@ impl Setting for PathBuf {
 impl Setting for Option<PathBuf> {
     const PLACEHOLDER: &'static str = "FILE";
 
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         match text {
-            "" => Err(ValueFault("the name of a file is empty".to_owned())),
+            "" => Err(ValueError("the name of a file is empty".to_owned())),
             "none" => Ok(None),
             path => Ok(Some(PathBuf::from(path))),
         }
@@ -252,7 +252,7 @@ impl Setting for bool {
     const PLACEHOLDER: &'static str = "true|false";
     const IS_SWITCH: Self = true;
 
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         choose(text, &[("true", true), ("false", false)])
     }
 }
@@ -260,13 +260,13 @@ impl Setting for bool {
 impl Setting for Option<ClusterId> {
     const PLACEHOLDER: &'static str = "ID";
 
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         if text == "auto" {
             return Ok(None);
         }
         let id = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
         let wrong = || format!("{text:?} is not a cluster id; it has 32 digits of 0-9, a-f");
-        id.map(|id| Some(ClusterId(id))).ok_or_else(|| ValueFault(wrong()))
+        id.map(|id| Some(ClusterId(id))).ok_or_else(|| ValueError(wrong()))
     }
 }
 
@@ -275,8 +275,8 @@ macro_rules! whole_numbers {
         impl Setting for $type {
             const PLACEHOLDER: &'static str = "N";
 
-            fn parse(text: &str) -> Result<Self, ValueFault> {
-                let wrong = |_| ValueFault(format!("{text:?} is not a whole number in range"));
+            fn parse(text: &str) -> Result<Self, ValueError> {
+                let wrong = |_| ValueError(format!("{text:?} is not a whole number in range"));
                 text.parse().map_err(wrong)
             }
         }
@@ -294,14 +294,14 @@ whole_numbers!(u32, u64, usize);
 impl Setting for Option<usize> {
     const PLACEHOLDER: &'static str = "N";
 
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         if text == "auto" {
             return Ok(None);
         }
         match text.parse::<NonZeroUsize>() {
             Ok(number) => Ok(Some(number.get())),
             Err(_) => {
-                Err(ValueFault(format!("{text:?} is neither a whole number from 1 nor auto")))
+                Err(ValueError(format!("{text:?} is neither a whole number from 1 nor auto")))
             }
         }
     }
@@ -310,9 +310,9 @@ impl Setting for Option<usize> {
 impl Setting for InstanceId {
     const PLACEHOLDER: &'static str = "N";
 
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         match u64::parse(text)? {
-            0 => Err(ValueFault("instances are numbered from 1".to_owned())),
+            0 => Err(ValueError("instances are numbered from 1".to_owned())),
             number => Ok(Self(number)),
         }
     }
@@ -326,7 +326,7 @@ impl Setting for Duration {
     const PLACEHOLDER: &'static str = "TIME";
 
     /// Parses a whole number and a unit; without a unit, seconds.
-    fn parse(text: &str) -> Result<Self, ValueFault> {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
         let (number, unit) = (&text[..digits], text[digits..].trim_start());
         let unit_ms = match unit {
@@ -336,7 +336,7 @@ impl Setting for Duration {
         };
         let ms = number.parse::<u64>().ok().zip(unit_ms).and_then(|(n, ms)| n.checked_mul(ms));
         ms.map(Self::from_millis).ok_or_else(|| {
-            ValueFault(format!(
+            ValueError(format!(
                 "{text:?} is not a time; write a whole number and ms, s, min, h or d, as 10s"
             ))
         })
@@ -447,7 +447,7 @@ mod tests {
 
     #[test]
     fn a_range_says_its_ends() {
-        let ValueFault(told) = within(&seconds(0), &(seconds(1)..=hours(1))).unwrap_err();
+        let ValueError(told) = within(&seconds(0), &(seconds(1)..=hours(1))).unwrap_err();
         assert_eq!(told, "0 is out of range; write 1s to 1h");
         assert_eq!(within(&5, &(1..=5_u64)), Ok(()));
     }

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
-    cluster::{Cluster, handshake::handshaker::Greeter, rpc::transport::Transport},
+    cluster::{Cluster, handshake::handshaker::Handshaker, rpc::transport::Transport},
     config::Automatic,
     net::directory::{ClientAddrs, Directory},
     server::Servers,
@@ -19,7 +19,7 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 /// Publishes the [`Directory`].
 pub(super) struct Advertiser {
     own: ClientAddrs,
-    greeter: Greeter,
+    greeter: Handshaker,
     resolver: Arc<dyn Transport>,
     automatic: watch::Receiver<Automatic>,
     directory: watch::Sender<Directory>,

@@ -9,8 +9,8 @@ use crate::{
     cluster::{
         Cluster, ClusterError,
         node::{
-            bootstrap::Founding,
-            incarnation::{GIVEN_UP, Life},
+            bootstrap::Bootstrap,
+            incarnation::{ActiveIncarnation, GIVEN_UP},
         },
         replication::proposer::ProposerError,
     },
@@ -19,10 +19,10 @@ use crate::{
 };
 
 /// The parts that a life needs.
-pub(super) struct Living {
+pub(super) struct MainLoop {
     pub(super) cluster: Cluster,
     pub(super) outbox: Arc<Outbox>,
-    pub(super) founding: Founding,
+    pub(super) founding: Bootstrap,
     pub(super) policy: Policy,
     /// Becomes [`Phase::Serving`] with the first life.
     pub(super) phase: watch::Sender<Phase>,
@@ -30,7 +30,7 @@ pub(super) struct Living {
     pub(super) progress: watch::Sender<String>,
 }
 
-impl Living {
+impl MainLoop {
     /// Lives until the senders of the queue are gone and all that was in it is applied.
     ///
     /// # Errors
@@ -101,7 +101,7 @@ impl Living {
     async fn begin(
         &self,
         queue: &mut mpsc::Receiver<Queued>,
-    ) -> Result<Option<Life>, ClusterError> {
+    ) -> Result<Option<ActiveIncarnation>, ClusterError> {
         let (mut accord, mut learnt) = (self.cluster.accord(), self.cluster.learnt());
         let mut phase = self.phase.subscribe();
         let beginning = self.cluster.begin_life();

@@ -28,7 +28,7 @@ use tokio::{
 
 use self::{
     advertise::Advertiser,
-    life::Living,
+    life::MainLoop,
     listeners::{Banner, Listeners},
     reload::{Live, Reload},
 };
@@ -36,14 +36,14 @@ use crate::{
     base::{
         clock,
         ids::InstanceId,
-        limits::{PROPOSER_QUEUE_MAX, TALK_READY_WAIT},
+        limits::{PROPOSER_QUEUE_MAX, SESSION_READY_TIMEOUT},
     },
     cluster::{
         Cluster, ClusterError, ClusterOptions, LogBounds, RulesOptions, Started,
-        node::bootstrap::Founding,
+        node::bootstrap::Bootstrap,
         rpc::transport::{Alone, Transport},
         service::Service,
-        state::{gate::RaftGate, timeouts::Patience},
+        state::{gate::RaftGate, timeouts::Timeouts},
         tcp::{NodeName, RpcServer, Security, TcpTransport, Tls, look_into},
     },
     config::{Config, Sources},
@@ -175,7 +175,7 @@ impl Instance {
             pulses,
             rules: rules(),
             gate: RaftGate::default(),
-            patience: Patience::default(),
+            patience: Timeouts::default(),
             faults: reporter.clone(),
             metrics: metrics.clone(),
         };
@@ -186,7 +186,7 @@ impl Instance {
         let (progress, watch_progress) = watch::channel("it is starting".to_owned());
         watch_disk(&mut background, &cluster, config, &metrics, reporter);
         let banner = listeners.banner();
-        let alone = matches!(founding, Founding::Alone(_)) && cluster.status().members.len() <= 1;
+        let alone = matches!(founding, Bootstrap::Alone(_)) && cluster.status().members.len() <= 1;
         let Listeners { servers, http, raft, .. } = listeners;
         let mut raft = raft_server(raft, security.clone(), &metrics);
         let assigned = replacement::subscribe(me, raft.as_mut().filter(|_| started_empty));
@@ -203,7 +203,7 @@ impl Instance {
         background.spawn(reload::follow(cluster.clone(), founding.clone(), live.policy));
         let retention = live.abandoned_retention;
         background.spawn(retention::replicate(cluster.clone(), watch_phase, retention));
-        let living = Living {
+        let living = MainLoop {
             cluster: cluster.clone(),
             outbox: Arc::clone(&outbox),
             founding,
@@ -560,7 +560,7 @@ async fn tell_clients(mut readiness: watch::Receiver<Readiness>, outbox: Arc<Out
     let is_ready = |now: &Readiness| *now == Readiness::Ready;
     while readiness.wait_for(|now| !is_ready(now)).await.is_ok() {
         // An election is over by then.
-        if timeout(TALK_READY_WAIT, readiness.wait_for(is_ready)).await.is_ok() {
+        if timeout(SESSION_READY_TIMEOUT, readiness.wait_for(is_ready)).await.is_ok() {
             continue;
         }
         outbox.set_deaf(true);

@@ -8,11 +8,11 @@ use tokio::sync::watch;
 
 use super::listeners::server_options;
 use crate::{
-    cluster::{Cluster, node::bootstrap::Founding, tcp::Security},
-    config::{Automatic, Changes, Config, Faults, Sources},
-    net::certificates::CertificateFault,
+    cluster::{Cluster, node::bootstrap::Bootstrap, tcp::Security},
+    config::{Automatic, Changes, Config, ConfigErrors, Sources},
+    net::certificates::CertificateFileError,
     ops::http::gate::AdminToken,
-    platform::secrets::TokenFault,
+    platform::secrets::TokenError,
     registry::Policy,
     server::{LiveOptions, ServerOptions},
     telemetry::{logging::LogHandle, metrics::Metrics},
@@ -36,13 +36,13 @@ pub(super) struct Reload {
 pub(super) enum ReloadFault {
     /// The clients' certificate cannot be used.
     #[error(transparent)]
-    Certificate(#[from] CertificateFault),
+    Certificate(#[from] CertificateFileError),
     /// Some values are not good.
     #[error(transparent)]
-    Configuration(#[from] Faults),
+    Configuration(#[from] ConfigErrors),
     /// There is no operators' token in its file.
     #[error("--admin-token-file {0}")]
-    Token(#[from] TokenFault),
+    Token(#[from] TokenError),
 }
 
 /// Where the parts of an instance see what is in force.
@@ -170,7 +170,7 @@ impl Reload {
 /// Has the registry follow the settings of this instance; the cluster takes the latest of any.
 pub(super) async fn follow(
     cluster: Cluster,
-    founding: Founding,
+    founding: Bootstrap,
     mut policy: watch::Receiver<Policy>,
 ) -> String {
     while policy.changed().await.is_ok() {

@@ -9,10 +9,10 @@ use std::{
 
 use crate::{
     base::{
-        ids::{Holder, Source},
+        ids::{QuotaKey, Source},
         limits::LOCAL_PLACES,
     },
-    net::sequence_map::Roll,
+    net::sequence_map::SequenceMap,
 };
 
 /// The order in which they came.
@@ -30,7 +30,7 @@ struct Weight {
 
 impl Weight {
     /// That of a holder, if it has any members.
-    fn of(holder: Holder, arrivals: &BTreeSet<Arrival>) -> Option<Self> {
+    fn of(holder: QuotaKey, arrivals: &BTreeSet<Arrival>) -> Option<Self> {
         let members = arrivals.len();
         let places = if holder.is_local() { members / LOCAL_PLACES } else { members };
         Some(Self { places, members, oldest: Reverse(*arrivals.first()?) })
@@ -39,26 +39,30 @@ impl Weight {
 
 /// Members, each of a source.
 #[derive(Debug)]
-pub(crate) struct Crowd<T> {
-    members: Roll<(Source, T)>,
-    by_holder: BTreeMap<Holder, BTreeSet<Arrival>>,
-    by_weight: BTreeSet<(Weight, Holder)>,
+pub(crate) struct EvictionQueue<T> {
+    members: SequenceMap<(Source, T)>,
+    by_holder: BTreeMap<QuotaKey, BTreeSet<Arrival>>,
+    by_weight: BTreeSet<(Weight, QuotaKey)>,
 }
 
-impl<T> Default for Crowd<T> {
+impl<T> Default for EvictionQueue<T> {
     fn default() -> Self {
-        Self { members: Roll::default(), by_holder: BTreeMap::new(), by_weight: BTreeSet::new() }
+        Self {
+            members: SequenceMap::default(),
+            by_holder: BTreeMap::new(),
+            by_weight: BTreeSet::new(),
+        }
     }
 }
 
-impl<T> Crowd<T> {
+impl<T> EvictionQueue<T> {
     /// Returns the number of places taken.
     pub(crate) fn len(&self) -> usize {
         self.members.len()
     }
 
     /// Returns the number of places of a holder.
-    pub(crate) fn len_of(&self, holder: Holder) -> usize {
+    pub(crate) fn len_of(&self, holder: QuotaKey) -> usize {
         self.by_holder.get(&holder).map_or(0, BTreeSet::len)
     }
 
@@ -92,7 +96,7 @@ impl<T> Crowd<T> {
     }
 
     /// Returns the oldest of a holder.
-    pub(crate) fn oldest(&self, holder: Holder) -> Option<Arrival> {
+    pub(crate) fn oldest(&self, holder: QuotaKey) -> Option<Arrival> {
         self.by_holder.get(&holder)?.first().copied()
     }
 
@@ -126,13 +130,13 @@ mod tests {
     }
 
     /// Has this number make room, and returns their addresses.
-    fn gone(crowd: &mut Crowd<String>, count: usize) -> Vec<String> {
+    fn gone(crowd: &mut EvictionQueue<String>, count: usize) -> Vec<String> {
         let next = |_| crowd.leave(crowd.oldest_of_largest()?).map(|(_, member)| member);
         (0..count).map_while(next).collect()
     }
 
-    fn crowd(addresses: &[&str]) -> Crowd<String> {
-        let mut crowd = Crowd::default();
+    fn crowd(addresses: &[&str]) -> EvictionQueue<String> {
+        let mut crowd = EvictionQueue::default();
         for address in addresses {
             crowd.enter(of(address), (*address).to_owned());
         }
@@ -154,8 +158,8 @@ mod tests {
             crowd(&[&["203.0.113.1", "203.0.113.1", "2001:db8:8::1"], &sites[..]].concat());
         assert_eq!(gone(&mut all, 2), [sites[0], "203.0.113.1"]);
         assert_eq!(
-            all.oldest(Holder::Network(of(sites[0]).network())),
-            all.oldest(Holder::Source(of(sites[1])))
+            all.oldest(QuotaKey::Network(of(sites[0]).network())),
+            all.oldest(QuotaKey::Source(of(sites[1])))
         );
     }
 

@@ -16,7 +16,7 @@ const OWN_LISTENERS: usize = 4;
 
 /// The number of descriptors that connections may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DescriptorShares {
+pub(crate) struct FdBudget {
     /// Those of clients.
     pub(crate) clients: usize,
     /// Those of the operators' HTTP.
@@ -27,7 +27,7 @@ pub(crate) struct DescriptorShares {
     pub(crate) strangers: usize,
 }
 
-impl DescriptorShares {
+impl FdBudget {
     /// Shares out the descriptors that this process may open.
     pub(crate) fn of_this_process() -> Self {
         Self::of(descriptors_max())
@@ -57,8 +57,7 @@ mod tests {
     #[test]
     fn connections_leave_the_disk_its_descriptors() {
         for descriptors in (56..5000).chain([100_000, usize::MAX]) {
-            let DescriptorShares { clients, operators, members, strangers } =
-                DescriptorShares::of(descriptors);
+            let FdBudget { clients, operators, members, strangers } = FdBudget::of(descriptors);
             let taken = clients + operators + members + strangers;
             assert!(taken + OWN <= descriptors, "{taken} of {descriptors}");
         }
@@ -67,8 +66,7 @@ mod tests {
     #[test]
     fn the_shares_grow_with_what_there_is() {
         let of = |descriptors| {
-            let DescriptorShares { clients, operators, members, strangers } =
-                DescriptorShares::of(descriptors);
+            let FdBudget { clients, operators, members, strangers } = FdBudget::of(descriptors);
             (clients, operators, members, strangers)
         };
         assert_eq!(of(20), (1, 2, 1, 1), "too few to live on, but nothing breaks here");

@@ -22,7 +22,7 @@ use std::{
 };
 
 use crate::base::{
-    ids::{Holder, Source},
+    ids::{QuotaKey, Source},
     limits::{LOCAL_RATE_FACTOR, NETWORK_SOURCES},
 };
 
@@ -77,11 +77,11 @@ impl Rate {
     }
 
     /// Returns the rate of a holder, of which this is the one of public sources.
-    fn of(self, holder: Holder) -> Self {
+    fn of(self, holder: QuotaKey) -> Self {
         let rate = if holder.is_local() { self.times(LOCAL_RATE_FACTOR) } else { self };
         match holder {
-            Holder::Source(_) => rate,
-            Holder::Network(_) => rate.times(NETWORK_SOURCES),
+            QuotaKey::Source(_) => rate,
+            QuotaKey::Network(_) => rate.times(NETWORK_SOURCES),
         }
     }
 
@@ -131,7 +131,7 @@ impl Clocks {
         now: Instant,
     ) -> Duration {
         let now = self.clock(now);
-        let wait = |holder: Holder| {
+        let wait = |holder: QuotaKey| {
             let key = self.keys.hash_one((holder, what));
             let slot = *self.slot(key);
             let clock = if slot.key == key { slot.clock } else { Clock::default() };

@@ -3,20 +3,20 @@
 
 /// Values under numbers that it gives out, from 1 on.
 #[derive(Debug)]
-pub(crate) struct Roll<T> {
+pub(crate) struct SequenceMap<T> {
     /// By rising number. The place of a value that went stays until half of all places are such.
     places: Vec<(u64, Option<T>)>,
     len: usize,
     last: u64,
 }
 
-impl<T> Default for Roll<T> {
+impl<T> Default for SequenceMap<T> {
     fn default() -> Self {
         Self { places: Vec::new(), len: 0, last: 0 }
     }
 }
 
-impl<T> Roll<T> {
+impl<T> SequenceMap<T> {
     /// Returns the number of values.
     pub(crate) fn len(&self) -> usize {
         self.len
@@ -68,7 +68,7 @@ mod tests {
         fn it_holds_what_a_tree_holds_in_twice_as_many_places_at_most(
             steps in prop::collection::vec(prop::option::weighted(0.8, 0..40_u64), 0..300),
         ) {
-            let (mut roll, mut tree) = (Roll::default(), BTreeMap::new());
+            let (mut roll, mut tree) = (SequenceMap::default(), BTreeMap::new());
             for (value, goes) in steps.into_iter().enumerate() {
                 if let Some(number) = goes {
                     prop_assert_eq!(roll.get(number), tree.get(&number));

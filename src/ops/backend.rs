@@ -11,7 +11,7 @@ use crate::{
         self,
         membership::change::{Change, ChangeError},
     },
-    registry::{Command, Look},
+    registry::{Command, RegistryAndLog},
 };
 
 /// An instance, as its operators' HTTP needs it.
@@ -26,7 +26,7 @@ pub trait Backend: Send + Sync {
     fn digest(&self) -> Digest;
 
     /// Shows the registry and its history; `show` must not block for long.
-    fn look(&self, show: &mut dyn FnMut(Look<'_>));
+    fn look(&self, show: &mut dyn FnMut(RegistryAndLog<'_>));
 
     /// Changes the cluster, and returns a sentence that says what is now the case.
     fn change(&self, change: Change) -> BoxFuture<'_, Result<String, ChangeError>>;

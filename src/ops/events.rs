@@ -1,27 +1,27 @@
 //! Metrics that follow from what entries brought about.
 
 use crate::{
-    registry::{Asked, Cause, Ended, Forgotten, LinkedBy, Note, What},
+    registry::{Asked, Cause, Ended, EventKind, Forgotten, LinkedBy, RegistryEvent},
     telemetry::metrics::Metrics,
 };
 
 /// Counts what entries brought about.
-pub fn count(notes: &[Note], metrics: &Metrics) {
+pub fn count(notes: &[RegistryEvent], metrics: &Metrics) {
     let seconds = |ms: u64| ms as f64 / 1000.0;
     let expired = |what: &str| metrics.expired.with_label_values(&[what]).inc();
     let made_room = |what: &str| metrics.made_room.with_label_values(&[what]).inc();
     let repairs = |end: &str| metrics.repairs.with_label_values(&[end]).inc();
     for note in notes {
         match note.what {
-            What::Ended(Ended::Expired(Asked::Connect)) => expired("ask"),
-            What::Ended(Ended::Expired(Asked::Reconnect)) => {
+            EventKind::Ended(Ended::Expired(Asked::Connect)) => expired("ask"),
+            EventKind::Ended(Ended::Expired(Asked::Reconnect)) => {
                 expired("repair");
                 repairs("expired");
             }
-            What::Forgotten(Forgotten::Answer) => expired("answer"),
-            What::Forgotten(Forgotten::Client) => expired("client"),
-            What::Forgotten(Forgotten::Peer) => expired("peer"),
-            What::Linked { by, waited_ms } => {
+            EventKind::Forgotten(Forgotten::Answer) => expired("answer"),
+            EventKind::Forgotten(Forgotten::Client) => expired("client"),
+            EventKind::Forgotten(Forgotten::Peer) => expired("peer"),
+            EventKind::Linked { by, waited_ms } => {
                 metrics.links.with_label_values(&[by.as_str()]).inc();
                 metrics.link_seconds.observe(seconds(waited_ms));
                 if by != LinkedBy::Join {
@@ -29,33 +29,33 @@ pub fn count(notes: &[Note], metrics: &Metrics) {
                     metrics.repair_seconds.observe(seconds(waited_ms));
                 }
             }
-            What::Paired { waited_ms } => {
+            EventKind::Paired { waited_ms } => {
                 repairs("paired");
                 metrics.repair_seconds.observe(seconds(waited_ms));
             }
-            What::CutOff { clients, .. } => metrics.clients_cut_off.inc_by(clients),
-            What::Returned { clients } => metrics.clients_returned.inc_by(clients),
-            What::Ended(Ended::Superseded) => metrics.superseded.inc(),
-            What::Ended(Ended::MadeRoom) => made_room("wait"),
-            What::MadeRoom(Forgotten::Answer) => made_room("answer"),
-            What::MadeRoom(Forgotten::Client) | What::TakenOut(Cause::MadeRoom) => {
+            EventKind::CutOff { clients, .. } => metrics.clients_cut_off.inc_by(clients),
+            EventKind::Returned { clients } => metrics.clients_returned.inc_by(clients),
+            EventKind::Ended(Ended::Superseded) => metrics.superseded.inc(),
+            EventKind::Ended(Ended::MadeRoom) => made_room("wait"),
+            EventKind::MadeRoom(Forgotten::Answer) => made_room("answer"),
+            EventKind::MadeRoom(Forgotten::Client) | EventKind::TakenOut(Cause::MadeRoom) => {
                 made_room("client");
             }
-            What::MadeRoom(Forgotten::Peer) => made_room("peer"),
-            What::TakenOut(
+            EventKind::MadeRoom(Forgotten::Peer) => made_room("peer"),
+            EventKind::TakenOut(
                 Cause::Forgotten | Cause::Left | Cause::Lost | Cause::Replaced | Cause::Silent,
             ) => {
                 metrics.taken_out.inc();
             }
             // Sessions count what they are told, and no figure counts the others.
-            What::Asked(_)
-            | What::CameBack
-            | What::CountsAsFirst
-            | What::Detached
-            | What::Ended(Ended::HungUp)
-            | What::Joined
-            | What::Parted
-            | What::Refused(_) => {}
+            EventKind::Asked(_)
+            | EventKind::CameBack
+            | EventKind::CountsAsFirst
+            | EventKind::Detached
+            | EventKind::Ended(Ended::HungUp)
+            | EventKind::Joined
+            | EventKind::Parted
+            | EventKind::Refused(_) => {}
         }
     }
 }

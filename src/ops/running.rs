@@ -15,9 +15,9 @@ use crate::{
         Cluster,
         membership::change::{Change, ChangeError},
     },
-    registry::{Command, Look, Registry},
+    registry::{Command, Registry, RegistryAndLog},
     server::Phase,
-    storage::{ImageProgress, Point},
+    storage::{DigestPoint, ImageProgress},
     telemetry::metrics::Metrics,
 };
 
@@ -46,11 +46,11 @@ impl Backend for Running {
     }
 
     fn digest(&self) -> Digest {
-        let Point { entry: applied, digest } = self.cluster.view().digest();
+        let DigestPoint { entry: applied, digest } = self.cluster.view().digest();
         Digest { applied, digest: format!("{digest:016x}") }
     }
 
-    fn look(&self, show: &mut dyn FnMut(Look<'_>)) {
+    fn look(&self, show: &mut dyn FnMut(RegistryAndLog<'_>)) {
         self.cluster.view().look(show);
     }
 

@@ -49,13 +49,13 @@ pub fn complain(line: &str) {
 
 /// The answer was not written, which has been complained of.
 #[derive(Debug)]
-pub struct Unsaid;
+pub struct OutputError;
 
 /// Writes to standard output; a reader that closed it does not want more, and that is no fault.
 ///
 /// # Errors
 /// If it cannot be written: a full disk looks like an answer otherwise.
-pub fn try_say(text: &str) -> Result<(), Unsaid> {
+pub fn try_say(text: &str) -> Result<(), OutputError> {
     say_on(text).map(drop)
 }
 
@@ -64,13 +64,13 @@ pub fn try_say(text: &str) -> Result<(), Unsaid> {
 ///
 /// # Errors
 /// As [`try_say`].
-pub fn say_on(text: &str) -> Result<bool, Unsaid> {
+pub fn say_on(text: &str) -> Result<bool, OutputError> {
     match stdout::write_all(text) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
         Err(error) => {
             complain(&format!("standard output cannot be written: {error}"));
-            Err(Unsaid)
+            Err(OutputError)
         }
     }
 }

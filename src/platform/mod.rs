@@ -18,7 +18,7 @@
 //! | [`stdout`]: a closed standard output is an error | yes | yes | not noticed |
 
 #[cfg(feature = "server")]
-pub mod console;
+pub(crate) mod console;
 #[cfg(feature = "server")]
 pub(crate) mod disk;
 #[cfg(feature = "server")]
@@ -31,7 +31,7 @@ pub(crate) mod private;
 #[cfg(feature = "server")]
 pub(crate) mod process;
 #[cfg(feature = "server")]
-pub mod secrets;
+pub(crate) mod secrets;
 #[cfg(feature = "server")]
 pub(crate) mod signals;
 #[cfg(feature = "server")]

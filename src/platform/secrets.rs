@@ -23,7 +23,7 @@ pub struct Exposed {
 
 /// Why a file gives no token.
 #[derive(Debug, thiserror::Error)]
-pub enum TokenFault {
+pub enum TokenError {
     /// It can be read by others.
     #[error(transparent)]
     Exposed(#[from] Exposed),
@@ -77,19 +77,19 @@ pub fn exposure(file: &Metadata) -> Option<u32> {
 ///
 /// # Errors
 /// The fault of the file, and the way out.
-pub fn read_token(path: &Path) -> Result<String, TokenFault> {
+pub fn read_token(path: &Path) -> Result<String, TokenError> {
     let path = path.to_owned();
-    let unreadable = |source| TokenFault::Unreadable { path: path.clone(), source };
+    let unreadable = |source| TokenError::Unreadable { path: path.clone(), source };
     expect_private(&path, &fs::metadata(&path).map_err(unreadable)?)?;
     let text = read_text(&path).map_err(unreadable)?;
     let token = text.trim();
     // It travels in a header, where nothing else stands for itself (RFC 9110, 5.5).
     let is_visible = token.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
     if token.is_empty() || !is_visible {
-        return Err(TokenFault::Invisible { path });
+        return Err(TokenError::Invisible { path });
     }
     if !TOKEN_BYTES.contains(&token.len()) {
-        return Err(TokenFault::Length { path, length: token.len() });
+        return Err(TokenError::Length { path, length: token.len() });
     }
     Ok(token.to_owned())
 }
@@ -136,7 +136,7 @@ mod tests {
         assert_eq!(read(" s3cret!!\n").unwrap(), "s3cret!!");
         assert_eq!(read("open sesame").unwrap(), "open sesame");
         for text in ["", " \n", "a\nb", "a\tb", "a\u{1}", "ä"] {
-            assert!(matches!(read(text), Err(TokenFault::Invisible { .. })), "{text:?}");
+            assert!(matches!(read(text), Err(TokenError::Invisible { .. })), "{text:?}");
         }
         for (length, is_good) in [(1, false), (7, false), (8, true), (4096, true), (4097, false)] {
             match read(&"x".repeat(length)) {

@@ -31,9 +31,9 @@ pub struct Account {
     /// The client in its own words.
     pub profile: Profile,
     /// The last word on its head.
-    pub head_word: LastWord,
+    pub head_word: LastSent,
     /// The last word on its tail.
-    pub tail_word: LastWord,
+    pub tail_word: LastSent,
     /// Whether its session answers probes, and whether one is outstanding.
     #[serde(with = "crate::base::codec::Since::<3>")]
     pub probe: ProbeState,
@@ -82,16 +82,16 @@ pub struct Profile {
 
 /// The state of a socket as its client was told last.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LastWord {
+pub struct LastSent {
     /// Names this word, and a link: both ends have the same number. It rises with each word.
     pub link: Serial,
     /// Why it has no partner; `None` if it has one.
-    pub lack: Option<Lack>,
+    pub lack: Option<UnlinkedReason>,
 }
 
 /// Why a socket has no partner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Lack {
+pub enum UnlinkedReason {
     /// It is the tail of the first client: no other one is before it.
     First,
     /// Its partner is gone, and the next neighbour has not asked yet.
@@ -104,7 +104,7 @@ pub enum Lack {
     Waiting,
 }
 
-impl Lack {
+impl UnlinkedReason {
     /// Returns its name in protocol 2 and in the operators' HTTP.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -268,7 +268,7 @@ impl Accounts {
 
 impl Account {
     /// Returns the last word on a socket.
-    pub fn word(&self, part: Part) -> LastWord {
+    pub fn word(&self, part: Part) -> LastSent {
         match part {
             Part::Head => self.head_word,
             Part::Tail => self.tail_word,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Policy, Rules, Serial, SignIn, Terms};
+use super::{JoinPolicy, Policy, Rules, Serial, SignIn};
 use crate::base::ids::{
     ChainName, HeadAddr, HistoryId, Incarnation, InstanceId, OrphanAddr, Part, PeerId, RepairId,
     SessionId, Source, TailAddr, Timestamp,
@@ -137,7 +137,7 @@ pub enum Command {
         session: SessionId,
     },
     /// An operator gives a chain these terms.
-    SetTerms(Box<Terms>),
+    SetTerms(Box<JoinPolicy>),
     /// An operator leaves a chain without terms.
     DropTerms {
         /// The chain.

@@ -1,7 +1,13 @@
-//! Paths of version 0.2.0 whose items have moved or were renamed.
+//! Paths and names of earlier releases.
 
 pub use super::ChainOrder as Order;
 use super::Registry;
+pub use super::{
+    AfterSend as Then, CloseReason as Why, ConnectionState as Line, EventKind as What,
+    EventLog as History, JoinPolicy as Terms, LastSent as LastWord, Notification as News,
+    PartnerUpdate as PartnerNews, PendingRef as AskRef, PendingRequest as Ask,
+    RegistryAndLog as Look, RegistryEvent as Note, UnlinkedReason as Lack, WindowEntry as Place,
+};
 use crate::base::ids::{Incarnation, InstanceId};
 
 impl Registry {

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ChainTotals, Lack, Profile, Serial};
+use super::{ChainTotals, Profile, Serial, UnlinkedReason};
 use crate::base::ids::{ChainName, Endpoint, Part, PeerId, RepairId, SessionId, Socket};
 
 /// The result of applying one proposal.
@@ -14,7 +14,7 @@ pub struct Applied {
     /// The effects for sessions, in order.
     pub effects: Vec<Effect>,
     /// The events, for metrics and for the history.
-    pub notes: Vec<Note>,
+    pub notes: Vec<RegistryEvent>,
 }
 
 /// The outcome of a proposal.
@@ -41,14 +41,14 @@ pub enum Effect {
         /// The message.
         message: Message,
         /// The next step for the connection afterwards.
-        then: Then,
+        then: AfterSend,
     },
     /// Close without a further byte: nothing more will come over this connection.
     Release {
         /// Which session.
         session: SessionId,
         /// Why.
-        why: Why,
+        why: CloseReason,
     },
     /// The request changed nothing. A legacy client sees silence, and its connection stays open.
     Refuse {
@@ -98,12 +98,12 @@ pub enum Message {
     /// EMNet: no such id, or no room.
     PeerFailed,
     /// Protocol 2: any message of the registry.
-    News(News),
+    News(Notification),
 }
 
 /// A message of the registry to a client of protocol 2.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum News {
+pub enum Notification {
     /// One of its sockets has no partner.
     Alone {
         /// Which of them.
@@ -111,10 +111,10 @@ pub enum News {
         /// The number of this word.
         link: Serial,
         /// Why.
-        why: Lack,
+        why: UnlinkedReason,
     },
     /// One of its sockets has a partner.
-    Partner(Box<PartnerNews>),
+    Partner(Box<PartnerUpdate>),
     /// Its chain in numbers.
     Status(ChainTotals),
     /// The partner's connection to the service broke. The link stands.
@@ -137,7 +137,7 @@ pub enum News {
 
 /// The partner of a socket, as protocol 2 tells it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PartnerNews {
+pub struct PartnerUpdate {
     /// Which of the client's sockets.
     pub part: Part,
     /// The partner's socket.
@@ -152,7 +152,7 @@ pub struct PartnerNews {
 
 /// The next step for the connection once a message is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Then {
+pub enum AfterSend {
     /// Everything this session asked for is answered: close it.
     Close,
     /// The far end had half-closed: report [`super::Command::Delivered`] once its kernel has
@@ -165,7 +165,7 @@ pub enum Then {
 
 /// Why a session is closed without a further byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Why {
+pub enum CloseReason {
     /// Everything it can be told has been told.
     Answered,
     /// The ask reached the end of its time, or an operator dropped the chain.
@@ -199,19 +199,19 @@ pub enum Refusal {
 
 /// An event, for metrics and for the history.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Note {
+pub struct RegistryEvent {
     /// The sockets that it is about: the head and the tail of one client, the two that became
     /// partners, or only one.
     pub about: [Option<Endpoint>; 2],
     /// The connection whose request brought it about, or whose ask it ended.
     pub session: Option<SessionId>,
     /// The kind of event.
-    pub what: What,
+    pub what: EventKind,
 }
 
 /// The kinds of events.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum EventKind {
     /// A socket lost its partner, and asks for another one with this id.
     Asked(RepairId),
     /// A client that is known already asks again.
@@ -275,7 +275,7 @@ pub enum Ended {
     Superseded,
 }
 
-impl From<Ended> for Why {
+impl From<Ended> for CloseReason {
     fn from(ended: Ended) -> Self {
         match ended {
             Ended::Expired(_) => Self::Expired,

@@ -2,7 +2,8 @@
 //! registry, so the service runs it when it opens an image, and the tests after every command.
 
 use super::{
-    Index, Lack, Line, ProbeState, Record, Registry, Serial, Side, index::sockets::Sockets,
+    ConnectionState, Index, ProbeState, Record, Registry, Serial, Side, UnlinkedReason,
+    index::sockets::Sockets,
 };
 use crate::base::ids::Part;
 
@@ -102,7 +103,8 @@ impl Registry {
                 let Some(right) = chain.neighbour(left, Part::Head) else { continue };
                 let ask = |serial, part| self.client(serial)?.side(part).ask();
                 if let (Some(a), Some(b)) = (ask(left, Part::Head), ask(right, Part::Tail)) {
-                    let offered = |line: &Line| matches!(line, Line::Offered(_));
+                    let offered =
+                        |line: &ConnectionState| matches!(line, ConnectionState::Offered(_));
                     let doubts = |serial, part| self.doubted_until(serial, part).is_some();
                     let engaged = offered(&a.line)
                         || offered(&b.line)
@@ -119,15 +121,17 @@ impl Registry {
     /// Returns whether one of two facing asks is on offer to another ask, by their common repair
     /// id.
     fn is_spoken_for(&self, left: Serial, right: Serial) -> bool {
-        use super::AskRef::Side;
+        use super::PendingRef::Side;
         self.index.offers.contains_key(&Side(left, Part::Head))
             || self.index.offers.contains_key(&Side(right, Part::Tail))
     }
 
     fn offers_are_mutual(&self) -> Result<(), Violation> {
         for (to, from) in &self.index.offers {
-            let held = self.ask(*to).is_some_and(|ask| !matches!(ask.line, Line::Offered(_)));
-            let offered = self.ask(*from).is_some_and(|ask| ask.line == Line::Offered(*to));
+            let held =
+                self.ask(*to).is_some_and(|ask| !matches!(ask.line, ConnectionState::Offered(_)));
+            let offered =
+                self.ask(*from).is_some_and(|ask| ask.line == ConnectionState::Offered(*to));
             if !(held && offered) {
                 return Err(Violation::new("what is on offer asks, and is offered once"));
             }
@@ -159,7 +163,7 @@ impl Registry {
                 let facing = facing.and_then(|facing| self.account_of(facing));
                 let is_one = facing.is_none_or(|facing| facing.word(part.opposite()) == word);
                 require(is_one, "a link has one number", client)?;
-                let is_first = part == Part::Tail && word.lack == Some(Lack::First);
+                let is_first = part == Part::Tail && word.lack == Some(UnlinkedReason::First);
                 let asks = !matches!(known.side(part), Side::Open(_)) || is_first || is_probed;
                 require(asks || account.session.is_none(), "a client that listens asks", client)?;
             }

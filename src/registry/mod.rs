@@ -1,7 +1,7 @@
 //! The chains and repairs as a pure state machine.
 //!
 //! A [`Registry`] is changed by [`Registry::apply`] alone, one [`Proposal`] at a time, and answers
-//! with [`Applied`]: what sessions must be told ([`Effect`]) and what happened ([`Note`]). It knows
+//! with [`Applied`]: what sessions must be told ([`Effect`]) and what happened ([`RegistryEvent`]). It knows
 //! no IO, clock, chance or hash order, so replicas that apply the same log hold the same registry,
 //! bit for bit.
 //!
@@ -53,22 +53,22 @@ mod test_version;
 #[cfg(test)]
 mod tests;
 
-pub use account::{Account, Lack, LastWord, ProbeState, Profile, SecretHash, SignIn};
+pub use account::{Account, LastSent, ProbeState, Profile, SecretHash, SignIn, UnlinkedReason};
 pub use census::{Census, ChainOrder, ChainTotals};
 pub use collections::table::{Serial, Table};
 pub use command::{BatchId, Command, LateRequest, Proposal};
-pub use compat::Order;
+pub use compat::*;
 pub use effect::{
-    Applied, Asked, Cause, Effect, Ended, Forgotten, LinkedBy, Message, News, Note, PartnerNews,
-    Refusal, Then, Verdict, What, Why,
+    AfterSend, Applied, Asked, Cause, CloseReason, Effect, Ended, EventKind, Forgotten, LinkedBy,
+    Message, Notification, PartnerUpdate, Refusal, RegistryEvent, Verdict,
 };
 pub use invariant::Violation;
-pub use policy::{Policy, Rules, Terms};
-pub use query::event_log::{Event, History, Look};
-pub use query::window::{CutOff, Place, Window};
+pub use policy::{JoinPolicy, Policy, Rules};
+pub use query::event_log::{Event, EventLog, RegistryAndLog};
+pub use query::window::{CutOff, Window, WindowEntry};
 pub use record::{
-    Answer, Ask, AskRef, Caller, Client, Cut, Image, Instance, Line, Meta, Parting, Past, Peer,
-    Record, Request, Section, Side,
+    Answer, Caller, Client, ConnectionState, Cut, Image, Instance, Meta, Parting, Past, Peer,
+    PendingRef, PendingRequest, Record, Request, Section, Side,
 };
 #[cfg(feature = "rules-3")]
 pub use test_version::{Mark, Marks};
@@ -417,27 +417,27 @@ impl Registry {
         self.touch(serial, Some(&old));
     }
 
-    fn tell(&mut self, session: SessionId, message: Message, then: Then) {
+    fn tell(&mut self, session: SessionId, message: Message, then: AfterSend) {
         self.applied.effects.push(Effect::Tell { session, message, then });
     }
 
     /// Nothing more will come over a session, unless it is one of protocol 2: that stays.
-    fn release(&mut self, session: SessionId, why: Why) {
+    fn release(&mut self, session: SessionId, why: CloseReason) {
         if self.index.accounts.at(session).is_none() {
             self.applied.effects.push(Effect::Release { session, why });
         }
     }
 
     fn refuse(&mut self, session: SessionId, why: Refusal, sockets: [Option<&Socket>; 2]) {
-        self.note(Note {
+        self.note(RegistryEvent {
             about: sockets.map(|socket| socket.map(Socket::endpoint)),
             session: Some(session),
-            what: What::Refused(why),
+            what: EventKind::Refused(why),
         });
         self.applied.effects.push(Effect::Refuse { session, why });
     }
 
-    fn note(&mut self, note: Note) {
+    fn note(&mut self, note: RegistryEvent) {
         self.applied.notes.push(note);
     }
 }

@@ -41,7 +41,7 @@ pub struct Policy {
 
 /// The terms of one chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Terms {
+pub struct JoinPolicy {
     /// The chain.
     pub chain: ChainName,
     /// The hash of the token that each of its clients needs; `None` if none is needed.

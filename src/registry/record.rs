@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Account, Cause, LinkedBy, Policy, Rules, Serial, Table, Terms,
-    index::quotas::Spare,
+    Account, Cause, JoinPolicy, LinkedBy, Policy, Rules, Serial, Table,
+    index::quotas::EvictionRank,
     policy::{DOUBT_MS, SHORT_MS},
 };
 use crate::base::{
@@ -35,7 +35,7 @@ pub enum Record {
     /// The part of a client that only protocol 2 has.
     Account(Box<Account>),
     /// The terms of a chain.
-    Terms(Box<Terms>),
+    Terms(Box<JoinPolicy>),
 }
 
 /// A client of a chain.
@@ -74,7 +74,7 @@ pub enum Side {
     Open(Past),
     /// It waits to be told its partner; few do, so the others need not have room for it. The copy
     /// that each change of a record makes shares it.
-    Asking(Arc<Ask>),
+    Asking(Arc<PendingRequest>),
     /// It is linked with the facing socket of the neighbour in the path.
     Linked {
         /// Since when.
@@ -117,7 +117,7 @@ pub struct Parting {
 
 /// A socket that waits to be told its partner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ask {
+pub struct PendingRequest {
     /// The connection that will be told.
     pub session: SessionId,
     /// Orders the asks: the later of two has the higher number.
@@ -129,14 +129,14 @@ pub struct Ask {
     /// The request, which decides the form of the answer.
     pub request: Request,
     /// The state of the connection.
-    pub line: Line,
+    pub line: ConnectionState,
     /// The last partner that the socket had.
     pub past: Past,
 }
 
 /// Finds an ask.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum AskRef {
+pub enum PendingRef {
     /// The ask of a client's socket.
     Side(Serial, Part),
     /// The ask of a [`Caller`].
@@ -154,14 +154,14 @@ pub enum Request {
 
 /// The state of the connection that holds an ask.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Line {
+pub enum ConnectionState {
     /// Both directions are open.
     Open,
     /// The client closed its sending side.
     HalfClosed,
     /// The client closed its sending side, and this partner's address is on the way to it; the
     /// partner is told once its kernel has taken the bytes.
-    Offered(AskRef),
+    Offered(PendingRef),
     /// The instance that held it is gone; the client may come back until the ask's time is up.
     Detached,
 }
@@ -174,7 +174,7 @@ pub struct Caller {
     /// The source address that owns the wait.
     pub source: Source,
     /// The wait itself; its request carries the id.
-    pub ask: Ask,
+    pub ask: PendingRequest,
 }
 
 /// The answer that one caller of a repair id got.
@@ -328,7 +328,7 @@ impl Client {
         }
     }
 
-    /// Returns its head and its tail, as a [`super::Note`] is about them.
+    /// Returns its head and its tail, as a [`super::RegistryEvent`] is about them.
     pub(super) fn sockets(&self) -> [Option<Endpoint>; 2] {
         [Some(self.head.0.endpoint()), Some(self.tail.0.endpoint())]
     }
@@ -360,16 +360,16 @@ impl Client {
 
     /// Returns its rank in making room for another one. One whose partner went goes as any silent
     /// one: any number of clients lose theirs when one hand has its own make room.
-    pub(super) fn spare(&self) -> Spare {
+    pub(super) fn spare(&self) -> EvictionRank {
         let is_lone = |side: &&Side| matches!(side, Side::Open(Past::New)) || side.is_reported();
         if !self.is_silent() {
-            Spare::Asks
+            EvictionRank::Asks
         } else if !self.sides().iter().all(is_lone) {
-            Spare::Silent
+            EvictionRank::Silent
         } else if self.is_reported() {
-            Spare::Reported
+            EvictionRank::Reported
         } else {
-            Spare::New
+            EvictionRank::New
         }
     }
 
@@ -410,7 +410,7 @@ impl Parting {
 
 impl Side {
     /// Returns the ask, if it asks.
-    pub fn ask(&self) -> Option<&Ask> {
+    pub fn ask(&self) -> Option<&PendingRequest> {
         match self {
             Self::Asking(ask) => Some(ask),
             Self::Open(_) | Self::Linked { .. } | Self::Paired { .. } => None,

@@ -116,30 +116,30 @@ impl Script {
                     Message::PeerAdded { id } => format!("SUCCESS id={}", id.0),
                     Message::PeerFound { address } => format!("SUCCESS IP={address}"),
                     Message::PeerFailed => "FAILED".to_owned(),
-                    Message::News(News::Welcome { is_resumed, .. }) => {
+                    Message::News(Notification::Welcome { is_resumed, .. }) => {
                         format!("WELCOME{}", if *is_resumed { " back" } else { "" })
                     }
-                    Message::News(News::Partner(partner)) => {
-                        let PartnerNews { part, ip, link, by, peer } = &**partner;
+                    Message::News(Notification::Partner(partner)) => {
+                        let PartnerUpdate { part, ip, link, by, peer } = &**partner;
                         let key =
                             peer.as_ref().map(|(_, profile)| format!(" key={:?}", profile.key));
                         let (part, by, ip) = (part.as_str(), by.as_str(), self.name(ip));
                         let (link, key) = (self.link(*link), key.unwrap_or_default());
                         format!("CONNECT part={part} ip={ip} link={link} why={by}{key}")
                     }
-                    Message::News(News::Alone { part, link, why }) => {
+                    Message::News(Notification::Alone { part, link, why }) => {
                         format!("NONE part={} link={} why={why:?}", part.as_str(), self.link(*link))
                     }
-                    Message::News(News::Suspect { part, link }) => {
+                    Message::News(Notification::Suspect { part, link }) => {
                         format!("SUSPECT part={} link={}", part.as_str(), self.link(*link))
                     }
-                    Message::News(News::Status(totals)) => format!("STATUS {totals:?}"),
+                    Message::News(Notification::Status(totals)) => format!("STATUS {totals:?}"),
                 };
                 let then = match then {
-                    Then::Close => ", close",
-                    Then::Confirm if matches!(message, Message::News(_)) => ", probe",
-                    Then::Confirm => ", confirm",
-                    Then::Stay => "",
+                    AfterSend::Close => ", close",
+                    AfterSend::Confirm if matches!(message, Message::News(_)) => ", probe",
+                    AfterSend::Confirm => ", confirm",
+                    AfterSend::Stay => "",
                 };
                 format!("→ {session}: {what}{then}")
             }
@@ -219,7 +219,7 @@ impl Script {
         let token = args.take_key("token").map(hash);
         let connected_max = args.take_key("max").map(str::parse).transpose()?;
         let takes_legacy = args.take_key("legacy") != Some("no");
-        let terms = Terms { chain, token, connected_max, takes_legacy };
+        let terms = JoinPolicy { chain, token, connected_max, takes_legacy };
         Ok(self.apply(Command::SetTerms(Box::new(terms))))
     }
 

@@ -25,10 +25,10 @@ use super::{
 };
 use crate::{
     base::{
-        ids::{Holder, Source},
+        ids::{QuotaKey, Source},
         limits::{CLOSING_MAX, SILENT_SHARE, UNSEEN_MAX},
     },
-    net::eviction::{Arrival, Crowd},
+    net::eviction::{Arrival, EvictionQueue},
     telemetry::metrics::Metrics,
 };
 
@@ -46,8 +46,8 @@ pub(super) struct Admission {
 
 #[derive(Debug, Default)]
 struct State {
-    silent: Crowd<Arc<Line>>,
-    asking: Crowd<Arc<Line>>,
+    silent: EvictionQueue<Arc<Line>>,
+    asking: EvictionQueue<Arc<Line>>,
     /// Connections that had to make room, and have a descriptor until their tasks have run.
     closing: usize,
     /// Connections whose tasks have not run at all.
@@ -59,7 +59,7 @@ impl State {
         self.silent.len() + self.asking.len()
     }
 
-    fn placed_of(&self, holder: Holder) -> usize {
+    fn placed_of(&self, holder: QuotaKey) -> usize {
         self.silent.len_of(holder) + self.asking.len_of(holder)
     }
 }
@@ -73,10 +73,10 @@ struct Caps {
 }
 
 impl Caps {
-    fn of(&self, holder: Holder) -> usize {
+    fn of(&self, holder: QuotaKey) -> usize {
         match holder {
-            Holder::Source(_) => self.source,
-            Holder::Network(_) => self.network,
+            QuotaKey::Source(_) => self.source,
+            QuotaKey::Network(_) => self.network,
         }
     }
 
@@ -150,7 +150,7 @@ impl Admission {
         let caps = self.caps(state, source.is_local());
         // One that is above its cap with requests alone still has the share of the silent: else its
         // newcomers would close each other before they speak.
-        let has_all = |holder: &Holder| {
+        let has_all = |holder: &QuotaKey| {
             let cap = caps.of(*holder);
             let share = caps.silent_of(cap);
             state.placed_of(*holder) >= cap && state.silent.len_of(*holder) >= share
@@ -167,7 +167,7 @@ impl Admission {
     fn begin_to_ask(&self, state: &mut State, source: Source, line: Arc<Line>) -> Arrival {
         let caps = self.caps(state, source.is_local());
         let has_all =
-            |holder: &Holder| state.asking.len_of(*holder) >= caps.asking(caps.of(*holder));
+            |holder: &QuotaKey| state.asking.len_of(*holder) >= caps.asking(caps.of(*holder));
         if let Some(holder) = source.holders().find(has_all) {
             let oldest = state.asking.oldest(holder);
             self.close_asking(state, oldest);

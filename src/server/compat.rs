@@ -1,4 +1,6 @@
-//! Paths of version 0.2.0 whose items have moved or were renamed.
+//! Paths and names of earlier releases.
+
+pub use super::SessionFactory as Doors;
 
 /// The operators' HTTP, which is now [`crate::ops`].
 pub mod http {

@@ -3,7 +3,7 @@
 use prometheus::{IntCounter, IntGauge};
 
 use crate::{
-    registry::News,
+    registry::Notification,
     telemetry::metrics::{
         Metrics,
         labels::{SESSION_PROTOCOLS, V2_ERROR_CODES},
@@ -57,12 +57,12 @@ impl SessionCounters {
 }
 
 /// Counts a message from the registry to a protocol 2 client of this instance.
-pub(super) fn count_news(metrics: &Metrics, news: &News) {
+pub(super) fn count_news(metrics: &Metrics, news: &Notification) {
     match news {
-        News::Welcome { is_resumed: false, .. } => metrics.v2_joins.inc(),
-        News::Welcome { is_resumed: true, .. } => metrics.v2_resumes.inc(),
-        News::Suspect { .. } => metrics.v2_suspects.inc(),
-        News::Alone { .. } | News::Partner(_) | News::Status(_) => {}
+        Notification::Welcome { is_resumed: false, .. } => metrics.v2_joins.inc(),
+        Notification::Welcome { is_resumed: true, .. } => metrics.v2_resumes.inc(),
+        Notification::Suspect { .. } => metrics.v2_suspects.inc(),
+        Notification::Alone { .. } | Notification::Partner(_) | Notification::Status(_) => {}
     }
 }
 

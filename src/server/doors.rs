@@ -27,13 +27,13 @@ use crate::{
 
 /// The parts that the servers of one instance share.
 #[derive(Debug)]
-pub struct Doors {
+pub struct SessionFactory {
     pub(super) edge: Arc<Edge>,
     pub(super) outbox: Arc<Outbox>,
     pub(super) admission: Arc<Admission>,
 }
 
-impl Doors {
+impl SessionFactory {
     /// Doors to an instance whose proposer takes `commands`, and whose effects come through the
     /// outbox. Clients of protocol 2 are told of the phase in which it takes no more of them.
     pub fn new(

@@ -11,14 +11,14 @@ use tokio::sync::oneshot;
 use crate::{
     base::{
         clock,
-        ids::{Holder, Source},
+        ids::{QuotaKey, Source},
         limits::{
             LOCAL_RATE_FACTOR, NETWORK_SOURCES, PEER_GUESS_INTERVAL, PEER_GUESSES_BURST,
             PEER_GUESSES_WAITING_MAX,
         },
     },
     net::{
-        eviction::{Arrival, Crowd},
+        eviction::{Arrival, EvictionQueue},
         ratelimit::{Clocks, Rate},
     },
     telemetry::metrics::Metrics,
@@ -44,15 +44,15 @@ pub(super) struct IdGuesses {
 struct State {
     clocks: Clocks,
     /// Those that wait; dropping the sender has one wait no longer.
-    waiting: Crowd<oneshot::Sender<Infallible>>,
+    waiting: EvictionQueue<oneshot::Sender<Infallible>>,
 }
 
 /// Returns the most questions that may wait for their turn at one time.
-fn waiting_max(holder: Holder) -> usize {
+fn waiting_max(holder: QuotaKey) -> usize {
     let local = if holder.is_local() { LOCAL_RATE_FACTOR as usize } else { 1 };
     match holder {
-        Holder::Source(_) => PEER_GUESSES_WAITING_MAX * local,
-        Holder::Network(_) => PEER_GUESSES_WAITING_MAX * local * NETWORK_SOURCES as usize,
+        QuotaKey::Source(_) => PEER_GUESSES_WAITING_MAX * local,
+        QuotaKey::Network(_) => PEER_GUESSES_WAITING_MAX * local * NETWORK_SOURCES as usize,
     }
 }
 
@@ -75,7 +75,7 @@ pub(super) struct Wait {
 impl IdGuesses {
     pub(super) fn new(metrics: Metrics) -> Self {
         let rate = Rate::every(PEER_GUESS_INTERVAL, PEER_GUESSES_BURST);
-        let state = State { clocks: Clocks::new(clock::now()), waiting: Crowd::default() };
+        let state = State { clocks: Clocks::new(clock::now()), waiting: EvictionQueue::default() };
         Self { state: Mutex::new(state), rate, metrics }
     }
 

@@ -13,14 +13,14 @@ use std::{
 use super::stream::ClientStream;
 use crate::{
     base::limits::UNSENT_BYTES_MAX,
-    registry::{Refusal, Then, Why},
+    registry::{AfterSend, CloseReason, Refusal},
 };
 
 /// The next order for a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Order {
     /// A message was written, or waits in the line's queue: send the rest, then go on like this.
-    Told(Then),
+    Told(AfterSend),
     /// The same for an answer that the session's task waits for.
     Answered {
         /// Whether EMNet found what was asked for.
@@ -29,7 +29,7 @@ pub(super) enum Order {
     /// The request changed nothing; wait for another one.
     Refused(Refusal),
     /// Close: nothing more will come. A legacy client is told no reason.
-    Release(Why),
+    Release(CloseReason),
     /// The client cannot be reached: a write failed, or it leaves too much unread.
     Broken,
     /// Close, though the registry did not say so: the instance stops.
@@ -71,7 +71,7 @@ impl Line {
     }
 
     /// Writes a message now, or as much of it as the socket takes, and says what comes then.
-    pub(super) fn tell(&self, message: &[u8], then: Then) -> Result<(), Overflow> {
+    pub(super) fn tell(&self, message: &[u8], then: AfterSend) -> Result<(), Overflow> {
         self.write(message, Order::Told(then))
     }
 
@@ -88,10 +88,10 @@ impl Line {
 
     fn write(&self, message: &[u8], next: Order) -> Result<(), Overflow> {
         let mut state = self.state();
-        let outcome = state.write(&*self.stream, message, next == Order::Told(Then::Close));
+        let outcome = state.write(&*self.stream, message, next == Order::Told(AfterSend::Close));
         let next = match outcome {
             // Nothing is left to do, so the task may sleep on.
-            Outcome::Taken if next == Order::Told(Then::Stay) => return Ok(()),
+            Outcome::Taken if next == Order::Told(AfterSend::Stay) => return Ok(()),
             Outcome::Taken | Outcome::Kept => next,
             Outcome::Failed | Outcome::Overflowed => Order::Broken,
         };
@@ -326,16 +326,20 @@ mod tests {
         let socket = Tight::default();
         let line = socket.line();
         socket.make_room(3);
-        assert_eq!(line.tell(b"hello ", Then::Stay), Ok(()));
-        assert_eq!(line.tell(b"world", Then::Stay), Ok(()));
+        assert_eq!(line.tell(b"hello ", AfterSend::Stay), Ok(()));
+        assert_eq!(line.tell(b"world", AfterSend::Stay), Ok(()));
         assert_eq!(socket.taken(), "hel");
-        assert_eq!([next(&line), next(&line)], [Some(Order::Told(Then::Stay)); 2], "it must flush");
+        assert_eq!(
+            [next(&line), next(&line)],
+            [Some(Order::Told(AfterSend::Stay)); 2],
+            "it must flush"
+        );
         assert!(!line.try_flush().unwrap() && line.flush().now_or_never().is_none());
         socket.make_room(100);
         line.flush().now_or_never().unwrap().unwrap();
         assert_eq!((socket.taken(), line.try_flush().unwrap()), ("lo world".to_owned(), true));
         // What is taken at once leaves its task nothing to do.
-        assert_eq!(line.tell(b"again", Then::Stay), Ok(()));
+        assert_eq!(line.tell(b"again", AfterSend::Stay), Ok(()));
         assert_eq!((next(&line), socket.taken()), (None, "again".to_owned()));
         assert!(line.answer(b"id", true).is_ok() && line.say(b"!"));
         assert_eq!(next(&line), Some(Order::Answered { was_found: true }));
@@ -347,10 +351,10 @@ mod tests {
         let socket = Tight::default();
         let line = socket.line();
         let half = [b'x'; UNSENT_BYTES_MAX / 2];
-        assert!(line.say(&half) && line.tell(&half, Then::Stay).is_ok(), "they just fit");
-        assert_eq!(next(&line), Some(Order::Told(Then::Stay)));
+        assert!(line.say(&half) && line.tell(&half, AfterSend::Stay).is_ok(), "they just fit");
+        assert_eq!(next(&line), Some(Order::Told(AfterSend::Stay)));
         assert!(!line.say(b"x"));
-        assert_eq!(line.tell(b"x", Then::Stay), Err(Overflow));
+        assert_eq!(line.tell(b"x", AfterSend::Stay), Err(Overflow));
         assert_eq!(next(&line), Some(Order::Broken));
         socket.make_room(usize::MAX);
         assert!(line.try_flush().unwrap());
@@ -363,15 +367,15 @@ mod tests {
         let socket = Tight::default();
         socket.make_room(9);
         let line = socket.line();
-        line.tell(b"bye", Then::Close).unwrap();
-        assert_eq!((fins(&socket), next(&line)), (1, Some(Order::Told(Then::Close))));
+        line.tell(b"bye", AfterSend::Close).unwrap();
+        assert_eq!((fins(&socket), next(&line)), (1, Some(Order::Told(AfterSend::Close))));
         line.finish().unwrap();
         assert_eq!(fins(&socket), 1, "it went with the message");
 
         let socket = Tight::default();
         socket.make_room(2);
         let line = socket.line();
-        line.tell(b"bye", Then::Close).unwrap();
+        line.tell(b"bye", AfterSend::Close).unwrap();
         assert_eq!(fins(&socket), 0, "a byte is left");
         socket.make_room(9);
         assert!(line.try_flush().unwrap());
@@ -385,7 +389,7 @@ mod tests {
         let socket = Tight::default();
         let line = socket.line();
         socket.is_broken.store(true, Ordering::Relaxed);
-        assert_eq!(line.tell(b"x", Then::Stay), Ok(()), "the client does not read too slowly");
+        assert_eq!(line.tell(b"x", AfterSend::Stay), Ok(()), "the client does not read too slowly");
         assert_eq!(next(&line), Some(Order::Broken));
         assert!(!line.say(b"x") && !line.is_stopping());
         let refused = Order::Refused(Refusal::NotOwner);

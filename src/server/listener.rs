@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::{
-    Phase, Protocol, ServerError, ServerOptions, doors::Doors, runners::Runners,
+    Phase, Protocol, ServerError, ServerOptions, doors::SessionFactory, runners::Runners,
     stream::ClientStream, tls::MaybeSecure,
 };
 use crate::{
@@ -75,7 +75,7 @@ pub(super) fn start_all(
 pub(super) struct Acceptor {
     pub(super) listener: ClientListener,
     pub(super) protocol: Protocol,
-    pub(super) doors: Doors,
+    pub(super) doors: SessionFactory,
     pub(super) phase: watch::Receiver<Phase>,
 }
 

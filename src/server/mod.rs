@@ -43,8 +43,8 @@ use tokio::{
     task::{JoinError, JoinSet},
 };
 
-pub use compat::http;
-pub use doors::Doors;
+pub use compat::*;
+pub use doors::SessionFactory;
 pub use options::{Addresses, LiveOptions, ServerOptions};
 pub use outbox::Outbox;
 pub use requests::hash_of;
@@ -244,8 +244,13 @@ impl Servers {
                 Ok(())
             });
         }
-        let doors =
-            Doors::new(commands, Arc::clone(outbox), self.options, metrics.clone(), phase.clone());
+        let doors = SessionFactory::new(
+            commands,
+            Arc::clone(outbox),
+            self.options,
+            metrics.clone(),
+            phase.clone(),
+        );
         let acceptors = self.acceptors.into_iter().map(|(protocol, listener, chain)| Acceptor {
             listener,
             protocol,

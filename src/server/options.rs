@@ -13,7 +13,7 @@ use crate::{
         limits::{NETWORK_SHARE, NETWORK_SOURCES},
     },
     net::{
-        fd_budget::DescriptorShares,
+        fd_budget::FdBudget,
         ratelimit::{Rate, RateLimit},
     },
     wire::AddressPolicy,
@@ -38,7 +38,7 @@ impl Addresses {
     /// at these addresses.
     pub(crate) fn connections_max(&self) -> usize {
         let tcp = self.chains.len() + 1 + usize::from(self.emnet.is_some());
-        DescriptorShares::of_this_process().clients_beside(tcp + self.reflectors.len())
+        FdBudget::of_this_process().clients_beside(tcp + self.reflectors.len())
     }
 }
 
@@ -118,7 +118,7 @@ pub type LiveOptions = watch::Receiver<ServerOptions>;
 impl Default for ServerOptions {
     fn default() -> Self {
         Self {
-            connections_max: DescriptorShares::of_this_process().clients,
+            connections_max: FdBudget::of_this_process().clients,
             connections_per_address_max: 256,
             local_addresses_limited: false,
             silent_max: 4096,

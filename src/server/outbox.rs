@@ -20,8 +20,8 @@ use super::{
 };
 use crate::{
     base::ids::{Incarnation, InstanceId, SessionId},
-    net::sequence_map::Roll,
-    registry::{Effect, Message, News, Rules},
+    net::sequence_map::SequenceMap,
+    registry::{Effect, Message, Notification, Rules},
     telemetry::metrics::Metrics,
 };
 
@@ -42,7 +42,7 @@ pub struct Outbox {
 struct Sessions {
     life: Incarnation,
     /// By the numbers of their connections, each with the life in which it began.
-    lines: Roll<(Incarnation, Arc<Line>)>,
+    lines: SequenceMap<(Incarnation, Arc<Line>)>,
 }
 
 impl Outbox {
@@ -102,7 +102,9 @@ impl Outbox {
                             line.answer(&encode(message), true)
                         }
                         Message::PeerFailed => line.answer(&encode(message), false),
-                        Message::News(News::Welcome { .. }) => line.answer(&encode(message), true),
+                        Message::News(Notification::Welcome { .. }) => {
+                            line.answer(&encode(message), true)
+                        }
                         Message::News(_) => line.tell(&encode(message), *then),
                     };
                     if told.is_err() {

@@ -44,7 +44,7 @@ use crate::{
     },
     net::directory::Directory,
     registry::{
-        Command, Rules, Then,
+        AfterSend, Command, Rules,
         queue::{Claim, Queued},
     },
     telemetry::metrics::{GaugeGuard, Metrics},
@@ -345,11 +345,11 @@ impl Session {
     pub(super) async fn obey(&self, order: Order) -> Next {
         tracing::trace!(?order, "obeys");
         match order {
-            Order::Told(Then::Stay | Then::Confirm) | Order::Answered { .. } => {
+            Order::Told(AfterSend::Stay | AfterSend::Confirm) | Order::Answered { .. } => {
                 if !self.flushed().await {
                     return Next::Lost;
                 }
-                match order == Order::Told(Then::Confirm) {
+                match order == Order::Told(AfterSend::Confirm) {
                     true => self.confirm().await,
                     false => Next::Wait,
                 }
@@ -357,7 +357,7 @@ impl Session {
             // A goodbye would take as long as the client likes, and others need the descriptor.
             Order::Broken | Order::Yield => Next::Lost,
             // A client that was refused after its FIN has nothing more to say.
-            Order::Told(Then::Close) | Order::Release(_) | Order::Stop | Order::Refused(_) => {
+            Order::Told(AfterSend::Close) | Order::Release(_) | Order::Stop | Order::Refused(_) => {
                 self.finish(&mut |_| {}).await
             }
         }

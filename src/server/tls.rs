@@ -22,7 +22,7 @@ use tokio_rustls::rustls::{
 
 use super::{proxy, stream::ClientStream};
 use crate::{
-    net::certificates::{CertificateFault, Dates, read_certificates, read_key},
+    net::certificates::{CertificateFileError, Dates, read_certificates, read_key},
     platform::poller::ClientSocket,
 };
 
@@ -41,10 +41,10 @@ impl ClientTls {
     ///
     /// # Errors
     /// If a file is of no use, or the key can be read by others.
-    pub fn read(certificate: &Path, key: &Path) -> Result<Self, CertificateFault> {
+    pub fn read(certificate: &Path, key: &Path) -> Result<Self, CertificateFileError> {
         let certificates = read_certificates(certificate)?;
         let key = read_key(key)?;
-        let unusable = |error: rustls::Error| CertificateFault::unusable(certificate, error);
+        let unusable = |error: rustls::Error| CertificateFileError::unusable(certificate, error);
         let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_protocol_versions(&[&TLS13])
             .map_err(unusable)?

@@ -29,14 +29,15 @@ use crate::{
         clock,
         ids::{Part, Source},
         limits::{
-            JUNK_BYTES_MAX, MOVE_WITHIN, TALK_BURST, TALK_INTERVAL, TALK_PINGS_MISSED,
-            TALK_READY_WAIT,
+            JUNK_BYTES_MAX, MOVE_WITHIN, SESSION_MESSAGE_BURST, SESSION_MESSAGE_INTERVAL,
+            SESSION_PINGS_MISSED, SESSION_READY_TIMEOUT,
         },
         runtime,
     },
     net::directory::Route,
     registry::{
-        Command, LinkedBy, News, PartnerNews, Profile, Refusal, Serial, Then, Why,
+        AfterSend, CloseReason, Command, LinkedBy, Notification, PartnerUpdate, Profile, Refusal,
+        Serial,
         queue::{Claim, Queued},
     },
     wire::{
@@ -222,10 +223,10 @@ impl Session {
             }
             // The outbox has counted the rejection.
             Order::Refused(why) => self.send_error(refused(why)).await,
-            Order::Release(Why::Left) => self.say_bye().await,
+            Order::Release(CloseReason::Left) => self.say_bye().await,
             // No rejection: the client has resumed on another connection.
-            Order::Release(why @ Why::Superseded) => self.send_error(released(why)).await,
-            Order::Release(Why::Expired) => {
+            Order::Release(why @ CloseReason::Superseded) => self.send_error(released(why)).await,
+            Order::Release(CloseReason::Expired) => {
                 self.edge.metrics.v2_errors.with_label_values(&[extensions::CHAIN_DROPPED]).inc();
                 self.send(&extensions::chain_dropped()).await.and_close()
             }
@@ -242,11 +243,11 @@ impl Session {
                 talk.is_known = false; // it keeps its asks, and comes back elsewhere
                 Next::Over
             }
-            Order::Told(Then::Confirm) if talk.prober.begin() => {
+            Order::Told(AfterSend::Confirm) if talk.prober.begin() => {
                 self.edge.metrics.v2_probes.inc();
                 self.send(extensions::PROBE).await
             }
-            Order::Told(Then::Confirm) => self.obey(Order::Told(Then::Stay)).await,
+            Order::Told(AfterSend::Confirm) => self.obey(Order::Told(AfterSend::Stay)).await,
             Order::Told(_) | Order::Broken => self.obey(order).await,
         }
     }
@@ -337,7 +338,7 @@ impl Session {
 
     /// Hands a command to the proposer, unless its queue is full for too long.
     async fn ask_for(&self, queued: Queued) -> Next {
-        match timeout(TALK_READY_WAIT, self.submit(queued)).await {
+        match timeout(SESSION_READY_TIMEOUT, self.submit(queued)).await {
             Ok(true) => Next::Wait,
             Ok(false) => Next::Lost,
             Err(_) => self.complain(not_ready()).await,
@@ -430,28 +431,29 @@ impl Talk {
 
     /// Returns whether the client has kept to its rate; else it is not listened to for a moment.
     fn may_speak(&self) -> bool {
-        self.turn <= clock::now() + TALK_INTERVAL * TALK_BURST
+        self.turn <= clock::now() + SESSION_MESSAGE_INTERVAL * SESSION_MESSAGE_BURST
     }
 
     fn take_turn(&mut self) {
         self.junk_bytes = 0;
-        self.turn = self.turn.max(clock::now()) + TALK_INTERVAL;
+        self.turn = self.turn.max(clock::now()) + SESSION_MESSAGE_INTERVAL;
     }
 
     /// Returns when the client has been silent for too long.
     fn silent_at(&self, ping: Duration) -> Instant {
-        self.heard + ping * TALK_PINGS_MISSED
+        self.heard + ping * SESSION_PINGS_MISSED
     }
 
     /// Returns whether its CONNECT has waited for too long.
     fn is_overdue(&self) -> bool {
-        self.asked.front().is_some_and(|(_, since)| clock::now() >= *since + TALK_READY_WAIT)
+        self.asked.front().is_some_and(|(_, since)| clock::now() >= *since + SESSION_READY_TIMEOUT)
     }
 
     /// Returns when there is something to do, also if nothing happens.
     fn deadline(&self, ping: Duration) -> Instant {
-        let answer = self.asked.front().map(|(_, since)| *since + TALK_READY_WAIT);
-        let turn = (!self.may_speak()).then(|| self.turn - TALK_INTERVAL * TALK_BURST);
+        let answer = self.asked.front().map(|(_, since)| *since + SESSION_READY_TIMEOUT);
+        let turn = (!self.may_speak())
+            .then(|| self.turn - SESSION_MESSAGE_INTERVAL * SESSION_MESSAGE_BURST);
         [answer, turn].into_iter().flatten().fold(self.silent_at(ping), Instant::min)
     }
 }
@@ -494,10 +496,13 @@ pub(crate) fn refused(why: Refusal) -> ErrorReply {
     }
 }
 
-pub(crate) fn released(why: Why) -> ErrorReply {
+pub(crate) fn released(why: CloseReason) -> ErrorReply {
     match why {
-        Why::Superseded => taken_over(),
-        Why::Answered | Why::Expired | Why::Left | Why::TakenOut => made_room(),
+        CloseReason::Superseded => taken_over(),
+        CloseReason::Answered
+        | CloseReason::Expired
+        | CloseReason::Left
+        | CloseReason::TakenOut => made_room(),
     }
 }
 
@@ -518,22 +523,22 @@ fn name_of(Serial(client): Serial) -> String {
 }
 
 /// Returns the line that tells a client what the registry has to say.
-pub(super) fn encode(news: &News) -> Vec<u8> {
+pub(super) fn encode(news: &Notification) -> Vec<u8> {
     let message = match news {
-        News::Alone { part, link, why } => {
+        Notification::Alone { part, link, why } => {
             ServerMessage::None { part: part.as_str(), link: link.0, why: why.as_str() }
         }
-        News::Partner(partner) => return encode_partner(partner),
-        News::Status(chain) => ServerMessage::Status {
+        Notification::Partner(partner) => return encode_partner(partner),
+        Notification::Status(chain) => ServerMessage::Status {
             clients: chain.clients,
             waiting: chain.asks,
             broken: chain.broken_links,
             cut_off: chain.cut_off,
         },
-        News::Suspect { part, link } => {
+        Notification::Suspect { part, link } => {
             ServerMessage::Suspect { part: part.as_str(), link: link.0 }
         }
-        News::Welcome { node, chain, is_resumed } => {
+        Notification::Welcome { node, chain, is_resumed } => {
             let node = name_of(*node);
             ServerMessage::Welcome { node, chain: &chain.0, resumed: *is_resumed }
         }
@@ -541,7 +546,7 @@ pub(super) fn encode(news: &News) -> Vec<u8> {
     message.encode()
 }
 
-fn encode_partner(PartnerNews { part, ip, link, by, peer }: &PartnerNews) -> Vec<u8> {
+fn encode_partner(PartnerUpdate { part, ip, link, by, peer }: &PartnerUpdate) -> Vec<u8> {
     let of_none = Profile::default();
     let profile = peer.as_ref().map_or(&of_none, |(_, profile)| profile);
     let facing = match part {

@@ -1,4 +1,8 @@
-//! Paths of version 0.2.0 whose items have moved or were renamed.
+//! Paths and names of earlier releases.
+
+pub use super::{
+    DigestPoint as Point, StallGuard as Beat, StallMonitor as Pulse, StallMonitors as Pulses,
+};
 
 use std::path::Path;
 

@@ -29,12 +29,12 @@ pub struct Digests {
     /// Their kind; only those of one kind can be compared.
     pub kind: u32,
     /// The digests, by rising entry; the last one is that of the last entry applied.
-    pub points: Vec<Point>,
+    pub points: Vec<DigestPoint>,
 }
 
 /// The digest of a registry at one entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Point {
+pub struct DigestPoint {
     /// The index of the entry.
     pub entry: u64,
     /// The digest of the registry as that entry left it.
@@ -45,8 +45,8 @@ pub struct Point {
 #[derive(Debug)]
 pub(super) struct Points {
     running: RunningDigest,
-    recent: VecDeque<Point>,
-    older: VecDeque<Point>,
+    recent: VecDeque<DigestPoint>,
+    older: VecDeque<DigestPoint>,
     disowned: bool,
 }
 
@@ -84,8 +84,8 @@ impl Points {
     }
 
     /// Returns the digest of the registry, which stands at this entry.
-    pub(super) fn newest(&mut self, entry: u64, registry: &Registry) -> Point {
-        Point { entry, digest: self.running.digest(&registry.image().meta) }
+    pub(super) fn newest(&mut self, entry: u64, registry: &Registry) -> DigestPoint {
+        DigestPoint { entry, digest: self.running.digest(&registry.image().meta) }
     }
 
     /// Returns the number of the records, and the digest over them alone.
@@ -137,7 +137,7 @@ mod tests {
         }
         let told = points.all().points;
         assert_eq!((told.len(), told[0].entry), (KEPT + RECENT, 3 * EVERY));
-        let newest = Point { entry: entries, digest: digest(registry.image()) };
+        let newest = DigestPoint { entry: entries, digest: digest(registry.image()) };
         assert_eq!(told.last(), Some(&newest));
         assert!(told.windows(2).all(|two| two[0].entry < two[1].entry));
         let running = RunningDigest::of(registry.image());

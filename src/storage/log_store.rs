@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 pub use super::wal::{LogOptions, LogSummary};
 use super::{
     LogError,
-    disk::{Disk, stall::Pulse},
+    disk::{Disk, stall::StallMonitor},
     fault::{DataFault, DiskFault, FaultReporter},
     guard::LogGuard,
     real_disk::RealDisk,
@@ -140,7 +140,7 @@ impl LogStore {
     }
 
     /// Returns the pulse of the thread that writes the log.
-    pub fn pulse(&self) -> Pulse {
+    pub fn pulse(&self) -> StallMonitor {
         self.wal.pulse.clone()
     }
 

@@ -64,9 +64,10 @@ pub(crate) mod sim_disk;
 mod tests;
 
 pub use crate::base::ids::ClusterId;
+pub use compat::*;
 pub use data_dir::{DataDir, Identity, refuse};
-pub use digests::{Digests, Point};
-pub use disk::stall::{Beat, Pulse, Pulses};
+pub use digests::{DigestPoint, Digests};
+pub use disk::stall::{StallGuard, StallMonitor, StallMonitors};
 pub use disk::{Access, Disk, DiskFile, DiskLock};
 pub use error::{ErrorSource, LogError, StorageError};
 pub use guard::LogGuard;
@@ -110,7 +111,7 @@ pub struct Stores {
     /// The progress of the image on disk.
     pub image: ImageProgress,
     /// The pulses of the threads that work with the disk.
-    pub pulses: Pulses,
+    pub pulses: StallMonitors,
     /// The cluster that the directory belongs to.
     pub cluster: ClusterId,
     /// Checks what leaders send against what was applied here.
@@ -174,7 +175,7 @@ impl Stores {
             .guarding(guard.clone());
         let (machine, view, image) = StateMachine::open_with(&mut dir, ends, snapshots, options)?;
         let (cluster, inbox) = (dir.cluster_id(), SnapshotInbox::of(&dir));
-        let pulses = Pulses { log: log.pulse(), ..dir.pulses().clone() };
+        let pulses = StallMonitors { log: log.pulse(), ..dir.pulses().clone() };
         Ok(Self { log, machine, view, image, pulses, cluster, guard, inbox })
     }
 

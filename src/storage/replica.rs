@@ -11,7 +11,7 @@ use std::{
 use tokio::sync::watch;
 
 use super::{
-    digests::{Digests, Point, Points},
+    digests::{DigestPoint, Digests, Points},
     image::{ImageChanges, Unsaved},
     image_store::RunningDigest,
 };
@@ -19,7 +19,7 @@ use super::{
 use crate::registry::Command;
 use crate::{
     base::{clock, ids::Timestamp, limits::HISTORY_EVENTS},
-    registry::{History, Image, Look, Registry},
+    registry::{EventLog, Image, Registry, RegistryAndLog},
     storage::raft_types::SnapshotMeta,
 };
 
@@ -29,7 +29,7 @@ pub(super) struct Replica {
     pub(super) registry: Registry,
     /// The last entry applied, and the members at that entry.
     pub(super) at: SnapshotMeta,
-    pub(super) history: History,
+    pub(super) history: EventLog,
     pub(super) points: Points,
     /// `None` until the writer of the image takes from this replica.
     pub(super) unsaved: Option<Unsaved>,
@@ -41,7 +41,7 @@ impl Replica {
     /// Begins with a registry whose records are digested already.
     pub(super) fn new(registry: Registry, at: SnapshotMeta, digest: RunningDigest) -> Self {
         let points = Points::new(digest, &registry, at.last_log_id.map(|last| last.index));
-        let history = History::new(HISTORY_EVENTS);
+        let history = EventLog::new(HISTORY_EVENTS);
         Self { registry, at, history, points, unsaved: None, applied_at: clock::now() }
     }
 
@@ -67,10 +67,10 @@ impl RegistryView {
     }
 
     /// Looks at the registry and at what happened lately. Entries wait meanwhile.
-    pub fn look<T>(&self, look: impl FnOnce(Look<'_>) -> T) -> T {
+    pub fn look<T>(&self, look: impl FnOnce(RegistryAndLog<'_>) -> T) -> T {
         let replica = lock(&self.replica);
         let since = clock::now().duration_since(replica.applied_at).as_millis();
-        look(Look {
+        look(RegistryAndLog {
             registry: &replica.registry,
             history: &replica.history,
             entry: index_of(&replica.at),
@@ -86,7 +86,7 @@ impl RegistryView {
     }
 
     /// Returns the digest of the registry, and the entry that it is as of.
-    pub fn digest(&self) -> Point {
+    pub fn digest(&self) -> DigestPoint {
         let Replica { registry, at, points, .. } = &mut *lock(&self.replica);
         points.newest(index_of(at), registry)
     }

@@ -14,7 +14,7 @@
 //!
 //! Each side also learns what the other one knows of it, because the one that has forgotten
 //! something cannot know by itself. An instance that learns that its votes are lost locks its
-//! [`RaftGate`] at once and ends ([`Turned`]); refilling it is not safe. Say X was committed by 1
+//! [`RaftGate`] at once and ends ([`FenceReason`]); refilling it is not safe. Say X was committed by 1
 //! and 3, and 3 goes back and is being refilled by 1 when 1 dies: then 2 and 3 could elect a leader
 //! without X.
 //!
@@ -45,7 +45,7 @@ use crate::{
             transport::{Lane, NodeName, Stream},
         },
         state::{
-            fenced::{Learnt, Turned},
+            fenced::{FenceReason, FenceState},
             gate::RaftGate,
             own_address::OwnAddress,
             progress::{Acknowledged, Progress},
@@ -67,7 +67,7 @@ pub type Roster = BTreeMap<InstanceId, Member>;
 
 /// Introduces this instance, and judges others; clones share it.
 #[derive(Clone)]
-pub struct Greeter(Arc<Inner>);
+pub struct Handshaker(Arc<Inner>);
 
 struct Inner {
     me: NodeName,
@@ -84,7 +84,7 @@ struct Inner {
     roster: watch::Sender<Roster>,
     /// The list that this instance was started with.
     list: Mutex<Option<BTreeMap<InstanceId, String>>>,
-    learnt: watch::Sender<Learnt>,
+    learnt: watch::Sender<FenceState>,
     /// Whether it serves, or has served.
     settled: AtomicBool,
     own_addrs: OnceLock<ClientAddrs>,
@@ -92,7 +92,7 @@ struct Inner {
     peer_addrs: watch::Sender<BTreeMap<InstanceId, ClientAddrs>>,
 }
 
-impl std::fmt::Debug for Greeter {
+impl std::fmt::Debug for Handshaker {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Greeter").field("me", &self.0.me).finish()
     }
@@ -100,7 +100,7 @@ impl std::fmt::Debug for Greeter {
 
 /// A connection that was let in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Guest {
+pub struct VerifiedPeer {
     /// The instance at the other end.
     pub peer: InstanceId,
     /// The purpose of the connection.
@@ -109,14 +109,14 @@ pub struct Guest {
 
 /// Why a connection was not let in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unwelcome {
+pub enum HandshakeError {
     /// It was refused here.
     Refused(PeerRefusal),
     /// The other end refused this instance.
     Declined(PeerRefusal),
 }
 
-impl Greeter {
+impl Handshaker {
     /// Greets on behalf of `me`, whose store held `held` when it was opened and whose program can
     /// apply `rules` at most.
     pub fn new(
@@ -229,7 +229,7 @@ impl Greeter {
     }
 
     /// Returns the facts that this instance has learnt about itself from others.
-    pub fn learnt(&self) -> watch::Receiver<Learnt> {
+    pub fn learnt(&self) -> watch::Receiver<FenceState> {
         self.0.learnt.subscribe()
     }
 
@@ -309,16 +309,16 @@ impl Greeter {
         {
             // One that serves already goes on, and refuses the other one.
             if !self.0.settled.load(Ordering::Acquire) {
-                self.turn(Turned::History { by, mine, theirs });
+                self.turn(FenceReason::History { by, mine, theirs });
             }
             return;
         }
         match facts.known {
             Known::Named { store: Some(recorded), .. } if recorded != self.0.store => {
-                self.turn(Turned::Lost { me, by, recorded: Some(recorded) });
+                self.turn(FenceReason::Lost { me, by, recorded: Some(recorded) });
             }
             Known::Named { lived: true, .. } if self.is_empty() => {
-                self.turn(Turned::Lost { me, by, recorded: None });
+                self.turn(FenceReason::Lost { me, by, recorded: None });
             }
             // One that the founding entry names writes that first; see `found`.
             Known::Named { store: None, .. } if self.is_empty() => {
@@ -344,11 +344,11 @@ impl Greeter {
         if let Some(remembered) = facts.remembered
             && held.is_behind(&remembered)
         {
-            self.turn(Turned::RolledBack { me, by, store: self.0.store, held, remembered });
+            self.turn(FenceReason::RolledBack { me, by, store: self.0.store, held, remembered });
         }
     }
 
-    fn turn(&self, turned: Turned) {
+    fn turn(&self, turned: FenceReason) {
         self.0.gate.lock();
         self.0.learnt.send_if_modified(|learnt| {
             let is_new = learnt.turned.is_none();
@@ -438,18 +438,18 @@ impl Greeter {
         &self,
         stream: &mut Box<dyn Stream>,
         proven: impl Fn(NodeName) -> bool,
-    ) -> Result<Guest, Unwelcome> {
+    ) -> Result<VerifiedPeer, HandshakeError> {
         let hearing = timeout(GREETING_MAX, self.hear_out(stream, proven));
-        hearing.await.unwrap_or(Err(Unwelcome::Refused(PeerRefusal::Timeout)))
+        hearing.await.unwrap_or(Err(HandshakeError::Refused(PeerRefusal::Timeout)))
     }
 
     async fn hear_out(
         &self,
         stream: &mut Box<dyn Stream>,
         proven: impl Fn(NodeName) -> bool,
-    ) -> Result<Guest, Unwelcome> {
-        let refuse = Unwelcome::Refused;
-        let broken = |_: io::Error| Unwelcome::Refused(PeerRefusal::Preamble);
+    ) -> Result<VerifiedPeer, HandshakeError> {
+        let refuse = HandshakeError::Refused;
+        let broken = |_: io::Error| HandshakeError::Refused(PeerRefusal::Preamble);
         let (version, (hello, addrs)) = match Hello::read_with_addrs(stream).await {
             Ok(read) => read,
             Err(refusal) => {
@@ -482,13 +482,13 @@ impl Greeter {
         }
         if let Some(refusal) = verdict {
             self.0.peers.refused_by(peer, refusal);
-            return Err(Unwelcome::Declined(refusal));
+            return Err(HandshakeError::Declined(refusal));
         }
         self.accept(peer, &hello.facts, addrs);
         self.0.peers.arrived(peer);
         if self.0.roster.borrow().contains_key(&peer) {
             self.0.place.called();
         }
-        Ok(Guest { peer, lane: hello.lane })
+        Ok(VerifiedPeer { peer, lane: hello.lane })
     }
 }

@@ -1,6 +1,6 @@
 //! The identity check that two instances perform on every connection before they exchange raft
 //! messages.
 
-pub mod handshaker;
-pub mod peers;
-pub mod verified;
+pub(crate) mod handshaker;
+pub(crate) mod peers;
+pub(crate) mod verified;

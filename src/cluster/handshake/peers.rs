@@ -52,7 +52,7 @@ struct PeerEntry {
     /// The connections for calls that are open. One takes another's place, and the end of the old
     /// one may be told after the beginning of the new one.
     open: usize,
-    reach: Reach,
+    reach: Reachability,
     /// Why it was not reached since it last was, as far as that was logged.
     reasons: BTreeSet<String>,
     /// The refusal that was logged last.
@@ -67,7 +67,7 @@ struct PeerEntry {
 
 /// Whether a peer is reached.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Reach {
+pub enum Reachability {
     /// It was not tried yet.
     #[default]
     Untried,
@@ -119,8 +119,8 @@ impl Peers {
         let peer = peers.entry(id).or_default();
         peer.open += 1;
         peer.reasons.clear();
-        let before = std::mem::replace(&mut peer.reach, Reach::Reached);
-        if before != Reach::Reached {
+        let before = std::mem::replace(&mut peer.reach, Reachability::Reached);
+        if before != Reachability::Reached {
             tracing::info!(peer = id.0, "peer found");
         }
     }
@@ -131,11 +131,11 @@ impl Peers {
         let mut peers = self.guard();
         let peer = peers.entry(id).or_default();
         peer.open = peer.open.saturating_sub(1);
-        if peer.open > 0 || peer.reach != Reach::Reached {
+        if peer.open > 0 || peer.reach != Reachability::Reached {
             return;
         }
         let why = "the connection was lost";
-        peer.reach = Reach::Lost(why.to_owned());
+        peer.reach = Reachability::Lost(why.to_owned());
         if is_missed {
             peer.reasons.insert(why.to_owned());
             tracing::info!(peer = id.0, why, "peer lost");
@@ -158,8 +158,8 @@ impl Peers {
             return;
         }
         let is_new = peer.reasons.len() < REASONS_MAX && peer.reasons.insert(why.to_owned());
-        let before = std::mem::replace(&mut peer.reach, Reach::Lost(why.to_owned()));
-        if is_new && !matches!(before, Reach::Refused(_)) {
+        let before = std::mem::replace(&mut peer.reach, Reachability::Lost(why.to_owned()));
+        if is_new && !matches!(before, Reachability::Refused(_)) {
             tracing::info!(peer = id.0, why, "peer not reached");
         }
     }
@@ -168,7 +168,7 @@ impl Peers {
     pub fn refuses(&self, id: InstanceId, refusal: PeerRefusal) {
         let mut peers = self.guard();
         let peer = peers.entry(id).or_default();
-        peer.reach = Reach::Refused(refusal.words().to_owned());
+        peer.reach = Reachability::Refused(refusal.words().to_owned());
         if peer.told != Some(refusal) {
             tracing::warn!(peer = id.0, "peer refused: {}", refusal.words());
         }
@@ -180,10 +180,10 @@ impl Peers {
         let mut peers = self.guard();
         let peer = peers.entry(id).or_default();
         let why = format!("it refuses this instance: {}", refusal.words());
-        if peer.reach != Reach::Refused(why.clone()) {
+        if peer.reach != Reachability::Refused(why.clone()) {
             tracing::warn!(peer = id.0, "refused by a peer: {}", refusal.words());
         }
-        peer.reach = Reach::Refused(why);
+        peer.reach = Reachability::Refused(why);
     }
 
     /// Starts counting the silence of a peer, in case it never responds.
@@ -201,7 +201,7 @@ impl Peers {
     }
 
     /// Returns whether a peer is reached, and if not why.
-    pub fn reach(&self, id: InstanceId) -> Reach {
+    pub fn reach(&self, id: InstanceId) -> Reachability {
         self.guard().get(&id).map(|peer| peer.reach.clone()).unwrap_or_default()
     }
 
@@ -289,21 +289,21 @@ mod tests {
     #[test]
     fn how_a_peer_is_reached_is_what_was_found_out_last() {
         let peers = Peers::default();
-        assert_eq!(peers.reach(ID), Reach::Untried);
+        assert_eq!(peers.reach(ID), Reachability::Untried);
         peers.not_reached(ID, "nothing listens");
-        assert_eq!(peers.reach(ID), Reach::Lost("nothing listens".to_owned()));
+        assert_eq!(peers.reach(ID), Reachability::Lost("nothing listens".to_owned()));
         peers.reached(ID);
-        assert_eq!(peers.reach(ID), Reach::Reached);
+        assert_eq!(peers.reach(ID), Reachability::Reached);
         peers.refuses(ID, PeerRefusal::Store);
-        assert_eq!(peers.reach(ID), Reach::Refused(PeerRefusal::Store.words().to_owned()));
+        assert_eq!(peers.reach(ID), Reachability::Refused(PeerRefusal::Store.words().to_owned()));
         peers.refused_by(ID, PeerRefusal::Removed);
         let why = format!("it refuses this instance: {}", PeerRefusal::Removed.words());
-        assert_eq!(peers.reach(ID), Reach::Refused(why));
+        assert_eq!(peers.reach(ID), Reachability::Refused(why));
         peers.ended(ID, true);
-        assert!(matches!(peers.reach(ID), Reach::Refused(_)), "that is why it has ended");
+        assert!(matches!(peers.reach(ID), Reachability::Refused(_)), "that is why it has ended");
         peers.not_reached(ID, "nothing listens");
-        assert_eq!(peers.reach(ID), Reach::Lost("nothing listens".to_owned()));
-        assert_eq!(peers.reach(InstanceId(3)), Reach::Untried);
+        assert_eq!(peers.reach(ID), Reachability::Lost("nothing listens".to_owned()));
+        assert_eq!(peers.reach(InstanceId(3)), Reachability::Untried);
     }
 
     /// On one processor, the end of a connection is often told behind the beginning of the next.
@@ -314,11 +314,11 @@ mod tests {
         peers.reached(ID);
         peers.ended(ID, true);
         peers.not_reached(ID, "no connection in time");
-        assert_eq!(peers.reach(ID), Reach::Reached);
+        assert_eq!(peers.reach(ID), Reachability::Reached);
         peers.ended(ID, true);
-        assert_eq!(peers.reach(ID), Reach::Lost("the connection was lost".to_owned()));
+        assert_eq!(peers.reach(ID), Reachability::Lost("the connection was lost".to_owned()));
         peers.reached(ID);
-        assert_eq!(peers.reach(ID), Reach::Reached);
+        assert_eq!(peers.reach(ID), Reachability::Reached);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::{io, net::SocketAddr, sync::Arc};
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
-use super::handshaker::{GREETING_MAX, Greeter, Roster};
+use super::handshaker::{GREETING_MAX, Handshaker, Roster};
 use crate::{
     base::ids::InstanceId,
     cluster::rpc::transport::{Lane, Stream, Transport},
@@ -15,22 +15,22 @@ use crate::{
 
 /// A transport whose connections were introduced. It finds members where the membership says they
 /// are now.
-pub struct Greeted {
+pub struct VerifiedTransport {
     transport: Arc<dyn Transport>,
-    greeter: Greeter,
+    greeter: Handshaker,
     /// Whether it looks for members where the membership says they are.
     follows: bool,
 }
 
-impl std::fmt::Debug for Greeted {
+impl std::fmt::Debug for VerifiedTransport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Greeted").field("greeter", &self.greeter).finish()
     }
 }
 
-impl Greeted {
+impl VerifiedTransport {
     /// Introduces the connections of `transport`.
-    pub fn new(transport: Arc<dyn Transport>, greeter: Greeter) -> Self {
+    pub fn new(transport: Arc<dyn Transport>, greeter: Handshaker) -> Self {
         Self { transport, greeter, follows: true }
     }
 
@@ -44,7 +44,7 @@ impl Greeted {
     }
 }
 
-impl Transport for Greeted {
+impl Transport for VerifiedTransport {
     fn connect(
         &self,
         target: InstanceId,

@@ -23,7 +23,7 @@ use super::change::ChangeError;
 use crate::{
     base::{clock, ids::InstanceId},
     cluster::{
-        handshake::handshaker::Greeter,
+        handshake::handshaker::Handshaker,
         replication::{
             network::MemberNetwork,
             proposer::{EntryWriter, WriteError},
@@ -68,7 +68,7 @@ pub struct Upgrades(Arc<Inner>);
 struct Inner {
     raft: Raft<TypeConfig, StateMachine>,
     network: MemberNetwork,
-    greeter: Greeter,
+    greeter: Handshaker,
     writer: Arc<dyn EntryWriter>,
     view: RegistryView,
     raise_after: Duration,
@@ -158,7 +158,7 @@ impl Upgrades {
     pub fn new(
         raft: Raft<TypeConfig, StateMachine>,
         network: MemberNetwork,
-        greeter: Greeter,
+        greeter: Handshaker,
         writer: Arc<dyn EntryWriter>,
         view: RegistryView,
         raise_after: Duration,

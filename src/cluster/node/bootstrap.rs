@@ -51,9 +51,9 @@ use crate::{
     base::ids::{InstanceId, StoreId},
     cluster::{
         Cluster, ClusterError,
-        handshake::handshaker::Greeter,
-        rpc::{FoundingAnswer, Introduce, hello::Known},
-        state::fenced::Turned,
+        handshake::handshaker::Handshaker,
+        rpc::{BootstrapAnswer, Introduce, hello::Known},
+        state::fenced::FenceReason,
     },
     storage::{
         StateMachine,
@@ -70,14 +70,14 @@ const ASK_EVERY: Duration = Duration::from_millis(200);
 /// Longest wait for an answer, and for all greetings of a start together.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-impl FoundingAnswer {
+impl BootstrapAnswer {
     /// Returns the standing of this instance, as it tells `peer`; `None` while it starts.
     ///
     /// # Errors
     /// If raft has stopped.
     pub(in crate::cluster) async fn of(
         raft: &Raft<TypeConfig, StateMachine>,
-        greeter: &Greeter,
+        greeter: &Handshaker,
         peer: InstanceId,
     ) -> Result<Option<Self>, Fatal<TypeConfig>> {
         let store = greeter.store();
@@ -105,14 +105,14 @@ impl FoundingAnswer {
 
 /// The members that an instance with an empty log looks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Founding {
+pub enum Bootstrap {
     /// None: it is the first member of a cluster of its own, and is reached like this.
     Alone(Member),
     /// These, by their numbers.
     With(BTreeMap<InstanceId, Member>),
 }
 
-impl Founding {
+impl Bootstrap {
     /// Returns the list by numbers and addresses.
     pub(crate) fn list(&self, me: InstanceId) -> BTreeMap<InstanceId, String> {
         match self {
@@ -131,7 +131,7 @@ impl Cluster {
     /// stops.
     pub async fn found(
         &self,
-        founding: Founding,
+        founding: Bootstrap,
         progress: &watch::Sender<String>,
     ) -> Result<(), ClusterError> {
         self.greeter.set_list(founding.list(self.instance));
@@ -146,8 +146,8 @@ impl Cluster {
                 self.greeter.gate().open();
             }
             match founding {
-                Founding::Alone(member) => self.found_alone(member).await,
-                Founding::With(members) => self.found_with(members, progress).await,
+                Bootstrap::Alone(member) => self.found_alone(member).await,
+                Bootstrap::With(members) => self.found_with(members, progress).await,
             }
         };
         tokio::select! {
@@ -158,7 +158,7 @@ impl Cluster {
     }
 
     /// Waits until it turns out that this instance cannot go on with its data directory.
-    pub async fn turned(&self) -> Turned {
+    pub async fn turned(&self) -> FenceReason {
         let mut learnt = self.learnt();
         loop {
             if let Some(turned) = learnt.borrow_and_update().turned.clone() {
@@ -177,9 +177,9 @@ impl Cluster {
     }
 
     /// Greets every other instance that this one has heard of, all at once.
-    pub(in crate::cluster) async fn greet_all(&self, founding: &Founding) {
+    pub(in crate::cluster) async fn greet_all(&self, founding: &Bootstrap) {
         let mut others = self.members();
-        if let Founding::With(listed) = founding {
+        if let Bootstrap::With(listed) = founding {
             for (id, member) in listed {
                 others.entry(*id).or_insert_with(|| member.clone());
             }
@@ -288,12 +288,11 @@ fn entry_to_copy(
     answers: &Answers,
 ) -> Option<BTreeMap<InstanceId, Member>> {
     answers.values().find_map(|answer| match answer {
-        Ok(FoundingAnswer::Founded { first: Some(first), .. }) => {
+        Ok(BootstrapAnswer::Founded { first: Some(first), .. }) => {
             first.get(&me).is_some_and(|named| named.store == Some(store)).then(|| first.clone())
         }
-        Ok(FoundingAnswer::Founded { first: None, .. } | FoundingAnswer::Empty { .. }) | Err(_) => {
-            None
-        }
+        Ok(BootstrapAnswer::Founded { first: None, .. } | BootstrapAnswer::Empty { .. })
+        | Err(_) => None,
     })
 }
 
@@ -301,12 +300,12 @@ fn entry_to_copy(
 /// so: then this instance cannot copy it, and gets it from the leader, with all that came after it.
 fn names_later(store: StoreId, answers: &Answers) -> bool {
     answers.values().any(|answer| match answer {
-        Ok(FoundingAnswer::Founded {
+        Ok(BootstrapAnswer::Founded {
             known: Known::Named { store: Some(named), .. },
             first,
             ..
         }) => first.is_none() && *named == store,
-        Ok(FoundingAnswer::Founded { .. } | FoundingAnswer::Empty { .. }) | Err(_) => false,
+        Ok(BootstrapAnswer::Founded { .. } | BootstrapAnswer::Empty { .. }) | Err(_) => false,
     })
 }
 
@@ -323,7 +322,7 @@ fn entry_to_decide(
     let expected = addresses(members);
     let store_of = |id: &InstanceId| match answers.get(id) {
         None if *id == me => Some(store),
-        Some(Ok(FoundingAnswer::Empty { store, list })) if *list == expected => Some(*store),
+        Some(Ok(BootstrapAnswer::Empty { store, list })) if *list == expected => Some(*store),
         Some(_) | None => None,
     };
     let entry: Option<BTreeMap<_, _>> = members
@@ -347,15 +346,18 @@ pub(super) mod tests {
         ids.iter().map(|id| (InstanceId(*id), Member::at(format!("host-{id}:7000")))).collect()
     }
 
-    pub(in crate::cluster) fn empty(store: u128, ids: &[u64]) -> Result<FoundingAnswer, CallError> {
-        Ok(FoundingAnswer::Empty { store: StoreId(store), list: addresses(&list(ids)) })
+    pub(in crate::cluster) fn empty(
+        store: u128,
+        ids: &[u64],
+    ) -> Result<BootstrapAnswer, CallError> {
+        Ok(BootstrapAnswer::Empty { store: StoreId(store), list: addresses(&list(ids)) })
     }
 
-    fn founded(first: Option<Members>) -> Result<FoundingAnswer, CallError> {
-        Ok(FoundingAnswer::Founded { store: StoreId(1), known: Known::Unknown, first })
+    fn founded(first: Option<Members>) -> Result<BootstrapAnswer, CallError> {
+        Ok(BootstrapAnswer::Founded { store: StoreId(1), known: Known::Unknown, first })
     }
 
-    pub(in crate::cluster) fn answers(of: &[(u64, Result<FoundingAnswer, CallError>)]) -> Answers {
+    pub(in crate::cluster) fn answers(of: &[(u64, Result<BootstrapAnswer, CallError>)]) -> Answers {
         of.iter().map(|(id, answer)| (InstanceId(*id), answer.clone())).collect()
     }
 
@@ -405,7 +407,7 @@ pub(super) mod tests {
     fn a_founder_that_comes_after_a_change_of_the_members_gets_the_log_from_the_leader() {
         let says = |store: u128, first: Option<Members>| {
             let known = Known::Named { store: Some(StoreId(store)), lived: false };
-            answers(&[(1, Ok(FoundingAnswer::Founded { store: StoreId(10), known, first }))])
+            answers(&[(1, Ok(BootstrapAnswer::Founded { store: StoreId(10), known, first }))])
         };
         assert!(names_later(StoreId(20), &says(20, None)));
         assert!(!names_later(StoreId(20), &says(20, Some(list(&[1, 2])))), "it copies that");

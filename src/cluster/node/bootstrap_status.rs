@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use crate::{
     base::ids::InstanceId,
     cluster::{
-        rpc::{CallError, FoundingAnswer},
-        state::fenced::Learnt,
+        rpc::{BootstrapAnswer, CallError},
+        state::fenced::FenceState,
     },
     storage::raft_types::Member,
 };
@@ -19,7 +19,7 @@ pub(in crate::cluster) fn addresses(
 }
 
 /// The answers of the others.
-pub(in crate::cluster) type Answers = BTreeMap<InstanceId, Result<FoundingAnswer, CallError>>;
+pub(in crate::cluster) type Answers = BTreeMap<InstanceId, Result<BootstrapAnswer, CallError>>;
 
 /// The reason for which an instance with an empty log waits.
 pub(in crate::cluster) struct Waiting<'a> {
@@ -35,7 +35,7 @@ impl Waiting<'_> {
     }
 
     /// Returns a sentence that says what is waited for and what an operator can do.
-    pub(in crate::cluster) fn text(&self, learnt: &Learnt, is_known: bool) -> String {
+    pub(in crate::cluster) fn text(&self, learnt: &FenceState, is_known: bool) -> String {
         let me = self.me.0;
         if let Some((entry, by)) = learnt.removed {
             return removed_text(self.me, entry, by);
@@ -44,7 +44,7 @@ impl Waiting<'_> {
             return "the cluster knows this instance; waiting for its leader".to_owned();
         }
         let founded =
-            self.answers.values().any(|it| matches!(it, Ok(FoundingAnswer::Founded { .. })));
+            self.answers.values().any(|it| matches!(it, Ok(BootstrapAnswer::Founded { .. })));
         if founded || !self.members.contains_key(&self.me) {
             let absent = self.absent();
             let unheard = if founded || absent.is_empty() {
@@ -62,7 +62,7 @@ impl Waiting<'_> {
             .iter()
             .filter(|(_, it)| {
                 let own = addresses(self.members);
-                matches!(it, Ok(FoundingAnswer::Empty { list, .. }) if *list != own)
+                matches!(it, Ok(BootstrapAnswer::Empty { list, .. }) if *list != own)
             })
             .map(|(id, _)| self.named(*id))
             .collect();
@@ -111,11 +111,11 @@ mod tests {
     #[test]
     fn what_is_waited_for_is_named_with_the_way_out() {
         let members = list(&[1, 2, 3]);
-        let text = |me: u64, answers: &Answers, learnt: &Learnt, is_known: bool| {
+        let text = |me: u64, answers: &Answers, learnt: &FenceState, is_known: bool| {
             let me = InstanceId(me);
             Waiting { me, members: &members, answers }.text(learnt, is_known)
         };
-        let nothing = Learnt::default();
+        let nothing = FenceState::default();
         let ids = [1, 2, 3];
         let missing = answers(&[
             (2, empty(20, &ids)),
@@ -137,7 +137,7 @@ mod tests {
         assert!(told.contains("cluster add 4=HOST:PORT") && told.contains("no answer from 3"));
         let told = text(4, &missing, &nothing, true);
         assert!(told.contains("waiting for its leader"), "{told}");
-        let removed = Learnt { removed: Some((7, InstanceId(2))), ..nothing };
+        let removed = FenceState { removed: Some((7, InstanceId(2))), ..nothing };
         let told = text(3, &missing, &removed, false);
         assert!(told.contains("by entry 7, as instance 2 says"), "{told}");
     }

@@ -28,7 +28,7 @@ use crate::{
         Cluster,
         replication::proposer::WriteError,
         rpc::AskDigests,
-        state::divergence::{Accord, Comparison, DigestsByEntry, judge},
+        state::divergence::{Comparison, DigestsByEntry, Divergence, judge},
     },
     storage::{Digests, raft_types::Member},
 };
@@ -50,7 +50,7 @@ const PROOFS_MAX: u32 = 5;
 impl Cluster {
     /// Returns the agreement of this instance's registry with those of the others; it can be
     /// watched.
-    pub fn accord(&self) -> watch::Receiver<Accord> {
+    pub fn accord(&self) -> watch::Receiver<Divergence> {
         self.standing.0.subscribe()
     }
 
@@ -61,7 +61,7 @@ impl Cluster {
     pub(in crate::cluster) async fn prove(&self) -> bool {
         for _ in 0..PROOFS_MAX {
             let verdict = self.compare().await;
-            let suspect = matches!(*self.standing.0.borrow(), Accord::Suspect { .. });
+            let suspect = matches!(*self.standing.0.borrow(), Divergence::Suspect { .. });
             if verdict != Comparison::Nothing && !suspect {
                 break;
             }
@@ -87,9 +87,9 @@ impl Cluster {
             self.compare().await;
             let accord = *self.standing.0.borrow();
             match accord {
-                Accord::Fits | Accord::Contested { .. } => sleep(EVERY).await,
-                Accord::Suspect { .. } => sleep(AGAIN).await,
-                Accord::Differs { .. } => {
+                Divergence::Fits | Divergence::Contested { .. } => sleep(EVERY).await,
+                Divergence::Suspect { .. } => sleep(AGAIN).await,
+                Divergence::Differs { .. } => {
                     self.step_down().await;
                     sleep(EVERY).await;
                 }
@@ -104,11 +104,11 @@ impl Cluster {
         let replaced = self.view().installed() != installed;
         self.standing.0.send_if_modified(|accord| {
             // What was found out about a registry says nothing about the one in its place.
-            let next = if replaced { Accord::default() } else { accord.after(verdict) };
+            let next = if replaced { Divergence::default() } else { accord.after(verdict) };
             let is_new = *accord != next;
             if is_new {
                 self.note_accord(*accord, next);
-                if matches!(next, Accord::Differs { .. }) {
+                if matches!(next, Divergence::Differs { .. }) {
                     // Otherwise it would raise doubts in those that are right, once some are away.
                     self.view().disown();
                 }
@@ -119,7 +119,7 @@ impl Cluster {
         if replaced { Comparison::Nothing } else { verdict }
     }
 
-    fn note_accord(&self, before: Accord, now: Accord) {
+    fn note_accord(&self, before: Divergence, now: Divergence) {
         self.metrics.replicas_differ.set(i64::from(now.trouble().is_some()));
         match (before.trouble(), now.trouble()) {
             (_, Some(why)) => tracing::error!("leaving service: {why}"),

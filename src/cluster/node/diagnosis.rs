@@ -11,7 +11,7 @@ use crate::{
     base::ids::InstanceId,
     cluster::{
         Cluster,
-        handshake::{handshaker::Roster, peers::Reach},
+        handshake::{handshaker::Roster, peers::Reachability},
     },
 };
 
@@ -83,12 +83,12 @@ impl Cluster {
             }
             Some(_) if !is_cut_off(heard) => None,
             Some(leader) => Some(match self.greeter.peers().reach(leader) {
-                Reach::Reached => {
+                Reachability::Reached => {
                     format!("the leader, instance {}, is reached and sends nothing", leader.0)
                 }
-                Reach::Refused(why) => refused_leader(leader, &self.address(leader), &why),
+                Reachability::Refused(why) => refused_leader(leader, &self.address(leader), &why),
                 // A restarted instance knows which one led before it stopped.
-                Reach::Untried | Reach::Lost(_) => self.without_a_leader(&voters),
+                Reachability::Untried | Reachability::Lost(_) => self.without_a_leader(&voters),
             }),
         };
         (voters, trouble)
@@ -104,9 +104,9 @@ impl Cluster {
                 "this instance leads, and what it writes is not on the disks of a majority yet"
                     .to_owned()
             }),
-            Reach::Lost(why) => Some(unreached_leader(leader, &address, &plain(&why))),
-            Reach::Refused(why) => Some(refused_leader(leader, &address, &why)),
-            Reach::Untried | Reach::Reached => (waited > UNWRITTEN_AFTER).then(|| {
+            Reachability::Lost(why) => Some(unreached_leader(leader, &address, &plain(&why))),
+            Reachability::Refused(why) => Some(refused_leader(leader, &address, &why)),
+            Reachability::Untried | Reachability::Reached => (waited > UNWRITTEN_AFTER).then(|| {
                 format!(
                     "the leader, instance {} ({address}), is reached and has not written what this \
                      instance asked for",
@@ -149,7 +149,7 @@ impl Cluster {
     }
 
     fn is_reached(&self, id: InstanceId) -> bool {
-        self.greeter.peers().reach(id) == Reach::Reached
+        self.greeter.peers().reach(id) == Reachability::Reached
     }
 
     /// Returns those that are not reached, each with its address and the reason, and what can be
@@ -159,13 +159,13 @@ impl Cluster {
         let (mut text, mut is_lost) = (String::new(), false);
         for id in ids.iter().filter(|id| **id != self.instance) {
             let why = match self.greeter.peers().reach(*id) {
-                Reach::Reached => continue,
-                Reach::Untried => "not tried yet".to_owned(),
-                Reach::Lost(why) => {
+                Reachability::Reached => continue,
+                Reachability::Untried => "not tried yet".to_owned(),
+                Reachability::Lost(why) => {
                     is_lost = true;
                     plain(&why)
                 }
-                Reach::Refused(why) => why,
+                Reachability::Refused(why) => why,
             };
             let address = members.get(id).map_or("?", |member| member.raft_addr.as_str());
             let before = if text.is_empty() { ": " } else { ", " };

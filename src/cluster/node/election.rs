@@ -43,7 +43,7 @@ use crate::{
     },
     cluster::{
         Cluster,
-        handshake::peers::Reach,
+        handshake::peers::Reachability,
         replication::{proposer::WriteError, writer::Leader},
         state::lease::LEASE,
     },
@@ -213,7 +213,7 @@ impl Cluster {
             self.greeter.peers().any_lost().await;
             while let Some(Leader { id, member, .. }) = self.router.leader()
                 && id != self.instance
-                && self.greeter.peers().reach(id) != Reach::Reached
+                && self.greeter.peers().reach(id) != Reachability::Reached
             {
                 let vote = self.raft.metrics().borrow_watched().vote;
                 let looked = self.network.look_for(id, &member, ANSWER_MAX).await;

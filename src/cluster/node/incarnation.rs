@@ -18,7 +18,7 @@ use openraft::{
 use rand::RngExt as _;
 use tokio::sync::watch;
 
-use super::bootstrap::Founding;
+use super::bootstrap::Bootstrap;
 use crate::{
     base::{
         clock,
@@ -29,7 +29,7 @@ use crate::{
         Cluster, ClusterError,
         membership::change::Change,
         replication::proposer::{EntryWriter, WriteError, WrittenEntry},
-        state::{divergence::UNFIT, fenced::Learnt, lease::silence_of},
+        state::{divergence::UNFIT, fenced::FenceState, lease::silence_of},
     },
     registry::{Command, Policy, Registry, Rules},
     storage::raft_types::Member,
@@ -57,7 +57,7 @@ const RAISE_RETRY: Duration = Duration::from_millis(100);
 
 /// One life of this instance.
 #[derive(Clone, Copy, Debug)]
-pub struct Life {
+pub struct ActiveIncarnation {
     /// Its number.
     pub incarnation: Incarnation,
     /// The number of snapshots installed when it began.
@@ -71,7 +71,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If raft has stopped, or does not take the address.
-    pub async fn settle(&self, founding: &Founding, policy: Policy) -> Result<(), ClusterError> {
+    pub async fn settle(&self, founding: &Bootstrap, policy: Policy) -> Result<(), ClusterError> {
         let greeted_with = self.view().read(Registry::history);
         self.catch_up().await?;
         if self.view().read(Registry::history) != greeted_with {
@@ -128,8 +128,8 @@ impl Cluster {
 
     /// Holds the list that this instance was started with against its history: it must name nothing
     /// that this history never knew. A list from before an addition or a removal is fine.
-    fn check_list(&self, founding: &Founding) -> Result<(), ClusterError> {
-        let Founding::With(list) = founding else { return Ok(()) };
+    fn check_list(&self, founding: &Bootstrap) -> Result<(), ClusterError> {
+        let Bootstrap::With(list) = founding else { return Ok(()) };
         let members = self.members();
         let stranger = self.view().read(|registry| {
             let known = |id| members.contains_key(&id) || registry.instance(id).is_some();
@@ -145,13 +145,13 @@ impl Cluster {
 
     /// Makes the membership name this instance's store, and its address if it was started alone,
     /// while it is the only voter.
-    async fn settle_member(&self, founding: &Founding) -> Result<(), ClusterError> {
+    async fn settle_member(&self, founding: &Bootstrap) -> Result<(), ClusterError> {
         if !self.raft.voter_ids().eq([self.instance.0]) {
             return Ok(());
         }
         let known = self.members().remove(&self.instance).unwrap_or_default();
         let mut member = Member { store: Some(self.greeter.store()), ..known.clone() };
-        if let Founding::Alone(given) = founding
+        if let Bootstrap::Alone(given) = founding
             && !given.raft_addr.is_empty()
         {
             member.raft_addr.clone_from(&given.raft_addr);
@@ -168,7 +168,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If raft has stopped.
-    pub async fn begin_life(&self) -> Result<Life, ClusterError> {
+    pub async fn begin_life(&self) -> Result<ActiveIncarnation, ClusterError> {
         // All answers to earlier lives are behind this, so no number can be taken twice.
         self.catch_up().await?;
         while !self.prove().await {
@@ -179,11 +179,11 @@ impl Cluster {
         let written = self.insist(Command::Start { instance, incarnation }).await?;
         self.applied(written.index).await?;
         self.metrics.lives.inc();
-        Ok(Life { incarnation, installed })
+        Ok(ActiveIncarnation { incarnation, installed })
     }
 
     /// Waits until a life of this instance is over, and says why.
-    pub async fn life_over(&self, life: Life) -> &'static str {
+    pub async fn life_over(&self, life: ActiveIncarnation) -> &'static str {
         let (mut accord, mut learnt) = (self.accord(), self.learnt());
         let mut snapshots = self.raft.watch_snapshot_progress();
         loop {
@@ -214,7 +214,7 @@ impl Cluster {
     }
 
     /// Returns the facts that this instance has learnt about itself; they can be watched.
-    pub fn learnt(&self) -> watch::Receiver<Learnt> {
+    pub fn learnt(&self) -> watch::Receiver<FenceState> {
         self.greeter.learnt()
     }
 

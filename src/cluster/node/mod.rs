@@ -2,12 +2,12 @@
 
 pub mod admin;
 pub mod backup;
-pub mod bootstrap;
+pub(crate) mod bootstrap;
 pub(super) mod bootstrap_status;
 pub mod consistency;
 pub(super) mod diagnosis;
 pub mod election;
-pub mod incarnation;
+pub(crate) mod incarnation;
 pub(super) mod status;
 #[cfg(feature = "rules-3")]
 pub(super) mod test_version;
@@ -24,8 +24,8 @@ use tokio::time::sleep;
 
 use super::{
     handshake::{
-        handshaker::{Greeter, Roster},
-        verified::Greeted,
+        handshaker::{Handshaker, Roster},
+        verified::VerifiedTransport,
     },
     membership::upgrade::{RulesOptions, Upgrades},
     replication::{
@@ -37,13 +37,13 @@ use super::{
     rpc::transport::{NodeName, Transport},
     service::{Service, ServiceOptions},
     state::{
-        divergence::SharedAccord,
-        fenced::Turned,
+        divergence::SharedDivergence,
+        fenced::FenceReason,
         gate::{self, RaftGate},
-        lease::{Contact, LEASE},
+        lease::{LEASE, LeaderLease},
         progress::{self, Progress},
-        ticker::{LOOK_EVERY, Looks},
-        timeouts::Patience,
+        ticker::{LOOK_EVERY, Ticker},
+        timeouts::Timeouts,
     },
 };
 use crate::{
@@ -54,8 +54,8 @@ use crate::{
     net::directory::ClientAddrs,
     registry::Rules,
     storage::{
-        ClusterId, ErrorSource, LogGuard, Pulse, Pulses, RegistryView, SnapshotInbox, StateMachine,
-        fault::FaultReporter, raft_types::TypeConfig,
+        ClusterId, ErrorSource, LogGuard, RegistryView, SnapshotInbox, StallMonitor, StallMonitors,
+        StateMachine, fault::FaultReporter, raft_types::TypeConfig,
     },
     telemetry::metrics::Metrics,
 };
@@ -83,14 +83,14 @@ pub struct ClusterOptions {
     /// The bounds of the log's length.
     pub log_bounds: LogBounds,
     /// The pulses of the threads that work with the disk.
-    pub pulses: Pulses,
+    pub pulses: StallMonitors,
     /// Which rules it knows.
     pub rules: RulesOptions,
     /// Whether raft may hear the others from the start: it may not, by default, until this store is
     /// known to have forgotten nothing.
     pub gate: RaftGate,
     /// The waits for the others.
-    pub patience: Patience,
+    pub patience: Timeouts,
     /// Told when what others send is refused.
     pub faults: FaultReporter,
     /// The service's metrics.
@@ -108,7 +108,7 @@ impl std::fmt::Debug for ClusterOptions {
 pub enum ClusterError {
     /// It cannot go on with its data directory.
     #[error(transparent)]
-    Turned(Box<Turned>),
+    Turned(Box<FenceReason>),
     /// Its list names instances of another cluster.
     #[error(
         "--initial-cluster names instance {id} ({address}), which this history never knew: the \
@@ -134,8 +134,8 @@ pub enum ClusterError {
     Write(#[from] WriteError),
 }
 
-impl From<Turned> for ClusterError {
-    fn from(turned: Turned) -> Self {
+impl From<FenceReason> for ClusterError {
+    fn from(turned: FenceReason) -> Self {
         Self::Turned(Box::new(turned))
     }
 }
@@ -154,7 +154,7 @@ impl ClusterError {
     /// Returns whether the data directory must never be used again. The instance that remembers why
     /// may be gone, or have forgotten it, at the next start.
     pub fn condemns_data(&self) -> bool {
-        matches!(self, Self::Turned(turned) if matches!(**turned, Turned::RolledBack { .. }))
+        matches!(self, Self::Turned(turned) if matches!(**turned, FenceReason::RolledBack { .. }))
     }
 }
 
@@ -169,16 +169,16 @@ pub struct Cluster {
     pub(super) router: Router,
     pub(super) cluster: ClusterId,
     pub(super) instance: InstanceId,
-    pub(super) contact: Contact,
-    pub(crate) greeter: Greeter,
-    pub(super) standing: SharedAccord,
+    pub(super) contact: LeaderLease,
+    pub(crate) greeter: Handshaker,
+    pub(super) standing: SharedDivergence,
     pub(super) upgrades: Upgrades,
     view: RegistryView,
     log_bounds: LogBounds,
-    pub(super) pulses: Pulses,
+    pub(super) pulses: StallMonitors,
     /// The proposals that this instance's clients wait for.
-    pub(super) proposals: Pulse,
-    pub(super) looks: Looks,
+    pub(super) proposals: StallMonitor,
+    pub(super) looks: Ticker,
     pub(super) metrics: Metrics,
 }
 
@@ -219,12 +219,12 @@ impl Cluster {
         let ClusterOptions { faults, metrics, .. } = options;
         let held = progress::held(&mut log).await.map_err(ClusterError::raft)?;
         let me = NodeName { cluster, node: instance };
-        let greeter = Greeter::new(me, store, held, rules.newest, view.clone());
+        let greeter = Handshaker::new(me, store, held, rules.newest, view.clone());
         greeter.advertise(addrs);
         if gate.is_open() {
             greeter.gate().open();
         }
-        let greeted = Greeted::new(transport, greeter.clone());
+        let greeted = VerifiedTransport::new(transport, greeter.clone());
         let network = MemberNetwork::new(
             Arc::new(greeted),
             greeter.peers().clone(),
@@ -237,7 +237,7 @@ impl Cluster {
             .map_err(ClusterError::raft)?;
         let local = LocalWriter::new(raft.clone(), view.clone());
         greeter.set_roster(&raft.metrics().borrow_watched().membership_config);
-        let contact = Contact::default();
+        let contact = LeaderLease::default();
         let writer = Arc::new(local.clone());
         let upgrades = Upgrades::new(
             raft.clone(),
@@ -271,13 +271,13 @@ impl Cluster {
             instance,
             contact,
             greeter,
-            standing: SharedAccord::default(),
+            standing: SharedDivergence::default(),
             upgrades,
             view,
             log_bounds,
             pulses,
-            proposals: Pulse::default(),
-            looks: Looks::begin(),
+            proposals: StallMonitor::default(),
+            looks: Ticker::begin(),
             metrics,
         };
         Ok(Started { cluster, service })
@@ -435,7 +435,7 @@ impl Cluster {
     }
 
     /// Returns the moments at which this instance looks after itself.
-    pub fn looks(&self) -> Looks {
+    pub fn looks(&self) -> Ticker {
         self.looks
     }
 
@@ -514,7 +514,7 @@ mod tests {
     #[test]
     fn only_a_directory_that_cannot_be_gone_on_with_is_refused() {
         let (id, address) = (InstanceId(9), String::new());
-        let turned = Turned::Lost { me: id, by: id, recorded: None };
+        let turned = FenceReason::Lost { me: id, by: id, recorded: None };
         for (error, expected) in [
             (turned.into(), true),
             (ClusterError::Stranger { id, address }, true),

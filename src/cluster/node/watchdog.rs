@@ -1,6 +1,6 @@
 //! Watches for hangs. A disk that does not answer gives no error: everything that waits for it
 //! waits without end, and the instance looks well. So operations on the disk and proposals are
-//! timed from outside ([`crate::storage::Pulse`]). An instance whose log hangs is not ready, and a
+//! timed from outside ([`crate::storage::StallMonitor`]). An instance whose log hangs is not ready, and a
 //! leader whose log hangs gives the leadership away, for which it needs no disk of its own: the
 //! others can commit without it. After [`DISK_WAIT_MAX`] the instance ends.
 //!
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::{
     base::limits::DISK_WAIT_MAX,
     cluster::{Cluster, replication::proposer::WriteError},
-    storage::{Pulse, Pulses},
+    storage::{StallMonitor, StallMonitors},
 };
 
 /// Longest time for handing the leadership over before it is tried again.
@@ -40,8 +40,9 @@ impl Cluster {
     /// how long.
     pub async fn hung(&self) -> Duration {
         loop {
-            let Pulses { log, image, snapshot } = &self.pulses;
-            let pending = [log, image, snapshot].map(Pulse::pending).into_iter().flatten().max();
+            let StallMonitors { log, image, snapshot } = &self.pulses;
+            let pending =
+                [log, image, snapshot].map(StallMonitor::pending).into_iter().flatten().max();
             if let Some(pending) = pending.filter(|pending| *pending >= DISK_WAIT_MAX) {
                 return pending;
             }
@@ -55,7 +56,7 @@ impl Cluster {
     /// # Errors
     /// Never; it runs until it is dropped.
     pub(in crate::cluster) async fn watch_pulses(&self) -> Result<(), WriteError> {
-        let Pulses { log, image, snapshot } = &self.pulses;
+        let StallMonitors { log, image, snapshot } = &self.pulses;
         let watched = [("log", log), ("image", image), ("snapshot", snapshot)];
         let mut was_stuck = [false; 3];
         loop {

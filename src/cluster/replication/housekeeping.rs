@@ -14,7 +14,7 @@ use crate::{
         ids::Timestamp,
         limits::{LOG_ENTRIES_KEPT, SNAPSHOT_AFTER_ENTRIES, SNAPSHOT_AFTER_LOG_BYTES},
     },
-    cluster::state::ticker::Looks,
+    cluster::state::ticker::Ticker,
     registry::Command,
     storage::{StateMachine, raft_types::TypeConfig},
     telemetry::metrics::Metrics,
@@ -56,7 +56,7 @@ impl LogBounds {
 ///
 /// # Errors
 /// Never; it runs until it is dropped.
-pub async fn count_time(writer: LocalWriter, looks: Looks) -> Result<(), WriteError> {
+pub async fn count_time(writer: LocalWriter, looks: Ticker) -> Result<(), WriteError> {
     loop {
         looks.next().await;
         writer.count_time();

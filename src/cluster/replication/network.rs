@@ -43,7 +43,7 @@ use crate::{
         },
         state::{
             progress::{Acknowledged, Progress},
-            timeouts::Patience,
+            timeouts::Timeouts,
         },
     },
     registry::{BatchId, Command},
@@ -71,7 +71,7 @@ pub struct MemberNetwork {
     peers: Peers,
     /// Told the vote of this instance before others hear of it, because they remember it.
     acknowledged: Acknowledged,
-    patience: Patience,
+    patience: Timeouts,
 }
 
 type Ways = BTreeMap<InstanceId, (Member, Arc<Link>)>;
@@ -85,17 +85,17 @@ impl std::fmt::Debug for MemberNetwork {
 impl MemberNetwork {
     /// Creates a network over the given transport.
     pub fn new(transport: Arc<dyn Transport>, peers: Peers, acknowledged: Acknowledged) -> Self {
-        let (calls, patience) = (Arc::default(), Patience::default());
+        let (calls, patience) = (Arc::default(), Timeouts::default());
         Self { transport, calls, peers, acknowledged, patience }
     }
 
     /// Has it wait for the others like this.
-    pub(in crate::cluster) fn waiting(self, patience: Patience) -> Self {
+    pub(in crate::cluster) fn waiting(self, patience: Timeouts) -> Self {
         Self { patience, ..self }
     }
 
     /// Returns how long it waits for the others.
-    pub(in crate::cluster) fn patience(&self) -> Patience {
+    pub(in crate::cluster) fn patience(&self) -> Timeouts {
         self.patience
     }
 

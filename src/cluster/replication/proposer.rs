@@ -28,7 +28,7 @@ use crate::{
         limits::{ENTRY_COMMANDS_MAX, PROPOSALS_IN_FLIGHT_MAX},
     },
     registry::{BatchId, Command, Verdict, queue::Queued},
-    storage::{Beat, ErrorSource, Pulse},
+    storage::{ErrorSource, StallGuard, StallMonitor},
     telemetry::metrics::Metrics,
 };
 
@@ -99,9 +99,9 @@ pub struct Proposer<W> {
     instance: InstanceId,
     incarnation: Incarnation,
     metrics: Metrics,
-    pulse: Pulse,
+    pulse: StallMonitor,
     /// Batches that are not known to be applied, the oldest first.
-    unacknowledged: VecDeque<(BatchId, Arc<[Queued]>, Beat)>,
+    unacknowledged: VecDeque<(BatchId, Arc<[Queued]>, StallGuard)>,
     /// Their outcomes, in the same order, and how many commands were left out of each.
     in_flight: FuturesOrdered<BoxFuture<'static, (Result<WrittenEntry, WriteError>, usize)>>,
     last_number: u64,
@@ -122,7 +122,7 @@ impl<W: EntryWriter> Proposer<W> {
         instance: InstanceId,
         incarnation: Incarnation,
         metrics: Metrics,
-        pulse: Pulse,
+        pulse: StallMonitor,
     ) -> Self {
         Self {
             writer: Arc::new(writer),
@@ -327,7 +327,7 @@ mod tests {
         let (registry, writes) = (writer.registry.clone(), writer.writes.clone());
         let (sender, mut receiver) = mpsc::channel(16);
         let proposer =
-            Proposer::new(writer, instance, incarnation, Metrics::new(), Pulse::default());
+            Proposer::new(writer, instance, incarnation, Metrics::new(), StallMonitor::default());
         let proposing = tokio::spawn(async move { proposer.run(&mut receiver).await });
         for number in 0..1000 {
             let session = SessionId { instance, incarnation, connection: number };
@@ -377,8 +377,13 @@ mod tests {
         for stale in [of_life(0), of_life(1), of_life(3)].concat() {
             sender.send(stale.into()).await.unwrap();
         }
-        let proposer =
-            Proposer::new(writer.clone(), instance, incarnation, Metrics::new(), Pulse::default());
+        let proposer = Proposer::new(
+            writer.clone(),
+            instance,
+            incarnation,
+            Metrics::new(),
+            StallMonitor::default(),
+        );
         drop(sender);
         proposer.run(&mut receiver).await.unwrap();
         let totals = registry.lock().unwrap().totals();
@@ -391,7 +396,7 @@ mod tests {
         }
         drop(sender);
         let proposer =
-            Proposer::new(writer, instance, incarnation, Metrics::new(), Pulse::default());
+            Proposer::new(writer, instance, incarnation, Metrics::new(), StallMonitor::default());
         proposer.run(&mut receiver).await.unwrap();
         assert_eq!(registry.lock().unwrap().totals().clients, 1);
         assert_eq!(*writes.lock().unwrap(), 1, "one entry for both that are left");
@@ -414,7 +419,7 @@ mod tests {
                 sender.send(claim.on(command)).await.unwrap();
             }
             drop(sender);
-            let pulse = Pulse::default();
+            let pulse = StallMonitor::default();
             let proposer = Proposer::new(writer, instance, incarnation, metrics.clone(), pulse);
             let [hangs_up, _stays] = claims;
             let hang_up = async {

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     base::ids::{InstanceId, Timestamp},
-    cluster::state::{lease::Contact, log_clock::LogClock},
+    cluster::state::{lease::LeaderLease, log_clock::LogClock},
     registry::{BatchId, Command, Proposal, Registry, Rules},
     storage::{
         RegistryView, StateMachine,
@@ -129,7 +129,7 @@ impl EntryWriter for LocalWriter {
 pub struct Router {
     local: LocalWriter,
     network: MemberNetwork,
-    contact: Contact,
+    contact: LeaderLease,
 }
 
 /// The leader of a term.
@@ -152,7 +152,7 @@ fn leader_in(states: &RaftServerMetrics<TypeConfig>) -> Option<Leader> {
 impl Router {
     /// Creates a router that writes with `local` while this instance leads. `contact` knows when
     /// another leader was heard.
-    pub fn new(local: LocalWriter, network: MemberNetwork, contact: Contact) -> Self {
+    pub fn new(local: LocalWriter, network: MemberNetwork, contact: LeaderLease) -> Self {
         Self { local, network, contact }
     }
 

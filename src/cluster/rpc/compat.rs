@@ -1,5 +1,6 @@
-//! Paths of version 0.2.0 whose items have moved or were renamed.
+//! Paths and names of earlier releases.
 
+pub use super::BootstrapAnswer as FoundingAnswer;
 pub use super::{
     PendingAnswer as Waiting, RpcFrame as Frame, RpcFrameError as FrameError,
     RpcFrameReader as FrameReader, RpcRequest as Request,

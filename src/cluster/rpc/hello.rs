@@ -13,7 +13,7 @@
 //! fields that its reader does not know, so later versions can add some. The first such field is
 //! the sender's client listeners, in the hello and the answer.
 //!
-//! Only the hello itself is checked here; [`Greeter`](crate::cluster::handshake::handshaker::Greeter) holds it
+//! Only the hello itself is checked here; [`Handshaker`](crate::cluster::handshake::handshaker::Greeter) holds it
 //! against what this instance knows.
 
 use std::io;

@@ -46,7 +46,7 @@ pub enum Change {
 
 /// The standing of an instance in the cluster, as it tells another that wants to get in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FoundingAnswer {
+pub enum BootstrapAnswer {
     /// Its log is empty.
     Empty {
         /// Its store.
@@ -124,7 +124,7 @@ pub enum Response {
     /// To either kind of vote.
     Vote(VoteResponse<TypeConfig>),
     /// To an introduction.
-    Introduced(FoundingAnswer),
+    Introduced(BootstrapAnswer),
     /// To a change: it is made. The sentence is for people.
     Changed(String),
     /// To an announcement: the same of the other one.

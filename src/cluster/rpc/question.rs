@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{CallError, Change, FoundingAnswer, Link, Response, RpcRequest, hello::PeerFacts};
+use super::{BootstrapAnswer, CallError, Change, Link, Response, RpcRequest, hello::PeerFacts};
 use crate::storage::Digests;
 
 /// A request with one kind of answer.
@@ -38,13 +38,13 @@ pub trait Question: Sized {
 pub struct Introduce;
 
 impl Question for Introduce {
-    type Answer = FoundingAnswer;
+    type Answer = BootstrapAnswer;
 
     fn request(self) -> RpcRequest {
         RpcRequest::Introduce
     }
 
-    fn answer(response: Response) -> Option<FoundingAnswer> {
+    fn answer(response: Response) -> Option<BootstrapAnswer> {
         if let Response::Introduced(standing) = response { Some(standing) } else { None }
     }
 }

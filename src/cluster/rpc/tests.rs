@@ -21,7 +21,7 @@ use super::{
 use crate::{
     base::ids::InstanceId,
     cluster::{
-        handshake::handshaker::Unwelcome,
+        handshake::handshaker::HandshakeError,
         rpc::transport::{Lane, Stream, Transport},
         service::ServeError,
     },
@@ -213,8 +213,8 @@ fn what_a_peer_did_wrong_is_counted_and_what_happens_to_connections_is_not() {
     for (error, expected) in [
         (RpcFrameError::Io(lost).into(), None),
         (ServeError::Stopped, None),
-        (ServeError::Unwelcome(Unwelcome::Declined(PeerRefusal::Store)), None),
-        (ServeError::Unwelcome(Unwelcome::Refused(PeerRefusal::Store)), Some("store")),
+        (ServeError::Unwelcome(HandshakeError::Declined(PeerRefusal::Store)), None),
+        (ServeError::Unwelcome(HandshakeError::Refused(PeerRefusal::Store)), Some("store")),
         (RpcFrameError::Checksum.into(), Some("frame")),
         (RpcFrameError::Length(9).into(), Some("frame")),
         (RpcFrameError::Malformed.into(), Some("frame")),

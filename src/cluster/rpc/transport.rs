@@ -66,7 +66,7 @@ pub trait Transport: Send + Sync + 'static {
     /// Opens a connection to `target`, which this end has proven as far as the transport can (with
     /// TLS: by the certificate). Both ends then introduce themselves over it
     /// ([`hello`](super::hello)): this one by
-    /// [`Greeter::greet`](crate::cluster::handshake::handshaker::Greeter::greet), the other one in
+    /// [`Handshaker::greet`](crate::cluster::handshake::handshaker::Greeter::greet), the other one in
     /// [`Service::serve`](crate::cluster::service::Service::serve).
     ///
     /// The implementation bounds the time that this takes.

@@ -26,15 +26,15 @@ use tokio::{sync::mpsc, time::timeout};
 
 use self::connections::OpenConnections;
 use super::{
-    handshake::handshaker::{Greeter, Guest, Unwelcome},
+    handshake::handshaker::{HandshakeError, Handshaker, VerifiedPeer},
     membership::{change::Leading, upgrade::Upgrades},
     replication::{network::MemberNetwork, proposer::EntryWriter},
     rpc::{
-        Change, FoundingAnswer, Response, RpcFrameError, RpcFrameReader, RpcRequest, frame,
+        BootstrapAnswer, Change, Response, RpcFrameError, RpcFrameReader, RpcRequest, frame,
         link::write_out,
         transport::{Lane, NodeName, Stream},
     },
-    state::{gate, lease::Contact, progress::Progress},
+    state::{gate, lease::LeaderLease, progress::Progress},
 };
 use crate::{
     base::ids::InstanceId,
@@ -71,9 +71,9 @@ pub struct ServiceOptions {
     /// The registry as it is applied here.
     pub view: RegistryView,
     /// Told whenever the leader is heard.
-    pub contact: Contact,
+    pub contact: LeaderLease,
     /// Introduces this instance, and judges those that connect.
-    pub greeter: Greeter,
+    pub greeter: Handshaker,
     /// The ways to the others.
     pub network: MemberNetwork,
     /// Raises the rules, if this instance leads.
@@ -102,7 +102,7 @@ pub enum ServeError {
     Frame(#[from] RpcFrameError),
     /// It did not get past its introduction.
     #[error("one of the two refuses the other: {0:?}")]
-    Unwelcome(Unwelcome),
+    Unwelcome(HandshakeError),
     /// It carried a request in the name of another instance.
     #[error("a request in the name of another instance")]
     Forged,
@@ -120,8 +120,8 @@ impl ServeError {
     pub fn refusal(&self) -> Option<&'static str> {
         match self {
             Self::Frame(RpcFrameError::Io(_)) | Self::Stopped => None,
-            Self::Unwelcome(Unwelcome::Declined(_)) => None,
-            Self::Unwelcome(Unwelcome::Refused(refusal)) => Some(refusal.as_str()),
+            Self::Unwelcome(HandshakeError::Declined(_)) => None,
+            Self::Unwelcome(HandshakeError::Refused(refusal)) => Some(refusal.as_str()),
             Self::Frame(
                 RpcFrameError::Checksum
                 | RpcFrameError::Length(_)
@@ -163,7 +163,7 @@ impl Service {
         &self,
         stream: &mut Box<dyn Stream>,
         proven: impl Fn(NodeName) -> bool,
-    ) -> Result<Guest, ServeError> {
+    ) -> Result<VerifiedPeer, ServeError> {
         self.0.greeter.hear(stream, proven).await.map_err(ServeError::Unwelcome)
     }
 
@@ -171,8 +171,12 @@ impl Service {
     ///
     /// # Errors
     /// If the connection fails, or what it carries is refused.
-    pub async fn attend(&self, stream: Box<dyn Stream>, guest: Guest) -> Result<(), ServeError> {
-        let Guest { peer, lane } = guest;
+    pub async fn attend(
+        &self,
+        stream: Box<dyn Stream>,
+        guest: VerifiedPeer,
+    ) -> Result<(), ServeError> {
+        let VerifiedPeer { peer, lane } = guest;
         if lane == Lane::Probe {
             return Ok(()); // all was said
         }
@@ -212,7 +216,7 @@ impl Service {
 
     /// Tells an instance that wants to get in how this one stands.
     async fn introduce(&self, peer: InstanceId) -> Response {
-        match FoundingAnswer::of(&self.0.raft, &self.0.greeter, peer).await {
+        match BootstrapAnswer::of(&self.0.raft, &self.0.greeter, peer).await {
             Ok(Some(answer)) => Response::Introduced(answer),
             Ok(None) => failed("this instance is starting"),
             Err(fatal) => failed(fatal),

@@ -15,7 +15,7 @@ pub const UNFIT: &str = "the registry of this instance differs from that of othe
 
 /// The agreement of this instance's registry with those of the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Accord {
+pub enum Divergence {
     /// Nothing speaks against it.
     #[default]
     Fits,
@@ -38,7 +38,7 @@ pub enum Accord {
     },
 }
 
-impl Accord {
+impl Divergence {
     /// Returns why this replica must not answer clients, and what to do: a sentence without its
     /// full stop. `None` if it may.
     pub fn trouble(self) -> Option<String> {
@@ -73,7 +73,9 @@ impl Accord {
 
 /// Remembers how this replica stands; clones share it.
 #[derive(Clone, Debug, Default)]
-pub(in crate::cluster) struct SharedAccord(pub(in crate::cluster) Arc<watch::Sender<Accord>>);
+pub(in crate::cluster) struct SharedDivergence(
+    pub(in crate::cluster) Arc<watch::Sender<Divergence>>,
+);
 
 /// The digests of one replica, by entry.
 pub(in crate::cluster) type DigestsByEntry = BTreeMap<u64, u64>;
@@ -230,14 +232,14 @@ mod tests {
 
     #[test]
     fn a_doubt_must_last_and_a_difference_stays() {
-        let doubt = Accord::Fits.after(Comparison::Contested(64));
-        assert_eq!((doubt, doubt.trouble()), (Accord::Suspect { entry: 64 }, None));
-        assert_eq!(doubt.after(Comparison::Agrees), Accord::Fits);
+        let doubt = Divergence::Fits.after(Comparison::Contested(64));
+        assert_eq!((doubt, doubt.trouble()), (Divergence::Suspect { entry: 64 }, None));
+        assert_eq!(doubt.after(Comparison::Agrees), Divergence::Fits);
         let contested = doubt.after(Comparison::Contested(70));
         assert!(contested.trouble().unwrap().contains("at entry 70"));
         assert_eq!(contested.after(Comparison::Nothing), contested, "silence settles nothing");
         assert_eq!(contested.after(Comparison::Contested(99)), contested, "it is said once");
-        assert_eq!(contested.after(Comparison::Agrees), Accord::Fits);
+        assert_eq!(contested.after(Comparison::Agrees), Divergence::Fits);
         let differs = contested.after(Comparison::Differs(64));
         assert!(differs.trouble().unwrap().contains("at entry 64"));
         assert_eq!(differs.after(Comparison::Agrees), differs);

@@ -6,7 +6,7 @@ use crate::base::ids::{HistoryId, InstanceId, StoreId};
 
 /// Why this instance cannot go on with its data directory.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Turned {
+pub enum FenceReason {
     /// Its number belongs to another store, or has lived and this store is empty.
     #[error(
         "the data directory is empty or new, but instance {by} knows number {me} with another \
@@ -68,9 +68,9 @@ pub enum Turned {
 
 /// The facts that this instance has learnt about itself from others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Learnt {
+pub struct FenceState {
     /// Why it cannot go on.
-    pub turned: Option<Turned>,
+    pub turned: Option<FenceReason>,
     /// The entry that removed it from the cluster, and the instance that said so.
     pub removed: Option<(u64, InstanceId)>,
 }

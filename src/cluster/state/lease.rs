@@ -31,7 +31,7 @@ const _: () = assert!(VOTE_TTL.as_millis() < LEASE.as_millis());
 
 /// Remembers the moments; clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct Contact(Arc<Shared>);
+pub struct LeaderLease(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
@@ -50,7 +50,7 @@ struct Moments {
     candidate: Option<Instant>,
 }
 
-impl Contact {
+impl LeaderLease {
     /// The leader was heard, or it is this instance from now on.
     pub fn heard_now(&self) {
         let mut heard = self.heard();
@@ -131,7 +131,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_leader_and_a_candidate_are_heard_each_for_itself() {
-        let (contact, start) = (Contact::default(), clock::now());
+        let (contact, start) = (LeaderLease::default(), clock::now());
         assert_eq!((contact.leader_heard(), contact.candidate_heard()), (None, None));
         assert_eq!(contact.silence(), None);
         tokio::time::advance(Duration::from_secs(1)).await;
@@ -154,7 +154,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_leader_is_gone_from_the_first_word_of_it_until_one_is_heard() {
-        let contact = Contact::default();
+        let contact = LeaderLease::default();
         contact.heard_now();
         assert_eq!(contact.leader_gone(), None);
         let since = clock::now();

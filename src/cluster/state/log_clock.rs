@@ -59,7 +59,7 @@ impl LogClock {
     }
 
     /// Counts the time since the last look; to be called at each of the instance's
-    /// [`Looks`](super::ticker::Looks).
+    /// [`Ticker`](super::ticker::Looks).
     pub fn look(&self) {
         let now = clock::now();
         let mut state = self.state();

@@ -1,11 +1,11 @@
 //! Small pieces of state that the tasks of an instance share. None of them does IO.
 
-pub mod divergence;
-pub mod fenced;
+pub(crate) mod divergence;
+pub(crate) mod fenced;
 pub mod gate;
-pub mod lease;
+pub(crate) mod lease;
 pub mod log_clock;
 pub(super) mod own_address;
 pub mod progress;
-pub mod ticker;
-pub mod timeouts;
+pub(crate) mod ticker;
+pub(crate) mod timeouts;

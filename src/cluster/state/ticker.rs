@@ -12,11 +12,11 @@ pub const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// The moments of one instance.
 #[derive(Clone, Copy, Debug)]
-pub struct Looks {
+pub struct Ticker {
     since: Instant,
 }
 
-impl Looks {
+impl Ticker {
     /// Begins now; the first look is due [`LOOK_EVERY`] later.
     pub fn begin() -> Self {
         Self { since: clock::now() }
@@ -40,7 +40,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn all_loops_of_an_instance_look_at_the_same_moments() {
-        let looks = Looks::begin();
+        let looks = Ticker::begin();
         let since = clock::now();
         for (wait, next) in [(0, 100), (1, 200), (1_099, 1_300), (99, 1_400)] {
             advance(Duration::from_millis(wait)).await;
@@ -49,7 +49,7 @@ mod tests {
         }
     }
 
-    async fn at(looks: Looks) -> Instant {
+    async fn at(looks: Ticker) -> Instant {
         looks.next().await;
         clock::now()
     }

@@ -10,7 +10,7 @@ const TRANSFER_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The waits of one instance for others.
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
+pub struct Timeouts {
     /// For how long, in turns, a leader that no majority answers is silent and speaks; `None` if it
     /// always speaks. While it is silent, the leases of those that it still reaches run out, and
     /// they can elect another one with those that it does not reach.
@@ -22,7 +22,7 @@ pub struct Patience {
     pub heir: Option<Duration>,
 }
 
-impl Default for Patience {
+impl Default for Timeouts {
     fn default() -> Self {
         let quiet_turn = Some(Duration::from_millis(1300));
         Self { quiet_turn, vote: VOTE_MAX, heir: Some(TRANSFER_PROBE_TIMEOUT) }

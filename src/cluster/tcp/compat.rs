@@ -1,5 +1,5 @@
 //! Paths of version 0.2.0 whose items have moved or were renamed.
 
 pub use crate::{
-    cluster::rpc::PeerRefusal as Refusal, net::certificates::CertificateFault as TlsError,
+    cluster::rpc::PeerRefusal as Refusal, net::certificates::CertificateFileError as TlsError,
 };

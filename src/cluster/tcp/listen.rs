@@ -26,7 +26,7 @@ use super::{
 use crate::{
     base::clock,
     cluster::{
-        handshake::handshaker::Guest,
+        handshake::handshaker::VerifiedPeer,
         rpc::{
             PeerRefusal,
             hello::Hello,
@@ -213,7 +213,7 @@ impl Door {
         stream: TcpStream,
         address: SocketAddr,
         service: &Service,
-    ) -> Result<(Box<dyn Stream>, Guest), Option<&'static str>> {
+    ) -> Result<(Box<dyn Stream>, VerifiedPeer), Option<&'static str>> {
         let (mut stream, certificate): (Box<dyn Stream>, _) = match &self.security {
             Security::Insecure | Security::Loopback => (Box::new(stream), None),
             Security::Tls(tls) => match timeout(HANDSHAKE_MAX, tls.accept(stream)).await {

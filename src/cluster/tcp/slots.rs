@@ -14,8 +14,8 @@ use tokio::sync::oneshot;
 use crate::{
     base::{ids::Source, limits::RPC_CONNECTIONS_MAX},
     net::{
-        eviction::{Arrival, Crowd},
-        fd_budget::DescriptorShares,
+        eviction::{Arrival, EvictionQueue},
+        fd_budget::FdBudget,
     },
 };
 
@@ -29,7 +29,7 @@ pub(super) struct Places {
 #[derive(Debug, Default)]
 struct State {
     /// By dropping the sender, the connection is ended.
-    strangers: Crowd<oneshot::Sender<Infallible>>,
+    strangers: EvictionQueue<oneshot::Sender<Infallible>>,
     introduced: usize,
 }
 
@@ -52,7 +52,7 @@ enum HeldPlace {
 impl Places {
     /// As many as the process has descriptors for.
     pub(super) fn new() -> Arc<Self> {
-        Self::with(DescriptorShares::of_this_process().strangers)
+        Self::with(FdBudget::of_this_process().strangers)
     }
 
     fn with(strangers_max: usize) -> Arc<Self> {

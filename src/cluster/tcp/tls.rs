@@ -33,7 +33,7 @@ use super::{
     names::{PeerVerifier, is_of, server_name},
 };
 use crate::net::certificates::{
-    self, CertificateFault, Dates, Reminder, read_certificates, read_key,
+    self, CertificateFileError, Dates, Reminder, read_certificates, read_key,
 };
 
 /// Where certificates and key are, in PEM.
@@ -81,7 +81,7 @@ impl Tls {
     ///
     /// # Errors
     /// If one of them is of no use, or the key is exposed.
-    pub fn load(files: TlsFiles, me: NodeName) -> Result<Self, CertificateFault> {
+    pub fn load(files: TlsFiles, me: NodeName) -> Result<Self, CertificateFileError> {
         let loaded = read(&files, me)?;
         Ok(Self::new(files, me, loaded))
     }
@@ -94,7 +94,7 @@ impl Tls {
 
     /// Reads the files of an attacker, whose certificate another CA has signed.
     #[cfg(test)]
-    pub(super) fn load_forged(files: TlsFiles, me: NodeName) -> Result<Self, CertificateFault> {
+    pub(super) fn load_forged(files: TlsFiles, me: NodeName) -> Result<Self, CertificateFileError> {
         let (chain, ca) = (read_certificates(&files.certificate)?, read_certificates(&files.ca)?);
         let loaded = assemble(&files, me, chain, ca)?;
         Ok(Self::new(files, me, loaded))
@@ -105,7 +105,7 @@ impl Tls {
     ///
     /// # Errors
     /// As for [`Tls::load`], or if they are out of date; what was read before stays in use.
-    pub fn reload(&self) -> Result<bool, CertificateFault> {
+    pub fn reload(&self) -> Result<bool, CertificateFileError> {
         check_dates(&self.files)?;
         let loaded = Arc::new(read(&self.files, self.me)?);
         let before = {
@@ -188,7 +188,7 @@ impl Tls {
 ///
 /// # Errors
 /// If one of them is of no use, or the key is exposed.
-pub fn look_into(files: &TlsFiles) -> Result<(), CertificateFault> {
+pub fn look_into(files: &TlsFiles) -> Result<(), CertificateFileError> {
     read_certificates(&files.certificate)?;
     read_certificates(&files.ca)?;
     read_key(&files.key).map(drop)
@@ -199,7 +199,7 @@ pub fn look_into(files: &TlsFiles) -> Result<(), CertificateFault> {
 ///
 /// # Errors
 /// As for [`Tls::load`], or if a certificate is out of date.
-pub fn check_files(files: &TlsFiles, me: Option<NodeName>) -> Result<(), CertificateFault> {
+pub fn check_files(files: &TlsFiles, me: Option<NodeName>) -> Result<(), CertificateFileError> {
     match me {
         Some(me) => drop(read(files, me)?),
         None => look_into(files)?,
@@ -211,7 +211,7 @@ pub fn check_files(files: &TlsFiles, me: Option<NodeName>) -> Result<(), Certifi
 ///
 /// # Errors
 /// If one of them has expired or is not valid yet, or a file cannot be read.
-fn check_dates(files: &TlsFiles) -> Result<(), CertificateFault> {
+fn check_dates(files: &TlsFiles) -> Result<(), CertificateFileError> {
     let now = certificates::now();
     for path in [&files.certificate, &files.ca] {
         let certificates = read_certificates(path)?;
@@ -220,19 +220,19 @@ fn check_dates(files: &TlsFiles) -> Result<(), CertificateFault> {
         let faults: Vec<Option<String>> = faults.collect();
         let is_good = path == &files.ca && faults.iter().any(Option::is_none);
         if let Some(why) = faults.into_iter().flatten().next().filter(|_| !is_good) {
-            return Err(CertificateFault::unusable(path, why));
+            return Err(CertificateFileError::unusable(path, why));
         }
     }
     Ok(())
 }
 
-fn read(files: &TlsFiles, me: NodeName) -> Result<LoadedTls, CertificateFault> {
+fn read(files: &TlsFiles, me: NodeName) -> Result<LoadedTls, CertificateFileError> {
     let (chain, ca) = (read_certificates(&files.certificate)?, read_certificates(&files.ca)?);
     let is_ours = is_signed_by(&ca, &chain);
     let loaded = assemble(files, me, chain, ca)?;
     if !is_ours {
         let why = format!("it is not of the CA in {}", files.ca.display());
-        return Err(CertificateFault::unusable(&files.certificate, why));
+        return Err(CertificateFileError::unusable(&files.certificate, why));
     }
     Ok(loaded)
 }
@@ -242,10 +242,10 @@ fn assemble(
     me: NodeName,
     chain: Vec<CertificateDer<'static>>,
     ca: Vec<CertificateDer<'static>>,
-) -> Result<LoadedTls, CertificateFault> {
+) -> Result<LoadedTls, CertificateFileError> {
     if !chain.first().is_some_and(|first| is_of(first, me)) {
         let (path, name) = (files.certificate.clone(), me.dns_name());
-        return Err(CertificateFault::Foreign { path, name });
+        return Err(CertificateFileError::Foreign { path, name });
     }
     let key = read_key(&files.key)?;
     let mut roots = RootCertStore::empty();
@@ -253,20 +253,22 @@ fn assemble(
     let own = chain.iter().filter_map(Dates::of);
     let dates = own.chain(authority).reduce(Dates::and);
     for root in &ca {
-        roots.add(root.clone()).map_err(|error| CertificateFault::unusable(&files.ca, error))?;
+        roots
+            .add(root.clone())
+            .map_err(|error| CertificateFileError::unusable(&files.ca, error))?;
     }
     let roots = Arc::new(roots);
     let provider = Arc::new(ring::default_provider());
     let verifier =
         WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
             .build()
-            .map_err(|error| CertificateFault::unusable(&files.ca, error))?;
+            .map_err(|error| CertificateFileError::unusable(&files.ca, error))?;
     let client_verifier =
         WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
             .build()
-            .map_err(|error| CertificateFault::unusable(&files.ca, error))?;
+            .map_err(|error| CertificateFileError::unusable(&files.ca, error))?;
     let of_certificate =
-        |error: rustls::Error| CertificateFault::unusable(&files.certificate, error);
+        |error: rustls::Error| CertificateFileError::unusable(&files.certificate, error);
 
     let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&TLS13])

@@ -245,7 +245,7 @@ async fn a_member_is_moved_when_it_is_not_well_where_it_is() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_no_other_could_reach_takes_none_in() {
     runtime::follow_seed(14);
-    let founding = Founding::Alone(Member::default());
+    let founding = Bootstrap::Alone(Member::default());
     let given = Given { founding, address: String::new(), ..Given::alone(1) };
     let alone = Instance::start(&Wires::default(), given).await;
     until("it serves", || alone.serves()).await;

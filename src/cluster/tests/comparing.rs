@@ -3,10 +3,10 @@
 use super::*;
 use crate::cluster::{
     node::backup::BackupError,
-    state::divergence::{Accord, UNFIT},
+    state::divergence::{Divergence, UNFIT},
 };
 
-fn accord(instance: &Instance) -> Accord {
+fn accord(instance: &Instance) -> Divergence {
     *instance.accord().borrow()
 }
 
@@ -21,9 +21,12 @@ async fn a_replica_that_differs_from_a_majority_leaves_service_for_good() {
         seconds(1.0).await;
         bad.view().damage(add_peer(7));
         seconds(3.0).await;
-        assert!(three.iter().all(|it| accord(it) == Accord::Fits), "no entry tells them apart yet");
+        assert!(
+            three.iter().all(|it| accord(it) == Divergence::Fits),
+            "no entry tells them apart yet"
+        );
         three[0].write(vec![add_peer(8)]).await;
-        until("it differs", || matches!(accord(bad), Accord::Differs { .. })).await;
+        until("it differs", || matches!(accord(bad), Divergence::Differs { .. })).await;
         until("its life is over", || !bad.serves()).await;
         assert_eq!(bad.was_over(), UNFIT);
         assert_says(
@@ -41,7 +44,7 @@ async fn a_replica_that_differs_from_a_majority_leaves_service_for_good() {
         let incarnation = |at: &Instance| at.view().read(|registry| registry.incarnation(bad.id));
         until("its clients are set free", || incarnation(&three[1]).0 == 2).await;
         for good in three.iter().filter(|it| it.id != bad.id) {
-            assert!(good.serves() && accord(good) == Accord::Fits && good.life() == 1);
+            assert!(good.serves() && accord(good) == Divergence::Fits && good.life() == 1);
             assert_eq!(good.metrics.replicas_differ.get(), 0);
         }
         seconds(10.0).await;
@@ -60,7 +63,7 @@ async fn where_no_majority_tells_which_is_right_none_answers_until_one_does() {
     three[1].view().damage(add_peer(7));
     three[0].write(vec![add_peer(8)]).await;
     until("both are in doubt", || {
-        three.iter().all(|it| matches!(accord(it), Accord::Contested { .. }) && !it.serves())
+        three.iter().all(|it| matches!(accord(it), Divergence::Contested { .. }) && !it.serves())
     })
     .await;
     assert!(three.iter().all(|it| it.was_over() == UNFIT));
@@ -71,7 +74,7 @@ async fn where_no_majority_tells_which_is_right_none_answers_until_one_does() {
     assert!(matches!(three[0].backup().await, Err(BackupError::Unfit(_))));
     let third = Instance::start(&wires, Given::with(1, &[1, 2, 3]).on(disk)).await;
     until("the right ones serve", || three[0].serves() && third.serves()).await;
-    until("the wrong one is found out", || matches!(accord(&three[1]), Accord::Differs { .. }))
+    until("the wrong one is found out", || matches!(accord(&three[1]), Divergence::Differs { .. }))
         .await;
     assert!(!three[1].serves());
     assert_eq!(three[0].metrics.replicas_differ.get(), 0);

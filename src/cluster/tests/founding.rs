@@ -115,7 +115,7 @@ async fn one_that_was_started_alone_leads_alone_and_is_reached_where_its_flags_s
     assert_eq!((alone.trouble(), alone.step_down().await), (None, None));
     let mut disk = alone.stop();
     for (started, reached) in [("", "host-1:7000"), ("new:7000", "new:7000")] {
-        let founding = Founding::Alone(Member::at(started));
+        let founding = Bootstrap::Alone(Member::at(started));
         let given = Given { founding, ..Given::alone(1) };
         let alone = Instance::start(&wires, given.on(disk)).await;
         until("it serves", || alone.serves()).await;

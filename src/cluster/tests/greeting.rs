@@ -8,13 +8,13 @@ use crate::{
     base::ids::{HistoryId, StoreId},
     cluster::{
         handshake::{
-            handshaker::{Greeter, Guest, Unwelcome},
-            peers::Reach,
-            verified::Greeted,
+            handshaker::{HandshakeError, Handshaker, VerifiedPeer},
+            peers::Reachability,
+            verified::VerifiedTransport,
         },
         membership::change::Change,
         rpc::hello::{Hello, Known, PeerFacts, PeerRefusal},
-        state::{fenced::Turned, progress::Progress},
+        state::{fenced::FenceReason, progress::Progress},
     },
     registry::Rules,
     storage::raft_types::{LogId, TypeConfig, Vote},
@@ -28,9 +28,9 @@ fn progress(term: u64, entry: u64) -> Progress {
 }
 
 /// Returns a greeter of number 1 with this store, that knows what `of` has applied.
-fn greets(of: &Instance, store: StoreId, held: Progress) -> Greeter {
+fn greets(of: &Instance, store: StoreId, held: Progress) -> Handshaker {
     let me = NodeName { cluster: CLUSTER, node: InstanceId(1) };
-    Greeter::new(me, store, held, Rules::NEWEST, of.view().clone())
+    Handshaker::new(me, store, held, Rules::NEWEST, of.view().clone())
 }
 
 #[tokio::test(start_paused = true)]
@@ -62,7 +62,7 @@ async fn a_peer_is_judged_by_its_history_its_store_and_what_it_has_forgotten() {
         let reach = me.peers().reach(second);
         match expected {
             Ok(()) => assert_eq!(me.peers().run(second), Some(facts.run)),
-            Err(refusal) => assert_eq!(reach, Reach::Refused(refusal.words().to_owned())),
+            Err(refusal) => assert_eq!(reach, Reachability::Refused(refusal.words().to_owned())),
         }
     }
     assert_eq!(me.learnt().borrow().turned, None, "one that serves ignores what is said");
@@ -123,9 +123,9 @@ async fn an_instance_that_has_forgotten_learns_it_from_any_other_and_never_votes
         let _ = greeter.meet_again(by, &facts);
         let learnt = greeter.learnt().borrow().clone();
         let turned = learnt.turned.map(|turned| match turned {
-            Turned::Lost { .. } => "lost",
-            Turned::RolledBack { .. } => "older",
-            Turned::History { .. } => "history",
+            FenceReason::Lost { .. } => "lost",
+            FenceReason::RolledBack { .. } => "older",
+            FenceReason::History { .. } => "history",
         });
         assert_eq!(turned, ends, "{facts:?}");
         assert_eq!(greeter.gate().is_open(), opens, "{facts:?}");
@@ -159,15 +159,15 @@ async fn both_ends_of_a_connection_know_whether_it_is_open_and_why_not() {
     let (mine, yours) = (two[0].greeter.clone(), two[1].greeter.clone());
     let [first, second] = [InstanceId(1), InstanceId(2)];
     let name = |node| NodeName { cluster: CLUSTER, node: InstanceId(node) };
-    let shake = |from: Greeter, to: Greeter, proven: bool| async move {
+    let shake = |from: Handshaker, to: Handshaker, proven: bool| async move {
         let [mut near, mut far] = ends();
         let greeting = from.greet(&mut near, to.me(), Lane::Calls);
         let (greeted, heard) = tokio::join!(greeting, to.hear(&mut far, |_| proven));
         (greeted.map_err(|error| error.to_string()), heard)
     };
     let (greeted, heard) = shake(mine.clone(), yours.clone(), true).await;
-    assert_eq!((greeted, heard), (Ok(()), Ok(Guest { peer: first, lane: Lane::Calls })));
-    assert_eq!(mine.peers().reach(second), Reach::Reached);
+    assert_eq!((greeted, heard), (Ok(()), Ok(VerifiedPeer { peer: first, lane: Lane::Calls })));
+    assert_eq!(mine.peers().reach(second), Reachability::Reached);
 
     // What is not proven, the one that is asked refuses; what has another store, it refuses too.
     let (greeted, heard) = shake(mine.clone(), yours.clone(), false).await;
@@ -175,7 +175,7 @@ async fn both_ends_of_a_connection_know_whether_it_is_open_and_why_not() {
         &greeted.unwrap_err(),
         &["it refuses this instance", PeerRefusal::Identity.words()],
     );
-    assert_eq!(heard, Err(Unwelcome::Refused(PeerRefusal::Identity)));
+    assert_eq!(heard, Err(HandshakeError::Refused(PeerRefusal::Identity)));
     assert_says(
         &format!("{:?}", mine.peers().reach(second)),
         &["Refused", "it refuses this instance"],
@@ -183,23 +183,34 @@ async fn both_ends_of_a_connection_know_whether_it_is_open_and_why_not() {
     let other = greets(&two[0], StoreId(9), Progress::default());
     let (greeted, heard) = shake(other, yours.clone(), true).await;
     assert_says(&greeted.unwrap_err(), &["it refuses this instance", PeerRefusal::Store.words()]);
-    assert_eq!(heard, Err(Unwelcome::Refused(PeerRefusal::Store)));
-    assert_eq!(yours.peers().reach(first), Reach::Refused(PeerRefusal::Store.words().to_owned()));
+    assert_eq!(heard, Err(HandshakeError::Refused(PeerRefusal::Store)));
+    assert_eq!(
+        yours.peers().reach(first),
+        Reachability::Refused(PeerRefusal::Store.words().to_owned())
+    );
     // And one that finds another store where it called declines.
     let me = name(2);
     let replaced =
-        Greeter::new(me, StoreId(9), Progress::default(), Rules::NEWEST, two[1].view().clone());
+        Handshaker::new(me, StoreId(9), Progress::default(), Rules::NEWEST, two[1].view().clone());
     let (greeted, heard) = shake(mine.clone(), replaced.clone(), true).await;
     assert_says(&greeted.unwrap_err(), &[PeerRefusal::Store.words()]);
-    assert_eq!(heard, Err(Unwelcome::Declined(PeerRefusal::Store)));
-    assert_eq!(mine.peers().reach(second), Reach::Refused(PeerRefusal::Store.words().to_owned()));
+    assert_eq!(heard, Err(HandshakeError::Declined(PeerRefusal::Store)));
+    assert_eq!(
+        mine.peers().reach(second),
+        Reachability::Refused(PeerRefusal::Store.words().to_owned())
+    );
 
     // A connection that was let in says that a member calls, and a stranger's does not.
     for (from, calls) in [(9, false), (1, true)] {
         let view = two[0].view().clone();
-        let caller =
-            Greeter::new(name(from), mine.store(), mine.acknowledged().now(), Rules::NEWEST, view);
-        let called = Greeter::new(
+        let caller = Handshaker::new(
+            name(from),
+            mine.store(),
+            mine.acknowledged().now(),
+            Rules::NEWEST,
+            view,
+        );
+        let called = Handshaker::new(
             name(2),
             yours.store(),
             yours.acknowledged().now(),
@@ -223,7 +234,7 @@ async fn one_that_does_not_introduce_itself_in_time_or_at_all_is_let_go() {
     let [mut near, mut far] = ends();
     let begun = clock::now();
     let heard = greeter.hear(&mut far, |_| true).await;
-    assert_eq!(heard, Err(Unwelcome::Refused(PeerRefusal::Timeout)));
+    assert_eq!(heard, Err(HandshakeError::Refused(PeerRefusal::Timeout)));
     assert_eq!((clock::now() - begun).as_secs(), 2);
     drop(far);
     assert_eq!(near.read(&mut [0; 9]).await.unwrap(), 0, "no byte reaches it");
@@ -239,7 +250,7 @@ async fn one_that_does_not_introduce_itself_in_time_or_at_all_is_let_go() {
         let [mut near, mut far] = ends();
         tokio::io::AsyncWriteExt::write_all(&mut near, &bytes).await.unwrap();
         let heard = greeter.hear(&mut far, |_| true).await;
-        assert_eq!(heard, Err(Unwelcome::Refused(refusal)));
+        assert_eq!(heard, Err(HandshakeError::Refused(refusal)));
         drop(far);
         let mut answer = Vec::new();
         near.read_to_end(&mut answer).await.unwrap();
@@ -248,14 +259,14 @@ async fn one_that_does_not_introduce_itself_in_time_or_at_all_is_let_go() {
     }
     // The other way: what listens there says nothing.
     let silent = Silent;
-    let greeted = Greeted::new(Arc::new(silent), greeter.clone());
+    let greeted = VerifiedTransport::new(Arc::new(silent), greeter.clone());
     let begun = clock::now();
     let opened = greeted.connect(InstanceId(3), &Member::default(), Lane::Calls).await;
     assert_says(&opened.err().unwrap().to_string(), &["no answer to the greeting"]);
     assert_eq!((clock::now() - begun).as_secs(), 2);
     assert_eq!(
         greeter.peers().reach(InstanceId(3)),
-        Reach::Lost("no answer to the greeting".to_owned())
+        Reachability::Lost("no answer to the greeting".to_owned())
     );
 }
 

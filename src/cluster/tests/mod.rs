@@ -32,10 +32,10 @@ use tokio::{
 
 use super::{
     Cluster, ClusterError, ClusterOptions, LogBounds, RulesOptions, Started,
-    node::bootstrap::Founding,
+    node::bootstrap::Bootstrap,
     rpc::transport::{Lane, NodeName, Stream, Transport},
     service::Service,
-    state::{gate::RaftGate, timeouts::Patience},
+    state::{gate::RaftGate, timeouts::Timeouts},
 };
 use crate::{
     base::{
@@ -227,7 +227,7 @@ impl Transport for Wire {
 /// The parts that an instance is started with.
 struct Given {
     id: u64,
-    founding: Founding,
+    founding: Bootstrap,
     address: String,
     /// The address on which it says that it listens.
     listens: Option<SocketAddr>,
@@ -241,7 +241,7 @@ impl Given {
     fn with(id: u64, ids: &[u64]) -> Self {
         Self {
             id,
-            founding: Founding::With(list(ids)),
+            founding: Bootstrap::With(list(ids)),
             address: address(id),
             listens: None,
             disk: SimDisk::new(id),
@@ -251,7 +251,7 @@ impl Given {
     }
 
     fn alone(id: u64) -> Self {
-        Self { founding: Founding::Alone(Member::at(address(id))), ..Self::with(id, &[]) }
+        Self { founding: Bootstrap::Alone(Member::at(address(id))), ..Self::with(id, &[]) }
     }
 
     fn on(self, disk: SimDisk) -> Self {
@@ -378,7 +378,7 @@ async fn live(
         pulses,
         rules: given.rules,
         gate: RaftGate::default(),
-        patience: Patience::default(),
+        patience: Timeouts::default(),
         faults,
         metrics: metrics.clone(),
     };
@@ -405,7 +405,7 @@ async fn live(
 /// Founds the cluster or finds it, and begins one life after the other.
 async fn begin_lives(
     cluster: &Cluster,
-    founding: &Founding,
+    founding: &Bootstrap,
     said: &watch::Sender<String>,
     lives: &watch::Sender<(Option<Incarnation>, &'static str)>,
 ) -> Result<(), String> {

@@ -7,7 +7,7 @@ use super::*;
 use crate::{
     base::limits::SNAPSHOT_BYTES_MAX,
     cluster::{
-        handshake::verified::Greeted,
+        handshake::verified::VerifiedTransport,
         rpc::{CallError, Response, RpcFrameReader, RpcRequest, frame, snapshot},
     },
     storage::{SnapshotFile, raft_types::Vote},
@@ -80,7 +80,7 @@ async fn what_is_no_snapshot_is_refused_at_its_first_wrong_byte() {
     runtime::follow_seed(62);
     let wires = Wires::default();
     let two = found(&wires, &[1, 2]).await;
-    let greeted = Greeted::new(Arc::new(Wire(wires, two[1].id)), two[1].greeter.clone());
+    let greeted = VerifiedTransport::new(Arc::new(Wire(wires, two[1].id)), two[1].greeter.clone());
     let open = || greeted.connect(two[0].id, &two[0].members()[&two[0].id], Lane::Snapshot);
     let refused = |reason| two[0].metrics.raft_refused.with_label_values(&[reason]).get();
     let vote = Vote::new_committed(99, 2);
@@ -144,7 +144,7 @@ async fn a_snapshot_is_taken_from_a_leader_of_its_term_or_a_later_one() {
     lead(&two, 1).await;
     two[0].write(vec![add_peer(1)]).await;
     let (file, term) = (two[0].backup().await.unwrap(), two[0].status().term);
-    let greeted = Greeted::new(Arc::new(Wire(wires, two[0].id)), two[0].greeter.clone());
+    let greeted = VerifiedTransport::new(Arc::new(Wire(wires, two[0].id)), two[0].greeter.clone());
     let send = async |term: u64| {
         let member = two[1].member(2).unwrap();
         let stream = greeted.connect(two[1].id, &member, Lane::Snapshot).await.unwrap();

@@ -24,7 +24,7 @@ const DATES_EVERY: Duration = Duration::from_secs(60);
 
 /// Why a file is of no use.
 #[derive(Debug, thiserror::Error)]
-pub enum CertificateFault {
+pub enum CertificateFileError {
     /// The private key can be read by others.
     #[error(transparent)]
     Exposed(#[from] Exposed),
@@ -47,7 +47,7 @@ pub enum CertificateFault {
     },
 }
 
-impl CertificateFault {
+impl CertificateFileError {
     /// Says why a file does not hold what it should.
     pub fn unusable(path: &Path, why: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self::Unusable { path: path.to_owned(), why: why.into() }

@@ -14,7 +14,7 @@ use tokio_rustls::rustls::{
     },
 };
 
-use super::CertificateFault;
+use super::CertificateFileError;
 pub(crate) use crate::platform::secrets::read_text;
 use crate::platform::secrets::{decode_text, expect_private};
 
@@ -51,13 +51,15 @@ pub(crate) enum KeyError {
 ///
 /// # Errors
 /// If the file cannot be read, or holds none.
-pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CertificateFault> {
-    let text = read_text(path).map_err(|error| CertificateFault::unusable(path, error))?;
+pub fn read_certificates(
+    path: &Path,
+) -> Result<Vec<CertificateDer<'static>>, CertificateFileError> {
+    let text = read_text(path).map_err(|error| CertificateFileError::unusable(path, error))?;
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
-    let not_pem = |error| CertificateFault::unusable(path, format!("not PEM: {error}"));
+    let not_pem = |error| CertificateFileError::unusable(path, format!("not PEM: {error}"));
     let certificates = read.map_err(not_pem)?;
     if certificates.is_empty() {
-        return Err(CertificateFault::unusable(path, "there is no certificate in it"));
+        return Err(CertificateFileError::unusable(path, "there is no certificate in it"));
     }
     Ok(certificates)
 }
@@ -66,13 +68,13 @@ pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Ce
 ///
 /// # Errors
 /// If the file cannot be read or holds none that TLS can use, or if other users can read it.
-pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, CertificateFault> {
-    let failed = |error: io::Error| CertificateFault::unusable(path, error);
+pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, CertificateFileError> {
+    let failed = |error: io::Error| CertificateFileError::unusable(path, error);
     let mut file = fs::File::open(path).map_err(failed)?;
     expect_private(path, &file.metadata().map_err(failed)?)?;
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes).map_err(failed)?;
-    parse_key(&decode_text(&bytes)).map_err(|error| CertificateFault::unusable(path, error))
+    parse_key(&decode_text(&bytes)).map_err(|error| CertificateFileError::unusable(path, error))
 }
 
 /// Parses a private key, and checks that TLS can sign with it.

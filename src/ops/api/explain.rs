@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Ask, Client, Word};
+use super::{Client, Label, PendingRequest};
 
 /// All that is known of a socket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -10,22 +10,22 @@ pub struct Explanation {
     /// The socket.
     pub address: String,
     /// `head` or `tail`, if a client owns it.
-    pub part: Option<Word>,
+    pub part: Option<Label>,
     /// The client that owns it.
     pub client: Option<Client>,
     /// Its waits by RECONNECT, if no chain knows it.
-    pub waits: Vec<Ask>,
+    pub waits: Vec<PendingRequest>,
     /// The same for people, a sentence each.
     pub says: Vec<String>,
     /// The events, the oldest first.
-    pub events: Vec<Told>,
+    pub events: Vec<HistoryEvent>,
     /// The extent of this instance's memory.
     pub history: Remembered,
 }
 
 /// One thing that happened.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Told {
+pub struct HistoryEvent {
     /// The age of the event.
     pub ago_ms: u64,
     /// The entry that brought it about.

@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 
 mod cluster;
+mod compat;
 mod explain;
 mod status;
 mod terms;
@@ -11,11 +12,12 @@ mod views;
 
 pub use self::{
     cluster::{AnyMember, NewMember, Nothing, OneMember, Sentence},
-    explain::{Explanation, Remembered, Told},
+    compat::*,
+    explain::{Explanation, HistoryEvent, Remembered},
     status::{Chains, Digest, Member, Status},
-    terms::{NewTerms, OneChain, Terms},
-    views::{Account, Ask, Chain, Client, LastWord, List, Run, Side, Totals, Window},
+    terms::{JoinPolicy, NewTerms, OneChain},
+    views::{Account, Chain, Client, LastSent, List, PendingRequest, Run, Side, Totals, Window},
 };
 
 /// A word of a fixed set, which a later version may extend.
-pub type Word = Cow<'static, str>;
+pub type Label = Cow<'static, str>;

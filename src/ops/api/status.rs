@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::Word;
+use super::Label;
 use crate::base::ids::InstanceId;
 
 /// The instance as `/status` tells it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     /// The version of the program.
-    pub version: Word,
+    pub version: Label,
     /// The cluster, in 32 hexadecimal digits.
     pub cluster: String,
     /// This instance.
     pub node: InstanceId,
     /// Its role in its cluster: leader, follower, candidate, learner or shutdown.
-    pub role: Word,
+    pub role: Label,
     /// The leader, if this instance hears one.
     pub leader: Option<InstanceId>,
     /// The raft term.
@@ -37,7 +37,7 @@ pub struct Status {
     /// The chains, in figures.
     pub chains: Chains,
     /// Open client connections of this instance, by listener.
-    pub connections: BTreeMap<Word, u64>,
+    pub connections: BTreeMap<Label, u64>,
     /// The digest of the registry; only in `/status?digest`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub registry: Option<Digest>,

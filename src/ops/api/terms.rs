@@ -29,7 +29,7 @@ pub struct OneChain {
 
 /// The terms of a chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Terms {
+pub struct JoinPolicy {
     /// The name of the chain; empty for the default chain.
     pub name: String,
     /// Whether its clients need a token.

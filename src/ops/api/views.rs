@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Terms, Word};
+use super::{JoinPolicy, Label};
 use crate::base::ids::InstanceId;
 
 /// Some chains.
@@ -18,7 +18,7 @@ pub struct List {
     pub chains: Vec<Chain>,
     /// The terms of the chains that operators have made.
     #[serde(default)]
-    pub terms: Vec<Terms>,
+    pub terms: Vec<JoinPolicy>,
 }
 
 /// One of them.
@@ -88,7 +88,7 @@ pub struct Run {
     /// Since when.
     pub since_ms: u64,
     /// Why, in words.
-    pub why: Word,
+    pub why: Label,
 }
 
 /// A client.
@@ -105,7 +105,7 @@ pub struct Client {
     /// The source address that owns it.
     pub source: String,
     /// `member` of the path; `counts as first`: a member before which no client asks; or `cut off`.
-    pub standing: Word,
+    pub standing: Label,
     /// The instance that it asked last.
     pub instance: InstanceId,
     /// The id of that request.
@@ -131,18 +131,18 @@ pub struct Account {
     /// The instance at which it is signed in; `None` while it is away.
     pub session: Option<InstanceId>,
     /// The last word on its head.
-    pub head: LastWord,
+    pub head: LastSent,
     /// The last word on its tail.
-    pub tail: LastWord,
+    pub tail: LastSent,
 }
 
 /// The number by which a client knows the state of one of its sockets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LastWord {
+pub struct LastSent {
     /// The number: of a link, both ends have the same.
     pub link: u64,
     /// Why the socket has no partner, as NONE says it; `None` if it has one.
-    pub why: Option<Word>,
+    pub why: Option<Label>,
 }
 
 /// The state of one socket of a client.
@@ -150,7 +150,7 @@ pub struct LastWord {
 #[serde(tag = "state", rename_all = "lowercase")]
 pub enum Side {
     /// It waits to be told its partner.
-    Asking(Ask),
+    Asking(PendingRequest),
     /// It is linked with its neighbour.
     Linked {
         /// The neighbour's socket.
@@ -158,7 +158,7 @@ pub enum Side {
         /// Since when.
         since_ms: u64,
         /// The cause of the link: `join`, `repair` or `gather`.
-        by: Word,
+        by: Label,
     },
     /// It has no partner and does not ask.
     Open,
@@ -181,7 +181,7 @@ pub enum Side {
 
 /// A socket that waits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ask {
+pub struct PendingRequest {
     /// Since when.
     pub since_ms: u64,
     /// The time that is left, unless it finds its partner.
@@ -191,10 +191,10 @@ pub struct Ask {
     /// The id of the request.
     pub request: String,
     /// `CONNECT` or `RECONNECT`.
-    pub by: Word,
+    pub by: Label,
     /// The repair id of a RECONNECT, for a reader with the token.
     pub id: Option<String>,
     /// The state of the connection: `open`, `half-closed`, `offered` (the partner's address is
     /// on the way to it) or `detached` (its instance is gone, and it may come back).
-    pub line: Word,
+    pub line: Label,
 }

@@ -16,8 +16,8 @@ use crate::{
         ids::{ChainName, Socket},
         limits::VIEW_ITEMS_MAX,
     },
-    ops::api::{Chain, Client, List, Run, Terms, Totals, Window},
-    registry::{self, ChainOrder, ChainTotals, CutOff, Look, Place, Serial},
+    ops::api::{Chain, Client, JoinPolicy, List, Run, Totals, Window},
+    registry::{self, ChainOrder, ChainTotals, CutOff, RegistryAndLog, Serial, WindowEntry},
 };
 
 /// Why there is no answer: the code, and a sentence that says what to do.
@@ -56,8 +56,8 @@ impl From<ChainTotals> for Totals {
     }
 }
 
-impl Terms {
-    fn of(look: Look<'_>, terms: &registry::Terms) -> Self {
+impl JoinPolicy {
+    fn of(look: RegistryAndLog<'_>, terms: &registry::JoinPolicy) -> Self {
         Self {
             name: terms.chain.0.to_string(),
             token: terms.token.is_some(),
@@ -95,7 +95,7 @@ impl Listing {
             let chains = named
                 .map(|(name, totals)| Chain { name: name.0.to_string(), totals: totals.into() });
             let total = look.registry.totals().chains;
-            let terms = look.registry.all_terms().map(|terms| Terms::of(look, terms));
+            let terms = look.registry.all_terms().map(|terms| JoinPolicy::of(look, terms));
             let (chains, terms) = (chains.collect(), terms.collect());
             List { applied: look.entry, total, more, chains, terms }
         }))
@@ -115,7 +115,7 @@ struct Show {
 }
 
 impl Run {
-    fn of(look: Look<'_>, run: &CutOff) -> Self {
+    fn of(look: RegistryAndLog<'_>, run: &CutOff) -> Self {
         Self {
             first: run.first.0,
             last: run.last.0,
@@ -148,12 +148,12 @@ impl Show {
         sources.see(|look| {
             let found = at.as_ref().map(|socket| find(look, &name, socket)).transpose()?;
             let places = [
-                found.map(Place::Around),
-                self.before.map(|before| Place::Before(Serial(before))),
-                self.after.map(|after| Place::After(Serial(after))),
-                self.from.map(|from| Place::From(Serial(from))),
+                found.map(WindowEntry::Around),
+                self.before.map(|before| WindowEntry::Before(Serial(before))),
+                self.after.map(|after| WindowEntry::After(Serial(after))),
+                self.from.map(|from| WindowEntry::From(Serial(from))),
             ];
-            let place = places.into_iter().flatten().next().unwrap_or(Place::Start);
+            let place = places.into_iter().flatten().next().unwrap_or(WindowEntry::Start);
             let shown = match look.registry.window(&name, place, limit) {
                 Some(shown) => shown,
                 // These are there whether or not a client is in them: the chain of the seed's
@@ -190,7 +190,7 @@ impl Show {
 }
 
 /// Returns the client of this chain that owns the socket.
-fn find(look: Look<'_>, name: &ChainName, socket: &Socket) -> Result<Serial, Complaint> {
+fn find(look: RegistryAndLog<'_>, name: &ChainName, socket: &Socket) -> Result<Serial, Complaint> {
     let owner = look.registry.find(socket.endpoint()).map(|(serial, _)| serial);
     let member = owner
         .filter(|serial| look.registry.client(*serial).is_some_and(|client| client.chain == *name));
@@ -244,7 +244,7 @@ pub(super) fn answer<Q, A: Serialize>(
 
 impl HttpSources {
     /// Shows the present state to a reader.
-    pub(super) fn see<T>(&self, what: impl FnOnce(Look<'_>) -> T) -> T {
+    pub(super) fn see<T>(&self, what: impl FnOnce(RegistryAndLog<'_>) -> T) -> T {
         let (mut what, mut seen) = (Some(what), None);
         self.backend.look(&mut |look| seen = what.take().map(|what| what(look)));
         seen.expect("a reader is shown the registry once")

@@ -3,13 +3,13 @@
 use super::gate::Reader;
 use crate::{
     base::ids::{Part, SessionId, Timestamp},
-    ops::api::{Account, Ask, Client, LastWord, Side},
-    registry::{self, Cause, Line, Look, Past, Request, Serial},
+    ops::api::{Account, Client, LastSent, PendingRequest, Side},
+    registry::{self, Cause, ConnectionState, Past, RegistryAndLog, Request, Serial},
 };
 
 impl Client {
     /// Returns the client with this serial, if there is one.
-    pub(super) fn of(look: Look<'_>, serial: Serial, reader: Reader) -> Option<Self> {
+    pub(super) fn of(look: RegistryAndLog<'_>, serial: Serial, reader: Reader) -> Option<Self> {
         let client = look.registry.client(serial)?;
         let side = |part| Side::of(look, serial, client.side(part), part, reader);
         Some(Self {
@@ -36,9 +36,9 @@ impl Client {
 }
 
 impl Account {
-    fn of(look: Look<'_>, serial: Serial) -> Option<Self> {
+    fn of(look: RegistryAndLog<'_>, serial: Serial) -> Option<Self> {
         let account = look.registry.account_of(serial)?;
-        let word = |part| LastWord {
+        let word = |part| LastSent {
             link: account.word(part).link.0,
             why: look.registry.lack(serial, part).map(|lack| lack.as_str().into()),
         };
@@ -53,7 +53,7 @@ impl Account {
 
 impl Side {
     fn of(
-        look: Look<'_>,
+        look: RegistryAndLog<'_>,
         serial: Serial,
         side: &registry::Side,
         part: Part,
@@ -63,7 +63,7 @@ impl Side {
         let partner =
             || look.registry.partner(serial, part).map(ToString::to_string).unwrap_or_default();
         match side {
-            registry::Side::Asking(ask) => Self::Asking(Ask::of(look.now, ask, reader)),
+            registry::Side::Asking(ask) => Self::Asking(PendingRequest::of(look.now, ask, reader)),
             registry::Side::Linked { since: at, by } => {
                 Self::Linked { partner: partner(), since_ms: since(*at), by: by.as_str().into() }
             }
@@ -78,8 +78,8 @@ impl Side {
     }
 }
 
-impl Ask {
-    pub(super) fn of(now: Timestamp, ask: &registry::Ask, reader: Reader) -> Self {
+impl PendingRequest {
+    pub(super) fn of(now: Timestamp, ask: &registry::PendingRequest, reader: Reader) -> Self {
         let SessionId { instance, .. } = ask.session;
         let (by, id) = match &ask.request {
             Request::Connect => ("CONNECT", None),
@@ -93,10 +93,10 @@ impl Ask {
             by: by.into(),
             id,
             line: match ask.line {
-                Line::Open => "open",
-                Line::HalfClosed => "half-closed",
-                Line::Offered(_) => "offered",
-                Line::Detached => "detached",
+                ConnectionState::Open => "open",
+                ConnectionState::HalfClosed => "half-closed",
+                ConnectionState::Offered(_) => "offered",
+                ConnectionState::Detached => "detached",
             }
             .into(),
         }

@@ -57,7 +57,7 @@ use self::life::Lifetime;
 use super::{Backend, Readiness, api::Status};
 use crate::{
     base::ids::Source,
-    net::{eviction::Crowd, fd_budget::DescriptorShares, listen},
+    net::{eviction::EvictionQueue, fd_budget::FdBudget, listen},
     telemetry::metrics::{GaugeGuard, Metrics},
 };
 
@@ -94,7 +94,7 @@ impl Default for HttpOptions {
         Self {
             request_deadline: Duration::from_secs(10),
             connection_life_max: Duration::from_secs(60),
-            connections_max: DescriptorShares::of_this_process().operators,
+            connections_max: FdBudget::of_this_process().operators,
             open: gate::Open::default(),
         }
     }
@@ -223,7 +223,7 @@ fn bind_default() -> io::Result<TcpListener> {
 struct Connections {
     tasks: JoinSet<()>,
     /// Those that give way to newcomers.
-    crowd: Crowd<OpenConnection>,
+    crowd: EvictionQueue<OpenConnection>,
 }
 
 struct OpenConnection {

@@ -14,7 +14,7 @@ use crate::{
         limits::{TERMS_MAX, TOKEN_BYTES},
     },
     ops::api::{NewTerms, OneChain},
-    registry::{Command, Look, Rules, Terms},
+    registry::{Command, JoinPolicy, RegistryAndLog, Rules},
     server::hash_of,
 };
 
@@ -66,7 +66,7 @@ async fn drop_clients(
 }
 
 /// Returns what dropping a chain does, or why it cannot be dropped.
-fn describe_drop(look: Look<'_>, chain: &ChainName) -> Result<String, TermsFault> {
+fn describe_drop(look: RegistryAndLog<'_>, chain: &ChainName) -> Result<String, TermsFault> {
     if look.registry.rules() < Rules::V3 {
         return Err(TermsFault::OldRules);
     }
@@ -130,7 +130,7 @@ async fn order(sources: &HttpSources, command: Command, then: String) -> Respons
 
 impl NewTerms {
     /// Returns the terms that are to hold.
-    fn read(self, look: Look<'_>, is_new: bool) -> Result<Terms, TermsFault> {
+    fn read(self, look: RegistryAndLog<'_>, is_new: bool) -> Result<JoinPolicy, TermsFault> {
         let chain = ChainName::parse(&self.name).ok_or(TermsFault::Name)?;
         let (known, name) = (look.registry.terms_of(&chain).cloned(), quoted(&chain));
         let before = match (known, is_new) {
@@ -142,7 +142,7 @@ impl NewTerms {
             (Some(before), false) => before,
             (None, true) => {
                 let takes_legacy = self.token.as_deref().unwrap_or_default().is_empty();
-                Terms { chain: chain.clone(), token: None, connected_max: None, takes_legacy }
+                JoinPolicy { chain: chain.clone(), token: None, connected_max: None, takes_legacy }
             }
         };
         let token = match self.token {
@@ -156,7 +156,7 @@ impl NewTerms {
             Some(max) => Some(max).filter(|max| *max > 0),
         };
         let takes_legacy = self.legacy.unwrap_or(before.takes_legacy);
-        Ok(Terms { chain, token, connected_max, takes_legacy })
+        Ok(JoinPolicy { chain, token, connected_max, takes_legacy })
     }
 }
 
@@ -167,7 +167,7 @@ fn is_token(text: &str) -> bool {
     TOKEN_BYTES.contains(&text.len()) && text.bytes().all(is_plain)
 }
 
-fn sentence(terms: &Terms) -> String {
+fn sentence(terms: &JoinPolicy) -> String {
     let with = if terms.token.is_some() { "with the token only" } else { "without a token" };
     let most = match terms.connected_max {
         Some(most) => format!("{most} of them at one time"),

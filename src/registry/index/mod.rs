@@ -15,7 +15,7 @@ use std::{
 };
 
 use super::{
-    AskRef, Image, Record, Section, Serial,
+    Image, PendingRef, Record, Section, Serial,
     account::Accounts,
     collections::sorted::Sorted,
     index::{
@@ -48,17 +48,17 @@ pub(super) struct Index {
     pub(super) by_size: Ranking,
     /// The chains with neighbours that are not linked, by how many.
     pub(super) by_gaps: Ranking,
-    pub(super) sessions: Sorted<(SessionId, AskRef)>,
-    pub(super) waiting: Sorted<(RepairId, AskRef)>,
+    pub(super) sessions: Sorted<(SessionId, PendingRef)>,
+    pub(super) waiting: Sorted<(RepairId, PendingRef)>,
     /// Sockets that no chain knows, and their waits.
     pub(super) callers: Sorted<(Endpoint, Serial)>,
     pub(super) answers: BTreeMap<(Endpoint, Source, RepairId), Serial>,
     /// Asks whose address is on the way to a half-closed partner, and that partner.
-    pub(super) offers: BTreeMap<AskRef, AskRef>,
+    pub(super) offers: BTreeMap<PendingRef, PendingRef>,
     /// The windows that are open, and when each ends.
     pub(super) windows: BTreeMap<Timer, Timestamp>,
     /// The asks that an id may pair, each with the chain of its client.
-    pub(super) free: Sorted<(RepairId, Option<ChainName>, AskRef)>,
+    pub(super) free: Sorted<(RepairId, Option<ChainName>, PendingRef)>,
     pub(super) peers: BTreeMap<PeerId, Serial>,
     /// The clients of protocol 2.
     pub(super) accounts: Accounts,
@@ -86,9 +86,9 @@ pub(super) struct Index {
     /// Places whose surroundings changed since they were last settled.
     pub(super) unsettled: BTreeSet<(ChainName, Serial)>,
     /// Asks that began or ceased to have part in an offer since they were last settled.
-    pub(super) unsettled_offers: BTreeSet<AskRef>,
+    pub(super) unsettled_offers: BTreeSet<PendingRef>,
     /// Asks that can be matched with more or with less than when they were last settled.
-    pub(super) unsettled_asks: BTreeSet<AskRef>,
+    pub(super) unsettled_asks: BTreeSet<PendingRef>,
     /// The chains that changed since they were last ranked, and what they counted for then.
     unranked: BTreeMap<ChainName, Ranks>,
 }
@@ -192,7 +192,7 @@ impl Index {
     }
 
     /// Returns the asks that a session holds.
-    pub(super) fn asks_of(&self, session: SessionId) -> Vec<AskRef> {
+    pub(super) fn asks_of(&self, session: SessionId) -> Vec<PendingRef> {
         self.sessions
             .from((session, LOWEST))
             .take_while(|(of, _)| *of == session)
@@ -206,7 +206,7 @@ impl Index {
     }
 
     /// Returns the asks that wait with a repair id.
-    pub(super) fn asks_with(&self, id: &RepairId) -> impl Iterator<Item = AskRef> + '_ {
+    pub(super) fn asks_with(&self, id: &RepairId) -> impl Iterator<Item = PendingRef> + '_ {
         let of_id = id.clone();
         let waiting = self.waiting.from((id.clone(), LOWEST));
         waiting.take_while(move |(of, _)| *of == of_id).map(|(_, ask)| ask)
@@ -218,5 +218,5 @@ impl Index {
     }
 }
 
-/// The first [`AskRef`] in order.
-pub(super) const LOWEST: AskRef = AskRef::Side(Serial(0), Part::Tail);
+/// The first [`PendingRef`] in order.
+pub(super) const LOWEST: PendingRef = PendingRef::Side(Serial(0), Part::Tail);

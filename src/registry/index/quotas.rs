@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    base::ids::{Holder, Source},
+    base::ids::{QuotaKey, Source},
     registry::{Serial, collections::sorted::Sorted},
 };
 
 /// The rank of an entry in making room for another one: of those of one holder, a client that was
 /// reported or is new, else a silent one, else any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::registry) enum Spare {
+pub(in crate::registry) enum EvictionRank {
     /// An abandoned client, or an entry that is no client. The oldest goes; of others the newest.
     Aging,
     /// A client that asks, most likely over a connection that lives.
@@ -32,11 +32,11 @@ struct Ranked(u64);
 const SPARE_SHIFT: u32 = 61;
 
 impl Ranked {
-    fn new(spare: Spare, serial: Serial) -> Self {
+    fn new(spare: EvictionRank, serial: Serial) -> Self {
         Self((spare as u64) << SPARE_SHIFT | serial.0)
     }
 
-    fn is(self, spare: Spare) -> bool {
+    fn is(self, spare: EvictionRank) -> bool {
         self.0 >> SPARE_SHIFT == spare as u64
     }
 
@@ -77,7 +77,7 @@ struct NetworkRanks {
 impl Entries {
     fn insert(&mut self, entry: Ranked) {
         self.all.insert(entry);
-        self.new += u32::from(entry.is(Spare::New));
+        self.new += u32::from(entry.is(EvictionRank::New));
     }
 }
 
@@ -108,7 +108,7 @@ impl Share {
             return;
         };
         entries.all.remove(entry);
-        entries.new -= u32::from(entry.is(Spare::New));
+        entries.new -= u32::from(entry.is(EvictionRank::New));
         if let (1, Some(last)) = (entries.all.len(), entries.all.last()) {
             *self = Self::One(last);
         }
@@ -123,22 +123,22 @@ impl Share {
             Self::Many(entries) => &entries.all,
         };
         let last = all.last()?;
-        if last.is(Spare::Aging) {
+        if last.is(EvictionRank::Aging) {
             return all.first().map(|first| first.serial());
         }
-        if !last.is(Spare::New) {
+        if !last.is(EvictionRank::New) {
             return Some(last.serial());
         }
         // One that was reported goes as readily as a new one, so the newer of the two goes.
-        let before = all.before(Ranked::new(Spare::New, Serial(0)));
-        let reported = before.filter(|entry| entry.is(Spare::Reported));
+        let before = all.before(Ranked::new(EvictionRank::New, Serial(0)));
+        let reported = before.filter(|entry| entry.is(EvictionRank::Reported));
         Some(reported.map_or(last.serial(), |reported| last.serial().max(reported.serial())))
     }
 
     fn ranks(&self) -> NetworkRanks {
         let (new, last) = match self {
             Self::Nothing => return NetworkRanks::default(),
-            Self::One(entry) => (u32::from(entry.is(Spare::New)), Some(*entry)),
+            Self::One(entry) => (u32::from(entry.is(EvictionRank::New)), Some(*entry)),
             Self::Many(entries) => (entries.new, entries.all.last()),
         };
         NetworkRanks {
@@ -170,12 +170,12 @@ impl Shares {
         &mut self,
         source: Source,
         serial: Serial,
-        old: Option<Spare>,
-        new: Option<Spare>,
+        old: Option<EvictionRank>,
+        new: Option<EvictionRank>,
     ) {
         self.len = self.len + u64::from(new.is_some()) - u64::from(old.is_some());
         let network = network_of(source);
-        for holder in source.holders().map(Holder::number) {
+        for holder in source.holders().map(QuotaKey::number) {
             let share = self.held.entry(holder).or_default();
             let before = share.ranks();
             old.inspect(|spare| share.remove(Ranked::new(*spare, serial)));
@@ -196,12 +196,12 @@ impl Shares {
     }
 
     /// Returns the number of entries of a holder.
-    pub(in crate::registry) fn of(&self, holder: Holder) -> u64 {
+    pub(in crate::registry) fn of(&self, holder: QuotaKey) -> u64 {
         self.held.get(&holder.number()).map_or(0, |share| share.len().into())
     }
 
     /// Returns the entry of a holder that makes room.
-    pub(in crate::registry) fn spare(&self, holder: Holder) -> Option<Serial> {
+    pub(in crate::registry) fn spare(&self, holder: QuotaKey) -> Option<Serial> {
         self.held.get(&holder.number())?.spare()
     }
 
@@ -263,5 +263,5 @@ fn pick(
 }
 
 fn network_of(source: Source) -> u64 {
-    source.site().map_or(Holder::Source(source), Holder::Network).number()
+    source.site().map_or(QuotaKey::Source(source), QuotaKey::Network).number()
 }

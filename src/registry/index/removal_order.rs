@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 
 use super::{
     Index,
-    quotas::{Shares, Spare},
+    quotas::{EvictionRank, Shares},
     timers::Timer,
 };
 use crate::{
     base::ids::{Part, Source, Timestamp},
-    registry::{Answer, AskRef, Caller, Meta, Peer, Record, Registry, Serial, Table},
+    registry::{Answer, Caller, Meta, Peer, PendingRef, Record, Registry, Serial, Table},
 };
 
 /// The records that have changed since some moment.
@@ -120,7 +120,7 @@ fn follow(
     shares: &mut Shares,
     serial: Serial,
     states: [Option<&Record>; 2],
-    share_of: impl Fn(&Record) -> Option<(Source, Spare)>,
+    share_of: impl Fn(&Record) -> Option<(Source, EvictionRank)>,
 ) {
     let [was, is] = states.map(|record| share_of(record?));
     if was != is {
@@ -129,8 +129,8 @@ fn follow(
     }
 }
 
-fn abandoned_share_of(record: &Record) -> Option<(Source, Spare)> {
-    record.client().filter(|client| client.is_abandoned).map(|it| (it.source, Spare::Aging))
+fn abandoned_share_of(record: &Record) -> Option<(Source, EvictionRank)> {
+    record.client().filter(|client| client.is_abandoned).map(|it| (it.source, EvictionRank::Aging))
 }
 
 /// Returns the one deadline of a record. That of a client is when the first of its asks is given
@@ -140,14 +140,14 @@ fn deadline_of(serial: Serial, record: &Record, meta: &Meta) -> Option<(Timestam
         Record::Client(client) => {
             let asks = [&client.tail_side, &client.head_side].map(|side| side.ask());
             match asks.into_iter().flatten().map(|ask| ask.until).min() {
-                Some(until) => Some((until, Timer::Ask(AskRef::Side(serial, Part::Tail)))),
+                Some(until) => Some((until, Timer::Ask(PendingRef::Side(serial, Part::Tail)))),
                 None => {
                     let ends = [client.forgotten_at(&meta.policy), client.abandoned_until(meta)];
                     Some((ends.into_iter().flatten().min()?, Timer::Forget(serial)))
                 }
             }
         }
-        Record::Caller(caller) => Some((caller.ask.until, Timer::Ask(AskRef::Caller(serial)))),
+        Record::Caller(caller) => Some((caller.ask.until, Timer::Ask(PendingRef::Caller(serial)))),
         Record::Answer(answer) => Some((answer.until, Timer::Forget(serial))),
         Record::Peer(peer) => Some((peer.until, Timer::Forget(serial))),
         Record::Account(_) | Record::Section(_) | Record::Terms(_) => None,
@@ -155,12 +155,12 @@ fn deadline_of(serial: Serial, record: &Record, meta: &Meta) -> Option<(Timestam
 }
 
 /// Returns the source that a record counts against, and its rank among those of that source.
-fn share_of(record: &Record) -> Option<(Source, Spare)> {
+fn share_of(record: &Record) -> Option<(Source, EvictionRank)> {
     match record {
         Record::Client(client) => Some((client.source, client.spare())),
         Record::Caller(Caller { source, .. })
         | Record::Answer(Answer { source, .. })
-        | Record::Peer(Peer { source, .. }) => Some((*source, Spare::Aging)),
+        | Record::Peer(Peer { source, .. }) => Some((*source, EvictionRank::Aging)),
         Record::Account(_) | Record::Section(_) | Record::Terms(_) => None,
     }
 }

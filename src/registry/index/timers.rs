@@ -2,14 +2,14 @@
 
 use crate::{
     base::ids::{Part, Timestamp},
-    registry::{AskRef, Serial, collections::sorted::Sorted},
+    registry::{PendingRef, Serial, collections::sorted::Sorted},
 };
 
 /// The subject of a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::registry) enum Timer {
     /// An ask is given up. That of a client's tail stands for the first of both of its asks.
-    Ask(AskRef),
+    Ask(PendingRef),
     /// A record is forgotten.
     Forget(Serial),
     /// The silent clients after the head of this one are cut off.
@@ -18,7 +18,7 @@ pub(in crate::registry) enum Timer {
     /// that is cut off is split before it.
     Front(Serial),
     /// An ask may be paired by its id with a socket that it does not face.
-    Free(AskRef),
+    Free(PendingRef),
 }
 
 /// Deadlines, and of equal ones the order of their subjects.
@@ -36,8 +36,8 @@ const CALLER: u64 = 1 << 60;
 impl From<Timer> for Packed {
     fn from(timer: Timer) -> Self {
         let ask = |ask| match ask {
-            AskRef::Side(serial, part) => serial.0 << 1 | u64::from(part == Part::Head),
-            AskRef::Caller(serial) => CALLER | serial.0 << 1,
+            PendingRef::Side(serial, part) => serial.0 << 1 | u64::from(part == Part::Head),
+            PendingRef::Caller(serial) => CALLER | serial.0 << 1,
         };
         let (kind, subject) = match timer {
             Timer::Ask(at) => (0, ask(at)),
@@ -54,9 +54,9 @@ impl From<Packed> for Timer {
     fn from(Packed(bits): Packed) -> Self {
         let serial = Serial((bits & (CALLER - 1)) >> 1);
         let ask = || match (bits & CALLER, bits & 1) {
-            (0, 0) => AskRef::Side(serial, Part::Tail),
-            (0, _) => AskRef::Side(serial, Part::Head),
-            _ => AskRef::Caller(serial),
+            (0, 0) => PendingRef::Side(serial, Part::Tail),
+            (0, _) => PendingRef::Side(serial, Part::Head),
+            _ => PendingRef::Caller(serial),
         };
         match bits >> KIND_SHIFT {
             0 => Self::Ask(ask()),
@@ -100,9 +100,9 @@ mod tests {
     #[test]
     fn numbers_keep_the_order_of_what_they_stand_for() {
         let serials = [Serial(0), Serial(1), Serial(1 << 58)];
-        let asks = serials.map(|serial| AskRef::Side(serial, Part::Tail)).into_iter();
-        let asks = asks.chain(serials.map(|serial| AskRef::Side(serial, Part::Head)));
-        let asks: Vec<_> = asks.chain(serials.map(AskRef::Caller)).collect();
+        let asks = serials.map(|serial| PendingRef::Side(serial, Part::Tail)).into_iter();
+        let asks = asks.chain(serials.map(|serial| PendingRef::Side(serial, Part::Head)));
+        let asks: Vec<_> = asks.chain(serials.map(PendingRef::Caller)).collect();
         let of_asks = asks.iter().flat_map(|ask| [Timer::Ask(*ask), Timer::Free(*ask)]);
         let kinds = [Timer::Forget, Timer::Gather, Timer::Front];
         let others = serials.iter().flat_map(|serial| kinds.map(|kind| kind(*serial)));

@@ -4,7 +4,10 @@
 use super::{Index, path::Presence, sockets::sockets_of};
 use crate::{
     base::ids::{ChainName, Part, RepairId},
-    registry::{Ask, AskRef, Caller, Client, Line, Past, Record, Request, Section, Serial},
+    registry::{
+        Caller, Client, ConnectionState, Past, PendingRef, PendingRequest, Record, Request,
+        Section, Serial,
+    },
 };
 
 /// Returns what goes and what comes, which is nothing if both are the same.
@@ -111,22 +114,22 @@ impl Index {
         }
         for part in [Part::Tail, Part::Head] {
             let [old, new] = [old, new].map(|client| client.and_then(|it| it.side(part).ask()));
-            self.change_ask(AskRef::Side(serial, part), Some(&client.chain), old, new);
+            self.change_ask(PendingRef::Side(serial, part), Some(&client.chain), old, new);
         }
     }
 
     fn change_ask(
         &mut self,
-        at: AskRef,
+        at: PendingRef,
         chain: Option<&ChainName>,
-        old: Option<&Ask>,
-        new: Option<&Ask>,
+        old: Option<&PendingRequest>,
+        new: Option<&PendingRequest>,
     ) {
         // The copies of a record share each ask that has not changed.
         if old.map(std::ptr::from_ref) == new.map(std::ptr::from_ref) {
             return;
         }
-        let session = |ask: &Ask| ask.session;
+        let session = |ask: &PendingRequest| ask.session;
         let (was, is) = moved(old.map(session), new.map(session));
         was.inspect(|session| self.sessions.remove((*session, at)));
         is.inspect(|session| self.sessions.insert((*session, at)));
@@ -141,7 +144,9 @@ impl Index {
             self.unsettled_asks.insert(at);
         }
 
-        let offered = |ask: &Ask| if let Line::Offered(to) = ask.line { Some(to) } else { None };
+        let offered = |ask: &PendingRequest| {
+            if let ConnectionState::Offered(to) = ask.line { Some(to) } else { None }
+        };
         let (was, is) = moved(old.and_then(offered), new.and_then(offered));
         was.inspect(|to| _ = self.offers.remove(to));
         is.inspect(|to| _ = self.offers.insert(*to, at));
@@ -164,7 +169,7 @@ impl Index {
             (Some(_), Some(_)) | (None, None) => {}
         }
         let [old, new] = [old, new].map(|caller| caller.map(|caller| &caller.ask));
-        self.change_ask(AskRef::Caller(serial), None, old, new);
+        self.change_ask(PendingRef::Caller(serial), None, old, new);
     }
 
     pub(in crate::registry) fn change_section(
@@ -195,13 +200,13 @@ impl Index {
     }
 }
 
-fn id_of(ask: &Ask) -> Option<&RepairId> {
+fn id_of(ask: &PendingRequest) -> Option<&RepairId> {
     if let Request::Reconnect(id) = &ask.request { Some(id) } else { None }
 }
 
 fn presence_of(client: &Client) -> Presence {
     let asks = [Part::Tail, Part::Head].map(|part| client.side(part).ask());
-    let doubts = |ask: &Ask| match ask.past {
+    let doubts = |ask: &PendingRequest| match ask.past {
         Past::Parted(parting) => parting.doubt_ends().is_some(),
         Past::New | Past::Lost => false,
     };

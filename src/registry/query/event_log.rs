@@ -5,23 +5,23 @@ use std::collections::VecDeque;
 
 use crate::{
     base::ids::{Endpoint, Timestamp},
-    registry::{Note, Registry},
+    registry::{Registry, RegistryEvent},
 };
 
 /// The last things that happened.
 #[derive(Clone, Debug)]
-pub struct History {
+pub struct EventLog {
     events: VecDeque<Event>,
     capacity: usize,
 }
 
 /// The registry and its history at one moment, for a reader.
 #[derive(Clone, Copy, Debug)]
-pub struct Look<'a> {
+pub struct RegistryAndLog<'a> {
     /// The registry.
     pub registry: &'a Registry,
     /// The recent events.
-    pub history: &'a History,
+    pub history: &'a EventLog,
     /// The entry that both are as of.
     pub entry: u64,
     /// Log time now, as far as the instance can tell: it goes on between entries.
@@ -36,17 +36,17 @@ pub struct Event {
     /// The entry that brought it about.
     pub entry: u64,
     /// The event.
-    pub note: Note,
+    pub note: RegistryEvent,
 }
 
-impl History {
+impl EventLog {
     /// Makes room for this number of events.
     pub fn new(capacity: usize) -> Self {
         Self { events: VecDeque::new(), capacity }
     }
 
     /// Remembers what an entry brought about; the oldest gives way.
-    pub fn record(&mut self, at: Timestamp, entry: u64, notes: &[Note]) {
+    pub fn record(&mut self, at: Timestamp, entry: u64, notes: &[RegistryEvent]) {
         for note in notes {
             if self.events.len() >= self.capacity {
                 self.events.pop_front();
@@ -80,17 +80,17 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::registry::What;
+    use crate::registry::EventKind;
 
     #[test]
     fn the_oldest_gives_way_and_only_what_concerns_is_told() {
         let socket = |port| Endpoint { ip: [10, 0, 0, 1].into(), port };
-        let note = |port, other| Note {
+        let note = |port, other| RegistryEvent {
             about: [Some(socket(port)), Some(socket(other))],
             session: None,
-            what: What::Joined,
+            what: EventKind::Joined,
         };
-        let mut history = History::new(3);
+        let mut history = EventLog::new(3);
         for (entry, ports) in [(1, (1, 2)), (2, (3, 4)), (3, (2, 3)), (4, (5, 6))] {
             history.record(Timestamp(10 * entry), entry, &[note(ports.0, ports.1)]);
         }

@@ -18,7 +18,7 @@ const LOOSE_MAX: usize = 10 * GAPS_MAX;
 
 /// Where a window is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum WindowEntry {
     /// At the beginning of the path.
     Start,
     /// Around this client, in its run.
@@ -65,7 +65,7 @@ pub struct CutOff {
 impl Registry {
     /// Returns a window of at most `max` clients; `None` if there is no such chain. Takes time in
     /// proportion to `max`.
-    pub fn window(&self, chain: &ChainName, place: Place, max: usize) -> Option<Window> {
+    pub fn window(&self, chain: &ChainName, place: WindowEntry, max: usize) -> Option<Window> {
         let chain = self.index.chains.get(chain)?;
         let walk = |from: Option<Serial>, part: Part, count: usize| {
             let next = |at: &Serial| chain.neighbour(*at, part);
@@ -82,15 +82,15 @@ impl Registry {
         };
         let path = chain.path_ends();
         let clients = match place {
-            Place::Start => walk(path.map(|(first, _)| first), Part::Head, max),
-            Place::Around(at) => {
+            WindowEntry::Start => walk(path.map(|(first, _)| first), Part::Head, max),
+            WindowEntry::Around(at) => {
                 let mut clients = before(at, max / 2);
                 clients.extend(from(at, max - clients.len()));
                 clients
             }
-            Place::Before(at) => before(at, max),
-            Place::From(at) => from(at, max),
-            Place::After(at) => walk(chain.neighbour(at, Part::Head), Part::Head, max),
+            WindowEntry::Before(at) => before(at, max),
+            WindowEntry::From(at) => from(at, max),
+            WindowEntry::After(at) => walk(chain.neighbour(at, Part::Head), Part::Head, max),
         };
         let ends = match clients.first() {
             Some(first) => chain.ends(*first),
@@ -225,7 +225,8 @@ mod tests {
         assert_eq!(registry.gathering(last, tail), Some((first, until)));
         let (silent, tail) = place(3, 2);
         assert_eq!(registry.gathering(silent, tail), None);
-        let shown = registry.window(&ChainName::default(), Place::From(Serial(0)), 9).unwrap();
+        let shown =
+            registry.window(&ChainName::default(), WindowEntry::From(Serial(0)), 9).unwrap();
         assert_eq!((shown.clients.len(), shown.gaps.len()), (5, 2));
         let _ = silent;
     }
@@ -247,16 +248,16 @@ mod tests {
             registry.apply(&Proposal { at: Timestamp(0), batch: None, commands });
         }
         let window = |place, max| registry.window(&ChainName::default(), place, max).unwrap();
-        let all = window(Place::From(Serial(0)), 99).clients;
+        let all = window(WindowEntry::From(Serial(0)), 99).clients;
         assert_eq!(all.len(), 7);
         for (at, serial) in all.iter().enumerate() {
             for max in 0..9 {
                 let begin = at - (max / 2).min(at);
                 let cut = |begin: usize, end: usize| &all[begin..end.clamp(begin, 7)];
                 for (place, expected) in [
-                    (Place::Around(*serial), cut(begin, begin + max)),
-                    (Place::Before(*serial), cut(at - max.min(at), at)),
-                    (Place::From(*serial), cut(at, at + max)),
+                    (WindowEntry::Around(*serial), cut(begin, begin + max)),
+                    (WindowEntry::Before(*serial), cut(at - max.min(at), at)),
+                    (WindowEntry::From(*serial), cut(at, at + max)),
                 ] {
                     let found = window(place, max);
                     assert_eq!(found.clients, expected, "{place:?} {max}");

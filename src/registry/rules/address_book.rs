@@ -2,7 +2,7 @@
 
 use crate::{
     base::ids::{PeerId, SessionId, Source},
-    registry::{Message, Peer, Record, Registry, Then},
+    registry::{AfterSend, Message, Peer, Record, Registry},
 };
 
 impl Registry {
@@ -30,7 +30,7 @@ impl Registry {
             }
             None => Message::PeerFailed,
         };
-        self.tell(session, message, Then::Stay);
+        self.tell(session, message, AfterSend::Stay);
     }
 
     pub(in crate::registry) fn take_peer(&mut self, session: SessionId, id: PeerId) {
@@ -47,7 +47,7 @@ impl Registry {
             )
             | None => Message::PeerFailed,
         };
-        self.tell(session, message, Then::Stay);
+        self.tell(session, message, AfterSend::Stay);
     }
 
     /// Returns the candidate, or the next id after it that is free.

@@ -5,8 +5,9 @@ use std::{collections::BTreeSet, sync::Arc};
 use crate::{
     base::ids::{ChainName, HeadAddr, Part, SessionId, Socket, Source, TailAddr},
     registry::{
-        AskRef, Cause, Client, LinkedBy, Message, Note, Parting, Past, Record, Refusal, Registry,
-        Request, Rules, Serial, Side, Then, What, Why, index::path::Chain, policy::SHORT_V2_MS,
+        AfterSend, Cause, Client, CloseReason, EventKind, LinkedBy, Message, Parting, Past,
+        PendingRef, Record, Refusal, Registry, RegistryEvent, Request, Rules, Serial, Side,
+        index::path::Chain, policy::SHORT_V2_MS,
     },
 };
 
@@ -80,10 +81,10 @@ impl Registry {
         };
         let [of_tail, of_head] = partners;
         let (tail_side, head_side) = (side(of_tail, !is_first), side(of_head, true));
-        self.note(Note {
+        self.note(RegistryEvent {
             about: [Some(head.0.endpoint()), Some(tail.0.endpoint())],
             session: Some(session),
-            what: What::Joined,
+            what: EventKind::Joined,
         });
         self.insert(Record::Client(Client {
             chain: self.index.chains.name(chain),
@@ -103,13 +104,13 @@ impl Registry {
     /// The client comes back: it gets its answers again, and asks for the rest.
     fn resume(&mut self, serial: Serial, session: SessionId) {
         for part in [Part::Tail, Part::Head] {
-            self.conclude_offer(AskRef::Side(serial, part));
+            self.conclude_offer(PendingRef::Side(serial, part));
         }
         self.hear_from(serial, session);
-        self.note_client(serial, Some(session), What::CameBack);
+        self.note_client(serial, Some(session), EventKind::CameBack);
         self.ask_where_open(serial, session);
         for part in [Part::Tail, Part::Head] {
-            self.take_over(AskRef::Side(serial, part), session, Request::Connect);
+            self.take_over(PendingRef::Side(serial, part), session, Request::Connect);
         }
         self.tell_partners(serial, session);
     }
@@ -121,7 +122,7 @@ impl Registry {
         let last = told.len();
         for (number, (part, ip)) in (1..).zip(told) {
             let done = number == last && !self.index.holds_asks(session);
-            let then = if done { Then::Close } else { Then::Stay };
+            let then = if done { AfterSend::Close } else { AfterSend::Stay };
             self.tell(session, Message::Link { part, ip }, then);
         }
     }
@@ -151,10 +152,10 @@ impl Registry {
         &mut self,
         serial: Serial,
         session: Option<SessionId>,
-        what: What,
+        what: EventKind,
     ) {
         let about = self.client(serial).map(Client::sockets).unwrap_or_default();
-        self.note(Note { about, session, what });
+        self.note(RegistryEvent { about, session, what });
     }
 
     /// Ends the link or the pair of a client's socket on both sides: the client reports its
@@ -203,7 +204,7 @@ impl Registry {
         let past = partner.map_or(Past::Lost, |(other, _)| parted(other, serial, true));
         let other = partner.and_then(|(serial, part)| Some(self.client(serial)?.socket(part)));
         let about = [Some(own), other.map(Socket::endpoint)];
-        self.note(Note { about, session, what: What::Parted });
+        self.note(RegistryEvent { about, session, what: EventKind::Parted });
         self.edit_client(serial, |client| *client.side_mut(part) = Side::Open(own_past));
         if let Some((other, of)) = partner {
             self.edit_client(other, |client| *client.side_mut(of) = Side::Open(past));
@@ -234,7 +235,7 @@ impl Registry {
     ) {
         for part in [Part::Tail, Part::Head] {
             // A socket that was offered this client has been told it: that stands, and ends.
-            self.conclude_offer_of(AskRef::Side(serial, part));
+            self.conclude_offer_of(PendingRef::Side(serial, part));
             self.part(serial, part, false, session);
         }
         let Some(client) = self.client(serial) else { return };
@@ -243,11 +244,13 @@ impl Registry {
         sessions.extend(self.session_of(serial));
         sessions.dedup();
         let why = match cause {
-            Cause::Forgotten => Why::Expired,
-            Cause::Left => Why::Left,
-            Cause::Lost | Cause::MadeRoom | Cause::Replaced | Cause::Silent => Why::TakenOut,
+            Cause::Forgotten => CloseReason::Expired,
+            Cause::Left => CloseReason::Left,
+            Cause::Lost | Cause::MadeRoom | Cause::Replaced | Cause::Silent => {
+                CloseReason::TakenOut
+            }
         };
-        self.note_client(serial, session, What::TakenOut(cause));
+        self.note_client(serial, session, EventKind::TakenOut(cause));
         self.remove(serial);
         for session in sessions {
             self.release(session, why);

@@ -3,12 +3,12 @@
 
 use crate::{
     base::{ids::ChainName, limits::TERMS_MAX},
-    registry::{Record, Refusal, Registry, SignIn, Terms},
+    registry::{JoinPolicy, Record, Refusal, Registry, SignIn},
 };
 
 impl Registry {
     /// Returns the terms of a chain, if an operator has made it.
-    pub fn terms_of(&self, chain: &ChainName) -> Option<&Terms> {
+    pub fn terms_of(&self, chain: &ChainName) -> Option<&JoinPolicy> {
         match self.image.records.get(*self.index.terms.get(chain)?)? {
             Record::Terms(terms) => Some(terms),
             Record::Account(_)
@@ -21,7 +21,7 @@ impl Registry {
     }
 
     /// Returns all terms, in the order of the chains' names.
-    pub fn all_terms(&self) -> impl Iterator<Item = &Terms> {
+    pub fn all_terms(&self) -> impl Iterator<Item = &JoinPolicy> {
         self.index.terms.keys().filter_map(|chain| self.terms_of(chain))
     }
 
@@ -31,7 +31,7 @@ impl Registry {
     }
 
     /// Gives a chain these terms, unless too many have some. Those that are in it stay.
-    pub(in crate::registry) fn set_terms(&mut self, terms: &Terms) {
+    pub(in crate::registry) fn set_terms(&mut self, terms: &JoinPolicy) {
         if let Some(serial) = self.index.terms.get(&terms.chain).copied() {
             self.edit(serial, |record| *record = Record::Terms(Box::new(terms.clone())));
         } else if self.index.terms.len() < TERMS_MAX {

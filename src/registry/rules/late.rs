@@ -9,8 +9,9 @@
 use crate::{
     base::ids::{Part, RepairId, SessionId, Socket, Source, Timestamp},
     registry::{
-        Ask, Ended, LateRequest, Line, Message, Note, Record, Registry, Request, Rules, Serial,
-        Side, Then, What, Why, command::LateBody,
+        AfterSend, CloseReason, ConnectionState, Ended, EventKind, LateRequest, Message,
+        PendingRequest, Record, Registry, RegistryEvent, Request, Rules, Serial, Side,
+        command::LateBody,
     },
 };
 
@@ -70,7 +71,7 @@ impl Registry {
     }
 
     /// Each repetition of an ask restarts its timeout, so the deadline dates the latest one.
-    fn was_made_after(&self, ask: &Ask, time: Timestamp) -> bool {
+    fn was_made_after(&self, ask: &PendingRequest, time: Timestamp) -> bool {
         ask.since > time || ask.until > time.plus_ms(self.policy().ask_ms_max)
     }
 
@@ -94,7 +95,7 @@ impl Registry {
             }
             (None, client) => client.and_then(|it| it.side(part).ask()).is_some_and(|ask| {
                 matches!(&ask.request, Request::Reconnect(current) if current != id)
-                    && ask.line != Line::Detached
+                    && ask.line != ConnectionState::Detached
             }),
         };
         if is_superseded {
@@ -117,10 +118,14 @@ impl Registry {
         side: Option<(Serial, Part)>,
     ) {
         let about = [Some(socket.endpoint()), None];
-        self.note(Note { about, session: Some(session), what: What::Ended(Ended::Superseded) });
+        self.note(RegistryEvent {
+            about,
+            session: Some(session),
+            what: EventKind::Ended(Ended::Superseded),
+        });
         match side.and_then(|(serial, part)| self.partner(serial, part)).cloned() {
-            Some(ip) => self.tell(session, Message::Repair { ip }, Then::Close),
-            None => self.release(session, Why::Superseded),
+            Some(ip) => self.tell(session, Message::Repair { ip }, AfterSend::Close),
+            None => self.release(session, CloseReason::Superseded),
         }
     }
 }

@@ -5,31 +5,36 @@ use std::sync::Arc;
 use crate::{
     base::ids::{Part, SessionId, Socket, Source},
     registry::{
-        Answer, Ask, AskRef, Client, Ended, Line, LinkedBy, Message, Note, Parting, Past, Record,
-        Registry, Request, Serial, Side, Then, What, Why,
+        AfterSend, Answer, Client, CloseReason, ConnectionState, Ended, EventKind, LinkedBy,
+        Message, Parting, Past, PendingRef, PendingRequest, Record, Registry, RegistryEvent,
+        Request, Serial, Side,
         policy::{OFFER_MS, RETURN_MS},
     },
 };
 
 impl Registry {
-    pub(in crate::registry) fn ask(&self, at: AskRef) -> Option<&Ask> {
+    pub(in crate::registry) fn ask(&self, at: PendingRef) -> Option<&PendingRequest> {
         match at {
-            AskRef::Side(serial, part) => self.client(serial)?.side(part).ask(),
-            AskRef::Caller(serial) => Some(&self.image.records.get(serial)?.caller()?.ask),
+            PendingRef::Side(serial, part) => self.client(serial)?.side(part).ask(),
+            PendingRef::Caller(serial) => Some(&self.image.records.get(serial)?.caller()?.ask),
         }
     }
 
-    pub(in crate::registry) fn edit_ask(&mut self, at: AskRef, change: impl FnOnce(&mut Ask)) {
+    pub(in crate::registry) fn edit_ask(
+        &mut self,
+        at: PendingRef,
+        change: impl FnOnce(&mut PendingRequest),
+    ) {
         let serial = match at {
-            AskRef::Side(serial, _) | AskRef::Caller(serial) => serial,
+            PendingRef::Side(serial, _) | PendingRef::Caller(serial) => serial,
         };
         self.edit(serial, |record| match (record, at) {
-            (Record::Client(client), AskRef::Side(_, part)) => {
+            (Record::Client(client), PendingRef::Side(_, part)) => {
                 if let Side::Asking(ask) = client.side_mut(part) {
                     change(Arc::make_mut(ask));
                 }
             }
-            (Record::Caller(caller), AskRef::Caller(_)) => change(&mut caller.ask),
+            (Record::Caller(caller), PendingRef::Caller(_)) => change(&mut caller.ask),
             (
                 Record::Client(_)
                 | Record::Caller(_)
@@ -49,15 +54,15 @@ impl Registry {
         session: SessionId,
         request: Request,
         past: Past,
-    ) -> Ask {
+    ) -> PendingRequest {
         let since = self.now();
-        Ask {
+        PendingRequest {
             session,
             number: self.next_serial(),
             since,
             until: since.plus_ms(self.policy().ask_ms_max),
             request,
-            line: Line::Open,
+            line: ConnectionState::Open,
             past,
         }
     }
@@ -92,7 +97,7 @@ impl Registry {
     /// An ask is repeated over a new connection, which will be told instead of the old one.
     pub(in crate::registry) fn take_over(
         &mut self,
-        at: AskRef,
+        at: PendingRef,
         session: SessionId,
         request: Request,
     ) {
@@ -100,70 +105,71 @@ impl Registry {
         let (previous, line) = (ask.session, ask.line.clone());
         let until = self.now().plus_ms(self.policy().ask_ms_max);
         self.edit_ask(at, |ask| {
-            (ask.session, ask.request, ask.line, ask.until) = (session, request, Line::Open, until);
+            (ask.session, ask.request, ask.line, ask.until) =
+                (session, request, ConnectionState::Open, until);
         });
         // A tail that asks by CONNECT is bound by other rules than one that asks by RECONNECT.
         self.unsettle(at);
         if previous != session && !self.index.holds_asks(previous) {
-            self.release(previous, Why::Superseded);
+            self.release(previous, CloseReason::Superseded);
         }
         // What was offered may have been read: it stands, and is told again.
-        if let Line::Offered(partner) = line {
+        if let ConnectionState::Offered(partner) = line {
             self.conclude(at, partner, None, LinkedBy::Repair);
         }
     }
 
     /// Makes partners of an ask and the one that it was offered, before anything else happens to
     /// it: it may have read the offer.
-    pub(in crate::registry) fn conclude_offer(&mut self, to: AskRef) {
-        if let Some(Line::Offered(partner)) = self.ask(to).map(|ask| ask.line.clone()) {
+    pub(in crate::registry) fn conclude_offer(&mut self, to: PendingRef) {
+        if let Some(ConnectionState::Offered(partner)) = self.ask(to).map(|ask| ask.line.clone()) {
             self.conclude(to, partner, Some(to), LinkedBy::Repair);
         }
     }
 
     /// The same for the ask whose address was offered. Returns whether there was such an offer.
-    pub(in crate::registry) fn conclude_offer_of(&mut self, at: AskRef) -> bool {
+    pub(in crate::registry) fn conclude_offer_of(&mut self, at: PendingRef) -> bool {
         let Some(offered) = self.index.offers.get(&at).copied() else { return false };
         self.conclude(offered, at, Some(offered), LinkedBy::Repair);
         true
     }
 
     /// Two asks meet: they are told each other, or the half-closed one is offered the other first.
-    pub(in crate::registry) fn engage(&mut self, a: AskRef, b: AskRef, by: LinkedBy) {
+    pub(in crate::registry) fn engage(&mut self, a: PendingRef, b: PendingRef, by: LinkedBy) {
         if self.is_engaged(a) || self.is_engaged(b) {
             return;
         }
         let half_closed = [a.min(b), a.max(b)] // in the order of asks
             .into_iter()
-            .find(|at| self.ask(*at).is_some_and(|ask| ask.line == Line::HalfClosed));
+            .find(|at| self.ask(*at).is_some_and(|ask| ask.line == ConnectionState::HalfClosed));
         match half_closed {
             Some(first) => self.offer(first, if first == a { b } else { a }),
             None => self.conclude(a, b, None, by),
         }
     }
 
-    pub(in crate::registry) fn is_engaged(&self, at: AskRef) -> bool {
-        let offered = |ask: &Ask| matches!(ask.line, Line::Offered(_));
+    pub(in crate::registry) fn is_engaged(&self, at: PendingRef) -> bool {
+        let offered = |ask: &PendingRequest| matches!(ask.line, ConnectionState::Offered(_));
         self.index.offers.contains_key(&at) || self.ask(at).is_none_or(offered)
     }
 
-    fn offer(&mut self, to: AskRef, partner: AskRef) {
+    fn offer(&mut self, to: PendingRef, partner: PendingRef) {
         let (Some(ask), Some(socket)) = (self.ask(to), self.socket(partner)) else { return };
         let message = message_for(&ask.request, to, socket.clone());
         let session = ask.session;
         let ends = self.now().plus_ms(OFFER_MS.into());
         self.edit_ask(to, |ask| {
-            (ask.line, ask.until) = (Line::Offered(partner), ask.until.min(ends));
+            (ask.line, ask.until) = (ConnectionState::Offered(partner), ask.until.min(ends));
         });
-        self.tell(session, message, Then::Confirm);
+        self.tell(session, message, AfterSend::Confirm);
     }
 
     /// The two are partners from now on. `told` is the one that was offered the other already.
     pub(in crate::registry) fn conclude(
         &mut self,
-        a: AskRef,
-        b: AskRef,
-        told: Option<AskRef>,
+        a: PendingRef,
+        b: PendingRef,
+        told: Option<PendingRef>,
         by: LinkedBy,
     ) {
         let (Some(of_a), Some(of_b)) = (self.party(a), self.party(b)) else { return };
@@ -176,10 +182,10 @@ impl Registry {
         let a_first = match told {
             Some(offered) => offered == a,
             None if both_repair || !linked => of_a.ask.number > of_b.ask.number,
-            None => matches!(a, AskRef::Side(_, Part::Head)),
+            None => matches!(a, PendingRef::Side(_, Part::Head)),
         };
-        let left = |party: &Party, other: AskRef| match (party.ask.past, other) {
-            (Past::Parted(parting), AskRef::Side(serial, _)) => parting.from == serial,
+        let left = |party: &Party, other: PendingRef| match (party.ask.past, other) {
+            (Past::Parted(parting), PendingRef::Side(serial, _)) => parting.from == serial,
             (Past::New | Past::Lost | Past::Parted(_), _) => false,
         };
         let by = match by {
@@ -200,20 +206,20 @@ impl Registry {
             self.tell_party(party, &partner.socket, told == Some(party.at));
         }
         let newer = if of_a.ask.number > of_b.ask.number { &of_a } else { &of_b };
-        self.note(Note {
+        self.note(RegistryEvent {
             about: [&of_a, &of_b].map(|party| Some(party.socket.endpoint())),
             session: Some(newer.ask.session),
             what: match linked {
-                true => What::Linked { by, waited_ms },
-                false => What::Paired { waited_ms },
+                true => EventKind::Linked { by, waited_ms },
+                false => EventKind::Paired { waited_ms },
             },
         });
     }
 
-    fn party(&self, at: AskRef) -> Option<Party> {
+    fn party(&self, at: PendingRef) -> Option<Party> {
         let source = match at {
-            AskRef::Side(serial, _) => self.client(serial)?.source,
-            AskRef::Caller(serial) => self.image.records.get(serial)?.caller()?.source,
+            PendingRef::Side(serial, _) => self.client(serial)?.source,
+            PendingRef::Caller(serial) => self.image.records.get(serial)?.caller()?.source,
         };
         Some(Party { at, ask: self.ask(at)?.clone(), socket: self.socket(at)?.clone(), source })
     }
@@ -222,7 +228,7 @@ impl Registry {
     fn settle_party(&mut self, party: &Party, partner: &Socket, linked: Option<LinkedBy>) {
         let now = self.now();
         match party.at {
-            AskRef::Side(serial, part) => self.edit_client(serial, |client| {
+            PendingRef::Side(serial, part) => self.edit_client(serial, |client| {
                 client.refreshed = now;
                 client.is_marked &= part == Part::Head || linked.is_none();
                 *client.side_mut(part) = match linked {
@@ -230,7 +236,7 @@ impl Registry {
                     None => Side::Paired { partner: Box::new(partner.clone()), since: now },
                 };
             }),
-            AskRef::Caller(serial) => {
+            PendingRef::Caller(serial) => {
                 self.remove(serial);
             }
         }
@@ -252,7 +258,7 @@ impl Registry {
     }
 
     fn tell_party(&mut self, party: &Party, partner: &Socket, already: bool) {
-        if let AskRef::Side(client, _) = party.at
+        if let PendingRef::Side(client, _) = party.at
             && self.account_of(client).is_some()
         {
             return; // its news goes out when all is settled
@@ -260,28 +266,28 @@ impl Registry {
         let session = party.ask.session;
         let done = !self.index.holds_asks(session);
         if !already {
-            let then = if done { Then::Close } else { Then::Stay };
+            let then = if done { AfterSend::Close } else { AfterSend::Stay };
             self.tell(session, message_for(&party.ask.request, party.at, partner.clone()), then);
         } else if done {
-            self.release(session, Why::Answered);
+            self.release(session, CloseReason::Answered);
         }
     }
 
     /// Ends an ask without a partner. An offer that may have been read stands: unless the client
     /// hung up, which says that the offer was not read, the two become partners after all.
-    pub(in crate::registry) fn withdraw(&mut self, at: AskRef, why: Ended) {
+    pub(in crate::registry) fn withdraw(&mut self, at: PendingRef, why: Ended) {
         if self.conclude_offer_of(at) {
             return;
         }
-        if let Some(Line::Offered(partner)) = self.ask(at).map(|ask| ask.line.clone()) {
+        if let Some(ConnectionState::Offered(partner)) = self.ask(at).map(|ask| ask.line.clone()) {
             if why != Ended::HungUp {
                 return self.conclude(at, partner, Some(at), LinkedBy::Repair);
             }
             self.part_from_silent(partner, at);
         }
-        self.note_ask(at, What::Ended(why));
+        self.note_ask(at, EventKind::Ended(why));
         match at {
-            AskRef::Side(serial, part) => {
+            PendingRef::Side(serial, part) => {
                 if !self.stop_asking(serial, part) {
                     return;
                 }
@@ -290,7 +296,7 @@ impl Registry {
                     self.remove(serial);
                 }
             }
-            AskRef::Caller(serial) => {
+            PendingRef::Caller(serial) => {
                 self.remove(serial);
             }
         }
@@ -298,7 +304,7 @@ impl Registry {
 
     /// Opens an asking socket, which remembers its last partner. Returns whether it was asking.
     pub(in crate::registry) fn stop_asking(&mut self, serial: Serial, part: Part) -> bool {
-        let Some(past) = self.ask(AskRef::Side(serial, part)).map(|ask| ask.past) else {
+        let Some(past) = self.ask(PendingRef::Side(serial, part)).map(|ask| ask.past) else {
             return false;
         };
         self.edit_client(serial, |client| *client.side_mut(part) = Side::Open(past));
@@ -308,8 +314,8 @@ impl Registry {
     /// A neighbour did not take the offer of this ask. It may have asked elsewhere meanwhile, and
     /// is welcome when it comes back; but if the two have parted before, that says as much as a
     /// report (rule 7).
-    fn part_from_silent(&mut self, at: AskRef, other: AskRef) {
-        let AskRef::Side(from, _) = other else { return };
+    fn part_from_silent(&mut self, at: PendingRef, other: PendingRef) {
+        let PendingRef::Side(from, _) = other else { return };
         if !self.face_each_other(at, other) {
             return;
         }
@@ -329,7 +335,7 @@ impl Registry {
         let ends = self.now().plus_ms(RETURN_MS.into());
         for at in self.index.asks_of(session) {
             // One that has read its offer and one that has exited look alike: it may come back.
-            if self.ask(at).is_some_and(|ask| matches!(ask.line, Line::Offered(_))) {
+            if self.ask(at).is_some_and(|ask| matches!(ask.line, ConnectionState::Offered(_))) {
                 self.edit_ask(at, |ask| ask.until = ask.until.min(ends));
             } else {
                 self.withdraw(at, Ended::HungUp);
@@ -339,8 +345,8 @@ impl Registry {
 
     pub(in crate::registry) fn half_close(&mut self, session: SessionId) {
         for at in self.index.asks_of(session) {
-            if self.ask(at).is_some_and(|ask| ask.line == Line::Open) {
-                self.edit_ask(at, |ask| ask.line = Line::HalfClosed);
+            if self.ask(at).is_some_and(|ask| ask.line == ConnectionState::Open) {
+                self.edit_ask(at, |ask| ask.line = ConnectionState::HalfClosed);
             }
         }
     }
@@ -355,55 +361,58 @@ impl Registry {
     }
 
     /// The instance that held the ask is gone; its client has the resume grace to come back.
-    pub(in crate::registry) fn detach(&mut self, at: AskRef) {
-        self.note_ask(at, What::Detached);
+    pub(in crate::registry) fn detach(&mut self, at: PendingRef) {
+        self.note_ask(at, EventKind::Detached);
         let grace_ends = self.now().plus_ms(self.policy().resume_grace_ms);
         self.edit_ask(at, |ask| {
             ask.until = ask.until.min(grace_ends);
-            if !matches!(ask.line, Line::Offered(_)) {
-                ask.line = Line::Detached;
+            if !matches!(ask.line, ConnectionState::Offered(_)) {
+                ask.line = ConnectionState::Detached;
             }
         });
     }
 
-    fn note_ask(&mut self, at: AskRef, what: What) {
+    fn note_ask(&mut self, at: PendingRef, what: EventKind) {
         let about = [self.socket(at).map(Socket::endpoint), None];
         let session = self.ask(at).map(|ask| ask.session);
-        self.note(Note { about, session, what });
+        self.note(RegistryEvent { about, session, what });
     }
 
-    fn socket(&self, at: AskRef) -> Option<&Socket> {
+    fn socket(&self, at: PendingRef) -> Option<&Socket> {
         match at {
-            AskRef::Side(serial, part) => Some(self.client(serial)?.socket(part)),
-            AskRef::Caller(serial) => Some(&self.image.records.get(serial)?.caller()?.socket),
+            PendingRef::Side(serial, part) => Some(self.client(serial)?.socket(part)),
+            PendingRef::Caller(serial) => Some(&self.image.records.get(serial)?.caller()?.socket),
         }
     }
 
     /// Returns whether two asks are the facing sockets of neighbours in one chain.
-    fn face_each_other(&self, a: AskRef, b: AskRef) -> bool {
+    fn face_each_other(&self, a: PendingRef, b: PendingRef) -> bool {
         match (a, b) {
-            (AskRef::Side(left, Part::Head), AskRef::Side(right, Part::Tail))
-            | (AskRef::Side(right, Part::Tail), AskRef::Side(left, Part::Head)) => {
+            (PendingRef::Side(left, Part::Head), PendingRef::Side(right, Part::Tail))
+            | (PendingRef::Side(right, Part::Tail), PendingRef::Side(left, Part::Head)) => {
                 self.neighbour(left, Part::Head) == Some(right)
             }
-            (AskRef::Side(..) | AskRef::Caller(_), AskRef::Side(..) | AskRef::Caller(_)) => false,
+            (
+                PendingRef::Side(..) | PendingRef::Caller(_),
+                PendingRef::Side(..) | PendingRef::Caller(_),
+            ) => false,
         }
     }
 }
 
 /// One of two sockets that become partners.
 struct Party {
-    at: AskRef,
-    ask: Ask,
+    at: PendingRef,
+    ask: PendingRequest,
     socket: Socket,
     source: Source,
 }
 
 /// Returns the words for a partner, as the request's server says them.
-fn message_for(request: &Request, at: AskRef, ip: Socket) -> Message {
+fn message_for(request: &Request, at: PendingRef, ip: Socket) -> Message {
     match (request, at) {
-        (Request::Connect, AskRef::Side(_, part)) => Message::Link { part, ip },
-        (Request::Reconnect(_), _) | (Request::Connect, AskRef::Caller(_)) => {
+        (Request::Connect, PendingRef::Side(_, part)) => Message::Link { part, ip },
+        (Request::Reconnect(_), _) | (Request::Connect, PendingRef::Caller(_)) => {
             Message::Repair { ip }
         }
     }

@@ -7,7 +7,7 @@
 
 use crate::{
     base::ids::{Part, SessionId},
-    registry::{AskRef, ProbeState, Registry, Serial},
+    registry::{PendingRef, ProbeState, Registry, Serial},
 };
 
 impl Registry {
@@ -32,7 +32,7 @@ impl Registry {
         self.edit_account(client, |account| account.probe = ProbeState::Pending);
         // Otherwise a frozen tip would be handed to every client that joins or returns.
         for part in [Part::Tail, Part::Head] {
-            if !self.conclude_offer_of(AskRef::Side(client, part)) {
+            if !self.conclude_offer_of(PendingRef::Side(client, part)) {
                 self.stop_asking(client, part);
             }
         }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use crate::{
     base::ids::{Part, RepairId, SessionId, Socket, Source},
     registry::{
-        AskRef, Caller, Ended, Message, Note, Past, Record, Refusal, Registry, Request, Serial,
-        Side, Then, What,
+        AfterSend, Caller, Ended, EventKind, Message, Past, PendingRef, Record, Refusal, Registry,
+        RegistryEvent, Request, Serial, Side,
     },
 };
 
@@ -30,12 +30,12 @@ impl Registry {
             return self.ignore_superseded(session, orphan, owned);
         }
         if let Some(partner) = self.answer_again(source, id, orphan, owned) {
-            return self.tell(session, Message::Repair { ip: partner }, Then::Close);
+            return self.tell(session, Message::Repair { ip: partner }, AfterSend::Close);
         }
-        self.note(Note {
+        self.note(RegistryEvent {
             about: [Some(orphan.endpoint()), None],
             session: Some(session),
-            what: What::Asked(id.clone()),
+            what: EventKind::Asked(id.clone()),
         });
         match owned {
             Some((serial, part)) => self.repair(serial, part, session, id),
@@ -64,14 +64,14 @@ impl Registry {
         &self,
         id: &RepairId,
         orphan: &Socket,
-    ) -> Option<(AskRef, Source)> {
+    ) -> Option<(PendingRef, Source)> {
         self.index.asks_with(id).find_map(|at| match at {
-            AskRef::Caller(serial) => {
+            PendingRef::Caller(serial) => {
                 let caller = self.image.records.get(serial)?.caller()?;
                 let is_its = caller.socket.endpoint() == orphan.endpoint();
                 is_its.then_some((at, caller.source))
             }
-            AskRef::Side(..) => None,
+            PendingRef::Side(..) => None,
         })
     }
 
@@ -131,7 +131,7 @@ impl Registry {
 
     /// A socket of a client lost its partner: that is over on both sides, and the socket asks.
     fn repair(&mut self, serial: Serial, part: Part, session: SessionId, id: &RepairId) {
-        let at = AskRef::Side(serial, part);
+        let at = PendingRef::Side(serial, part);
         let request = Request::Reconnect(id.clone());
         if self.ask(at).is_some() {
             return self.take_over(at, session, request);
@@ -174,7 +174,7 @@ impl Registry {
     }
 
     /// An ask ends without a partner, unless an offer stands.
-    pub(in crate::registry) fn give_up(&mut self, at: AskRef, why: Ended) {
+    pub(in crate::registry) fn give_up(&mut self, at: PendingRef, why: Ended) {
         let Some(session) = self.ask(at).map(|ask| ask.session) else { return };
         let unanswered = why == Ended::HungUp || !self.is_engaged(at);
         self.withdraw(at, why);

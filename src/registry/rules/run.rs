@@ -4,7 +4,7 @@
 use crate::{
     base::ids::{ChainName, Part},
     registry::{
-        Cause, Cut, Note, Record, Registry, Section, Serial, What,
+        Cause, Cut, EventKind, Record, Registry, RegistryEvent, Section, Serial,
         index::{path::Chain, sections::SectionId},
     },
 };
@@ -108,7 +108,7 @@ impl Registry {
         if before.is_some() || was_cut.is_none() {
             let cut = Cut { since: self.now(), cause };
             self.edit_section(begin, |section| section.cut = Some(cut));
-            self.note_run(chain, first, last, |clients| What::CutOff { clients, cause });
+            self.note_run(chain, first, last, |clients| EventKind::CutOff { clients, cause });
         }
         let ends = [before.map(|id| (id, Part::Head)), after.map(|id| (id, Part::Tail))];
         self.unsettle_ends(chain, first, ends.into_iter().flatten());
@@ -140,7 +140,7 @@ impl Registry {
         }
         self.edit_section(begin, |section| section.cut = None);
         self.set_next(end, Some(open));
-        self.note_run(chain, first, last, |clients| What::Returned { clients });
+        self.note_run(chain, first, last, |clients| EventKind::Returned { clients });
         self.edit_client(first, |client| client.is_marked = false);
         for place in [Some(first), Some(last), tip].into_iter().flatten() {
             self.index.unsettled.insert((chain.clone(), place));
@@ -238,14 +238,14 @@ impl Registry {
         chain: &ChainName,
         first: Serial,
         last: Serial,
-        what: impl FnOnce(u64) -> What,
+        what: impl FnOnce(u64) -> EventKind,
     ) {
         let Some(known) = self.chain(chain) else { return };
         let clients = known.sections.find(first).map(|id| known.sections.run(id).clients);
         let about = [(first, Part::Tail), (last, Part::Head)];
         let about = about
             .map(|(serial, part)| self.client(serial).map(|client| client.socket(part).endpoint()));
-        self.note(Note { about, session: None, what: what(clients.unwrap_or_default()) });
+        self.note(RegistryEvent { about, session: None, what: what(clients.unwrap_or_default()) });
     }
 
     /// Returns why a client is cut off; `None` if it is in the path.

@@ -5,13 +5,14 @@
 use crate::{
     base::ids::{ChainName, Part, RepairId, Timestamp},
     registry::{
-        Ask, AskRef, Cause, Client, LinkedBy, Note, Past, Record, Registry, Request, Rules, Serial,
-        Side, What, Why, index::timers::Timer, policy::SHORT_MS,
+        Cause, Client, CloseReason, EventKind, LinkedBy, Past, PendingRef, PendingRequest, Record,
+        Registry, RegistryEvent, Request, Rules, Serial, Side, index::timers::Timer,
+        policy::SHORT_MS,
     },
 };
 
 /// An ask that its id may pair: the id, the chain of its client, and the ask.
-type FreeKey = (RepairId, Option<ChainName>, AskRef);
+type FreeKey = (RepairId, Option<ChainName>, PendingRef);
 
 /// The most clients between two sockets that are cut off on the word of both, even if they ask.
 const DOUBTED_MAX: usize = 2;
@@ -56,9 +57,9 @@ impl Registry {
     }
 
     /// Has an ask, and the place of its client, looked at.
-    pub(in crate::registry) fn unsettle(&mut self, at: AskRef) {
+    pub(in crate::registry) fn unsettle(&mut self, at: PendingRef) {
         self.index.unsettled_asks.insert(at);
-        if let AskRef::Side(serial, _) = at
+        if let PendingRef::Side(serial, _) = at
             && let Some(client) = self.client(serial)
         {
             let chain = client.chain.clone();
@@ -119,7 +120,7 @@ impl Registry {
     /// of a partner, and whether it is one end of a gap decides whether its id may pair it.
     fn look_again(&mut self, serial: Serial, part: Part) {
         self.index.accounts.look_again(serial, part);
-        let at = AskRef::Side(serial, part);
+        let at = PendingRef::Side(serial, part);
         if self.ask(at).is_some_and(|ask| ask.request != Request::Connect) {
             self.index.unsettled_asks.insert(at);
         }
@@ -150,7 +151,7 @@ impl Registry {
         if self.client(first).is_some_and(|client| client.is_marked) {
             self.edit_client(first, |client| client.is_marked = false);
         }
-        let at = AskRef::Side(first, Part::Tail);
+        let at = PendingRef::Side(first, Part::Tail);
         let Some(ask) = self.ask(at) else { return };
         if ask.request != Request::Connect || self.is_engaged(at) {
             return;
@@ -158,7 +159,7 @@ impl Registry {
         let (session, past) = (ask.session, ask.past);
         self.edit_client(first, |client| client.tail_side = Side::Open(past));
         if !self.index.holds_asks(session) {
-            self.release(session, Why::Answered);
+            self.release(session, CloseReason::Answered);
         }
     }
 
@@ -175,7 +176,7 @@ impl Registry {
         }
         let known = self.chain(chain)?;
         let right = known.across((left, Part::Head))?;
-        let (a, b) = (AskRef::Side(left, Part::Head), AskRef::Side(right, Part::Tail));
+        let (a, b) = (PendingRef::Side(left, Part::Head), PendingRef::Side(right, Part::Tail));
         let (inner, last) =
             (known.neighbour(left, Part::Head)?, known.neighbour(right, Part::Tail)?);
         let are_two = known.neighbour(inner, Part::Head) == Some(last);
@@ -208,7 +209,7 @@ impl Registry {
             return Some(one.max(other).plus_ms(window_ms / ABSENT_WINDOW_DIVISOR));
         }
         // The word of one alone has to stand for twice as long.
-        let ends = |ask: &Ask, is_confirmed| {
+        let ends = |ask: &PendingRequest, is_confirmed| {
             let windows = if is_confirmed { 1 } else { 2 };
             ask.since.plus_ms(window_ms.saturating_mul(windows))
         };
@@ -217,7 +218,7 @@ impl Registry {
 
     /// Rule 9: returns whether an ask says that a client is gone, and may know. A newcomer does not
     /// say it, and one that parts from every partner soon is rather to blame itself.
-    fn is_witness(&self, ask: &Ask) -> bool {
+    fn is_witness(&self, ask: &PendingRequest) -> bool {
         match ask.past {
             Past::New => false,
             Past::Lost => true,
@@ -232,7 +233,7 @@ impl Registry {
         let Some(lost) = known.neighbour(serial, part) else { return false };
         let is_lost = self.client(lost).is_some_and(|client| client.is_idle() && !client.is_new());
         let is_first = || known.is_path(lost) && known.neighbour(lost, Part::Tail).is_none();
-        if !is_lost || is_first() || self.is_engaged(AskRef::Side(serial, part)) {
+        if !is_lost || is_first() || self.is_engaged(PendingRef::Side(serial, part)) {
             return false;
         }
         self.cut(chain, lost, lost, Cause::Lost);
@@ -251,7 +252,7 @@ impl Registry {
         {
             self.cut(&chain, first, last, Cause::Silent);
         }
-        let (a, b) = (AskRef::Side(left, Part::Head), AskRef::Side(right, Part::Tail));
+        let (a, b) = (PendingRef::Side(left, Part::Head), PendingRef::Side(right, Part::Tail));
         match self.doubt_between(left, right) {
             None => self.engage(a, b, LinkedBy::Gather),
             // They were neighbours before, and parted in doubt (rule 5).
@@ -284,7 +285,7 @@ impl Registry {
         serial: Serial,
         part: Part,
     ) -> Option<Timestamp> {
-        let ask = self.ask(AskRef::Side(serial, part))?;
+        let ask = self.ask(PendingRef::Side(serial, part))?;
         let Past::Parted(parting) = ask.past else { return None };
         let is_neighbour = || self.neighbour(serial, part) == Some(parting.from);
         // The hold-down waits for another partner: the client beyond, or the tip for a run that is
@@ -306,7 +307,7 @@ impl Registry {
         let further = before.and_then(|before| known.neighbour(before, Part::Tail));
         for left in [further, known.neighbour(place, Part::Head)].into_iter().flatten() {
             let right = self.neighbour(left, Part::Head);
-            let asks = |serial, part| self.ask(AskRef::Side(serial, part)).is_some();
+            let asks = |serial, part| self.ask(PendingRef::Side(serial, part)).is_some();
             if let Some(right) = right.filter(|it| asks(left, Part::Head) && asks(*it, Part::Tail))
             {
                 self.look_again(left, Part::Head);
@@ -358,13 +359,13 @@ impl Registry {
             return false;
         };
         let old = since.plus_ms(SHORT_MS.into());
-        let past = |(end, part, _)| self.ask(AskRef::Side(end, part)).map(|ask| ask.past);
+        let past = |(end, part, _)| self.ask(PendingRef::Side(end, part)).map(|ask| ask.past);
         ends.into_iter().any(|end| matches!(past(end), Some(Past::Parted(it)) if it.since >= old))
     }
 
     /// Rule 8: returns whether two neighbours ask for others, and not for each other.
     fn are_strangers(&self, first: Serial, last: Serial) -> bool {
-        let asks = |serial, part| self.ask(AskRef::Side(serial, part)).is_some();
+        let asks = |serial, part| self.ask(PendingRef::Side(serial, part)).is_some();
         let is_linked = self.client(first).is_some_and(|client| client.head_side.is_linked());
         asks(first, Part::Tail)
             && asks(last, Part::Head)
@@ -374,9 +375,9 @@ impl Registry {
     /// Returns whether a socket that asks, and has part in no offer, has reported the client
     /// beside it, or asks that one in vain, as newcomers do too.
     fn says_gone(&self, serial: Serial, part: Part, of: Serial) -> bool {
-        let at = AskRef::Side(serial, part);
+        let at = PendingRef::Side(serial, part);
         let Some(past) = self.ask(at).map(|ask| ask.past) else { return false };
-        let is_away = self.ask(AskRef::Side(of, part.opposite())).is_none();
+        let is_away = self.ask(PendingRef::Side(of, part.opposite())).is_none();
         let is_gone = is_away || matches!(past, Past::Parted(parting) if parting.from == of);
         is_gone && !self.is_engaged(at)
     }
@@ -388,7 +389,7 @@ impl Registry {
     }
 
     fn settle_front(&mut self, chain: &ChainName, serial: Serial) -> Option<Timestamp> {
-        let at = AskRef::Side(serial, Part::Tail);
+        let at = PendingRef::Side(serial, Part::Tail);
         if self.ask(at).is_none() || self.cut_lost(chain, serial, Part::Tail) {
             return None;
         }
@@ -426,7 +427,11 @@ impl Registry {
         if known.is_path(serial) {
             self.edit_client(serial, |client| client.is_marked = true);
             let about = self.client(serial).map(Client::sockets).unwrap_or_default();
-            return self.note(Note { about, session: None, what: What::CountsAsFirst });
+            return self.note(RegistryEvent {
+                about,
+                session: None,
+                what: EventKind::CountsAsFirst,
+            });
         }
         let (Some((first, _)), Some(before)) =
             (known.ends(serial), known.neighbour(serial, Part::Tail))
@@ -466,15 +471,15 @@ impl Registry {
     }
 
     /// Opens or closes the window of an ask, and says whether its id may pair it.
-    fn settle_free(&mut self, at: AskRef) -> Option<FreeKey> {
+    fn settle_free(&mut self, at: PendingRef) -> Option<FreeKey> {
         let Some(Request::Reconnect(id)) = self.ask(at).map(|ask| ask.request.clone()) else {
             self.index.set_window(Timer::Free(at), None);
             return None;
         };
         let now = self.now();
         let (chain, free_at) = match at {
-            AskRef::Caller(_) => (None, Some(now)),
-            AskRef::Side(serial, part) => {
+            PendingRef::Caller(_) => (None, Some(now)),
+            PendingRef::Side(serial, part) => {
                 let chain = self.client(serial)?.chain.clone();
                 let has_gap = self.chain(&chain)?.across((serial, part)).is_some();
                 let free_at = self.ask(at)?.since.plus_ms(self.policy().gather_ms);
@@ -515,18 +520,18 @@ impl Registry {
     }
 
     /// Rule 11: the gather window of an ask by RECONNECT is over.
-    pub(in crate::registry) fn free(&mut self, at: AskRef) {
+    pub(in crate::registry) fn free(&mut self, at: PendingRef) {
         self.index.set_window(Timer::Free(at), None);
         self.index.unsettled_asks.insert(at);
     }
 
     /// Returns whether two asks with one id are of one socket or of one client. A client's socket
     /// may have begun to wait before it joined its chain, or another source may wait in its name.
-    fn is_same_party(&self, a: AskRef, b: AskRef) -> bool {
+    fn is_same_party(&self, a: PendingRef, b: PendingRef) -> bool {
         match (a, b) {
-            (AskRef::Side(client, _), AskRef::Side(other, _)) => client == other,
-            (AskRef::Side(client, part), AskRef::Caller(caller))
-            | (AskRef::Caller(caller), AskRef::Side(client, part)) => {
+            (PendingRef::Side(client, _), PendingRef::Side(other, _)) => client == other,
+            (PendingRef::Side(client, part), PendingRef::Caller(caller))
+            | (PendingRef::Caller(caller), PendingRef::Side(client, part)) => {
                 let caller = self.image.records.get(caller).and_then(Record::caller);
                 let (Some(owner), Some(caller)) = (self.client(client), caller) else {
                     return false;
@@ -536,7 +541,7 @@ impl Registry {
                     holder == client && (other == part || owner.source == caller.source)
                 })
             }
-            (AskRef::Caller(a), AskRef::Caller(b)) => a == b, // others have other sockets
+            (PendingRef::Caller(a), PendingRef::Caller(b)) => a == b, // others have other sockets
         }
     }
 }

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use crate::{
     base::ids::{ChainName, Part, SessionId, Source},
     registry::{
-        Account, AskRef, Cause, Client, Lack, LastWord, Line, LinkedBy, Message, News, PartnerNews,
-        ProbeState, Profile, Record, Refusal, Registry, Serial, Side, SignIn, Then, What, Why,
-        index::path::Chain,
+        Account, AfterSend, Cause, Client, CloseReason, ConnectionState, EventKind, LastSent,
+        LinkedBy, Message, Notification, PartnerUpdate, PendingRef, ProbeState, Profile, Record,
+        Refusal, Registry, Serial, Side, SignIn, UnlinkedReason, index::path::Chain,
     },
 };
 
@@ -122,8 +122,8 @@ impl Registry {
             seq: 0,
             session: None,
             profile: Profile::default(),
-            head_word: LastWord::default(),
-            tail_word: LastWord::default(),
+            head_word: LastSent::default(),
+            tail_word: LastSent::default(),
             probe: ProbeState::default(),
         })));
         Some(client)
@@ -139,8 +139,8 @@ impl Registry {
             seq: *seq,
             session: Some(*session),
             profile: profile.clone(),
-            head_word: LastWord::default(),
-            tail_word: LastWord::default(),
+            head_word: LastSent::default(),
+            tail_word: LastSent::default(),
             probe: ProbeState::default(),
         })));
         self.welcome(client, *session, false);
@@ -162,15 +162,15 @@ impl Registry {
         });
         self.check_abandonment_around(client);
         self.hear_from(client, session);
-        self.note_client(client, Some(session), What::CameBack);
+        self.note_client(client, Some(session), EventKind::CameBack);
         for part in PARTS {
-            self.edit_ask(AskRef::Side(client, part), |ask| {
-                (ask.session, ask.line, ask.until) = (session, Line::Open, until);
+            self.edit_ask(PendingRef::Side(client, part), |ask| {
+                (ask.session, ask.line, ask.until) = (session, ConnectionState::Open, until);
             });
         }
         self.ask_where_open(client, session);
         if let Some(before) = before.filter(|before| *before != session) {
-            self.release(before, Why::Superseded);
+            self.release(before, CloseReason::Superseded);
         }
         self.welcome(client, session, true);
         let is_there = |known: &Client| {
@@ -197,14 +197,14 @@ impl Registry {
 
     fn welcome(&mut self, node: Serial, session: SessionId, is_resumed: bool) {
         let chain = self.client(node).map(|client| client.chain.clone()).unwrap_or_default();
-        self.tell_news(session, News::Welcome { node, chain, is_resumed });
+        self.tell_news(session, Notification::Welcome { node, chain, is_resumed });
     }
 
     /// LOST: as RECONNECT (rule 7), if it is about the present partner.
     pub(in crate::registry) fn lose(&mut self, session: SessionId, part: Part, link: Serial) {
         let Some(client) = self.index.accounts.at(session) else { return };
         self.end_probe(client, session);
-        let present = Some(LastWord { link, lack: None });
+        let present = Some(LastSent { link, lack: None });
         if self.account_of(client).map(|account| account.word(part)) == present {
             self.hear_from(client, session);
             self.part(client, part, true, Some(session));
@@ -229,7 +229,7 @@ impl Registry {
             {
                 let part = part.opposite();
                 let link = account.word(part).link;
-                self.tell_news(session, News::Suspect { part, link });
+                self.tell_news(session, Notification::Suspect { part, link });
             }
         }
     }
@@ -249,7 +249,7 @@ impl Registry {
         let client = self.index.accounts.at(session).and_then(|client| self.client(client));
         let chain = client.map_or_else(ChainName::default, |client| client.chain.clone());
         let totals = self.chain(&chain).map(Chain::totals).unwrap_or_default();
-        self.tell_news(session, News::Status(totals));
+        self.tell_news(session, Notification::Status(totals));
     }
 
     /// Has the sockets ask that changed, have no partner, and belong to a client with a session.
@@ -297,9 +297,9 @@ impl Registry {
         &mut self,
         client: Serial,
         part: Part,
-        lack: Option<Lack>,
+        lack: Option<UnlinkedReason>,
     ) -> impl Iterator<Item = (Serial, Part)> + use<> {
-        let word = LastWord { link: self.next_serial(), lack };
+        let word = LastSent { link: self.next_serial(), lack };
         let facing = self.linked_with(client, part);
         let ends = [Some((client, part)), facing.map(|facing| (facing, part.opposite()))];
         for (client, part) in ends.into_iter().flatten() {
@@ -312,37 +312,37 @@ impl Registry {
     }
 
     /// Returns why a client's socket has no partner; `None` if it has one.
-    pub fn lack(&self, client: Serial, part: Part) -> Option<Lack> {
+    pub fn lack(&self, client: Serial, part: Part) -> Option<UnlinkedReason> {
         if self.partner(client, part).is_some() {
             return None;
         }
         if let Some(account) = self.account_of(client).filter(|it| it.probe == ProbeState::Pending)
         {
             // It does not ask, so changes around it are not its concern until it has answered.
-            return account.word(part).lack.or(Some(Lack::Lost));
+            return account.word(part).lack.or(Some(UnlinkedReason::Lost));
         }
         let Some(neighbour) = self.neighbour(client, part) else {
             return Some(match (part, self.is_path(client)) {
-                (Part::Head, true) => Lack::Tip,
-                (Part::Tail, true) => Lack::First,
-                (_, false) => Lack::Waiting,
+                (Part::Head, true) => UnlinkedReason::Tip,
+                (Part::Tail, true) => UnlinkedReason::First,
+                (_, false) => UnlinkedReason::Waiting,
             });
         };
         let ends = [(client, part), (neighbour, part.opposite())];
-        let asks = |(client, part)| self.ask(AskRef::Side(client, part)).is_some();
+        let asks = |(client, part)| self.ask(PendingRef::Side(client, part)).is_some();
         let doubts = |(client, part)| self.doubted_until(client, part).is_some();
         let is_new = |client: &Client| client.side(part).is_new();
         Some(if ends.into_iter().all(asks) && ends.into_iter().any(doubts) {
-            Lack::Unreachable
+            UnlinkedReason::Unreachable
         } else if part == Part::Tail
             && self.client(client).is_some_and(|client| client.is_marked)
             && self.is_abandoned(neighbour)
         {
-            Lack::First
+            UnlinkedReason::First
         } else if self.client(client).is_some_and(is_new) {
-            Lack::Waiting
+            UnlinkedReason::Waiting
         } else {
-            Lack::Lost
+            UnlinkedReason::Lost
         })
     }
 
@@ -350,10 +350,11 @@ impl Registry {
     fn tell_word(&mut self, client: Serial, part: Part) {
         let Some(account) = self.account_of(client) else { return };
         let Some(session) = account.session else { return };
-        let LastWord { link, lack } = account.word(part);
-        let then = if account.probe == ProbeState::Pending { Then::Confirm } else { Then::Stay };
+        let LastSent { link, lack } = account.word(part);
+        let then =
+            if account.probe == ProbeState::Pending { AfterSend::Confirm } else { AfterSend::Stay };
         let news = match (lack, self.partner(client, part).cloned()) {
-            (Some(why), _) => News::Alone { part, link, why },
+            (Some(why), _) => Notification::Alone { part, link, why },
             (None, Some(ip)) => {
                 let side = self.client(client).map(|client| client.side(part));
                 let by = match side {
@@ -365,14 +366,14 @@ impl Registry {
                 let peer = self
                     .linked_with(client, part)
                     .and_then(|other| Some((other, self.account_of(other)?.profile.clone())));
-                News::Partner(Box::new(PartnerNews { part, ip, link, by, peer }))
+                Notification::Partner(Box::new(PartnerUpdate { part, ip, link, by, peer }))
             }
             (None, None) => return,
         };
         self.tell(session, Message::News(news), then);
     }
 
-    fn tell_news(&mut self, session: SessionId, news: News) {
-        self.tell(session, Message::News(news), Then::Stay);
+    fn tell_news(&mut self, session: SessionId, news: Notification) {
+        self.tell(session, Message::News(news), AfterSend::Stay);
     }
 }

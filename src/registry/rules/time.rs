@@ -3,8 +3,8 @@
 use crate::{
     base::ids::{Incarnation, InstanceId, Part, SessionId, Timestamp},
     registry::{
-        AskRef, Asked, Cause, Ended, Forgotten, Line, Note, Record, Registry, Request, Serial,
-        What, index::timers::Timer,
+        Asked, Cause, ConnectionState, Ended, EventKind, Forgotten, PendingRef, Record, Registry,
+        RegistryEvent, Request, Serial, index::timers::Timer,
     },
 };
 
@@ -34,20 +34,20 @@ impl Registry {
     }
 
     /// An ask reaches the end of its time. A client has one deadline for its two.
-    fn expire(&mut self, at: AskRef) {
+    fn expire(&mut self, at: PendingRef) {
         let at = match at {
-            AskRef::Side(serial, _) => {
-                let asks = [Part::Tail, Part::Head].map(|part| AskRef::Side(serial, part));
+            PendingRef::Side(serial, _) => {
+                let asks = [Part::Tail, Part::Head].map(|part| PendingRef::Side(serial, part));
                 let until =
-                    |at: &AskRef| self.ask(*at).map_or(Timestamp(u64::MAX), |ask| ask.until);
+                    |at: &PendingRef| self.ask(*at).map_or(Timestamp(u64::MAX), |ask| ask.until);
                 asks.into_iter().min_by_key(until).unwrap_or(at)
             }
-            AskRef::Caller(_) => at,
+            PendingRef::Caller(_) => at,
         };
         let Some(ask) = self.ask(at) else { return };
         let why = match (&ask.line, &ask.request) {
             // Its instance would have said so if its kernel had taken the offer.
-            (Line::Offered(_), _) if self.lives(ask.session) => Ended::HungUp,
+            (ConnectionState::Offered(_), _) if self.lives(ask.session) => Ended::HungUp,
             (_, Request::Connect) => Ended::Expired(Asked::Connect),
             (_, Request::Reconnect(_)) => Ended::Expired(Asked::Reconnect),
         };
@@ -83,7 +83,7 @@ impl Registry {
             | None => return,
         };
         self.remove(serial);
-        self.note(Note { about, session: None, what: What::Forgotten(what) });
+        self.note(RegistryEvent { about, session: None, what: EventKind::Forgotten(what) });
     }
 
     /// A new life of an instance begins: all that its earlier lives held is detached.

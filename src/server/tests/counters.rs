@@ -4,7 +4,7 @@ use super::{
     talks::{SIGN_IN, Talker, signed_in},
     *,
 };
-use crate::registry::{News, Serial, Why};
+use crate::registry::{CloseReason, Notification, Serial};
 
 /// Returns the exported series with this prefix that are not zero, without the prefix.
 fn nonzero(bench: &Bench, prefix: &str) -> Vec<String> {
@@ -43,13 +43,16 @@ async fn sessions_are_counted_by_protocol_and_tls_until_they_end() {
 async fn protocol_2_messages_are_counted_by_the_instance_of_the_session() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut talker, session) = signed_in(&mut bench).await;
-    let welcome =
-        |is_resumed| News::Welcome { node: Serial(1), chain: ChainName::default(), is_resumed };
-    let suspect = News::Suspect { part: Part::Head, link: Serial(2) };
+    let welcome = |is_resumed| Notification::Welcome {
+        node: Serial(1),
+        chain: ChainName::default(),
+        is_resumed,
+    };
+    let suspect = Notification::Suspect { part: Part::Head, link: Serial(2) };
     for news in [welcome(false), welcome(true), welcome(true), suspect] {
         for session in [session, SessionId { instance: InstanceId(9), ..session }] {
             let message = Message::News(news.clone());
-            bench.outbox.dispatch(&[Effect::Tell { session, message, then: Then::Stay }]);
+            bench.outbox.dispatch(&[Effect::Tell { session, message, then: AfterSend::Stay }]);
         }
         talker.hear().await;
     }
@@ -91,7 +94,7 @@ async fn each_protocol_2_refusal_is_counted_once() {
     }
     let effects: [(fn(_) -> _, _); 2] = [
         (|session| Effect::Refuse { session, why: Refusal::BadToken }, "BAD_TOKEN"),
-        (|session| Effect::Release { session, why: Why::TakenOut }, "TOO_MANY"),
+        (|session| Effect::Release { session, why: CloseReason::TakenOut }, "TOO_MANY"),
     ];
     for (effect, code) in effects {
         let mut bench = Bench::start(ServerOptions::default());

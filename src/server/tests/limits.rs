@@ -19,7 +19,7 @@ async fn silent_connections_hold_up_no_other_and_the_oldest_go_first() {
             silent.push(bench.chain().await);
         }
         let (mut client, session) = bench.waiting().await;
-        bench.tell(session, Part::Head, Then::Close);
+        bench.tell(session, Part::Head, AfterSend::Close);
         assert_eq!(rest(&mut client).await, HEAD, "round {round}");
     }
     // The newcomers' places were taken from the oldest; a hundred are left, or one fewer.
@@ -84,7 +84,7 @@ async fn idle_emnet_connections_hold_up_no_other() {
         idle.push(bench.emnet().await);
     }
     let (mut client, session) = bench.waiting().await;
-    bench.tell(session, Part::Head, Then::Close);
+    bench.tell(session, Part::Head, AfterSend::Close);
     assert_eq!(rest(&mut client).await, HEAD);
     for client in &mut idle[..50] {
         assert_eq!(rest(client).await, b"");
@@ -96,7 +96,7 @@ const PUBLIC: &[u8] = br#"{"msg":"CONNECT","head":"203.0.113.1:5000","tail":"203
 /// Connections from any address.
 struct Anywhere {
     bench: Bench,
-    doors: Doors,
+    doors: SessionFactory,
     port: Port,
     commands: mpsc::Receiver<Queued>,
     /// The number of them that are gone, as far as the commands say.
@@ -111,7 +111,7 @@ impl Anywhere {
         let bench = Bench::start(options.clone());
         let (sender, commands) = mpsc::channel(1000);
         let (_options, live) = watch::channel(options);
-        let doors = Doors::new(
+        let doors = SessionFactory::new(
             sender,
             Arc::clone(&bench.outbox),
             live,
@@ -332,7 +332,7 @@ async fn of_silent_connections_those_of_the_busiest_source_or_site_make_room() {
 const ASK: &[u8] = br#"{"msg":"ASK_IP","id":7}"#;
 
 fn stay(session: SessionId, message: Message) -> Effect {
-    Effect::Tell { session, message, then: Then::Stay }
+    Effect::Tell { session, message, then: AfterSend::Stay }
 }
 
 /// An id that is guessed takes the address of another, so wrong ids have a rate.
@@ -563,7 +563,7 @@ async fn a_client_that_ignores_our_fin_is_let_go() {
     let linger_deadline = Duration::from_millis(100);
     let mut bench = Bench::start(ServerOptions { linger_deadline, ..ServerOptions::default() });
     let (mut client, session) = bench.waiting().await;
-    bench.tell(session, Part::Head, Then::Close);
+    bench.tell(session, Part::Head, AfterSend::Close);
     assert_eq!(rest(&mut client).await, HEAD);
     bench.all_gone().await; // though the client has not closed
 }

@@ -27,7 +27,7 @@ use crate::{
         ids::{ChainName, Incarnation, InstanceId, Part, SessionId, Socket},
         limits::JUNK_BYTES_MAX,
     },
-    registry::{Command, Effect, Then},
+    registry::{AfterSend, Command, Effect},
 };
 
 const CONNECT: &[u8] = br#"{"msg":"CONNECT","head":"127.0.0.1:1","tail":"127.0.0.1:2"}"#;
@@ -117,7 +117,7 @@ impl Bench {
         }
     }
 
-    fn tell(&self, session: SessionId, part: Part, then: Then) {
+    fn tell(&self, session: SessionId, part: Part, then: AfterSend) {
         self.outbox.dispatch(&[link(session, part, then)]);
     }
 
@@ -135,7 +135,7 @@ impl Bench {
     }
 }
 
-fn link(session: SessionId, part: Part, then: Then) -> Effect {
+fn link(session: SessionId, part: Part, then: AfterSend) -> Effect {
     let ip = Socket::parse("127.0.0.1:9").unwrap();
     Effect::Tell { session, message: Message::Link { part, ip }, then }
 }

@@ -50,15 +50,15 @@ async fn both_kinds_of_clients_are_answered_on_one_port() {
     client.write_all(CONNECT).await.unwrap();
     let session = bench.connected().await;
     let (_plain, other) = bench.waiting().await;
-    bench.tell(session, Part::Tail, Then::Stay);
-    bench.tell(other, Part::Tail, Then::Stay);
+    bench.tell(session, Part::Tail, AfterSend::Stay);
+    bench.tell(other, Part::Tail, AfterSend::Stay);
     let mut told = vec![0; TAIL.len()];
     client.read_exact(&mut told).await.unwrap();
     assert_eq!(told, TAIL);
     // A goodbye of TLS is the FIN of a legacy client: it goes on reading.
     client.shutdown().await.unwrap();
     assert_eq!(bench.command().await, Command::HalfClose { session });
-    bench.tell(session, Part::Head, Then::Close);
+    bench.tell(session, Part::Head, AfterSend::Close);
     told.clear();
     timeout(PATIENCE, client.read_to_end(&mut told)).await.unwrap().expect("a goodbye, no cut");
     assert_eq!(told, HEAD);

@@ -22,7 +22,7 @@ use crate::{
         limits::DISCARDED_BYTES_MAX,
     },
     platform::poller::{ClientSocket, tests::Port},
-    registry::Why,
+    registry::CloseReason,
 };
 
 #[tokio::test]
@@ -34,7 +34,7 @@ async fn a_request_may_be_split_at_every_byte() {
         tokio::task::yield_now().await;
         client.write_all(&CONNECT[at..]).await.unwrap();
         let session = bench.connected().await;
-        bench.tell(session, Part::Head, Then::Close);
+        bench.tell(session, Part::Head, AfterSend::Close);
         assert_eq!(rest(&mut client).await, HEAD, "split at {at}");
     }
 }
@@ -52,7 +52,7 @@ async fn commands_carry_the_session_the_source_and_the_request() {
     assert_eq!((&*id.0, orphan.0.to_string().as_str()), ("7", "127.0.0.1:1"));
     let ip = Socket::parse("127.0.0.1:8").unwrap();
     let message = Message::Repair { ip };
-    bench.outbox.dispatch(&[Effect::Tell { session, message, then: Then::Close }]);
+    bench.outbox.dispatch(&[Effect::Tell { session, message, then: AfterSend::Close }]);
     assert_eq!(rest(&mut client).await, br#"{"msg":"CONNECT","ip":"127.0.0.1:8"}"#);
     bench.all_gone().await;
 }
@@ -66,7 +66,7 @@ async fn junk_is_met_with_silence_and_a_later_request_is_heard() {
     client.write_all(CONNECT).await.unwrap();
     let session = bench.connected().await;
     assert_eq!((bench.rejected("junk"), bench.rejected("unknown_message")), (1, 2));
-    bench.tell(session, Part::Head, Then::Close);
+    bench.tell(session, Part::Head, AfterSend::Close);
     assert_eq!(rest(&mut client).await, HEAD);
 }
 
@@ -82,7 +82,7 @@ async fn a_refused_request_leaves_the_connection_open_for_another_one() {
     })
     .await;
     assert_eq!(bench.connected().await, session);
-    bench.tell(session, Part::Tail, Then::Close);
+    bench.tell(session, Part::Tail, AfterSend::Close);
     assert_eq!(rest(&mut client).await, TAIL);
 }
 
@@ -92,10 +92,10 @@ async fn what_a_client_sends_behind_its_request_does_not_turn_the_close_into_a_r
     for extra in [&b"\n"[..], CONNECT, &[b'x'; 100_000]] {
         let (mut client, session) = bench.waiting().await;
         client.write_all(extra).await.unwrap();
-        bench.tell(session, Part::Tail, Then::Stay);
+        bench.tell(session, Part::Tail, AfterSend::Stay);
         assert_eq!(read(&mut client, TAIL.len()).await, TAIL);
         client.write_all(extra).await.unwrap();
-        bench.tell(session, Part::Head, Then::Close);
+        bench.tell(session, Part::Head, AfterSend::Close);
         client.write_all(extra).await.unwrap();
         assert_eq!(rest(&mut client).await, HEAD);
     }
@@ -107,7 +107,7 @@ async fn what_a_client_sends_behind_its_request_does_not_turn_the_close_into_a_r
 async fn what_a_client_sends_behind_our_fin_does_not_destroy_the_answer() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut client, session) = bench.waiting().await;
-    bench.tell(session, Part::Head, Then::Close);
+    bench.tell(session, Part::Head, AfterSend::Close);
     while !client.ready(Interest::READABLE).await.unwrap().is_read_closed() {
         tokio::task::yield_now().await;
     }
@@ -138,7 +138,7 @@ async fn a_waiting_client_may_send_a_megabyte_and_no_byte_more() {
 async fn a_released_client_gets_a_fin_and_no_byte() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut client, session) = bench.waiting().await;
-    bench.outbox.dispatch(&[Effect::Release { session, why: Why::Superseded }]);
+    bench.outbox.dispatch(&[Effect::Release { session, why: CloseReason::Superseded }]);
     assert_eq!(rest(&mut client).await, b"");
 }
 
@@ -151,9 +151,9 @@ async fn effects_of_others_are_dropped() {
         SessionId { incarnation: Incarnation(1), ..session },
         SessionId { connection: 999, ..session },
     ] {
-        bench.tell(stranger, Part::Tail, Then::Close);
+        bench.tell(stranger, Part::Tail, AfterSend::Close);
     }
-    bench.tell(session, Part::Head, Then::Close);
+    bench.tell(session, Part::Head, AfterSend::Close);
     assert_eq!(rest(&mut client).await, HEAD);
 }
 
@@ -161,9 +161,9 @@ async fn effects_of_others_are_dropped() {
 async fn a_half_closed_client_that_reads_is_told_and_that_is_reported() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut client, session) = bench.half_closed().await;
-    bench.tell(session, Part::Head, Then::Confirm);
+    bench.tell(session, Part::Head, AfterSend::Confirm);
     assert_eq!(bench.command().await, Command::Delivered { session });
-    bench.outbox.dispatch(&[Effect::Release { session, why: Why::Answered }]);
+    bench.outbox.dispatch(&[Effect::Release { session, why: CloseReason::Answered }]);
     assert_eq!(rest(&mut client).await, HEAD);
     bench.all_gone().await;
 }
@@ -180,9 +180,9 @@ async fn nothing_is_reported_while_the_clients_kernel_has_not_taken_the_bytes() 
     assert_eq!(bench.command().await, Command::HalfClose { session });
     let before = 200;
     for _ in 0..before {
-        bench.tell(session, Part::Head, Then::Stay);
+        bench.tell(session, Part::Head, AfterSend::Stay);
     }
-    bench.tell(session, Part::Head, Then::Confirm);
+    bench.tell(session, Part::Head, AfterSend::Confirm);
     let early = timeout(Duration::from_millis(200), bench.commands.recv()).await;
     assert!(early.is_err(), "{early:?}");
     assert_eq!(read(&mut client, (before + 1) * HEAD.len()).await, HEAD.repeat(before + 1));
@@ -196,7 +196,7 @@ async fn a_client_that_exited_is_found_out_by_telling_it() {
         let (client, session) = bench.waiting().await;
         drop(client); // the same FIN as a half-close, but no process reads any more
         assert_eq!(bench.command().await, Command::HalfClose { session });
-        bench.tell(session, Part::Head, Then::Confirm);
+        bench.tell(session, Part::Head, AfterSend::Confirm);
         assert_eq!(bench.command().await, Command::Disconnect { session });
     }
     bench.all_gone().await;
@@ -220,7 +220,7 @@ async fn a_process_that_was_killed_is_found_out_too() {
     client.kill().unwrap();
     client.wait().unwrap();
     assert_eq!(bench.command().await, Command::HalfClose { session });
-    bench.tell(session, Part::Tail, Then::Confirm);
+    bench.tell(session, Part::Tail, AfterSend::Confirm);
     assert_eq!(bench.command().await, Command::Disconnect { session });
 }
 
@@ -282,8 +282,8 @@ async fn effects_reach_the_wires_in_their_order_across_connections() {
         let (earlier, first) = bench.waiting().await;
         let (mut later, second) = bench.waiting().await;
         bench.outbox.dispatch(&[
-            link(first, Part::Head, Then::Close),
-            link(second, Part::Tail, Then::Close),
+            link(first, Part::Head, AfterSend::Close),
+            link(second, Part::Tail, AfterSend::Close),
         ]);
         // No await lies between dispatch and here: the first message must be there already.
         let early = earlier.into_std().unwrap();
@@ -305,7 +305,7 @@ async fn emnet_answers_one_request_after_the_other() {
     let Command::AddPeer { session, address, .. } = bench.command().await else { panic!() };
     assert_eq!(address, "x");
     eventually("the second waits for the first", || bench.commands.is_empty()).await;
-    let tell = |message| Effect::Tell { session, message, then: Then::Stay };
+    let tell = |message| Effect::Tell { session, message, then: AfterSend::Stay };
     bench.outbox.dispatch(&[tell(Message::PeerAdded { id: PeerId(5) })]);
     assert_eq!(bench.command().await, Command::AskIp { session, id: PeerId(5) });
     bench.outbox.dispatch(&[tell(Message::PeerFound { address: "x".into() })]);
@@ -374,7 +374,7 @@ async fn an_instance_drains_and_stops() {
     bench.phase.send_replace(Phase::Drained);
     let address = bench.addresses.chains[0].0;
     eventually("no client is accepted", || StdStream::connect(address).is_err()).await;
-    bench.tell(session, Part::Tail, Then::Stay);
+    bench.tell(session, Part::Tail, AfterSend::Stay);
     assert_eq!(read(&mut waiting, TAIL.len()).await, TAIL);
     bench.phase.send_replace(Phase::Stopping);
     assert_eq!(rest(&mut waiting).await, b"");
@@ -404,7 +404,7 @@ async fn a_waiting_session_is_small() {
     let bench = Bench::start(ServerOptions::default());
     let (commands, _queue) = mpsc::channel(1);
     let options = bench.options.subscribe();
-    let doors = Doors::new(
+    let doors = SessionFactory::new(
         commands,
         Arc::clone(&bench.outbox),
         options,
@@ -465,15 +465,15 @@ async fn an_offer_that_is_over_is_not_sent_any_more() {
     outbox.begin(Incarnation(2));
     let (_options, live) = watch::channel(ServerOptions::default());
     let (_phase, phase) = watch::channel(Phase::Serving);
-    let doors = Doors::new(commands, Arc::clone(&outbox), live, Metrics::new(), phase);
+    let doors = SessionFactory::new(commands, Arc::clone(&outbox), live, Metrics::new(), phase);
     let is_aborted = Arc::new(AtomicBool::new(false));
     let stream = Box::new(Cut(stream, Arc::clone(&is_aborted)));
     let session = tokio::spawn(doors.enter(Protocol::Chain, stream, peer));
     client.write_all(CONNECT).await.unwrap();
     client.shutdown().await.unwrap();
     let id = queue.recv().await.unwrap().command.session().unwrap();
-    outbox.dispatch(&[link(id, Part::Head, Then::Confirm)]);
-    outbox.dispatch(&[Effect::Release { session: id, why: Why::Expired }]);
+    outbox.dispatch(&[link(id, Part::Head, AfterSend::Confirm)]);
+    outbox.dispatch(&[Effect::Release { session: id, why: CloseReason::Expired }]);
     timeout(PATIENCE, session).await.unwrap().unwrap();
     assert!(is_aborted.load(Ordering::Relaxed));
     assert!(client.read(&mut [0]).await.is_err(), "it is reset");

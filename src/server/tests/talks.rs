@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::*;
-use crate::registry::{News, Serial, Why};
+use crate::registry::{CloseReason, Notification, Serial};
 
 pub(super) const SIGN_IN: &str = concat!(
     r#"{"msg":"CONNECT","head":"127.0.0.1:1","tail":"127.0.0.1:2","v":2,"#,
@@ -115,8 +115,8 @@ async fn a_goodbye_counts_when_the_client_cannot_be_told_any_more() {
     let (mut talker, session) = signed_in(&mut bench).await;
     talker.say("{\"msg\":\"LEAVE\"}\n").await;
     drop(talker);
-    let news = News::Suspect { part: Part::Head, link: Serial(1) };
-    let tell = Effect::Tell { session, message: Message::News(news), then: Then::Stay };
+    let news = Notification::Suspect { part: Part::Head, link: Serial(1) };
+    let tell = Effect::Tell { session, message: Message::News(news), then: AfterSend::Stay };
     bench.outbox.dispatch(&[tell.clone(), tell]);
     assert_eq!(bench.command().await, Command::Leave { session });
     assert_eq!(bench.command().await, Command::Disconnect { session });
@@ -149,11 +149,11 @@ async fn a_client_that_stops_talking_is_disconnected() {
     let mut bench = Bench::start(ServerOptions { ping, ..ServerOptions::default() });
     let (mut talker, session) = signed_in(&mut bench).await;
     let node = Serial(3);
-    let news = News::Welcome { node, chain: ChainName::default(), is_resumed: false };
+    let news = Notification::Welcome { node, chain: ChainName::default(), is_resumed: false };
     bench.outbox.dispatch(&[Effect::Tell {
         session,
         message: Message::News(news),
-        then: Then::Stay,
+        then: AfterSend::Stay,
     }]);
     assert_eq!(talker.hear().await["node"], "n3");
     assert_eq!(bench.command().await, Command::Disconnect { session });
@@ -209,7 +209,7 @@ async fn the_registry_hears_the_end_behind_a_goodbye() {
     talker.say(&("{\"msg\":\"LEAVE\"}\n".to_owned() + SIGN_IN + "\n")).await;
     assert_eq!(bench.command().await, Command::Leave { session });
     let Command::SignIn(_) = bench.command().await else { panic!("not a CONNECT") };
-    bench.outbox.dispatch(&[Effect::Release { session, why: Why::Left }]);
+    bench.outbox.dispatch(&[Effect::Release { session, why: CloseReason::Left }]);
     assert_eq!(talker.hear().await["msg"], "BYE");
     assert_eq!(rest(&mut talker.0).await, b"");
     assert_eq!(bench.command().await, Command::Disconnect { session });
@@ -225,8 +225,8 @@ async fn an_answer_takes_back_no_later_request() {
     let session = first.command.session().unwrap();
     assert!(first.is_wanted());
     let node = Serial(3);
-    let news = News::Welcome { node, chain: ChainName::default(), is_resumed: false };
-    let then = Then::Stay;
+    let news = Notification::Welcome { node, chain: ChainName::default(), is_resumed: false };
+    let then = AfterSend::Stay;
     bench.outbox.dispatch(&[Effect::Tell { session, message: Message::News(news), then }]);
     assert_eq!(talker.hear().await["msg"], "WELCOME");
     assert!(second.is_wanted() && !first.is_wanted(), "the client waits for the second one");
@@ -292,6 +292,6 @@ async fn an_oversized_first_message_gets_too_large_only_in_protocol_2() {
     let oversized = padded("\"seq\"", 5000).replace("\"v\":2,", "");
     legacy.write_all(&[oversized.as_bytes(), CONNECT].concat()).await.unwrap();
     let session = bench.connected().await;
-    bench.tell(session, Part::Head, Then::Close);
+    bench.tell(session, Part::Head, AfterSend::Close);
     assert_eq!(rest(&mut legacy).await, HEAD);
 }

@@ -34,7 +34,7 @@ pub(super) use refusal::{accept, check_refusal, refuse_on};
 use self::identity::IDENTITY_FILE;
 use super::{
     StorageError,
-    disk::{Access, Disk, DiskLock, files, stall::Pulses, watched::WatchedDisk},
+    disk::{Access, Disk, DiskLock, files, stall::StallMonitors, watched::WatchedDisk},
     fault::DiskFault,
     image_store::{FoundImage, ImageStore},
     log_store::LogStore,
@@ -62,7 +62,7 @@ pub struct DataDir {
     identity: Identity,
     /// Each task that may still write into the directory keeps a clone.
     lock: DiskLock,
-    pulses: Pulses,
+    pulses: StallMonitors,
 }
 
 impl DataDir {
@@ -109,7 +109,7 @@ impl DataDir {
                 expected: format!("node {}", node.0),
             });
         }
-        let (path, pulses) = (path.to_path_buf(), Pulses::default());
+        let (path, pulses) = (path.to_path_buf(), StallMonitors::default());
         let dir = Self { disk, path, identity, lock, pulses };
         if identity.initialised && dir.disk.names(&dir.raft_dir())?.is_empty() {
             return Err(StorageError::Damaged {
@@ -145,7 +145,7 @@ impl DataDir {
     }
 
     /// Returns the pulses of the threads that work in the directory.
-    pub fn pulses(&self) -> &Pulses {
+    pub fn pulses(&self) -> &StallMonitors {
         &self.pulses
     }
 

@@ -24,7 +24,7 @@ const SLOWEST_MAX: Duration = Duration::from_secs(4);
 
 /// Marks what a thread is doing; clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct Pulse(Arc<Mutex<Operations>>);
+pub struct StallMonitor(Arc<Mutex<Operations>>);
 
 #[derive(Debug, Default)]
 struct Operations {
@@ -39,21 +39,21 @@ struct Operations {
 
 /// An operation under way; its drop is the end of the operation.
 #[derive(Debug)]
-pub struct Beat {
-    pulse: Pulse,
+pub struct StallGuard {
+    pulse: StallMonitor,
     number: u64,
     began: Instant,
 }
 
-impl Pulse {
+impl StallMonitor {
     /// Marks the beginning of an operation.
-    pub fn begin(&self) -> Beat {
+    pub fn begin(&self) -> StallGuard {
         let began = clock::now();
         let mut state = self.state();
         let number = state.next;
         state.next += 1;
         state.under_way.push((number, began));
-        Beat { pulse: self.clone(), number, began }
+        StallGuard { pulse: self.clone(), number, began }
     }
 
     /// Notes that an operation took this time, for [`Self::slowest`].
@@ -94,14 +94,14 @@ impl Pulse {
     }
 }
 
-impl Beat {
+impl StallGuard {
     /// For how long the operation has been under way.
     pub fn elapsed(&self) -> Duration {
         clock::now().saturating_duration_since(self.began)
     }
 }
 
-impl Drop for Beat {
+impl Drop for StallGuard {
     fn drop(&mut self) {
         self.pulse.state().under_way.retain(|(number, _)| *number != self.number);
     }
@@ -109,13 +109,13 @@ impl Drop for Beat {
 
 /// The pulses of everything that works with the disk of one instance.
 #[derive(Clone, Debug, Default)]
-pub struct Pulses {
+pub struct StallMonitors {
     /// The raft log and the vote. Without them this instance acknowledges nothing.
-    pub log: Pulse,
+    pub log: StallMonitor,
     /// The registry's image.
-    pub image: Pulse,
+    pub image: StallMonitor,
     /// Snapshots, built and received.
-    pub snapshot: Pulse,
+    pub snapshot: StallMonitor,
 }
 
 #[cfg(test)]
@@ -126,7 +126,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_operation_is_stuck_only_on_a_disk_that_is_faster_than_that() {
-        let pulse = Pulse::default();
+        let pulse = StallMonitor::default();
         assert_eq!((pulse.pending(), pulse.stuck()), (None, None));
         let beat = pulse.begin();
         advance(Duration::from_millis(1200)).await;
@@ -149,7 +149,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_slowest_operation_counts_until_there_were_others_for_a_while() {
-        let pulse = Pulse::default();
+        let pulse = StallMonitor::default();
         pulse.took(Duration::from_millis(900));
         advance(Duration::from_secs(3600)).await;
         assert_eq!(pulse.slowest(), Duration::from_millis(900), "nothing was faster since");
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn the_oldest_of_several_operations_counts() {
-        let pulse = Pulse::default();
+        let pulse = StallMonitor::default();
         let first = pulse.begin();
         let second = pulse.begin();
         drop(first);

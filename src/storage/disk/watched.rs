@@ -1,10 +1,10 @@
-//! A disk each of whose operations is marked in a [`Pulse`], so that one that hangs is seen.
+//! A disk each of whose operations is marked in a [`StallMonitor`], so that one that hangs is seen.
 
 use std::{path::Path, sync::Arc};
 
 use futures_util::future::BoxFuture;
 
-use super::{Access, Disk, DiskFile, DiskLock, stall::Pulse};
+use super::{Access, Disk, DiskFile, DiskLock, stall::StallMonitor};
 use crate::{
     base::ids::ClusterId,
     storage::{fault::DiskFault, image_store::ImageStore},
@@ -14,12 +14,12 @@ use crate::{
 #[derive(Debug)]
 pub(in crate::storage) struct WatchedDisk {
     disk: Arc<dyn Disk>,
-    pulse: Pulse,
+    pulse: StallMonitor,
 }
 
 impl WatchedDisk {
     /// Watches what is done with a disk through this one.
-    pub(in crate::storage) fn new(disk: Arc<dyn Disk>, pulse: Pulse) -> Self {
+    pub(in crate::storage) fn new(disk: Arc<dyn Disk>, pulse: StallMonitor) -> Self {
         Self { disk, pulse }
     }
 
@@ -86,7 +86,7 @@ impl Disk for WatchedDisk {
 #[derive(Debug)]
 struct WatchedFile {
     file: Arc<dyn DiskFile>,
-    pulse: Pulse,
+    pulse: StallMonitor,
 }
 
 impl DiskFile for WatchedFile {

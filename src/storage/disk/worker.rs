@@ -19,7 +19,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use tokio::{sync::Notify, time::timeout};
 
-use super::stall::Pulse;
+use super::stall::StallMonitor;
 use crate::{
     base::{clock, runtime},
     storage::fault::DiskFault,
@@ -49,7 +49,7 @@ pub(in crate::storage) trait Worker: Send + 'static {
     }
 
     /// Returns where it marks what it is doing. On a thread it does so itself.
-    fn pulse(&self) -> &Pulse;
+    fn pulse(&self) -> &StallMonitor;
 
     /// Returns the pause that a simulated disk wants before anything is written.
     fn pause(&self) -> Option<BoxFuture<'static, ()>>;

@@ -25,7 +25,7 @@ use crate::{
     storage::{
         disk::{
             Disk, DiskLock,
-            stall::Pulse,
+            stall::StallMonitor,
             worker::{self, JobQueue, Worker},
         },
         fault::{DiskFault, FaultReporter, failed},
@@ -85,7 +85,7 @@ pub(in crate::storage) struct Start {
     /// Keeps other processes away from the directory until the last write is done.
     pub(in crate::storage) lock: DiskLock,
     /// Where the writer marks what it is doing.
-    pub(in crate::storage) pulse: Pulse,
+    pub(in crate::storage) pulse: StallMonitor,
     /// Where the image is.
     pub(in crate::storage) store: Arc<dyn ImageStore>,
     /// The image; without one, [`ImageChanges::Whole`] must come first.
@@ -135,7 +135,7 @@ struct ImageWriter {
     disk: Arc<dyn Disk>,
     metrics: Metrics,
     faults: FaultReporter,
-    pulse: Pulse,
+    pulse: StallMonitor,
     source: ChangeSource,
     /// The last entry that was written, and whether it is durable.
     at: Option<LogId>,
@@ -166,7 +166,7 @@ impl Worker for ImageWriter {
         self.attempt(|writer| writer.save(true))
     }
 
-    fn pulse(&self) -> &Pulse {
+    fn pulse(&self) -> &StallMonitor {
         &self.pulse
     }
 

@@ -2,7 +2,9 @@
 
 use std::{net::Ipv4Addr, sync::Arc};
 
-use super::types::{Ask, AskRef, Image, Line, LinkedBy, Meta, Policy, Record, Side};
+use super::types::{
+    ConnectionState, Image, LinkedBy, Meta, PendingRef, PendingRequest, Policy, Record, Side,
+};
 use crate::{
     base::ids::{HeadAddr, Source, TailAddr},
     registry::{self, Past, Registry, Request, Rules, Violation},
@@ -98,22 +100,22 @@ fn side(old: Side) -> registry::Side {
     }
 }
 
-fn ask(old: Ask) -> registry::Ask {
-    let Ask { session, number, since, until, id, line } = old;
+fn ask(old: PendingRequest) -> registry::PendingRequest {
+    let PendingRequest { session, number, since, until, id, line } = old;
     let (request, past) = match id {
         None => (Request::Connect, Past::New),
         Some(id) => (Request::Reconnect(id), Past::Lost),
     };
     let line = match line {
-        Line::Open => registry::Line::Open,
-        Line::HalfClosed => registry::Line::HalfClosed,
-        Line::Offered(AskRef::Side(serial, part)) => {
-            registry::Line::Offered(registry::AskRef::Side(serial, part))
+        ConnectionState::Open => registry::ConnectionState::Open,
+        ConnectionState::HalfClosed => registry::ConnectionState::HalfClosed,
+        ConnectionState::Offered(PendingRef::Side(serial, part)) => {
+            registry::ConnectionState::Offered(registry::PendingRef::Side(serial, part))
         }
-        Line::Offered(AskRef::Caller(serial)) => {
-            registry::Line::Offered(registry::AskRef::Caller(serial))
+        ConnectionState::Offered(PendingRef::Caller(serial)) => {
+            registry::ConnectionState::Offered(registry::PendingRef::Caller(serial))
         }
-        Line::Detached => registry::Line::Detached,
+        ConnectionState::Detached => registry::ConnectionState::Detached,
     };
-    registry::Ask { session, number, since, until, request, line, past }
+    registry::PendingRequest { session, number, since, until, request, line, past }
 }

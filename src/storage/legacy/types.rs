@@ -136,7 +136,7 @@ impl Default for Policy {
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 pub(super) enum Record {
     Client(Client),
-    Caller { socket: Socket, source: IpAddr, ask: Ask },
+    Caller { socket: Socket, source: IpAddr, ask: PendingRequest },
     Answer { id: RepairId, socket: Endpoint, source: IpAddr, partner: Socket, until: Timestamp },
     Peer { id: PeerId, address: String, until: Timestamp },
 }
@@ -159,7 +159,7 @@ pub(super) struct Client {
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 pub(super) enum Side {
     Open,
-    Asking(Box<Ask>),
+    Asking(Box<PendingRequest>),
     Linked { since: Timestamp, by: LinkedBy },
     Paired { partner: Socket, since: Timestamp },
 }
@@ -172,27 +172,27 @@ pub(super) enum LinkedBy {
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
-pub(super) struct Ask {
+pub(super) struct PendingRequest {
     pub(super) session: SessionId,
     pub(super) number: Serial,
     pub(super) since: Timestamp,
     pub(super) until: Timestamp,
     /// The id of a RECONNECT; `None` for a CONNECT.
     pub(super) id: Option<RepairId>,
-    pub(super) line: Line,
+    pub(super) line: ConnectionState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-pub(super) enum AskRef {
+pub(super) enum PendingRef {
     Side(Serial, Part),
     Caller(Serial),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
-pub(super) enum Line {
+pub(super) enum ConnectionState {
     Open,
     HalfClosed,
-    Offered(AskRef),
+    Offered(PendingRef),
     Detached,
 }
 
@@ -211,7 +211,7 @@ impl Client {
 }
 
 impl Side {
-    pub(super) fn ask(&self) -> Option<&Ask> {
+    pub(super) fn ask(&self) -> Option<&PendingRequest> {
         if let Self::Asking(ask) = self { Some(ask) } else { None }
     }
 

@@ -4,8 +4,9 @@ use super::*;
 use crate::{
     base::ids::{Endpoint, HistoryId, OrphanAddr, Part, Source},
     registry::{
-        Account, AskRef, BatchId, Cause, Command, Cut, Lack, LastWord, LinkedBy, Parting, Past,
-        Policy, ProbeState, Profile, Rules, SecretHash, Section, SignIn, Terms,
+        Account, BatchId, Cause, Command, Cut, JoinPolicy, LastSent, LinkedBy, Parting, Past,
+        PendingRef, Policy, ProbeState, Profile, Rules, SecretHash, Section, SignIn,
+        UnlinkedReason,
     },
 };
 
@@ -88,8 +89,8 @@ fn records_of_version_3() -> Vec<(&'static str, Record)> {
     ]
 }
 
-fn terms() -> Terms {
-    Terms {
+fn terms() -> JoinPolicy {
+    JoinPolicy {
         chain: ChainName("name".into()),
         token: Some(SecretHash([8; 32])),
         connected_max: Some(300),
@@ -118,9 +119,9 @@ fn sign_in() -> SignIn {
     }
 }
 
-fn ask(request: Request, line: Line) -> Ask {
+fn ask(request: Request, line: ConnectionState) -> PendingRequest {
     let (number, since, until) = (Serial(9), Timestamp(1000), Timestamp(90_000));
-    Ask { session: session(), number, since, until, request, line, past: Past::Lost }
+    PendingRequest { session: session(), number, since, until, request, line, past: Past::Lost }
 }
 
 fn client(head_side: Side, tail_side: Side) -> Record {
@@ -148,8 +149,8 @@ fn account(session: Option<SessionId>) -> Record {
         seq,
         session,
         profile,
-        head_word: LastWord { link: Serial(10), lack: Some(Lack::Tip) },
-        tail_word: LastWord { link: Serial(11), lack: None },
+        head_word: LastSent { link: Serial(10), lack: Some(UnlinkedReason::Tip) },
+        tail_word: LastSent { link: Serial(11), lack: None },
         probe: ProbeState::Unsupported,
     }))
 }
@@ -166,7 +167,7 @@ pub(super) fn records() -> Vec<(&'static str, Record)> {
         Side::Open(Past::Parted(Parting { from, since, lasted_ms, is_reported }))
     };
     let (reported, left) = (parted(true), parted(false));
-    let offered = Line::Offered(AskRef::Side(Serial(4), Part::Head));
+    let offered = ConnectionState::Offered(PendingRef::Side(Serial(4), Part::Head));
     let endpoint: Endpoint = socket("192.0.2.1:5").endpoint();
     let section = |last, next, cut| {
         let (chain, first) = (ChainName("c".into()), Serial(11));
@@ -181,14 +182,14 @@ pub(super) fn records() -> Vec<(&'static str, Record)> {
         ("client-paired", client(paired, linked(LinkedBy::Gather))),
         (
             "client-asks",
-            client(asking(Request::Connect, Line::HalfClosed), asking(by_id(), offered)),
+            client(asking(Request::Connect, ConnectionState::HalfClosed), asking(by_id(), offered)),
         ),
         (
             "caller",
             Record::Caller(Caller {
                 socket: socket("192.0.2.1:5"),
                 source: source(),
-                ask: ask(by_id(), Line::Detached),
+                ask: ask(by_id(), ConnectionState::Detached),
             }),
         ),
         (
@@ -196,7 +197,7 @@ pub(super) fn records() -> Vec<(&'static str, Record)> {
             Record::Caller(Caller {
                 socket: socket("192.0.2.1:5"),
                 source: source(),
-                ask: ask(by_id(), Line::Offered(AskRef::Caller(Serial(4)))),
+                ask: ask(by_id(), ConnectionState::Offered(PendingRef::Caller(Serial(4)))),
             }),
         ),
         (

@@ -10,9 +10,9 @@ use tokio::sync::mpsc;
 
 use super::*;
 use crate::{
-    registry::{Applied, Command, LinkedBy, Proposal, Rules, What},
+    registry::{Applied, Command, EventKind, LinkedBy, Proposal, Rules},
     storage::{
-        Point, RealDisk, RegistryView, StateMachine, StateMachineOptions, digest,
+        DigestPoint, RealDisk, RegistryView, StateMachine, StateMachineOptions, digest,
         disk::files,
         raft_types::{Entry, Member},
     },
@@ -100,7 +100,7 @@ async fn what_the_log_had_at_the_start_is_not_counted_again() {
         notes.extend(applied.notes);
     }
     assert_eq!(view.read(|registry| registry.totals().links), 4, "all of it was applied");
-    let link = What::Linked { by: LinkedBy::Join, waited_ms: 1 };
+    let link = EventKind::Linked { by: LinkedBy::Join, waited_ms: 1 };
     let links = notes.iter().filter(|note| note.what == link);
     assert_eq!(links.count(), 2, "only entries 3 and 4 are news: {notes:?}");
     let remembered = view.look(|look| look.history.room().0);
@@ -186,7 +186,7 @@ async fn an_installed_snapshot_replaces_registry_and_image() {
 
     assert_eq!(machine.applied_state().await.unwrap().0, Some(log_id(79)));
     view.read(|registry| assert_eq!(*registry.image(), model.image));
-    let point = Point { entry: 79, digest: digest(&model.image) };
+    let point = DigestPoint { entry: 79, digest: digest(&model.image) };
     assert_eq!(view.digests().points, [point], "the points before were of another registry");
     assert_eq!(machine.get_current_snapshot().await.unwrap().unwrap().meta, meta);
     apply(&mut machine, vec![entry(80, nothing())]).await;

@@ -38,7 +38,8 @@ use crate::{
         TailAddr, Timestamp,
     },
     registry::{
-        Answer, Ask, Caller, Client, Image, Line, Past, Peer, Record, Request, Serial, Side,
+        Answer, Caller, Client, ConnectionState, Image, Past, Peer, PendingRequest, Record,
+        Request, Serial, Side,
     },
     storage::raft_types::{LogId, SnapshotMeta, TypeConfig},
     telemetry::metrics::Metrics,
@@ -173,13 +174,13 @@ fn record(random: &mut Random) -> Record {
     };
     let request =
         if random.below(2) == 0 { Request::Connect } else { Request::Reconnect(id.clone()) };
-    let ask = Ask {
+    let ask = PendingRequest {
         session,
         number: Serial(0),
         since: Timestamp(1),
         until,
         request,
-        line: Line::HalfClosed,
+        line: ConnectionState::HalfClosed,
         past: Past::New,
     };
     match random.below(4) {

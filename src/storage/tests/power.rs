@@ -352,7 +352,14 @@ fn fill(disk: &SimDisk) -> Result<Identity, StorageError> {
     let cluster = ClusterId(7);
     let identity = Identity { cluster, seal: cluster, node: NODE, initialised: true, store: None };
     let image = |_, _: &SnapshotMeta| registry.image().clone();
-    crate::storage::offline::restore::found(disk, Path::new(DIR), identity, None, Member::at("here:1"), image)
+    crate::storage::offline::restore::found(
+        disk,
+        Path::new(DIR),
+        identity,
+        None,
+        Member::at("here:1"),
+        image,
+    )
 }
 
 #[tokio::test(start_paused = true)]

@@ -61,7 +61,7 @@ use super::{
     LogError,
     disk::{
         Access, Disk, files,
-        stall::Pulse,
+        stall::StallMonitor,
         worker::{self, JobQueue, WorkerThread},
     },
     fault::FaultReporter,
@@ -180,7 +180,7 @@ pub(super) struct Wal {
     /// Drawn at random when the log was made.
     pub(super) store: StoreId,
     /// The pulse of the writer.
-    pub(super) pulse: Pulse,
+    pub(super) pulse: StallMonitor,
     queue: Option<JobQueue<LogJob>>,
     running: WorkerThread,
 }
@@ -220,7 +220,7 @@ impl Wal {
         metrics.log_bytes.set(i64::try_from(log.bytes()).unwrap_or(i64::MAX));
         let shared = Arc::new(SharedLog::new(log, seal));
         let store = StoreId(u128::from_be_bytes(state.store));
-        let pulse = Pulse::default();
+        let pulse = StallMonitor::default();
         let writer = LogWriter {
             disk,
             dir: dir.clone(),

@@ -5,7 +5,7 @@
 //! that comes later with an error, and touches the disk no more: after a failed sync the kernel
 //! may have dropped what it could not write, and a second sync would lie.
 //!
-//! A disk that hangs is seen by an operation that does not end ([`Pulse`]), so a writer without
+//! A disk that hangs is seen by an operation that does not end ([`StallMonitor`]), so a writer without
 //! jobs makes one itself every few seconds: else an idle instance would pass for well until a
 //! client comes.
 
@@ -31,7 +31,7 @@ use super::{
 use crate::{
     base::{clock, codec},
     storage::{
-        disk::{Disk, DiskFile, stall::Pulse, worker::Worker},
+        disk::{Disk, DiskFile, stall::StallMonitor, worker::Worker},
         fault::{DiskFault, FaultReporter},
         raft_types::{LogId, Vote},
     },
@@ -58,7 +58,7 @@ pub(super) struct LogWriter {
     pub(super) sizes: Sizes,
     pub(super) metrics: Metrics,
     pub(super) faults: FaultReporter,
-    pub(super) pulse: Pulse,
+    pub(super) pulse: StallMonitor,
     pub(super) failed: Option<(io::ErrorKind, String)>,
     /// When the last job, or the last probe, was done.
     pub(super) idle_since: Instant,
@@ -144,7 +144,7 @@ impl Worker for LogWriter {
         ControlFlow::Continue(())
     }
 
-    fn pulse(&self) -> &Pulse {
+    fn pulse(&self) -> &StallMonitor {
         &self.pulse
     }
 

@@ -100,7 +100,7 @@ impl OtlpEndpoint {
 
 /// Why there are no logs.
 #[derive(Debug, thiserror::Error)]
-pub enum LogsFault {
+pub enum LoggingError {
     /// There is no thread for the lines.
     #[error("the process cannot have threads: {0}")]
     Thread(#[from] io::Error),
@@ -149,7 +149,7 @@ pub fn start(
     level: &LogLevel,
     format: LogFormat,
     traces: Option<(&OtlpEndpoint, InstanceId)>,
-) -> Result<LogHandle, LogsFault> {
+) -> Result<LogHandle, LoggingError> {
     let (filter, handle) = reload::Layer::new(level.filter());
     let queue = LineQueue::start(io::stderr(), &DROPPED, |_| {})?;
     let output = LineQueue::start(io::stdout(), &UNSAID, tell_output_failed)?;

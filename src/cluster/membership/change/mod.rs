@@ -20,7 +20,7 @@ pub use crate::cluster::rpc::Change;
 use crate::{
     base::{clock, ids::InstanceId},
     cluster::{
-        handshake::peers::{Peers, Reach},
+        handshake::peers::{Peers, Reachability},
         replication::network::MemberNetwork,
         rpc::{CallError, Introduce},
         state::lease::{FRESH, silence_of},
@@ -188,8 +188,8 @@ impl Leading<'_> {
     /// Returns why a member is not reached, in parentheses.
     fn why(&self, id: InstanceId) -> String {
         match self.peers.reach(id) {
-            Reach::Lost(why) | Reach::Refused(why) => format!(" ({why})"),
-            Reach::Untried | Reach::Reached => String::new(),
+            Reachability::Lost(why) | Reachability::Refused(why) => format!(" ({why})"),
+            Reachability::Untried | Reachability::Reached => String::new(),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::fs;
 use super::*;
 use crate::{
     cluster::tcp::{Security, certs, check_files},
-    net::certificates::CertificateFault,
+    net::certificates::CertificateFileError,
     platform::files::set_mode,
 };
 
@@ -154,11 +154,14 @@ fn files_that_do_not_protect_are_refused() {
     let world = World::new(2);
     let files = world.files(1);
     assert!(Tls::load(files.clone(), name(1)).is_ok());
-    assert!(matches!(Tls::load(files.clone(), name(2)), Err(CertificateFault::Foreign { .. })));
+    assert!(matches!(Tls::load(files.clone(), name(2)), Err(CertificateFileError::Foreign { .. })));
     let elsewhere = NodeName { cluster: ClusterId(1), ..name(1) };
-    assert!(matches!(Tls::load(files.clone(), elsewhere), Err(CertificateFault::Foreign { .. })));
+    assert!(matches!(
+        Tls::load(files.clone(), elsewhere),
+        Err(CertificateFileError::Foreign { .. })
+    ));
     let mixed = TlsFiles { key: world.files(2).key, ..files.clone() };
-    assert!(matches!(Tls::load(mixed, name(1)), Err(CertificateFault::Unusable { .. })));
+    assert!(matches!(Tls::load(mixed, name(1)), Err(CertificateFileError::Unusable { .. })));
     // The CA of another cluster, alone and beside our own.
     let other = tempfile::tempdir().unwrap();
     make_certs(other.path(), CLUSTER, &[(InstanceId(1), vec![])]).unwrap();
@@ -173,7 +176,7 @@ fn files_that_do_not_protect_are_refused() {
         set_mode(&files.key, mode);
         let error = Tls::load(files.clone(), name(1)).unwrap_err();
         assert!(
-            matches!(error, CertificateFault::Exposed { .. })
+            matches!(error, CertificateFileError::Exposed { .. })
                 && error.to_string().contains("chmod")
         );
     }

@@ -91,8 +91,9 @@ async fn a_disk_that_went_back_and_a_disk_that_was_exchanged_are_refused() {
 
     // The same store, which has forgotten that.
     let back =
-        Greeter::new(name(2), StoreId(2), Progress::default(), Rules::NEWEST, node.view.clone());
-    let greeted = Greeted::new(Arc::new(world.transport(2, world.security(2))), back.clone());
+        Handshaker::new(name(2), StoreId(2), Progress::default(), Rules::NEWEST, node.view.clone());
+    let greeted =
+        VerifiedTransport::new(Arc::new(world.transport(2, world.security(2))), back.clone());
     let refused = greeted.connect(InstanceId(1), &Member::default(), Lane::Calls).await;
     let why = refused.err().unwrap().to_string();
     assert!(why.contains(PeerRefusal::RolledBack.words()), "{why}");
@@ -103,14 +104,16 @@ async fn a_disk_that_went_back_and_a_disk_that_was_exchanged_are_refused() {
     assert!(!back.gate().is_open(), "it never votes again");
 
     // Another store, under a number whose acknowledgements count.
-    let other = Greeter::new(name(2), StoreId(3), acknowledged, Rules::NEWEST, node.view.clone());
-    let greeted = Greeted::new(Arc::new(world.transport(2, world.security(2))), other);
+    let other =
+        Handshaker::new(name(2), StoreId(3), acknowledged, Rules::NEWEST, node.view.clone());
+    let greeted = VerifiedTransport::new(Arc::new(world.transport(2, world.security(2))), other);
     assert!(greeted.connect(InstanceId(1), &Member::default(), Lane::Calls).await.is_err());
     until("the refusal is counted", || node.refused("store") == 1).await;
 
     // What it holds is enough.
-    let same = Greeter::new(name(2), StoreId(2), acknowledged, Rules::NEWEST, node.view.clone());
-    let greeted = Greeted::new(Arc::new(world.transport(2, world.security(2))), same.clone());
+    let same = Handshaker::new(name(2), StoreId(2), acknowledged, Rules::NEWEST, node.view.clone());
+    let greeted =
+        VerifiedTransport::new(Arc::new(world.transport(2, world.security(2))), same.clone());
     assert!(greeted.connect(InstanceId(1), &Member::default(), Lane::Calls).await.is_ok());
     assert_eq!(same.learnt().borrow().turned, None);
 }
@@ -131,7 +134,7 @@ async fn a_removed_one_with_an_older_copy_learns_that_it_was_removed() {
         known: Known::Removed(9),
         remembered: Some(Progress { vote: Vote::new(3, 1), last }),
     };
-    let back = Greeter::new(name(2), StoreId(2), Progress::default(), Rules::NEWEST, node.view);
+    let back = Handshaker::new(name(2), StoreId(2), Progress::default(), Rules::NEWEST, node.view);
     back.gate().open();
     assert_eq!(back.meet_again(InstanceId(1), &facts), Ok(()));
     let learnt = back.learnt().borrow().clone();
@@ -186,7 +189,7 @@ async fn a_founder_hears_no_leader_before_it_holds_the_founding_entry() {
     let node = world.start(1, dir.path()).await;
     for (store, opens) in [(Some(StoreId(2)), false), (None, true)] {
         let (held, rules) = (Progress::default(), Rules::NEWEST);
-        let newcomer = Greeter::new(name(2), StoreId(2), held, rules, node.view.clone());
+        let newcomer = Handshaker::new(name(2), StoreId(2), held, rules, node.view.clone());
         let known = Known::Named { store, lived: false };
         let facts = PeerFacts { known, ..node.greeter.facts_for(InstanceId(2)) };
         newcomer.meet_again(InstanceId(1), &facts).unwrap();
@@ -207,10 +210,15 @@ async fn an_open_connection_is_given_up_when_the_member_has_moved() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let before = world.start(1, dirs[0].path()).await;
     let after = world.start(1, dirs[1].path()).await;
-    let greeter =
-        Greeter::new(name(2), StoreId(2), Progress::default(), Rules::NEWEST, before.view.clone());
+    let greeter = Handshaker::new(
+        name(2),
+        StoreId(2),
+        Progress::default(),
+        Rules::NEWEST,
+        before.view.clone(),
+    );
     let tcp = TcpTransport::new(name(2), world.security(2), Metrics::new());
-    let greeted = Arc::new(Greeted::new(Arc::new(tcp), greeter.clone()));
+    let greeted = Arc::new(VerifiedTransport::new(Arc::new(tcp), greeter.clone()));
     let network =
         MemberNetwork::new(greeted, greeter.peers().clone(), greeter.acknowledged().clone());
     let open = |node: &Node| node.metrics.raft_connections.with_label_values(&["calls"]).get();

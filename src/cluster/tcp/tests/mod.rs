@@ -27,7 +27,7 @@ use crate::{
         ids::{Incarnation, InstanceId, PeerId, SessionId, StoreId, Timestamp},
     },
     cluster::{
-        handshake::{handshaker::Greeter, verified::Greeted},
+        handshake::{handshaker::Handshaker, verified::VerifiedTransport},
         membership::upgrade::{RAISE_AFTER, Upgrades},
         replication::{
             network::MemberNetwork,
@@ -36,7 +36,7 @@ use crate::{
         rpc::transport::{Lane, Stream, Transport},
         service::{Service, ServiceOptions},
         state::{
-            lease::Contact,
+            lease::LeaderLease,
             progress::{self, Progress},
         },
     },
@@ -104,11 +104,11 @@ impl World {
     }
 
     /// As [`Self::transport`], introduced as a member that has no data yet.
-    fn greeted(&self, node: u64, security: Security, view: &RegistryView) -> Greeted {
+    fn greeted(&self, node: u64, security: Security, view: &RegistryView) -> VerifiedTransport {
         let store = StoreId(u128::from(node));
         let greeter =
-            Greeter::new(name(node), store, Progress::default(), Rules::NEWEST, view.clone());
-        Greeted::new(Arc::new(self.transport(node, security)), greeter)
+            Handshaker::new(name(node), store, Progress::default(), Rules::NEWEST, view.clone());
+        VerifiedTransport::new(Arc::new(self.transport(node, security)), greeter)
     }
 
     /// Starts an instance over its directory.
@@ -129,9 +129,9 @@ impl World {
         let mut stores = stores.unwrap();
         let held = progress::held(&mut stores.log).await.unwrap();
         let store = stores.log.store();
-        let greeter = Greeter::new(name(node), store, held, Rules::NEWEST, stores.view.clone());
+        let greeter = Handshaker::new(name(node), store, held, Rules::NEWEST, stores.view.clone());
         let transport = Arc::new(self.transport(node, security.clone()));
-        let greeted = Greeted::new(transport, greeter.clone());
+        let greeted = VerifiedTransport::new(transport, greeter.clone());
         let network = MemberNetwork::new(
             Arc::new(greeted),
             greeter.peers().clone(),
@@ -152,7 +152,7 @@ impl World {
             guard: stores.guard,
             inbox: stores.inbox,
             view: stores.view.clone(),
-            contact: Contact::default(),
+            contact: LeaderLease::default(),
             greeter: greeter.clone(),
             network: network.clone(),
             upgrades,
@@ -200,7 +200,7 @@ struct Node {
     id: InstanceId,
     raft: Raft<TypeConfig, StateMachine>,
     network: MemberNetwork,
-    greeter: Greeter,
+    greeter: Handshaker,
     view: RegistryView,
     image: ImageProgress,
     faults: fault::FaultWatch,

@@ -18,8 +18,8 @@ use super::{
 };
 use crate::{
     base::ids::{Endpoint, Part, Socket},
-    ops::api::{Ask, Client, Explanation, Remembered, Told},
-    registry::{Event, Look, What},
+    ops::api::{Client, Explanation, HistoryEvent, PendingRequest, Remembered},
+    registry::{Event, EventKind, RegistryAndLog},
 };
 
 /// The most events that are told.
@@ -47,7 +47,7 @@ async fn explain(
 }
 
 impl Explanation {
-    fn of(look: Look<'_>, socket: &Socket, reader: Reader) -> Self {
+    fn of(look: RegistryAndLog<'_>, socket: &Socket, reader: Reader) -> Self {
         let endpoint = socket.endpoint();
         let found = look.registry.find(endpoint);
         let client = found.and_then(|(serial, _)| Client::of(look, serial, reader));
@@ -69,9 +69,15 @@ impl Explanation {
             address: socket.to_string(),
             part: found.map(|(_, part)| part.as_str().into()),
             client,
-            waits: callers.iter().map(|caller| Ask::of(look.now, &caller.ask, reader)).collect(),
+            waits: callers
+                .iter()
+                .map(|caller| PendingRequest::of(look.now, &caller.ask, reader))
+                .collect(),
             says,
-            events: events.into_iter().map(|event| Told::of(look, &own, event, reader)).collect(),
+            events: events
+                .into_iter()
+                .map(|event| HistoryEvent::of(look, &own, event, reader))
+                .collect(),
             history: Remembered {
                 events: remembered,
                 capacity,
@@ -81,8 +87,8 @@ impl Explanation {
     }
 }
 
-impl Told {
-    fn of(look: Look<'_>, own: &Own, event: &Event, reader: Reader) -> Self {
+impl HistoryEvent {
+    fn of(look: RegistryAndLog<'_>, own: &Own, event: &Event, reader: Reader) -> Self {
         Self {
             ago_ms: look.now.ms_since(event.at),
             entry: event.entry,
@@ -96,7 +102,7 @@ impl Told {
 struct Own(Vec<(Endpoint, Option<Part>)>);
 
 impl Own {
-    fn of(look: Look<'_>, socket: Endpoint) -> Self {
+    fn of(look: RegistryAndLog<'_>, socket: Endpoint) -> Self {
         let parts = [Part::Head, Part::Tail];
         if let Some(client) =
             look.registry.find(socket).and_then(|(serial, _)| look.registry.client(serial))
@@ -106,7 +112,7 @@ impl Own {
         }
         // Of a client that is gone its last joining tells both.
         let events = look.history.about(&[socket], usize::MAX);
-        match events.iter().rev().find(|event| event.note.what == What::Joined) {
+        match events.iter().rev().find(|event| event.note.what == EventKind::Joined) {
             Some(joining) => {
                 let sockets = joining.note.about.iter().flatten().copied();
                 Self(sockets.zip(parts.map(Some)).collect())

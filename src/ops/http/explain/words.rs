@@ -6,13 +6,19 @@ use crate::{
     base::ids::{Age, Endpoint, Part, RepairId, Socket, Timestamp},
     ops::http::{chains::quoted, client::of_cause, gate::Reader},
     registry::{
-        Account, Ask, Asked, Caller, Client, Cut, Ended, Forgotten, Line, LinkedBy, Look, Note,
-        Past, ProbeState, Refusal, Request, Serial, Side, What,
+        Account, Asked, Caller, Client, ConnectionState, Cut, Ended, EventKind, Forgotten,
+        LinkedBy, Past, PendingRequest, ProbeState, Refusal, RegistryAndLog, RegistryEvent,
+        Request, Serial, Side,
     },
 };
 
 /// Describes a client that a chain knows.
-pub(super) fn of_client(look: Look<'_>, serial: Serial, part: Part, reader: Reader) -> Vec<String> {
+pub(super) fn of_client(
+    look: RegistryAndLog<'_>,
+    serial: Serial,
+    part: Part,
+    reader: Reader,
+) -> Vec<String> {
     let Some(client) = look.registry.client(serial) else { return Vec::new() };
     let mut says = vec![format!(
         "{} is the {} of a client in chain {}, whose {} is {}. It joined {} ago and \
@@ -85,7 +91,7 @@ pub(super) fn of_stranger(socket: &Socket) -> String {
     )
 }
 
-fn cut_off(look: Look<'_>, cut: &Cut) -> String {
+fn cut_off(look: RegistryAndLog<'_>, cut: &Cut) -> String {
     format!(
         "It has been cut off from the path of its chain for {}, together with its run: {}. The \
          run keeps its links, and returns behind the tip when the tail of its first client asks, \
@@ -95,7 +101,13 @@ fn cut_off(look: Look<'_>, cut: &Cut) -> String {
     )
 }
 
-fn of_side(look: Look<'_>, serial: Serial, client: &Client, part: Part, reader: Reader) -> String {
+fn of_side(
+    look: RegistryAndLog<'_>,
+    serial: Serial,
+    client: &Client,
+    part: Part,
+    reader: Reader,
+) -> String {
     let whose = format!("Its {}", part.as_str());
     let for_ms = |since: Timestamp| Age(look.now.ms_since(since));
     let neighbour = look.registry.neighbour(serial, part);
@@ -156,7 +168,7 @@ fn with_id(id: &RepairId, reader: Reader) -> String {
     }
 }
 
-fn waits(now: Timestamp, ask: &Ask, reader: Reader) -> String {
+fn waits(now: Timestamp, ask: &PendingRequest, reader: Reader) -> String {
     let by = match &ask.request {
         Request::Connect => "CONNECT".to_owned(),
         Request::Reconnect(id) => with_id(id, reader),
@@ -169,21 +181,23 @@ fn waits(now: Timestamp, ask: &Ask, reader: Reader) -> String {
     )
 }
 
-fn given_up(now: Timestamp, ask: &Ask) -> String {
+fn given_up(now: Timestamp, ask: &PendingRequest) -> String {
     format!(" and is given up in {}", Age(ask.until.ms_since(now)))
 }
 
-fn of_line(line: &Line) -> &'static str {
+fn of_line(line: &ConnectionState) -> &'static str {
     match line {
-        Line::Open => "",
-        Line::HalfClosed => "; the client has closed its sending side",
-        Line::Offered(_) => "; its partner's address is on the way to it",
-        Line::Detached => "; the instance that held its connection is gone, and it may come back",
+        ConnectionState::Open => "",
+        ConnectionState::HalfClosed => "; the client has closed its sending side",
+        ConnectionState::Offered(_) => "; its partner's address is on the way to it",
+        ConnectionState::Detached => {
+            "; the instance that held its connection is gone, and it may come back"
+        }
     }
 }
 
 fn why_it_waits(
-    look: Look<'_>,
+    look: RegistryAndLog<'_>,
     serial: Serial,
     client: &Client,
     part: Part,
@@ -240,7 +254,7 @@ fn why_it_waits(
 }
 
 /// Returns an event in words, as seen from one client.
-pub(super) fn of_note(own: &Own, note: &Note, reader: Reader) -> String {
+pub(super) fn of_note(own: &Own, note: &RegistryEvent, reader: Reader) -> String {
     let sockets = || note.about.iter().flatten().copied();
     let mine = sockets().find_map(|socket| own.part(socket));
     let its = match mine.flatten() {
@@ -251,29 +265,31 @@ pub(super) fn of_note(own: &Own, note: &Note, reader: Reader) -> String {
     let other = other.as_ref().map(Endpoint::to_string).unwrap_or_default();
     match &note.what {
         // Also if a stranger asks, which the client need not know of.
-        What::Asked(id) => {
+        EventKind::Asked(id) => {
             format!("a new partner was asked for {its} by {}", with_id(id, reader))
         }
-        What::CameBack => "it asked again by CONNECT".to_owned(),
-        What::Detached => format!(
+        EventKind::CameBack => "it asked again by CONNECT".to_owned(),
+        EventKind::Detached => format!(
             "the instance that held the connection of {its} is gone; it has the resume grace"
         ),
-        What::Ended(Ended::Expired(Asked::Connect | Asked::Reconnect)) => {
+        EventKind::Ended(Ended::Expired(Asked::Connect | Asked::Reconnect)) => {
             format!("{its} waits no longer: its time was up")
         }
-        What::Ended(Ended::HungUp) => format!("{its} waits no longer: its connection is gone"),
-        What::Ended(Ended::MadeRoom) => {
+        EventKind::Ended(Ended::HungUp) => format!("{its} waits no longer: its connection is gone"),
+        EventKind::Ended(Ended::MadeRoom) => {
             format!("{its} waits no longer: it made room for another one")
         }
-        What::Ended(Ended::Superseded) => format!("a newer request superseded one for {its}"),
-        What::Forgotten(Forgotten::Answer) => "the answer kept for its retries expired".to_owned(),
-        What::Forgotten(Forgotten::Client | Forgotten::Peer) => "it was forgotten".to_owned(),
-        What::MadeRoom(Forgotten::Answer) => {
+        EventKind::Ended(Ended::Superseded) => format!("a newer request superseded one for {its}"),
+        EventKind::Forgotten(Forgotten::Answer) => {
+            "the answer kept for its retries expired".to_owned()
+        }
+        EventKind::Forgotten(Forgotten::Client | Forgotten::Peer) => "it was forgotten".to_owned(),
+        EventKind::MadeRoom(Forgotten::Answer) => {
             "the answer kept for its retries made room for a newer one".to_owned()
         }
-        What::MadeRoom(Forgotten::Client | Forgotten::Peer) => "it made room".to_owned(),
-        What::Joined => "it joined its chain at the tip".to_owned(),
-        What::Linked { by, waited_ms } => {
+        EventKind::MadeRoom(Forgotten::Client | Forgotten::Peer) => "it made room".to_owned(),
+        EventKind::Joined => "it joined its chain at the tip".to_owned(),
+        EventKind::Linked { by, waited_ms } => {
             let by = match by {
                 LinkedBy::Gather => "past silent clients",
                 LinkedBy::Join => "as newcomer and tip",
@@ -282,24 +298,24 @@ pub(super) fn of_note(own: &Own, note: &Note, reader: Reader) -> String {
             };
             format!("{its} was linked with {other} {by}, after {}", Age(*waited_ms))
         }
-        What::Paired { waited_ms } => {
+        EventKind::Paired { waited_ms } => {
             format!("a RECONNECT for {its} was paired with {other}, after {}", Age(*waited_ms))
         }
-        What::Parted => {
+        EventKind::Parted => {
             format!("{its} has lost its partner {other}: one of the two was reported or removed")
         }
-        What::CountsAsFirst => {
+        EventKind::CountsAsFirst => {
             "it counts as the first of its chain: no client before it asks".to_owned()
         }
-        What::CutOff { clients, cause } => format!(
+        EventKind::CutOff { clients, cause } => format!(
             "{clients} clients of which it is the first or the last were cut off: {}",
             of_cause(*cause)
         ),
-        What::Returned { clients } => format!(
+        EventKind::Returned { clients } => format!(
             "{clients} clients of which it is the first or the last came back behind the tip"
         ),
-        What::Refused(why) => format!("its request was refused: {}", of_refusal(*why)),
-        What::TakenOut(cause) => format!("it left its chain: {}", of_cause(*cause)),
+        EventKind::Refused(why) => format!("its request was refused: {}", of_refusal(*why)),
+        EventKind::TakenOut(cause) => format!("it left its chain: {}", of_cause(*cause)),
     }
 }
 

@@ -38,7 +38,7 @@ use self::{
     refusal::{Asker, Denial},
 };
 use super::{admin, sign_in};
-use crate::platform::secrets::{TokenFault, read_token};
+use crate::platform::secrets::{TokenError, read_token};
 
 /// The secret of the operators; without one, there are fewer ways in.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl AdminToken {
     ///
     /// # Errors
     /// Says what is wrong with the file, and what to do.
-    pub fn read(path: Option<&Path>) -> Result<Self, TokenFault> {
+    pub fn read(path: Option<&Path>) -> Result<Self, TokenError> {
         Ok(Self(path.map(read_token).transpose()?.map(Arc::from)))
     }
 

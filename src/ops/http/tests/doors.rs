@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::base::ids::Holder;
+use crate::base::ids::QuotaKey;
 
 const BY_A_PROXY: [&str; 5] = [
     "x-forwarded-for: 198.51.100.7\r\n",
@@ -241,7 +241,7 @@ async fn one_ipv6_site_takes_no_place_of_another_reader() {
         connections.make_room(8);
         connections.add(Lifetime::new(Duration::from_secs(3600)), from, std::future::pending());
         time::sleep(Duration::from_millis(1)).await;
-        let others = Holder::Source(Source::of("2001:db8:9::1".parse().unwrap()));
+        let others = QuotaKey::Source(Source::of("2001:db8:9::1".parse().unwrap()));
         connections.crowd.oldest(others).is_some()
     };
     assert!(come("2001:db8:9::1".to_owned()).await);

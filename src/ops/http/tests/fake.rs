@@ -18,7 +18,7 @@ use crate::{
         Backend, BackupFile, NoBackup,
         api::{Chains, Digest, Member, Status},
     },
-    registry::{Command, Look, Proposal},
+    registry::{Command, Proposal, RegistryAndLog},
 };
 
 pub(super) struct Fake {
@@ -72,11 +72,11 @@ impl Backend for Fake {
     }
 
     /// Shows the story half a second after its end.
-    fn look(&self, show: &mut dyn FnMut(Look<'_>)) {
+    fn look(&self, show: &mut dyn FnMut(RegistryAndLog<'_>)) {
         let story = self.story.lock().unwrap();
         let now = story.registry.now().plus_ms(500);
         let history = story.history.as_ref().unwrap();
-        show(Look { registry: &story.registry, history, entry: story.entry, now });
+        show(RegistryAndLog { registry: &story.registry, history, entry: story.entry, now });
     }
 
     fn change(&self, change: Change) -> BoxFuture<'_, Result<String, ChangeError>> {

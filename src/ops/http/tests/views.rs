@@ -8,14 +8,14 @@ use crate::{
         ChainName, HeadAddr, Incarnation, InstanceId, OrphanAddr, RepairId, SessionId, Socket,
         Source, TailAddr, Timestamp,
     },
-    registry::{Command, History, Proposal, Registry},
+    registry::{Command, EventLog, Proposal, Registry},
 };
 
 /// Commands one second apart, and what they brought about.
 #[derive(Default)]
 pub(super) struct Story {
     pub(super) registry: Registry,
-    pub(super) history: Option<History>,
+    pub(super) history: Option<EventLog>,
     pub(super) entry: u64,
 }
 
@@ -34,7 +34,7 @@ impl Story {
         let commands = vec![command(session, "10.0.0.9".parse().unwrap())];
         let at = Timestamp(1000 * self.entry);
         let applied = self.registry.apply(&Proposal { at, batch: None, commands });
-        let history = self.history.get_or_insert_with(|| History::new(100));
+        let history = self.history.get_or_insert_with(|| EventLog::new(100));
         history.record(at, self.entry, &applied.notes);
     }
 

@@ -6,9 +6,9 @@
 //! the order in which they go, and the networks by what they could give.
 
 use crate::{
-    base::ids::{ChainName, Holder, SessionId, Source},
+    base::ids::{ChainName, QuotaKey, SessionId, Source},
     registry::{
-        AskRef, Cause, Ended, Forgotten, Note, Record, Registry, Serial, What,
+        Cause, Ended, EventKind, Forgotten, PendingRef, Record, Registry, RegistryEvent, Serial,
         index::quotas::Shares, policy::NETWORK_SHARES,
     },
 };
@@ -22,7 +22,7 @@ const EVICTIONS_MAX: usize = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Over {
     /// The share of one source or network.
-    Share(Holder),
+    Share(QuotaKey),
     /// The table.
     Whole,
 }
@@ -35,13 +35,13 @@ enum Over {
 fn over(shares: &Shares, source: Source, (whole, each): (u64, u64), more: u64) -> Option<Over> {
     let (whole, each) = (whole.max(1), each.max(1));
     if !source.is_local() && 2 * (shares.len() + more) > whole {
-        let narrow = Holder::Source(source);
+        let narrow = QuotaKey::Source(source);
         if shares.of(narrow) + more >= each {
             return Some(Over::Share(narrow));
         }
-        let wide = source.site().map(Holder::Network);
+        let wide = source.site().map(QuotaKey::Network);
         let is_full =
-            |wide: &Holder| shares.of(*wide) + more >= each.saturating_mul(NETWORK_SHARES);
+            |wide: &QuotaKey| shares.of(*wide) + more >= each.saturating_mul(NETWORK_SHARES);
         if let Some(wide) = wide.filter(is_full) {
             return Some(Over::Share(wide));
         }
@@ -114,7 +114,7 @@ impl Registry {
         let bounds = (self.policy().repairs_max, self.policy().repairs_per_source_max);
         let spare = |registry: &Self, over| oldest(&registry.index.caller_shares, over, source);
         let evict = |registry: &mut Self, spare| {
-            registry.give_up(AskRef::Caller(spare), Ended::MadeRoom);
+            registry.give_up(PendingRef::Caller(spare), Ended::MadeRoom);
         };
         self.make_room(source, bounds, |it| &it.index.caller_shares, spare, evict);
     }
@@ -156,7 +156,11 @@ impl Registry {
             )
             | None => return,
         };
-        self.note(Note { about: [about, None], session: None, what: What::MadeRoom(what) });
+        self.note(RegistryEvent {
+            about: [about, None],
+            session: None,
+            what: EventKind::MadeRoom(what),
+        });
     }
 }
 

@@ -9,7 +9,9 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-use crate::base::ids::{ChainName, HeadAddr, Holder, OrphanAddr, Part, RepairId, Source, TailAddr};
+use crate::base::ids::{
+    ChainName, HeadAddr, OrphanAddr, Part, QuotaKey, RepairId, Source, TailAddr,
+};
 use crate::registry::*;
 
 const NAT: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 7));
@@ -30,7 +32,7 @@ fn socket(number: u32, part: Part) -> Socket {
 }
 
 #[derive(Default)]
-struct Crowd {
+struct EvictionQueue {
     registry: Registry,
     clients: u32,
     sessions: u64,
@@ -39,7 +41,7 @@ struct Crowd {
     told: BTreeMap<(SessionId, Part), Socket>,
 }
 
-impl Crowd {
+impl EvictionQueue {
     fn session(&mut self) -> SessionId {
         self.sessions += 1;
         let (instance, incarnation) = (InstanceId(1), Incarnation(0));
@@ -99,7 +101,7 @@ impl Crowd {
 
 #[test]
 fn a_crowd_behind_one_address_is_served_beside_floods() {
-    let mut crowd = Crowd::default();
+    let mut crowd = EvictionQueue::default();
     let policy = Policy { clients_max: 40_000, clients_per_source_max: 2_048, ..Policy::default() };
     crowd.apply(Command::SetPolicy(policy));
     let old: Vec<u32> = (0..10_000).map(|_| crowd.join(NAT).0).collect();
@@ -114,13 +116,13 @@ fn a_crowd_behind_one_address_is_served_beside_floods() {
         }
     }
     crowd.registry.check().unwrap();
-    let linked = |crowd: &Crowd, newcomers: &[(u32, SessionId)]| {
+    let linked = |crowd: &EvictionQueue, newcomers: &[(u32, SessionId)]| {
         let both = [Part::Tail, Part::Head];
         let has_both =
             |session: SessionId| both.iter().all(|part| crowd.told.contains_key(&(session, *part)));
         newcomers.iter().filter(|(_, session)| has_both(*session)).count()
     };
-    let known = |crowd: &Crowd, numbers: &[u32]| {
+    let known = |crowd: &EvictionQueue, numbers: &[u32]| {
         numbers.iter().filter(|number| crowd.is_known(**number)).count()
     };
     let numbers = |newcomers: &[(u32, SessionId)]| -> Vec<u32> {
@@ -131,7 +133,7 @@ fn a_crowd_behind_one_address_is_served_beside_floods() {
     let shares = &crowd.registry.index.client_shares;
     let held = [NAT, of_site(0)].map(|source| {
         let source = Source::of(source);
-        shares.of(source.site().map_or(Holder::Source(source), Holder::Network))
+        shares.of(source.site().map_or(QuotaKey::Source(source), QuotaKey::Network))
     });
     let mended = (1..500).filter(|n| crowd.mend(n * 20)).count();
     println!(

@@ -6,18 +6,20 @@ use super::Replay;
 use crate::{
     base::ids::{Part, RepairId, SessionId, Socket},
     registry::Serial,
-    storage::legacy::types::{Ask, AskRef, Client, Line, LinkedBy, Record, Side},
+    storage::legacy::types::{
+        Client, ConnectionState, LinkedBy, PendingRef, PendingRequest, Record, Side,
+    },
 };
 
 impl Replay {
     /// Returns an ask with its socket and the source that owns it.
-    pub(super) fn party(&self, at: AskRef) -> Option<(&Ask, &Socket, IpAddr)> {
+    pub(super) fn party(&self, at: PendingRef) -> Option<(&PendingRequest, &Socket, IpAddr)> {
         match at {
-            AskRef::Side(serial, part) => {
+            PendingRef::Side(serial, part) => {
                 let client = self.client(serial)?;
                 Some((client.side(part).ask()?, client.socket(part), client.source))
             }
-            AskRef::Caller(serial) => {
+            PendingRef::Caller(serial) => {
                 let Record::Caller { socket, source, ask } = self.image.records.get(&serial)?
                 else {
                     return None;
@@ -27,34 +29,41 @@ impl Replay {
         }
     }
 
-    pub(super) fn ask(&self, at: AskRef) -> Option<&Ask> {
+    pub(super) fn ask(&self, at: PendingRef) -> Option<&PendingRequest> {
         self.party(at).map(|(ask, ..)| ask)
     }
 
-    pub(super) fn edit_ask(&mut self, at: AskRef, change: impl FnOnce(&mut Ask)) {
+    pub(super) fn edit_ask(&mut self, at: PendingRef, change: impl FnOnce(&mut PendingRequest)) {
         let Some((ask, socket, source)) = self.party(at) else { return };
         let (mut ask, socket) = (ask.clone(), socket.clone());
         change(&mut ask);
         match at {
-            AskRef::Side(serial, part) => self.set_side(serial, part, Side::Asking(Box::new(ask))),
-            AskRef::Caller(serial) => {
+            PendingRef::Side(serial, part) => {
+                self.set_side(serial, part, Side::Asking(Box::new(ask)))
+            }
+            PendingRef::Caller(serial) => {
                 self.put(serial, Some(Record::Caller { socket, source, ask }))
             }
         }
     }
 
-    pub(super) fn new_ask(&mut self, session: SessionId, id: Option<RepairId>) -> Box<Ask> {
+    pub(super) fn new_ask(
+        &mut self,
+        session: SessionId,
+        id: Option<RepairId>,
+    ) -> Box<PendingRequest> {
         let (number, since) = (self.next_serial(), self.meta().now);
         let until = since.plus_ms(self.meta().policy.ask_ms_max);
-        Box::new(Ask { session, number, since, until, id, line: Line::Open })
+        Box::new(PendingRequest { session, number, since, until, id, line: ConnectionState::Open })
     }
 
     /// Repeats an ask over a new connection. An offer may have been read, so it stands.
-    pub(super) fn take_over(&mut self, at: AskRef, session: SessionId, id: Option<RepairId>) {
+    pub(super) fn take_over(&mut self, at: PendingRef, session: SessionId, id: Option<RepairId>) {
         let offered = self.offered(at);
         let until = self.meta().now.plus_ms(self.meta().policy.ask_ms_max);
         self.edit_ask(at, |ask| {
-            (ask.session, ask.id, ask.line, ask.until) = (session, id, Line::Open, until);
+            (ask.session, ask.id, ask.line, ask.until) =
+                (session, id, ConnectionState::Open, until);
         });
         self.index.unsettled_asks.insert(at);
         if let Some(partner) = offered {
@@ -63,38 +72,45 @@ impl Replay {
     }
 
     /// Returns the partner whose address is on the way to a half-closed ask.
-    fn offered(&self, to: AskRef) -> Option<AskRef> {
-        if let Line::Offered(partner) = self.ask(to)?.line { Some(partner) } else { None }
+    fn offered(&self, to: PendingRef) -> Option<PendingRef> {
+        if let ConnectionState::Offered(partner) = self.ask(to)?.line {
+            Some(partner)
+        } else {
+            None
+        }
     }
 
-    pub(super) fn conclude_offer(&mut self, to: AskRef) {
+    pub(super) fn conclude_offer(&mut self, to: PendingRef) {
         if let Some(partner) = self.offered(to) {
             self.conclude(to, partner, LinkedBy::Repair);
         }
     }
 
-    pub(super) fn is_engaged(&self, at: AskRef) -> bool {
+    pub(super) fn is_engaged(&self, at: PendingRef) -> bool {
         self.index.offers.contains_key(&at) || self.ask(at).is_none() || self.offered(at).is_some()
     }
 
     /// Two asks meet: they become partners, or a half-closed one is offered the other first.
-    pub(super) fn engage(&mut self, a: AskRef, b: AskRef, by: LinkedBy) {
+    pub(super) fn engage(&mut self, a: PendingRef, b: PendingRef, by: LinkedBy) {
         if self.is_engaged(a) || self.is_engaged(b) {
             return;
         }
-        let is_half_closed = |at| self.ask(at).is_some_and(|ask| ask.line == Line::HalfClosed);
+        let is_half_closed =
+            |at| self.ask(at).is_some_and(|ask| ask.line == ConnectionState::HalfClosed);
         match [(a, b), (b, a)].into_iter().find(|(to, _)| is_half_closed(*to)) {
-            Some((to, partner)) => self.edit_ask(to, |ask| ask.line = Line::Offered(partner)),
+            Some((to, partner)) => {
+                self.edit_ask(to, |ask| ask.line = ConnectionState::Offered(partner))
+            }
             None => self.conclude(a, b, by),
         }
     }
 
     /// Makes two asks partners: linked if they are neighbours, else paired.
-    pub(super) fn conclude(&mut self, a: AskRef, b: AskRef, by: LinkedBy) {
+    pub(super) fn conclude(&mut self, a: PendingRef, b: PendingRef, by: LinkedBy) {
         let party =
             |at| self.party(at).map(|(ask, at, source)| (ask.id.clone(), at.clone(), source));
         let (Some(of_a), Some(of_b)) = (party(a), party(b)) else { return };
-        let are_neighbours = matches!((a, b), (AskRef::Side(a, of_a), AskRef::Side(b, of_b))
+        let are_neighbours = matches!((a, b), (PendingRef::Side(a, of_a), PendingRef::Side(b, of_b))
             if of_a != of_b && self.index.neighbour(a, of_a) == Some(b));
         let by = match (by, &of_a.0, &of_b.0) {
             (LinkedBy::Gather, ..) => by,
@@ -104,14 +120,14 @@ impl Replay {
         let since = self.meta().now;
         for (at, (id, socket, source), (_, partner, _)) in [(a, &of_a, &of_b), (b, &of_b, &of_a)] {
             match at {
-                AskRef::Side(serial, part) => self.edit_client(serial, |client| {
+                PendingRef::Side(serial, part) => self.edit_client(serial, |client| {
                     client.refreshed = since;
                     *client.side_mut(part) = match are_neighbours {
                         true => Side::Linked { since, by },
                         false => Side::Paired { partner: partner.clone(), since },
                     };
                 }),
-                AskRef::Caller(serial) => self.put(serial, None),
+                PendingRef::Caller(serial) => self.put(serial, None),
             }
             if let Some(id) = id {
                 self.keep_answer(id.clone(), socket.endpoint(), *source, partner.clone());
@@ -120,7 +136,7 @@ impl Replay {
     }
 
     /// Ends an ask whose client has not hung up, and so may have read an offer.
-    pub(super) fn give_up(&mut self, at: AskRef) {
+    pub(super) fn give_up(&mut self, at: PendingRef) {
         match self.offered(at) {
             Some(partner) => self.conclude(at, partner, LinkedBy::Repair),
             None => self.withdraw(at),
@@ -128,12 +144,12 @@ impl Replay {
     }
 
     /// Ends an ask without a partner, unless its own address is on offer.
-    pub(super) fn withdraw(&mut self, at: AskRef) {
+    pub(super) fn withdraw(&mut self, at: PendingRef) {
         if let Some(offered) = self.index.offers.get(&at) {
             return self.conclude(*offered, at, LinkedBy::Repair);
         }
         match at {
-            AskRef::Side(serial, part) => {
+            PendingRef::Side(serial, part) => {
                 self.set_side(serial, part, Side::Open);
                 let is_idle =
                     |it: &Client| it.head_side == Side::Open && it.tail_side == Side::Open;
@@ -141,7 +157,7 @@ impl Replay {
                     self.put(serial, None);
                 }
             }
-            AskRef::Caller(serial) => self.put(serial, None),
+            PendingRef::Caller(serial) => self.put(serial, None),
         }
     }
 

@@ -6,7 +6,7 @@ use super::{PARTS, Replay, index::Held};
 use crate::{
     base::ids::{ChainName, Part, SessionId, Socket},
     registry::Serial,
-    storage::legacy::types::{AskRef, Client, LinkedBy, Meta, Record, Side},
+    storage::legacy::types::{Client, LinkedBy, Meta, PendingRef, Record, Side},
 };
 
 impl Replay {
@@ -55,7 +55,7 @@ impl Replay {
     }
 
     fn resume(&mut self, serial: Serial, session: SessionId) {
-        PARTS.into_iter().for_each(|part| self.conclude_offer(AskRef::Side(serial, part)));
+        PARTS.into_iter().for_each(|part| self.conclude_offer(PendingRef::Side(serial, part)));
         let serial = self.back_in_path(serial);
         self.hear_from(serial, session);
         for part in PARTS {
@@ -65,7 +65,7 @@ impl Replay {
                 self.set_side(serial, part, Side::Asking(ask));
             }
         }
-        for at in PARTS.map(|part| AskRef::Side(serial, part)) {
+        for at in PARTS.map(|part| PendingRef::Side(serial, part)) {
             if self.ask(at).is_some() {
                 self.take_over(at, session, None);
             }
@@ -92,7 +92,7 @@ impl Replay {
     }
 
     pub(super) fn take_out(&mut self, serial: Serial) {
-        for at in PARTS.map(|part| AskRef::Side(serial, part)) {
+        for at in PARTS.map(|part| PendingRef::Side(serial, part)) {
             if let Some(offered) = self.index.offers.get(&at) {
                 self.conclude(*offered, at, LinkedBy::Repair);
             }
@@ -120,7 +120,7 @@ impl Replay {
     pub(super) fn settle_place(&mut self, place: Serial) {
         // No client is before the first, so its joining tail stops asking.
         if let Some(first) = self.index.members.first().copied().filter(|first| place <= *first) {
-            let at = AskRef::Side(first, Part::Tail);
+            let at = PendingRef::Side(first, Part::Tail);
             if !self.is_engaged(at) && self.ask(at).is_some_and(|ask| ask.id.is_none()) {
                 self.set_side(first, Part::Tail, Side::Open);
             }
@@ -142,7 +142,7 @@ impl Replay {
     fn settle_head(&mut self, left: Serial) {
         self.index.gather_at(left, None);
         let Some(right) = self.facing(left) else { return };
-        let (a, b) = (AskRef::Side(left, Part::Head), AskRef::Side(right, Part::Tail));
+        let (a, b) = (PendingRef::Side(left, Part::Head), PendingRef::Side(right, Part::Tail));
         if self.index.neighbour(left, Part::Head) == Some(right) {
             self.engage(a, b, LinkedBy::Join);
         } else if !self.is_engaged(a) && !self.is_engaged(b) {
@@ -158,7 +158,7 @@ impl Replay {
         let Some(right) = self.facing(left) else { return };
         let silent: Vec<Serial> = self.index.members.range(left..right).skip(1).copied().collect();
         silent.into_iter().for_each(|serial| self.take_out(serial));
-        let (a, b) = (AskRef::Side(left, Part::Head), AskRef::Side(right, Part::Tail));
+        let (a, b) = (PendingRef::Side(left, Part::Head), PendingRef::Side(right, Part::Tail));
         self.engage(a, b, LinkedBy::Gather);
     }
 }

@@ -9,11 +9,11 @@ use std::{
 use crate::{
     base::ids::{Endpoint, Part, PeerId, RepairId, SessionId, Timestamp, is_local},
     registry::Serial,
-    storage::legacy::types::{Ask, AskRef, Image, Line, Policy, Record},
+    storage::legacy::types::{ConnectionState, Image, PendingRef, PendingRequest, Policy, Record},
 };
 
-/// The first [`AskRef`] in order.
-const LOWEST: AskRef = AskRef::Side(Serial(0), Part::Tail);
+/// The first [`PendingRef`] in order.
+const LOWEST: PendingRef = PendingRef::Side(Serial(0), Part::Tail);
 
 /// One entry of the index on behalf of one record.
 #[derive(PartialEq)]
@@ -23,11 +23,11 @@ enum Key {
     Ask(Part),
     /// A member whose head is not linked. Nothing looks it up, but a change unsettles the place.
     Loose,
-    Session(SessionId, AskRef),
-    Waiting(RepairId, AskRef),
+    Session(SessionId, PendingRef),
+    Waiting(RepairId, PendingRef),
     Holding(IpAddr, Held),
     Answer(RepairId, Endpoint, IpAddr),
-    Offer(AskRef, AskRef),
+    Offer(PendingRef, PendingRef),
     Peer(PeerId),
     Timer(Timestamp, Timer),
 }
@@ -42,7 +42,7 @@ pub(super) enum Held {
 /// Timers with one deadline fire in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
-    Ask(AskRef),
+    Ask(PendingRef),
     Forget(Serial),
     Gather(Serial),
 }
@@ -54,16 +54,16 @@ pub(super) struct Index {
     pub(super) members: BTreeSet<Serial>,
     /// The sockets of clients that ask, in the order of the path.
     pub(super) asks: BTreeSet<(Serial, Part)>,
-    pub(super) waiting: BTreeSet<(RepairId, AskRef)>,
+    pub(super) waiting: BTreeSet<(RepairId, PendingRef)>,
     pub(super) answers: BTreeMap<(RepairId, Endpoint, IpAddr), Serial>,
     pub(super) answers_by_age: BTreeSet<Serial>,
     /// Asks whose address is on the way to a half-closed partner, and that partner.
-    pub(super) offers: BTreeMap<AskRef, AskRef>,
+    pub(super) offers: BTreeMap<PendingRef, PendingRef>,
     pub(super) peers: BTreeMap<PeerId, Serial>,
     pub(super) unsettled_places: BTreeSet<Serial>,
-    pub(super) unsettled_asks: BTreeSet<AskRef>,
+    pub(super) unsettled_asks: BTreeSet<PendingRef>,
     pub(super) unsettled_ids: BTreeSet<RepairId>,
-    sessions: BTreeSet<(SessionId, AskRef)>,
+    sessions: BTreeSet<(SessionId, PendingRef)>,
     holdings: BTreeMap<(IpAddr, Held), u64>,
     gathers: BTreeMap<Serial, Timestamp>,
     timers: BTreeSet<(Timestamp, Timer)>,
@@ -145,16 +145,16 @@ impl Index {
         self.timers.pop_first()
     }
 
-    pub(super) fn asks_of(&self, session: SessionId) -> Vec<AskRef> {
+    pub(super) fn asks_of(&self, session: SessionId) -> Vec<PendingRef> {
         let from = self.sessions.range((session, LOWEST)..);
         from.take_while(|(of, _)| *of == session).map(|(_, at)| *at).collect()
     }
 
-    pub(super) fn asks_between(&self, first: SessionId, end: SessionId) -> Vec<AskRef> {
+    pub(super) fn asks_between(&self, first: SessionId, end: SessionId) -> Vec<PendingRef> {
         self.sessions.range((first, LOWEST)..(end, LOWEST)).map(|(_, at)| *at).collect()
     }
 
-    pub(super) fn asks_with(&self, id: &RepairId) -> Vec<AskRef> {
+    pub(super) fn asks_with(&self, id: &RepairId) -> Vec<PendingRef> {
         let from = self.waiting.range((id.clone(), LOWEST)..);
         from.take_while(|(of, _)| of == id).map(|(_, at)| *at).collect()
     }
@@ -187,7 +187,7 @@ fn keys(serial: Serial, record: &Record, policy: &Policy) -> Vec<Key> {
         Record::Client(client) => client,
         Record::Caller { source, ask, .. } => {
             let holding = Key::Holding(*source, Held::Caller);
-            return ask_keys(AskRef::Caller(serial), ask).chain([holding]).collect();
+            return ask_keys(PendingRef::Caller(serial), ask).chain([holding]).collect();
         }
         Record::Answer { id, socket, source, until, .. } => {
             return vec![Key::Answer(id.clone(), *socket, *source), forget(*until)];
@@ -204,7 +204,7 @@ fn keys(serial: Serial, record: &Record, policy: &Policy) -> Vec<Key> {
     for part in [Part::Tail, Part::Head] {
         keys.push(Key::Socket(client.socket(part).endpoint(), part));
         if let Some(ask) = client.side(part).ask() {
-            keys.extend(ask_keys(AskRef::Side(serial, part), ask).chain([Key::Ask(part)]));
+            keys.extend(ask_keys(PendingRef::Side(serial, part), ask).chain([Key::Ask(part)]));
             retention = None;
         }
     }
@@ -212,9 +212,10 @@ fn keys(serial: Serial, record: &Record, policy: &Policy) -> Vec<Key> {
     keys
 }
 
-fn ask_keys(at: AskRef, ask: &Ask) -> impl Iterator<Item = Key> {
+fn ask_keys(at: PendingRef, ask: &PendingRequest) -> impl Iterator<Item = Key> {
     let waiting = ask.id.clone().map(|id| Key::Waiting(id, at));
-    let offer = if let Line::Offered(to) = ask.line { Some(Key::Offer(to, at)) } else { None };
+    let offer =
+        if let ConnectionState::Offered(to) = ask.line { Some(Key::Offer(to, at)) } else { None };
     let always = [Key::Session(ask.session, at), Key::Timer(ask.until, Timer::Ask(at))];
     always.into_iter().chain(waiting).chain(offer)
 }

@@ -9,7 +9,7 @@ mod index;
 mod repair;
 
 use self::index::{Index, Timer};
-use super::types::{AskRef, Client, Command, Image, Line, Meta, Proposal, Record};
+use super::types::{Client, Command, ConnectionState, Image, Meta, PendingRef, Proposal, Record};
 use crate::{
     base::ids::{Incarnation, InstanceId, Part, PeerId, SessionId, Timestamp},
     registry::Serial,
@@ -69,8 +69,8 @@ impl Replay {
             }
             Command::HalfClose(session) => {
                 for at in self.index.asks_of(session) {
-                    if self.ask(at).is_some_and(|ask| ask.line == Line::Open) {
-                        self.edit_ask(at, |ask| ask.line = Line::HalfClosed);
+                    if self.ask(at).is_some_and(|ask| ask.line == ConnectionState::Open) {
+                        self.edit_ask(at, |ask| ask.line = ConnectionState::HalfClosed);
                     }
                 }
             }
@@ -113,8 +113,8 @@ impl Replay {
         for at in self.index.asks_between(first(Incarnation(0)), first(incarnation)) {
             self.edit_ask(at, |ask| {
                 ask.until = ask.until.min(grace_ends);
-                if !matches!(ask.line, Line::Offered(_)) {
-                    ask.line = Line::Detached;
+                if !matches!(ask.line, ConnectionState::Offered(_)) {
+                    ask.line = ConnectionState::Detached;
                 }
             });
         }
@@ -135,7 +135,7 @@ impl Replay {
         loop {
             if let Some(at) = self.index.unsettled_asks.pop_first() {
                 self.index.unsettled_ids.extend(self.ask(at).and_then(|ask| ask.id.clone()));
-                if let AskRef::Side(serial, _) = at
+                if let PendingRef::Side(serial, _) = at
                     && self.client(serial).is_some()
                 {
                     self.index.unsettled_places.insert(serial);

@@ -6,7 +6,7 @@ use super::{Replay, index::Held};
 use crate::{
     base::ids::{Endpoint, Part, RepairId, SessionId, Socket},
     registry::Serial,
-    storage::legacy::types::{AskRef, LinkedBy, Meta, Record, Side},
+    storage::legacy::types::{LinkedBy, Meta, PendingRef, Record, Side},
 };
 
 impl Replay {
@@ -54,10 +54,11 @@ impl Replay {
     }
 
     /// Returns the wait of a socket outside the chain under this id, and its owner.
-    fn caller(&self, id: &RepairId, socket: Endpoint) -> Option<(AskRef, IpAddr)> {
+    fn caller(&self, id: &RepairId, socket: Endpoint) -> Option<(PendingRef, IpAddr)> {
         self.index.asks_with(id).into_iter().find_map(|at| {
             let (_, own, source) = self.party(at)?;
-            (matches!(at, AskRef::Caller(_)) && own.endpoint() == socket).then_some((at, source))
+            (matches!(at, PendingRef::Caller(_)) && own.endpoint() == socket)
+                .then_some((at, source))
         })
     }
 
@@ -74,8 +75,8 @@ impl Replay {
         if let Some(lost) = self.linked_with(serial, part) {
             self.take_out(lost);
         }
-        if self.ask(AskRef::Side(serial, part)).is_some() {
-            return self.take_over(AskRef::Side(serial, part), session, Some(id));
+        if self.ask(PendingRef::Side(serial, part)).is_some() {
+            return self.take_over(PendingRef::Side(serial, part), session, Some(id));
         }
         let ask = self.new_ask(session, Some(id));
         self.set_side(serial, part, Side::Asking(ask));
@@ -115,9 +116,9 @@ impl Replay {
     }
 
     /// Returns whether two asks are of one socket or of one client. Clients sort before callers.
-    fn is_same_party(&self, a: AskRef, b: AskRef) -> bool {
-        let AskRef::Side(client, part) = a else { return false };
-        if let AskRef::Side(other, _) = b {
+    fn is_same_party(&self, a: PendingRef, b: PendingRef) -> bool {
+        let PendingRef::Side(client, part) = a else { return false };
+        if let PendingRef::Side(other, _) = b {
             return client == other;
         }
         let (Some(owner), Some((_, socket, source))) = (self.client(client), self.party(b)) else {
