@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{call::Remote, failure::Failure};
+use super::{admin_client::Remote, failure::Failure};
 use crate::{
     config::Sources,
     ops::{api::Nothing, http::backup::PREPARATION_MAX},

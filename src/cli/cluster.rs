@@ -6,7 +6,7 @@ use std::{fmt::Write as _, net::SocketAddr, path::Path};
 use serde::Serialize;
 
 use super::{
-    call::Remote,
+    admin_client::Remote,
     failure::Failure,
     table::{OrDash as _, table},
 };

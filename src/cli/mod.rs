@@ -5,18 +5,18 @@
 //! has started then. Arguments that the seed would have ignored are refused, because they are
 //! slips.
 
+mod admin_client;
+mod args;
 mod backup;
-mod call;
 mod cluster;
 mod compat;
 mod failure;
-mod line;
+mod inspect;
+mod join_policy;
 mod migrate;
 mod node;
 mod replace;
 mod table;
-mod terms;
-mod view;
 
 use std::{
     ffi::{OsStr, OsString},
@@ -73,13 +73,13 @@ pub enum Task {
 pub fn start() -> Task {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     let is_bare = arguments.len() <= 1;
-    match line::command().try_get_matches_from(line::with_two_dashes(arguments)) {
+    match args::command().try_get_matches_from(args::with_two_dashes(arguments)) {
         Ok(matches) => match carry_out(&matches, is_bare) {
             Ok(task) => task,
             Err(failure) => Task::Nothing(failure.tell()),
         },
         Err(error) if !error.use_stderr() => Task::Nothing(say(&error.render().to_string())),
-        Err(error) => Task::Nothing(Failure::usage(line::fault(&error)).tell()),
+        Err(error) => Task::Nothing(Failure::usage(args::fault(&error)).tell()),
     }
 }
 
@@ -102,7 +102,7 @@ fn carry_out(matches: &ArgMatches, is_bare: bool) -> Result<Task, Failure> {
     if let Some(file) = file.filter(|file| !is_dispensable || is_there(file)) {
         sources.give_file(file.into());
     }
-    let operand = line::operand(matches);
+    let operand = args::operand(matches);
     let command = words.join(" ");
     if WRITING.contains(&command.as_str()) && operand.as_deref() == Some(OsStr::new("-")) {
         return Err(Failure::usage(format!(
@@ -126,24 +126,24 @@ fn carry_out(matches: &ArgMatches, is_bare: bool) -> Result<Task, Failure> {
             let node = sources.read_key("node_id")?;
             Ok(Task::Restore { file: file(), data_dir, node })
         }
-        "migrate export" => Ok(ended(migrate::export(&file(), &line::directories(matches)))),
+        "migrate export" => Ok(ended(migrate::export(&file(), &args::directories(matches)))),
         "migrate import" => Ok(ended(migrate::import(&file(), &sources))),
         "id" => Ok(Task::Nothing(say(&format!("{:032x}\n", random_id()?)))),
         "health" => {
-            call::Remote::of(&sources)?.check_ready()?;
+            admin_client::Remote::of(&sources)?.check_ready()?;
             Ok(Task::Nothing(say("ready\n")))
         }
         "cluster replace" => Ok(ended(replace::run(matches, &sources))),
         command if command.starts_with("cluster ") => {
             let command = command.trim_start_matches("cluster ");
             let operand = operand.as_ref().and_then(|text| text.to_str()).map(str::trim);
-            Ok(ended(cluster::run(command, operand, line::wants_json(matches), &sources)))
+            Ok(ended(cluster::run(command, operand, args::wants_json(matches), &sources)))
         }
         command @ ("chain list" | "chain show" | "explain") => {
-            Ok(ended(view::run(command, matches, &sources)))
+            Ok(ended(inspect::run(command, matches, &sources)))
         }
         command if command.starts_with("chain ") => {
-            Ok(ended(terms::run(command, matches, &sources)))
+            Ok(ended(join_policy::run(command, matches, &sources)))
         }
         _ => {
             if is_bare {
@@ -184,7 +184,7 @@ fn collect_flags(
     let mut level = Some(matches);
     while let Some(matches) = level {
         for id in matches.ids().map(clap::Id::as_str) {
-            if line::OWN.contains(&id) {
+            if args::OWN.contains(&id) {
                 continue;
             }
             let Some(values) = matches.get_many::<OsString>(id) else { continue };

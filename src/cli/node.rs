@@ -14,7 +14,7 @@ use clap::ArgMatches;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use super::{failure::Failure, line};
+use super::{args, failure::Failure};
 use crate::{
     base::{
         clock,
@@ -46,7 +46,7 @@ const CLEAR: &str = "\r\x1b[K";
 
 /// Runs a node until a signal stops it, or its standard input ends.
 pub(super) fn run(matches: &ArgMatches) -> Exit {
-    let url = line::operand(matches).expect("it is refused without");
+    let url = args::operand(matches).expect("it is refused without");
     // The node gets a thread of its own, so that its links survive while standard output blocks.
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
@@ -74,13 +74,13 @@ pub(super) fn run(matches: &ArgMatches) -> Exit {
             if options.secret_file.is_some() { CloseMode::Detach } else { CloseMode::Leave };
         let screen = Screen {
             name: options.name,
-            is_json: line::wants_json(matches),
-            is_living: io::stdout().is_terminal() && !line::is_set(matches, "stdin"),
+            is_json: args::wants_json(matches),
+            is_living: io::stdout().is_terminal() && !args::is_set(matches, "stdin"),
         };
-        let lines = line::is_set(matches, "stdin").then(typed);
+        let lines = args::is_set(matches, "stdin").then(typed);
         // In containers, many processes have one id.
         let home = getrandom::u32().unwrap_or_else(|_| std::process::id());
-        let rounds = line::is_set(matches, "pass").then(|| Rounds::new(home));
+        let rounds = args::is_set(matches, "pass").then(|| Rounds::new(home));
         let exit = match attend(&mut chain, &screen, lines, rounds, on_stop).await {
             Ok(exit) => exit,
             Err(Mute::Unheard) => Exit::Clean,
@@ -107,9 +107,9 @@ fn is_open(url: &str) -> bool {
 }
 
 fn options(matches: &ArgMatches) -> Result<NodeOptions, Failure> {
-    let file = |name| line::option(matches, name).map(PathBuf::from);
-    let token = file("token-file").map(|path| line::token(&path)).transpose()?;
-    let name = line::option(matches, "name");
+    let file = |name| args::option(matches, name).map(PathBuf::from);
+    let token = file("token-file").map(|path| args::token(&path)).transpose()?;
+    let name = args::option(matches, "name");
     Ok(NodeOptions {
         name: name.unwrap_or_else(|| format!("node-{}", std::process::id())),
         data: String::new(),

@@ -8,7 +8,7 @@ use std::{thread::sleep, time::Duration};
 
 use clap::ArgMatches;
 
-use super::{call::Remote, failure::Failure, line};
+use super::{admin_client::Remote, args, failure::Failure};
 use crate::{
     base::{clock, ids::InstanceId},
     cluster::{membership::change::START_EMPTY, state::lease::LOST_AFTER},
@@ -31,7 +31,7 @@ const USED: &str = "was a member before";
 /// Replaces a member, or continues an interrupted replacement.
 pub(super) fn run(matches: &ArgMatches, sources: &Sources) -> Result<(), Failure> {
     let (lost, address) = parse_operand(matches)?;
-    let timeout = line::option(matches, "timeout").map(|text| Duration::parse(&text)).transpose();
+    let timeout = args::option(matches, "timeout").map(|text| Duration::parse(&text)).transpose();
     let timeout = timeout.map_err(|why| Failure::usage(format!("--timeout: {why}")))?;
     let remote = Remote::of(sources)?;
     let status: Status = remote.get("/status")?.read()?;
@@ -63,7 +63,7 @@ pub(super) fn run(matches: &ArgMatches, sources: &Sources) -> Result<(), Failure
 }
 
 fn parse_operand(matches: &ArgMatches) -> Result<(InstanceId, Option<String>), Failure> {
-    let operand = line::operand(matches).unwrap_or_default();
+    let operand = args::operand(matches).unwrap_or_default();
     let text = operand.to_string_lossy();
     if text.contains('=') {
         let (id, member) = parse_member(text.trim())?;

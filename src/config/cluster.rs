@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, net::SocketAddr};
 
-use super::{Config, ConfigError, Origin, Setting, ValueError, given::Given};
+use super::{Config, ConfigError, Origin, Setting, ValueError, raw::Given};
 use crate::{
     base::ids::InstanceId,
     cluster::{

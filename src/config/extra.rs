@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{
     Config, Key, Preset, Setting,
-    given::{Given, key},
+    raw::{Given, key},
     value::{days, within},
 };
 use crate::{base::limits::ABANDONED_RETENTION, registry::Policy};

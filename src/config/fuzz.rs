@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{Config, Key, Origin, given::Given, page::page};
+use super::{Config, Key, Origin, raw::Given, template::page};
 use crate::fuzz::Target;
 
 /// Reads all that is given; the configuration, if there is nothing wrong with it.

@@ -9,14 +9,14 @@
 
 mod cluster;
 mod compat;
+mod error;
 mod extra;
-mod fault;
 #[cfg(test)]
 mod fuzz;
-mod given;
 mod origin;
-mod page;
+mod raw;
 mod sources;
+mod template;
 mod value;
 
 use std::{
@@ -27,7 +27,7 @@ use std::{
 
 pub use cluster::{InitialCluster, parse_member};
 pub use compat::*;
-pub use fault::{ConfigError, ConfigErrors, ValueError, near};
+pub use error::{ConfigError, ConfigErrors, ValueError, near};
 pub use origin::Origin;
 pub(crate) use sources::Automatic;
 pub use sources::Sources;
@@ -43,7 +43,7 @@ use crate::{
     telemetry::logging::{LogFormat, LogLevel, OtlpEndpoint},
     wire::AddressPolicy,
 };
-use given::Given;
+use raw::Given;
 use value::{days, hours, seconds, within};
 
 /// The value of a key that is not set.

@@ -12,9 +12,9 @@ use std::{
 use super::{
     Config, ConfigError, ConfigErrors, Key, Origin, Setting,
     extra::Extra,
-    given::{Given, key},
     near,
-    page::page,
+    raw::{Given, key},
+    template::page,
 };
 
 /// Everything that can give values. It can be read again while the process runs, and then tells

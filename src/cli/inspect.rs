@@ -7,9 +7,9 @@ use std::fmt::Write as _;
 use clap::ArgMatches;
 
 use super::{
-    call::{InstanceAnswer, Remote},
+    admin_client::{InstanceAnswer, Remote},
+    args,
     failure::Failure,
-    line,
     table::{OrDash as _, table},
 };
 use crate::{
@@ -29,9 +29,9 @@ type Page = fn(&InstanceAnswer) -> Result<String, Failure>;
 /// Carries out one of the commands.
 pub(super) fn run(command: &str, matches: &ArgMatches, sources: &Sources) -> Result<(), Failure> {
     let instance = Remote::of(sources)?;
-    let operand = line::operand(matches);
+    let operand = args::operand(matches);
     let operand = operand.as_ref().and_then(|text| text.to_str()).unwrap_or_default();
-    let option = |name: &'static str| Some((name, line::option(matches, name)?));
+    let option = |name: &'static str| Some((name, args::option(matches, name)?));
     if command == "explain" {
         socket(operand, "")?;
     }
@@ -45,7 +45,7 @@ pub(super) fn run(command: &str, matches: &ArgMatches, sources: &Sources) -> Res
     }
     let (path, query, page): (_, Vec<_>, Page) = match command {
         "chain list" => {
-            let order = if line::is_set(matches, "broken") { "broken" } else { "size" };
+            let order = if args::is_set(matches, "broken") { "broken" } else { "size" };
             let order = ("order", order.to_owned());
             ("chains", [order].into_iter().chain(option("limit")).collect(), |answer| {
                 Ok(list(&answer.read()?))
@@ -55,7 +55,7 @@ pub(super) fn run(command: &str, matches: &ArgMatches, sources: &Sources) -> Res
             let options = ["at", "from", "limit"].into_iter().filter_map(option);
             (
                 "chain",
-                [("name", line::chain_name(matches)?)].into_iter().chain(options).collect(),
+                [("name", args::chain_name(matches)?)].into_iter().chain(options).collect(),
                 |answer| Ok(chain(&answer.read()?)),
             )
         }
@@ -67,7 +67,7 @@ pub(super) fn run(command: &str, matches: &ArgMatches, sources: &Sources) -> Res
     let answer = instance.get(&format!("/api/v1/{path}?{query}"))?;
     let page = page(&answer)?;
     let page =
-        if line::wants_json(matches) { format!("{}\n", escaped(answer.json())) } else { page };
+        if args::wants_json(matches) { format!("{}\n", escaped(answer.json())) } else { page };
     Ok(try_say(&page)?)
 }
 

@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use super::{Config, Key, Preset, given::Given};
+use super::{Config, Key, Preset, raw::Given};
 
 const HEAD: &str = "\
 # The configuration of an EMNetChain instance, as `EMNetChain config print` writes it.

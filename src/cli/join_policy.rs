@@ -5,7 +5,7 @@ use std::path::Path;
 
 use clap::ArgMatches;
 
-use super::{call::Remote, failure::Failure, line};
+use super::{admin_client::Remote, args, failure::Failure};
 use crate::{
     config::Sources,
     ops::api::{NewTerms, OneChain},
@@ -15,7 +15,7 @@ use crate::{
 /// Carries out one of the commands.
 pub(super) fn run(command: &str, matches: &ArgMatches, sources: &Sources) -> Result<(), Failure> {
     let instance = Remote::of(sources)?;
-    let name = line::chain_name(matches)?;
+    let name = args::chain_name(matches)?;
     let path = format!("/api/v1/{}", command.replace(' ', "/"));
     let done = match command {
         "chain delete" | "chain drop" => instance.post(&path, &OneChain { name })?,
@@ -25,16 +25,16 @@ pub(super) fn run(command: &str, matches: &ArgMatches, sources: &Sources) -> Res
 }
 
 fn terms(name: String, matches: &ArgMatches) -> Result<NewTerms, Failure> {
-    let token = match line::option(matches, "token-file").as_deref() {
+    let token = match args::option(matches, "token-file").as_deref() {
         None => None,
         Some("none") => Some(String::new()),
-        Some(file) => Some(line::token(Path::new(file))?),
+        Some(file) => Some(args::token(Path::new(file))?),
     };
-    let max = line::option(matches, "max").map(|text| {
+    let max = args::option(matches, "max").map(|text| {
         let wrong = |_| format!("--max {text:?} is no whole number; 0 is for any number");
         text.parse().map_err(wrong).map_err(Failure::usage)
     });
-    let legacy = line::option(matches, "legacy").map(|text| match text.as_str() {
+    let legacy = args::option(matches, "legacy").map(|text| match text.as_str() {
         "yes" => Ok(true),
         "no" => Ok(false),
         _ => Err(Failure::usage(format!("--legacy {text:?} is not known; write yes or no"))),
