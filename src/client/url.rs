@@ -6,7 +6,10 @@ use std::{
     str::FromStr,
 };
 
-use crate::base::limits::CHAIN_NAME_BYTES_MAX;
+use crate::base::{
+    host_port::{self, HostPortError},
+    limits::CHAIN_NAME_BYTES_MAX,
+};
 
 /// The usual ports, as in the first examples of the README.
 const CHAIN_PORT: u16 = 8081;
@@ -186,26 +189,17 @@ impl HostPort {
         self.host.parse().ok()
     }
 
-    pub(super) fn parse(text: &str, usual_host: &str, usual_port: u16) -> Result<Self, UrlFault> {
-        // The colons of an IPv6 address are within brackets.
-        let end_of_host = text.find(']').map_or(0, |bracket| bracket + 1);
-        if end_of_host == 0 && text.matches(':').count() > 1 {
-            return Err(if text.contains('[') { UrlFault::Host } else { UrlFault::Brackets });
-        }
-        let (host, port) = match text[end_of_host..].find(':') {
-            Some(colon) => text.split_at(end_of_host + colon),
-            None => (text, ""),
-        };
-        let port = match port.strip_prefix(':').filter(|port| !port.is_empty()) {
-            Some(port) => port.parse().map_err(|_| UrlFault::Port)?,
-            None => usual_port,
-        };
-        let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-        let host = if host.is_empty() { usual_host } else { host };
-        let is_host = |c: char| c.is_alphanumeric() || "-._:%".contains(c);
-        if host.is_empty() || !host.chars().all(is_host) {
-            return Err(UrlFault::Host);
-        }
+    pub(super) fn parse(
+        text: &str,
+        default_host: &str,
+        default_port: u16,
+    ) -> Result<Self, UrlFault> {
+        let (host, port) =
+            host_port::parse(text, default_host, default_port).map_err(|error| match error {
+                HostPortError::Brackets => UrlFault::Brackets,
+                HostPortError::Host => UrlFault::Host,
+                HostPortError::Port => UrlFault::Port,
+            })?;
         Ok(Self { host: host.to_owned(), port })
     }
 }

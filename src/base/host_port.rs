@@ -1,0 +1,81 @@
+//! Parses `host:port`, as written in URLs, flags, the configuration and cluster member lists.
+
+/// Why a text is not a valid `host:port`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HostPortError {
+    /// An IPv6 address lacks its brackets.
+    Brackets,
+    /// The host is missing or contains an invalid character.
+    Host,
+    /// The port is not a number from 0 to 65535.
+    Port,
+}
+
+/// Parses `[host][:port]`, using the defaults for omitted parts. An IPv6 address must be written in
+/// brackets, and is returned without them.
+pub(crate) fn parse<'a>(
+    text: &'a str,
+    default_host: &'a str,
+    default_port: u16,
+) -> Result<(&'a str, u16), HostPortError> {
+    if !text.contains(']') && text.matches(':').count() > 1 {
+        return Err(if text.contains('[') { HostPortError::Host } else { HostPortError::Brackets });
+    }
+    let (host, port) = split_optional(text)?;
+    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let host = if host.is_empty() { default_host } else { host };
+    let is_valid = |c: char| c.is_alphanumeric() || "-._:%".contains(c);
+    if host.is_empty() || !host.chars().all(is_valid) {
+        return Err(HostPortError::Host);
+    }
+    Ok((host, port.unwrap_or(default_port)))
+}
+
+/// Splits `host:port`, requiring a host and a non-zero port. The host is returned as written,
+/// brackets included, for the caller to validate.
+#[allow(dead_code, reason = "only the server's settings call it")]
+pub(crate) fn split(text: &str) -> Option<(&str, u16)> {
+    let (host, port) = split_optional(text).ok()?;
+    Some((host, port?)).filter(|(host, port)| !host.is_empty() && *port != 0)
+}
+
+/// Splits at the last colon outside brackets. An empty port counts as omitted.
+fn split_optional(text: &str) -> Result<(&str, Option<u16>), HostPortError> {
+    match text.rsplit_once(':').filter(|(_, port)| !port.contains(']')) {
+        Some((host, "")) => Ok((host, None)),
+        Some((host, port)) => Ok((host, Some(port.parse().map_err(|_| HostPortError::Port)?))),
+        None => Ok((text, None)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn omitted_parts_take_their_defaults() {
+        for (text, expected) in [
+            ("a:1", Ok(("a", 1))),
+            ("a:", Ok(("a", 7))),
+            (":0", Ok(("default", 0))),
+            ("[::1]", Ok(("::1", 7))),
+            ("[fe80::1%2]:1", Ok(("fe80::1%2", 1))),
+            ("fe80::a", Err(HostPortError::Brackets)),
+            ("[::1", Err(HostPortError::Host)),
+            ("[::1]x:1", Err(HostPortError::Host)),
+            ("[::1]:1:2", Err(HostPortError::Host)),
+            ("a:65536", Err(HostPortError::Port)),
+        ] {
+            assert_eq!(parse(text, "default", 7), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn split_requires_both_parts_and_keeps_the_host_as_written() {
+        assert_eq!(split("[::1]:1"), Some(("[::1]", 1)));
+        assert_eq!(split("::1:2"), Some(("::1", 2)));
+        for text in ["", "a", "a:", ":1", "a:0", "a:b", "[::1]"] {
+            assert_eq!(split(text), None, "{text}");
+        }
+    }
+}
