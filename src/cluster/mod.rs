@@ -32,6 +32,7 @@ mod tests;
 
 pub use compat::*;
 pub use membership::upgrade::RulesOptions;
+pub use node::main_loop::{ClientSessions, MainLoop};
 pub use node::status::{ClusterMember, ClusterStatus};
 pub use node::{Cluster, ClusterError, ClusterOptions, Started};
 pub use replication::housekeeping::LogBounds;

@@ -3,13 +3,13 @@
 //! which kind of failure it was; it never lives on as half a service.
 
 mod advertise;
-mod life;
 mod listeners;
 mod notify;
 pub mod offline;
 mod reload;
 mod replacement;
 mod retention;
+mod sessions;
 
 use std::{
     net::SocketAddr,
@@ -28,9 +28,9 @@ use tokio::{
 
 use self::{
     advertise::Advertiser,
-    life::MainLoop,
     listeners::{Banner, Listeners},
     reload::{Live, Reload},
+    sessions::ServerSessions,
 };
 use crate::{
     base::{
@@ -39,7 +39,7 @@ use crate::{
         limits::{PROPOSER_QUEUE_MAX, SESSION_READY_TIMEOUT},
     },
     cluster::{
-        Cluster, ClusterError, ClusterOptions, LogBounds, RulesOptions, Started,
+        Cluster, ClusterError, ClusterOptions, LogBounds, MainLoop, RulesOptions, Started,
         node::bootstrap::Bootstrap,
         rpc::transport::{Alone, Transport},
         service::Service,
@@ -58,7 +58,7 @@ use crate::{
         process::raise_descriptor_limit,
         signals::{Signal, Signals},
     },
-    registry::Applied,
+    registry::{Applied, Rules},
     server::{LiveOptions, Outbox, Phase, ServerError},
     storage::{DataDir, ImageProgress, Stores, fault, refuse},
     telemetry::{logging::LogHandle, metrics::Metrics},
@@ -202,15 +202,13 @@ impl Instance {
         let servers = servers.serve(commands, &outbox, &metrics, &watch_phase);
         background.spawn(reload::follow(cluster.clone(), founding.clone(), live.policy));
         let retention = live.abandoned_retention;
-        background.spawn(retention::replicate(cluster.clone(), watch_phase, retention));
-        let living = MainLoop {
-            cluster: cluster.clone(),
-            outbox: Arc::clone(&outbox),
-            founding,
-            policy: config.policy(),
-            phase: phase.clone(),
-            progress,
-        };
+        let (rules, watch_rules) = watch::channel(Rules::FIRST);
+        let replicating =
+            retention::replicate(cluster.clone(), watch_phase, watch_rules, retention);
+        background.spawn(replicating);
+        let sessions = ServerSessions { outbox: Arc::clone(&outbox), phase: phase.clone(), rules };
+        let main_loop =
+            MainLoop::new(cluster.clone(), sessions, founding, config.policy(), progress);
         Ok(Self {
             cluster,
             image,
@@ -220,7 +218,7 @@ impl Instance {
             metrics,
             security,
             servers,
-            lives: JoinSet::from_iter([living.run(queue)]),
+            lives: JoinSet::from_iter([main_loop.run(queue)]),
             background,
             readiness,
             banner: Some(banner),
@@ -403,8 +401,7 @@ fn rules() -> RulesOptions {
     {
         let number = |name: &str| std::env::var(name).ok()?.parse::<u32>().ok();
         let standard = RulesOptions::default();
-        let newest =
-            number("EMNETCHAIN_TEST_RULES").map_or(standard.newest, crate::registry::Rules);
+        let newest = number("EMNETCHAIN_TEST_RULES").map_or(standard.newest, Rules);
         let raise_after = number("EMNETCHAIN_TEST_RAISE_AFTER_SECONDS");
         let raise_after =
             raise_after.map_or(standard.raise_after, |seconds| Duration::from_secs(seconds.into()));

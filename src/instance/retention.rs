@@ -1,7 +1,7 @@
 //! Replicates the `abandoned_retention` setting. It is not part of the registry's policy, because
 //! older rules cannot hold it: it is written only once rules version 3 is in force.
 
-use std::time::Duration;
+use std::{future::pending, time::Duration};
 
 use tokio::sync::watch;
 
@@ -16,12 +16,16 @@ use crate::{
 pub(super) async fn replicate(
     cluster: Cluster,
     mut phase: watch::Receiver<Phase>,
+    mut rules: watch::Receiver<Rules>,
     mut retention: watch::Receiver<Duration>,
 ) -> String {
     // Before that, the local registry may be behind.
     let _ = phase.wait_for(|phase| *phase >= Phase::Serving).await;
     // Retention counts from the upgrade, by default for an hour, so nothing expires meanwhile.
-    cluster.rules_reached(Rules::V3).await;
+    if rules.wait_for(|rules| *rules >= Rules::V3).await.is_err() {
+        // The main loop has ended, and reports why itself.
+        return pending().await;
+    }
     loop {
         let wanted = *retention.borrow_and_update();
         if let Err(error) = write(&cluster, wanted).await {

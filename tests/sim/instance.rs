@@ -12,8 +12,8 @@ use std::{
 
 use emnetchain::{
     cluster::{
-        Cluster, ClusterError, ClusterOptions, LogBounds, RulesOptions, Started, found::Founding,
-        gate::RaftGate, patience::Patience, proposer::ProposerError, transport::NodeName,
+        Cluster, ClusterOptions, LogBounds, MainLoop, RulesOptions, Started, found::Founding,
+        gate::RaftGate, patience::Patience, transport::NodeName,
     },
     ids::{InstanceId, StoreId},
     limits::PROPOSER_QUEUE_MAX,
@@ -201,7 +201,7 @@ impl Instance {
         let (effects, said) = mpsc::channel(EFFECTS_MAX);
         let Shared { oracle, planted, .. } = self.shared.clone();
         let (progress, shown) = watch::channel(String::new());
-        let (commands, mut queue) = mpsc::channel(PROPOSER_QUEUE_MAX);
+        let (commands, queue) = mpsc::channel(PROPOSER_QUEUE_MAX);
         let commands = match planted {
             Planted::CommandsLost | Planted::SecretsByPrefix | Planted::SeqsIgnored => {
                 misheard(planted, commands)
@@ -243,7 +243,7 @@ impl Instance {
                     None => stores,
                 };
                 let text = |error| format!("S6: a store opens again after a crash: {error}");
-                Box::pin(process.live(stores.map_err(text)?, reporter, &mut queue)).await
+                Box::pin(process.live(stores.map_err(text)?, reporter, queue)).await
             };
             let ended: Result<(), String> = tokio::select! {
                 biased;
@@ -371,7 +371,7 @@ impl Process {
         &self,
         stores: Stores,
         faults: fault::FaultReporter,
-        queue: &mut mpsc::Receiver<Queued>,
+        queue: mpsc::Receiver<Queued>,
     ) -> Result<(), String> {
         let text = |error: &dyn std::error::Error| error.to_string();
         let Stores { log, machine, view, inbox, guard, pulses, .. } = stores;
@@ -426,42 +426,24 @@ impl Process {
             }
             Ok(())
         };
-        let living = self.serve_lives(&cluster, queue);
+        let main_loop = Box::pin(self.main_loop(&cluster).run(queue));
+        let living = async {
+            main_loop.await.map_err(|error| text(&error))?;
+            Err::<(), _>("the queue is closed".to_owned())
+        };
         let keep = Box::pin(cluster.clone().keep());
         let keeping = async { keep.await.map_err(|error| text(&error)) };
-        let turned = async { Err::<(), _>(text(&cluster.turned().await)) };
         let hung = async { Err::<(), _>(format!("the disk hangs for {:?}", cluster.hung().await)) };
-        tokio::try_join!(serving, keeping, turned, hung, living).map(drop)
+        tokio::try_join!(serving, keeping, hung, living).map(drop)
     }
 
-    /// Founds the cluster or finds it, and serves clients in one life after the other.
-    async fn serve_lives(
-        &self,
-        cluster: &Cluster,
-        queue: &mut mpsc::Receiver<Queued>,
-    ) -> Result<(), String> {
-        let text = |error: ClusterError| error.to_string();
-        let founding = Founding::With(self.list.clone());
-        let known = match self.shared.planted {
-            Planted::StrangerTaken => Founding::With(self.shared.members.clone()),
-            _ => founding.clone(),
+    /// The service's own main loop, with the witness in front of the sessions.
+    fn main_loop(&self, cluster: &Cluster) -> MainLoop<&Witness> {
+        let list = match self.shared.planted {
+            Planted::StrangerTaken => &self.shared.members,
+            _ => &self.list,
         };
-        cluster.found(founding, &self.progress).await.map_err(text)?;
-        self.progress.send_replace(String::new());
-        cluster.settle(&known, self.shared.policy).await.map_err(text)?;
-        loop {
-            let life = cluster.begin_life().await.map_err(text)?;
-            self.witness.open(Some(life.incarnation));
-            tokio::select! {
-                biased;
-                _why = cluster.life_over(life) => {}
-                ended = cluster.proposer(life.incarnation).run(queue) => match ended {
-                    Ok(()) => return Err("the queue is closed".to_owned()),
-                    Err(ProposerError::Over) => {}
-                    Err(ProposerError::Stopped(error)) => return Err(error.to_string()),
-                },
-            }
-            self.witness.close();
-        }
+        let (bootstrap, progress) = (Founding::With(list.clone()), self.progress.clone());
+        MainLoop::new(cluster.clone(), &*self.witness, bootstrap, self.shared.policy, progress)
     }
 }

@@ -76,7 +76,7 @@ pub(crate) enum Planted {
     StaleRequestsCount,
     /// The name of a store follows from the number of its instance, and not from chance.
     StoresLookAlike,
-    /// The list of an instance is not compared with its history.
+    /// An instance ignores its own member list, so that is never compared with its history.
     StrangerTaken,
     /// An instance that tells SUSPECT reports the partner as lost as well.
     SuspectsTear,

@@ -11,11 +11,12 @@ use std::{
 };
 
 use emnetchain::{
+    cluster::ClientSessions,
     ids::{Incarnation, InstanceId, Part},
     queue::Queued,
     raft::{Entry, LogId, Vote},
     registry::{
-        Applied, BatchId, Command, Effect, Message, News, Proposal, Record, Registry, Serial,
+        Applied, BatchId, Command, Effect, Message, News, Proposal, Record, Registry, Rules, Serial,
     },
     server::Outbox,
     storage::RegistryView,
@@ -77,6 +78,36 @@ fn swap(part: &mut Part) {
     *part = if *part == Part::Head { Part::Tail } else { Part::Head };
 }
 
+impl ClientSessions for &Witness {
+    fn set_rules(&self, rules: Rules) {
+        self.outbox.set_rules(rules);
+    }
+
+    fn open(&self, incarnation: Incarnation) {
+        self.state.lock().unwrap().open = Some(incarnation);
+        let forgets = self.planted == Planted::SessionsOutliveLives;
+        if !forgets || !self.begun.swap(true, Ordering::Relaxed) {
+            self.outbox.begin(incarnation);
+        }
+    }
+
+    fn close(&self, _reason: &'static str) {
+        self.state.lock().unwrap().open = None;
+        self.disconnect_all();
+    }
+
+    fn disconnect_all(&self) {
+        if self.planted != Planted::SessionsOutliveLives {
+            self.outbox.stop_all();
+        }
+    }
+
+    /// A simulated instance is drained and then killed; it never shuts down.
+    async fn stopping(&self) {
+        std::future::pending().await
+    }
+}
+
 impl Witness {
     pub(crate) fn new(
         (instance, life): (InstanceId, u64),
@@ -108,23 +139,6 @@ impl Witness {
         assert!(self.view.set(view).is_ok(), "a life has one registry");
     }
 
-    /// A life, as the registry counts it, begins or is over; its sessions are open while it lasts.
-    pub(crate) fn open(&self, life: Option<Incarnation>) {
-        self.state.lock().unwrap().open = life;
-        let forgets = self.planted == Planted::SessionsOutliveLives;
-        if let Some(life) = life.filter(|_| !forgets || !self.begun.swap(true, Ordering::Relaxed)) {
-            self.outbox.begin(life);
-        }
-    }
-
-    /// A life is over: its clients have to reconnect, here or elsewhere.
-    pub(crate) fn close(&self) {
-        self.open(None);
-        if self.planted != Planted::SessionsOutliveLives {
-            self.outbox.stop_all();
-        }
-    }
-
     /// From now on the registry of this instance is not what it should be.
     pub(crate) fn damages(&self) {
         self.damage.store(true, Ordering::Relaxed);
@@ -137,8 +151,8 @@ impl Witness {
 
     /// The instance has crashed.
     pub(crate) fn ends(&self) {
-        self.open(None);
-        self.state.lock().unwrap().is_over = true;
+        let mut state = self.state.lock().unwrap();
+        (state.open, state.is_over) = (None, true);
     }
 
     /// Whether it has crashed.

@@ -116,7 +116,7 @@ impl Cluster {
     }
 
     /// Waits until these rules or newer ones are in force here, and returns them.
-    pub(crate) async fn rules_reached(&self, wanted: Rules) -> Rules {
+    pub(super) async fn rules_reached(&self, wanted: Rules) -> Rules {
         loop {
             let rules = self.view().read(Registry::rules);
             if rules >= wanted {

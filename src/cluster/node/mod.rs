@@ -8,6 +8,7 @@ pub mod consistency;
 pub(super) mod diagnosis;
 pub mod election;
 pub(crate) mod incarnation;
+pub(super) mod main_loop;
 pub(super) mod status;
 #[cfg(feature = "rules-3")]
 pub(super) mod test_version;

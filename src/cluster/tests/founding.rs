@@ -85,10 +85,7 @@ async fn one_that_comes_back_begins_another_life_and_keeps_what_there_was() {
         let given = Given::with(id, &[1, 2, 3]).on(disk);
         three.insert(0, Instance::start(&wires, given).await);
         until("it serves again", || three[0].serves()).await;
-        assert_eq!(
-            (three[0].says().as_str(), three[0].life()),
-            ("greeting the other instances", 2)
-        );
+        assert_eq!((three[0].says().as_str(), three[0].life()), ("", 2));
         until("it has everything", || {
             three[0].view().read(|registry| registry.totals().peers) == 1
         })

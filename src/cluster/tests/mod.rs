@@ -31,7 +31,8 @@ use tokio::{
 };
 
 use super::{
-    Cluster, ClusterError, ClusterOptions, LogBounds, RulesOptions, Started,
+    ClientSessions, Cluster, ClusterError, ClusterOptions, LogBounds, MainLoop, RulesOptions,
+    Started,
     node::bootstrap::Bootstrap,
     rpc::transport::{Lane, NodeName, Stream, Transport},
     service::Service,
@@ -46,7 +47,7 @@ use crate::{
         },
         runtime,
     },
-    registry::{Command, Policy},
+    registry::{Command, Policy, Rules},
     storage::{ClusterId, Stores, fault, raft_types::Member, sim_disk::SimDisk},
     telemetry::metrics::Metrics,
 };
@@ -392,31 +393,37 @@ async fn live(
     if !given.address.is_empty() {
         wires.0.lock().unwrap().listeners.insert(given.address, (id, listener));
     }
-    let living = begin_lives(&cluster, &given.founding, &said, &lives);
+    // The tests write through the router. The sender only keeps the main loop running.
+    let (_commands, queue) = mpsc::channel(1);
+    let sessions = RecordedSessions(lives);
+    let main_loop = MainLoop::new(cluster.clone(), sessions, given.founding, policy(), said);
+    let living = async { Box::pin(main_loop.run(queue)).await.map_err(text) };
     let keep = Box::pin(cluster.clone().keep());
     let keeping = async { keep.await.map_err(|error| error.to_string()) };
-    let turned = async { Err::<(), _>(cluster.turned().await.to_string()) };
     let failing = async { Err::<(), _>(fault.wait().await.to_string()) };
     let ended: Result<_, String> =
-        tokio::try_join!(serve(service, incoming, id, wires), keeping, turned, failing, living);
+        tokio::try_join!(serve(service, incoming, id, wires), keeping, failing, living);
     ended.map(drop)
 }
 
-/// Founds the cluster or finds it, and begins one life after the other.
-async fn begin_lives(
-    cluster: &Cluster,
-    founding: &Bootstrap,
-    said: &watch::Sender<String>,
-    lives: &watch::Sender<(Option<Incarnation>, &'static str)>,
-) -> Result<(), String> {
-    let text = |error: ClusterError| error.to_string();
-    cluster.found(founding.clone(), said).await.map_err(text)?;
-    cluster.settle(founding, policy()).await.map_err(text)?;
-    loop {
-        let life = cluster.begin_life().await.map_err(text)?;
-        lives.send_modify(|shown| shown.0 = Some(life.incarnation));
-        let over = cluster.life_over(life).await;
-        lives.send_replace((None, over));
+/// Has no clients; records the current incarnation, and why the last one ended.
+struct RecordedSessions(watch::Sender<(Option<Incarnation>, &'static str)>);
+
+impl ClientSessions for RecordedSessions {
+    fn set_rules(&self, _: Rules) {}
+
+    fn open(&self, incarnation: Incarnation) {
+        self.0.send_modify(|shown| shown.0 = Some(incarnation));
+    }
+
+    fn close(&self, reason: &'static str) {
+        self.0.send_replace((None, reason));
+    }
+
+    fn disconnect_all(&self) {}
+
+    async fn stopping(&self) {
+        std::future::pending().await
     }
 }
 

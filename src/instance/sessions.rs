@@ -1,0 +1,54 @@
+//! Connects the cluster's main loop to the client-facing servers.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use crate::{
+    base::ids::Incarnation,
+    cluster::ClientSessions,
+    registry::Rules,
+    server::{Outbox, Phase},
+};
+
+/// The sessions of this process's servers.
+pub(super) struct ServerSessions {
+    pub(super) outbox: Arc<Outbox>,
+    /// Becomes [`Phase::Serving`] with the first incarnation.
+    pub(super) phase: watch::Sender<Phase>,
+    /// The rules version in force, for tasks that wait for an upgrade.
+    pub(super) rules: watch::Sender<Rules>,
+}
+
+impl ClientSessions for ServerSessions {
+    fn set_rules(&self, rules: Rules) {
+        self.outbox.set_rules(rules);
+        self.rules.send_replace(rules);
+    }
+
+    fn open(&self, incarnation: Incarnation) {
+        self.outbox.begin(incarnation);
+        tracing::info!(life = incarnation.0, "serving");
+        self.phase.send_if_modified(|phase| {
+            let is_first = *phase == Phase::Starting;
+            if is_first {
+                *phase = Phase::Serving;
+            }
+            is_first
+        });
+    }
+
+    fn close(&self, reason: &'static str) {
+        tracing::warn!("{reason}; its clients have to reconnect");
+        self.outbox.stop_all();
+    }
+
+    fn disconnect_all(&self) {
+        self.outbox.stop_all();
+    }
+
+    async fn stopping(&self) {
+        // Cannot fail: `self` holds a sender.
+        let _ = self.phase.subscribe().wait_for(|phase| *phase >= Phase::Stopping).await;
+    }
+}
