@@ -5,7 +5,7 @@
 //! datagram to it must begin with that tag, as in SCTP (RFC 9260, 8.5). A program that cannot
 //! read the link's datagrams can therefore neither end the link nor speak on it, even if it forges
 //! its source address. To keep out one that can read them as well, nodes that have keys put a proof
-//! in the place of the tag (see [`super::proof`]). Nothing is encrypted.
+//! in the place of the tag (see [`super::core::link::auth`]). Nothing is encrypted.
 
 use std::fmt;
 

@@ -108,28 +108,17 @@
 //!
 //! `proto-docs/clients/` has the same client for Python, and says how to write another one.
 
-mod call;
 mod core;
 mod datagram;
-mod dial;
 mod event;
-mod mirror;
+mod io;
 mod options;
-mod partner;
-mod proof;
-mod resolver;
-mod route;
 mod sender;
 mod stun;
-mod task;
-mod trust;
-mod udp;
 mod url;
-mod window;
 mod words;
 
 use std::{
-    io,
     path::PathBuf,
     sync::{
         Arc,
@@ -154,10 +143,12 @@ pub use crate::base::ids::Part;
 
 use self::{
     core::Core,
-    resolver::{Resolver, is_unknown_name},
-    task::{EVENTS_MAX, Errand, NodeShared, NodeTask},
-    trust::Trust,
-    udp::LinkSocket,
+    io::{
+        resolver::{Resolver, is_unknown_name},
+        task::{EVENTS_MAX, Errand, NodeShared, NodeTask},
+        tls::Trust,
+        udp::LinkSocket,
+    },
 };
 use crate::base::{
     clock,
@@ -196,7 +187,7 @@ pub enum JoinFailed {
         /// The host of the URL.
         host: String,
         /// The system's reason.
-        source: io::Error,
+        source: std::io::Error,
     },
     /// The file of [`NodeOptions::secret_file`] can be neither read nor made.
     #[error("the secret file {} cannot be used", path.display())]
@@ -204,11 +195,11 @@ pub enum JoinFailed {
         /// The file.
         path: PathBuf,
         /// The system's reason.
-        source: io::Error,
+        source: std::io::Error,
     },
     /// The system gives no UDP sockets or no random numbers.
     #[error("the system gives no sockets")]
-    System(#[from] io::Error),
+    System(#[from] std::io::Error),
     /// The texts of [`NodeOptions`] do not fit into the first message. Signs other than letters and
     /// digits take six bytes each.
     #[error(
@@ -278,7 +269,7 @@ impl Chain {
         let (tail, head) = (LinkSocket::bind()?, LinkSocket::bind()?);
         let ports = [tail.port(), head.port()];
 
-        getrandom::u64().map_err(io::Error::from)?;
+        getrandom::u64().map_err(std::io::Error::from)?;
         let chance = || {
             let mut bytes = [0; 16];
             getrandom::fill(&mut bytes).expect("the system gave random numbers before");

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{JoinFailed, proof::NodeKey, words::add_field};
+use super::{JoinFailed, core::link::auth::NodeKey, words::add_field};
 use crate::platform::private::for_owner_only;
 
 /// The fields of a CONNECT that stay the same, in bytes: with the others, the original reads 1024.

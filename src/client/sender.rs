@@ -6,7 +6,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{
     SendFailed,
-    task::{Errand, NodeShared},
+    io::task::{Errand, NodeShared},
 };
 use crate::base::{ids::Part, limits::LINK_MESSAGE_BYTES_MAX};
 

@@ -4,7 +4,7 @@
 use std::{fmt::Write as _, net::SocketAddr, time::Duration};
 
 use super::{
-    call::{read_part, read_socket},
+    core::connector::{read_part, read_socket},
     datagram::LeaveId,
     event::{PeerInfo, Trouble},
     url::HostPort,

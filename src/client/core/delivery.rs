@@ -15,16 +15,16 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A position in the send queues of tail and head. A flush does not wait for later messages.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::client) struct FlushMark([u64; 2]);
+pub(crate) struct FlushMark([u64; 2]);
 
 impl Core {
-    pub(in crate::client) fn flush_mark(&self) -> FlushMark {
+    pub(crate) fn flush_mark(&self) -> FlushMark {
         FlushMark([self.tail.outgoing.end(), self.head.outgoing.end()])
     }
 
     /// Returns whether nothing before the mark is worth waiting for. What is left is then dropped,
     /// so that a message that was reported as undelivered does not arrive later.
-    pub(in crate::client) fn try_flush(&mut self, mark: FlushMark) -> bool {
+    pub(crate) fn try_flush(&mut self, mark: FlushMark) -> bool {
         let FlushMark([tail, head]) = mark;
         if self.tail.is_flushing(tail, self.now) || self.head.is_flushing(head, self.now) {
             return false;
@@ -37,7 +37,7 @@ impl Core {
     }
 
     /// Counts all that is still queued when the node has ended.
-    pub(in crate::client) fn abandon_queues(&mut self) {
+    pub(crate) fn abandon_queues(&mut self) {
         let now = self.now;
         for half in [&mut self.tail, &mut self.head] {
             let end = half.outgoing.end();
@@ -50,7 +50,7 @@ impl Core {
     }
 
     /// Returns the undelivered messages of tail and head since the last call.
-    pub(in crate::client) fn take_undelivered(&mut self) -> [u64; 2] {
+    pub(crate) fn take_undelivered(&mut self) -> [u64; 2] {
         PARTS.map(|part| std::mem::take(&mut self.half(part).undelivered))
     }
 

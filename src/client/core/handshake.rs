@@ -2,13 +2,12 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use super::{Action, Core, PARTS, talk::CallStage};
+use super::{Action, Core, PARTS, session::CallStage};
 use crate::{
     base::ids::{Endpoint, Part},
     client::{
-        call::Alternatives,
+        core::{connector::Alternatives, stun::Mirror},
         event::Trouble,
-        mirror::Mirror,
         url::{HostPort, Scheme},
         words,
     },

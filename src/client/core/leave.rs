@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Action, Core, PARTS, half::ALONE_LINGER, talk::CallStage};
+use super::{Action, Core, PARTS, session::CallStage, side::ALONE_LINGER};
 use crate::{
     base::ids::Part,
     client::{
@@ -139,12 +139,12 @@ impl Core {
     }
 
     /// Returns whether the application may still send.
-    pub(in crate::client) fn is_staying(&self) -> bool {
+    pub(crate) fn is_staying(&self) -> bool {
         self.departure == Departure::Staying
     }
 
     /// Returns whether the node has ended.
-    pub(in crate::client) fn is_gone(&self) -> bool {
+    pub(crate) fn is_gone(&self) -> bool {
         self.departure == Departure::Gone
     }
 }

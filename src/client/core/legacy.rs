@@ -3,11 +3,11 @@
 
 use std::net::SocketAddr;
 
-use super::{Action, Core, HalfState, JOIN_AGAIN_AFTER, PARTS, talk::CallStage};
+use super::{Action, Core, HalfState, JOIN_AGAIN_AFTER, PARTS, session::CallStage};
 use crate::{
     base::ids::Part,
     client::{
-        call::{self, read_part, read_socket},
+        core::connector::{self, read_part, read_socket},
         event::{Loss, Trouble},
         url::Scheme,
         words::Beyond,
@@ -37,7 +37,8 @@ impl Core {
             if half.inquiry.is_free(now) {
                 let (call, chance) = (self.next_call(), self.draw());
                 self.half(part).inquiry.begin(call, now, chance);
-                let (to, words) = (vec![self.service.dis.clone()], call::reconnect(id, socket));
+                let (to, words) =
+                    (vec![self.service.dis.clone()], connector::reconnect(id, socket));
                 let (tried, is_v4) = (Vec::new(), self.is_v4);
                 self.actions.push(Action::Call { call, to, tried, is_v4, words });
             }

@@ -20,17 +20,19 @@
 //! network outage. `links` has the datagrams between neighbours, `delivery` accounts for their
 //! messages, and `leave` is the end.
 
-mod asks;
+pub(super) mod connector;
 mod delivery;
 mod failover;
-mod half;
 mod handshake;
 mod leave;
 mod legacy;
-mod links;
+pub(super) mod link;
 mod outage;
 mod reachability;
-mod talk;
+mod service;
+mod session;
+mod side;
+pub(super) mod stun;
 #[cfg(test)]
 mod tests;
 
@@ -45,20 +47,24 @@ pub(super) use self::delivery::FlushMark;
 pub use self::leave::CloseMode;
 use self::{
     failover::Failover,
-    half::{Half, HalfState},
     leave::Departure,
-    talk::Conversation,
+    session::Conversation,
+    side::{Half, HalfState},
 };
 use super::{
-    call::{Alternatives, CallId, Inquiry},
+    core::{
+        connector::{Alternatives, CallId, Inquiry},
+        link::{
+            auth::NodeKey,
+            state::Partner,
+            window::{DeliveryReceipt, Parcel},
+        },
+        stun::Surroundings,
+    },
     datagram::{Cast, Content, Datagram, LeaveId},
     event::{Event, Status, Trouble},
-    mirror::Surroundings,
     options::Card,
-    partner::Partner,
-    proof::NodeKey,
     url::{HostPort, ServiceUrl},
-    window::{DeliveryReceipt, Parcel},
 };
 use crate::{
     base::ids::Part,

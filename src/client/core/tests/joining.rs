@@ -1,7 +1,7 @@
 //! Joining when instances or reflectors fail: one node behind a NAT, against scripted replies.
 
 use super::*;
-use crate::{base::ids::Endpoint, client::core::talk::CallStage, wire::reflector::answer};
+use crate::{base::ids::Endpoint, client::core::session::CallStage, wire::reflector::answer};
 
 pub(super) const HELLO: &str = r#"{"msg":"HELLO","v":2,"ping":3600}"#;
 pub(super) const WELCOME: &str = r#"{"msg":"WELCOME","node":"n1"}"#;

@@ -20,9 +20,9 @@ use super::*;
 use crate::{
     base::clock,
     client::{
+        core::link::auth::LinkKey,
         datagram::{Greeting, Tag},
         event::Loss,
-        proof::LinkKey,
     },
     fuzz::Chance as Seeded,
     wire::{Decoder, Dialect},

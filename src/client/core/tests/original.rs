@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::{Answer, Open, Service, object, said};
 use crate::{
     base::ids::{Part, Socket},
-    client::{call::read_socket, core::Input},
+    client::core::{Input, connector::read_socket},
     wire::{Object, chain, repair},
 };
 

@@ -11,8 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::datagram::Cast;
-use crate::base::limits::LINK_DELIVERY_TIMEOUT;
+use crate::{base::limits::LINK_DELIVERY_TIMEOUT, client::datagram::Cast};
 
 /// Messages on their way at one time; what the receiver may have to hold while one is missing.
 const ON_THE_WAY_MAX: usize = 32;
@@ -28,13 +27,13 @@ const REPEAT: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2
 
 /// A message and, if it is for the whole chain, its mark.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Parcel {
-    pub(super) cast: Option<Cast>,
-    pub(super) bytes: Arc<[u8]>,
+pub(crate) struct Parcel {
+    pub(crate) cast: Option<Cast>,
+    pub(crate) bytes: Arc<[u8]>,
 }
 
 /// Shared by the two copies of a node's own broadcast: whether any neighbour has acknowledged it.
-pub(super) type DeliveryReceipt = Arc<AtomicBool>;
+pub(crate) type DeliveryReceipt = Arc<AtomicBool>;
 
 #[derive(Debug)]
 struct QueuedParcel {
@@ -55,11 +54,11 @@ impl QueuedParcel {
 
 /// Dropped messages that are to be reported.
 #[derive(Debug, Default)]
-pub(super) struct DropCounts {
+pub(crate) struct DropCounts {
     /// Messages for the neighbour, and own broadcasts that reached no node at all.
-    pub(super) certain: u64,
+    pub(crate) certain: u64,
     /// Other broadcasts, which are only missed if the chain goes on at this side.
-    pub(super) broadcasts: u64,
+    pub(crate) broadcasts: u64,
 }
 
 impl DropCounts {
@@ -76,11 +75,11 @@ impl DropCounts {
 /// The messages for one neighbour that it has not acknowledged yet. When it is lost they wait for
 /// the next one on this side.
 #[derive(Debug, Default)]
-pub(super) struct SendWindow {
+pub(crate) struct SendWindow {
     waiting: VecDeque<QueuedParcel>,
     /// The position of the next message.
     end: u64,
-    pub(super) dropped: DropCounts,
+    pub(crate) dropped: DropCounts,
     /// The number of the front.
     first: u32,
     /// The length of the part that was sent to the present neighbour.
@@ -94,16 +93,16 @@ pub(super) struct SendWindow {
 
 impl SendWindow {
     /// Returns whether one more message may wait.
-    pub(super) fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         self.waiting.len() < WAITING_MAX
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
     /// Queues a message. The caller bounds the queue, by [`Self::has_room`] or [`Self::trim`].
-    pub(super) fn push(
+    pub(crate) fn push(
         &mut self,
         parcel: Parcel,
         receipt: Option<DeliveryReceipt>,
@@ -115,60 +114,60 @@ impl SendWindow {
         self.end += 1;
     }
 
-    pub(super) fn end(&self) -> u64 {
+    pub(crate) fn end(&self) -> u64 {
         self.end
     }
 
     /// Returns whether a message before this position has yet to reach its addressee.
-    pub(super) fn is_pending(&self, end: u64) -> bool {
+    pub(crate) fn is_pending(&self, end: u64) -> bool {
         self.waiting.iter().take_while(|it| it.position < end).any(|it| it.has_addressee)
     }
 
     /// Returns when the newest own broadcast before this position that has reached no node was
     /// queued.
-    pub(super) fn unreceived_since(&self, end: u64) -> Option<Instant> {
+    pub(crate) fn unreceived_since(&self, end: u64) -> Option<Instant> {
         let newest = self.waiting.iter().rfind(|it| it.position < end && it.has_reached_nobody());
         newest.map(|it| it.since)
     }
 
     /// Returns whether any message before this position is unacknowledged.
-    pub(super) fn holds(&self, end: u64) -> bool {
+    pub(crate) fn holds(&self, end: u64) -> bool {
         self.waiting.front().is_some_and(|front| front.position < end)
     }
 
     /// Notes that the chain ends here, so no node misses the broadcasts.
-    pub(super) fn release_broadcasts(&mut self) {
+    pub(crate) fn release_broadcasts(&mut self) {
         self.waiting.iter_mut().for_each(|it| it.has_addressee = it.parcel.cast.is_none());
         self.dropped.broadcasts = 0;
     }
 
     /// Begins with a new neighbour, or with none: nothing is on its way.
-    pub(super) fn restart(&mut self) {
+    pub(crate) fn restart(&mut self) {
         let Self { waiting, end, dropped, .. } = std::mem::take(self);
         *self = Self { waiting, end, dropped, ..Self::default() };
     }
 
     /// Returns when the oldest message has waited too long for a neighbour.
-    pub(super) fn expires_at(&self) -> Option<Instant> {
+    pub(crate) fn expires_at(&self) -> Option<Instant> {
         self.waiting.front().map(|front| front.since + LINK_DELIVERY_TIMEOUT)
     }
 
     /// Gives up messages that have waited too long for a neighbour.
-    pub(super) fn expire(&mut self, now: Instant) {
+    pub(crate) fn expire(&mut self, now: Instant) {
         while self.expires_at().is_some_and(|at| at <= now) {
             self.drop_oldest();
         }
     }
 
     /// Drops the oldest messages of an overfull queue.
-    pub(super) fn trim(&mut self) {
+    pub(crate) fn trim(&mut self) {
         while self.waiting.len() > WAITING_MAX {
             self.drop_oldest();
         }
     }
 
     /// Drops the pending messages before a position.
-    pub(super) fn abandon(&mut self, end: u64) {
+    pub(crate) fn abandon(&mut self, end: u64) {
         while self.is_pending(end) || self.unreceived_since(end).is_some() {
             self.drop_oldest();
         }
@@ -182,7 +181,7 @@ impl SendWindow {
     }
 
     /// Hears that all messages below `next` have arrived.
-    pub(super) fn acknowledge(&mut self, next: u32, now: Instant, round_trip: Duration) {
+    pub(crate) fn acknowledge(&mut self, next: u32, now: Instant, round_trip: Duration) {
         // Numbers begin again after 2³² messages, so the distance counts, not the size.
         let count = next.wrapping_sub(self.first) as usize;
         if count == 0 || count > self.sent {
@@ -197,7 +196,7 @@ impl SendWindow {
     }
 
     /// Returns the messages that are to be sent now, with their numbers.
-    pub(super) fn due(&mut self, now: Instant, round_trip: Duration) -> Vec<(u32, Parcel)> {
+    pub(crate) fn due(&mut self, now: Instant, round_trip: Duration) -> Vec<(u32, Parcel)> {
         let mut due = Vec::new();
         if self.repeat_at.is_some_and(|at| at <= now) {
             due.extend(self.waiting.front().map(|front| (self.first, front.parcel.clone())));
@@ -216,13 +215,13 @@ impl SendWindow {
     }
 
     /// Returns whether the neighbour has acknowledged nothing for too long.
-    pub(super) fn is_stuck(&self, now: Instant) -> bool {
+    pub(crate) fn is_stuck(&self, now: Instant) -> bool {
         let waits = self.moved_at.filter(|_| self.sent > 0);
         waits.is_some_and(|since| now.duration_since(since) >= STUCK_AFTER)
     }
 
     /// Returns when there will be something to repeat.
-    pub(super) fn wake_at(&self) -> Option<Instant> {
+    pub(crate) fn wake_at(&self) -> Option<Instant> {
         self.repeat_at
     }
 }
@@ -235,31 +234,31 @@ fn pause(round_trip: Duration, repeats: u32) -> Duration {
 
 /// The messages of one neighbour that came before an earlier one did.
 #[derive(Debug)]
-pub(super) struct ReceiveWindow {
+pub(crate) struct ReceiveWindow {
     /// The number of the first place, which is the next message in order.
     next: u32,
     places: VecDeque<Option<Parcel>>,
 }
 
 impl ReceiveWindow {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { next: 0, places: VecDeque::from(vec![None; ON_THE_WAY_MAX]) }
     }
 
     /// Returns the number that an acknowledgement names.
-    pub(super) fn next(&self) -> u32 {
+    pub(crate) fn next(&self) -> u32 {
         self.next
     }
 
     /// Keeps a message, unless it came before or is not to be sent yet. Returns whether it is new.
-    pub(super) fn put(&mut self, number: u32, parcel: Parcel) -> bool {
+    pub(crate) fn put(&mut self, number: u32, parcel: Parcel) -> bool {
         let place = number.wrapping_sub(self.next) as usize;
         let place = self.places.get_mut(place).filter(|place| place.is_none());
         place.map(|place| *place = Some(parcel)).is_some()
     }
 
     /// Takes the next message in order if it is there and `may_pass`.
-    pub(super) fn take(&mut self, may_pass: impl FnOnce(&Parcel) -> bool) -> Option<Parcel> {
+    pub(crate) fn take(&mut self, may_pass: impl FnOnce(&Parcel) -> bool) -> Option<Parcel> {
         let parcel = self.places.front_mut()?.take_if(|parcel| may_pass(parcel))?;
         self.places.rotate_left(1);
         self.next = self.next.wrapping_add(1);
@@ -270,7 +269,7 @@ impl ReceiveWindow {
 /// The numbers of a neighbour's messages that may be lost: each counts once, and none that is 64 or
 /// more behind the highest (RFC 4303, 3.4.3).
 #[derive(Debug, Default)]
-pub(super) struct ReplayWindow {
+pub(crate) struct ReplayWindow {
     /// The number above the highest.
     next: u64,
     /// The lowest bit is for the highest number, the next one for the number below.
@@ -279,7 +278,7 @@ pub(super) struct ReplayWindow {
 
 impl ReplayWindow {
     /// Returns whether a number is new, and remembers it.
-    pub(super) fn take(&mut self, number: u64) -> bool {
+    pub(crate) fn take(&mut self, number: u64) -> bool {
         let next = number.saturating_add(1);
         if next > self.next {
             let by = u32::try_from(next - self.next).unwrap_or(u32::MAX);

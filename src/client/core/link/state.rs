@@ -9,10 +9,12 @@ use std::{
 };
 
 use super::{
+    auth::{LinkKey, NodeKey},
+    window::{ReceiveWindow, ReplayWindow},
+};
+use crate::client::{
     datagram::{Content, Datagram, Greeting, LeaveId, Tag},
     event::PeerInfo,
-    proof::{LinkKey, NodeKey},
-    window::{ReceiveWindow, ReplayWindow},
 };
 
 /// Between two hellos to a neighbour that answers.
@@ -42,23 +44,23 @@ const ALIVE_FOR: Duration = Duration::from_secs(10);
 
 /// The socket that the service named, and what is known of the neighbour behind it.
 #[derive(Debug)]
-pub(super) struct Partner {
-    pub(super) peer: Arc<PeerInfo>,
+pub(crate) struct Partner {
+    pub(crate) peer: Arc<PeerInfo>,
     /// The tag that datagrams to us must have.
-    pub(super) mine: Tag,
+    pub(crate) mine: Tag,
     /// Its last greeting; `None` until it has proved that it reads what we send.
-    pub(super) known: Option<Introduction>,
+    pub(crate) known: Option<Introduction>,
     /// Proves the datagrams of this link, if both nodes have keys.
-    pub(super) link_key: Option<LinkKey>,
-    pub(super) received: ReceiveWindow,
+    pub(crate) link_key: Option<LinkKey>,
+    pub(crate) received: ReceiveWindow,
     /// Messages that may be lost: those that it has sent, and how many we have.
-    pub(super) seen: ReplayWindow,
+    pub(crate) seen: ReplayWindow,
     sent: u64,
     /// The time in our last hello, in the latest one that it has answered, and in its last hello.
     stamp: u64,
     answered: Option<u64>,
     greeted: Option<u64>,
-    pub(super) since: Instant,
+    pub(crate) since: Instant,
     /// When no word counts as a sign of life any more, unless it answers a later hello.
     alive_until: Instant,
     /// Hellos since the last one that was answered.
@@ -72,17 +74,17 @@ pub(super) struct Partner {
 
 /// The words of a neighbour about itself.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Introduction {
+pub(crate) struct Introduction {
     /// The tag that datagrams to it must have.
-    pub(super) tag: Tag,
+    pub(crate) tag: Tag,
     /// The id to ask with when it is gone.
-    pub(super) leave_id: LeaveId,
-    pub(super) round_trip: Duration,
+    pub(crate) leave_id: LeaveId,
+    pub(crate) round_trip: Duration,
 }
 
 /// The next thing to do for a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Due {
+pub(crate) enum Due {
     Hello,
     Nothing,
     /// It does not answer.
@@ -91,7 +93,7 @@ pub(super) enum Due {
 
 impl Partner {
     /// Begins a link. `key` is our own.
-    pub(super) fn new(peer: Arc<PeerInfo>, mine: Tag, key: &NodeKey, now: Instant) -> Self {
+    pub(crate) fn new(peer: Arc<PeerInfo>, mine: Tag, key: &NodeKey, now: Instant) -> Self {
         Self {
             link_key: LinkKey::new(key, &peer.key.0),
             peer,
@@ -114,7 +116,7 @@ impl Partner {
     }
 
     /// Returns whether a datagram has the neighbour's source address. `own` is our announced one.
-    pub(super) fn is_source(&self, from: SocketAddr, own: Option<IpAddr>) -> bool {
+    pub(crate) fn is_source(&self, from: SocketAddr, own: Option<IpAddr>) -> bool {
         let named = self.peer.socket;
         // Within a host the kernel uses the destination address as the source. That shows when one
         // node has joined by loopback, and the other by the host's network address.
@@ -123,12 +125,12 @@ impl Partner {
         from == named || (is_same_host && from.port() == named.port())
     }
 
-    pub(super) fn seems_unreachable(&self) -> bool {
+    pub(crate) fn seems_unreachable(&self) -> bool {
         self.known.is_none() && self.unanswered >= UNREACHABLE_AFTER
     }
 
     /// Returns a datagram as the neighbour wrote it; `None` if it is not the neighbour's.
-    pub(super) fn open<'a>(&self, bytes: &'a [u8]) -> Option<Cow<'a, [u8]>> {
+    pub(crate) fn open<'a>(&self, bytes: &'a [u8]) -> Option<Cow<'a, [u8]>> {
         match &self.link_key {
             Some(key) => key.open(bytes, self.tag(), [self.mine, Tag::UNKNOWN]).map(Cow::Owned),
             None => Some(Cow::Borrowed(bytes)),
@@ -136,32 +138,32 @@ impl Partner {
     }
 
     /// Returns the bytes to send it.
-    pub(super) fn close(&self, datagram: Datagram<'_>) -> Vec<u8> {
+    pub(crate) fn close(&self, datagram: Datagram<'_>) -> Vec<u8> {
         let mut bytes = datagram.to_bytes();
         self.link_key.iter().for_each(|key| key.close(&mut bytes, self.mine));
         bytes
     }
 
     /// Returns the tag to write to it with.
-    pub(super) fn tag(&self) -> Tag {
+    pub(crate) fn tag(&self) -> Tag {
         self.known.map_or(Tag::UNKNOWN, |known| known.tag)
     }
 
     /// Returns the number of the next message that may be lost.
-    pub(super) fn number(&mut self) -> u64 {
+    pub(crate) fn number(&mut self) -> u64 {
         self.sent += 1;
         self.sent
     }
 
     /// Returns the time for a hello, which rises from one to the next.
-    pub(super) fn stamp(&mut self, micros: u64) -> u64 {
+    pub(crate) fn stamp(&mut self, micros: u64) -> u64 {
         self.stamp = micros.max(self.stamp + 1);
         self.stamp
     }
 
     /// Returns whether a datagram with our tag says something new; one that was repeated on the way
     /// does not. Numbered messages are told apart by their window.
-    pub(super) fn is_new(&mut self, content: Content<'_>, now: Instant) -> bool {
+    pub(crate) fn is_new(&mut self, content: Content<'_>, now: Instant) -> bool {
         match content {
             // It has our own clock, so not even one of an older link can be late.
             Content::Alive(greeting) => {
@@ -191,7 +193,7 @@ impl Partner {
 
     /// Hears a new greeting with our tag, which nothing else can know; `round_trip` if it is an
     /// answer. Returns whether the link is new to the neighbour.
-    pub(super) fn learn(
+    pub(crate) fn learn(
         &mut self,
         greeting: Greeting,
         round_trip: Option<Duration>,
@@ -215,7 +217,7 @@ impl Partner {
     }
 
     /// Hears anything new with our tag.
-    pub(super) fn hear(&mut self, now: Instant) {
+    pub(crate) fn hear(&mut self, now: Instant) {
         if now < self.alive_until {
             self.unanswered = 0;
             if self.in_vain == 0 {
@@ -225,25 +227,25 @@ impl Partner {
     }
 
     /// Returns whether the neighbour seems to get more than it can take.
-    pub(super) fn is_pressed(&self) -> bool {
+    pub(crate) fn is_pressed(&self) -> bool {
         self.in_vain > VAIN_MAX
     }
 
     /// Has the next hello said now.
-    pub(super) fn hurry(&mut self, now: Instant) {
+    pub(crate) fn hurry(&mut self, now: Instant) {
         self.hello_at = now;
     }
 
     /// Starts the timeout anew, because the service has linked the two again. Hellos that went
     /// unanswered before that say nothing about the new link.
-    pub(super) fn reset_timeout(&mut self, now: Instant) {
+    pub(crate) fn reset_timeout(&mut self, now: Instant) {
         if self.known.is_some() {
             (self.unanswered, self.hello_at) = (0, now);
         }
     }
 
     /// Returns what is due; a hello counts as said.
-    pub(super) fn due(&mut self, now: Instant) -> Due {
+    pub(crate) fn due(&mut self, now: Instant) -> Due {
         if now < self.hello_at {
             return Due::Nothing;
         }
@@ -265,7 +267,7 @@ impl Partner {
     }
 
     /// Returns when something will be due.
-    pub(super) fn wake_at(&self) -> Instant {
+    pub(crate) fn wake_at(&self) -> Instant {
         self.hello_at
     }
 }

@@ -11,7 +11,7 @@ use std::{
 
 use tokio::{net::lookup_host, sync::watch, task::JoinSet, time::timeout};
 
-use super::url::HostPort;
+use crate::client::url::HostPort;
 
 /// Wait for a fresh result when an older one is at hand.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(50);
@@ -24,7 +24,7 @@ const NAMES_MAX: usize = 128;
 
 /// A cache in front of the system's resolver. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Resolver {
+pub(crate) struct Resolver {
     names: Arc<Mutex<BTreeMap<String, watch::Sender<CachedName>>>>,
 }
 
@@ -37,7 +37,7 @@ struct CachedName {
 
 impl Resolver {
     /// Returns at least one address of a host.
-    pub(super) async fn resolve(&self, at: &HostPort) -> io::Result<Vec<SocketAddr>> {
+    pub(crate) async fn resolve(&self, at: &HostPort) -> io::Result<Vec<SocketAddr>> {
         if let Ok(ip) = at.host.parse() {
             return Ok(vec![SocketAddr::new(ip, at.port)]);
         }
@@ -46,7 +46,7 @@ impl Resolver {
     }
 
     /// Returns the addresses of several hosts, each with its host's index. Fails if there are none.
-    pub(super) async fn resolve_all(
+    pub(crate) async fn resolve_all(
         &self,
         hosts: &[HostPort],
     ) -> io::Result<Vec<(SocketAddr, usize)>> {
@@ -116,7 +116,7 @@ fn duplicate(error: &io::Error) -> io::Error {
 
 /// Returns whether DNS has answered that a name does not exist. On Unix the standard library keeps
 /// only the text of `gai_strerror`. An unrecognised error counts as temporary, and is retried.
-pub(super) fn is_unknown_name(error: &io::Error) -> bool {
+pub(crate) fn is_unknown_name(error: &io::Error) -> bool {
     const WSAHOST_NOT_FOUND: i32 = 11001;
     const WSANO_DATA: i32 = 11004;
     let text = error.to_string().to_lowercase();

@@ -1,16 +1,21 @@
 //! The links to the two neighbours, and the messages on them.
 
+pub(crate) mod auth;
+pub(super) mod state;
+pub(super) mod window;
+
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use super::{Action, Core, HalfState, reachability::likely_cause};
 use crate::{
     base::ids::Part,
     client::{
-        call::GOOD_AFTER,
+        core::{
+            connector::GOOD_AFTER,
+            link::{state::Due, window::Parcel},
+        },
         datagram::{Cast, Content, Datagram, Greeting, LeaveId},
         event::{Event, Loss},
-        partner::Due,
-        window::Parcel,
     },
 };
 

@@ -4,16 +4,18 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use super::{
-    Action, Core, HalfState, LOOK_EVERY, PARTS, reachability::likely_cause, talk::CallStage,
+    Action, Core, HalfState, LOOK_EVERY, PARTS, reachability::likely_cause, session::CallStage,
 };
 use crate::{
     base::ids::{Endpoint, Part},
     client::{
-        call::{self, Alternatives, CallId},
+        core::{
+            connector::{self, Alternatives, CallId},
+            link::state::Partner,
+            stun::Surroundings,
+        },
         datagram::{LeaveId, Tag},
         event::{Event, Loss, PeerInfo, Trouble},
-        mirror::Surroundings,
-        partner::Partner,
         url::Scheme,
         words::Beyond,
     },
@@ -108,7 +110,7 @@ impl Core {
         self.inquiry.begin(call, self.now, chance);
         self.talk.restart();
         let words = match self.service.scheme {
-            Scheme::Legacy => call::connect(sockets),
+            Scheme::Legacy => connector::connect(sockets),
             Scheme::Plain | Scheme::Secure => {
                 self.talk.connect(sockets, self.is_address_confirmed())
             }

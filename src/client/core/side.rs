@@ -9,12 +9,16 @@ use std::{
 use crate::{
     base::limits::LINK_DELIVERY_TIMEOUT,
     client::{
-        call::Inquiry,
+        core::{
+            connector::Inquiry,
+            link::{
+                state::Partner,
+                window::{DeliveryReceipt, Parcel, SendWindow},
+            },
+            stun::Mirror,
+        },
         datagram::LeaveId,
         event::{Neighbour, Trouble},
-        mirror::Mirror,
-        partner::Partner,
-        window::{DeliveryReceipt, Parcel, SendWindow},
         words::Beyond,
     },
 };

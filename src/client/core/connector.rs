@@ -1,15 +1,15 @@
 //! The calls of a node to the service: when it may make the next one, and the bytes of the legacy
 //! protocol (`proto-docs/protocol/messages.md`), whose calls are questions. Those of protocol 2 are in
-//! [`super::words`].
+//! [`crate::client::words`].
 
 use std::{
     net::SocketAddr,
     time::{Duration, Instant},
 };
 
-use super::datagram::LeaveId;
 use crate::{
     base::ids::{Part, Socket},
+    client::datagram::LeaveId,
     wire::Object,
 };
 
@@ -25,11 +25,11 @@ pub(super) const GOOD_AFTER: Duration = Duration::from_secs(10);
 const AGAIN_WITHIN: Duration = Duration::from_secs(1);
 
 /// Addresses that one connection attempt dials at most.
-pub(super) const ADDRESSES_MAX: usize = 32;
+pub(crate) const ADDRESSES_MAX: usize = 32;
 
 /// The addresses of the service besides the one that accepted a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Alternatives {
+pub(crate) enum Alternatives {
     #[default]
     None,
     /// All have failed before, or lost the race despite a head start.
@@ -39,7 +39,7 @@ pub(super) enum Alternatives {
 
 /// One TCP connection to the service, by its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct CallId(pub(super) u64);
+pub(crate) struct CallId(pub(crate) u64);
 
 /// Returns the legacy CONNECT: "this is me", for the neighbours of both sockets. As every question
 /// of that protocol it must leave in one write, and nothing may follow it: the original reads once.
@@ -53,13 +53,13 @@ pub(super) fn reconnect(id: LeaveId, socket: SocketAddr) -> String {
 }
 
 /// Reads the side that an answer is about. Those to a RECONNECT do not say it.
-pub(super) fn read_part(answer: &Object) -> Option<Part> {
+pub(crate) fn read_part(answer: &Object) -> Option<Part> {
     let word = answer.text("part")?;
     [Part::Head, Part::Tail].into_iter().find(|part| part.as_str() == word)
 }
 
 /// Reads the neighbour's socket in an answer.
-pub(super) fn read_socket(answer: &Object) -> Option<SocketAddr> {
+pub(crate) fn read_socket(answer: &Object) -> Option<SocketAddr> {
     let is_told = answer.text("msg") == Some("CONNECT");
     let endpoint = Socket::parse(answer.text("ip").filter(|_| is_told)?)?.endpoint();
     Some(SocketAddr::new(endpoint.ip, endpoint.port))

@@ -2,7 +2,7 @@
 //! it to the neighbours. Both ends of a link make one secret of them (X25519, RFC 7748), which no
 //! other node can make, even one that stood between them before.
 //!
-//! A datagram begins with its kind and the receiver's tag (see [`super::datagram`]). On its way the
+//! A datagram begins with its kind and the receiver's tag (see [`crate::client::datagram`]). On its way the
 //! first 8 bytes of an HMAC-SHA256 (RFC 2104) stand in the place of the tag: made of the whole
 //! datagram with the tag in it, and of the sender's tag. A forger would need the secret, a datagram
 //! of another link has other tags, and one that comes back to its sender was made with the other
@@ -14,28 +14,28 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use ring::hmac;
 use x25519_dalek::{PublicKey, SharedSecret, StaticSecret};
 
-use super::datagram::Tag;
+use crate::client::datagram::Tag;
 
 /// Where the tag is.
 const PLACE: std::ops::Range<usize> = 1..9;
 
 /// The key of a node, drawn when it begins.
-pub(super) struct NodeKey {
+pub(crate) struct NodeKey {
     secret: StaticSecret,
     /// The part for the neighbours: 32 bytes in base64url.
-    pub(super) public: String,
+    pub(crate) public: String,
 }
 
 impl NodeKey {
     /// Draws a key.
-    pub(super) fn draw() -> io::Result<Self> {
+    pub(crate) fn draw() -> io::Result<Self> {
         let mut bytes = [0; 32];
         getrandom::fill(&mut bytes)?;
         Ok(Self::new(bytes))
     }
 
     /// Returns the key with these random bytes.
-    pub(super) fn new(secret: [u8; 32]) -> Self {
+    pub(crate) fn new(secret: [u8; 32]) -> Self {
         let secret = StaticSecret::from(secret);
         let public = BASE64_URL_SAFE_NO_PAD.encode(PublicKey::from(&secret));
         Self { secret, public }
@@ -43,7 +43,7 @@ impl NodeKey {
 
     /// Returns whether a neighbour's key gives the all-zero secret, which anyone can compute
     /// (RFC 7748, 6.1).
-    pub(super) fn is_weak_with(&self, neighbours: &str) -> bool {
+    pub(crate) fn is_weak_with(&self, neighbours: &str) -> bool {
         self.agree(neighbours).is_some_and(|shared| !shared.was_contributory())
     }
 
@@ -61,7 +61,7 @@ impl fmt::Debug for NodeKey {
 
 /// The keys of a link, one for each direction.
 #[derive(Clone)]
-pub(super) struct LinkKey {
+pub(crate) struct LinkKey {
     outgoing: hmac::Key,
     incoming: hmac::Key,
 }
@@ -75,7 +75,7 @@ impl fmt::Debug for LinkKey {
 impl LinkKey {
     /// Returns the keys of a link between two nodes; `None` if the neighbour has told no key, as
     /// one that speaks the legacy protocol.
-    pub(super) fn new(own: &NodeKey, neighbours: &str) -> Option<Self> {
+    pub(crate) fn new(own: &NodeKey, neighbours: &str) -> Option<Self> {
         let shared = own.agree(neighbours)?;
         let key = |sender: &str| {
             let key = [shared.as_bytes(), sender.as_bytes()].concat();
@@ -85,14 +85,14 @@ impl LinkKey {
     }
 
     /// Puts the proof in the place of the tag; `own` is the sender's.
-    pub(super) fn close(&self, datagram: &mut [u8], own: Tag) {
+    pub(crate) fn close(&self, datagram: &mut [u8], own: Tag) {
         let proof = prove(&self.outgoing, datagram, own);
         datagram[PLACE].copy_from_slice(&proof.to_be_bytes());
     }
 
     /// Returns the datagram with its tag, if a neighbour with the tag `its` closed it with one of
     /// these.
-    pub(super) fn open(&self, datagram: &[u8], its: Tag, tags: [Tag; 2]) -> Option<Vec<u8>> {
+    pub(crate) fn open(&self, datagram: &[u8], its: Tag, tags: [Tag; 2]) -> Option<Vec<u8>> {
         let told = u64::from_be_bytes(datagram.get(PLACE)?.try_into().ok()?);
         let mut datagram = datagram.to_vec();
         let is_closed_with = |tag: &Tag| {

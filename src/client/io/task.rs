@@ -17,20 +17,23 @@ use tokio::{
 };
 
 use super::{
-    call::CallId,
-    core::{Action, CloseMode, Core, FlushMark, Input},
     dial::{self, Destination},
-    event::{Event, Status},
     resolver::Resolver,
     route,
-    trust::Trust,
+    tls::Trust,
     udp::LinkSocket,
-    url::ServiceUrl,
 };
-use crate::base::{clock, ids::Part, limits::LINK_DELIVERY_TIMEOUT};
+use crate::{
+    base::{clock, ids::Part, limits::LINK_DELIVERY_TIMEOUT},
+    client::{
+        core::{Action, CloseMode, Core, FlushMark, Input, connector::CallId},
+        event::{Event, Status},
+        url::ServiceUrl,
+    },
+};
 
 /// Events that wait for the application; beyond them the oldest are dropped.
-pub(super) const EVENTS_MAX: usize = 1024;
+pub(crate) const EVENTS_MAX: usize = 1024;
 
 /// Unread events at which backpressure begins. The rest of the queue takes the receive windows, and
 /// the events that cannot be held back.
@@ -45,7 +48,7 @@ const WORDS_MAX: usize = 16;
 
 /// A message of the application.
 #[derive(Debug)]
-pub(super) enum Errand {
+pub(crate) enum Errand {
     Broadcast(Vec<u8>),
     Flush(oneshot::Sender<()>),
     Send { part: Part, bytes: Vec<u8>, reliable: bool },
@@ -53,31 +56,31 @@ pub(super) enum Errand {
 
 /// State that the task shares with the application's handles.
 #[derive(Debug)]
-pub(super) struct NodeShared {
+pub(crate) struct NodeShared {
     /// Dropped messages of tail and head that no flush has reported yet.
-    pub(super) undelivered: [AtomicU64; 2],
+    pub(crate) undelivered: [AtomicU64; 2],
     /// Set when `undelivered` is final.
-    pub(super) finished: watch::Receiver<bool>,
-    pub(super) backpressure: AtomicBool,
-    pub(super) event_read: Notify,
+    pub(crate) finished: watch::Receiver<bool>,
+    pub(crate) backpressure: AtomicBool,
+    pub(crate) event_read: Notify,
 }
 
 /// All that a node owns.
-pub(super) struct NodeTask {
-    pub(super) core: Core,
-    pub(super) service: Arc<ServiceUrl>,
+pub(crate) struct NodeTask {
+    pub(crate) core: Core,
+    pub(crate) service: Arc<ServiceUrl>,
     /// The authorities that vouch for the service, if calls are secure.
-    pub(super) trust: Option<Trust>,
-    pub(super) tail: LinkSocket,
-    pub(super) head: LinkSocket,
-    pub(super) commands: mpsc::Receiver<Errand>,
-    pub(super) events: broadcast::Sender<Event>,
-    pub(super) status: watch::Sender<Status>,
-    pub(super) resolver: Resolver,
+    pub(crate) trust: Option<Trust>,
+    pub(crate) tail: LinkSocket,
+    pub(crate) head: LinkSocket,
+    pub(crate) commands: mpsc::Receiver<Errand>,
+    pub(crate) events: broadcast::Sender<Event>,
+    pub(crate) status: watch::Sender<Status>,
+    pub(crate) resolver: Resolver,
     /// Separate from the commands, which are not read while a send queue is full.
-    pub(super) close: oneshot::Receiver<(CloseMode, Duration)>,
-    pub(super) finished: watch::Sender<bool>,
-    pub(super) shared: Arc<NodeShared>,
+    pub(crate) close: oneshot::Receiver<(CloseMode, Duration)>,
+    pub(crate) finished: watch::Sender<bool>,
+    pub(crate) shared: Arc<NodeShared>,
 }
 
 /// A task that ends with its handle.
@@ -105,7 +108,7 @@ struct NodeOperations {
 
 impl NodeTask {
     /// Runs the node until the application has left, or the service refuses it.
-    pub(super) async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let (reporter, mut reports) = mpsc::channel(16);
         let (calls, flushes) = (BTreeMap::new(), Vec::new());
         let open = &mut NodeOperations { reporter, calls, discovery: None, flushes };

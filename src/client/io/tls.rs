@@ -15,7 +15,7 @@ use tokio_rustls::{
     },
 };
 
-use super::{JoinFailed, options::trim};
+use crate::client::{JoinFailed, options::trim};
 
 /// The way out of a failed handshake, by a name in its error.
 const WAYS_OUT: [(&str, &str); 5] = [
@@ -31,7 +31,7 @@ const OTHER_AUTHORITY: &str =
 
 /// Why an instance proves nothing to a node, with the way out.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Distrust {
+pub(crate) enum Distrust {
     #[error("no certificate can be for {host:?}; write its name")]
     Name { host: String },
     #[error("{source}{}", way_out(source))]
@@ -40,7 +40,7 @@ pub(super) enum Distrust {
 
 /// The certificate authorities that may vouch for a service.
 #[derive(Clone)]
-pub(super) struct Trust(TlsConnector);
+pub(crate) struct Trust(TlsConnector);
 
 impl fmt::Debug for Trust {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -50,7 +50,7 @@ impl fmt::Debug for Trust {
 
 impl Trust {
     /// Reads the authorities in a file; without one, those of the system.
-    pub(super) fn new(ca: Option<&Path>) -> Result<Self, JoinFailed> {
+    pub(crate) fn new(ca: Option<&Path>) -> Result<Self, JoinFailed> {
         let mut roots = RootCertStore::empty();
         match ca {
             Some(path) => {
@@ -88,7 +88,7 @@ impl Trust {
     }
 
     /// Begins TLS with an instance that has to prove a name.
-    pub(super) async fn secure(
+    pub(crate) async fn secure(
         &self,
         stream: TcpStream,
         host: &str,

@@ -10,32 +10,32 @@ use socket2::{Domain, Socket, Type};
 use tokio::net::UdpSocket;
 
 /// The socket of one side. Callers never see IPv4-mapped addresses.
-pub(super) struct LinkSocket {
+pub(crate) struct LinkSocket {
     socket: UdpSocket,
     local: SocketAddr,
 }
 
 impl LinkSocket {
-    pub(super) fn bind() -> io::Result<Self> {
+    pub(crate) fn bind() -> io::Result<Self> {
         let ipv4_only = |_| std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0));
         let socket = bind_dual_stack().or_else(ipv4_only)?;
         socket.set_nonblocking(true)?;
         Ok(Self { local: socket.local_addr()?, socket: UdpSocket::from_std(socket)? })
     }
 
-    pub(super) fn port(&self) -> u16 {
+    pub(crate) fn port(&self) -> u16 {
         self.local.port()
     }
 
     /// Sends a datagram. A failure counts as packet loss.
-    pub(super) async fn send(&self, mut to: SocketAddr, bytes: &[u8]) {
+    pub(crate) async fn send(&self, mut to: SocketAddr, bytes: &[u8]) {
         if let (SocketAddr::V4(v4), true) = (to, self.local.is_ipv6()) {
             to.set_ip(v4.ip().to_ipv6_mapped().into());
         }
         let _ = self.socket.send_to(bytes, to).await;
     }
 
-    pub(super) async fn receive<'a>(&self, buffer: &'a mut [u8]) -> (SocketAddr, &'a [u8]) {
+    pub(crate) async fn receive<'a>(&self, buffer: &'a mut [u8]) -> (SocketAddr, &'a [u8]) {
         loop {
             if let Ok((count, from)) = self.socket.recv_from(buffer).await {
                 return (SocketAddr::new(from.ip().to_canonical(), from.port()), &buffer[..count]);

@@ -8,9 +8,9 @@ use std::{
 
 use tokio::time::timeout;
 
-use super::{
-    mirror::Surroundings,
-    resolver::Resolver,
+use super::resolver::Resolver;
+use crate::client::{
+    core::stun::Surroundings,
     url::{HostPort, ServiceUrl},
 };
 

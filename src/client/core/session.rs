@@ -10,7 +10,7 @@ use super::{Action, Core, HalfState, PARTS, outage::ISOLATED_PONG_TIMEOUT};
 use crate::{
     base::ids::Part,
     client::{
-        call::CallId,
+        core::connector::CallId,
         event::{Event, PeerInfo, Trouble},
         url::{HostPort, Scheme},
         words::{self, Beyond, PING, ServiceWord},

@@ -15,15 +15,16 @@ use tokio::{
     time::timeout,
 };
 
-use super::{
-    call::{ADDRESSES_MAX, Alternatives, CallId},
-    core::Input,
-    resolver::Resolver,
-    trust::Trust,
-    url::HostPort,
-};
+use super::{resolver::Resolver, tls::Trust};
 use crate::{
     base::limits::JUNK_BYTES_MAX,
+    client::{
+        core::{
+            Input,
+            connector::{ADDRESSES_MAX, Alternatives, CallId},
+        },
+        url::HostPort,
+    },
     wire::{Decoder, Dialect},
 };
 

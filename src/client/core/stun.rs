@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::stun;
+use crate::client::stun;
 
 /// Between the requests to two reflectors.
 const STAGGER: Duration = Duration::from_millis(150);
@@ -24,11 +24,11 @@ const FALLBACK_AFTER: Duration = Duration::from_secs(1);
 
 /// The network as the machine sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Surroundings {
+pub(crate) struct Surroundings {
     /// Our address on the way to the service.
-    pub(super) local: IpAddr,
+    pub(crate) local: IpAddr,
     /// Where to ask for public addresses.
-    pub(super) reflectors: Vec<SocketAddr>,
+    pub(crate) reflectors: Vec<SocketAddr>,
 }
 
 /// One socket, and what is known of its address.

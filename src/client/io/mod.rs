@@ -1,0 +1,9 @@
+//! The node's IO: a tokio task that drives [`super::core`], and the sockets, DNS lookups and TLS
+//! handshakes that it uses.
+
+mod dial;
+pub(super) mod resolver;
+mod route;
+pub(super) mod task;
+pub(super) mod tls;
+pub(super) mod udp;
