@@ -109,14 +109,11 @@
 //! `proto-docs/clients/` has the same client for Python, and says how to write another one.
 
 mod core;
-mod datagram;
 mod event;
 mod io;
 mod options;
 mod sender;
-mod stun;
 mod url;
-mod words;
 
 use std::{
     path::PathBuf,

@@ -7,8 +7,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{JoinFailed, core::link::auth::NodeKey, words::add_field};
-use crate::platform::private::for_owner_only;
+use super::{
+    JoinFailed,
+    core::{Card, link::auth::NodeKey},
+};
+use crate::{platform::private::for_owner_only, wire::v2::client::Credentials};
 
 /// The fields of a CONNECT that stay the same, in bytes: with the others, the original reads 1024.
 const CARD_BYTES_MAX: usize = 800;
@@ -40,14 +43,6 @@ impl fmt::Debug for NodeOptions {
     }
 }
 
-/// The words of a node about itself, which stay the same as long as it lives.
-pub(super) struct Card {
-    /// The fields of a CONNECT.
-    pub(super) fields: String,
-    /// The key that it tells its neighbours.
-    pub(super) key: NodeKey,
-}
-
 impl NodeOptions {
     /// Returns the card of a node that begins.
     pub(super) fn card(&self, chain: &str) -> Result<Card, JoinFailed> {
@@ -56,22 +51,20 @@ impl NodeOptions {
                 .map_err(|source| JoinFailed::Secret { path: path.clone(), source })?,
             None => new_secret()?,
         };
-        let (mut fields, key) = (String::new(), NodeKey::draw()?);
-        for (name, value) in [
-            ("secret", &secret[..]),
-            ("chain", chain),
-            ("token", trim(&self.token)),
-            ("name", &self.name),
-            ("key", &key.public),
-            ("data", &self.data),
-        ] {
-            add_field(&mut fields, name, value);
-        }
-        let length = fields.len();
+        let key = NodeKey::new(random_bytes()?);
+        let credentials = Credentials {
+            secret,
+            chain: chain.to_owned(),
+            token: trim(&self.token).to_owned(),
+            name: self.name.clone(),
+            key: key.public.clone(),
+            data: self.data.clone(),
+        };
+        let length = credentials.encoded_len();
         if length > CARD_BYTES_MAX {
             return Err(JoinFailed::TooMuch(length));
         }
-        Ok(Card { fields, key })
+        Ok(Card { credentials, key })
     }
 }
 
@@ -82,9 +75,13 @@ pub(super) fn trim(text: &str) -> &str {
 
 /// Returns 128 random bits.
 fn new_secret() -> io::Result<String> {
-    let mut bytes = [0; 16];
+    Ok(format!("{:032x}", u128::from_be_bytes(random_bytes()?)))
+}
+
+fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
     getrandom::fill(&mut bytes)?;
-    Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
+    Ok(bytes)
 }
 
 /// Reads the secret in a file. An empty one is what a power cut leaves of a new one.
@@ -105,16 +102,14 @@ fn secret_in(path: &Path) -> io::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::v2::client::ClientRequest;
 
     #[test]
     fn a_secret_is_made_once_and_kept() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("secret");
         let options = NodeOptions { secret_file: Some(path.clone()), ..NodeOptions::default() };
-        let secret = |options: &NodeOptions| {
-            let fields = options.card("").unwrap().fields;
-            fields.split(',').find(|field| field.contains("secret")).unwrap().to_owned()
-        };
+        let secret = |options: &NodeOptions| options.card("").unwrap().credentials.secret;
         let first = secret(&options);
         assert_eq!(secret(&options), first);
         assert_ne!(secret(&NodeOptions::default()), first);
@@ -140,8 +135,9 @@ mod tests {
     #[test]
     fn the_longest_connect_fits_the_single_read_of_the_original() {
         let socket = "[1111:2222:3333:4444:5555:6666:7777:8888]:65535".parse().unwrap();
-        let card = "x".repeat(CARD_BYTES_MAX);
-        let connect = crate::client::words::connect([socket; 2], 1 << 53, &card);
+        let data = "x".repeat(CARD_BYTES_MAX - r#","data":"""#.len());
+        let credentials = Credentials { data, ..Credentials::default() };
+        let connect = ClientRequest::connect([socket; 2], 1 << 53, &credentials).encode();
         assert!(connect.len() <= 1000, "{}", connect.len());
     }
 
@@ -149,7 +145,7 @@ mod tests {
     fn a_token_goes_to_the_service_and_to_no_log() {
         let options =
             NodeOptions { token: "\u{feff}open sesame\r\n".into(), ..NodeOptions::default() };
-        assert!(options.card("").unwrap().fields.contains(r#","token":"open sesame""#));
+        assert_eq!(options.card("").unwrap().credentials.token, "open sesame");
         assert!(!format!("{options:?}").contains("sesame"));
     }
 }

@@ -3,10 +3,10 @@
 
 use serde::Serialize;
 
-use super::{Object, Value, v2::ServerMessage};
-
-/// The capability of answering PROBE with PING.
-const PROBE_CAPABILITY: &str = "probe";
+use super::{
+    Object, Value,
+    v2::{PROBE_CAPABILITY, ServerMessage},
+};
 
 /// Asks a client to show that it is running.
 pub(crate) const PROBE: &[u8] = b"{\"msg\":\"PROBE\"}\n";

@@ -43,6 +43,8 @@ pub(crate) mod extensions;
 mod fuzz;
 #[cfg(test)]
 mod golden;
+#[cfg(feature = "client")]
+pub(crate) mod link;
 mod object;
 #[cfg(test)]
 mod properties;

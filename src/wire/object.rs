@@ -8,6 +8,7 @@ use super::{
     WireError,
     scanner::{Scanner, Step},
 };
+use crate::base::ids::Part;
 
 /// The way in which a message that is not JSON is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +45,9 @@ pub enum Value {
 /// The strings that are kept of an array: the first ones.
 pub(super) const TEXTS_MAX: usize = 32;
 
+/// The largest integer that every JSON parser reads exactly (RFC 8259, 6).
+pub(super) const INTEGER_MAX: u64 = (1 << 53) - 1;
+
 impl Object {
     /// Reads a text that a [`Scanner`] found to be one message. Invalid UTF-8 becomes U+FFFD.
     pub(super) fn parse(text: &[u8], dialect: Dialect) -> Result<Self, WireError> {
@@ -79,6 +83,27 @@ impl Object {
             Value::Number(number) => Some(*number),
             Value::Other | Value::Text(_) | Value::Texts(_) | Value::Truth(_) => None,
         }
+    }
+
+    /// Returns the integer under `key`, if it is from 0 to [`INTEGER_MAX`] and therefore exact.
+    pub(super) fn integer(&self, key: &str) -> Option<u64> {
+        let number =
+            self.number(key).filter(|number| (0.0..=INTEGER_MAX as f64).contains(number))?;
+        (number.fract() == 0.0).then_some(number as u64)
+    }
+
+    /// Returns the side that `part` names.
+    pub(super) fn part(&self) -> Option<Part> {
+        let name = self.text("part")?;
+        [Part::Head, Part::Tail].into_iter().find(|part| part.as_str() == name)
+    }
+
+    /// Returns the neighbour's socket, if this is a server's CONNECT in either protocol.
+    #[cfg(feature = "client")]
+    pub(super) fn neighbour(&self) -> Option<std::net::SocketAddr> {
+        let ip = self.text("ip").filter(|_| self.text("msg") == Some("CONNECT"))?;
+        let endpoint = crate::base::ids::Socket::parse(ip)?.endpoint();
+        Some((endpoint.ip, endpoint.port).into())
     }
 
     /// Returns whether `key` is true or false; `None` if it is neither.

@@ -111,6 +111,15 @@ pub fn is_reflection(payload: &[u8]) -> bool {
     ip.parse::<IpAddr>().is_ok() && port.parse::<u16>().is_ok()
 }
 
+/// Decodes a [`Reflection::Text`]. The original implementation writes IPv6 without brackets.
+#[cfg(feature = "client")]
+pub(crate) fn parse_text(datagram: &[u8]) -> Option<std::net::SocketAddr> {
+    let text = str::from_utf8(datagram).ok()?.trim();
+    let (ip, port) = text.rsplit_once(':')?;
+    let ip: IpAddr = ip.trim_matches(['[', ']']).parse().ok()?;
+    Some((ip.to_canonical(), port.parse().ok()?).into())
+}
+
 /// Returns whether a client can be at this socket: a single host's address, and no service's port.
 fn may_be_client(source: Endpoint) -> bool {
     let broadcast = matches!(source.ip, IpAddr::V4(ip) if ip.is_broadcast());

@@ -1,17 +1,8 @@
 //! The calls of a node to the service: when it may make the next one, and the bytes of the legacy
 //! protocol (`proto-docs/protocol/messages.md`), whose calls are questions. Those of protocol 2 are in
-//! [`crate::client::words`].
+//! [`crate::wire::v2::client`].
 
-use std::{
-    net::SocketAddr,
-    time::{Duration, Instant},
-};
-
-use crate::{
-    base::ids::{Part, Socket},
-    client::datagram::LeaveId,
-    wire::Object,
-};
+use std::time::{Duration, Instant};
 
 /// The longest wait before the first further attempt; it doubles with each, up to the other one.
 const BACK_OFF: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(10)];
@@ -40,30 +31,6 @@ pub(crate) enum Alternatives {
 /// One TCP connection to the service, by its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CallId(pub(crate) u64);
-
-/// Returns the legacy CONNECT: "this is me", for the neighbours of both sockets. As every question
-/// of that protocol it must leave in one write, and nothing may follow it: the original reads once.
-pub(super) fn connect([tail, head]: [SocketAddr; 2]) -> String {
-    format!(r#"{{"msg":"CONNECT","head":"{head}","tail":"{tail}"}}"#)
-}
-
-/// Returns the RECONNECT for a socket that has lost its neighbour.
-pub(super) fn reconnect(id: LeaveId, socket: SocketAddr) -> String {
-    format!(r#"{{"msg":"RECONNECT","id":"{id}","ip":"{socket}"}}"#)
-}
-
-/// Reads the side that an answer is about. Those to a RECONNECT do not say it.
-pub(crate) fn read_part(answer: &Object) -> Option<Part> {
-    let word = answer.text("part")?;
-    [Part::Head, Part::Tail].into_iter().find(|part| part.as_str() == word)
-}
-
-/// Reads the neighbour's socket in an answer.
-pub(crate) fn read_socket(answer: &Object) -> Option<SocketAddr> {
-    let is_told = answer.text("msg") == Some("CONNECT");
-    let endpoint = Socket::parse(answer.text("ip").filter(|_| is_told)?)?.endpoint();
-    Some(SocketAddr::new(endpoint.ip, endpoint.port))
-}
 
 /// One kind of question that a node may have open once, and when it may ask again.
 #[derive(Debug, Default)]
@@ -145,47 +112,7 @@ impl Inquiry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        base::clock,
-        wire::{
-            AddressPolicy, Decoder, Dialect,
-            chain::{self, ConnectRequest},
-            repair::{self, ReconnectRequest},
-        },
-    };
-
-    fn at(text: &str) -> SocketAddr {
-        text.parse().unwrap()
-    }
-
-    fn object(bytes: &[u8]) -> Object {
-        Decoder::new(Dialect::Json).next(&mut &bytes[..]).unwrap().unwrap()
-    }
-
-    #[test]
-    fn the_service_understands_the_questions_and_we_its_answers() {
-        let (head, tail) = (at("10.0.0.1:5"), at("[2001:db8::1]:6"));
-        let neighbour = Socket::parse("192.0.2.9:7").unwrap();
-        let (policy, source) = (AddressPolicy::Any, [10, 0, 0, 1].into());
-
-        let question = object(connect([tail, head]).as_bytes());
-        let sent = ConnectRequest::parse(&question, policy, source).unwrap();
-        assert_eq!([sent.head.0, sent.tail.0].map(|it| it.to_string()), {
-            [head, tail].map(|it| it.to_string())
-        });
-        for part in [Part::Head, Part::Tail] {
-            let answer = object(&chain::reply(part, &neighbour));
-            assert_eq!(read_part(&answer), Some(part));
-            assert_eq!(read_socket(&answer), Some(at("192.0.2.9:7")));
-        }
-
-        let question = object(reconnect(LeaveId(10), tail).as_bytes());
-        let sent = ReconnectRequest::parse(&question, policy, source).unwrap();
-        assert_eq!(&*sent.id.0, "0000000000000000000000000000000a");
-        assert_eq!(sent.orphan.0.to_string(), tail.to_string());
-        let answer = object(&repair::reply(&neighbour));
-        assert_eq!(read_socket(&answer), Some(at("192.0.2.9:7")));
-    }
+    use crate::base::clock;
 
     #[test]
     fn calls_that_fail_are_made_less_and_less_often() {

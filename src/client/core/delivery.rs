@@ -5,10 +5,7 @@
 use std::{sync::Arc, time::Duration};
 
 use super::{Core, PARTS};
-use crate::{
-    base::ids::Part,
-    client::{event::Trouble, words::Beyond},
-};
+use crate::{base::ids::Part, client::event::Trouble, wire::v2::client::Beyond};
 
 /// Least time between two events about dropped messages.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);

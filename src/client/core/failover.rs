@@ -7,7 +7,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use crate::client::core::connector::{ADDRESSES_MAX, Alternatives};
+use super::connector::{ADDRESSES_MAX, Alternatives};
 
 /// HELLO takes one round trip, two with TLS.
 const HELLO_TIMEOUT: Duration = Duration::from_millis(400);

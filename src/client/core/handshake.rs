@@ -2,16 +2,17 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use super::{Action, Core, PARTS, session::CallStage};
+use super::{Action, Core, PARTS, connector::Alternatives, session::CallStage, stun::Mirror};
 use crate::{
     base::ids::{Endpoint, Part},
     client::{
-        core::{connector::Alternatives, stun::Mirror},
         event::Trouble,
         url::{HostPort, Scheme},
-        words,
     },
-    wire::{AddressPolicy, allow},
+    wire::{
+        AddressPolicy, allow,
+        v2::{Code, client::highest_seq},
+    },
 };
 
 /// Times that a starting node raises its `seq` above the one that the service has stored.
@@ -152,10 +153,10 @@ impl Core {
     /// Handles an ERROR. `retry_after` is set if the service considers it temporary.
     pub(super) fn handle_error(&mut self, mut trouble: Trouble, mut retry_after: Option<Duration>) {
         let talk = &mut self.talk;
-        match trouble.code.as_str() {
-            "NOT_READY" if self.failover.has_untried() => return self.fail_over(trouble),
+        match Code::parse(&trouble.code) {
+            Some(Code::NotReady) if self.failover.has_untried() => return self.fail_over(trouble),
             // STUN may still answer, or the address has changed since it did.
-            "BAD_ADDRESS" if !talk.announced_confirmed || talk.was_welcome => {
+            Some(Code::BadAddress) if !talk.announced_confirmed || talk.was_welcome => {
                 if !talk.announced_confirmed {
                     trouble.text += "; no STUN server has answered yet: UDP may be blocked \
                                      (usually port 3478), or the service has STUN off (then name a \
@@ -166,7 +167,7 @@ impl Core {
             }
             // A NAT may give two sockets the same public port toward different reflectors. Both
             // keep their mappings alive, so only another socket ends the conflict.
-            "ADDRESS_TAKEN" => {
+            Some(Code::AddressTaken) => {
                 if let Some(part) = PARTS.into_iter().find(|part| part.as_str() == trouble.field)
                     && self.half(part).partner().is_none()
                     && self.half(part).mirror.is_confirmed()
@@ -177,14 +178,14 @@ impl Core {
             }
             // The clock went back since the last run. After a WELCOME the error is final, or two
             // programs with one secret would take turns.
-            "TAKEN_OVER" if !talk.was_welcome && talk.seq_retries < SEQ_RETRIES_MAX => {
-                if let Some(highest) = words::highest_seq(&trouble.text) {
+            Some(Code::TakenOver) if !talk.was_welcome && talk.seq_retries < SEQ_RETRIES_MAX => {
+                if let Some(highest) = highest_seq(&trouble.text) {
                     talk.seq = talk.seq.max(highest + SEQ_MARGIN);
                     talk.seq_retries += 1;
                     retry_after = Some(Duration::ZERO);
                 }
             }
-            _ => {}
+            Some(_) | None => {}
         }
         let Some(after) = retry_after else { return self.refuse(trouble) };
         self.give_up(trouble);

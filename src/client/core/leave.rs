@@ -9,10 +9,10 @@ use std::{
 use super::{Action, Core, PARTS, session::CallStage, side::ALONE_LINGER};
 use crate::{
     base::ids::Part,
-    client::{
-        datagram::Content,
-        event::{Event, Trouble},
-        words::{Beyond, LEAVE},
+    client::event::{Event, Trouble},
+    wire::{
+        link::Content,
+        v2::client::{Beyond, ClientRequest},
     },
 };
 
@@ -110,7 +110,7 @@ impl Core {
                     // A farewell would have the neighbours close the gap before a restart.
                     self.departure = Departure::Gone;
                 } else if self.talk.stage == CallStage::Welcome {
-                    self.tell_service(LEAVE.to_owned());
+                    self.tell_service(ClientRequest::Leave.encode());
                     self.departure = Departure::Leaving { by: now + BYE_MAX };
                 } else {
                     self.say_farewell();

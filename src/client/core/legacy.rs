@@ -7,12 +7,10 @@ use super::{Action, Core, HalfState, JOIN_AGAIN_AFTER, PARTS, session::CallStage
 use crate::{
     base::ids::Part,
     client::{
-        core::connector::{self, read_part, read_socket},
         event::{Loss, Trouble},
         url::Scheme,
-        words::Beyond,
     },
-    wire::Object,
+    wire::{Object, chain, repair, v2::client::Beyond},
 };
 
 impl Core {
@@ -37,8 +35,7 @@ impl Core {
             if half.inquiry.is_free(now) {
                 let (call, chance) = (self.next_call(), self.draw());
                 self.half(part).inquiry.begin(call, now, chance);
-                let (to, words) =
-                    (vec![self.service.dis.clone()], connector::reconnect(id, socket));
+                let (to, words) = (vec![self.service.dis.clone()], repair::request(id, socket));
                 let (tried, is_v4) = (Vec::new(), self.is_v4);
                 self.actions.push(Action::Call { call, to, tried, is_v4, words });
             }
@@ -47,7 +44,7 @@ impl Core {
 
     /// Takes an answer to CONNECT. It has no number, so the service speaks the legacy protocol.
     pub(super) fn told_by_connect(&mut self, answer: &Object) {
-        let (Some(part), Some(socket)) = (read_part(answer), read_socket(answer)) else {
+        let Some((part, socket)) = chain::parse_reply(answer) else {
             return self.hear_stranger();
         };
         let (at, name) = (&self.service.chain, &self.service.name);
@@ -81,7 +78,7 @@ impl Core {
 
     /// Takes the answer to RECONNECT.
     pub(super) fn told_by_reconnect(&mut self, part: Part, answer: &Object) {
-        let Some(socket) = read_socket(answer) else { return };
+        let Some(socket) = repair::parse_reply(answer) else { return };
         self.meet(part, socket.into());
         let (now, chance) = (self.now, self.draw());
         let inquiry = &mut self.half(part).inquiry;

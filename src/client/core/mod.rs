@@ -46,29 +46,29 @@ use std::{
 pub(super) use self::delivery::FlushMark;
 pub use self::leave::CloseMode;
 use self::{
+    connector::{Alternatives, CallId, Inquiry},
     failover::Failover,
     leave::Departure,
+    link::{
+        auth::NodeKey,
+        state::Partner,
+        window::{DeliveryReceipt, Parcel},
+    },
     session::Conversation,
     side::{Half, HalfState},
+    stun::Surroundings,
 };
 use super::{
-    core::{
-        connector::{Alternatives, CallId, Inquiry},
-        link::{
-            auth::NodeKey,
-            state::Partner,
-            window::{DeliveryReceipt, Parcel},
-        },
-        stun::Surroundings,
-    },
-    datagram::{Cast, Content, Datagram, LeaveId},
     event::{Event, Status, Trouble},
-    options::Card,
     url::{HostPort, ServiceUrl},
 };
 use crate::{
     base::ids::Part,
-    wire::{Object, WireError},
+    wire::{
+        Object, WireError,
+        link::{Cast, Content, Datagram, LeaveId},
+        v2::client::Credentials,
+    },
 };
 
 const PARTS: [Part; 2] = [Part::Tail, Part::Head];
@@ -129,6 +129,13 @@ pub(super) enum Action {
     Send { part: Part, to: SocketAddr, bytes: Vec<u8> },
     /// Tell the application.
     Tell(Event),
+}
+
+/// The parts of a node's identity that are fixed for its lifetime.
+pub(super) struct Card {
+    pub(super) credentials: Credentials,
+    /// The key pair whose public half is in `credentials`.
+    pub(super) key: NodeKey,
 }
 
 /// A node of a chain.
@@ -202,7 +209,7 @@ impl Core {
             is_reader_behind: false,
             answers: 0,
             is_head_told: false,
-            talk: Conversation::new(card.fields, seq, now),
+            talk: Conversation::new(card.credentials, seq, now),
             departure: Departure::Staying,
             leave_id: LeaveId(chance()),
             look_at: now,

@@ -8,11 +8,8 @@ use std::{
 use super::{Action, Core, HalfState};
 use crate::{
     base::ids::{Endpoint, Part},
-    client::{
-        event::{Event, PeerInfo, Trouble},
-        words::Beyond,
-    },
-    wire::{AddressPolicy, Forbidden, allow},
+    client::event::{Event, PeerInfo, Trouble},
+    wire::{AddressPolicy, Forbidden, allow, v2::client::Beyond},
 };
 
 impl Core {
@@ -25,6 +22,11 @@ impl Core {
             self.half(part).unreachable = Some(Arc::clone(&trouble));
             self.report(trouble);
         }
+    }
+
+    /// Reports a neighbour that has answered no hello. `own` is this side's announced address.
+    pub(super) fn report_no_response(&mut self, part: Part, peer: &PeerInfo, own: IpAddr) {
+        self.report_unreachable(part, peer, likely_cause(own, peer.socket.ip()));
     }
 
     /// Handles NONE for a side that is not up. A neighbour that may not send to our address rejects

@@ -4,22 +4,24 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use super::{
-    Action, Core, HalfState, LOOK_EVERY, PARTS, reachability::likely_cause, session::CallStage,
+    Action, Core, HalfState, LOOK_EVERY, PARTS,
+    connector::{Alternatives, CallId},
+    link::state::Partner,
+    reachability::likely_cause,
+    session::CallStage,
+    stun::Surroundings,
 };
 use crate::{
     base::ids::{Endpoint, Part},
     client::{
-        core::{
-            connector::{self, Alternatives, CallId},
-            link::state::Partner,
-            stun::Surroundings,
-        },
-        datagram::{LeaveId, Tag},
         event::{Event, Loss, PeerInfo, Trouble},
         url::Scheme,
-        words::Beyond,
     },
-    wire::{AddressPolicy, Object, WireError, allow},
+    wire::{
+        AddressPolicy, Object, WireError, allow, chain,
+        link::{LeaveId, Tag},
+        v2::client::Beyond,
+    },
 };
 
 /// Between two looks at the own addresses while not even the service's name is understood.
@@ -110,7 +112,7 @@ impl Core {
         self.inquiry.begin(call, self.now, chance);
         self.talk.restart();
         let words = match self.service.scheme {
-            Scheme::Legacy => connector::connect(sockets),
+            Scheme::Legacy => chain::request(sockets),
             Scheme::Plain | Scheme::Secure => {
                 self.talk.connect(sockets, self.is_address_confirmed())
             }

@@ -6,16 +6,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Action, Core, HalfState, PARTS, outage::ISOLATED_PONG_TIMEOUT};
+use super::{Action, Core, HalfState, PARTS, connector::CallId, outage::ISOLATED_PONG_TIMEOUT};
 use crate::{
-    base::ids::Part,
+    base::{ids::Part, sanitise::plain},
     client::{
-        core::connector::CallId,
         event::{Event, PeerInfo, Trouble},
         url::{HostPort, Scheme},
-        words::{self, Beyond, PING, ServiceWord},
     },
-    wire::{Object, WireError},
+    wire::{
+        Object, WireError,
+        v2::{
+            Secret,
+            client::{Beyond, ClientRequest, Credentials, IntroducedPeer, ServerUpdate},
+        },
+    },
 };
 
 /// Longest wait for the answer to a PING, which is the instance's own.
@@ -26,6 +30,9 @@ const PING_EVERY_MIN: Duration = Duration::from_secs(1);
 
 /// Between two reports that a partner of one side does not answer.
 const LOST_EVERY: Duration = Duration::from_secs(2);
+
+/// Maximum entries taken from a list of addresses that the service advertises.
+const ADVERTISED_MAX: usize = 32;
 
 /// The session, and what stays of it from call to call.
 pub(super) struct Conversation {
@@ -42,7 +49,7 @@ pub(super) struct Conversation {
     /// Whether the service has rejected those sockets, so that new ones are worth a retry at once.
     pub(super) awaits_address: bool,
     /// The fields of a CONNECT that stay the same.
-    card: String,
+    credentials: Credentials,
     /// The number of the last CONNECT. Those of a program's next run are higher, because it begins
     /// with the milliseconds since 1970.
     pub(super) seq: u64,
@@ -76,7 +83,7 @@ pub(super) enum CallStage {
 }
 
 impl Conversation {
-    pub(super) fn new(card: String, seq: u64, now: Instant) -> Self {
+    pub(super) fn new(credentials: Credentials, seq: u64, now: Instant) -> Self {
         Self {
             is_spoken: false,
             stage: CallStage::Silent,
@@ -85,7 +92,7 @@ impl Conversation {
             announced_confirmed: false,
             awaits_address: false,
             seq_retries: 0,
-            card,
+            credentials,
             seq,
             was_welcome: false,
             ping_every: PING_EVERY_MIN,
@@ -100,7 +107,7 @@ impl Conversation {
     pub(super) fn connect(&mut self, sockets: [SocketAddr; 2], is_confirmed: bool) -> String {
         (self.announced_confirmed, self.awaits_address) = (is_confirmed, false);
         self.seq += 1;
-        words::connect(sockets, self.seq, &self.card)
+        ClientRequest::connect(sockets, self.seq, &self.credentials).encode()
     }
 
     /// Cancels the timers of the previous connection.
@@ -131,12 +138,12 @@ impl Core {
             Err(_) => return self.hear_stranger(),
         };
         self.talk.pong_by = None;
-        match ServiceWord::read(&object) {
-            Some(ServiceWord::Hello { ping, servers, reflectors })
+        match ServerUpdate::parse(&object) {
+            Some(ServerUpdate::Hello { ping, servers, reflectors })
                 if self.service.scheme != Scheme::Legacy =>
             {
-                self.talk.ping_every = ping.max(PING_EVERY_MIN);
-                self.handle_hello(servers, reflectors);
+                self.talk.ping_every = Duration::from_secs_f64(ping).max(PING_EVERY_MIN);
+                self.handle_hello(parse_advertised(servers), parse_advertised(reflectors));
             }
             Some(word) if is_greeted => self.obey(word),
             None if is_greeted => {}
@@ -154,30 +161,37 @@ impl Core {
         self.give_up(Trouble::new(text));
     }
 
-    fn obey(&mut self, word: ServiceWord) {
+    fn obey(&mut self, word: ServerUpdate<'_>) {
         let now = self.now;
         match word {
-            ServiceWord::Bye(id) => {
+            ServerUpdate::Bye(id) => {
                 self.leave_id = id.unwrap_or(self.leave_id);
                 self.say_farewell();
             }
-            ServiceWord::Hello { .. } => {}
-            ServiceWord::Move { servers, within } => {
-                self.learn_servers(servers);
+            ServerUpdate::Hello { .. } => {}
+            ServerUpdate::Move { servers, within } => {
+                self.learn_servers(parse_advertised(servers));
+                let within = Duration::from_secs_f64(within);
                 self.talk.move_at = Some(now + within.mul_f64(self.draw()));
             }
-            ServiceWord::Probe => self.talk.ping_at = now,
-            ServiceWord::Refused { trouble, after } => self.handle_error(trouble, after),
-            ServiceWord::Side { part, link, peer, beyond } => {
-                self.side_is(part, link, peer, beyond)
+            ServerUpdate::Probe => self.talk.ping_at = now,
+            ServerUpdate::Error { code, field, text, retry_after } => {
+                let [code, field, text] = [code, field, text].map(plain);
+                self.handle_error(
+                    Trouble { code, field, text },
+                    retry_after.map(Duration::from_secs_f64),
+                );
             }
-            ServiceWord::Suspect { part, link } => {
+            ServerUpdate::Link { part, link, peer, beyond } => {
+                self.side_is(part, link, peer.map(peer_info), beyond);
+            }
+            ServerUpdate::Suspect { part, link } => {
                 let half = self.half(part);
                 if half.link == link {
                     half.partner().into_iter().for_each(|partner| partner.hurry(now));
                 }
             }
-            ServiceWord::Welcome { id } => self.welcome(&id),
+            ServerUpdate::Welcome { id } => self.welcome(&plain(id)),
         }
     }
 
@@ -265,7 +279,7 @@ impl Core {
             let may_say = half.lost_again_at.is_none_or(|at| at <= now);
             if matches!(half.state, HalfState::Lost(_)) && may_say {
                 (half.state, half.lost_again_at) = (HalfState::Joining, Some(now + LOST_EVERY));
-                let words = words::lost(part, half.link);
+                let words = ClientRequest::Lost { part: part.as_str(), link: half.link }.encode();
                 self.tell_service(words);
                 // It matters now whether the instance still hears us.
                 self.talk.ping_at = now;
@@ -278,12 +292,49 @@ impl Core {
         if self.talk.ping_at <= now {
             self.talk.ping_at = now + self.talk.ping_every;
             self.talk.pong_by.get_or_insert(now + PONG_MAX);
-            self.tell_service(PING.to_owned());
+            self.tell_service(ClientRequest::Ping.encode());
         }
     }
 
     /// Says something over the open call.
     pub(super) fn tell_service(&mut self, words: String) {
         self.actions.extend(self.inquiry.call().map(|call| Action::Say { call, words }));
+    }
+}
+
+/// Parses advertised addresses, skipping invalid entries.
+fn parse_advertised(addresses: &[String]) -> Vec<HostPort> {
+    let valid = addresses.iter().filter_map(|text| HostPort::parse(text, "", 0).ok());
+    valid.filter(|at| at.port != 0).take(ADVERTISED_MAX).collect()
+}
+
+/// Sanitises the fields that applications print. `data` is opaque, and passed on unchanged.
+fn peer_info(IntroducedPeer { socket, id, name, key, data }: IntroducedPeer<'_>) -> PeerInfo {
+    PeerInfo {
+        socket,
+        id: plain(id),
+        name: plain(name),
+        data: data.into(),
+        key: Secret(key.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_advertised_addresses_are_skipped() {
+        let advertised = ["nonsense:x", "a:8081", "no-port", "[::1]:7"].map(String::from);
+        let parsed = parse_advertised(&advertised);
+        assert_eq!(Vec::from_iter(parsed.iter().map(ToString::to_string)), ["a:8081", "[::1]:7"]);
+    }
+
+    #[test]
+    fn a_name_is_sanitised_and_data_is_not() {
+        let (socket, name) = ("192.0.2.9:7".parse().unwrap(), "\u{1b}[31mbob");
+        let peer = peer_info(IntroducedPeer { socket, id: "n5", name, key: "k", data: "a\nb" });
+        assert_eq!(peer.to_string(), "\u{fffd}[31mbob (192.0.2.9:7)");
+        assert_eq!((&peer.id[..], &peer.key.0[..], &peer.data[..]), ("n5", "k", "a\nb"));
     }
 }

@@ -6,21 +6,18 @@ use std::{
     time::{Duration, Instant},
 };
 
+use super::{
+    connector::Inquiry,
+    link::{
+        state::Partner,
+        window::{DeliveryReceipt, Parcel, SendWindow},
+    },
+    stun::Mirror,
+};
 use crate::{
     base::limits::LINK_DELIVERY_TIMEOUT,
-    client::{
-        core::{
-            connector::Inquiry,
-            link::{
-                state::Partner,
-                window::{DeliveryReceipt, Parcel, SendWindow},
-            },
-            stun::Mirror,
-        },
-        datagram::LeaveId,
-        event::{Neighbour, Trouble},
-        words::Beyond,
-    },
+    client::event::{Neighbour, Trouble},
+    wire::{link::LeaveId, v2::client::Beyond},
 };
 
 /// The time in which most repairs bring the next neighbour. No message is given up meanwhile: the
@@ -116,10 +113,14 @@ impl Half {
         self.round_trip().is_some()
     }
 
-    /// The neighbour that was up is gone, and a repair begins.
-    pub(super) fn expect_another(&mut self, now: Instant) {
-        self.send_deadline = now + REPAIR_TIME;
-        self.flush_deadline = now + LINK_DELIVERY_TIMEOUT;
+    /// Ends the link. If it was up, senders and flushes now wait for the repair.
+    pub(super) fn handle_link_lost(&mut self, id: LeaveId, now: Instant) {
+        if self.is_up() {
+            self.send_deadline = now + REPAIR_TIME;
+            self.flush_deadline = now + LINK_DELIVERY_TIMEOUT;
+        }
+        self.state = HalfState::Lost(id);
+        self.outgoing.restart();
     }
 
     /// Returns whether this side has a neighbour, or one is worth waiting for.

@@ -11,7 +11,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::client::stun;
+use crate::wire::{
+    reflector,
+    stun::client::{binding_request, parse_response},
+};
 
 /// Between the requests to two reflectors.
 const STAGGER: Duration = Duration::from_millis(150);
@@ -146,7 +149,7 @@ impl Mirror {
         let backoff = (BACKOFF[0] * (1 << round.min(8))).min(BACKOFF[1]).mul_f64(jitter);
         probe.sent += 1;
         probe.send_at = now + if index + 1 < count { STAGGER } else { backoff };
-        Some((probe.reflectors[index], stun::request(probe.transaction)))
+        Some((probe.reflectors[index], binding_request(probe.transaction)))
     }
 
     pub(super) fn wake_at(&self) -> Option<Instant> {
@@ -159,11 +162,11 @@ impl Mirror {
         let Some(probe) = self.probe.as_mut().filter(|it| it.reflectors.contains(&from)) else {
             return false;
         };
-        if let Some(address) = stun::parse_response(datagram, probe.transaction) {
+        if let Some(address) = parse_response(datagram, probe.transaction) {
             self.finish(from, address, AddressOrigin::Stun);
             return true;
         }
-        let Some(address) = read_text(datagram) else { return false };
+        let Some(address) = reflector::parse_text(datagram) else { return false };
         if self.origin != AddressOrigin::Stun {
             probe.text.get_or_insert((from, address));
         }
@@ -174,14 +177,6 @@ impl Mirror {
         (self.address, self.origin) = (Some(address), origin);
         (self.probe, self.trusted) = (None, Some(reflector));
     }
-}
-
-/// Reads EMUDP's answer. The original writes IPv6 without brackets.
-fn read_text(datagram: &[u8]) -> Option<SocketAddr> {
-    let text = str::from_utf8(datagram).ok()?.trim();
-    let (ip, port) = text.rsplit_once(':')?;
-    let ip: IpAddr = ip.trim_matches(['[', ']']).parse().ok()?;
-    Some(SocketAddr::new(ip.to_canonical(), port.parse().ok()?))
 }
 
 #[cfg(test)]

@@ -2,19 +2,19 @@
 //! it to the neighbours. Both ends of a link make one secret of them (X25519, RFC 7748), which no
 //! other node can make, even one that stood between them before.
 //!
-//! A datagram begins with its kind and the receiver's tag (see [`crate::client::datagram`]). On its way the
+//! A datagram begins with its kind and the receiver's tag (see [`crate::wire::link`]). On its way the
 //! first 8 bytes of an HMAC-SHA256 (RFC 2104) stand in the place of the tag: made of the whole
 //! datagram with the tag in it, and of the sender's tag. A forger would need the secret, a datagram
 //! of another link has other tags, and one that comes back to its sender was made with the other
 //! end's key.
 
-use std::{fmt, io};
+use std::fmt;
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use ring::hmac;
 use x25519_dalek::{PublicKey, SharedSecret, StaticSecret};
 
-use crate::client::datagram::Tag;
+use crate::wire::link::Tag;
 
 /// Where the tag is.
 const PLACE: std::ops::Range<usize> = 1..9;
@@ -27,13 +27,6 @@ pub(crate) struct NodeKey {
 }
 
 impl NodeKey {
-    /// Draws a key.
-    pub(crate) fn draw() -> io::Result<Self> {
-        let mut bytes = [0; 32];
-        getrandom::fill(&mut bytes)?;
-        Ok(Self::new(bytes))
-    }
-
     /// Returns the key with these random bytes.
     pub(crate) fn new(secret: [u8; 32]) -> Self {
         let secret = StaticSecret::from(secret);

@@ -6,17 +6,12 @@ pub(super) mod window;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use super::{Action, Core, HalfState, reachability::likely_cause};
+use self::{state::Due, window::Parcel};
+use super::{Action, Core, connector::GOOD_AFTER};
 use crate::{
     base::ids::Part,
-    client::{
-        core::{
-            connector::GOOD_AFTER,
-            link::{state::Due, window::Parcel},
-        },
-        datagram::{Cast, Content, Datagram, Greeting, LeaveId},
-        event::{Event, Loss},
-    },
+    client::event::{Event, Loss},
+    wire::link::{Cast, Content, Datagram, Greeting, LeaveId},
 };
 
 /// Origins whose messages to the chain are told apart from those seen before.
@@ -161,11 +156,7 @@ impl Core {
             self.say(part, Content::Left(id));
         }
         let half = self.half(part);
-        half.state = HalfState::Lost(id);
-        half.outgoing.restart();
-        if known.is_some() {
-            half.expect_another(now);
-        }
+        half.handle_link_lost(id, now);
         // One that leaves as soon as it came may be one hand that wants to keep us busy: then the
         // next question waits, longer each time.
         if is_proven {
@@ -203,8 +194,7 @@ impl Core {
                     let silent = partner.seems_unreachable().then(|| Arc::clone(&partner.peer));
                     self.say(part, Content::Hello(Greeting { from, leave_id, time }));
                     if let Some((peer, own)) = silent.zip(own) {
-                        let cause = likely_cause(own.ip(), peer.socket.ip());
-                        self.report_unreachable(part, &peer, cause);
+                        self.report_no_response(part, &peer, own.ip());
                     }
                 }
                 Due::Nothing => {}

@@ -12,9 +12,9 @@ use super::{
     auth::{LinkKey, NodeKey},
     window::{ReceiveWindow, ReplayWindow},
 };
-use crate::client::{
-    datagram::{Content, Datagram, Greeting, LeaveId, Tag},
-    event::PeerInfo,
+use crate::{
+    client::event::PeerInfo,
+    wire::link::{Content, Datagram, Greeting, LeaveId, Tag},
 };
 
 /// Between two hellos to a neighbour that answers.

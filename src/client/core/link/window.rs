@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{base::limits::LINK_DELIVERY_TIMEOUT, client::datagram::Cast};
+use crate::{base::limits::LINK_DELIVERY_TIMEOUT, wire::link::Cast};
 
 /// Messages on their way at one time; what the receiver may have to hold while one is missing.
 const ON_THE_WAY_MAX: usize = 32;

@@ -9,7 +9,7 @@ fn service() {
     Target::new("service", 1 << 20).run(2000, |input, chance| {
         let mut now = clock::now();
         let mut draw = chance.fork();
-        let own = (Card { fields: r#","secret":"s""#.to_owned(), key: NodeKey::new([1; 32]) }, 0);
+        let own = (card("s", NodeKey::new([1; 32])), 0);
         let draws = Box::new(move || u128::from(draw.next()) << 64 | u128::from(draw.next()));
         let mut node = Core::new([1001, 1000], "127.0.0.1".parse().unwrap(), own, now, draws);
         let (mut decoder, mut call) = (Decoder::new(Dialect::Seed), CallId(0));

@@ -26,7 +26,7 @@ pub(super) fn instance(number: u8, port: u16) -> SocketAddr {
 
 impl Newcomer {
     fn start(reflector: SocketAddr) -> Self {
-        let own = (Card { fields: String::new(), key: NodeKey::new([1; 32]) }, 0);
+        let own = (card("", NodeKey::new([1; 32])), 0);
         let url = "a.test".parse().unwrap();
         let core = Core::new([1, 2], url, own, clock::now(), Box::new(|| 1 << 31));
         let mut node =

@@ -19,13 +19,12 @@ use self::{instance::Instance, original::Original};
 use super::*;
 use crate::{
     base::clock,
-    client::{
-        core::link::auth::LinkKey,
-        datagram::{Greeting, Tag},
-        event::Loss,
-    },
+    client::{core::link::auth::LinkKey, event::Loss},
     fuzz::Chance as Seeded,
-    wire::{Decoder, Dialect},
+    wire::{
+        Decoder, Dialect,
+        link::{Greeting, Tag},
+    },
 };
 
 /// A call: of which node, and which of its calls.
@@ -50,6 +49,11 @@ trait Service {
 /// Every test holds with each of them.
 const SERVICES: [fn() -> Box<dyn Service>; 2] =
     [|| Box::new(Original::default()), || Box::new(Instance::default())];
+
+/// Returns an identity that does not announce its key.
+fn card(secret: &str, key: NodeKey) -> Card {
+    Card { credentials: Credentials { secret: secret.to_owned(), ..Credentials::default() }, key }
+}
 
 fn close(mode: CloseMode) -> Input<'static> {
     Input::Close { mode, linger: crate::base::limits::LINK_DELIVERY_TIMEOUT }
@@ -115,11 +119,12 @@ impl World {
         let chance = Box::new(move || u128::from(chance.next()) << 64 | u128::from(chance.next()));
         let ports = [Part::Tail, Part::Head].map(|part| socket(node, part).port());
         let key = NodeKey::new([node as u8; 32]);
-        let fields = format!(r#","secret":"{owner:022}","key":"{}""#, key.public);
+        let mut card = card(&format!("{owner:022}"), key);
+        card.credentials.key = card.key.public.clone();
         // One speaks the legacy protocol with each service.
         let url = if node == 3 { "emnet+seed://127.0.0.1" } else { "127.0.0.1" };
         let (url, seq) = (url.parse().unwrap(), 1000 * node as u64);
-        self.nodes.push(Some(Core::new(ports, url, (Card { fields, key }, seq), self.now, chance)));
+        self.nodes.push(Some(Core::new(ports, url, (card, seq), self.now, chance)));
         self.give(node, Input::Time);
     }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::{Answer, Open, Service, object, said};
 use crate::{
     base::ids::{Part, Socket},
-    client::core::{Input, connector::read_socket},
+    client::core::Input,
     wire::{Object, chain, repair},
 };
 
@@ -28,7 +28,7 @@ impl Service for Original {
     fn hear(&mut self, from: Open, words: &str) -> Vec<Answer> {
         let words = object(words.as_bytes());
         if words.text("msg") == Some("CONNECT") {
-            assert_eq!(read_socket(&words), None, "it is a question");
+            assert_eq!(repair::parse_reply(&words), None, "it is a question");
             let Some((first, its)) = self.waiting.replace((from, words.clone())) else {
                 return Vec::new();
             };

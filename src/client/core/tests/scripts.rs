@@ -15,7 +15,7 @@ use std::{error::Error, fmt::Write as _};
 use goldenscript::{Command, Context};
 
 use super::*;
-use crate::client::datagram::{Greeting, Tag};
+use crate::wire::link::{Greeting, Tag};
 
 #[test]
 fn every_script_holds() {
@@ -53,8 +53,7 @@ impl goldenscript::Runner for Script {
         match command.name.as_str() {
             "join" => {
                 let now = clock::now();
-                let own =
-                    (Card { fields: r#","secret":"s""#.to_owned(), key: NodeKey::new([1; 32]) }, 0);
+                let own = (card("s", NodeKey::new([1; 32])), 0);
                 let node =
                     Core::new([1001, 1000], next()?.parse()?, own, now, Box::new(|| 1 << 31));
                 (self.node, self.now) = (Some(node), Some(now));

@@ -4,9 +4,12 @@
 //! Each message is one JSON object in a line of its own, with `msg` first. Both sides ignore fields
 //! and messages that they do not know.
 
+#[cfg(feature = "client")]
+pub(crate) mod client;
+
 use std::{fmt, net::IpAddr};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{AddressPolicy, Ignored, Object, Value, WireError, address::announced};
 use crate::base::{
@@ -78,12 +81,16 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Whole numbers above it are not told apart by JSON parsers that have floats only (RFC 8259, 6).
-const NUMBER_MAX: f64 = 9_007_199_254_740_991.0;
+/// The value of `v` that selects this protocol.
+const VERSION: u8 = 2;
+
+/// The capability of answering PROBE with PING.
+#[cfg(feature = "client")]
+pub(super) const PROBE_CAPABILITY: &str = "probe";
 
 /// Returns whether a first message asks for protocol 2.
 pub fn is_asked_for(object: &Object) -> bool {
-    object.is_json() && object.number("v") == Some(2.0)
+    object.is_json() && object.number("v") == Some(VERSION.into())
 }
 
 impl ClientMessage {
@@ -101,12 +108,8 @@ impl ClientMessage {
             Some("ID") => Self::Id,
             Some("LEAVE") => Self::Leave,
             Some("LOST") => Self::Lost {
-                part: match object.text("part") {
-                    Some("head") => Part::Head,
-                    Some("tail") => Part::Tail,
-                    Some(_) | None => return Err(bad("part", "must be \"head\" or \"tail\"")),
-                },
-                link: whole(object, "link")?,
+                part: object.part().ok_or_else(|| bad("part", "must be \"head\" or \"tail\""))?,
+                link: required_integer(object, "link")?,
             },
             Some("PING") => Self::Ping,
             Some("STATUS") => Self::Status,
@@ -139,7 +142,7 @@ impl Connect {
                 .filter(|token| !token.is_empty())
                 .map(Secret),
             secret: Secret(secret.to_owned()),
-            seq: whole(object, "seq")?,
+            seq: required_integer(object, "seq")?,
             name: text(object, "name", PROFILE_NAME_BYTES_MAX)?,
             key: text(object, "key", PROFILE_KEY_BYTES_MAX)?,
             data: text(object, "data", PROFILE_DATA_BYTES_MAX)?,
@@ -167,10 +170,10 @@ fn text(object: &Object, field: &'static str, bytes_max: usize) -> Result<String
     }
 }
 
-fn whole(object: &Object, field: &'static str) -> Result<u64, ErrorReply> {
-    let number = object.number(field).filter(|number| (0.0..=NUMBER_MAX).contains(number));
-    let whole = number.filter(|number| number.fract() == 0.0).map(|number| number as u64);
-    whole.ok_or_else(|| bad(field, "must be a whole number from 0 to 9007199254740991"))
+fn required_integer(object: &Object, field: &'static str) -> Result<u64, ErrorReply> {
+    object
+        .integer(field)
+        .ok_or_else(|| bad(field, "must be a whole number from 0 to 9007199254740991"))
 }
 
 /// Reads sockets in a client's own network. A neighbour behind the same NAT may reach them; for any
@@ -209,7 +212,7 @@ pub struct ErrorReply {
 }
 
 /// The kinds of errors.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Code {
     /// Another client uses the socket.

@@ -10,6 +10,9 @@
 //! which is not hidden. This server has no second address, so a request to be answered from one
 //! (CHANGE-REQUEST) gets error 420.
 
+#[cfg(feature = "client")]
+pub(crate) mod client;
+
 use std::net::IpAddr;
 
 use crate::base::ids::Endpoint;

@@ -5,7 +5,7 @@
 //! datagram to it must begin with that tag, as in SCTP (RFC 9260, 8.5). A program that cannot
 //! read the link's datagrams can therefore neither end the link nor speak on it, even if it forges
 //! its source address. To keep out one that can read them as well, nodes that have keys put a proof
-//! in the place of the tag (see [`super::core::link::auth`]). Nothing is encrypted.
+//! in the place of the tag (see [`crate::client::core::link::auth`]). Nothing is encrypted.
 
 use std::fmt;
 
@@ -13,17 +13,17 @@ use crate::base::limits::LINK_MESSAGE_BYTES_MAX;
 
 /// The number by which one side of a link knows that a datagram is meant for this link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Tag(pub(super) u64);
+pub(crate) struct Tag(pub(crate) u64);
 
 impl Tag {
     /// Stands for the tag of a neighbour that has not told it yet.
-    pub(super) const UNKNOWN: Self = Self(0);
+    pub(crate) const UNKNOWN: Self = Self(0);
 }
 
 /// The repair id that both neighbours of a node use when it is gone. Each node tells its own in
 /// every hello, so even the neighbours of one that crashed ask for each other by one id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct LeaveId(pub(super) u128);
+pub(crate) struct LeaveId(pub(crate) u128);
 
 /// The text in a RECONNECT.
 impl fmt::Display for LeaveId {
@@ -34,14 +34,14 @@ impl fmt::Display for LeaveId {
 
 /// One datagram: the tag of the side that it is for, and what it says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Datagram<'a> {
-    pub(super) to: Tag,
-    pub(super) content: Content<'a>,
+pub(crate) struct Datagram<'a> {
+    pub(crate) to: Tag,
+    pub(crate) content: Content<'a>,
 }
 
 /// The meaning of a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Content<'a> {
+pub(crate) enum Content<'a> {
     /// `!`: the answer to a hello, with the hello's time.
     Alive(Greeting),
     /// `?`: a question that every neighbour answers.
@@ -58,27 +58,27 @@ pub(super) enum Content<'a> {
 
 /// The part that a hello and its answer have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Greeting {
+pub(crate) struct Greeting {
     /// The sender's tag of this link.
-    pub(super) from: Tag,
+    pub(crate) from: Tag,
     /// The id to use when the sender is gone.
-    pub(super) leave_id: LeaveId,
+    pub(crate) leave_id: LeaveId,
     /// Microseconds on the clock of the side that said hello; the answer repeats them.
-    pub(super) time: u64,
+    pub(crate) time: u64,
 }
 
 /// Marks a message for the whole chain, so that no node takes it twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Cast {
+pub(crate) struct Cast {
     /// The random number of the node that sent it first.
-    pub(super) origin: u64,
+    pub(crate) origin: u64,
     /// Counts that node's messages to the chain, from 1.
-    pub(super) count: u64,
+    pub(crate) count: u64,
 }
 
 impl<'a> Datagram<'a> {
     /// Reads a datagram; `None` if it is none of ours.
-    pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
+    pub(crate) fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (kind, rest) = bytes.split_first()?;
         let (to, rest) = take_u64(rest)?;
         let content = match kind {
@@ -112,7 +112,7 @@ impl<'a> Datagram<'a> {
     }
 
     /// Returns the bytes to send.
-    pub(super) fn to_bytes(self) -> Vec<u8> {
+    pub(crate) fn to_bytes(self) -> Vec<u8> {
         let with = |kind: u8, parts: &[&[u8]]| {
             let mut bytes = vec![kind];
             bytes.extend(self.to.0.to_be_bytes());

@@ -2,32 +2,34 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-const COOKIE: [u8; 4] = [0x21, 0x12, 0xa4, 0x42];
-const MAPPED_ADDRESS: u16 = 1;
-const XOR_MAPPED_ADDRESS: u16 = 0x20;
+use super::{
+    BINDING_REQUEST, BINDING_SUCCESS, HEADER_BYTES, KNOWN, MAGIC_COOKIE, MAPPED_ADDRESS,
+    XOR_MAPPED_ADDRESS, be16, next_attribute,
+};
 
-pub(super) fn request(transaction: [u8; 12]) -> Vec<u8> {
-    [&[0, 1, 0, 0], &COOKIE[..], &transaction].concat()
+/// Encodes a Binding request without attributes.
+pub(crate) fn binding_request(transaction: [u8; 12]) -> Vec<u8> {
+    [&BINDING_REQUEST.to_be_bytes()[..], &[0, 0], &MAGIC_COOKIE, &transaction].concat()
 }
 
 /// Returns the reflexive address in a valid success response.
-pub(super) fn parse_response(datagram: &[u8], transaction: [u8; 12]) -> Option<SocketAddr> {
-    let (header, mut rest) = datagram.split_at_checked(20)?;
-    let length = usize::from(u16::from_be_bytes([header[2], header[3]]));
-    let is_ours = header[..2] == [1, 1] && header[4..8] == COOKIE && header[8..] == transaction;
-    if !is_ours || length != rest.len() {
+pub(crate) fn parse_response(datagram: &[u8], transaction: [u8; 12]) -> Option<SocketAddr> {
+    let (header, mut rest) = datagram.split_at_checked(HEADER_BYTES)?;
+    let is_ours = be16(header) == BINDING_SUCCESS
+        && header[4..8] == MAGIC_COOKIE
+        && header[8..] == transaction;
+    if !is_ours || usize::from(be16(&header[2..])) != rest.len() {
         return None;
     }
     let (mut xored, mut mapped) = (None, None);
     while !rest.is_empty() {
-        let ([a, b, c, d], body) = rest.split_first_chunk()?;
-        let length = usize::from(u16::from_be_bytes([*c, *d]));
-        rest = body.get(length.next_multiple_of(4)..)?;
-        match u16::from_be_bytes([*a, *b]) {
-            XOR_MAPPED_ADDRESS => xored = xored.or(Some(&body[..length])),
-            MAPPED_ADDRESS => mapped = mapped.or(Some(&body[..length])),
-            // Defined by RFC 3489 or RFC 8489, or comprehension-optional.
-            0x02..=0x0b | 0x14 | 0x15 | 0x1c..=0x1e | 0x8000.. => {}
+        let (kind, value) = next_attribute(&mut rest).ok()?;
+        match kind {
+            XOR_MAPPED_ADDRESS => xored = xored.or(Some(value)),
+            MAPPED_ADDRESS => mapped = mapped.or(Some(value)),
+            // Defined by RFC 3489, or comprehension-optional.
+            0x02..=0x0b | 0x8000.. => {}
+            _ if KNOWN.contains(&kind) => {}
             _ => return None,
         }
     }
@@ -60,7 +62,7 @@ mod tests {
 
     fn response(attributes: &[&[u8]]) -> Vec<u8> {
         let body = attributes.concat();
-        [&[1, 1, 0, body.len() as u8], &COOKIE[..], &[7; 12], &body].concat()
+        [&[1, 1, 0, body.len() as u8], &MAGIC_COOKIE[..], &[7; 12], &body].concat()
     }
 
     fn parse(datagram: &[u8]) -> Option<String> {

@@ -1,0 +1,372 @@
+//! The client's direction of protocol 2: encodes requests and decodes the server's messages.
+//!
+//! Decoding is tolerant, so that a client works with older and newer servers: unknown messages and
+//! fields are ignored, unknown error codes are passed on, and optional fields have defaults. That
+//! is why it yields a [`ServerUpdate`] and not the strict [`super::ServerMessage`].
+
+use std::{io, net::SocketAddr};
+
+use serde::{Deserialize as _, Serialize, Serializer, de::value::StrDeserializer};
+use serde_json::ser::Formatter;
+
+use super::{Code, PROBE_CAPABILITY, VERSION};
+use crate::{
+    base::ids::Part,
+    wire::{Object, Value, link::LeaveId, object::INTEGER_MAX},
+};
+
+/// Upper bound on any interval that a server may set, in seconds.
+const SECONDS_MAX: f64 = 3600.0;
+
+/// The fields of CONNECT that stay the same for a node's lifetime. Empty fields are omitted.
+#[derive(Clone, Default, Serialize)]
+pub(crate) struct Credentials {
+    #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
+    pub(crate) secret: String,
+    #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
+    pub(crate) chain: String,
+    #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
+    pub(crate) token: String,
+    #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
+    pub(crate) name: String,
+    #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
+    pub(crate) key: String,
+    #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
+    pub(crate) data: String,
+}
+
+impl Credentials {
+    /// Returns the number of bytes that these fields add to a CONNECT.
+    pub(crate) fn encoded_len(&self) -> usize {
+        // One comma replaces the two braces.
+        to_json(self).len() - 1
+    }
+}
+
+/// A message to the server, as [`super::ClientMessage::parse`] reads it.
+#[derive(Serialize)]
+#[serde(tag = "msg", rename_all = "UPPERCASE")]
+pub(crate) enum ClientRequest<'a> {
+    /// See [`Self::connect`].
+    Connect {
+        head: SocketAddr,
+        tail: SocketAddr,
+        v: u8,
+        seq: u64,
+        /// The original implementation ends a field at its first comma, so a second entry needs a
+        /// check against its parser.
+        caps: [&'static str; 1],
+        #[serde(flatten)]
+        credentials: &'a Credentials,
+    },
+    /// Leaves the chain for good.
+    Leave,
+    /// Reports that the neighbour on a link does not respond.
+    Lost { part: &'static str, link: u64 },
+    /// Keeps the session alive.
+    Ping,
+}
+
+impl<'a> ClientRequest<'a> {
+    /// Returns the CONNECT that joins, resumes or changes sockets. The original implementation
+    /// accepts it as a legacy CONNECT, so it must be sent in one write, and nothing may follow it
+    /// before HELLO.
+    pub(crate) fn connect(
+        [tail, head]: [SocketAddr; 2],
+        seq: u64,
+        credentials: &'a Credentials,
+    ) -> Self {
+        Self::Connect { head, tail, v: VERSION, seq, caps: [PROBE_CAPABILITY], credentials }
+    }
+
+    /// Returns the message as one line, newline included.
+    pub(crate) fn encode(&self) -> String {
+        to_json(self) + "\n"
+    }
+}
+
+fn to_json(message: &impl Serialize) -> String {
+    let mut serializer = serde_json::Serializer::with_formatter(Vec::new(), LegacySafeFormatter);
+    message.serialize(&mut serializer).expect("strings and numbers encode");
+    String::from_utf8(serializer.into_inner()).expect("only ASCII is escaped")
+}
+
+/// Marks a string for [`LegacySafeFormatter`] by serialising it as bytes.
+fn escaped<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(text.as_bytes())
+}
+
+/// Compact JSON that writes byte strings with their punctuation escaped. The original
+/// implementation ends a message at its first brace and a field at its first comma, even within a
+/// string. It does not decode escapes, so keys and sockets must stay literal.
+struct LegacySafeFormatter;
+
+impl Formatter for LegacySafeFormatter {
+    fn write_byte_array<W: ?Sized + io::Write>(
+        &mut self,
+        writer: &mut W,
+        text: &[u8],
+    ) -> io::Result<()> {
+        self.begin_string(writer)?;
+        for byte in text {
+            if !byte.is_ascii() || byte.is_ascii_alphanumeric() || b" -._+/=".contains(byte) {
+                writer.write_all(&[*byte])?;
+            } else {
+                write!(writer, "\\u{byte:04x}")?;
+            }
+        }
+        self.end_string(writer)
+    }
+}
+
+/// What lies beyond one side of a node, according to the service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Beyond {
+    /// More nodes; also assumed until the service reports otherwise.
+    Nodes,
+    /// The neighbour is gone, and no replacement has asked for the link.
+    Gap,
+    /// Nothing: this node is the first, or the tip.
+    End,
+}
+
+/// The neighbour that a CONNECT introduces. Absent fields are empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct IntroducedPeer<'a> {
+    pub(crate) socket: SocketAddr,
+    pub(crate) id: &'a str,
+    pub(crate) name: &'a str,
+    pub(crate) key: &'a str,
+    pub(crate) data: &'a str,
+}
+
+/// A server message that a client acts on. Intervals are in seconds, from 0 to [`SECONDS_MAX`].
+/// Strings are not sanitised.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum ServerUpdate<'a> {
+    /// The node has left its chain. The id is for legacy neighbours.
+    Bye(Option<LeaveId>),
+    /// A request failed. `retry_after` is set if the same request may succeed later.
+    Error { code: &'a str, field: &'a str, text: &'a str, retry_after: Option<f64> },
+    /// The server speaks protocol 2.
+    Hello { ping: f64, servers: &'a [String], reflectors: &'a [String] },
+    /// CONNECT or NONE: the current neighbour of a side, if it has one.
+    Link { part: Part, link: u64, peer: Option<IntroducedPeer<'a>>, beyond: Beyond },
+    /// This instance is shutting down.
+    Move { servers: &'a [String], within: f64 },
+    /// A neighbour has reported this node, which gets no new link until it responds.
+    Probe,
+    /// The neighbour has lost its connection to the service.
+    Suspect { part: Part, link: u64 },
+    /// The node is in its chain, under this id.
+    Welcome { id: &'a str },
+}
+
+impl<'a> ServerUpdate<'a> {
+    /// Decodes a message. Returns `None` for PONG, unknown messages and incomplete ones.
+    pub(crate) fn parse(object: &'a Object) -> Option<Self> {
+        let text = |key| object.text(key).unwrap_or_default();
+        let (part, link) = (object.part(), object.integer("link"));
+        Some(match object.text("msg")? {
+            "BYE" => Self::Bye(object.text("id")?.parse().ok().map(LeaveId)),
+            "CONNECT" => {
+                let [id, name, key, data] = ["peer", "name", "key", "data"].map(text);
+                let peer = IntroducedPeer { socket: object.neighbour()?, id, name, key, data };
+                Self::Link { part: part?, link: link?, peer: Some(peer), beyond: Beyond::Nodes }
+            }
+            "ERROR" => {
+                let [code, field, text] = ["code", "field", "text"].map(text);
+                let retry_after = object.truth("retry")?.then(|| seconds(object, "after"));
+                Self::Error { code, field, text, retry_after }
+            }
+            "HELLO" => Self::Hello {
+                ping: seconds(object, "ping"),
+                servers: strings(object, "servers"),
+                reflectors: strings(object, "udp"),
+            },
+            "MOVE" => Self::Move {
+                servers: strings(object, "servers"),
+                within: seconds(object, "within"),
+            },
+            "NONE" => {
+                let beyond = match object.text("why") {
+                    Some("first" | "tip") => Beyond::End,
+                    Some("unreachable") => Beyond::Nodes,
+                    Some(_) | None => Beyond::Gap,
+                };
+                Self::Link { part: part?, link: link?, peer: None, beyond }
+            }
+            "PROBE" => Self::Probe,
+            "SUSPECT" => Self::Suspect { part: part?, link: link? },
+            "WELCOME" => Self::Welcome { id: text("node") },
+            _ => return None,
+        })
+    }
+}
+
+fn seconds(object: &Object, key: &str) -> f64 {
+    let seconds = object.number(key).filter(|seconds| seconds.is_finite()).unwrap_or_default();
+    seconds.clamp(0.0, SECONDS_MAX)
+}
+
+fn strings<'a>(object: &'a Object, key: &str) -> &'a [String] {
+    if let Some(Value::Texts(texts)) = object.get(key) { texts } else { &[] }
+}
+
+impl Code {
+    /// Parses the `code` of an ERROR. Returns `None` for a code that this enum lacks.
+    pub(crate) fn parse(code: &str) -> Option<Self> {
+        Self::deserialize(StrDeserializer::<serde::de::value::Error>::new(code)).ok()
+    }
+}
+
+/// Extracts the server's stored `seq` from the text of a TAKEN_OVER error.
+pub(crate) fn highest_seq(text: &str) -> Option<u64> {
+    let mut numbers = text.split(|c: char| !c.is_ascii_digit());
+    numbers.find_map(|digits| digits.parse().ok()).filter(|seq| *seq <= INTEGER_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        base::ids::{ChainName, Socket},
+        wire::{
+            AddressPolicy, Decoder, Dialect,
+            v2::{ClientMessage, ErrorReply, ServerMessage, is_asked_for},
+        },
+    };
+
+    fn object(bytes: &[u8]) -> Object {
+        Decoder::new(Dialect::Seed).next(&mut &bytes[..]).unwrap().unwrap()
+    }
+
+    fn as_received(request: &ClientRequest<'_>) -> ClientMessage {
+        let object = object(request.encode().as_bytes());
+        ClientMessage::parse(&object, AddressPolicy::Auto, [10, 0, 0, 1].into()).unwrap()
+    }
+
+    #[test]
+    fn requests_have_their_released_bytes() {
+        let sockets = ["10.0.0.1:5", "[fe80::1%3]:6"].map(|text| text.parse().unwrap());
+        let [secret, chain, token, name, key, data] =
+            ["s", "c", "a -._+/=", "n", "k", "\"\\\n,:}é"].map(String::from);
+        let credentials = Credentials { secret, chain, token, name, key, data };
+        let fields = concat!(
+            r#","secret":"s","chain":"c","token":"a -._+/=","name":"n","key":"k","#,
+            r#""data":"\u0022\u005c\u000a\u002c\u003a\u007dé""#
+        );
+        let start = r#"{"msg":"CONNECT","head":"[fe80::1%3]:6","tail":"10.0.0.1:5","v":2,"seq":7"#;
+        assert_eq!(
+            ClientRequest::connect(sockets, 7, &credentials).encode(),
+            format!("{start},\"caps\":[\"probe\"]{fields}}}\n")
+        );
+        assert_eq!(credentials.encoded_len(), fields.len());
+        assert_eq!(ClientRequest::Leave.encode(), "{\"msg\":\"LEAVE\"}\n");
+        assert_eq!(ClientRequest::Ping.encode(), "{\"msg\":\"PING\"}\n");
+        assert_eq!(
+            ClientRequest::Lost { part: "head", link: 9 }.encode(),
+            "{\"msg\":\"LOST\",\"part\":\"head\",\"link\":9}\n"
+        );
+    }
+
+    #[test]
+    fn requests_round_trip_and_suit_the_legacy_parser() {
+        let sockets = ["10.0.0.1:5", "[fd00::1]:6"].map(|text| text.parse().unwrap());
+        let (secret, data) = ("0123456789-_abcdefghij", "{\"a\": [1, 2]}\n\u{1}é\\");
+        let credentials = Credentials {
+            secret: secret.into(),
+            chain: "blue".into(),
+            name: "ada".into(),
+            data: data.into(),
+            ..Credentials::default()
+        };
+        let connect = ClientRequest::connect(sockets, 7, &credentials);
+        let text = connect.encode();
+        assert!(is_asked_for(&object(text.as_bytes())));
+        assert_eq!(text.find('}'), Some(text.len() - 2), "{text}");
+        assert_eq!(text.matches(',').count(), 9, "only between fields: {text}");
+        let ClientMessage::Connect(sent) = as_received(&connect) else { panic!("{text}") };
+        assert_eq!(
+            [&sent.tail.0, &sent.head.0].map(Socket::to_string),
+            sockets.map(|it| it.to_string())
+        );
+        assert_eq!(
+            (sent.seq, &sent.secret.0[..], sent.chain),
+            (7, secret, Some(ChainName("blue".into())))
+        );
+        assert_eq!((&sent.name[..], &sent.key[..], &sent.data[..]), ("ada", "", data));
+
+        assert_eq!(as_received(&ClientRequest::Leave), ClientMessage::Leave);
+        assert_eq!(as_received(&ClientRequest::Ping), ClientMessage::Ping);
+        assert_eq!(
+            as_received(&ClientRequest::Lost { part: "head", link: 9 }),
+            ClientMessage::Lost { part: Part::Head, link: 9 }
+        );
+    }
+
+    #[test]
+    fn server_messages_round_trip() {
+        let servers = &(1..20).map(|host| format!("host-{host}:8081")).collect::<Vec<_>>();
+        let (part, link, seen) = (Part::Tail, INTEGER_MAX, [10, 0, 0, 1].into());
+        let (socket, name, key, data) = ("192.0.2.9:7".parse().unwrap(), "bob", "k", "a\nb");
+        let (ip, peer, alt) = ("192.0.2.9:7".into(), Some("n5".into()), Vec::new());
+        let connect = ServerMessage::Connect {
+            part: "tail",
+            ip,
+            link,
+            why: "join",
+            peer,
+            name,
+            key,
+            alt,
+            data,
+        };
+        let peer = Some(IntroducedPeer { socket, id: "n5", name, key, data });
+        for (message, expected) in [
+            (connect, ServerUpdate::Link { part, link, peer, beyond: Beyond::Nodes }),
+            (
+                ServerMessage::Hello { v: 2, ping: 20, seen, servers, udp: &[] },
+                ServerUpdate::Hello { ping: 20.0, servers, reflectors: &[] },
+            ),
+            (
+                ServerMessage::Move { servers, within: 5 },
+                ServerUpdate::Move { servers, within: 5.0 },
+            ),
+            (
+                ServerMessage::Bye { id: u128::MAX.to_string() },
+                ServerUpdate::Bye(Some(LeaveId(u128::MAX))),
+            ),
+            (
+                ServerMessage::None { part: "tail", link, why: "first" },
+                ServerUpdate::Link { part, link, peer: None, beyond: Beyond::End },
+            ),
+            (ServerMessage::Suspect { part: "tail", link }, ServerUpdate::Suspect { part, link }),
+        ] {
+            assert_eq!(ServerUpdate::parse(&object(&message.encode())), Some(expected));
+        }
+        for (sent, after) in [(Code::TakenOver, None), (Code::NotReady, Some(1.0))] {
+            let reply = ErrorReply { code: sent, field: Some("seq"), text: "why".into() };
+            let object = object(&ServerMessage::from(&reply).encode());
+            let Some(ServerUpdate::Error { code, field, retry_after, .. }) =
+                ServerUpdate::parse(&object)
+            else {
+                panic!("{reply:?}")
+            };
+            assert_eq!((Code::parse(code), field, retry_after), (Some(sent), "seq", after));
+        }
+    }
+
+    #[test]
+    fn unknown_messages_fields_and_codes_are_tolerated() {
+        let parses = |text: &str| ServerUpdate::parse(&object(text.as_bytes())).is_some();
+        assert!(!parses(r#"{"msg":"PONG"}"#) && !parses(r#"{"msg":"SING"}"#));
+        assert!(parses(r#"{"msg":"HELLO","ping":"soon","servers":7,"new":{"a":[1]}}"#));
+        assert!(parses(r#"{"msg":"ERROR","code":"NEW","retry":false}"#));
+        assert_eq!(Code::parse("NEW"), None);
+        // A rounded link number would name another link.
+        for link in ["-1", "1.5", "9007199254740993"] {
+            assert!(!parses(&format!(r#"{{"msg":"SUSPECT","part":"head","link":{link}}}"#)));
+        }
+    }
+}
