@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Account, Cause, JoinPolicy, LinkedBy, Policy, Rules, Serial, Table,
-    index::quotas::EvictionRank,
     policy::{DOUBT_MS, SHORT_MS},
 };
 use crate::base::{
@@ -443,4 +442,20 @@ impl Side {
     pub fn is_linked(&self) -> bool {
         matches!(self, Self::Linked { .. })
     }
+}
+
+/// The rank of an entry in making room for another one: of those of one holder, a client that was
+/// reported or is new, else a silent one, else any.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum EvictionRank {
+    /// An abandoned client, or an entry that is no client. The oldest goes; of others the newest.
+    Aging,
+    /// A client that asks, most likely over a connection that lives.
+    Asks,
+    /// A client that is silent.
+    Silent,
+    /// A client that is silent, and whose partners, one or two, reported it to be gone.
+    Reported,
+    /// A client that is silent and never had a partner.
+    New,
 }

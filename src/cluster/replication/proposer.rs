@@ -18,7 +18,6 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesOrdered};
-use serde::{Deserialize, Serialize};
 use tokio::{sync::mpsc, time::sleep};
 
 use crate::{
@@ -31,6 +30,8 @@ use crate::{
     storage::{ErrorSource, StallGuard, StallMonitor},
     telemetry::metrics::Metrics,
 };
+
+pub use crate::cluster::rpc::WrittenEntry;
 
 // Paths of version 0.2.0.
 pub use self::{EntryWriter as Writer, WrittenEntry as Written};
@@ -53,15 +54,6 @@ pub trait EntryWriter: Send + Sync + 'static {
     fn led(&self) -> BoxFuture<'static, ()> {
         std::future::ready(()).boxed()
     }
-}
-
-/// An entry that is on a majority's disks and applied where it was written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WrittenEntry {
-    /// Its place in the log.
-    pub index: u64,
-    /// The outcome of its commands.
-    pub verdict: Verdict,
 }
 
 /// Why an entry was not written, as far as is known.

@@ -18,7 +18,7 @@ use crate::{
         codec::golden::Page,
         ids::{Incarnation, InstanceId, StoreId},
     },
-    cluster::{replication::proposer::WrittenEntry, rpc::Change},
+    cluster::rpc::{Change, WrittenEntry},
     registry::{BatchId, Command, Verdict},
     storage::raft_types::{Entry, LogId, Member, TypeConfig, Vote},
 };

@@ -13,16 +13,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     base::ids::{InstanceId, StoreId},
-    cluster::{
-        replication::proposer::WrittenEntry,
-        rpc::hello::{Known, PeerFacts},
-    },
-    registry::{BatchId, Command},
+    cluster::rpc::hello::{Known, PeerFacts},
+    registry::{BatchId, Command, Verdict},
     storage::{
         Digests,
         raft_types::{Member, TypeConfig, Vote},
     },
 };
+
+/// An entry that is on a majority's disks and applied where it was written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WrittenEntry {
+    /// Its place in the log.
+    pub index: u64,
+    /// The outcome of its commands.
+    pub verdict: Verdict,
+}
 
 /// A change of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

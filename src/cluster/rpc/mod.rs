@@ -29,5 +29,5 @@ pub use compat::*;
 pub use frame::{RpcFrame, RpcFrameError, RpcFrameReader};
 pub use hello::PeerRefusal;
 pub use link::{CallError, Link, PendingAnswer};
-pub use message::{BootstrapAnswer, Change, Response, RpcRequest};
+pub use message::{BootstrapAnswer, Change, Response, RpcRequest, WrittenEntry};
 pub use question::{AskDigests, Introduce, Question};

@@ -21,7 +21,7 @@ pub(super) struct OpenConnections {
 
 impl OpenConnections {
     /// Notes a connection; what is returned is ready when a newer one has taken its place.
-    pub(super) fn enter(&self, peer: InstanceId, lane: Lane) -> oneshot::Receiver<Infallible> {
+    pub(super) fn register(&self, peer: InstanceId, lane: Lane) -> oneshot::Receiver<Infallible> {
         let (place, superseded) = oneshot::channel();
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         open.insert((peer, lane), place);
@@ -29,13 +29,13 @@ impl OpenConnections {
     }
 
     /// Ends the connections of a peer.
-    pub(super) fn shut(&self, peer: InstanceId) {
+    pub(super) fn close_all(&self, peer: InstanceId) {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         open.retain(|(other, _), _| *other != peer);
     }
 
     /// Forgets the connections that have ended.
-    pub(super) fn forget_ended(&self) {
+    pub(super) fn remove_closed(&self) {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         open.retain(|_, place| !place.is_closed());
     }
@@ -51,19 +51,19 @@ mod tests {
         let is_over = |it: &mut oneshot::Receiver<Infallible>| {
             matches!(it.try_recv(), Err(oneshot::error::TryRecvError::Closed))
         };
-        let mut first = door.enter(one, Lane::Calls);
-        let mut append = door.enter(one, Lane::Append);
-        let mut other = door.enter(two, Lane::Calls);
-        let mut newer = door.enter(one, Lane::Calls);
+        let mut first = door.register(one, Lane::Calls);
+        let mut append = door.register(one, Lane::Append);
+        let mut other = door.register(two, Lane::Calls);
+        let mut newer = door.register(one, Lane::Calls);
         assert!(is_over(&mut first));
         drop(first);
-        door.forget_ended();
+        door.remove_closed();
         assert_eq!(door.open.lock().unwrap().len(), 3, "the newer one is none that has ended");
         assert!(![&mut append, &mut other, &mut newer].into_iter().any(is_over));
-        door.shut(one);
+        door.close_all(one);
         assert!(is_over(&mut append) && is_over(&mut newer) && !is_over(&mut other));
         drop(other);
-        door.forget_ended();
+        door.remove_closed();
         assert!(door.open.lock().unwrap().is_empty());
     }
 }

@@ -5,24 +5,8 @@ use std::collections::BTreeMap;
 
 use crate::{
     base::ids::{QuotaKey, Source},
-    registry::{Serial, collections::sorted::Sorted},
+    registry::{Serial, collections::sorted::Sorted, record::EvictionRank},
 };
-
-/// The rank of an entry in making room for another one: of those of one holder, a client that was
-/// reported or is new, else a silent one, else any.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::registry) enum EvictionRank {
-    /// An abandoned client, or an entry that is no client. The oldest goes; of others the newest.
-    Aging,
-    /// A client that asks, most likely over a connection that lives.
-    Asks,
-    /// A client that is silent.
-    Silent,
-    /// A client that is silent, and whose partners, one or two, reported it to be gone.
-    Reported,
-    /// A client that is silent and never had a partner.
-    New,
-}
 
 /// An entry of a holder: in the order in which they make room, so the rank is in the highest bits,
 /// above the serial.

@@ -4,14 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use super::{
-    Index,
-    quotas::{EvictionRank, Shares},
-    timers::Timer,
-};
+use super::{Index, quotas::Shares, timers::Timer};
 use crate::{
     base::ids::{Part, Source, Timestamp},
-    registry::{Answer, Caller, Meta, Peer, PendingRef, Record, Registry, Serial, Table},
+    registry::{
+        Answer, Caller, Meta, Peer, PendingRef, Record, Registry, Serial, Table,
+        record::EvictionRank,
+    },
 };
 
 /// The records that have changed since some moment.

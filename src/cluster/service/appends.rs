@@ -1,0 +1,109 @@
+//! Passes a leader's pipelined AppendEntries requests to openraft, in order.
+
+use std::collections::VecDeque;
+
+use futures_util::{
+    StreamExt as _,
+    stream::{self, BoxStream},
+};
+use openraft::{
+    errors::Fatal,
+    raft::{AppendEntriesRequest, StreamAppendResult},
+};
+use tokio::sync::mpsc;
+
+use super::{
+    ServeError, Service, failed,
+    request_loop::{IN_FLIGHT_MAX, RequestHandler},
+};
+use crate::{
+    cluster::{
+        rpc::{Response, RpcRequest},
+        state::progress::Progress,
+    },
+    storage::raft_types::{TypeConfig, Vote},
+};
+
+/// The AppendEntries requests in flight on one connection.
+pub(super) struct Appends<'a> {
+    service: &'a Service,
+    session: AppendStream,
+    /// Ids and votes of the requests passed to openraft, oldest first.
+    taken: VecDeque<(u64, Vote)>,
+    /// The response to a request that contradicts applied entries. No request is accepted after it.
+    contradicted: Option<(u64, Response)>,
+}
+
+/// openraft's end of the stream. It ends at the first rejected request.
+struct AppendStream {
+    requests: mpsc::Sender<AppendEntriesRequest<TypeConfig>>,
+    answers: BoxStream<'static, Result<StreamAppendResult<TypeConfig>, Fatal<TypeConfig>>>,
+}
+
+impl AppendStream {
+    fn new(service: &Service) -> Self {
+        let (requests, receiver) = mpsc::channel(IN_FLIGHT_MAX);
+        let requested = stream::unfold(receiver, |mut receiver| async move {
+            receiver.recv().await.map(|request| (request, receiver))
+        });
+        Self { requests, answers: service.0.raft.stream_append(requested).boxed() }
+    }
+}
+
+impl<'a> Appends<'a> {
+    pub(super) fn new(service: &'a Service) -> Self {
+        Self {
+            service,
+            session: AppendStream::new(service),
+            taken: VecDeque::new(),
+            contradicted: None,
+        }
+    }
+}
+
+impl RequestHandler for Appends<'_> {
+    fn begin(&mut self, id: u64, request: RpcRequest) -> Result<(), ServeError> {
+        let RpcRequest::AppendEntries(rpc) = request else { return Err(ServeError::WrongLane) };
+        if self.contradicted.is_some() {
+            return Err(ServeError::Stopped);
+        }
+        if let Err(fault) = self.service.check(&rpc) {
+            self.contradicted = Some((id, Response::Contradicted(fault.to_string())));
+            return Ok(());
+        }
+        self.service.observe_leader(&rpc);
+        // The channel has room for every request in flight. It closes only when raft stops, which
+        // the next response reports.
+        self.taken.push_back((id, rpc.vote));
+        let _ = self.session.requests.try_send(rpc);
+        Ok(())
+    }
+
+    fn len(&self) -> usize {
+        self.taken.len() + usize::from(self.contradicted.is_some())
+    }
+
+    async fn next(&mut self) -> Result<Vec<(u64, Response)>, ServeError> {
+        if let Some(answer) = self.contradicted.take_if(|_| self.taken.is_empty()) {
+            return Ok(vec![answer]);
+        }
+        let Some(Ok(result)) = self.session.answers.next().await else {
+            return Err(ServeError::Stopped);
+        };
+        let (id, vote) = self.taken.pop_front().ok_or(ServeError::Stopped)?;
+        let refused = result.is_err();
+        if let Ok(last @ Some(_)) = result {
+            // It is durable, and from now on others may count on it.
+            self.service.0.greeter.acknowledged().note(Progress { vote, last });
+        }
+        let mut answers = vec![(id, Response::AppendEntries(result.into()))];
+        if refused {
+            // The requests behind a rejected one cannot match either. Both sides restart the
+            // stream.
+            let behind = self.taken.drain(..);
+            answers.extend(behind.map(|(id, _)| (id, failed("an earlier request was refused"))));
+            self.session = AppendStream::new(self.service);
+        }
+        Ok(answers)
+    }
+}

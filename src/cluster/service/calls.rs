@@ -1,0 +1,161 @@
+//! Handles the requests that may run concurrently: votes, heartbeats, forwarded proposals,
+//! membership changes and digests.
+
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
+use openraft::{
+    async_runtime::WatchReceiver as _,
+    raft::{AppendEntriesRequest, VoteRequest},
+};
+use tokio::time::timeout;
+
+use super::{ServeError, Service, ServiceOptions, failed, request_loop::RequestHandler};
+use crate::{
+    base::ids::InstanceId,
+    cluster::{
+        membership::change::Leading,
+        rpc::{BootstrapAnswer, Change, Response, RpcRequest},
+        state::{gate, progress::Progress},
+    },
+    storage::raft_types::TypeConfig,
+};
+
+/// Without a quorum a proposal never completes. Stuck proposals would fill the in-flight limit and
+/// block the votes behind them.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The calls in flight on one connection.
+pub(super) struct Calls<'a> {
+    service: &'a Service,
+    peer: InstanceId,
+    running: FuturesUnordered<BoxFuture<'a, (u64, Response)>>,
+}
+
+impl<'a> Calls<'a> {
+    pub(super) fn new(service: &'a Service, peer: InstanceId) -> Self {
+        Self { service, peer, running: FuturesUnordered::new() }
+    }
+}
+
+impl RequestHandler for Calls<'_> {
+    fn begin(&mut self, id: u64, request: RpcRequest) -> Result<(), ServeError> {
+        let (service, peer) = (self.service, self.peer);
+        self.running.push(Box::pin(async move { (id, service.handle(request, peer).await) }));
+        Ok(())
+    }
+
+    fn len(&self) -> usize {
+        self.running.len()
+    }
+
+    async fn next(&mut self) -> Result<Vec<(u64, Response)>, ServeError> {
+        Ok(self.running.next().await.into_iter().collect())
+    }
+}
+
+impl Service {
+    /// Reports the bootstrap state to an instance that wants to join.
+    async fn introduce(&self, peer: InstanceId) -> Response {
+        match BootstrapAnswer::of(&self.0.raft, &self.0.greeter, peer).await {
+            Ok(Some(answer)) => Response::Introduced(answer),
+            Ok(None) => failed("this instance is starting"),
+            Err(fatal) => failed(fatal),
+        }
+    }
+
+    /// Returns whether this instance may give a vote: see [`gate`].
+    fn may_vote(&self) -> bool {
+        let greeter = &self.0.greeter;
+        let membership = self.0.raft.metrics().borrow_watched().membership_config.clone();
+        gate::names(&membership, greeter.me().0, greeter.store())
+    }
+
+    /// Handles a heartbeat. Entries use their own lane, and only there are acknowledgements
+    /// recorded.
+    async fn append(&self, rpc: AppendEntriesRequest<TypeConfig>) -> Response {
+        if let Err(fault) = self.check(&rpc) {
+            return Response::Contradicted(fault.to_string());
+        }
+        self.observe_leader(&rpc);
+        self.0.raft.append_entries(rpc).await.map_or_else(failed, Response::AppendEntries)
+    }
+
+    /// Handles a vote request. A candidate whose vote is at least as new as ours delays our own
+    /// campaign.
+    async fn vote(&self, rpc: VoteRequest<TypeConfig>) -> Response {
+        let (raft, vote) = (&self.0.raft, rpc.vote);
+        self.record_vote(&vote);
+        if vote >= raft.metrics().borrow_watched().vote {
+            self.0.contact.candidate_now();
+        }
+        match raft.vote(rpc).await {
+            Ok(answer) => {
+                if answer.vote_granted {
+                    self.0.greeter.acknowledged().note(Progress::of_vote(vote));
+                    self.0.contact.candidate_now();
+                }
+                Response::Vote(answer)
+            }
+            Err(error) => failed(error),
+        }
+    }
+
+    async fn handle(&self, request: RpcRequest, peer: InstanceId) -> Response {
+        let raft = &self.0.raft;
+        let is_before = matches!(request, RpcRequest::Introduce | RpcRequest::Announce(_));
+        if !self.0.greeter.gate().is_open() && !is_before {
+            return failed("this instance is not in the cluster yet");
+        }
+        let is_of_voters = matches!(
+            request,
+            RpcRequest::PreVote(_) | RpcRequest::Vote(_) | RpcRequest::TransferLeader(_)
+        );
+        if is_of_voters && !self.may_vote() {
+            return failed("this store is not recorded as a member, so it does not vote");
+        }
+        match request {
+            RpcRequest::Introduce => self.introduce(peer).await,
+            RpcRequest::Announce(facts) => {
+                if let Err(refusal) = self.0.greeter.meet_again(peer, &facts) {
+                    self.0.metrics.raft_refused.with_label_values(&[refusal.as_str()]).inc();
+                    // The next connection is refused with the reason.
+                    self.1.close_all(peer);
+                }
+                Response::Announced(self.0.greeter.facts_for(peer))
+            }
+            #[cfg(feature = "rules-3")]
+            RpcRequest::Mark(mark) => {
+                let marks = vec![crate::registry::Command::Mark(mark)];
+                let written = self.0.proposals.write(None, marks).await;
+                written.map_or_else(failed, Response::Proposed)
+            }
+            RpcRequest::AppendEntries(rpc) => self.append(rpc).await,
+            RpcRequest::PreVote(rpc) => {
+                raft.pre_vote(rpc).await.map_or_else(failed, Response::Vote)
+            }
+            RpcRequest::Propose { batch, commands } => {
+                let writing = timeout(PROPOSE_TIMEOUT, self.0.proposals.write(batch, commands));
+                match writing.await {
+                    Ok(written) => written.map_or_else(failed, Response::Proposed),
+                    Err(_) => failed("it was not written in time"),
+                }
+            }
+            RpcRequest::Snapshot { .. } => failed("snapshots have a connection of their own"),
+            RpcRequest::TransferLeader(rpc) => {
+                let handled = raft.handle_transfer_leader(rpc).await;
+                handled.map_or_else(failed, Response::TransferLeader)
+            }
+            RpcRequest::Vote(rpc) => self.vote(rpc).await,
+            RpcRequest::Change(Change::Upgrade) => {
+                self.0.upgrades.raise().await.map_or_else(failed, Response::Changed)
+            }
+            RpcRequest::Change(change) => {
+                let Self(ServiceOptions { view, greeter, network, .. }, _) = self;
+                let changed = Leading { raft, view, peers: greeter.peers(), network };
+                changed.carry_out(change).await.map_or_else(failed, Response::Changed)
+            }
+            RpcRequest::Digests => Response::Digests(self.0.view.digests()),
+        }
+    }
+}
