@@ -17,17 +17,17 @@ pub(super) mod frame;
 mod fuzz;
 pub(super) mod link;
 mod message;
-mod question;
 
 #[cfg(test)]
 mod golden;
 #[cfg(test)]
 pub(super) mod tests;
 pub mod transport;
+mod typed;
 
 pub use compat::*;
 pub use frame::{RpcFrame, RpcFrameError, RpcFrameReader};
 pub use hello::PeerRefusal;
 pub use link::{CallError, Link, PendingAnswer};
 pub use message::{BootstrapAnswer, Change, Response, RpcRequest, WrittenEntry};
-pub use question::{AskDigests, Introduce, Question};
+pub use typed::{AskDigests, Introduce, Question};

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use super::tree;
+use super::dirs;
 use crate::{
     base::{codec, ids::ClusterId},
     platform,
@@ -112,7 +112,7 @@ impl Database {
         options: &Options,
         long: LongValues,
     ) -> Result<Self, DiskFault> {
-        tree::make_private(path)?;
+        dirs::make_private(path)?;
         for dir in [path, files::parent(path)] {
             platform::files::sync_dir(dir).map_err(failed("sync", dir))?;
         }

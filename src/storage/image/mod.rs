@@ -27,16 +27,16 @@
 //! which rests most of the time, fetches them ([`writer`]). No entry waits for it.
 
 mod database;
+pub(super) mod dirs;
+mod dirty;
 mod open;
 mod sled_store;
-pub(super) mod tree;
-mod unsaved;
 mod writer;
 
 pub(super) use database::Options;
 #[cfg(test)]
 pub(super) use database::{SyncFn, record_key};
+pub(super) use dirty::{ImageChanges, Unsaved};
 pub(super) use sled_store::SledStore;
-pub(super) use unsaved::{ImageChanges, Unsaved};
 pub use writer::ImageProgress;
 pub(super) use writer::{ImageBell, Start, spawn};

@@ -19,7 +19,7 @@ use super::{
         Database, FORMAT, LongValues, Options, RECORD_PREFIX, STAMP, into_io, record_key,
         sled_config,
     },
-    tree,
+    dirs,
 };
 use crate::{
     base::{
@@ -72,7 +72,7 @@ pub(super) fn open(
 fn load(path: &Path, cluster: ClusterId, options: &Options) -> Result<Intact, Unusable> {
     await_release(path).map_err(Unusable::Io)?;
     let db = sled_config(path).open().map_err(unusable)?;
-    let blobs = tree::list(&path.join("blobs"))?;
+    let blobs = dirs::list(&path.join("blobs"))?;
     if !blobs.is_empty() {
         return Err(Unusable::Damaged("blobs/ holds files, which are never synced".into()));
     }

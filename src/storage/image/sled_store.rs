@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     database::{Database, LongValues, Options, into_io, sled_config},
-    open, tree,
+    dirs, open,
 };
 use crate::{
     base::ids::ClusterId,
@@ -57,7 +57,7 @@ impl ImageStore for SledStore {
     /// Until the first stamp is written the new image counts as damaged.
     fn replace(&self) -> Result<Box<dyn OpenImage>, DiskFault> {
         let old = self.superseded();
-        tree::remove(&old)?;
+        dirs::remove(&old)?;
         if self.path.exists() {
             files::rename(&*self.disk, &self.path, &old)?;
         }
@@ -74,7 +74,7 @@ impl ImageStore for SledStore {
     }
 
     fn remove_superseded(&self) -> Result<(), DiskFault> {
-        tree::remove(&self.superseded())
+        dirs::remove(&self.superseded())
     }
 
     fn set_aside(&self) -> Result<PathBuf, DiskFault> {
@@ -90,7 +90,7 @@ impl ImageStore for SledStore {
         let aside = self.path.with_extension(format!("bad-{number}"));
         files::rename(&*self.disk, &self.path, &aside)?;
         for path in older {
-            tree::remove(&path)?;
+            dirs::remove(&path)?;
         }
         Ok(aside)
     }

@@ -16,8 +16,8 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::{
+    dirty::{BATCH_PAGES, ImageChanges, pages_of},
     open::panic_text,
-    unsaved::{BATCH_PAGES, ImageChanges, pages_of},
 };
 use crate::{
     base::clock,

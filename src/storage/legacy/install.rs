@@ -15,7 +15,7 @@ use crate::{
         StorageError,
         data_dir::{self, Identity},
         disk::{Access, Disk, files},
-        image::tree,
+        image::dirs,
         raft_types::Vote,
         snapshot::{self, Header},
         wal::{self, Beginning},
@@ -68,7 +68,7 @@ pub(super) fn finish(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
     // sled's directories exist on the machine's own disk only, and no other disk lists them.
     let image = data_dir::registry_dir(dir);
     if files::list(disk, dir)?.contains(&image) {
-        tree::remove(&image)?;
+        dirs::remove(&image)?;
         disk.sync_dir(dir)?;
     }
     let snapshots = data_dir::snapshot_dir(dir);

@@ -14,7 +14,7 @@ use crate::{
         contradictions::{contradiction, older_vote, other_store},
         data_dir::{self, Identity},
         disk::{Disk as _, DiskLock},
-        image::tree,
+        image::dirs,
         image_store::FoundImage,
         legacy::{self, OldDirectory},
         raft_types::{LogId, SnapshotMeta},
@@ -317,7 +317,7 @@ impl ImageCopy {
         let scratch = ScratchDir::new()?;
         let copy = scratch.path().join("registry");
         if path.exists() {
-            tree::copy(&path, &copy)?;
+            dirs::copy(&path, &copy)?;
         }
         let found = RealDisk.image_store(&copy, cluster).open();
         Ok(Self { found: found.map_err(|error| in_place(error, &path))?, _scratch: scratch })

@@ -18,7 +18,7 @@ use crate::{
     storage::{
         StorageError,
         disk::{Access, Disk as _, DiskLock, files},
-        image::tree,
+        image::dirs,
         real_disk::RealDisk,
     },
 };
@@ -115,7 +115,7 @@ fn sweep(base: &Path, own: &Path) -> Result<(), StorageError> {
 }
 
 fn remove(path: &Path) {
-    if let Err(fault) = tree::remove(path) {
+    if let Err(fault) = dirs::remove(path) {
         tracing::warn!(%fault, "a temporary copy is left behind");
     }
 }
@@ -124,7 +124,7 @@ fn remove(path: &Path) {
 pub fn remove_scratch() {
     let paths = paths();
     for path in &*paths {
-        if !(0..TRIES_MAX).any(|_| tree::remove(path).is_ok()) {
+        if !(0..TRIES_MAX).any(|_| dirs::remove(path).is_ok()) {
             remove(path);
         }
     }

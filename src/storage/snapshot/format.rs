@@ -13,7 +13,7 @@
 
 use std::io::{self, Read, Write};
 
-use super::ends::{End, Header};
+use super::header::{End, Header};
 use crate::{
     base::{
         codec::{self, Newer, Undecodable},

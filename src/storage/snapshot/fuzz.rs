@@ -7,8 +7,8 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     SnapshotFile,
-    ends::{End, Header},
     format::{self, Contents},
+    header::{End, Header},
 };
 use crate::{
     base::codec::{self, Undecodable},

@@ -5,14 +5,14 @@
 //! renamed to `snapshot/<index of its last entry>.snap`; only then are older ones removed. One
 //! that is found damaged is kept aside as `.bad` (at most one), and a new one is written.
 
-mod ends;
 mod format;
 #[cfg(test)]
 mod fuzz;
+mod header;
 mod inbox;
 
-pub(super) use ends::Header;
 pub(super) use format::{Contents, SnapshotFrames, has_format};
+pub(super) use header::Header;
 pub(super) use inbox::{SENT_AGAIN, wait_for};
 pub use inbox::{SnapshotDraft, SnapshotInbox};
 

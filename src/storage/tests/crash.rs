@@ -10,7 +10,7 @@ use std::{
 use super::*;
 use crate::{
     platform,
-    storage::image::{Options, SyncFn, tree},
+    storage::image::{Options, SyncFn, dirs},
 };
 
 /// Sees what a power cut would leave: the image's files as they were at the last sync.
@@ -38,7 +38,7 @@ impl PowerCut {
     fn cut(&self) {
         fs::remove_dir_all(&self.registry).unwrap();
         if let Some(synced) = self.synced.lock().unwrap().take() {
-            tree::copy(synced.path(), &self.registry).unwrap();
+            dirs::copy(synced.path(), &self.registry).unwrap();
         }
     }
 }
