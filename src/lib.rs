@@ -1,25 +1,26 @@
-//! EMNetChain: a persistent, clustered coordination service for peer-to-peer chains.
+//! EMNetChain links programs across the internet into peer-to-peer chains.
 //!
-//! Programs across the internet form a *chain*: every client owns two UDP sockets, a head and a
-//! tail, and the service tells neighbours each other's sockets. When a client leaves, its two
-//! neighbours are joined across the gap. Every answer is on disk before it is sent.
+//! Every node has two UDP sockets, a *head* and a *tail*. The service introduces each node to its
+//! two neighbours, and links them across the gap when a node disappears. Nodes then exchange
+//! messages directly.
 //!
-//! The layers, from the bottom up; each knows only those above it in this list:
+//! **To write an application, use [`client`].** With `default-features = false, features =
+//! ["client"]`, none of the server is built. `proto-docs/guide.md` is the guide.
 //!
-//! - `platform`: everything that is the operating system's.
-//! - [`ids`], [`limits`], [`clock`], [`plain`], [`codec`], [`metrics`], [`runtime`], [`sockets`],
-//!   [`certificates`]: words, bounds, time, strangers' texts, encoding, figures, chance, listeners,
-//!   files for TLS.
-//! - [`registry`]: the chains and repairs as a pure state machine.
-//! - [`queue`]: what waits between the sessions and the proposer.
-//! - [`wire`]: the clients' bytes and messages, pure as well.
-//! - [`storage`]: the raft log and the registry's image on disk.
-//! - [`cluster`]: replication by raft.
-//! - [`server`]: the listeners that clients talk to.
-//! - [`client`]: the other end of the protocols: a node of a chain, for any program.
-//! - [`ops`]: the listener that operators talk to, and what it shows.
-//! - [`instance`]: one running process, made of all of these from a [`config`] that [`cli`]
-//!   reads; it speaks to its operator by [`logging`].
+//! The other modules implement the service, a raft cluster that syncs every change to a quorum
+//! before it responds. Their public items stay compatible between releases, but exist for the
+//! binary, the tests and the benchmarks. From the bottom up:
+//!
+//! - `platform`, `base`, `telemetry`, `net`: OS-specific code, primitives, logs and metrics, and
+//!   listener building blocks. Their public parts are re-exported here, such as [`ids`] and
+//!   [`limits`].
+//! - [`registry`]: the replicated state machine.
+//! - [`wire`]: the codecs of the client protocols.
+//! - [`storage`]: the raft log, snapshots and the sled image.
+//! - [`cluster`]: replication, elections and membership.
+//! - [`server`]: the listeners and sessions of clients.
+//! - [`ops`]: the HTTP API, metrics endpoint and status page.
+//! - [`config`], [`instance`], [`cli`]: settings, the running process, and the command line.
 
 #![cfg_attr(
     not(feature = "server"),

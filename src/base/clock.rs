@@ -1,4 +1,5 @@
-//! Time enters the service here and nowhere else (`clippy.toml` sees to it).
+//! The only place that reads the system clocks, so that tests can control time. `clippy.toml`
+//! enforces this.
 
 #![expect(clippy::disallowed_methods, reason = "the one place that asks the time")]
 

@@ -1,5 +1,5 @@
-//! Names for the things that flow through the service: one newtype for each, so that a head
-//! cannot be passed where a tail is meant and a session cannot be taken for a client.
+//! Newtypes for identifiers, addresses and timestamps, so that a head cannot be passed for a tail
+//! or a session for a client.
 
 use std::{
     fmt,

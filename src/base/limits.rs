@@ -1,5 +1,5 @@
-//! Every bound in one place, each with the reason for its size. What an operator may want to
-//! change is a key of [`crate::config`]; what replicas must agree on travels through the log as
+//! The fixed limits of the service, each with the reason for its value. Configurable limits are
+//! keys of [`crate::config`]; those that replicas must agree on are replicated as
 //! [`crate::registry::Policy`].
 
 use std::time::Duration;

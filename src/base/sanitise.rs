@@ -1,5 +1,5 @@
-//! Texts of strangers, made fit for people: what a client says of itself must not move the cursor
-//! of a terminal, colour it, or turn the words around it.
+//! Sanitises untrusted text for display, so that it cannot inject terminal escapes or bidirectional
+//! overrides.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,5 @@
-//! Counts the memory that the current thread has taken, so that a target can have a bound.
+//! A global allocator that counts the current thread's allocations, so that a fuzz target can bound
+//! its memory.
 
 #![expect(unsafe_code, reason = "an allocator is unsafe by its trait; this one hands all on")]
 

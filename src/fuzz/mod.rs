@@ -1,10 +1,9 @@
-//! The harness of the fuzz targets, which stand beside what they feed: `cargo test --lib fuzz`.
+//! A seeded mutation fuzzer. Its targets live beside the parsers: `cargo test --lib fuzz`.
 //!
-//! A target has a corpus of valid inputs and words that matter to its reader. Each case takes one
-//! input, changes it as damage or malice would (flips, cuts, splices, repeats, lengths, words), and
-//! hands it to the target, which must neither panic nor take more memory than its bound. Each case
-//! has a seed of its own, which a failure prints with the input and the command that repeats it.
-//! `EMNETCHAIN_FUZZ_CASES` is how many cases a target has; by default it is a few seconds' worth.
+//! A target has a corpus of valid inputs and a dictionary. Each case mutates one input (bit flips,
+//! truncation, splices, repeats, lengths, dictionary words), and the target must neither panic nor
+//! exceed its memory bound. A failure prints the input, the case's seed and the command that
+//! repeats it. `EMNETCHAIN_FUZZ_CASES` sets the number of cases; the default takes a few seconds.
 
 #![allow(dead_code, reason = "the words of chance are shared with other tests")]
 #![allow(clippy::print_stderr, reason = "a seed must be told before its test fails")]

@@ -1,15 +1,15 @@
-//! Clients of protocol 2 (rule 21): each has an owner that can prove it, a session that stays, and
-//! is told of every change.
+//! The stored state of a protocol 2 client (rule 21): its secret, its session, and the last update
+//! sent to it.
 //!
-//! The other rules know nothing of that: such a client asks and is linked like any other. What it
-//! is told follows from what its sockets are once a command is carried out and all is settled
-//! (`Registry::say_changes`), so no rule can forget to tell it.
+//! The other rules treat such a client like any other. Its updates are derived from the state of
+//! its sockets after each command has settled (`Registry::publish_changes`), so no rule can forget
+//! to notify it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Serial, collections::sorted::Sorted};
+use super::{Serial, collections::sorted::SortedSet};
 use crate::base::ids::{
     ChainName, HeadAddr, Incarnation, InstanceId, Part, SessionId, Socket, Source, TailAddr,
 };
@@ -146,7 +146,7 @@ pub struct SignIn {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Accounts {
     /// The account of a client. Serials rise, which would leave a B-tree half empty.
-    by_client: Sorted<(Serial, Serial)>,
+    by_client: SortedSet<(Serial, Serial)>,
     by_secret: BTreeMap<SecretHash, Serial>,
     by_session: BTreeMap<SessionId, Serial>,
     /// Clients with a session, of the chains that have any.
@@ -211,14 +211,14 @@ impl Accounts {
     }
 
     /// Returns the next socket that changed; its client has not been told yet.
-    pub(super) fn next_stirred(&mut self) -> Option<(Serial, Part)> {
+    pub(super) fn next_dirty(&mut self) -> Option<(Serial, Part)> {
         let socket = self.stirred.pop_first()?;
         self.unsaid.insert(socket);
         Some(socket)
     }
 
     /// Notes that something changed beside a socket that asks.
-    pub(super) fn look_again(&mut self, client: Serial, part: Part) {
+    pub(super) fn recheck(&mut self, client: Serial, part: Part) {
         if self.of(client).is_some() {
             self.unsaid.insert((client, part));
         }
@@ -230,7 +230,7 @@ impl Accounts {
     }
 
     /// Returns the sockets that may have changed, and the clients that are told again.
-    pub(super) fn take_unsaid(&mut self) -> (BTreeSet<(Serial, Part)>, BTreeSet<Serial>) {
+    pub(super) fn take_unpublished(&mut self) -> (BTreeSet<(Serial, Part)>, BTreeSet<Serial>) {
         (std::mem::take(&mut self.unsaid), std::mem::take(&mut self.again))
     }
 

@@ -1,5 +1,5 @@
-//! The largest chains in figures, for monitoring. There may be millions of chains, and clients name
-//! them, so only a few are told apart.
+//! Statistics of the largest chains, for monitoring. Clients choose the names and there may be
+//! millions, so only a few chains are reported individually.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,6 @@
-//! The effects of the registry. It never does anything itself: every replica computes the same
-//! effects, and the instance that holds a session carries its effects out, in this order.
+//! The output of applying a command: messages for sessions, and events for metrics and the event
+//! log. Every replica computes the same effects, and the instance that holds a session executes
+//! them in order.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,5 @@
-//! The promises of the registry as a check over all of it. It costs time in proportion to the
-//! registry, so the service runs it when it opens an image, and the tests after every command.
+//! Verifies the registry's invariants. The check is linear in its size, so the service runs it only
+//! when it loads stored state; tests run it after every command.
 
 use super::{
     ConnectionState, Index, ProbeState, Record, Registry, Serial, Side, UnlinkedReason,
@@ -38,7 +38,7 @@ impl Registry {
         self.links_are_symmetric()?;
         self.facing_asks_are_engaged()?;
         self.offers_are_mutual()?;
-        self.accounts_say_what_is()
+        self.sent_updates_match_state()
     }
 
     fn sockets_belong_to_one_client(&self) -> Result<(), Violation> {
@@ -105,7 +105,7 @@ impl Registry {
                 if let (Some(a), Some(b)) = (ask(left, Part::Head), ask(right, Part::Tail)) {
                     let offered =
                         |line: &ConnectionState| matches!(line, ConnectionState::Offered(_));
-                    let doubts = |serial, part| self.doubted_until(serial, part).is_some();
+                    let doubts = |serial, part| self.held_down_until(serial, part).is_some();
                     let engaged = offered(&a.line)
                         || offered(&b.line)
                         || self.is_spoken_for(left, right)
@@ -140,7 +140,7 @@ impl Registry {
     }
 
     /// Each client of protocol 2 has one account, asks where it can, and was told how it stands.
-    fn accounts_say_what_is(&self) -> Result<(), Violation> {
+    fn sent_updates_match_state(&self) -> Result<(), Violation> {
         for (serial, record) in self.image.records.iter() {
             let Record::Account(account) = record else { continue };
             let client = account.client;

@@ -1,38 +1,41 @@
-//! The chains and repairs as a pure state machine.
+//! The replicated state machine: chains, links and repairs.
 //!
-//! A [`Registry`] is changed by [`Registry::apply`] alone, one [`Proposal`] at a time, and answers
-//! with [`Applied`]: what sessions must be told ([`Effect`]) and what happened ([`RegistryEvent`]). It knows
-//! no IO, clock, chance or hash order, so replicas that apply the same log hold the same registry,
-//! bit for bit.
+//! A [`Registry`] changes only through [`Registry::apply`], one [`Proposal`] at a time. That
+//! returns [`Applied`]: messages for sessions ([`Effect`]) and what happened ([`RegistryEvent`]).
+//! It uses no IO, clock, randomness or hash order, so replicas that apply the same log are
+//! identical bit for bit.
 //!
-//! # Words
+//! Records (`record`) are the only state. `rules` changes them, `index` is derived from them, and
+//! `query` reads them for operators.
+//!
+//! # Terms
 //!
 //! A *client* owns two sockets: its head faces the later neighbour, its tail the earlier one. A
-//! *chain* is one path of clients in the order of their serials. A socket that waits to be told its
-//! partner *asks*; an ask is held by a *session*. Two asks that face each other are *engaged*:
-//! the link is made and both are told, unless one of the connections is half-closed. Then its
-//! partner's address is *offered* to it first, and the link is *concluded* when its kernel has
-//! taken the bytes; if the connection is reset instead, the other socket goes on asking.
+//! *chain* is a path of clients. A socket that waits for a partner has a *pending request* (an
+//! `ask` in field names), held by a *session*. Two pending requests that face each other are linked
+//! and both get a response, unless one connection is half-closed. Then the partner's address is
+//! *offered* to that one first, and the link is *concluded* when its kernel has acknowledged the
+//! bytes. If the connection is reset instead, the other request stays pending.
 //!
-//! # How a change spreads
+//! # How a change propagates
 //!
-//! Commands only move asks and members. All that they touch is noted by the index as unsettled, and
-//! [`Registry::settle`](Registry::apply) then looks at the surroundings of each touched place: it
-//! links facing asks, starts or stops the gather window over silent clients between two asks, and
-//! pairs the waiters of a repair id. So every rule about links stands in one place, for every event
-//! that brings two together.
+//! Commands only add and remove pending requests and clients. The index marks every affected
+//! position as unsettled, and `rules::settle` then examines its surroundings: it links facing
+//! requests, starts or stops the grace period (`gather`) of silent clients between two requests,
+//! and pairs the requests with one repair id. So each linking rule is written once, whichever event
+//! triggers it.
 //!
 //! # Invariants
 //!
-//! [`Registry::check`] verifies them; the tests do so after each command. A socket belongs to one
-//! client. A head is linked if and only if the next member's tail is. Clients taken out have no
-//! partner and do not ask. No two engaged asks face each other untold. The index is the one that
-//! the records give.
+//! [`Registry::check`] verifies these, in tests after every command. A socket belongs to one
+//! client. A head is linked if and only if the next client's tail is. Removed clients have no
+//! partner and no pending request. No two requests that could be linked face each other. The index
+//! matches the records.
 //!
 //! # Cost
 //!
-//! Every command is O(log n) in the number of clients, amortised: taking out a run of silent
-//! clients and detaching a dead instance's asks touch each of them once.
+//! Every command is amortised O(log n) in the number of clients. Removing a run of silent clients,
+//! or detaching the requests of a dead instance, touches each of them once.
 
 mod account;
 mod census;
@@ -81,7 +84,7 @@ use std::{
 
 use crate::base::ids::{HistoryId, Incarnation, InstanceId, SessionId, Socket, StoreId, Timestamp};
 use index::Index;
-use index::removal_order::Moves;
+use index::removal_order::ChangedRecords;
 use index::sockets::Sockets;
 
 /// The gap in the serials behind a backup that is restored: years of a busy cluster.
@@ -93,11 +96,11 @@ pub struct Registry {
     image: Image,
     index: Index,
     /// The records that changed since the orders in which they go have followed.
-    touched: Moves,
+    touched: ChangedRecords,
     /// The first deadline of these records, or an earlier time.
     soonest: Timestamp,
     /// The records that changed since the last [`Self::take_changed`], but for those touched.
-    changed: Moves,
+    changed: ChangedRecords,
     /// Clients whose [`Client::is_abandoned`] may be out of date; empty once all is settled.
     abandonment_checks: BTreeSet<Serial>,
     applied: Applied,
@@ -146,7 +149,7 @@ impl Registry {
             (sockets.join(), index)
         });
         index.sockets = sockets.unwrap_or_else(|panic| resume_unwind(panic));
-        let [touched, changed] = [image.meta.next_serial; 2].map(Moves::since);
+        let [touched, changed] = [image.meta.next_serial; 2].map(ChangedRecords::since);
         let mut registry = Self { image, index, touched, changed, ..Self::default() };
         registry.settle();
         registry.reorder();
@@ -181,7 +184,7 @@ impl Registry {
     /// Returns the records that changed since the last call, each as it was before; `None` stands
     /// for one that is new. A serial that [`Image::records`] no longer holds was removed.
     pub fn take_changed(&mut self) -> BTreeMap<Serial, Option<Box<Record>>> {
-        let next = Moves::since(self.image.meta.next_serial);
+        let next = ChangedRecords::since(self.image.meta.next_serial);
         std::mem::replace(&mut self.changed, next).all(&self.image.records).collect()
     }
 

@@ -1,5 +1,5 @@
-//! The settings that decide what commands mean, and the version of the rules. They travel through
-//! the log, because replicas that disagreed about a deadline would soon disagree about a link.
+//! The replicated settings of the registry, and its rules version. They are changed through the
+//! log, because replicas that disagreed about a deadline would soon disagree about a link.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
-//! The queue between the sessions of an instance and its proposer. A request waits
-//! only for as long as its client does: while no leader is heard that can be seconds, and carried
-//! out then, it could undo what another instance has told the client meanwhile.
+//! A command that is queued for the proposer, and its cancellation when the client disconnects.
+//! Without a leader a request can wait for seconds. Applied after that, it could undo a link that
+//! another instance has given the client meanwhile.
 
 use std::{
     sync::{Arc, Weak},

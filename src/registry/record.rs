@@ -1,5 +1,4 @@
-//! The records of the registry, one for each thing that it knows. Records are the whole truth:
-//! every index is rebuilt from them.
+//! The record types of the registry. Records are its only state: every index is rebuilt from them.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -393,14 +392,14 @@ impl Parting {
     /// A client that answers none of its neighbours asks whenever one of them reports it. The word
     /// of both counts when it is there at the same time: so each doubts for longer than it took it
     /// to notice, and one of the two waits when the other one asks.
-    pub(super) fn doubt_ends(&self) -> Option<Timestamp> {
+    pub(super) fn hold_down_ends(&self) -> Option<Timestamp> {
         let is_short = self.lasted_ms < SHORT_MS;
         is_short.then(|| self.since.plus_ms((self.lasted_ms + DOUBT_MS).into()))
     }
 
     /// Returns what the socket says of the partner that reported it, now that it asks for another
     /// one: the same, only later.
-    pub(super) fn said_too(self, now: Timestamp) -> Self {
+    pub(super) fn at_time(self, now: Timestamp) -> Self {
         let noticed_ms = u32::try_from(now.ms_since(self.since)).unwrap_or(u32::MAX);
         let lasted_ms = self.lasted_ms.saturating_add(noticed_ms);
         Self { since: now, lasted_ms, is_reported: false, ..self }

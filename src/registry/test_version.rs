@@ -1,6 +1,6 @@
-//! A made-up version 4 of the rules, in test builds only (feature `rules-3`): a new command, a
-//! field of a record and one beside them, and a rule that changes. Clusters of mixed versions are
-//! tried with it; it moves on with each real version.
+//! A fictitious rules version 4, in test builds only (feature `rules-3`). It adds a command, two
+//! fields and a changed rule, to test clusters of mixed versions. Its number rises with each real
+//! version.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
-//! Contradictions between the parts of one data directory. Nothing that was applied is ever
-//! revoked, and no vote is taken back; so parts that tell different stories are of two histories,
-//! of two directories, or of different times.
+//! Cross-checks the log, snapshot and image of a data directory. Applied entries are never revoked
+//! and votes never decrease, so parts that disagree come from different clusters, directories or
+//! points in time.
 
 use super::Identity;
 use crate::{
@@ -13,8 +13,8 @@ use crate::{
 pub(super) fn contradiction(at: LogId, own: Option<LogId>) -> Option<String> {
     let own = own.filter(|own| *own != at)?;
     Some(format!(
-        "it was written after entry {at}, and the raft log has {own} there: they are of two \
-         histories"
+        "it was written after entry {at}, and the raft log has {own} there: they come from \
+         different histories"
     ))
 }
 
@@ -44,8 +44,8 @@ pub(super) fn other_store<'a>(
     let mut stores = identity.store.into_iter().chain(known.into_iter().filter_map(member));
     stores.find(|known| *known != own).map(|known| {
         format!(
-            "the raft log is of store {own}, and this instance is store {known}: `raft` is of \
-             another data directory. If its own is still somewhere, put it back"
+            "the raft log is of store {own}, and this instance is store {known}: `raft` belongs \
+             to another data directory. If the original still exists, put it back"
         )
     })
 }

@@ -1,5 +1,5 @@
-//! The digests of a replica at entries that every replica knows by itself, so that replicas can be
-//! held against each other although none of them waits for another.
+//! Records the registry's digest at log positions that every replica selects by itself, so that
+//! replicas can be compared without waiting for each other.
 
 use std::collections::VecDeque;
 
@@ -43,14 +43,14 @@ pub struct DigestPoint {
 
 /// The digests of the registry of this replica. A registry that takes its place has others.
 #[derive(Debug)]
-pub(super) struct Points {
+pub(super) struct DigestPoints {
     running: RunningDigest,
     recent: VecDeque<DigestPoint>,
     older: VecDeque<DigestPoint>,
     disowned: bool,
 }
 
-impl Points {
+impl DigestPoints {
     /// Returns those of a registry, whose records are digested already, as this entry left it. What
     /// no entry was applied to has no point, because that would be taken for what the first entry
     /// left.
@@ -128,7 +128,7 @@ mod tests {
     #[test]
     fn the_last_entries_have_a_point_each_and_of_older_ones_some() {
         let mut registry = Registry::default();
-        let mut points = Points::new(RunningDigest::default(), &registry, None);
+        let mut points = DigestPoints::new(RunningDigest::default(), &registry, None);
         assert_eq!(points.all().points, [], "nothing was applied, not even entry 0");
         let entries = EVERY * (KEPT as u64 + 3) + 5;
         for entry in 0..=entries {
@@ -141,6 +141,6 @@ mod tests {
         assert_eq!(told.last(), Some(&newest));
         assert!(told.windows(2).all(|two| two[0].entry < two[1].entry));
         let running = RunningDigest::of(registry.image());
-        assert_eq!(Points::new(running, &registry, Some(entries)).all().points, [newest]);
+        assert_eq!(DigestPoints::new(running, &registry, Some(entries)).all().points, [newest]);
     }
 }

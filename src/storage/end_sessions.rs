@@ -1,4 +1,5 @@
-//! The end of all sessions, for a registry that a new history begins with.
+//! Closes all sessions in a restored or migrated registry, because the instances that held them are
+//! gone.
 
 use crate::registry::{Command, Proposal, Registry};
 

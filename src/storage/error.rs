@@ -1,4 +1,4 @@
-//! The reasons why a data directory, or a part of it, cannot be used.
+//! The errors that make a data directory, or a part of it, unusable.
 
 use std::{
     error::Error,
@@ -21,9 +21,9 @@ pub enum LogError {
     /// Something that was acknowledged is gone or changed, or the files are not this instance's.
     #[error(
         "{} at byte {offset}: {what}. The raft log is left untouched, because opening it could \
-         take back answers to clients and other instances. If a file was moved or replaced, put it \
-         back. Otherwise move the data directory aside and join the cluster again under a new \
-         node id; a single instance is restored from its backup",
+         revoke acknowledged writes. If a file was moved or replaced, put it back. Otherwise \
+         move the data directory aside and join the cluster again under a new node id; a single \
+         instance is restored from its backup",
         path.display()
     )]
     Damaged {

@@ -1,7 +1,6 @@
-//! The ends of an instance: a disk that fails (exit code 74), or data that contradict each other
-//! (exit code 78). The thread that sees it first reports it here once. Nothing is retried on a
-//! file whose sync failed, because the kernel may have dropped the very pages that it could not
-//! write; and with two histories at hand nothing may be written at all.
+//! Fatal storage errors, and the channel that reports the first one: a failing disk (exit code 74)
+//! or contradictory data (exit code 78). A failed sync is never retried, because the kernel may
+//! have dropped the pages that it could not write. After a contradiction nothing is written at all.
 
 use std::{
     io,

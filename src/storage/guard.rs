@@ -1,10 +1,10 @@
-//! Guards what raft takes for granted: an entry that was applied is never revoked and never another
-//! one. openraft does not look at the id of an entry below the committed one, and asserts the rest
-//! in debug builds only. So a disk that came back older, or two histories under one name, would go
-//! unnoticed, and what clients were told would be cut away.
+//! Enforces an invariant that raft assumes: an applied entry is never truncated or replaced.
+//! openraft does not check the ids of entries below the commit index, and asserts the rest only in
+//! debug builds. A rolled-back disk, or two clusters under one id, would go unnoticed and erase
+//! links that clients were given.
 //!
-//! The log and the state machine share one [`LogGuard`]. The first of them that sees a
-//! contradiction refuses it, and the instance ends with exit code 78.
+//! The log and the state machine share one [`LogGuard`]. Whichever sees a contradiction first
+//! rejects it, and the instance exits with code 78.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

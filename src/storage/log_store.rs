@@ -1,8 +1,8 @@
-//! The raft log as openraft sees it; [`super::wal`] has its form on disk.
+//! Implements openraft's log storage on top of the write-ahead log ([`super::wal`]).
 //!
-//! `append` returns as soon as the entries are readable, and openraft hears through a callback
-//! when they are durable. It waits only if the disk is so far behind that the entries not yet
-//! synced fill their share of memory. The vote, truncating and purging return once durable.
+//! `append` returns once the entries are readable, and a callback tells openraft when they are
+//! durable. It blocks only when unsynced entries exceed their memory budget. Saving a vote,
+//! truncating and purging return once durable.
 
 use std::{
     collections::VecDeque,
@@ -168,7 +168,7 @@ impl LogStore {
     }
 
     /// Has a job carried out, and waits until it is durable.
-    async fn carry_out(&self, job: impl FnOnce(Done) -> LogJob) -> io::Result<()> {
+    async fn execute(&self, job: impl FnOnce(Done) -> LogJob) -> io::Result<()> {
         let (done, result) = oneshot::channel();
         self.wal.send(job(done));
         result.await.unwrap_or_else(|_| Err(wal::thread_ended()))
@@ -205,7 +205,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        self.carry_out(|done| LogJob::Vote(*vote, done)).await
+        self.execute(|done| LogJob::Vote(*vote, done)).await
     }
 
     async fn append<I>(
@@ -236,7 +236,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
         if first != end {
-            self.carry_out(|done| LogJob::Begin(first, done)).await?;
+            self.execute(|done| LogJob::Begin(first, done)).await?;
         }
         self.reader.shared.lock().append(&encoded.entries, &encoded.ids, last);
         self.wal.send(LogJob::Append(Append { first, entries: encoded.entries, flushed }));
@@ -245,12 +245,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         self.guard.check_truncation(last_log_id).map_err(|fault| self.refuse(fault))?;
-        self.carry_out(|done| LogJob::Truncate(last_log_id, done)).await
+        self.execute(|done| LogJob::Truncate(last_log_id, done)).await
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         self.guard.check_purge(log_id).map_err(|fault| self.refuse(fault))?;
-        self.carry_out(|done| LogJob::Purge(log_id, done)).await
+        self.execute(|done| LogJob::Purge(log_id, done)).await
     }
 }
 

@@ -1,15 +1,15 @@
-//! The data that an instance keeps on disk, and its way back from them.
+//! Persistence and recovery: the raft log, snapshots, and the sled image of the registry.
 //!
 //! ```text
 //! LOCK             held by the process that works here
 //! identity.json    cluster id, node id, format; see [`data_dir`]
-//! raft/            the raft log and the vote: the truth
+//! raft/            the raft log and the vote: the source of truth
 //! snapshot/        one whole registry in a checksummed file; the log is purged only behind it
-//! registry/        the image of the registry in sled, written behind, for a quick start
+//! registry/        the image of the registry in sled, written behind, for a fast start
 //! REFUSED          only where the directory must not be started: why, and what to do
 //! ```
 //!
-//! The rule is one: *an entry is in the raft log, on disk, before it is acknowledged; and it stays
+//! The invariant: *an entry is in the raft log, on disk, before it is acknowledged; and it stays
 //! there until a snapshot file that holds its outcome is on disk.* The image is a convenience. If
 //! it is lost or damaged it is rebuilt, with a warning; if a snapshot is damaged a new one is
 //! written from the image. What cannot be rebuilt is refused ([`StorageError::Damaged`], exit code
@@ -20,7 +20,7 @@
 //!
 //! [`Stores::open`] first migrates the directory of a single instance of version 0.2.0. Then:
 //!
-//! 1. [`DataDir::open`] locks the directory and makes sure whose it is. It refuses a directory
+//! 1. [`DataDir::open`] locks the directory and verifies its owner. It refuses a directory
 //!    that has lost its raft log, so it must come before the log creates one.
 //! 2. The raft log is opened in [`DataDir::raft_dir`]; it gives its [`LogEnds`]. On the first
 //!    start it must have created at least one file there, because an empty `raft/` counts as lost

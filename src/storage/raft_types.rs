@@ -1,5 +1,5 @@
-//! The words shared with openraft: what its log carries, and names for its types in our use of
-//! them. Nothing outside `cluster` and `storage` needs this module.
+//! openraft's type configuration for this service, and aliases for its generic types. Only
+//! `cluster` and `storage` need them.
 
 use std::{fmt, net::SocketAddr, str::FromStr};
 

@@ -1,4 +1,4 @@
-//! The machine's own disk.
+//! The production [`Disk`]: the operating system's file system.
 
 use std::{
     fs::{self, File, OpenOptions, TryLockError},

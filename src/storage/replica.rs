@@ -1,4 +1,4 @@
-//! The registry in memory, and the view of it that others have.
+//! The in-memory registry behind its lock, and the read-only view that other layers get.
 
 use std::{
     sync::{
@@ -11,8 +11,8 @@ use std::{
 use tokio::sync::watch;
 
 use super::{
-    digests::{DigestPoint, Digests, Points},
-    image::{ImageChanges, Unsaved},
+    digests::{DigestPoint, DigestPoints, Digests},
+    image::{DirtyPages, ImageChanges},
     image_store::RunningDigest,
 };
 #[cfg(test)]
@@ -30,9 +30,9 @@ pub(super) struct Replica {
     /// The last entry applied, and the members at that entry.
     pub(super) at: SnapshotMeta,
     pub(super) history: EventLog,
-    pub(super) points: Points,
+    pub(super) points: DigestPoints,
     /// `None` until the writer of the image takes from this replica.
-    pub(super) unsaved: Option<Unsaved>,
+    pub(super) unsaved: Option<DirtyPages>,
     /// When the last entry was applied here.
     pub(super) applied_at: Instant,
 }
@@ -40,13 +40,13 @@ pub(super) struct Replica {
 impl Replica {
     /// Begins with a registry whose records are digested already.
     pub(super) fn new(registry: Registry, at: SnapshotMeta, digest: RunningDigest) -> Self {
-        let points = Points::new(digest, &registry, at.last_log_id.map(|last| last.index));
+        let points = DigestPoints::new(digest, &registry, at.last_log_id.map(|last| last.index));
         let history = EventLog::new(HISTORY_EVENTS);
         Self { registry, at, history, points, unsaved: None, applied_at: clock::now() }
     }
 
     /// Hands what the image lacks over to its writer.
-    pub(super) fn take_unsaved(&mut self) -> Option<ImageChanges> {
+    pub(super) fn take_dirty(&mut self) -> Option<ImageChanges> {
         self.unsaved.as_mut()?.take(self.registry.image(), &self.at, self.points.tally())
     }
 }

@@ -1,12 +1,12 @@
-//! The source of the registry when a process starts. `proto-docs/internals/storage-image.md`
-//! has the table; in words: the image if it is whole and the raft log goes on where it ends, else
-//! the snapshot under the same condition, else nothing at all if the log still has its first
-//! entry. openraft then applies the rest of the log. If no source connects with the log, entries
-//! that were acknowledged are gone, and the start is refused.
+//! Chooses where to load the registry from at startup: the image if it is intact and the raft log
+//! continues where it ends, else the snapshot under the same condition, else an empty registry if
+//! the log still has its first entry. openraft then applies the rest of the log. If no source
+//! connects with the log, acknowledged entries are lost and startup fails.
+//! `proto-docs/internals/storage-image.md` has the table.
 //!
-//! Nothing is moved or written before the choice is made: a start that is refused leaves the
-//! directory as it was. The one exception is an image that sled does not open in time, because the
-//! next start would wait for it as well.
+//! Nothing is written before the choice is made, so a refused start leaves the directory unchanged.
+//! The one exception is an image that sled does not open in time, because the next start would hang
+//! on it too.
 
 use std::{path::PathBuf, sync::Arc};
 

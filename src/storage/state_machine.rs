@@ -1,12 +1,11 @@
-//! The registry under openraft: entries that are committed are applied here, in order.
+//! Implements openraft's state machine: applies committed entries to the in-memory registry, in
+//! order.
 //!
-//! The registry is in memory. The image's writer fetches what entries have changed, and no entry
-//! waits for it. What an entry brought about goes to the task that carries effects out, by a
-//! bounded channel: an instance that cannot keep up applies more slowly and holds nothing back in
-//! memory. No lock is held while it waits.
+//! No entry waits for the image writer. Effects go to the dispatcher over a bounded channel, so an
+//! overloaded instance applies more slowly instead of buffering. No lock is held while it waits.
 //!
-//! Entries are applied in their order, without a gap. One that was applied before is skipped; one
-//! that contradicts what was applied ends the instance ([`LogGuard`]).
+//! An entry that was applied before is skipped. One that contradicts the applied entries stops the
+//! instance ([`LogGuard`]).
 
 use std::{
     io,
@@ -29,7 +28,7 @@ use super::{
     data_dir::DataDir,
     fault::FaultReporter,
     guard::LogGuard,
-    image::{self, ImageBell, ImageProgress, Unsaved},
+    image::{self, DirtyPages, ImageNotifier, ImageProgress},
     image_store::RunningDigest,
     replica::{RegistryView, Replica, index_of, lock},
     snapshot::{SnapshotDir, SnapshotFile, SnapshotSurvey},
@@ -82,7 +81,7 @@ impl StateMachineOptions {
 #[derive(Debug)]
 pub struct StateMachine {
     replica: Arc<Mutex<Replica>>,
-    image: ImageBell,
+    image: ImageNotifier,
     snapshots: SnapshotDir,
     deadline: watch::Sender<Option<Timestamp>>,
     installed: Arc<AtomicU64>,
@@ -118,7 +117,7 @@ impl StateMachine {
         let (deadline, watch) = watch::channel(registry.next_deadline());
         let replica = Arc::new(Mutex::new(Replica::new(registry, at, digest)));
         let given_up = options.metrics.image_given_up.clone();
-        lock(&replica).unsaved = Some(Unsaved::new(image.is_some(), given_up));
+        lock(&replica).unsaved = Some(DirtyPages::new(image.is_some(), given_up));
         let behind = Arc::clone(&replica);
         let start = image::Start {
             path: dir.registry_dir(),
@@ -128,7 +127,7 @@ impl StateMachine {
             store,
             image,
             at: last,
-            source: Box::new(move || lock(&behind).take_unsaved()),
+            source: Box::new(move || lock(&behind).take_dirty()),
         };
         let (image, progress) = image::spawn(start, &options.metrics, &options.faults)?;
         dir.mark_initialised(options.guard.store())?;
@@ -191,12 +190,12 @@ impl StateMachine {
         let calls_writer = unsaved.as_mut().is_some_and(|unsaved| unsaved.note(changed));
         publish_deadline(&self.deadline, registry);
         drop(replica);
-        self.call_writer(calls_writer);
+        self.wake_writer(calls_writer);
         applied
     }
 
     /// Calls the image's writer, if something waits for it that it does not know of.
-    fn call_writer(&self, is_needed: bool) {
+    fn wake_writer(&self, is_needed: bool) {
         if is_needed {
             self.image.ring();
         }
@@ -224,9 +223,9 @@ impl StateMachine {
             *replica = installed;
             publish_deadline(&self.deadline, &replica.registry);
             self.installed.fetch_add(1, Ordering::Release);
-            replica.unsaved.as_mut().is_some_and(Unsaved::replace)
+            replica.unsaved.as_mut().is_some_and(DirtyPages::replace)
         };
-        self.call_writer(calls_writer);
+        self.wake_writer(calls_writer);
         self.options.metrics.raft_applied_index.set(gauge_of(at));
         self.options.metrics.snapshots.with_label_values(&["received"]).inc();
         show_snapshot(&self.options.metrics, &snapshot);

@@ -12,7 +12,7 @@ const KNOWN: &[&str] = &[
     "cluster ChangeError::NoMajority",
     "cluster ChangeError::Refused",
     "cluster WriteError::Again",
-    "config ValueFault",
+    "config ValueError",
     "ops parse",
     // Private: the text only ends in a message or a metric label.
     "server answer",

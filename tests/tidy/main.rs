@@ -58,59 +58,24 @@ fn no_line(files: &[PathBuf], wrong: impl Fn(&str) -> Option<String>) {
 
 /// The modules from the bottom up, each with those that it may know. All of these stand before it,
 /// so there is no circle.
-const LAYERS: [(&str, &str); 32] = [
-    ("plain", ""),
+const LAYERS: [(&str, &str); 16] = [
     ("platform", ""),
-    ("limits", ""),
-    ("ids", "limits"),
-    ("clock", ""),
-    ("codec", ""),
-    ("console", "platform"),
-    ("metrics", "platform"),
-    ("runtime", "clock"),
-    ("secrets", "platform"),
-    ("certificates", "clock secrets"),
-    ("sockets", "platform"),
-    ("logging", "clock ids"),
-    ("roll", ""),
-    ("crowd", "ids limits roll"),
-    ("descriptors", "limits platform"),
-    ("directory", "ids"),
-    ("ratelimit", "clock ids limits"),
-    ("registry", "codec ids limits"),
-    ("wire", "ids limits registry"),
-    ("client", "clock ids limits plain platform wire"),
-    ("queue", "registry"),
-    ("raft", "ids registry runtime"),
-    ("storage", "clock codec ids limits metrics platform raft registry runtime"),
-    (
-        "cluster",
-        "certificates clock codec crowd descriptors directory ids limits metrics platform queue \
-         raft registry runtime storage",
-    ),
-    (
-        "server",
-        "certificates clock crowd descriptors directory ids limits metrics platform queue \
-         ratelimit registry roll runtime sockets wire",
-    ),
-    (
-        "ops",
-        "clock cluster crowd descriptors ids limits logging metrics platform raft ratelimit \
-         registry secrets server sockets storage",
-    ),
-    (
-        "config",
-        "certificates cluster ids limits logging ops raft registry secrets server storage wire",
-    ),
-    (
-        "instance",
-        "certificates clock cluster config console directory ids limits logging metrics ops \
-         platform queue raft registry secrets server sockets storage",
-    ),
-    ("cli", "client clock cluster config console ids limits ops plain platform secrets storage"),
-    ("main", "cli config console emnetchain instance logging runtime"),
-    // The harness of the fuzz targets is every layer's.
-    ("fuzz", "clock"),
+    ("base", ""),
+    ("telemetry", "base platform"),
+    ("net", "base platform"),
+    ("registry", "base"),
+    ("wire", "base registry"),
+    ("client", "base platform wire"),
+    ("storage", "base platform registry telemetry"),
+    ("cluster", "base net platform registry storage telemetry"),
+    ("server", "base net platform registry telemetry wire"),
+    ("ops", "base cluster net platform registry server storage telemetry"),
+    ("config", "base cluster net ops platform registry server storage telemetry wire"),
+    ("instance", "base cluster config net ops platform registry server storage telemetry"),
+    ("cli", "base client cluster config ops platform storage"),
+    ("main", "base cli config emnetchain instance platform telemetry"),
+    // The fuzzer is used by the tests of every layer.
+    ("fuzz", "base"),
 ];
 
 #[test]
@@ -124,8 +89,8 @@ fn every_module_is_a_layer_and_knows_only_those_before_it() {
     }
     let all = fs::read_dir(root().join("src")).unwrap().map(|entry| entry.unwrap().path());
     let names = all.map(|path| path.file_stem().unwrap().to_string_lossy().into_owned());
-    let without: Vec<_> =
-        names.filter(|name| name != "lib" && !before.contains(&name.as_str())).collect();
+    before.extend(["compat", "lib"]);
+    let without: Vec<_> = names.filter(|name| !before.contains(&name.as_str())).collect();
     assert!(without.is_empty(), "not among the layers: {without:?}");
 }
 
@@ -144,6 +109,12 @@ fn each_layer_knows_only_those_below_it() {
         faults.extend(wrong.map(|used| format!("{layer} must not know {used}")));
     }
     assert!(faults.is_empty(), "{faults:#?}");
+}
+
+#[test]
+fn old_names_are_used_by_compat_modules_only() {
+    let uses = Modules::new(&sources(false)).uses_of_old_names();
+    assert!(uses.is_empty(), "use the current names: {uses:#?}");
 }
 
 /// A system that one module knows is a system that the next port forgets.
@@ -192,14 +163,14 @@ fn listeners_are_opened_in_one_place() {
         let name = path.to_string_lossy();
         // A node listens to one neighbour, and chooses its ports itself.
         let is_client = name.contains("/src/client/");
-        !name.contains("tests") && !name.ends_with("src/sockets.rs") && !is_client
+        !name.contains("tests") && !name.ends_with("src/net/listen.rs") && !is_client
     });
     let openers = ["TcpListener::bind", "UdpSocket::bind", "TcpSocket::new", "Socket::new("];
     for path in all {
         let text = fs::read_to_string(&path).unwrap();
         let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
         for opener in openers {
-            assert!(!code.contains(opener), "{} has {opener}; see sockets.rs", path.display());
+            assert!(!code.contains(opener), "{} has {opener}; see net/listen.rs", path.display());
         }
     }
 }
@@ -268,7 +239,7 @@ fn every_module_opens_with_prose() {
 #[test]
 fn the_page_of_metrics_is_the_code() {
     let mut page = String::from(
-        "# Metrics\n\nEvery metric of `/metrics`, as `src/metrics/` declares it; the \
+        "# Metrics\n\nEvery metric of `/metrics`, as `src/telemetry/metrics/` declares it; the \
          process's own (`process_*`) come on top.\nLinks, repairs and expiries are counted when \
          entries are applied: every instance counts the same, so take\n`max` over instances. \
          Entries that were in the log at a start are not counted again. All other metrics are\n\

@@ -7,9 +7,9 @@ const PURE: [&str; 3] = ["registry", "wire", "client::core"];
 
 /// Paths that a pure layer must not use, nor anything below them.
 const BANNED_PATHS: &[&str] = &[
-    "crate::clock",
+    "crate::base::clock",
+    "crate::base::runtime",
     "crate::platform",
-    "crate::runtime",
     "getrandom",
     "openraft",
     "rand",
@@ -37,8 +37,8 @@ const BANNED_PATHS: &[&str] = &[
 const BANNED_SYNTAX: [&str; 3] = ["async ", ".elapsed()", "::now("];
 
 fn is_exempt(module: &str, path: &str) -> bool {
-    // The caller passes the time in; `BANNED_SYNTAX` keeps the core from reading a clock.
-    let is_time_value = is_within(module, "client::core")
+    // The caller passes the time in; `BANNED_SYNTAX` keeps these modules from reading a clock.
+    let is_time_value = (is_within(module, "client::core") || module == "registry::queue")
         && ["std::time::Duration", "std::time::Instant"].iter().any(|it| is_within(path, it));
     // `Registry::from_image` builds two indexes in parallel and joins before it returns.
     let is_scoped = module == "registry" && ["std::thread", "std::thread::scope"].contains(&path);

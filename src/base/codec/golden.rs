@@ -1,10 +1,9 @@
-//! Golden bytes: what a released version wrote, which every later version must read, and write
-//! again as it was. A page is a file of lines `name hex`.
+//! Golden-file checks that today's code reads, and writes back unchanged, the bytes of released
+//! versions. A golden file has lines of `name hex`.
 //!
-//! A page is never rewritten to make a test pass: bytes that no longer fit are data that users
-//! could no longer read. New names are added by running the tests with
-//! `EMNETCHAIN_REWRITE_BYTES_THAT_USERS_HAVE_ON_DISK=yes`, and the difference then shows that old
-//! lines stay.
+//! Never rewrite one to make a test pass: a mismatch means data that users could no longer read. To
+//! add names, run the tests with `EMNETCHAIN_REWRITE_BYTES_THAT_USERS_HAVE_ON_DISK=yes`, and check
+//! that the diff keeps every old line.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,6 +1,6 @@
-//! The encoding of everything that is kept or sent: log entries, records, snapshots, the state of
-//! the raft log, and messages between instances. It can gain fields and variants, and what older
-//! versions wrote stays readable.
+//! Versioned binary encoding of everything that is stored or sent between instances: log entries,
+//! records, snapshots, raft state and RPC messages. Types can gain fields and variants, and data
+//! from older versions stays readable.
 //!
 //! ```text
 //! version | postcard of the value as that version has it
@@ -213,7 +213,7 @@ impl<const N: u32> Only<N> {
         deserializer: D,
     ) -> Result<T, D::Error> {
         if PASS.get().version < N {
-            return Err(D::Error::custom("the version in front has no such variant"));
+            return Err(D::Error::custom("the encoded version has no such variant"));
         }
         T::deserialize(deserializer)
     }

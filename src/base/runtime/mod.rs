@@ -1,11 +1,12 @@
-//! tokio, as openraft runs on it, with chance in our hands: where a simulation says so, what
-//! happens on its thread follows from a seed. Three things would stand in the way. openraft draws
-//! its election timeouts, so they come from the seed; work that blocks would end at a time of its
-//! own choosing on another thread, so it is done on the spot; and tokio's watch channel wakes by
-//! chance, so openraft gets one that does not ([`watch`]). There, the tasks of one instance are
-//! a [`Process`], which can be stopped and killed.
+//! The tokio runtime adapter for openraft, which a simulation can make deterministic.
 //!
-//! Everywhere, requests for votes get more time than openraft gives them ([`VOTE_MAX`]).
+//! Three things would make a seeded run differ. Election timeouts are random, so they are drawn
+//! from the seed. Blocking work would finish at any time on another thread, so it runs inline.
+//! tokio's watch channel wakes its receivers in random order, so openraft gets an ordered one
+//! ([`watch`]). The tasks of each simulated instance form a [`Process`], which can be paused and
+//! killed.
+//!
+//! In production too, vote requests get a longer timeout than openraft's ([`VOTE_MAX`]).
 
 mod sim;
 pub mod watch;

@@ -1,6 +1,6 @@
-//! The processes of a simulation. Several instances share one thread there, so the tasks of each
-//! are tied together: they stop and go on together, as under SIGSTOP and SIGCONT, and end together,
-//! as when the power is cut. Outside of a simulation there is one process, and this adds nothing.
+//! Simulated processes. In a simulation several instances share one thread, so the tasks of each
+//! are grouped: they pause and resume together, as under SIGSTOP and SIGCONT, and die together, as
+//! in a power cut. In production this adds nothing.
 
 use std::{
     cell::RefCell,

@@ -1,5 +1,5 @@
-//! tokio's watch channel, which wakes those that wait for a change by chance of its own, with a
-//! bell that wakes them in the order in which they began to wait.
+//! A watch channel that wakes receivers in FIFO order. tokio's own picks a random order, which
+//! would make simulations irreproducible.
 
 use std::{pin::pin, sync::Arc};
 
@@ -21,7 +21,7 @@ pub struct OrderedWatch;
 pub struct Sender<T> {
     value: watch::Sender<T>,
     /// Rung last, so that those that wait find the channel closed.
-    bell: ChangeBell,
+    bell: ChangeNotifier,
 }
 
 /// Its receiving side.
@@ -45,9 +45,9 @@ impl<T> Clone for Receiver<T> {
 
 /// Rung for every change, and when a sender is gone.
 #[derive(Clone, Debug)]
-struct ChangeBell(Arc<Notify>);
+struct ChangeNotifier(Arc<Notify>);
 
-impl Drop for ChangeBell {
+impl Drop for ChangeNotifier {
     fn drop(&mut self) {
         self.0.notify_waiters();
     }
@@ -62,7 +62,7 @@ impl Watch for OrderedWatch {
         let (sender, receiver) = watch::channel(first);
         let bell = Arc::new(Notify::new());
         let receiver = Receiver { value: receiver, bell: Arc::clone(&bell) };
-        (Sender { value: sender, bell: ChangeBell(bell) }, receiver)
+        (Sender { value: sender, bell: ChangeNotifier(bell) }, receiver)
     }
 }
 

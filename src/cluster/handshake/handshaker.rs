@@ -1,25 +1,25 @@
-//! The greeting, by which two instances make sure of each other, over any transport, before raft
-//! hears a word.
+//! The handshake by which two instances verify each other, over any transport, before they exchange
+//! raft messages.
 //!
-//! Each side holds what the other says of itself ([`PeerFacts`]) against what it knows, and refuses
-//! a peer that
+//! Each side compares the other's claims ([`PeerFacts`]) with its own knowledge, and rejects a peer
+//! that
 //!
-//! - has another history: two clusters that were founded apart must never mix, even if their lists
-//!   and ids say;
-//! - was removed from the cluster, by an entry that is applied here;
-//! - has another store than is recorded for its number: its disk was lost or replaced, and its
-//!   votes with it;
-//! - vouches for less than it is remembered to have acknowledged: its data directory is an older
+//! - has a different history id: clusters that were bootstrapped separately must never merge, even
+//!   if their member lists and cluster ids match;
+//! - was removed from the cluster by an entry that is applied here;
+//! - presents a different store than the one recorded for its raft id: its disk was lost or
+//!   replaced, and its votes with it;
+//! - reports less progress than it is known to have acknowledged: its data directory is an older
 //!   copy (see [`progress`](crate::cluster::state::progress)).
 //!
-//! Each side also learns what the other one knows of it, because the one that has forgotten
-//! something cannot know by itself. An instance that learns that its votes are lost locks its
-//! [`RaftGate`] at once and ends ([`FenceReason`]); refilling it is not safe. Say X was committed by 1
-//! and 3, and 3 goes back and is being refilled by 1 when 1 dies: then 2 and 3 could elect a leader
+//! Each side also learns what the other knows about it, because an instance cannot detect its own
+//! data loss. An instance that learns that its votes are lost locks its [`RaftGate`] at once and
+//! exits ([`FenceReason`]). Refilling it from the leader is not safe. Suppose that X was committed
+//! by 1 and 3, 3 is rolled back, and 1 dies while refilling it: 2 and 3 could then elect a leader
 //! without X.
 //!
-//! An instance with an empty log opens its gate when a member of the cluster says that it may join:
-//! its number is named, and no store bears it yet.
+//! An instance with an empty log opens its gate when a member confirms that it may join: its raft
+//! id is listed, and no store is recorded for that id yet.
 
 use std::{
     collections::BTreeMap,
@@ -273,7 +273,7 @@ impl Handshaker {
     }
 
     /// Returns whether a peer may speak with this instance, by what it says of itself.
-    fn judge(&self, peer: InstanceId, facts: &PeerFacts) -> Result<(), PeerRefusal> {
+    fn evaluate(&self, peer: InstanceId, facts: &PeerFacts) -> Result<(), PeerRefusal> {
         let mine = self.0.view.read(Registry::history);
         if mine.zip(facts.history).is_some_and(|(mine, theirs)| mine != theirs) {
             return Err(PeerRefusal::History);
@@ -368,7 +368,7 @@ impl Handshaker {
     /// If it is refused from now on.
     pub fn meet_again(&self, peer: InstanceId, facts: &PeerFacts) -> Result<(), PeerRefusal> {
         self.learn(peer, facts);
-        let judged = self.judge(peer, facts);
+        let judged = self.evaluate(peer, facts);
         match judged {
             Ok(()) => self.0.peers.met(peer, facts),
             Err(refusal) => self.0.peers.refuses(peer, refusal),
@@ -409,7 +409,7 @@ impl Handshaker {
             return Err(refused(format!("it refuses this instance: {}", refusal.words())));
         }
         let facts = facts.ok_or(io::ErrorKind::InvalidData)?;
-        let judged = self.judge(to, &facts);
+        let judged = self.evaluate(to, &facts);
         let said = self.facts(to, Some(facts.store));
         hello::send(stream, hello::VERSION, judged.err(), Some(&said)).await?;
         match judged {
@@ -439,11 +439,11 @@ impl Handshaker {
         stream: &mut Box<dyn Stream>,
         proven: impl Fn(NodeName) -> bool,
     ) -> Result<VerifiedPeer, HandshakeError> {
-        let hearing = timeout(GREETING_MAX, self.hear_out(stream, proven));
+        let hearing = timeout(GREETING_MAX, self.complete_handshake(stream, proven));
         hearing.await.unwrap_or(Err(HandshakeError::Refused(PeerRefusal::Timeout)))
     }
 
-    async fn hear_out(
+    async fn complete_handshake(
         &self,
         stream: &mut Box<dyn Stream>,
         proven: impl Fn(NodeName) -> bool,
@@ -466,7 +466,7 @@ impl Handshaker {
             hello::send(stream, version, Some(refusal), None).await.map_err(broken)?;
             return Err(refuse(refusal));
         }
-        let judged = self.judge(peer, &hello.facts);
+        let judged = self.evaluate(peer, &hello.facts);
         let said = self.facts(peer, Some(hello.facts.store));
         self.learn(peer, &hello.facts);
         let answer = hello::encode_answer(version, judged.err(), &said, self.own_addrs());

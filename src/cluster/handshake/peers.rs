@@ -1,9 +1,8 @@
-//! The peers of this instance: for each one whether it is reached and if not why, the store that
-//! answers under its number, the progress that this store acknowledged, and the rules that it
-//! knows.
+//! In-memory state for each other instance: its reachability, the store that responds under its
+//! raft id, the progress that this store has acknowledged, and the rules versions that it supports.
 //!
-//! All of it is in memory only. The state of a peer is told in one log line when it changes; why a
-//! peer is not reached goes into the sentences of `trouble.rs`.
+//! Each change of reachability is logged once. The cause of a failure is kept for the readiness
+//! report.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -313,7 +312,7 @@ mod tests {
         peers.reached(ID);
         peers.reached(ID);
         peers.ended(ID, true);
-        peers.not_reached(ID, "no connection in time");
+        peers.not_reached(ID, "the connection attempt timed out");
         assert_eq!(peers.reach(ID), Reachability::Reached);
         peers.ended(ID, true);
         assert_eq!(peers.reach(ID), Reachability::Lost("the connection was lost".to_owned()));

@@ -1,5 +1,5 @@
-//! A transport whose connections were introduced, and which finds members where the membership says
-//! they are now.
+//! A transport wrapper that performs the handshake on every new connection, and dials each member
+//! at the address in the current membership.
 
 use std::{io, net::SocketAddr, sync::Arc};
 
@@ -55,7 +55,7 @@ impl Transport for VerifiedTransport {
         let connecting = self.transport.connect(target, &member, lane);
         let (greeter, follows) = (self.greeter.clone(), self.follows);
         Box::pin(async move {
-            let late = || io::Error::new(io::ErrorKind::TimedOut, "no answer to the greeting");
+            let late = || io::Error::new(io::ErrorKind::TimedOut, "no response to the handshake");
             let opening = async {
                 let mut stream = connecting.await?;
                 let greeted = timeout(GREETING_MAX, greeter.greet(&mut stream, target, lane));

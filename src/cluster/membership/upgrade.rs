@@ -1,12 +1,12 @@
-//! Raising the rules version: from one entry on, all replicas apply by newer rules.
+//! Upgrades the rules version, the version of the replicated state machine, once every member
+//! supports it.
 //!
-//! Entries are applied by the rules in force at that entry, so instances of two releases may run
-//! side by side for as long as an upgrade takes, and nothing of the new version is written yet. The
-//! leader hears from every member, learners too, which rules its program knows, by the same facts
-//! that open a connection. When all of them know newer ones, an operator has them raised
-//! ([`Change::Upgrade`](super::change::Change::Upgrade)), or the leader does it by itself after an
-//! hour in which that did not change. From that entry on an older program refuses the log (exit
-//! code 78).
+//! Each entry is applied under the version in force at its index. Two releases can therefore run
+//! side by side during a rolling upgrade, while nothing is written in the new format. Every member,
+//! learners included, reports its supported versions in the handshake. When all support a newer
+//! one, an operator requests the upgrade ([`Change::Upgrade`](super::change::Change::Upgrade)), or
+//! the leader performs it after that has held for an hour. From that entry on, an older binary
+//! refuses the log (exit code 78).
 
 use std::{
     collections::BTreeSet,
@@ -125,14 +125,14 @@ impl RulesSurvey {
             false => "start it".to_owned(),
         };
         let mut text = if !has_majority {
-            format!(
-                "rules version {in_force} stays in force: no majority of the voters is reached, \
-                 and without one nothing is written"
-            )
+            format!("rules version {in_force} stays in force: the cluster has no quorum")
         } else if newest > self.in_force {
             format!("rules version {} is not raised, version {in_force} stays in force", newest.0)
         } else {
-            format!("rules version {in_force} stays in force: those that answer know no newer one")
+            format!(
+                "rules version {in_force} stays in force: the reachable instances support no \
+                 newer one"
+            )
         };
         for (id, Member { raft_addr, .. }, known) in &self.members {
             let id = id.0;
@@ -213,7 +213,11 @@ impl Upgrades {
                 Some(before @ (same, _)) if same == rules => before,
                 Some(_) | None => {
                     let seconds = raise_after.as_secs();
-                    tracing::info!(rules = rules.0, seconds, "all know newer rules; raised after");
+                    tracing::info!(
+                        rules = rules.0,
+                        seconds,
+                        "all instances support a newer rules version; upgrading after"
+                    );
                     (rules, clock::now())
                 }
             });
@@ -310,11 +314,11 @@ mod tests {
                     `EMNetChain cluster remove 1`";
         assert_blocked(&[None, Some(3), Some(3)], &["version 3 is not raised", away]);
         assert_blocked(&[None, Some(2), Some(3)], &[away, older]);
-        assert_blocked(&[None, Some(2), Some(2)], &["know no newer one", away]);
+        assert_blocked(&[None, Some(2), Some(2)], &["support no newer one", away]);
         let RaiseDecision::Blocked(text) = survey(&[Some(2), None, None]) else {
             panic!("no majority")
         };
-        assert!(text.contains("no majority of the voters is reached"), "{text}");
+        assert!(text.contains("the cluster has no quorum"), "{text}");
         assert!(text.contains("2 (host-2:7000) is not reached: start it"), "{text}");
         assert!(!text.contains("remove"), "what is away must come back: {text}");
     }

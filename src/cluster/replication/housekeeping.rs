@@ -1,4 +1,5 @@
-//! Housekeeping without a client: deadlines that pass, and a log that is kept short.
+//! Background work of the log: proposes a tick when a registry deadline is due, and triggers
+//! snapshots and log compaction.
 
 use std::time::Duration;
 

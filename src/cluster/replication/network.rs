@@ -1,4 +1,4 @@
-//! openraft's requests over [`Link`]s to the other members.
+//! Implements openraft's network traits over a [`Link`] to each other member.
 
 use std::{
     collections::BTreeMap,
@@ -66,7 +66,7 @@ const APPEND_WAIT_MAX: Duration = Duration::from_secs(3);
 pub struct MemberNetwork {
     transport: Arc<dyn Transport>,
     /// One way to each member for calls.
-    calls: Arc<Mutex<Ways>>,
+    calls: Arc<Mutex<MemberLinks>>,
     /// Told what the others acknowledge.
     peers: Peers,
     /// Told the vote of this instance before others hear of it, because they remember it.
@@ -74,7 +74,7 @@ pub struct MemberNetwork {
     patience: Timeouts,
 }
 
-type Ways = BTreeMap<InstanceId, (Member, Arc<Link>)>;
+type MemberLinks = BTreeMap<InstanceId, (Member, Arc<Link>)>;
 
 impl std::fmt::Debug for MemberNetwork {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -169,7 +169,7 @@ impl MemberNetwork {
         let looking = others.into_iter().map(sockets);
         let ((mine, _), others) = join(sockets(address.to_owned()), join_all(looking)).await;
         let is_same = |(theirs, other): &(Vec<SocketAddr>, String)| {
-            spelled_alike(address, other) || theirs.iter().any(|it| mine.contains(it))
+            same_spelling(address, other) || theirs.iter().any(|it| mine.contains(it))
         };
         others.into_iter().filter(is_same).map(|(_, other)| other).collect()
     }
@@ -214,7 +214,7 @@ impl MemberNetwork {
         Link::new(Arc::clone(&self.transport), target, member.clone(), lane)
     }
 
-    fn peer(&self, target: u64, member: &Member, appends: AppendWay) -> MemberClient {
+    fn peer(&self, target: u64, member: &Member, appends: AppendLink) -> MemberClient {
         let (network, target) = (self.clone(), InstanceId(target));
         MemberClient { network, target, member: member.clone(), appends }
     }
@@ -224,11 +224,11 @@ impl RaftNetworkFactory<TypeConfig> for MemberNetwork {
     type Network = MemberClient;
 
     async fn new_client(&mut self, target: u64, member: &Member) -> MemberClient {
-        self.peer(target, member, AppendWay::Own(None))
+        self.peer(target, member, AppendLink::Own(None))
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, member: &Member) -> MemberClient {
-        self.peer(target, member, AppendWay::Heartbeats(HeartbeatPipeline::default()))
+        self.peer(target, member, AppendLink::Heartbeats(HeartbeatPipeline::default()))
     }
 }
 
@@ -237,11 +237,11 @@ pub struct MemberClient {
     network: MemberNetwork,
     target: InstanceId,
     member: Member,
-    appends: AppendWay,
+    appends: AppendLink,
 }
 
 /// Which connection entries take.
-enum AppendWay {
+enum AppendLink {
     /// None has entries: they are heartbeats, and go with the calls.
     Heartbeats(HeartbeatPipeline),
     /// One of their own, from the first on.
@@ -289,10 +289,10 @@ impl MemberClient {
     fn append_link(&mut self, option: &RPCOption) -> (Arc<Link>, Duration) {
         match &mut self.appends {
             // Behind entries that wait for a disk, a heartbeat would come too late.
-            AppendWay::Heartbeats(_) => {
+            AppendLink::Heartbeats(_) => {
                 (self.network.current_calls(self.target, &self.member), option.soft_ttl())
             }
-            AppendWay::Own(link) => {
+            AppendLink::Own(link) => {
                 let link = link.get_or_insert_with(|| {
                     Arc::new(self.network.link(self.target, &self.member, Lane::Append))
                 });
@@ -330,7 +330,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         let (link, within) = self.append_link(&option);
         let mine = self.network.acknowledged.clone();
         let input = input.inspect(move |rpc| mine.note(Progress::of_vote(rpc.vote)));
-        if let AppendWay::Heartbeats(heartbeats) = &mut self.appends {
+        if let AppendLink::Heartbeats(heartbeats) = &mut self.appends {
             let results = stream::unfold((input, heartbeats), move |(mut input, heartbeats)| {
                 let link = Arc::clone(&link);
                 async move {
@@ -398,7 +398,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
 }
 
 /// Returns whether two addresses differ by case or by the dot behind a name at most.
-fn spelled_alike(one: &str, other: &str) -> bool {
+fn same_spelling(one: &str, other: &str) -> bool {
     let bare = |address: &str| address.replace(".:", ":").to_ascii_lowercase();
     bare(one) == bare(other)
 }

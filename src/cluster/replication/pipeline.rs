@@ -1,6 +1,6 @@
-//! Entries on their way to one member: requests go out without waiting for each other, and their
-//! answers come back in order. openraft takes what the stream says for the state of the member's
-//! log, so nothing follows an answer that is not a plain success.
+//! Pipelined AppendEntries to one follower: requests are sent without waiting, and responses are
+//! returned in order. openraft takes the stream as the state of the follower's log, so the stream
+//! ends at the first response that is not a success.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,19 +1,19 @@
-//! The proposer turns the commands of this instance's clients into raft entries.
+//! Batches the commands of this instance's clients into raft entries, with ordered, exactly-once
+//! retries.
 //!
-//! While earlier batches are on their way, arriving commands gather. They leave as one entry when
-//! all others are applied, or 5 ms behind the last one. So a lone command leaves at once, a
-//! crowd shares its syncs, and between distant instances several batches are on their way.
-//! Batches are numbered, and the registry applies them in that order, each once. If one fails, its
-//! outcome is unknown; it and all after it are proposed again under their old numbers.
+//! Commands accumulate while earlier batches are in flight. They are proposed as one entry when all
+//! earlier batches are applied, or 5 ms after the previous one. So a lone command is proposed at
+//! once, concurrent commands share a sync, and distant instances keep several batches in flight.
+//! Batches are numbered, and the registry applies each number once, in order. The outcome of a
+//! failed batch is unknown, so it and all later ones are retried under their original numbers.
 //!
-//! A request whose client has hung up is left out, each time that its batch is proposed. That is
-//! safe, though the batch may be in the log with that request in it: of each number the registry
-//! applies what comes first and nothing else, and the end of the session comes behind both. A batch
-//! of which nothing is left is still proposed, because numbers have no gaps. What has gone to a
-//! leader cannot be taken back.
+//! Each attempt omits the requests whose clients have disconnected. That is safe even if an earlier
+//! attempt reached the log with such a request: the registry applies only the first entry with each
+//! number, and the end of the session follows both. A batch that has become empty is still
+//! proposed, because numbers have no gaps. A request that has reached a leader cannot be cancelled.
 //!
-//! A proposer serves one life of its instance. What the sessions of an earlier life still had in
-//! the queue is dropped: they were closed, and the registry would not listen.
+//! A proposer serves one incarnation of its instance. Queued commands of earlier incarnations are
+//! dropped: their sessions are closed, and the registry would ignore them.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -78,7 +78,7 @@ impl WriteError {
 #[derive(Debug, thiserror::Error)]
 pub enum ProposerError {
     /// The registry knows a later life of this instance.
-    #[error("this life of the instance is over")]
+    #[error("this incarnation of the instance has ended")]
     Over,
     /// Raft has stopped.
     #[error(transparent)]
@@ -222,12 +222,12 @@ impl<W: EntryWriter> Proposer<W> {
             Ok(Verdict::Early) => "a batch before it is missing".to_owned(),
             Err(WriteError::Again(reason)) => reason,
         };
-        self.propose_again(&reason).await;
+        self.retry(&reason).await;
         Ok(())
     }
 
     /// Everything unacknowledged is proposed once more, in order, after a moment.
-    async fn propose_again(&mut self, reason: &str) {
+    async fn retry(&mut self, reason: &str) {
         let pause = Duration::from_millis(5 << self.failures.min(3));
         self.failures += 1;
         self.metrics.raft_proposals_retried.inc_by(self.unacknowledged.len() as u64);

@@ -1,8 +1,8 @@
-//! Ways into the raft log: [`LocalWriter`] writes on this instance, if it leads;
-//! [`Router`] finds the leader, here or elsewhere.
+//! Writes entries to the raft log: [`LocalWriter`] on this instance if it is the leader, [`Router`]
+//! on whichever instance leads.
 //!
-//! Neither repeats anything. A write that fails has an unknown outcome; one that was numbered may
-//! be repeated. But no write waits for a leader that has been replaced.
+//! Neither retries. The outcome of a failed write is unknown, and only a numbered batch is safe to
+//! retry. No write keeps waiting for a leader that has been replaced.
 
 use std::{sync::Arc, time::Duration};
 
@@ -104,7 +104,7 @@ impl EntryWriter for LocalWriter {
             }
             // The leader stamps the time, so that no clock of another instance moves a deadline.
             let Some(at) = this.log_time() else {
-                return Err(WriteError::Again("this instance does not lead".to_owned()));
+                return Err(WriteError::Again("this instance is not the leader".to_owned()));
             };
             let age_max_ms = this.0.clock.age_max_ms(at, || this.has_caught_up(at));
             for command in &mut commands {

@@ -1,12 +1,12 @@
-//! Frames: the form of messages in a connection's bytes. All numbers are little-endian:
+//! Length-prefixed, checksummed framing of RPC messages. Integers are little-endian:
 //!
 //! ```text
 //! length u32 | crc32 u32 | id u64 | body          length and crc32 cover id and body
 //! ```
 //!
-//! The body is one message, by [`crate::base::codec`]. An answer carries the id of its request. The
-//! length is checked against [`RPC_FRAME_BYTES_MAX`] before memory is taken for the frame, and
-//! memory is taken as the bytes arrive, so an announcement costs its receiver nothing.
+//! The body is one message, encoded by [`crate::base::codec`]. A response carries the id of its
+//! request. The length is checked against [`RPC_FRAME_BYTES_MAX`], and the buffer grows only as
+//! bytes arrive, so a forged length allocates nothing.
 
 use std::io;
 
@@ -52,7 +52,7 @@ pub enum RpcFrameError {
     #[error("the connection failed: {0}")]
     Io(#[from] io::Error),
     /// Longer than a frame may be, or shorter than it can be.
-    #[error("a frame of {0} bytes; at most {RPC_FRAME_BYTES_MAX} are taken")]
+    #[error("a frame of {0} bytes exceeds the limit of {RPC_FRAME_BYTES_MAX}")]
     Length(usize),
     /// The body does not decode, or is not what may come here.
     #[error("the body of a frame cannot be decoded")]
@@ -138,7 +138,7 @@ impl<R: AsyncRead + Unpin> RpcFrameReader<R> {
             if let Some(frame) = self.take()? {
                 return Ok(Some(frame));
             }
-            self.make_room();
+            self.reserve();
             if self.input.read_buf(&mut self.buffer).await? == 0 {
                 let between = self.buffer.len() == self.from;
                 let cut = || io::Error::from(io::ErrorKind::UnexpectedEof).into();
@@ -166,7 +166,7 @@ impl<R: AsyncRead + Unpin> RpcFrameReader<R> {
         Ok(Some(frame))
     }
 
-    fn make_room(&mut self) {
+    fn reserve(&mut self) {
         self.buffer.drain(..self.from);
         self.from = 0;
         if self.buffer.is_empty() && self.buffer.capacity() > BUFFER_BYTES_KEPT {
@@ -270,7 +270,7 @@ mod tests {
         let mut reader = RpcFrameReader::new(tokio::io::empty());
         reader.buffer.extend(most);
         assert!(reader.take().unwrap().is_none());
-        reader.make_room();
+        reader.reserve();
         assert!(reader.buffer.capacity() <= 2 * READ_BYTES);
         for length in [0, 7, RPC_FRAME_BYTES_MAX as u32 + 1, u32::MAX] {
             reader.buffer = length.to_le_bytes().to_vec();

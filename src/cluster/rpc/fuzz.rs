@@ -1,5 +1,4 @@
-//! Hostile bytes for the port of instances: what is read of a connection before it has proven
-//! whose it is, and frames.
+//! Fuzz targets for the raft port: the handshake of an unauthenticated connection, and frames.
 
 use futures_util::FutureExt as _;
 use serde::{Serialize, de::DeserializeOwned};

@@ -1,20 +1,21 @@
-//! The first bytes of a connection, the same over every transport. The side that connected says
-//! which instance it is and which one it wants; the other side answers; then the first gives its
-//! verdict, because it may be the one that remembers more. All numbers are little-endian, and all
-//! three messages have one form:
+//! The wire format of the handshake between instances. The dialler names itself and the instance
+//! that it expects, the listener responds, and the dialler sends a final verdict, because it may
+//! know more about the listener than the listener itself. Integers are little-endian, and all three
+//! messages have one layout:
 //!
 //! ```text
 //! "EMNETRFT" | version u16 | refusal u8 | length u16 | body, in postcard
 //! ```
 //!
-//! The body of the first is a [`Hello`], that of the others [`PeerFacts`]. The version in the first
-//! is the highest that the sender speaks, that in the answer the lower of both ends' highest, which
-//! both go on with. A refusal of 0 is none; after another one nothing follows. A body may end in
-//! fields that its reader does not know, so later versions can add some. The first such field is
-//! the sender's client listeners, in the hello and the answer.
+//! The first body is a [`Hello`], the others are [`PeerFacts`]. The first message carries the
+//! highest version that the dialler supports; the response carries the lower of the two, which both
+//! then use. A refusal of 0 means accepted; any other value ends the connection. Readers ignore
+//! trailing fields, so later versions can add some. The first such field, in the hello and the
+//! response, is the sender's client listeners.
 //!
-//! Only the hello itself is checked here; [`Handshaker`](crate::cluster::handshake::handshaker::Greeter) holds it
-//! against what this instance knows.
+//! This module checks only the syntax.
+//! [`Handshaker`](crate::cluster::handshake::handshaker::Handshaker) decides whether to accept the
+//! peer.
 
 use std::io;
 
@@ -121,15 +122,15 @@ impl PeerRefusal {
             }
             Self::Crowded => "too many connections are open",
             Self::History => "it has another history under the same cluster id",
-            Self::Identity => "its certificate is not that of its number",
-            Self::Preamble => "it does not speak as an instance does",
+            Self::Identity => "its certificate is for another node id",
+            Self::Preamble => "it sent an invalid handshake",
             Self::Removed => "it was removed from the cluster",
             Self::RolledBack => "its data directory is an older copy",
-            Self::Store => "its number belongs to another store: the disk was lost or replaced",
-            Self::Target => "it looks for another instance at this address",
-            Self::Timeout => "it did not introduce itself in time",
+            Self::Store => "its node id belongs to another store: the disk was lost or replaced",
+            Self::Target => "it expects another instance at this address",
+            Self::Timeout => "it did not complete the handshake in time",
             Self::Tls => "it has no certificate that is valid here",
-            Self::Version => "it speaks another version",
+            Self::Version => "it uses another protocol version",
         }
     }
 
@@ -367,13 +368,13 @@ pub(crate) async fn receive_with_addrs(
     }
     let version = u16::from_le_bytes([version[0], version[1]]);
     if !(VERSION_MIN..=VERSION).contains(&version) {
-        return Err(refused("it speaks another version of EMNetChain"));
+        return Err(refused("it uses another protocol version of EMNetChain"));
     }
     let (code, body) = read_rest(input).await?;
     let (facts, rest) = postcard::take_from_bytes::<PeerFacts>(&body).ok().unzip();
     let addrs = client_addrs(rest.unwrap_or_default());
     match (code, PeerRefusal::of(code)) {
-        (0, _) if facts.is_none() => Err(refused("it does not introduce itself")),
+        (0, _) if facts.is_none() => Err(refused("it sent no handshake")),
         (0, _) => Ok((None, facts, addrs)),
         (_, Some(refusal)) => Ok((Some(refusal), facts, addrs)),
         (_, None) => Err(refused("it refuses this instance, for a reason unknown to this version")),
@@ -510,7 +511,7 @@ mod tests {
         for (version, refusal, expected) in [
             (VERSION, None, Ok(None)),
             (VERSION + 7, None, Ok(None)),
-            (1, None, Err("it speaks another version of EMNetChain")),
+            (1, None, Err("it uses another protocol version of EMNetChain")),
             (VERSION, Some(PeerRefusal::Cluster), Ok(Some(PeerRefusal::Cluster))),
         ] {
             let mut bytes = Vec::new();

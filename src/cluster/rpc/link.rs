@@ -1,9 +1,8 @@
-//! The requesting side: one connection to one member.
+//! The RPC client: one multiplexed connection to one member.
 //!
-//! A task owns the connection. It connects when there is something to say, and fails what is asked
-//! while the member cannot be reached, at once and with the reason; raft does the repeating. One
-//! half of the task writes what is queued and flushes when nothing more is there, the other half
-//! hands out answers by their ids.
+//! A task owns the connection and dials on demand. While the member is unreachable, requests fail
+//! at once with the cause; raft does the retrying. One half of the task writes queued requests and
+//! flushes when the queue is empty. The other half matches responses to requests by id.
 
 use std::{
     collections::BTreeMap,
@@ -59,7 +58,7 @@ pub enum CallError {
     #[error("the connection was lost")]
     Lost,
     /// The answer is to another kind of request.
-    #[error("the answer is not one to the request")]
+    #[error("the response does not match the request")]
     Mismatched,
     /// The request is too long to be sent; it was not carried out.
     #[error("the request cannot be sent: {0}")]
@@ -82,10 +81,10 @@ pub struct Link {
 struct Outgoing {
     id: u64,
     frame: Vec<u8>,
-    answer: AnswerSender,
+    answer: ResponseSender,
 }
 
-type AnswerSender = oneshot::Sender<Result<Response, CallError>>;
+type ResponseSender = oneshot::Sender<Result<Response, CallError>>;
 
 /// An answer that has not come yet.
 #[derive(Debug)]
@@ -122,7 +121,7 @@ impl Link {
         lane: Lane,
     ) -> Self {
         let (queue, outgoing) = mpsc::channel(QUEUE_MAX);
-        let way = Way { transport, target, member, lane };
+        let way = LinkTarget { transport, target, member, lane };
         runtime::spawn(way.keep(outgoing));
         Self { target, queue, last_id: AtomicU64::new(0) }
     }
@@ -157,14 +156,14 @@ impl Link {
 }
 
 /// Where a link goes.
-struct Way {
+struct LinkTarget {
     transport: Arc<dyn Transport>,
     target: InstanceId,
     member: Member,
     lane: Lane,
 }
 
-impl Way {
+impl LinkTarget {
     async fn keep(self, mut queue: mpsc::Receiver<Outgoing>) {
         let mut pause = PAUSE.0;
         while let Some(first) = queue.recv().await {
@@ -179,7 +178,7 @@ impl Way {
                     pause = PAUSE.0;
                     tokio::select! {
                         biased;
-                        ended = converse(stream, first, &mut queue) => {
+                        ended = run_connection(stream, first, &mut queue) => {
                             if let Err(error) = ended {
                                 self.tell("connection lost", &error);
                             }
@@ -194,7 +193,7 @@ impl Way {
                 Err(error) => {
                     self.tell("cannot connect", &error);
                     refuse(first, &error);
-                    refuse_all(&mut queue, &error, (pause, arrival)).await;
+                    fail_all(&mut queue, &error, (pause, arrival)).await;
                     pause = (pause * 2).min(PAUSE.1);
                 }
             }
@@ -214,7 +213,7 @@ fn refuse(outgoing: Outgoing, why: &io::Error) {
 }
 
 /// Fails what is asked until the pause is over, or the member is there again.
-async fn refuse_all(
+async fn fail_all(
     queue: &mut mpsc::Receiver<Outgoing>,
     why: &io::Error,
     (pause, arrival): (Duration, impl Future<Output = ()>),
@@ -234,10 +233,10 @@ async fn refuse_all(
 
 /// Answers that are waited for, by id.
 #[derive(Default)]
-struct Unanswered(Mutex<BTreeMap<u64, AnswerSender>>);
+struct InFlight(Mutex<BTreeMap<u64, ResponseSender>>);
 
-impl Unanswered {
-    fn guard(&self) -> MutexGuard<'_, BTreeMap<u64, AnswerSender>> {
+impl InFlight {
+    fn guard(&self) -> MutexGuard<'_, BTreeMap<u64, ResponseSender>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -248,16 +247,16 @@ impl Unanswered {
 
 /// Speaks over one connection until it is lost, or no caller has a use for it. A caller that still
 /// waits for an answer then learns that there will be none.
-async fn converse(
+async fn run_connection(
     stream: Box<dyn Stream>,
     first: Outgoing,
     queue: &mut mpsc::Receiver<Outgoing>,
 ) -> Result<(), RpcFrameError> {
     let (input, output) = tokio::io::split(stream);
-    let asked = Unanswered::default();
+    let asked = InFlight::default();
     tokio::select! {
         biased;
-        ended = hand_out(input, &asked) => ended,
+        ended = dispatch_responses(input, &asked) => ended,
         ended = write(output, first, queue, &asked) => ended.map_err(RpcFrameError::Io),
     }
 }
@@ -266,7 +265,7 @@ async fn write(
     mut output: impl AsyncWrite + Unpin,
     first: Outgoing,
     queue: &mut mpsc::Receiver<Outgoing>,
-    asked: &Unanswered,
+    asked: &InFlight,
 ) -> io::Result<()> {
     let mut next = Some(first);
     let mut out = Vec::new();
@@ -304,7 +303,10 @@ pub(in crate::cluster) async fn write_out(
     Ok(())
 }
 
-async fn hand_out(input: impl AsyncRead + Unpin, asked: &Unanswered) -> Result<(), RpcFrameError> {
+async fn dispatch_responses(
+    input: impl AsyncRead + Unpin,
+    asked: &InFlight,
+) -> Result<(), RpcFrameError> {
     let mut frames = RpcFrameReader::new(input);
     let mut silent = (0, None);
     loop {

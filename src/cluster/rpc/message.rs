@@ -1,4 +1,4 @@
-//! The requests between instances.
+//! The request and response types of the RPC between instances.
 
 use std::collections::BTreeMap;
 

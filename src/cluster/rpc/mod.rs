@@ -1,12 +1,11 @@
-//! Requests between instances, over any [`Transport`](super::rpc::transport::Transport).
+//! RPC between instances, over any [`Transport`](transport::Transport).
 //!
-//! A [`Link`] is the asking side: one connection to one member, opened when there is something to
-//! ask and again when it was lost. Requests go out without waiting for earlier answers. A
-//! [`Service`] is the answering side. [`hello`] is how a connection
-//! begins. [`snapshot`] sends a snapshot.
+//! A [`Link`] is the client: one pipelined connection to one member, opened on demand and reopened
+//! after a failure. [`Service`] is the server. A connection starts with the handshake in [`hello`],
+//! and [`snapshot`] streams a snapshot.
 //!
-//! An answer that does not come means that the outcome is unknown: raft repeats, and proposals are
-//! numbered.
+//! A missing response means that the outcome is unknown. That is safe because raft retries and
+//! proposals are numbered.
 
 pub mod hello;
 pub mod snapshot;

@@ -1,6 +1,6 @@
-//! A snapshot on its way out of a file: the request that announces it, the file's bytes in frames,
-//! each with its checksum, and one answer when it is installed. At no time is more than one frame
-//! of it in memory. The sender's cancellation is the end of the connection.
+//! Streams a snapshot file to another instance: a request, the file in checksummed frames, and one
+//! response after installation. At most one frame is in memory. The sender cancels by closing the
+//! connection.
 
 use std::{io, time::Duration};
 

@@ -1,6 +1,5 @@
-//! The transport between instances. It opens connections, and a connection is bytes both
-//! ways between two instances that know each other. What travels over it is the matter of
-//! [`rpc`](super), the same over every transport; [`tcp`](crate::cluster::tcp) is the service's own.
+//! The trait that opens byte streams between instances. The [`rpc`](super) layer is the same over
+//! every transport: [`tcp`](crate::cluster::tcp) in production, in-memory pipes in tests.
 
 use std::{io, net::SocketAddr, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! Requests that have one kind of answer, as types: the type of a request names that of its answer.
+//! Typed requests: a trait that ties each request to the type of its response.
 
 use std::time::Duration;
 

@@ -138,7 +138,7 @@ impl Service {
                 let writing = timeout(PROPOSE_TIMEOUT, self.0.proposals.write(batch, commands));
                 match writing.await {
                     Ok(written) => written.map_or_else(failed, Response::Proposed),
-                    Err(_) => failed("it was not written in time"),
+                    Err(_) => failed("the write timed out"),
                 }
             }
             RpcRequest::Snapshot { .. } => failed("snapshots have a connection of their own"),

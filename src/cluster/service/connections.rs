@@ -1,6 +1,6 @@
-//! The open connections. An instance has at most one connection of each kind to us: a new one
-//! takes the place of the old, whose other end is usually gone. So what a member can hold is
-//! bounded, and a member that comes back need not wait until we notice that it was gone.
+//! Tracks inbound connections, at most one per member and lane. A new connection replaces the old
+//! one, whose peer is usually gone. That bounds what a member can hold, and a restarted member need
+//! not wait for its old connection to time out.
 
 use std::{
     collections::BTreeMap,

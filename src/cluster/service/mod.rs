@@ -1,8 +1,8 @@
-//! The answering side of a connection: openraft's requests go to raft, proposals to the writer of
-//! entries, snapshots to their file.
+//! The RPC server: dispatches raft requests to openraft, forwarded proposals to the log, and
+//! snapshots to a file.
 //!
-//! The instance at the other end speaks for itself only: a vote, an entry or a batch in another's
-//! name ends the connection.
+//! A peer may act only for itself. A vote, entry or batch that names another instance closes the
+//! connection.
 
 mod appends;
 mod calls;
@@ -85,7 +85,7 @@ pub enum ServeError {
     #[error(transparent)]
     Frame(#[from] RpcFrameError),
     /// The handshake failed.
-    #[error("one of the two refuses the other: {0:?}")]
+    #[error("the handshake failed: {0:?}")]
     Unwelcome(HandshakeError),
     /// A request claimed to come from another instance.
     #[error("a request in the name of another instance")]

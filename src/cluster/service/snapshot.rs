@@ -1,6 +1,5 @@
-//! A snapshot on its way into a file. At no time is more than one frame of it in memory. What
-//! arrives goes into a draft that is checked as a whole before raft sees it, and is removed unless
-//! it became the snapshot.
+//! Receives a snapshot into a temporary file, one frame at a time. The whole file is verified
+//! before raft installs it, and is removed on failure.
 
 use std::{io, time::Duration};
 
@@ -112,7 +111,7 @@ async fn catch_up(raft: &Raft<TypeConfig, StateMachine>) {
     };
     let waited = raft.wait(Some(CATCH_UP_MAX)).metrics(is_applied, "all entries are applied").await;
     if waited.is_err() {
-        tracing::debug!("a snapshot takes the place of entries that are not applied");
+        tracing::debug!("installing a snapshot in place of unapplied entries");
     }
 }
 

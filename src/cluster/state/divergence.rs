@@ -1,5 +1,5 @@
-//! The verdict on a replica from the digests of several: whether it is one. How they are asked for
-//! theirs is in `compare.rs`.
+//! Decides from the state digests of several replicas whether this one has diverged. The task in
+//! `node::consistency` collects the digests.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -45,8 +45,8 @@ impl Divergence {
         match self {
             Self::Fits | Self::Suspect { .. } => None,
             Self::Contested { entry } => Some(format!(
-                "the replicas differ at entry {entry}, and no majority of the voters has the same \
-                 registry: start the voters that are down, and see \"When replicas differ\" in \
+                "the replicas differ at entry {entry}, and no quorum has the same registry: \
+                 start the voters that are down, and see \"When replicas differ\" in \
                  deploy/RUNBOOK.md"
             )),
             Self::Differs { entry } => Some(format!(

@@ -1,5 +1,5 @@
-//! The facts that an instance learns about itself from others: that its votes are lost and it
-//! cannot go on with its data directory, or that it was removed.
+//! Fencing state that this instance learns from its peers: that its data directory has lost votes
+//! and must not be used again, or that it was removed from the cluster.
 
 use super::progress::Progress;
 use crate::base::ids::{HistoryId, InstanceId, StoreId};
@@ -9,13 +9,12 @@ use crate::base::ids::{HistoryId, InstanceId, StoreId};
 pub enum FenceReason {
     /// Its number belongs to another store, or has lived and this store is empty.
     #[error(
-        "the data directory is empty or new, but instance {by} knows number {me} with another \
-         store{}: the disk was lost or replaced, and with it the votes of number {me}, so the \
-         number cannot be used again; give this instance an empty data directory and a number that \
-         no instance had: on a member, `EMNetChain cluster add` it, `EMNetChain cluster promote` \
-         it when it has caught up, and `EMNetChain cluster remove {me}`; or keep \
-         its configuration, empty its data directory, and run `EMNetChain cluster replace {me}` \
-         on a member",
+        "the data directory is empty or new, but instance {by} has a different store recorded \
+         for node id {me}{}: the disk was lost or replaced, and its votes with it, so node id \
+         {me} cannot be reused; give this instance an empty data directory and an unused node \
+         id: on a member, `EMNetChain cluster add` it, `EMNetChain cluster promote` it when it \
+         has caught up, and `EMNetChain cluster remove {me}`; or keep its configuration, empty \
+         its data directory, and run `EMNetChain cluster replace {me}` on a member",
         .recorded.map(|store| format!(" ({store})")).unwrap_or_default(),
         by = by.0, me = me.0
     )]
@@ -30,12 +29,12 @@ pub enum FenceReason {
     /// Its store acknowledged more than it holds.
     #[error(
         "the data directory is an older copy: it holds {held}, but instance {by} remembers that \
-         this store ({store}) acknowledged {remembered}; it has forgotten votes or entries that \
-         count, so refilling it is not safe; give this instance an empty data directory and a \
-         number that no instance had: on a member, `EMNetChain cluster add` it, `EMNetChain \
-         cluster promote` it when it has caught up, and `EMNetChain cluster remove {me}`; or keep \
-         its configuration, empty its data directory, and run `EMNetChain cluster replace {me}` \
-         on a member",
+         this store ({store}) acknowledged {remembered}; it has lost acknowledged votes or \
+         entries, so it cannot safely rejoin; give this instance an empty data directory and an \
+         unused node id: on a member, `EMNetChain cluster add` it, `EMNetChain cluster promote` \
+         it when it has caught up, and `EMNetChain cluster remove {me}`; or keep its \
+         configuration, empty its data directory, and run `EMNetChain cluster replace {me}` on a \
+         member",
         by = by.0, me = me.0
     )]
     RolledBack {
@@ -53,8 +52,8 @@ pub enum FenceReason {
     /// A member has another history.
     #[error(
         "the data directory has history {mine}, and instance {by} has history {theirs} under the \
-         same cluster id: they were founded apart and must not mix; stop the one whose data is not \
-         wanted, and give it an empty data directory and a number that no instance had"
+         same cluster id: they were bootstrapped separately and must not merge; stop the one \
+         whose data is not wanted, and give it an empty data directory and an unused node id"
     , by = by.0)]
     History {
         /// The instance that has the other one.

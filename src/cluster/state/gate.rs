@@ -1,25 +1,24 @@
-//! The gate: it decides whether raft hears the others, and whether this instance votes.
+//! Keeps an instance that may have lost its data from voting or acknowledging entries.
 //!
 //! Raft is safe only if no vote and no acknowledged entry is ever forgotten. An instance whose disk
-//! was emptied or replaced has forgotten both, and nothing in its data directory can tell so. So
-//! there are two locks:
+//! was wiped or replaced has forgotten both, and nothing in its data directory shows that. There
+//! are two safeguards:
 //!
-//! - The *gate* is closed until it is known that this store may take part: it has greeted the
-//!   others, and none of them remembers more of it than it does itself. A closed gate refuses
-//!   votes, entries and snapshots alike.
-//! - Behind it, an instance votes, and stands for election, only if the membership *in its own log*
-//!   names its own store under its own number ([`names`]). An emptied store has no log. It can get
-//!   one only from a leader, and each number's store is written once, so the log that it gets names
-//!   the store that was lost and never the empty one. That holds however old the answers were that
-//!   opened the gate.
+//! - The *gate* stays closed until the store is known to be fit: it has completed handshakes with
+//!   the others, and none of them remembers more progress than it has. A closed gate rejects votes,
+//!   entries and snapshots.
+//! - With the gate open, an instance votes and campaigns only if the membership *in its own log*
+//!   records its store under its raft id ([`names`]). A wiped store has no log and can get one only
+//!   from a leader. The store of each raft id is recorded once, so that log names the lost store
+//!   and never the new one. This holds however stale the handshakes that opened the gate were.
 //!
-//! The membership counts from the entry on that is in the log; it need not be committed or applied.
-//! Raft itself uses a membership from then on (section 6), and a vote is written to the same log
-//! behind that entry, so a vote is never durable without the entry that allows it. At the founding,
-//! nothing can be committed before votes were given, so applied entries could not be asked for.
+//! A membership counts as soon as its entry is in the log, committed or not. Raft uses it from then
+//! on too (section 6), and a vote is written to the same log after that entry, so a vote is never
+//! durable without the entry that permits it. During bootstrap nothing can commit before votes are
+//! granted, so an applied entry could not be required.
 //!
-//! A learner hears entries while no store is recorded under its number yet. Its acknowledgements do
-//! not count towards a majority, and it does not vote; `promote` records its store first.
+//! A learner receives entries before a store is recorded for its raft id. It does not vote or count
+//! towards a quorum, and `promote` records its store first.
 
 use std::sync::{
     Arc,

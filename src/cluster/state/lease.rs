@@ -1,6 +1,6 @@
-//! The times at which this instance last heard its leader, and a candidate that asked for its vote,
-//! and whether the leader's process is gone. They tell whether this instance is cut off, and
-//! whether it may stand for election itself.
+//! Tracks when this instance last received a request from its leader or from a candidate, and
+//! whether the leader's process has exited. This decides whether the instance is partitioned and
+//! whether it may campaign.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -35,7 +35,7 @@ pub struct LeaderLease(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    heard: Mutex<Moments>,
+    heard: Mutex<ContactTimes>,
     /// Told whenever the leader is heard.
     leader: Notify,
     /// Told when the leader is gone.
@@ -43,7 +43,7 @@ struct Shared {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Moments {
+struct ContactTimes {
     leader: Option<Instant>,
     /// Since when it is known that the leader's process is gone.
     gone: Option<Instant>,
@@ -110,7 +110,7 @@ impl LeaderLease {
         }
     }
 
-    fn heard(&self) -> MutexGuard<'_, Moments> {
+    fn heard(&self) -> MutexGuard<'_, ContactTimes> {
         self.0.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

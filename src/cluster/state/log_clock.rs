@@ -1,11 +1,11 @@
-//! Log time: what the leader stamps on entries. It goes on from the registry's own time by the
-//! time that the leader's process has run since, so no wall clock can move a deadline, and an
-//! outage extends every deadline once.
+//! The logical clock with which the leader timestamps entries: the registry's time plus the
+//! monotonic time that has elapsed on the leader since. A wall clock change cannot move a deadline,
+//! and an outage extends every deadline once.
 //!
-//! Only time in which this process ran counts. A process that was stopped, or whose machine was
-//! suspended, has heard no client meanwhile, and to let the clients' deadlines pass would take
-//! them for silent. So a task looks at the monotonic clock many times a second, and a longer gap
-//! between two looks counts as one of `GAP_MAX`.
+//! Only time during which the process ran counts. A stopped or suspended process has received
+//! nothing from clients, and expiring their deadlines would mistake them for unresponsive. So a
+//! task samples the monotonic clock several times a second, and a longer interval between two
+//! samples counts as `GAP_MAX`.
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},

@@ -1,11 +1,10 @@
-//! The address at which this instance was started, compared with the one that the members know.
+//! Detects that this instance was started at a different address than the membership records.
 //!
-//! An operator may start an instance at another address and forget to tell the cluster. Then it
-//! reaches the others, but they do not reach it: it hears no leader, and if it led, the others
-//! could not write. The flags alone prove nothing: the list may be older than a move, and a port
-//! may be passed on to another one. So an instance is in the wrong place only if its flags differ
-//! from the membership *and* no member has called it since it started. Members call each other
-//! once a second.
+//! Such an instance reaches the others, but they cannot reach it: it receives nothing from the
+//! leader, and if it led, the others could not write. The flags alone prove nothing, because the
+//! member list may predate a move and a port may be forwarded. So the address counts as wrong only
+//! if the flags differ from the membership *and* no member has connected since startup. Members
+//! contact each other once a second.
 
 use std::{
     net::SocketAddr,

@@ -1,23 +1,22 @@
-//! The progress of the raft log and the vote of a store, by which a store that went back is
-//! noticed: an older copy of a data directory has forgotten votes and entries that it acknowledged.
+//! Tracks the vote and last log id that each store has acknowledged, to detect a data directory
+//! that was rolled back to an older copy.
 //!
-//! # The order
+//! # Ordering
 //!
-//! Progress is ordered by the vote first and the last log id second. A log alone may become shorter
-//! without any fault: a later leader cuts off entries that were never committed (Raft, section
-//! 5.3). But then the vote is higher, and a vote never goes back. Under one and the same vote there
-//! is one leader, and it never cuts off what it has already matched in a follower's log, so under
-//! one vote the acknowledged log id never goes back either. Whether a vote is committed is left
-//! out: that mark need not be durable before the next entry is.
+//! Progress is ordered by vote, then by last log id. A log alone may legitimately shrink, when a
+//! later leader truncates uncommitted entries (Raft, section 5.3). But then the vote is higher, and
+//! a vote never decreases. One vote has one leader, which never truncates what it has matched in a
+//! follower's log, so under one vote the acknowledged log id never decreases either. The vote's
+//! committed flag is ignored, because it need not be durable before the next entry is.
 //!
-//! # What is remembered and what is compared
+//! # What is recorded and compared
 //!
-//! Only what a store has *acknowledged* may be remembered against it, because only that is known to
-//! be on its disk: entries that its leader sent and it reported as durable, and votes that it
-//! granted. The facts of a member that introduces itself may contain more (the tail of its log may
-//! be about to be cut off), so of that only the vote is remembered. A member says the highest of
-//! what its log held when it started and of what it has acknowledged since ([`Acknowledged`]). That
-//! is never less than what others remember of it, unless its disk went back.
+//! Only what a store has *acknowledged* is recorded, because only that is known to be on its disk:
+//! entries that it reported to its leader as durable, and votes that it granted. A handshake may
+//! report more (the tail of the log may be about to be truncated), so only the vote is recorded
+//! from it. A member reports the higher of its log at startup and what it has acknowledged since
+//! ([`Acknowledged`]). That is never less than others have recorded, unless its disk was rolled
+//! back.
 
 use std::{
     cmp::Ordering,

@@ -1,5 +1,5 @@
-//! The moments at which an instance looks after itself. Many of its loops look at something ten
-//! times a second. All do so at the same moments, so an idle instance wakes once for all of them.
+//! A shared 100 ms tick for the instance's periodic tasks, so that an idle instance wakes once for
+//! all of them.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! The waits for others that decide whether there is a leader. The simulation has other values, to
-//! show that they matter.
+//! The timeouts that affect elections. The simulator substitutes wrong values to show that each one
+//! matters.
 
 use std::time::Duration;
 

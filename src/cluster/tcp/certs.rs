@@ -1,10 +1,9 @@
-//! Certificates for a first cluster: a CA of its own, and a certificate for each instance.
+//! Generates a private CA and a certificate for each instance of a new cluster.
 //!
-//! Their validity ends in a distant century: a cluster must not stop one night because a date has
-//! come, and clocks play no part in this service. An operator that wants certificates that end has
-//! a CA of its own; what matters is the name in them.
+//! The certificates expire in a distant century, so that a cluster never stops because of a date.
+//! Operators who want expiry use their own CA; only the name in a certificate matters.
 //!
-//! The key of the CA is needed only to make more certificates. It should not stay on any instance.
+//! The CA key is needed only to issue more certificates, and should not stay on an instance.
 
 use std::{
     fs::{self, OpenOptions},

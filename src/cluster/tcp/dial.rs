@@ -1,4 +1,4 @@
-//! Opens connections to other instances.
+//! Opens TCP and TLS connections to other instances.
 
 use std::{
     io,
@@ -46,7 +46,7 @@ impl TcpTransport {
     async fn open(self, to: InstanceId, address: String) -> io::Result<Box<dyn Stream>> {
         let resolved = timeout(RESOLVE_MAX, lookup_host(&address)).await;
         let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-        for address in resolved.map_err(|_| late("the name is not resolved in time"))?? {
+        for address in resolved.map_err(|_| late("the name was not resolved in time"))?? {
             if !self.security.permits(address) {
                 last = io::Error::new(
                     io::ErrorKind::PermissionDenied,
@@ -59,7 +59,10 @@ impl TcpTransport {
             match connected {
                 Ok(stream) => {
                     let securing = timeout(HANDSHAKE_MAX, self.secure(stream, to));
-                    match securing.await.unwrap_or_else(|_| Err(late("no TLS in time"))) {
+                    match securing
+                        .await
+                        .unwrap_or_else(|_| Err(late("the TLS handshake did not complete in time")))
+                    {
                         Ok(stream) => return Ok(stream),
                         Err(error) => last = error,
                     }
@@ -79,20 +82,20 @@ impl TcpTransport {
                 // What is proven by a CA does not outlive it.
                 let changed = Box::pin(tls.authority_changes());
                 let stream = tls.connect(stream, target).await?;
-                Ok(Box::new(Proven { stream, changed: Some(changed) }))
+                Ok(Box::new(AuthenticatedStream { stream, changed: Some(changed) }))
             }
         }
     }
 }
 
 /// A connection that ends with the CA that has proven what is at its other end.
-struct Proven<S> {
+struct AuthenticatedStream<S> {
     stream: S,
     /// `None` once it is another.
     changed: Option<BoxFuture<'static, ()>>,
 }
 
-impl<S> Proven<S> {
+impl<S> AuthenticatedStream<S> {
     /// Fails if the CA is another, and has the caller wake up when it becomes that.
     fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         let is_over =
@@ -105,7 +108,7 @@ impl<S> Proven<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Proven<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for AuthenticatedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -116,7 +119,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Proven<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Proven<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for AuthenticatedStream<S> {
     // What waits to be read is woken when the CA changes, and every connection is read from.
     fn poll_write(
         mut self: Pin<&mut Self>,

@@ -1,5 +1,5 @@
-//! Takes the connections of other instances: TLS first, then [`Service`] introduces the two ends to
-//! each other. Until then they have a stranger's place.
+//! Accepts connections on the raft port: TLS first, then the handshake of [`Service`]. Until both
+//! complete, a connection occupies one of the few slots for unauthenticated peers.
 
 use std::{
     convert::Infallible,
@@ -21,7 +21,7 @@ use tokio::{
 
 use super::{
     HANDSHAKE_MAX, Security, names, set_options,
-    slots::{ConnectionPlace, Places},
+    slots::{ConnectionSlot, Slots},
 };
 use crate::{
     base::clock,
@@ -47,14 +47,14 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct RpcServer {
     listener: TcpListener,
-    door: Door,
+    door: AcceptChecks,
 }
 
 /// Why no more connections are taken.
 #[derive(Debug, thiserror::Error)]
 pub enum RpcServerError {
     /// The listener broke.
-    #[error("the raft listener broke: {0}")]
+    #[error("the raft listener failed: {0}")]
     Accept(#[source] io::Error),
     /// A connection's task panicked.
     #[error("a raft connection's task failed: {0}")]
@@ -63,9 +63,9 @@ pub enum RpcServerError {
 
 /// The checks that a connection must pass before it is served.
 #[derive(Debug)]
-struct Door {
+struct AcceptChecks {
     security: Security,
-    places: Arc<Places>,
+    places: Arc<Slots>,
     /// When a refusal was last logged.
     told: Mutex<Option<Instant>>,
     metrics: Metrics,
@@ -76,9 +76,9 @@ struct Door {
 impl RpcServer {
     /// Makes a server. Connections wait until [`RpcServer::run`].
     pub fn new(listener: TcpListener, security: Security, metrics: Metrics) -> Self {
-        let door = Door {
+        let door = AcceptChecks {
             security,
-            places: Places::new(),
+            places: Slots::new(),
             told: Mutex::default(),
             metrics,
             assigned: None,
@@ -152,7 +152,7 @@ async fn peek_hello(stream: &mut BufReader<Box<dyn Stream>>) -> Option<Hello> {
     Hello::read(&mut received).await.ok().map(|(_version, hello)| hello)
 }
 
-impl Door {
+impl AcceptChecks {
     fn refuse(&self, address: SocketAddr, reason: &'static str) {
         self.metrics.raft_refused.with_label_values(&[reason]).inc();
         tracing::debug!(%address, reason, "raft connection refused");
@@ -173,7 +173,7 @@ impl Door {
         self: Arc<Self>,
         stream: TcpStream,
         address: SocketAddr,
-        mut place: ConnectionPlace,
+        mut place: ConnectionSlot,
         service: Arc<Service>,
     ) {
         // A connection that is broken already will fail below.

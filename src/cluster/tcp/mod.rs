@@ -1,12 +1,11 @@
-//! Connections between instances over TCP: [`TcpTransport`] opens them, [`RpcServer`] takes them.
+//! The TCP transport between instances: [`TcpTransport`] dials, [`RpcServer`] accepts.
 //!
-//! With TLS each end shows a certificate of the cluster's own CA, whose name says which instance of
-//! which cluster it is ([`NodeName`]). A connection without such a certificate is closed and
-//! counted. What the two ends then say to each other, and whether they go on, is the same over
-//! every transport: see [`rpc::hello`](super::rpc::hello).
+//! With TLS, each side presents a certificate from the cluster's CA that names its cluster and
+//! instance ([`NodeName`]). Any other connection is closed and counted. The handshake that follows
+//! is the same over every transport: see [`rpc::hello`](super::rpc::hello).
 //!
-//! Without TLS no end proves anything, so that is for one machine, or for an operator that says
-//! that the network is safe: see [`Security`].
+//! Without TLS neither side is authenticated. That is for a single machine, or for a network that
+//! the operator declares trusted: see [`Security`].
 
 pub mod certs;
 
@@ -56,9 +55,9 @@ pub enum Security {
 /// The addresses of this instance can be reached from elsewhere, and nothing protects them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the raft address {0} can be reached from other machines, and what reaches it could rewrite \
-     the registry: give --raft-tls-cert, --raft-tls-key and --raft-tls-ca (`EMNetChain cluster \
-     certs` makes them), or --insecure-cluster if the network is safe"
+    "the raft address {0} can be reached from other machines, and without TLS anyone who \
+     connects could rewrite the registry: give --raft-tls-cert, --raft-tls-key and --raft-tls-ca \
+     (`EMNetChain cluster certs` makes them), or --insecure-cluster if the network is safe"
 )]
 pub struct Unprotected(pub SocketAddr);
 

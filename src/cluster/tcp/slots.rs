@@ -1,7 +1,7 @@
-//! The places at the raft port. A connection is a stranger's until it has introduced itself, and
-//! strangers have few places. They keep no newcomer out: the oldest of the source or site that has
-//! the most makes room, so a flood from one address is a loss of that address alone, and a member
-//! that comes back gets through. What was introduced makes room for nothing.
+//! Connection limits of the raft port. Connections that have not completed the handshake share a
+//! few slots. When those are full, the oldest connection of the busiest address or network is
+//! evicted, so a flood from one address cannot lock out a returning member. Established connections
+//! are never evicted.
 
 use std::{
     convert::Infallible,
@@ -21,7 +21,7 @@ use crate::{
 
 /// Counts the connections of the raft port.
 #[derive(Debug)]
-pub(super) struct Places {
+pub(super) struct Slots {
     strangers_max: usize,
     state: Mutex<State>,
 }
@@ -35,21 +35,21 @@ struct State {
 
 /// One connection's place; given back when dropped.
 #[derive(Debug)]
-pub(super) struct ConnectionPlace {
-    of: Arc<Places>,
-    hold: HeldPlace,
+pub(super) struct ConnectionSlot {
+    of: Arc<Slots>,
+    hold: HeldSlot,
     /// Ready when the place is needed for another stranger.
     needed: oneshot::Receiver<Infallible>,
 }
 
 #[derive(Debug)]
-enum HeldPlace {
+enum HeldSlot {
     Stranger(Arrival),
     Introduced,
     Nothing,
 }
 
-impl Places {
+impl Slots {
     /// As many as the process has descriptors for.
     pub(super) fn new() -> Arc<Self> {
         Self::with(FdBudget::of_this_process().strangers)
@@ -66,7 +66,7 @@ impl Places {
     }
 
     /// Gives a newcomer its place, for which another stranger may have to make room.
-    pub(super) fn admit(self: &Arc<Self>, from: IpAddr) -> ConnectionPlace {
+    pub(super) fn admit(self: &Arc<Self>, from: IpAddr) -> ConnectionSlot {
         let (place, needed) = oneshot::channel();
         let mut state = self.state();
         // What made room has a descriptor until its task has run; a quarter is left to those, so
@@ -78,7 +78,7 @@ impl Places {
             state.strangers.leave(oldest);
         }
         let arrival = state.strangers.enter(Source::of(from), place);
-        ConnectionPlace { of: Arc::clone(self), hold: HeldPlace::Stranger(arrival), needed }
+        ConnectionSlot { of: Arc::clone(self), hold: HeldSlot::Stranger(arrival), needed }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -86,7 +86,7 @@ impl Places {
     }
 }
 
-impl ConnectionPlace {
+impl ConnectionSlot {
     /// Waits until another stranger needs it.
     pub(super) async fn needed(&mut self) {
         let _ = (&mut self.needed).await;
@@ -96,27 +96,27 @@ impl ConnectionPlace {
     /// are too many that have.
     pub(super) fn introduce(&mut self) -> bool {
         let mut state = self.of.state();
-        let HeldPlace::Stranger(arrival) = std::mem::replace(&mut self.hold, HeldPlace::Nothing)
+        let HeldSlot::Stranger(arrival) = std::mem::replace(&mut self.hold, HeldSlot::Nothing)
         else {
             return false;
         };
         let is_held = state.strangers.leave(arrival).is_some();
         if is_held && state.introduced < RPC_CONNECTIONS_MAX {
             state.introduced += 1;
-            self.hold = HeldPlace::Introduced;
+            self.hold = HeldSlot::Introduced;
             return true;
         }
         false
     }
 }
 
-impl Drop for ConnectionPlace {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let mut state = self.of.state();
         match self.hold {
-            HeldPlace::Stranger(arrival) => drop(state.strangers.leave(arrival)),
-            HeldPlace::Introduced => state.introduced -= 1,
-            HeldPlace::Nothing => {}
+            HeldSlot::Stranger(arrival) => drop(state.strangers.leave(arrival)),
+            HeldSlot::Introduced => state.introduced -= 1,
+            HeldSlot::Nothing => {}
         }
     }
 }
@@ -127,13 +127,13 @@ mod tests {
 
     use super::*;
 
-    fn is_needed(place: &mut ConnectionPlace) -> bool {
+    fn is_needed(place: &mut ConnectionSlot) -> bool {
         place.needed().now_or_never().is_some()
     }
 
     #[test]
     fn strangers_make_room_for_each_other_and_members_for_none() {
-        let places = Places::with(3);
+        let places = Slots::with(3);
         let [member, flood] = [[198, 51, 100, 2], [203, 0, 113, 66]].map(IpAddr::from);
         let mut first = places.admit(member);
         let mut strangers: Vec<_> = (0..9).map(|_| places.admit(flood)).collect();
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn those_that_have_introduced_themselves_have_a_bound() {
-        let places = Places::with(3);
+        let places = Slots::with(3);
         let mut introduced = Vec::new();
         for _ in 0..RPC_CONNECTIONS_MAX {
             let mut place = places.admit([198, 51, 100, 2].into());

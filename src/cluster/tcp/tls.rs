@@ -1,10 +1,9 @@
-//! TLS between instances: version 1.3 only, with a certificate of the cluster's CA at both ends.
+//! Mutual TLS 1.3 between instances, with certificates from the cluster's own CA.
 //!
-//! The CA is the cluster's own: a holder of a certificate of it is an instance, and *which* one
-//! says the DNS name in the certificate ([`NodeName::dns_name`]). No session is resumed, so every
-//! connection is judged by the files as they are. [`Tls::reload`] reads them again; connections
-//! that are open go on, unless the CA is another: then all are ended, from either side,
-//! and opened again with what is in force.
+//! Any holder of such a certificate is an instance, and its DNS name says which one
+//! ([`NodeName::dns_name`]). Session resumption is off, so every connection is verified against the
+//! current files. [`Tls::reload`] rereads them. Open connections survive a reload unless the CA has
+//! changed; then all are closed and reopened.
 
 use std::{
     convert::Infallible,
@@ -231,7 +230,7 @@ fn read(files: &TlsFiles, me: NodeName) -> Result<LoadedTls, CertificateFileErro
     let is_ours = is_signed_by(&ca, &chain);
     let loaded = assemble(files, me, chain, ca)?;
     if !is_ours {
-        let why = format!("it is not of the CA in {}", files.ca.display());
+        let why = format!("it is not signed by the CA in {}", files.ca.display());
         return Err(CertificateFileError::unusable(&files.certificate, why));
     }
     Ok(loaded)

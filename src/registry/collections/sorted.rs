@@ -1,13 +1,13 @@
-//! Sets of small keys, side by side in memory. Most keys are made of serials or times and come
-//! last: then a tree of the standard library is half empty, and each insertion walks down from its
-//! root.
+//! A sorted set of small keys in contiguous blocks. Most keys are serials or times and are inserted
+//! at the end, where a `BTreeSet` would leave its nodes half empty and descend from the root every
+//! time.
 
 /// The most keys of a block: 4 kB of the usual ones. A key in its middle has half of them move.
 const BLOCK_MAX: usize = 256;
 
 /// Keys in order.
 #[derive(Clone, Debug)]
-pub(in crate::registry) struct Sorted<K> {
+pub(in crate::registry) struct SortedSet<K> {
     blocks: Vec<Block<K>>,
     len: usize,
 }
@@ -21,14 +21,14 @@ struct Block<K> {
     keys: Vec<K>,
 }
 
-impl<K> Default for Sorted<K> {
+impl<K> Default for SortedSet<K> {
     fn default() -> Self {
         Self { blocks: Vec::new(), len: 0 }
     }
 }
 
 /// All keys at once: each insertion would move half a block.
-impl<K: Clone + Ord> FromIterator<K> for Sorted<K> {
+impl<K: Clone + Ord> FromIterator<K> for SortedSet<K> {
     fn from_iter<I: IntoIterator<Item = K>>(keys: I) -> Self {
         let mut all: Vec<K> = keys.into_iter().collect();
         all.sort_unstable();
@@ -40,15 +40,15 @@ impl<K: Clone + Ord> FromIterator<K> for Sorted<K> {
     }
 }
 
-impl<K: Clone + Ord> PartialEq for Sorted<K> {
+impl<K: Clone + Ord> PartialEq for SortedSet<K> {
     fn eq(&self, other: &Self) -> bool {
         self.len == other.len && self.iter().eq(other.iter())
     }
 }
 
-impl<K: Clone + Ord> Eq for Sorted<K> {}
+impl<K: Clone + Ord> Eq for SortedSet<K> {}
 
-impl<K: Clone + Ord> Sorted<K> {
+impl<K: Clone + Ord> SortedSet<K> {
     pub(in crate::registry) fn len(&self) -> usize {
         self.len
     }
@@ -156,7 +156,7 @@ impl<K: Clone + Ord> Sorted<K> {
 }
 
 /// A set of pairs serves as a map.
-impl<K: Ord, V> Sorted<(K, V)> {
+impl<K: Ord, V> SortedSet<(K, V)> {
     /// Returns the value of the first pair with this key.
     pub(in crate::registry) fn get(&self, key: &K) -> Option<&V> {
         // Rising keys are mostly looked up while they are in the last block.
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn pairs_are_found_by_key_at_every_place_in_a_block() {
-        let mut map = Sorted::default();
+        let mut map = SortedSet::default();
         assert_eq!(map.get(&0), None);
         (0..2000_u32).for_each(|key| map.insert((2 * key, key + 7)));
         let is_removed = |key: u32| key.is_multiple_of(256) || (600..900).contains(&key);
@@ -207,7 +207,7 @@ mod tests {
             ),
             looks in prop::collection::vec(0..4000_u16, 20),
         ) {
-            let (mut sorted, mut tree) = (Sorted::default(), BTreeSet::new());
+            let (mut sorted, mut tree) = (SortedSet::default(), BTreeSet::new());
             for (comes, first, count, step) in runs {
                 for key in (first..).step_by(step.into()).take(count.into()) {
                     if comes {
@@ -219,7 +219,7 @@ mod tests {
                     }
                 }
                 prop_assert!(sorted.iter().eq(&tree));
-                let at_once: Sorted<_> = tree.iter().rev().chain(&tree).copied().collect();
+                let at_once: SortedSet<_> = tree.iter().rev().chain(&tree).copied().collect();
                 prop_assert_eq!(&at_once, &sorted);
                 prop_assert!(sorted.blocks.iter().all(|block| block.keys.len() <= BLOCK_MAX));
                 let ends = (sorted.len(), sorted.first(), sorted.last());

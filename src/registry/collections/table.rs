@@ -1,6 +1,6 @@
-//! A table that is cheap to copy: values lie in chunks behind reference counts, a copy shares them
-//! all, and the first write to a shared chunk copies that chunk alone. So a snapshot of millions of
-//! records takes no longer than counting their chunks, and writers go on.
+//! A copy-on-write table of records, in reference-counted chunks. A clone shares every chunk, and a
+//! write copies only the chunk that it touches. So a snapshot of millions of records is cheap and
+//! does not block writers.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Everything that is looked up, derived from the records ([`super::index::update`]): so it cannot drift
-//! from them, and can be rebuilt from them at any time.
+//! The secondary indexes of the registry. All are derived from the records ([`update`]), so they
+//! can be rebuilt at any time.
 
 pub(super) mod path;
 pub(super) mod quotas;
@@ -17,10 +17,10 @@ use std::{
 use super::{
     Image, PendingRef, Record, Section, Serial,
     account::Accounts,
-    collections::sorted::Sorted,
+    collections::sorted::SortedSet,
     index::{
         path::{Chain, NamedChains},
-        quotas::Shares,
+        quotas::Quotas,
         sockets::Sockets,
         timers::{Timer, Timers},
     },
@@ -48,32 +48,32 @@ pub(super) struct Index {
     pub(super) by_size: Ranking,
     /// The chains with neighbours that are not linked, by how many.
     pub(super) by_gaps: Ranking,
-    pub(super) sessions: Sorted<(SessionId, PendingRef)>,
-    pub(super) waiting: Sorted<(RepairId, PendingRef)>,
+    pub(super) sessions: SortedSet<(SessionId, PendingRef)>,
+    pub(super) waiting: SortedSet<(RepairId, PendingRef)>,
     /// Sockets that no chain knows, and their waits.
-    pub(super) callers: Sorted<(Endpoint, Serial)>,
+    pub(super) callers: SortedSet<(Endpoint, Serial)>,
     pub(super) answers: BTreeMap<(Endpoint, Source, RepairId), Serial>,
     /// Asks whose address is on the way to a half-closed partner, and that partner.
     pub(super) offers: BTreeMap<PendingRef, PendingRef>,
     /// The windows that are open, and when each ends.
     pub(super) windows: BTreeMap<Timer, Timestamp>,
     /// The asks that an id may pair, each with the chain of its client.
-    pub(super) free: Sorted<(RepairId, Option<ChainName>, PendingRef)>,
+    pub(super) free: SortedSet<(RepairId, Option<ChainName>, PendingRef)>,
     pub(super) peers: BTreeMap<PeerId, Serial>,
     /// The clients of protocol 2.
     pub(super) accounts: Accounts,
     /// The chains that operators have made, and their terms.
     pub(super) terms: BTreeMap<ChainName, Serial>,
     /// The clients by their owners.
-    pub(super) client_shares: Shares,
+    pub(super) client_shares: Quotas,
     /// Those of them that are abandoned.
-    pub(super) abandoned_shares: Shares,
+    pub(super) abandoned_shares: Quotas,
     /// The waits of sockets that no chain knows, by their owners.
-    pub(super) caller_shares: Shares,
+    pub(super) caller_shares: Quotas,
     /// The answers by those that may ask again.
-    pub(super) answer_shares: Shares,
+    pub(super) answer_shares: Quotas,
     /// The EMNet entries by those that gave them.
-    pub(super) peer_shares: Shares,
+    pub(super) peer_shares: Quotas,
     pub(super) timers: Timers,
     /// Clients that are cut off.
     pub(super) cut_off: u64,

@@ -1,30 +1,29 @@
-//! One chain as it is derived from the records: its clients, its asking sockets, and their order
-//! along the runs.
+//! The index of one chain: its clients, its waiting sockets, and their order.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-use super::sections::{SectionId, Sections, Sums};
+use super::sections::{SectionCounts, SectionId, Sections};
 use crate::{
     base::ids::{ChainName, Part},
-    registry::{ChainTotals, Serial, collections::counted::Counted},
+    registry::{ChainTotals, Serial, collections::counted::CountedSet},
 };
 
 /// One chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::registry) struct Chain {
     /// Its clients by their serials, over all runs.
-    pub(in crate::registry) clients: Counted,
-    pub(in crate::registry) asks: Asks,
+    pub(in crate::registry) clients: CountedSet,
+    pub(in crate::registry) asks: PendingSockets,
     /// The clients whose heads are not linked; the last one of a run is always among them.
-    pub(in crate::registry) loose: Counted,
+    pub(in crate::registry) loose: CountedSet,
     /// Asking sockets that doubt, or have doubted, their neighbours. Where none does,
     /// which is nearly always, none need be looked for.
     pub(in crate::registry) doubts: u64,
     /// The clients that count as first.
-    pub(in crate::registry) marked: Counted,
+    pub(in crate::registry) marked: CountedSet,
     pub(in crate::registry) sections: Sections,
     /// The last clients of runs that are cut off, as far as their heads ask.
     pub(in crate::registry) waiting_runs: BTreeSet<Serial>,
@@ -33,14 +32,14 @@ pub(in crate::registry) struct Chain {
 /// The asking sockets of a chain, in the order of the serials; a client's tail comes before its
 /// head.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::registry) struct Asks {
-    tails: Counted,
-    heads: Counted,
+pub(in crate::registry) struct PendingSockets {
+    tails: CountedSet,
+    heads: CountedSet,
     /// The clients that they belong to.
-    clients: Counted,
+    clients: CountedSet,
 }
 
-impl Asks {
+impl PendingSockets {
     pub(in crate::registry) fn len(&self) -> u64 {
         self.tails.len() + self.heads.len()
     }
@@ -98,7 +97,7 @@ impl Chain {
 
     /// Returns the tip, if its head alone asks in the whole chain, and `place` is beside newcomers.
     /// It is nearly always so when one joins: then no two are to be linked, and none is cut off.
-    pub(in crate::registry) fn lone_ask(&self, place: Serial) -> Option<Serial> {
+    pub(in crate::registry) fn lone_request(&self, place: Serial) -> Option<Serial> {
         let is_lone = self.asks.tails.is_empty() && self.asks.heads.len() == 1;
         let is_quiet = self.marked.is_empty() && self.waiting_runs.is_empty();
         let tip = self.clients.last().filter(|_| is_lone && is_quiet)?;
@@ -107,8 +106,8 @@ impl Chain {
     }
 
     /// Returns the sums over all clients.
-    fn sums(&self) -> Sums {
-        Sums {
+    fn sums(&self) -> SectionCounts {
+        SectionCounts {
             clients: self.clients.len(),
             loose: self.loose.len(),
             marked: self.marked.len(),
@@ -117,7 +116,7 @@ impl Chain {
     }
 
     /// Returns the sums over the path.
-    fn path(&self) -> Sums {
+    fn path(&self) -> SectionCounts {
         match self.sections.open() {
             Some(open) => self.sections.run(open),
             None => self.sums(),
@@ -185,7 +184,7 @@ impl Chain {
     /// Counts what a section has.
     pub(in crate::registry) fn sum_section(&mut self, section: SectionId) {
         let (first, end) = self.sections.range(section);
-        let own = Sums {
+        let own = SectionCounts {
             clients: self.clients.count(first, end),
             loose: self.loose.count(first, end),
             marked: self.marked.count(first, end),
@@ -233,7 +232,7 @@ impl Chain {
     }
 
     /// Returns the asking socket before or after this one in its run.
-    pub(in crate::registry) fn next_ask(
+    pub(in crate::registry) fn next_request(
         &self,
         at: (Serial, Part),
         forward: bool,
@@ -256,7 +255,7 @@ impl Chain {
 
     /// Returns the socket at the other end of the gap that an asking socket is one end of.
     pub(in crate::registry) fn across(&self, at: (Serial, Part)) -> Option<Serial> {
-        let facing = self.next_ask(at, at.1 == Part::Head)?;
+        let facing = self.next_request(at, at.1 == Part::Head)?;
         (facing.1 == at.1.opposite()).then_some(facing.0)
     }
 

@@ -1,11 +1,11 @@
-//! The shares of a table: the entries of each source, and of each network of sources, in
-//! the order in which they make room (see [`crate::registry::rules::eviction`]).
+//! Counts the entries of each source address and network, and keeps them in eviction order (see
+//! [`crate::registry::rules::eviction`]).
 
 use std::collections::BTreeMap;
 
 use crate::{
     base::ids::{QuotaKey, Source},
-    registry::{Serial, collections::sorted::Sorted, record::EvictionRank},
+    registry::{Serial, collections::sorted::SortedSet, record::EvictionRank},
 };
 
 /// An entry of a holder: in the order in which they make room, so the rank is in the highest bits,
@@ -31,7 +31,7 @@ impl Ranked {
 
 /// The entries of one holder.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-enum Share {
+enum Quota {
     #[default]
     Nothing,
     /// Most holders have one, which needs no memory of its own.
@@ -42,14 +42,14 @@ enum Share {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Entries {
     /// In the order in which they make room.
-    all: Sorted<Ranked>,
+    all: SortedSet<Ranked>,
     /// The number of clients that are silent and never had a partner.
     new: u32,
 }
 
 /// Networks by how much they have, and by the age of what they would give: each is found by the
 /// entry that would go. An address decides nothing, so none is made up to have others go.
-type NetworkRanking = Sorted<(u32, Serial)>;
+type NetworkRanking = SortedSet<(u32, Serial)>;
 
 /// The place of a network in the two rankings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,7 +65,7 @@ impl Entries {
     }
 }
 
-impl Share {
+impl Quota {
     fn len(&self) -> u32 {
         match self {
             Self::Nothing => 0,
@@ -134,9 +134,9 @@ impl Share {
 
 /// The entries of one table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::registry) struct Shares {
+pub(in crate::registry) struct Quotas {
     /// By the numbers of the holders.
-    held: BTreeMap<u64, Share>,
+    held: BTreeMap<u64, Quota>,
     /// The networks by all that they have.
     most: NetworkRanking,
     /// The networks by their clients that are silent and never had a partner.
@@ -144,7 +144,7 @@ pub(in crate::registry) struct Shares {
     len: u64,
 }
 
-impl Shares {
+impl Quotas {
     pub(in crate::registry) fn len(&self) -> u64 {
         self.len
     }
@@ -176,7 +176,7 @@ impl Shares {
     }
 
     fn ranks(&self, source: Source) -> NetworkRanks {
-        self.held.get(&network_of(source)).map(Share::ranks).unwrap_or_default()
+        self.held.get(&network_of(source)).map(Quota::ranks).unwrap_or_default()
     }
 
     /// Returns the number of entries of a holder.

@@ -1,10 +1,10 @@
-//! The orders in which records go: each at its deadline, or earlier to make room for another one.
-//! An entry changes most records more than once, and seldom looks at these orders. So they follow
-//! when one is looked at, and at the end of the entry.
+//! Maintains the expiry and eviction orders of records. A log entry changes most records several
+//! times and rarely reads these orders, so they are updated lazily: before a read, and at the end
+//! of the entry.
 
 use std::collections::BTreeMap;
 
-use super::{Index, quotas::Shares, timers::Timer};
+use super::{Index, quotas::Quotas, timers::Timer};
 use crate::{
     base::ids::{Part, Source, Timestamp},
     registry::{
@@ -15,14 +15,14 @@ use crate::{
 
 /// The records that have changed since some moment.
 #[derive(Clone, Debug, Default)]
-pub(in crate::registry) struct Moves {
+pub(in crate::registry) struct ChangedRecords {
     /// Those of before, as they were then.
     before: BTreeMap<Serial, Box<Record>>,
     /// Records from this serial on are new.
     new: Serial,
 }
 
-impl Moves {
+impl ChangedRecords {
     /// Begins where `next` is the serial of the next record.
     pub(in crate::registry) fn since(next: Serial) -> Self {
         Self { before: BTreeMap::new(), new: next }
@@ -59,7 +59,7 @@ impl Registry {
     /// Has the orders follow all that was touched.
     pub(in crate::registry) fn reorder(&mut self) {
         let records = &self.image.records;
-        let next = Moves::since(self.image.meta.next_serial);
+        let next = ChangedRecords::since(self.image.meta.next_serial);
         for (serial, before) in std::mem::replace(&mut self.touched, next).all(records) {
             let now = records.get(serial);
             self.index.reorder(serial, before.as_deref(), now, &self.image.meta);
@@ -116,7 +116,7 @@ impl Index {
 
 /// Moves a record within `shares`, given its old and its new state.
 fn follow(
-    shares: &mut Shares,
+    shares: &mut Quotas,
     serial: Serial,
     states: [Option<&Record>; 2],
     share_of: impl Fn(&Record) -> Option<(Source, EvictionRank)>,

@@ -1,11 +1,11 @@
-//! The clients by their sockets. There are two for each client, so they are kept small: 16 bytes
-//! for one of IPv4.
+//! Maps socket addresses to clients. Every client has two entries, so they are packed: 16 bytes for
+//! IPv4.
 
 use std::net::IpAddr;
 
 use crate::{
     base::ids::{Endpoint, Part},
-    registry::{Client, Image, Serial, collections::sorted::Sorted},
+    registry::{Client, Image, Serial, collections::sorted::SortedSet},
 };
 
 /// The client that each socket belongs to, and which of its sockets it is: its serial, and a lowest
@@ -13,8 +13,8 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::registry) struct Sockets {
     /// By address and port, as one number.
-    v4: Sorted<(u64, u64)>,
-    v6: Sorted<([u8; 16], u16, u64)>,
+    v4: SortedSet<(u64, u64)>,
+    v6: SortedSet<([u8; 16], u16, u64)>,
 }
 
 impl Sockets {

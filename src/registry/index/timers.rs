@@ -1,8 +1,9 @@
-//! Deadlines in their order. Each client that is silent has one, so they are kept small: 16 bytes.
+//! The ordered set of deadlines. Every disconnected client has one, so they are packed into 16
+//! bytes.
 
 use crate::{
     base::ids::{Part, Timestamp},
-    registry::{PendingRef, Serial, collections::sorted::Sorted},
+    registry::{PendingRef, Serial, collections::sorted::SortedSet},
 };
 
 /// The subject of a deadline.
@@ -23,7 +24,7 @@ pub(in crate::registry) enum Timer {
 
 /// Deadlines, and of equal ones the order of their subjects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::registry) struct Timers(Sorted<(Timestamp, Packed)>);
+pub(in crate::registry) struct Timers(SortedSet<(Timestamp, Packed)>);
 
 /// A [`Timer`] as a number, in the same order: its kind, whether it is about a caller, the serial,
 /// and whether it is about a head.

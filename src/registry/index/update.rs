@@ -1,5 +1,5 @@
-//! The index follows the records. Each of its entries is a function of one record alone, so when
-//! a record changes, the entries that differ are moved and nothing else is touched.
+//! Updates the indexes when a record changes. Each index entry is a function of one record, so only
+//! the entries that differ are touched.
 
 use super::{Index, path::Presence, sockets::sockets_of};
 use crate::{
@@ -114,11 +114,11 @@ impl Index {
         }
         for part in [Part::Tail, Part::Head] {
             let [old, new] = [old, new].map(|client| client.and_then(|it| it.side(part).ask()));
-            self.change_ask(PendingRef::Side(serial, part), Some(&client.chain), old, new);
+            self.update_request(PendingRef::Side(serial, part), Some(&client.chain), old, new);
         }
     }
 
-    fn change_ask(
+    fn update_request(
         &mut self,
         at: PendingRef,
         chain: Option<&ChainName>,
@@ -169,7 +169,7 @@ impl Index {
             (Some(_), Some(_)) | (None, None) => {}
         }
         let [old, new] = [old, new].map(|caller| caller.map(|caller| &caller.ask));
-        self.change_ask(PendingRef::Caller(serial), None, old, new);
+        self.update_request(PendingRef::Caller(serial), None, old, new);
     }
 
     pub(in crate::registry) fn change_section(
@@ -207,7 +207,7 @@ fn id_of(ask: &PendingRequest) -> Option<&RepairId> {
 fn presence_of(client: &Client) -> Presence {
     let asks = [Part::Tail, Part::Head].map(|part| client.side(part).ask());
     let doubts = |ask: &PendingRequest| match ask.past {
-        Past::Parted(parting) => parting.doubt_ends().is_some(),
+        Past::Parted(parting) => parting.hold_down_ends().is_some(),
         Past::New | Past::Lost => false,
     };
     Presence {

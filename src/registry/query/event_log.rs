@@ -1,5 +1,5 @@
-//! The recent events, for operators that ask for causes. They are no part of the registry: each
-//! instance remembers what the entries that it applied brought about, as much as there is room for.
+//! A bounded in-memory log of recent events, for `explain`. It is not replicated state: each
+//! instance records the events of the entries that it has applied.
 
 use std::collections::VecDeque;
 

@@ -1,6 +1,5 @@
-//! A part of one chain, for people to look at. A chain may have millions of clients, so a part
-//! of its path is shown; what needs an eye, the gaps and the runs that are cut off, is told for the
-//! whole chain.
+//! A page of one chain, for the status page and the CLI. A chain may have millions of clients, so
+//! only a window of them is listed; gaps and detached runs are reported for the whole chain.
 
 use crate::{
     base::ids::{ChainName, Endpoint, Part, Timestamp},

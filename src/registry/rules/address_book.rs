@@ -1,4 +1,4 @@
-//! EMNet's address book: an address for an id, and the address back, once.
+//! The EMNet address book: stores an address under a short id, and returns it once.
 
 use crate::{
     base::ids::{PeerId, SessionId, Source},
@@ -13,7 +13,7 @@ impl Registry {
         address: &str,
         candidate: PeerId,
     ) {
-        self.room_for_peer(source);
+        self.admit_peer(source);
         let message = match self.free_peer_id(candidate) {
             Some(id) => {
                 let until = self.now().plus_ms(self.policy().retention_ms);

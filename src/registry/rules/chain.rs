@@ -1,4 +1,4 @@
-//! Chains: joining, returning, and leaving.
+//! Handles CONNECT: a client joins a chain, resumes its position, or leaves.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -24,7 +24,7 @@ impl Registry {
         let holders = [head.0.endpoint(), tail.0.endpoint()]
             .map(|endpoint| self.find(endpoint).map(|(serial, _)| serial));
         for holder in holders.into_iter().flatten() {
-            if !self.owns(source, holder) && !self.gives_way(holder, source) {
+            if !self.owns(source, holder) && !self.yields_sockets_to(holder, source) {
                 return self.refuse(session, Refusal::NotOwner, sockets);
             }
         }
@@ -47,7 +47,7 @@ impl Registry {
         // What it replaces makes room for it.
         let mut partners = [None, None];
         if history.is_empty() {
-            self.room_for_client(source, session, chain);
+            self.admit_client(source, session, chain);
             partners = [&tail.0, &head.0].map(|socket| self.partner_by_id(socket, source));
         }
         for holder in history {
@@ -58,7 +58,7 @@ impl Registry {
             |ip: &Socket| [&head.0, &tail.0].iter().any(|own| own.endpoint() == ip.endpoint());
         let partners = partners.map(|partner| partner.filter(|ip| !are_own(ip)));
         let serial = self.join((session, source), chain, (head, tail), partners);
-        self.tell_partners(serial, session);
+        self.send_to_partners(serial, session);
     }
 
     /// Adds a client to the path. `partners` are those that an id gave to its tail and its head
@@ -75,7 +75,7 @@ impl Registry {
         let mut side = |partner: Option<Socket>, asks| match partner {
             Some(partner) => Side::Paired { partner: Box::new(partner), since: now },
             None if asks => {
-                Side::Asking(Arc::new(self.new_ask(session, Request::Connect, Past::New)))
+                Side::Asking(Arc::new(self.new_request(session, Request::Connect, Past::New)))
             }
             None => Side::Open(Past::New),
         };
@@ -106,17 +106,17 @@ impl Registry {
         for part in [Part::Tail, Part::Head] {
             self.conclude_offer(PendingRef::Side(serial, part));
         }
-        self.hear_from(serial, session);
+        self.mark_active(serial, session);
         self.note_client(serial, Some(session), EventKind::CameBack);
-        self.ask_where_open(serial, session);
+        self.request_if_unlinked(serial, session);
         for part in [Part::Tail, Part::Head] {
             self.take_over(PendingRef::Side(serial, part), session, Request::Connect);
         }
-        self.tell_partners(serial, session);
+        self.send_to_partners(serial, session);
     }
 
     /// Tells a client by CONNECT of the partners that it has, the one of its tail first.
-    fn tell_partners(&mut self, serial: Serial, session: SessionId) {
+    fn send_to_partners(&mut self, serial: Serial, session: SessionId) {
         let partner = |part| Some((part, self.partner(serial, part)?.clone()));
         let told: Vec<_> = [Part::Tail, Part::Head].into_iter().filter_map(partner).collect();
         let last = told.len();
@@ -128,7 +128,7 @@ impl Registry {
     }
 
     /// Both sockets ask that have no partner; the tail of the first client of the path does not.
-    pub(in crate::registry) fn ask_where_open(&mut self, serial: Serial, session: SessionId) {
+    pub(in crate::registry) fn request_if_unlinked(&mut self, serial: Serial, session: SessionId) {
         for part in [Part::Tail, Part::Head] {
             let is_open = self
                 .client(serial)
@@ -137,13 +137,13 @@ impl Registry {
                 || self.neighbour(serial, Part::Tail).is_some()
                 || !self.is_path(serial);
             if is_open && may_ask {
-                self.begin_ask(serial, part, session, Request::Connect);
+                self.begin_request(serial, part, session, Request::Connect);
             }
         }
     }
 
     /// A client is there: it has just asked.
-    pub(in crate::registry) fn hear_from(&mut self, serial: Serial, session: SessionId) {
+    pub(in crate::registry) fn mark_active(&mut self, serial: Serial, session: SessionId) {
         let now = self.now();
         self.edit_client(serial, |client| (client.refreshed, client.session) = (now, session));
     }

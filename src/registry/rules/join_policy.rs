@@ -1,5 +1,5 @@
-//! The terms of chains that operators have made: which clients may join (rule 22). A chain without
-//! terms begins with its first client, and is open to all.
+//! Access control for chains that an operator has created: a token and a size limit (rule 22). A
+//! chain without a policy is created by its first client and is open to all.
 
 use crate::{
     base::{ids::ChainName, limits::TERMS_MAX},

@@ -1,4 +1,5 @@
-//! Asks: the sockets that wait for a partner, their connections, and the meeting of two.
+//! Pending requests: tracks the sockets that wait for a partner and their connections, and links
+//! two that face each other.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ impl Registry {
         }
     }
 
-    pub(in crate::registry) fn edit_ask(
+    pub(in crate::registry) fn edit_request(
         &mut self,
         at: PendingRef,
         change: impl FnOnce(&mut PendingRequest),
@@ -49,7 +50,7 @@ impl Registry {
     }
 
     /// Returns a new ask over `session`, of a socket that remembers this.
-    pub(in crate::registry) fn new_ask(
+    pub(in crate::registry) fn new_request(
         &mut self,
         session: SessionId,
         request: Request,
@@ -68,7 +69,7 @@ impl Registry {
     }
 
     /// Has an open socket of a client ask.
-    pub(in crate::registry) fn begin_ask(
+    pub(in crate::registry) fn begin_request(
         &mut self,
         serial: Serial,
         part: Part,
@@ -79,18 +80,18 @@ impl Registry {
             Some(Side::Open(Past::Parted(parting))) if parting.is_reported => match request {
                 // It asks by itself, and has no link left that it could report (rule 21).
                 Request::Connect
-                    if parting.doubt_ends().is_some() && self.account_of(serial).is_some() =>
+                    if parting.hold_down_ends().is_some() && self.account_of(serial).is_some() =>
                 {
                     Past::Parted(Parting { is_reported: false, ..*parting })
                 }
                 // A client that asks is not gone, even if its partner said so.
                 Request::Connect => Past::Lost,
-                Request::Reconnect(_) => Past::Parted(parting.said_too(self.now())),
+                Request::Reconnect(_) => Past::Parted(parting.at_time(self.now())),
             },
             Some(Side::Open(past)) => *past,
             Some(_) | None => Past::Lost,
         };
-        let ask = self.new_ask(session, request, past);
+        let ask = self.new_request(session, request, past);
         self.edit_client(serial, |client| *client.side_mut(part) = Side::Asking(Arc::new(ask)));
     }
 
@@ -104,7 +105,7 @@ impl Registry {
         let Some(ask) = self.ask(at) else { return };
         let (previous, line) = (ask.session, ask.line.clone());
         let until = self.now().plus_ms(self.policy().ask_ms_max);
-        self.edit_ask(at, |ask| {
+        self.edit_request(at, |ask| {
             (ask.session, ask.request, ask.line, ask.until) =
                 (session, request, ConnectionState::Open, until);
         });
@@ -158,7 +159,7 @@ impl Registry {
         let message = message_for(&ask.request, to, socket.clone());
         let session = ask.session;
         let ends = self.now().plus_ms(OFFER_MS.into());
-        self.edit_ask(to, |ask| {
+        self.edit_request(to, |ask| {
             (ask.line, ask.until) = (ConnectionState::Offered(partner), ask.until.min(ends));
         });
         self.tell(session, message, AfterSend::Confirm);
@@ -203,7 +204,7 @@ impl Registry {
             self.settle_party(party, &partner.socket, linked.then_some(by));
         }
         for (party, partner) in ordered {
-            self.tell_party(party, &partner.socket, told == Some(party.at));
+            self.send_to_party(party, &partner.socket, told == Some(party.at));
         }
         let newer = if of_a.ask.number > of_b.ask.number { &of_a } else { &of_b };
         self.note(RegistryEvent {
@@ -257,7 +258,7 @@ impl Registry {
         }
     }
 
-    fn tell_party(&mut self, party: &Party, partner: &Socket, already: bool) {
+    fn send_to_party(&mut self, party: &Party, partner: &Socket, already: bool) {
         if let PendingRef::Side(client, _) = party.at
             && self.account_of(client).is_some()
         {
@@ -285,10 +286,10 @@ impl Registry {
             }
             self.part_from_silent(partner, at);
         }
-        self.note_ask(at, EventKind::Ended(why));
+        self.index_request(at, EventKind::Ended(why));
         match at {
             PendingRef::Side(serial, part) => {
-                if !self.stop_asking(serial, part) {
+                if !self.cancel_request(serial, part) {
                     return;
                 }
                 let leaves = |client: &Client| client.is_idle() && client.is_new();
@@ -303,7 +304,7 @@ impl Registry {
     }
 
     /// Opens an asking socket, which remembers its last partner. Returns whether it was asking.
-    pub(in crate::registry) fn stop_asking(&mut self, serial: Serial, part: Part) -> bool {
+    pub(in crate::registry) fn cancel_request(&mut self, serial: Serial, part: Part) -> bool {
         let Some(past) = self.ask(PendingRef::Side(serial, part)).map(|ask| ask.past) else {
             return false;
         };
@@ -320,7 +321,7 @@ impl Registry {
             return;
         }
         let since = self.now();
-        self.edit_ask(at, |ask| {
+        self.edit_request(at, |ask| {
             let lasted_ms = match ask.past {
                 Past::New => return,
                 Past::Parted(before) if before.from == from => OFFER_MS,
@@ -336,7 +337,7 @@ impl Registry {
         for at in self.index.asks_of(session) {
             // One that has read its offer and one that has exited look alike: it may come back.
             if self.ask(at).is_some_and(|ask| matches!(ask.line, ConnectionState::Offered(_))) {
-                self.edit_ask(at, |ask| ask.until = ask.until.min(ends));
+                self.edit_request(at, |ask| ask.until = ask.until.min(ends));
             } else {
                 self.withdraw(at, Ended::HungUp);
             }
@@ -346,7 +347,7 @@ impl Registry {
     pub(in crate::registry) fn half_close(&mut self, session: SessionId) {
         for at in self.index.asks_of(session) {
             if self.ask(at).is_some_and(|ask| ask.line == ConnectionState::Open) {
-                self.edit_ask(at, |ask| ask.line = ConnectionState::HalfClosed);
+                self.edit_request(at, |ask| ask.line = ConnectionState::HalfClosed);
             }
         }
     }
@@ -362,9 +363,9 @@ impl Registry {
 
     /// The instance that held the ask is gone; its client has the resume grace to come back.
     pub(in crate::registry) fn detach(&mut self, at: PendingRef) {
-        self.note_ask(at, EventKind::Detached);
+        self.index_request(at, EventKind::Detached);
         let grace_ends = self.now().plus_ms(self.policy().resume_grace_ms);
-        self.edit_ask(at, |ask| {
+        self.edit_request(at, |ask| {
             ask.until = ask.until.min(grace_ends);
             if !matches!(ask.line, ConnectionState::Offered(_)) {
                 ask.line = ConnectionState::Detached;
@@ -372,7 +373,7 @@ impl Registry {
         });
     }
 
-    fn note_ask(&mut self, at: PendingRef, what: EventKind) {
+    fn index_request(&mut self, at: PendingRef, what: EventKind) {
         let about = [self.socket(at).map(Socket::endpoint), None];
         let session = self.ask(at).map(|ask| ask.session);
         self.note(RegistryEvent { about, session, what });

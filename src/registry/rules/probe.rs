@@ -33,7 +33,7 @@ impl Registry {
         // Otherwise a frozen tip would be handed to every client that joins or returns.
         for part in [Part::Tail, Part::Head] {
             if !self.conclude_offer_of(PendingRef::Side(client, part)) {
-                self.stop_asking(client, part);
+                self.cancel_request(client, part);
             }
         }
     }
@@ -44,7 +44,7 @@ impl Registry {
             return;
         }
         self.edit_account(client, |account| account.probe = ProbeState::Idle);
-        self.hear_from(client, session);
+        self.mark_active(client, session);
         for part in [Part::Tail, Part::Head] {
             if self.partner(client, part).is_none() {
                 self.index.accounts.stir(client, part);

@@ -1,4 +1,4 @@
-//! Repairs: a socket lost its partner.
+//! Handles RECONNECT: a socket has lost its neighbour and asks for a new one.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ impl Registry {
     ) {
         let owned = self.find_owned(source, orphan);
         if let Some((serial, _)) = owned {
-            self.hear_from(serial, session);
+            self.mark_active(serial, session);
             // It may have begun to wait before it joined its chain.
             if let Some((before, _)) = self.caller(id, orphan).filter(|(_, of)| *of == source) {
                 self.give_up(before, Ended::Superseded);
@@ -29,7 +29,7 @@ impl Registry {
         if owned.is_some_and(|socket| self.is_superseded_id(source, id, orphan, socket)) {
             return self.ignore_superseded(session, orphan, owned);
         }
-        if let Some(partner) = self.answer_again(source, id, orphan, owned) {
+        if let Some(partner) = self.replay_response(source, id, orphan, owned) {
             return self.tell(session, Message::Repair { ip: partner }, AfterSend::Close);
         }
         self.note(RegistryEvent {
@@ -76,7 +76,7 @@ impl Registry {
     }
 
     /// Returns the earlier answer to this caller under this id, if it still holds.
-    fn answer_again(
+    fn replay_response(
         &mut self,
         source: Source,
         id: &RepairId,
@@ -137,7 +137,7 @@ impl Registry {
             return self.take_over(at, session, request);
         }
         self.part(serial, part, true, Some(session));
-        self.begin_ask(serial, part, session, request);
+        self.begin_request(serial, part, session, request);
     }
 
     /// A socket that no chain knows waits for the other one with the same id, as in the seed.
@@ -149,8 +149,8 @@ impl Registry {
             Some(_) => return self.refuse(session, Refusal::NotOwner, [Some(orphan), None]),
             None => {}
         }
-        self.room_for_caller(source);
-        let ask = self.new_ask(session, Request::Reconnect(id.clone()), Past::Lost);
+        self.admit_caller(source);
+        let ask = self.new_request(session, Request::Reconnect(id.clone()), Past::Lost);
         self.insert(Record::Caller(Caller { socket: orphan.clone(), source, ask }));
     }
 

@@ -1,5 +1,6 @@
-//! Runs: a part of one is cut off, and comes back. Neither changes a client: sections are split and
-//! joined, so both cost O(log n), however many clients there are (see [`crate::registry::index::sections`]).
+//! Detaches a run of unresponsive clients from its chain, and reattaches it when it returns. Both
+//! split or join sections and change no client record, so they are O(log n) for a run of any length
+//! (see [`crate::registry::index::sections`]).
 
 use crate::{
     base::ids::{ChainName, Part},

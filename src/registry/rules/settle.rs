@@ -1,6 +1,6 @@
-//! The consequences of changed asks, clients and runs: the rules 5, 6 and 8 to 12 of
-//! `proto-docs/protocol/chains.md`, each looked at around the places that changed, until nothing is left to
-//! do. So every rule about partners stands in one place, for every event that brings two together.
+//! Applies the linking rules (5, 6 and 8 to 12 of `proto-docs/protocol/chains.md`) around every
+//! position that a command has changed, until none applies any more. So each rule is written once,
+//! whichever event triggers it.
 
 use crate::{
     base::ids::{ChainName, Part, RepairId, Timestamp},
@@ -36,7 +36,7 @@ impl Registry {
             } else if !self.abandonment_checks.is_empty() {
                 self.settle_abandonment();
             } else {
-                return self.say_changes();
+                return self.publish_changes();
             }
         }
     }
@@ -75,10 +75,10 @@ impl Registry {
             self.close_windows(place);
             return self.drop_chain(chain);
         }
-        if let Some(tip) = known.lone_ask(place) {
+        if let Some(tip) = known.lone_request(place) {
             self.close_windows(place);
             self.close_windows(tip);
-            return self.look_again(tip, Part::Head);
+            return self.recheck(tip, Part::Head);
         }
         let section = known.sections.find(place);
         self.drop_if_empty(chain, section);
@@ -91,7 +91,7 @@ impl Registry {
         self.settle_hold_downs_around(chain, place);
         let Some(known) = self.chain(chain) else { return };
         let (tail, head) = ((place, Part::Tail), (place, Part::Head));
-        let around = [known.next_ask(tail, false), known.next_ask(head, true)];
+        let around = [known.next_request(tail, false), known.next_request(head, true)];
         let here = [tail, head].map(|at| known.asks.contains(&at).then_some(at));
         let [before, after] = around;
         let [tail, head] = here;
@@ -103,10 +103,10 @@ impl Registry {
                 }
                 Part::Tail => self.settle_tail(chain, serial),
             }
-            if self.chain(chain).is_some_and(|known| known.lone_ask(place).is_some()) {
+            if self.chain(chain).is_some_and(|known| known.lone_request(place).is_some()) {
                 return; // what was linked is looked at next
             }
-            self.look_again(serial, part);
+            self.recheck(serial, part);
         }
         self.settle_run_end(chain, place);
         // The runs that wait for the path are known when all that was touched was looked at.
@@ -118,8 +118,8 @@ impl Registry {
 
     /// Follows a change around an asking socket: its client may be told another reason for the lack
     /// of a partner, and whether it is one end of a gap decides whether its id may pair it.
-    fn look_again(&mut self, serial: Serial, part: Part) {
-        self.index.accounts.look_again(serial, part);
+    fn recheck(&mut self, serial: Serial, part: Part) {
+        self.index.accounts.recheck(serial, part);
         let at = PendingRef::Side(serial, part);
         if self.ask(at).is_some_and(|ask| ask.request != Request::Connect) {
             self.index.unsettled_asks.insert(at);
@@ -185,7 +185,7 @@ impl Registry {
             return None;
         }
         if inner == right {
-            let until = self.doubt_between(left, right);
+            let until = self.hold_down_between(left, right);
             if until.is_none() {
                 self.engage(a, b, LinkedBy::Join);
             }
@@ -222,7 +222,7 @@ impl Registry {
         match ask.past {
             Past::New => false,
             Past::Lost => true,
-            Past::Parted(parting) => parting.doubt_ends().is_none(),
+            Past::Parted(parting) => parting.hold_down_ends().is_none(),
         }
     }
 
@@ -253,7 +253,7 @@ impl Registry {
             self.cut(&chain, first, last, Cause::Silent);
         }
         let (a, b) = (PendingRef::Side(left, Part::Head), PendingRef::Side(right, Part::Tail));
-        match self.doubt_between(left, right) {
+        match self.hold_down_between(left, right) {
             None => self.engage(a, b, LinkedBy::Gather),
             // They were neighbours before, and parted in doubt (rule 5).
             Some(_) => self.unsettle(a),
@@ -262,8 +262,8 @@ impl Registry {
 
     /// Rule 7: returns until when two neighbours that ask are kept apart, because one doubts the
     /// other.
-    fn doubt_between(&self, left: Serial, right: Serial) -> Option<Timestamp> {
-        self.doubted_until(left, Part::Head).max(self.doubted_until(right, Part::Tail))
+    fn hold_down_between(&self, left: Serial, right: Serial) -> Option<Timestamp> {
+        self.held_down_until(left, Part::Head).max(self.held_down_until(right, Part::Tail))
     }
 
     fn is_reported(&self, serial: Serial, part: Part) -> bool {
@@ -280,7 +280,7 @@ impl Registry {
     }
 
     /// Rule 7: until when an asking socket doubts its neighbour, if it does.
-    pub(in crate::registry) fn doubted_until(
+    pub(in crate::registry) fn held_down_until(
         &self,
         serial: Serial,
         part: Part,
@@ -295,7 +295,9 @@ impl Registry {
                 || self.neighbour(parting.from, part).is_some()
                 || !self.is_path(serial)
         };
-        parting.doubt_ends().filter(|until| *until > self.now() && is_neighbour() && is_useful())
+        parting
+            .hold_down_ends()
+            .filter(|until| *until > self.now() && is_neighbour() && is_useful())
     }
 
     /// Rule 7: a hold-down depends on the client beyond, so a change at `place` can start or end
@@ -310,8 +312,8 @@ impl Registry {
             let asks = |serial, part| self.ask(PendingRef::Side(serial, part)).is_some();
             if let Some(right) = right.filter(|it| asks(left, Part::Head) && asks(*it, Part::Tail))
             {
-                self.look_again(left, Part::Head);
-                self.look_again(right, Part::Tail);
+                self.recheck(left, Part::Head);
+                self.recheck(right, Part::Tail);
                 self.settle_head(chain, left);
             }
         }
@@ -339,12 +341,12 @@ impl Registry {
         let last = lasts.find(|last| {
             let Some(right) = behind(*last) else { return false };
             let ends = [(left, Part::Head, first), (right, Part::Tail, *last)];
-            let doubts = |(end, part, _)| self.doubted_until(end, part).is_some();
-            ends.into_iter().all(|(end, part, of)| self.says_gone(end, part, of))
+            let doubts = |(end, part, _)| self.held_down_until(end, part).is_some();
+            ends.into_iter().all(|(end, part, of)| self.reports_gone(end, part, of))
                 && ends.into_iter().any(doubts)
                 && (first == *last
                     || self.are_old_partners(first, ends)
-                    || self.are_strangers(first, *last))
+                    || self.want_other_partners(first, *last))
         });
         let Some(last) = last else { return false };
         self.cut(chain, first, last, Cause::Lost);
@@ -364,7 +366,7 @@ impl Registry {
     }
 
     /// Rule 8: returns whether two neighbours ask for others, and not for each other.
-    fn are_strangers(&self, first: Serial, last: Serial) -> bool {
+    fn want_other_partners(&self, first: Serial, last: Serial) -> bool {
         let asks = |serial, part| self.ask(PendingRef::Side(serial, part)).is_some();
         let is_linked = self.client(first).is_some_and(|client| client.head_side.is_linked());
         asks(first, Part::Tail)
@@ -374,7 +376,7 @@ impl Registry {
 
     /// Returns whether a socket that asks, and has part in no offer, has reported the client
     /// beside it, or asks that one in vain, as newcomers do too.
-    fn says_gone(&self, serial: Serial, part: Part, of: Serial) -> bool {
+    fn reports_gone(&self, serial: Serial, part: Part, of: Serial) -> bool {
         let at = PendingRef::Side(serial, part);
         let Some(past) = self.ask(at).map(|ask| ask.past) else { return false };
         let is_away = self.ask(PendingRef::Side(of, part.opposite())).is_none();
@@ -414,7 +416,8 @@ impl Registry {
         let wait_ms = if !is_path && is_behind_absent() { 0 } else { self.policy().gather_ms };
         let ends = ask.since.plus_ms(wait_ms);
         // A client at the front of what is cut off could ask for ever and never answer.
-        let is_doubt = || self.doubted_until(serial, Part::Tail).is_some_and(|until| until >= ends);
+        let is_doubt =
+            || self.held_down_until(serial, Part::Tail).is_some_and(|until| until >= ends);
         let has_gap = known.across((serial, Part::Tail)).is_some() && (is_path || !is_doubt());
         (waits && !has_gap).then_some(ends)
     }

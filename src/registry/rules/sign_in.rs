@@ -1,4 +1,5 @@
-//! The requests of clients of protocol 2, and what they are told (rule 21).
+//! Handles the requests of protocol 2 clients, and sends them updates of their sockets' state (rule
+//! 21).
 
 use std::collections::BTreeSet;
 
@@ -75,13 +76,13 @@ impl Registry {
         for (part, socket) in [(Part::Head, &head.0), (Part::Tail, &tail.0)] {
             let holder = self.find(socket.endpoint()).map(|(holder, _)| holder);
             let Some(holder) = holder.filter(|holder| Some(*holder) != known) else { continue };
-            if !self.gives_way(holder, *source) {
+            if !self.yields_sockets_to(holder, *source) {
                 return self.refuse(*session, Refusal::AddressTaken(part), sockets);
             }
             history.insert(holder);
         }
         if known.is_none() && history.is_empty() {
-            self.room_for_client(*source, *session, chain);
+            self.admit_client(*source, *session, chain);
         }
         for holder in history {
             self.forget_client(holder, Cause::Replaced, Some(*session));
@@ -95,7 +96,7 @@ impl Registry {
     /// Returns whether a client gives its sockets up to another owner at the same address, as a NAT
     /// does that gives a port to another host. One that asks or has a session is there, and one
     /// that was there a moment ago is coming back.
-    pub(in crate::registry) fn gives_way(&self, holder: Serial, source: Source) -> bool {
+    pub(in crate::registry) fn yields_sockets_to(&self, holder: Serial, source: Source) -> bool {
         let is_gone = |client: &Client| {
             let back_until = client.refreshed.plus_ms(self.policy().resume_grace_ms);
             client.source == source && client.is_silent() && back_until <= self.now()
@@ -112,7 +113,8 @@ impl Registry {
             && self.client(client).is_some_and(|client| {
                 client.chain == *chain && client.tail.0.endpoint() == tail.0.endpoint()
             });
-        if !is_same || self.account_of(client).is_some() || !self.gives_way(client, *source) {
+        if !is_same || self.account_of(client).is_some() || !self.yields_sockets_to(client, *source)
+        {
             return None;
         }
         self.insert(Record::Account(Box::new(Account {
@@ -161,14 +163,14 @@ impl Registry {
             (account.session, account.seq) = (Some(session), request.seq);
         });
         self.check_abandonment_around(client);
-        self.hear_from(client, session);
+        self.mark_active(client, session);
         self.note_client(client, Some(session), EventKind::CameBack);
         for part in PARTS {
-            self.edit_ask(PendingRef::Side(client, part), |ask| {
+            self.edit_request(PendingRef::Side(client, part), |ask| {
                 (ask.session, ask.line, ask.until) = (session, ConnectionState::Open, until);
             });
         }
-        self.ask_where_open(client, session);
+        self.request_if_unlinked(client, session);
         if let Some(before) = before.filter(|before| *before != session) {
             self.release(before, CloseReason::Superseded);
         }
@@ -197,7 +199,7 @@ impl Registry {
 
     fn welcome(&mut self, node: Serial, session: SessionId, is_resumed: bool) {
         let chain = self.client(node).map(|client| client.chain.clone()).unwrap_or_default();
-        self.tell_news(session, Notification::Welcome { node, chain, is_resumed });
+        self.send_notification(session, Notification::Welcome { node, chain, is_resumed });
     }
 
     /// LOST: as RECONNECT (rule 7), if it is about the present partner.
@@ -206,7 +208,7 @@ impl Registry {
         self.end_probe(client, session);
         let present = Some(LastSent { link, lack: None });
         if self.account_of(client).map(|account| account.word(part)) == present {
-            self.hear_from(client, session);
+            self.mark_active(client, session);
             self.part(client, part, true, Some(session));
         }
     }
@@ -229,7 +231,7 @@ impl Registry {
             {
                 let part = part.opposite();
                 let link = account.word(part).link;
-                self.tell_news(session, Notification::Suspect { part, link });
+                self.send_notification(session, Notification::Suspect { part, link });
             }
         }
     }
@@ -237,7 +239,7 @@ impl Registry {
     /// The client listens no longer, and was there until now. If its instance is gone, it is likely
     /// to be well, and to come back.
     pub(in crate::registry) fn end_session(&mut self, client: Serial, session: SessionId) {
-        self.hear_from(client, session);
+        self.mark_active(client, session);
         self.edit_account(client, |account| {
             (account.session, account.probe) = (None, ProbeState::Unsupported);
         });
@@ -249,15 +251,15 @@ impl Registry {
         let client = self.index.accounts.at(session).and_then(|client| self.client(client));
         let chain = client.map_or_else(ChainName::default, |client| client.chain.clone());
         let totals = self.chain(&chain).map(Chain::totals).unwrap_or_default();
-        self.tell_news(session, Notification::Status(totals));
+        self.send_notification(session, Notification::Status(totals));
     }
 
     /// Has the sockets ask that changed, have no partner, and belong to a client with a session.
     pub(in crate::registry) fn settle_accounts(&mut self) {
-        while let Some((client, _)) = self.index.accounts.next_stirred() {
+        while let Some((client, _)) = self.index.accounts.next_dirty() {
             match self.account_of(client).map(|account| (account.session, account.probe)) {
                 Some((Some(_), ProbeState::Pending)) | None => {}
-                Some((Some(session), _)) => self.ask_where_open(client, session),
+                Some((Some(session), _)) => self.request_if_unlinked(client, session),
                 Some((None, _)) => self.check_abandonment(client),
             }
         }
@@ -265,8 +267,8 @@ impl Registry {
 
     /// Tells clients what has become of their sockets, once all is settled: what came and went
     /// meanwhile is not worth a word.
-    pub(in crate::registry) fn say_changes(&mut self) {
-        let (changed, again) = self.index.accounts.take_unsaid();
+    pub(in crate::registry) fn publish_changes(&mut self) {
+        let (changed, again) = self.index.accounts.take_unpublished();
         if changed.is_empty() && again.is_empty() {
             return;
         }
@@ -283,17 +285,17 @@ impl Registry {
                 None => changed.contains(&(client, part)),
             };
             if is_new {
-                said.extend(self.make_word(client, part, lack));
+                said.extend(self.socket_update(client, part, lack));
             } else if again.contains(&client) {
                 said.insert((client, part));
             }
         }
-        said.into_iter().for_each(|(client, part)| self.tell_word(client, part));
+        said.into_iter().for_each(|(client, part)| self.send_update(client, part));
     }
 
     /// Makes the word on a socket, and on the partner's if that speaks protocol 2 as well. Returns
     /// the sockets that it is about.
-    fn make_word(
+    fn socket_update(
         &mut self,
         client: Serial,
         part: Part,
@@ -330,7 +332,7 @@ impl Registry {
         };
         let ends = [(client, part), (neighbour, part.opposite())];
         let asks = |(client, part)| self.ask(PendingRef::Side(client, part)).is_some();
-        let doubts = |(client, part)| self.doubted_until(client, part).is_some();
+        let doubts = |(client, part)| self.held_down_until(client, part).is_some();
         let is_new = |client: &Client| client.side(part).is_new();
         Some(if ends.into_iter().all(asks) && ends.into_iter().any(doubts) {
             UnlinkedReason::Unreachable
@@ -347,7 +349,7 @@ impl Registry {
     }
 
     /// Tells a client the last word on one of its sockets, if it has a session.
-    fn tell_word(&mut self, client: Serial, part: Part) {
+    fn send_update(&mut self, client: Serial, part: Part) {
         let Some(account) = self.account_of(client) else { return };
         let Some(session) = account.session else { return };
         let LastSent { link, lack } = account.word(part);
@@ -373,7 +375,7 @@ impl Registry {
         self.tell(session, Message::News(news), then);
     }
 
-    fn tell_news(&mut self, session: SessionId, news: Notification) {
+    fn send_notification(&mut self, session: SessionId, news: Notification) {
         self.tell(session, Message::News(news), AfterSend::Stay);
     }
 }

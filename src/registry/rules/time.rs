@@ -1,4 +1,5 @@
-//! Log time: deadlines that pass, and instances that begin a new life.
+//! Advances log time and expires deadlines, and detaches the sessions of an instance that starts a
+//! new incarnation.
 
 use crate::{
     base::ids::{Incarnation, InstanceId, Part, SessionId, Timestamp},
@@ -62,7 +63,7 @@ impl Registry {
     /// A record reaches the end of its time.
     fn forget(&mut self, serial: Serial) {
         if let Some(session) = self.session_of(serial) {
-            return self.hear_from(serial, session); // a session that stays is as good as a word
+            return self.mark_active(serial, session); // a session that stays is as good as a word
         }
         if self.is_vouched_for(serial) {
             let now = self.now();

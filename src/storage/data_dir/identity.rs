@@ -1,4 +1,5 @@
-//! The file `identity.json`: whose a data directory is. It carries a checksum of its own.
+//! Reads and writes `identity.json`, the checksummed file that names the cluster and instance that
+//! own a data directory.
 
 use std::path::Path;
 

@@ -1,21 +1,19 @@
-//! The identity of a data directory. Two processes must never work on one directory, and a
-//! directory must never serve another node or cluster than the one that filled it: raft counts on
-//! every vote and entry that a node has acknowledged, and a node that forgot them must not come
-//! back under its old name.
+//! Locks a data directory and verifies that it belongs to this instance. Raft relies on every vote
+//! and entry that a member has acknowledged, so two processes must never share a directory, a
+//! directory must never serve another instance or cluster, and an instance that lost its data must
+//! not return under its old raft id.
 //!
-//! So the directory is locked for the life of the process, and `identity.json` is written before
-//! anything else. It says at first that the directory is not yet *initialised*; once log and image
-//! were opened for the first time that is corrected. From then on a directory without its raft
-//! log is refused, because it has lost votes.
+//! The lock is held for the life of the process, and `identity.json` is written first. It marks the
+//! directory as *initialised* once the log and image have been opened. From then on a directory
+//! without its raft log is refused, because it has lost votes.
 //!
-//! A directory without any vote, entry or snapshot has promised nothing, and belongs to no cluster
-//! yet: at each start it takes the cluster that the present settings name. Else one that was once
-//! started with a wrong list would stay in that list's cluster; and a list that was made shorter
-//! would found a second cluster under the id of the first. For the same reason it may take the
-//! raft id of its node's replacement.
+//! A directory without any vote, entry or snapshot belongs to no cluster yet, and adopts the
+//! configured one at each start. Otherwise one start with a wrong member list would bind it to that
+//! list's cluster, and a shortened list would bootstrap a second cluster under the first one's id.
+//! For the same reason it may adopt the raft id of its instance's replacement.
 //!
-//! A directory that turned out to be of no use is refused by each later start as well: it holds a
-//! file that says why.
+//! A directory that was found unusable gets a marker file with the reason, so later starts refuse
+//! it too.
 
 mod identity;
 mod refusal;
@@ -294,7 +292,8 @@ fn chosen(cluster: Option<ClusterId>, path: &Path) -> Result<ClusterId, StorageE
     match cluster {
         Some(cluster) => Ok(cluster),
         None => {
-            let random = runtime::random().map_err(files::failed("draw a cluster id for", path));
+            let random =
+                runtime::random().map_err(files::failed("generate a cluster id for", path));
             Ok(ClusterId(random?))
         }
     }

@@ -1,5 +1,5 @@
-//! The file `REFUSED`: why a data directory must never be started as it is. What knows that may be
-//! gone at the next start: another instance's memory of it, or the process that was filling it.
+//! The marker file `REFUSED`, which records why a data directory must not be started. The evidence,
+//! such as another instance's memory or an interrupted restore, may be gone by the next start.
 
 use std::{io, path::Path};
 
@@ -51,7 +51,9 @@ pub(in crate::storage) fn check_refusal(
     let path = directory.join(REFUSAL_FILE);
     let Some(why) = files::read(disk, &path)? else { return Ok(()) };
     let why = match String::from_utf8_lossy(&why).trim() {
-        "" => format!("this directory is of no use, and a power cut took the reason; {WAY_OUT}"),
+        "" => format!(
+            "this directory was marked unusable, and the reason was lost in a power cut; {WAY_OUT}"
+        ),
         why => why.to_owned(),
     };
     Err(StorageError::Refused { path, why })

@@ -1,5 +1,5 @@
-//! The few things that this layer does with files beyond the calls of a [`Disk`]: writes that a
-//! power cut cannot tear, reading and writing in sequence, and an error that names the file.
+//! File helpers on top of [`Disk`]: atomic replacement, sequential reads and writes, and errors
+//! that name the file.
 
 use std::{
     io::{self, Read, Write},

@@ -1,10 +1,8 @@
-//! The seam between the storage and the disk. The service uses [`super::RealDisk`]. Tests and the
-//! simulator use a double that loses what was not synced, fails, hangs, or comes back older than
-//! it was.
+//! The file system interface of the storage layer. Production uses [`super::RealDisk`]. Tests and
+//! the simulator use a fake that loses unsynced writes, fails, hangs or rolls back.
 //!
-//! A name (of a new file, or a renamed one) is durable only once its directory was synced, and the
-//! contents of a file only once the file was. Every error says what was tried on which file,
-//! because that is what an operator needs.
+//! A new or renamed file name is durable only after its directory is synced, and a file's contents
+//! only after the file is. Every error names the operation and the file, for the operator.
 
 pub(super) mod files;
 pub(super) mod stall;

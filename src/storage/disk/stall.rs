@@ -1,9 +1,9 @@
-//! The pulse of a thread that works with the disk: since when an operation is under way, and how
-//! long the slow ones take. A disk that hangs gives no error, so this is the only sign.
+//! Detects stalled disk operations: records how long the current one has been pending and how long
+//! slow ones take. A hung disk returns no error, so this is the only symptom.
 //!
-//! The thread marks the beginning and the end of each operation. Others may look at any time: the
-//! lock is held for a few instructions and never across an operation. What clients wait for is
-//! watched in the same way.
+//! A thread marks the start and end of each operation. The lock is held for a few instructions and
+//! never across an operation, so readers do not block. Pending client requests are monitored the
+//! same way.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},

@@ -1,4 +1,4 @@
-//! A disk each of whose operations is marked in a [`StallMonitor`], so that one that hangs is seen.
+//! A [`Disk`] wrapper that reports every operation to a [`StallMonitor`].
 
 use std::{path::Path, sync::Arc};
 

@@ -1,9 +1,9 @@
-//! The drivers of the two writers, of the log and of the image. In the service each is a thread,
-//! which may block. Where chance follows a seed ([`crate::base::runtime`]) each is a task, because all of
-//! a simulation runs on one thread, in the order of the seed.
+//! Runs the job loop of the log writer and of the image writer. In production each is a thread,
+//! which may block. In a simulation ([`crate::base::runtime`]) each is a task, because a seeded run
+//! has one thread.
 //!
-//! Both take jobs from the same queue and carry them out by the same function. A task waits first
-//! for as long as the simulated disk wants to be waited for.
+//! Both forms take jobs from the same queue and execute them with the same function. The task first
+//! sleeps for the simulated disk's latency.
 
 use std::{
     io,
@@ -60,7 +60,7 @@ pub(in crate::storage) trait Worker: Send + 'static {
 pub(in crate::storage) struct JobQueue<J> {
     // The order counts: a task that hears the bell finds the sender gone.
     sender: Sender<J>,
-    bell: Option<JobBell>,
+    bell: Option<JobNotifier>,
 }
 
 impl<J> JobQueue<J> {
@@ -70,7 +70,7 @@ impl<J> JobQueue<J> {
     /// If the worker has ended.
     pub(in crate::storage) fn send(&self, job: J) -> Result<(), SendError<J>> {
         self.sender.send(job)?;
-        if let Some(JobBell(bell)) = &self.bell {
+        if let Some(JobNotifier(bell)) = &self.bell {
             bell.notify_one();
         }
         Ok(())
@@ -79,9 +79,9 @@ impl<J> JobQueue<J> {
 
 /// Wakes a task, because a blocking queue cannot; rung for the last time when it is dropped.
 #[derive(Debug)]
-struct JobBell(Arc<Notify>);
+struct JobNotifier(Arc<Notify>);
 
-impl Drop for JobBell {
+impl Drop for JobNotifier {
     fn drop(&mut self) {
         self.0.notify_one();
     }
@@ -102,7 +102,7 @@ pub(in crate::storage) fn start<W: Worker>(
     if runtime::follows_seed() {
         let bell = Arc::new(Notify::new());
         runtime::spawn(run_as_task(worker, jobs, Arc::clone(&bell)));
-        return Ok((JobQueue { sender, bell: Some(JobBell(bell)) }, None));
+        return Ok((JobQueue { sender, bell: Some(JobNotifier(bell)) }, None));
     }
     let thread = thread::Builder::new().name(W::NAME.to_owned());
     let thread = thread.spawn(move || run_on_thread(worker, &jobs)).map_err(fault)?;

@@ -1,4 +1,4 @@
-//! The image as sled has it while it is written.
+//! Writes batches of records to the sled database of the image, and syncs it.
 
 use std::{
     collections::BTreeMap,

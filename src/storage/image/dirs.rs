@@ -1,5 +1,5 @@
-//! Work on the directories of sled. sled opens its files itself, so these
-//! are always on the machine's own disk.
+//! File operations on sled's directories. sled opens its own files, so these bypass the `Disk`
+//! trait and always use the real file system.
 
 use std::{
     fs, io,

@@ -1,6 +1,5 @@
-//! The changes that the image lacks. The registry notes them with each entry, and the writer
-//! fetches them when it has rested: of a record that changed ten times meanwhile the last state is
-//! written, and an entry costs a few numbers in a set.
+//! Tracks the pages that have changed since the image was last written. Applying an entry only adds
+//! page numbers to a set, and a record that changes ten times between two flushes is written once.
 
 use std::{collections::BTreeSet, mem};
 
@@ -28,19 +27,19 @@ const ENCODED_AT_ONCE_MAX: usize = 256;
 
 /// The pages that changed since the writer came last.
 #[derive(Debug)]
-pub(in crate::storage) struct Unsaved {
+pub(in crate::storage) struct DirtyPages {
     pages: BTreeSet<u64>,
     /// Nothing that the image holds counts any more.
     is_whole: bool,
     /// An entry was applied, though it may have changed no record.
     is_dirty: bool,
-    writer: Whereabouts,
+    writer: WriterState,
     given_up: IntCounter,
 }
 
 /// Where the writer is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Whereabouts {
+enum WriterState {
     /// It was called, and has not come yet.
     Called,
     /// It comes by itself when it has rested.
@@ -60,10 +59,10 @@ pub(in crate::storage) enum ImageChanges {
     Whole(Image, Stamp),
 }
 
-impl Unsaved {
+impl DirtyPages {
     /// Begins behind an image that holds all of the registry, or without one.
     pub(in crate::storage) fn new(has_image: bool, given_up: IntCounter) -> Self {
-        let (pages, writer) = (BTreeSet::new(), Whereabouts::Resting);
+        let (pages, writer) = (BTreeSet::new(), WriterState::Resting);
         Self { pages, is_whole: !has_image, is_dirty: !has_image, writer, given_up }
     }
 
@@ -75,14 +74,14 @@ impl Unsaved {
             self.pages.extend(changed.into_iter().map(number_of));
         }
         if self.pages.len() > PAGES_MAX {
-            tracing::warn!("the image's writer does not catch up; the image is given up");
+            tracing::warn!("the image writer cannot keep up; the image is discarded");
             self.given_up.inc();
             return self.replace();
         }
         let is_awaited = match self.writer {
-            Whereabouts::Called => false,
-            Whereabouts::Resting => self.pages.len() >= BATCH_PAGES,
-            Whereabouts::Away => true,
+            WriterState::Called => false,
+            WriterState::Resting => self.pages.len() >= BATCH_PAGES,
+            WriterState::Away => true,
         };
         self.call(is_awaited)
     }
@@ -93,12 +92,12 @@ impl Unsaved {
     pub(in crate::storage) fn replace(&mut self) -> bool {
         self.pages.clear();
         (self.is_whole, self.is_dirty) = (true, true);
-        self.call(self.writer == Whereabouts::Away)
+        self.call(self.writer == WriterState::Away)
     }
 
     fn call(&mut self, is_awaited: bool) -> bool {
         if is_awaited {
-            self.writer = Whereabouts::Called;
+            self.writer = WriterState::Called;
         }
         is_awaited
     }
@@ -112,10 +111,10 @@ impl Unsaved {
         tally: Tally,
     ) -> Option<ImageChanges> {
         if !mem::take(&mut self.is_dirty) {
-            self.writer = Whereabouts::Away;
+            self.writer = WriterState::Away;
             return None;
         }
-        self.writer = Whereabouts::Resting;
+        self.writer = WriterState::Resting;
         let stamp = Stamp { at: at.clone(), meta: image.meta.clone(), tally };
         if mem::take(&mut self.is_whole) {
             return Some(ImageChanges::Whole(image.clone(), stamp));
@@ -140,14 +139,14 @@ mod tests {
 
     const PAGE_RECORDS: u64 = 16;
 
-    fn take(unsaved: &mut Unsaved) -> Option<ImageChanges> {
+    fn take(unsaved: &mut DirtyPages) -> Option<ImageChanges> {
         let image = Image::default();
         unsaved.take(&image, &SnapshotMeta::default(), RunningDigest::of(&image).tally())
     }
 
     #[test]
     fn the_writer_is_called_once_when_it_is_away_or_much_waits() {
-        let mut unsaved = Unsaved::new(true, Metrics::new().image_given_up.clone());
+        let mut unsaved = DirtyPages::new(true, Metrics::new().image_given_up.clone());
         assert!(take(&mut unsaved).is_none(), "the image holds all");
         assert!(unsaved.note([]), "an entry that changes no record moves the position");
         assert!(!unsaved.note([Serial(1)]) && !unsaved.note([Serial(2)]), "it was called");
@@ -170,7 +169,7 @@ mod tests {
     #[test]
     fn an_image_that_lacks_too_much_is_given_up_and_written_again() {
         let metrics = Metrics::new();
-        let mut unsaved = Unsaved::new(true, metrics.image_given_up.clone());
+        let mut unsaved = DirtyPages::new(true, metrics.image_given_up.clone());
         let far_apart = (0..=PAGES_MAX as u64).map(|page| Serial(page * PAGE_RECORDS));
         assert!(unsaved.pages.is_empty() && !unsaved.note(far_apart));
         assert_eq!((unsaved.pages.len(), metrics.image_given_up.get()), (0, 1));

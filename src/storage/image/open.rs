@@ -1,5 +1,5 @@
-//! Opening an image, in distrust. sled may panic, hang, or open something older or emptier than
-//! what was written; all of these come back as [`FoundImage::Damaged`] or [`FoundImage::Hung`].
+//! Opens and verifies an image. sled may panic, hang, or return stale or empty data; these become
+//! [`FoundImage::Damaged`] or [`FoundImage::Hung`].
 
 use std::{
     any::Any,
@@ -50,7 +50,7 @@ pub(super) fn open(
     if !path.exists() {
         return Ok(FoundImage::Absent);
     }
-    keep_panics_quiet();
+    silence_panics();
     let (sender, receiver) = mpsc::channel();
     let (owned_path, owned_options) = (path.to_path_buf(), options.clone());
     thread::Builder::new()
@@ -125,7 +125,7 @@ struct TreeValue {
 
 impl TreeValue {
     /// Returns whether this pair is the next piece.
-    fn goes_on_with(&self, pair: &sled::Result<(sled::IVec, sled::IVec)>) -> bool {
+    fn continues_with(&self, pair: &sled::Result<(sled::IVec, sled::IVec)>) -> bool {
         let key = pair.as_ref().ok().and_then(|(key, _)| key.strip_prefix(&*self.key));
         key == Some(&[self.pieces])
     }
@@ -143,7 +143,7 @@ impl Iterator for TreeValues {
             Err(error) => return Some(Err(error)),
         };
         let mut value = TreeValue { key, bytes, pieces: 1 };
-        while let Some(Ok((_, piece))) = self.0.next_if(|next| value.goes_on_with(next)) {
+        while let Some(Ok((_, piece))) = self.0.next_if(|next| value.continues_with(next)) {
             value.bytes = [value.bytes, piece].concat().into();
             value.pieces = value.pieces.saturating_add(1);
         }
@@ -270,7 +270,7 @@ pub(super) fn panic_text(panic: &(dyn Any + Send)) -> &str {
 
 /// A panic while opening is an answer like any other; the operator reads of it in the log line
 /// that says what was done about it, not as a stack trace.
-fn keep_panics_quiet() {
+fn silence_panics() {
     static INSTALLED: Once = Once::new();
     INSTALLED.call_once(|| {
         let print = panic::take_hook();

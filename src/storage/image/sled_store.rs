@@ -1,4 +1,4 @@
-//! The place of the image in the service: a directory with a sled database.
+//! The production [`ImageStore`]: a directory with a sled database.
 
 use std::{
     path::{Path, PathBuf},

@@ -1,7 +1,6 @@
-//! The writer of the image behind the registry. It rests most of the time: then it fetches what has
-//! changed meanwhile, writes that in one batch, and makes it durable. So an entry wakes no thread,
-//! and a record that changes often is written once. Every batch leaves the registry as it was after
-//! some entry.
+//! The background writer of the image. It periodically collects the dirty pages, writes them as one
+//! batch and syncs, so applying an entry wakes no thread. Every batch leaves the image at an entry
+//! boundary.
 
 use std::{
     io, mem,
@@ -44,10 +43,10 @@ pub(in crate::storage) type ChangeSource = Box<dyn FnMut() -> Option<ImageChange
 
 /// Calls the writer. Its drop ends the writer, once everything is durable.
 #[derive(Debug)]
-pub(in crate::storage) struct ImageBell(JobQueue<()>);
+pub(in crate::storage) struct ImageNotifier(JobQueue<()>);
 
-impl ImageBell {
-    /// Calls the writer, as [`super::Unsaved`] says.
+impl ImageNotifier {
+    /// Calls the writer, as [`super::DirtyPages`] says.
     pub(in crate::storage) fn ring(&self) {
         // A writer that has ended has reported why, and the instance ends.
         let _ = self.0.send(());
@@ -104,7 +103,7 @@ pub(in crate::storage) fn spawn(
     start: Start,
     metrics: &Metrics,
     faults: &FaultReporter,
-) -> Result<(ImageBell, ImageProgress), DiskFault> {
+) -> Result<(ImageNotifier, ImageProgress), DiskFault> {
     let Start { path, disk, lock, pulse, store, image, at, source } = start;
     let (progress, watch) = watch::channel(at.filter(|_| image.is_some()));
     let writer = ImageWriter {
@@ -123,7 +122,7 @@ pub(in crate::storage) fn spawn(
         progress,
     };
     let (queue, _) = worker::start(writer, failed("start the writer of", &path))?;
-    Ok((ImageBell(queue), ImageProgress(watch)))
+    Ok((ImageNotifier(queue), ImageProgress(watch)))
 }
 
 /// The order of the fields counts, because they are dropped in it: sled closes its files, then the

@@ -1,4 +1,4 @@
-//! Digests of records: they detect a damaged image, and registries that differ.
+//! Incremental digests of the records, which detect a corrupt image and diverged replicas.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! The seam between the registry and its image: sled in the service, a double in simulations, which
-//! lags, loses its unsynced end, hangs, or comes back older than it was.
+//! The interface to the image, the registry's on-disk copy for fast startup. Production uses sled.
+//! Simulations use a fake that lags, loses unsynced writes, hangs or rolls back.
 
 mod digest;
 mod page;

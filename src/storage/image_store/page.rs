@@ -1,5 +1,5 @@
-//! Pages: records whose serials differ in the last four bits only stand under one key. sled's costs
-//! are by key, and neighbours in a chain, whose serials follow each other, change together.
+//! Groups 16 records with consecutive serials under one sled key. sled's cost is per key, and
+//! neighbours in a chain usually have consecutive serials and change together.
 
 use std::ops::RangeInclusive;
 

@@ -1,4 +1,4 @@
-//! A registry of version 0.2.0 as one of the first numbered rules version.
+//! Converts a registry of version 0.2.0 into one of the first numbered rules version.
 
 use std::{net::Ipv4Addr, sync::Arc};
 

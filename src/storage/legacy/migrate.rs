@@ -1,5 +1,5 @@
-//! Decides what a migrated cluster begins with: the registry of a log that holds every acknowledged
-//! entry, and one more entry that names the same members with new stores.
+//! Builds the initial state of a migrated cluster: the registry from a log that holds every
+//! acknowledged entry, plus one entry that records the same members with new stores.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -155,7 +155,7 @@ fn begin_history(old: OldDirectory) -> Result<(Header, Image), StorageError> {
         let what = "a data directory of version 0.2.0 that holds no entries";
         return Err(refusal(&old.path, what, "there is nothing to migrate: empty it, and start"));
     };
-    let random = || runtime::random().map_err(files::failed("draw an id for", &old.path));
+    let random = || runtime::random().map_err(files::failed("generate an id for", &old.path));
     let mut nodes = BTreeMap::new();
     for (id, member) in members.nodes() {
         let store = Some(StoreId(random()?));

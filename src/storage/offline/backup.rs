@@ -1,11 +1,10 @@
-//! The registry as one file, which a new cluster can be founded with. The file is a snapshot like
-//! those in `snapshot/`, checksums and all. A running instance hands one out ([`BackupDraft`] takes
-//! it); that of a stopped one is gathered here.
+//! Writes the registry to a backup file, from which a new cluster can be bootstrapped. The format
+//! is that of a snapshot. A running instance streams one ([`BackupDraft`] receives it); for a
+//! stopped instance this module builds it from the data directory.
 //!
-//! Of a stopped instance *every* entry of the raft log goes into it, also those of which this
-//! instance does not know whether a majority had them. One that a client was answered for may be
-//! among them: after the loss of a majority there is none left to ask. If none had been answered
-//! for, applying it is what raft would have been free to do as well.
+//! An offline backup includes *every* entry of the raft log, even those not known to be committed.
+//! One of them may have been acknowledged to a client, and after the loss of a quorum nobody can
+//! tell. If it was not, raft would have been free to commit it anyway.
 
 use std::{
     fmt, fs, io,
@@ -130,7 +129,7 @@ impl BackupDraft {
     pub fn finish(self) -> Result<Backup, StorageError> {
         self.file.sync()?;
         let file = RealDisk.open(self.draft.path(), Access::Read)?;
-        let way_out = "it was damaged on the way and is not kept; repeat the command";
+        let way_out = "it was corrupted in transit and was discarded; repeat the command";
         let found = Backup::survey(&*file).map_err(|bad| bad.refusal(&self.to, way_out))?;
         rename_new(self.draft.path(), &self.to)?;
         Ok(found)

@@ -1,4 +1,4 @@
-//! The check of a data directory that no process uses. It changes nothing.
+//! Verifies the data directory of a stopped instance, read-only.
 
 use std::{
     fmt,

@@ -1,13 +1,12 @@
-//! A new data directory from a backup: the beginning of a new cluster, with one voter.
+//! Creates a data directory from a backup, as the only voter of a new cluster.
 //!
-//! The new cluster has an id and a history of its own, so that instances of the old one cannot
-//! join it by mistake and undo what was restored; the old numbers count as removed. A backup of
-//! version 0.2.0 is read as well. The restoration counts as one more entry of the log, in a
-//! new term: it makes this instance the only member, and ends all sessions of the old instances.
-//! Their clients have the resume grace to come back, from the moment that the new one serves.
+//! The new cluster gets its own id and history id, so that old instances cannot join by mistake and
+//! undo the restore; the old raft ids count as removed. Backups of version 0.2.0 are accepted too.
+//! The restore acts as one more log entry in a new term, which sets the membership and closes all
+//! sessions. Their clients have the resume grace to reconnect, counted from when the new instance
+//! starts serving.
 //!
-//! Until all is there the directory says that it is not whole, so one whose restoration was
-//! interrupted is refused.
+//! The directory is marked incomplete until the end, so an interrupted restore is refused.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -75,7 +74,7 @@ pub fn restore(
     let backup = Backup::new(&registry, &at, check);
     end_sessions(&mut registry);
     registry.leave_history();
-    let random = || runtime::random().map_err(files::failed("draw an id for", data_dir));
+    let random = || runtime::random().map_err(files::failed("generate an id for", data_dir));
     let (cluster, history) = (ClusterId(random()?), HistoryId(random()?));
     let identity = Identity { cluster, seal: cluster, node, initialised: true, store: None };
     let identity = found(&RealDisk, data_dir, identity, at.last_log_id, member, |store, at| {

@@ -1,7 +1,6 @@
-//! Files and directories that are of use only while a command runs. They go when the command is
-//! done with them, and when a signal ends it ([`remove_scratch`]). A command that was killed
-//! leaves them behind; what it left in the system's directory for temporary files goes with the
-//! next command that needs such a directory.
+//! Temporary files and directories of offline commands. They are removed when the command finishes
+//! or receives a signal ([`remove_scratch`]). What a killed command leaves in the system's
+//! temporary directory is removed by the next command that needs one.
 
 use std::{
     collections::BTreeSet,
@@ -80,7 +79,7 @@ impl ScratchDir {
     /// Makes a directory, and removes those that killed commands of this user have left.
     pub(in crate::storage) fn new() -> Result<Self, StorageError> {
         let base = env::temp_dir();
-        let random = runtime::random().map_err(files::failed("draw a name in", &base))?;
+        let random = runtime::random().map_err(files::failed("generate a name in", &base))?;
         let path = base.join(format!("{PREFIX}{random:032x}"));
         let (dir, ()) = Scratch::make(path, |path| RealDisk.create_dir(path))?;
         // The lock gets its name when it is held, so a lock that is free belongs to no process.

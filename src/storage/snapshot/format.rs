@@ -1,4 +1,4 @@
-//! The bytes of a snapshot. All numbers are little-endian:
+//! Encodes and decodes snapshot files. Integers are little-endian:
 //!
 //! ```text
 //! "EMNETSNP" | format u32 | frame...

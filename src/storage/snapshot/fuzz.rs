@@ -1,5 +1,4 @@
-//! Hostile bytes for the reader of snapshots, which come from disks, from backups that an operator
-//! hands over, and from other instances.
+//! Fuzz target for the snapshot reader, whose input comes from disks, backups and other instances.
 
 use std::{fs, path::Path};
 

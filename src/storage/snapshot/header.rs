@@ -1,4 +1,4 @@
-//! The first and the last frame of a snapshot.
+//! The header and trailer frames of a snapshot file.
 
 use serde::{Deserialize, Serialize};
 

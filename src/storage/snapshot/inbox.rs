@@ -1,6 +1,5 @@
-//! Snapshots that arrive from other instances. Their bytes go into a draft that is checked as a
-//! whole before raft sees it. A draft that did not become a snapshot is removed, at the latest at
-//! the next start.
+//! Stores snapshots received from other instances. Each goes into a temporary file that is verified
+//! before raft installs it. Leftovers are removed at the next start at the latest.
 
 use std::{
     fmt, io,
@@ -25,7 +24,7 @@ use crate::{
 };
 
 /// The way out of a damaged snapshot from a sender.
-pub(in crate::storage) const SENT_AGAIN: &str = "it is of no use; the sender will try again";
+pub(in crate::storage) const SENT_AGAIN: &str = "it was discarded; the sender will retry";
 
 /// The place where snapshots of other instances arrive.
 #[derive(Clone, Debug)]

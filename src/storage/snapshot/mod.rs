@@ -1,9 +1,10 @@
-//! Snapshots: whole registries in files of our own, without sled.
+//! Manages snapshot files, each a checksummed copy of the whole registry that does not depend on
+//! sled.
 //!
-//! The raft log is purged only behind a snapshot that is durable here, so that snapshot and log
-//! together always hold everything. A snapshot is written under a draft name, synced, and
-//! renamed to `snapshot/<index of its last entry>.snap`; only then are older ones removed. One
-//! that is found damaged is kept aside as `.bad` (at most one), and a new one is written.
+//! The raft log is purged only behind a durable snapshot, so the two together always hold
+//! everything. A snapshot is written under a temporary name, synced, and renamed to
+//! `snapshot/<index of its last entry>.snap`; only then are older ones removed. A corrupt one is
+//! renamed to `.bad` (at most one is kept), and a new one is written.
 
 mod format;
 #[cfg(test)]

@@ -279,7 +279,7 @@ async fn the_log_of_another_directory_is_seen_by_start_check_and_backup() {
     let (ours, theirs) = (directory_of_term(2).await, directory_of_term(2).await);
     fs::remove_dir_all(ours.path().join("raft")).unwrap();
     image::tree::copy(&theirs.path().join("raft"), &ours.path().join("raft")).unwrap();
-    let told = "`raft` is of another data directory";
+    let told = "`raft` belongs to another data directory";
 
     let report = storage::check(ours.path()).unwrap();
     assert!(report.is_damaged() && report.to_string().contains(told), "{report}");

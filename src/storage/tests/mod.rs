@@ -28,7 +28,7 @@ use super::{
     DataDir, FoundImage, ImageProgress, ImageStore as _, LogEnds, LogGuard, RealDisk,
     RunningDigest, SnapshotInbox, StorageError,
     fault::{self, FaultReporter, FaultWatch},
-    image::{self, ImageBell, SledStore, Unsaved},
+    image::{self, DirtyPages, ImageNotifier, SledStore},
     snapshot::{self, SnapshotDir, SnapshotSurvey},
     start::{self, Restored},
 };
@@ -220,8 +220,8 @@ fn new_dir() -> (TempDir, DataDir) {
 
 /// A writer at work, without a state machine above it.
 struct Writing {
-    followed: Arc<Mutex<(Step, Unsaved)>>,
-    bell: ImageBell,
+    followed: Arc<Mutex<(Step, DirtyPages)>>,
+    bell: ImageNotifier,
     progress: ImageProgress,
     faults: FaultWatch,
 }
@@ -232,7 +232,7 @@ impl Writing {
         let (reporter, faults): (FaultReporter, FaultWatch) = fault::channel();
         let Restored { registry, at, image, .. } = restored;
         let metrics = Metrics::new();
-        let unsaved = Unsaved::new(image.is_some(), metrics.image_given_up.clone());
+        let unsaved = DirtyPages::new(image.is_some(), metrics.image_given_up.clone());
         let last = at.last_log_id;
         let step = Step { image: registry.image().clone(), at, changed: Vec::new() };
         let followed = Arc::new(Mutex::new((step, unsaved)));

@@ -1,4 +1,4 @@
-//! The bytes of a segment: one segment header, then frames. All integers are little-endian.
+//! The on-disk format of a log segment: a header, then frames. Integers are little-endian.
 //!
 //! ```text
 //! segment header, 64 bytes        frame header, 40 bytes          frame body
@@ -233,7 +233,7 @@ pub(super) fn entries_of(mut body: &[u8], count: u32) -> Option<Vec<&[u8]>> {
 
 /// Returns whether an intact frame header lies anywhere in the bytes that says the segment was
 /// durable beyond `offset`: then what stands at `offset` was acknowledged.
-pub(super) fn vouched_for(bytes: &[u8], seal: &Seal, offset: u64) -> bool {
+pub(super) fn known_durable(bytes: &[u8], seal: &Seal, offset: u64) -> bool {
     bytes.windows(FRAME_HEADER_BYTES).filter(|window| window.starts_with(FRAME_MAGIC)).any(
         |window| {
             let header: &[u8; FRAME_HEADER_BYTES] = window.try_into().expect("windows have 40");
@@ -315,8 +315,8 @@ mod tests {
         let mut buffer = b"garbage EMFR EMF".to_vec();
         FrameBuilder::new(&mut buffer, 5).finish(&seal, 1000, 0);
         buffer.push(0);
-        assert!(vouched_for(&buffer, &seal, 999));
-        assert!(!vouched_for(&buffer, &seal, 1000));
-        assert!(!vouched_for(b"short", &seal, 0));
+        assert!(known_durable(&buffer, &seal, 999));
+        assert!(!known_durable(&buffer, &seal, 1000));
+        assert!(!known_durable(b"short", &seal, 0));
     }
 }

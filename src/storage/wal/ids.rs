@@ -1,5 +1,5 @@
-//! The ids of all entries of a log, in little room: the leader changes seldom, so only the entries
-//! are kept at which it did.
+//! Run-length encodes the ids of all log entries: only the entries at which the leader changed are
+//! stored.
 
 use crate::storage::raft_types::LogId;
 

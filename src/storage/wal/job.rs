@@ -1,4 +1,4 @@
-//! The jobs of the writing thread, its answers, and the state that it shares with its callers.
+//! The jobs and results of the log's writer thread, and the state that it shares with its callers.
 
 use std::{
     fmt, io,
@@ -94,7 +94,7 @@ impl SharedLog {
     }
 
     /// Says that nothing more will become durable.
-    pub(super) fn break_off(&self) {
+    pub(super) fn abort(&self) {
         self.lock().broken = true;
         self.room.notify_one();
     }

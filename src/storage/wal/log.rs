@@ -1,6 +1,6 @@
-//! The log as memory knows it: where it begins and ends, the entries of its tail, and where the
-//! older ones stand on disk. Readers and the writing thread share it behind one lock, which is
-//! never held across a read, a write or a sync.
+//! The in-memory view of the log: its bounds, a cache of recent entries, and the disk offsets of
+//! older ones. Readers and the writer thread share it behind one lock, which is never held across
+//! IO.
 
 use std::{collections::VecDeque, sync::Arc};
 

@@ -1,26 +1,26 @@
-//! The raft log on disk: entries in segments, and beside them one small file with the vote, what
-//! was purged, and the list of segments.
+//! The write-ahead log that stores raft's entries: segment files, and a small state file with the
+//! vote, the purge position and the list of segments.
 //!
-//! Raft is safe only if neither log nor vote ever goes back. So nothing is acknowledged before it
-//! is synced, and a log that may have lost something acknowledged is not opened at all:
+//! Raft is safe only if neither the log nor the vote ever rolls back. So nothing is acknowledged
+//! before it is synced, and a log that may have lost acknowledged data is refused:
 //!
-//! - Every header and every body has its own checksum, and every header carries that of the one
-//!   before it ([`frame`]). A damaged length cannot pass for the end of the log.
-//! - What was synced is known from two sides: each frame says how far the segment was durable
-//!   when it was written, and the state file says how far it is durable now ([`state`]). Only what
-//!   neither vouches for is taken for the torn end of a write that a crash interrupted, and is cut.
-//! - The state is kept twice, so that a torn or damaged copy takes back neither vote nor list.
-//! - Zeros are written ahead of the frames, because a sync within a file is quicker than one that
-//!   makes it longer. They are told from a lost frame by the same two sides.
-//! - Segments are made durable before they are listed, and listed before they are used; they leave
-//!   the list before they are removed ([`writer`]).
+//! - Every header and body has a checksum, and every header includes that of the previous one
+//!   ([`frame`]). A corrupt length cannot pass for the end of the log.
+//! - The synced length is recorded twice: each frame holds the durable length at the time it was
+//!   written, and the state file holds the current one ([`state`]). Only data beyond both is
+//!   treated as a torn write and truncated.
+//! - The state is stored in two slots, so a torn or corrupt copy loses neither vote nor list.
+//! - Segments are preallocated with zeros, because a sync that does not extend the file is faster.
+//!   The same two lengths distinguish those zeros from a lost frame.
+//! - A segment is durable before it is listed and listed before it is used, and it is unlisted
+//!   before it is deleted ([`writer`]).
 //!
-//! Entries that raft revokes stay where they are; a *restart* frame behind them says where the log
-//! goes on. Purging removes whole segments only.
+//! Entries that raft truncates stay in the file; a *restart* frame after them says where the log
+//! continues. Purging deletes whole segments only.
 //!
-//! The bytes, and what to do when a log is refused, are in `proto-docs/internals/storage-log.md`. What this
-//! module deliberately lacks: repair in place (a raft log has no spare copy; the other instances
-//! have), compression, and a record of what is committed (after a start raft finds out again).
+//! `proto-docs/internals/storage-log.md` describes the format, and what to do when a log is
+//! refused. Deliberately absent: repair in place (the other instances hold the spare copies),
+//! compression, and a stored commit index (raft recovers it after a restart).
 
 mod format;
 mod frame;
@@ -210,7 +210,7 @@ impl Wal {
         disk.sync_dir(&dir)?;
         if repairs.torn_bytes > 0 {
             let (bytes, next) = (repairs.torn_bytes, log.end());
-            tracing::warn!(bytes, next, "cut an interrupted write off the end of the raft log");
+            tracing::warn!(bytes, next, "truncated a torn write at the end of the raft log");
             metrics.log_torn_bytes.inc_by(bytes);
         }
         if repairs.one_slot_stale {
@@ -306,7 +306,7 @@ pub(super) fn create(
     }
     disk.sync_dir(dir)?;
     let store = store.map_or_else(runtime::random, |store| Ok(store.0));
-    let store = store.map_err(files::failed("draw a random id for", dir))?.to_be_bytes();
+    let store = store.map_err(files::failed("generate a random id for", dir))?.to_be_bytes();
     let state = SavedState {
         generation: 1,
         cluster,

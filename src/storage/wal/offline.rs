@@ -1,4 +1,4 @@
-//! A log that no process writes: read, and left as it is.
+//! Read-only access to the log of a stopped instance.
 
 use std::path::Path;
 

@@ -1,5 +1,4 @@
-//! Room for what comes: the writer makes the next segment, and zeros behind the frames, before they
-//! are needed, and removes segments that are not needed any more.
+//! Preallocates log space and the next segment ahead of the writes, and deletes purged segments.
 
 use std::io;
 
@@ -8,7 +7,7 @@ use crate::{base::clock, storage::fault::DiskFault};
 
 impl LogWriter {
     /// Makes room for the next frames, before they come.
-    pub(super) fn make_room(&mut self) -> Result<(), DiskFault> {
+    pub(super) fn reserve_space(&mut self) -> Result<(), DiskFault> {
         let ahead = self.sizes.ahead_bytes as u64;
         let (is_full, lacks_zeros) = {
             let log = self.shared.lock();

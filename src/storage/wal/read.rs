@@ -1,4 +1,4 @@
-//! Reading entries back, from memory and from segments, without the log's lock.
+//! Reads entries from the cache and from segments, without holding the log's lock.
 
 use std::{io, sync::Arc};
 
@@ -76,7 +76,8 @@ impl Extent {
                 LogFrameError::Disk(fault) => fault,
             })?;
             let frame = frame.filter(|frame| frame.header.first == index && frame.header.count > 0);
-            let frame = frame.ok_or_else(|| self.damaged("a frame is not where it was"))?;
+            let frame =
+                frame.ok_or_else(|| self.damaged("a frame is not at its recorded offset"))?;
             let entries = entries_of(&frame.body, frame.header.count);
             let entries = entries.ok_or_else(|| self.damaged("a frame's entries do not fit"))?;
             for (number, entry) in (index..).zip(entries) {

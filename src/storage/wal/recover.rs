@@ -1,12 +1,12 @@
-//! Reading a log back, without writing a byte: what is intact, what must be repaired before the
-//! next write, and what must not be opened at all.
+//! Scans the log at startup, read-only, and classifies it: intact, in need of repair before the
+//! next write, or too damaged to open.
 
 use std::path::{Path, PathBuf};
 
 use super::{
     LogIds, Sizes,
     format::WalFormat,
-    frame::{Encoded, Id, SEGMENT_HEADER_BYTES, Seal, SegmentHeader, entries_of, vouched_for},
+    frame::{Encoded, Id, SEGMENT_HEADER_BYTES, Seal, SegmentHeader, entries_of, known_durable},
     log::{Log, WrittenFrames},
     segment::{
         FrameMark, LogFrame, LogFrameError, LogFrameReader, Segment, parse_segment_name,
@@ -104,7 +104,7 @@ fn find_leftovers(disk: &dyn Disk, dir: &Path, state: &SavedState) -> Result<Vec
         let Some(first) = parse_segment_name(&name) else { continue };
         let path = dir.join(&name);
         let Some(first) = first else {
-            return Err(LogError::damaged(&path, 0, "no segment of ours has such a name"));
+            return Err(LogError::damaged(&path, 0, "this is not a valid segment name"));
         };
         if state.segments.contains(&first) || state.dropped.contains(&first) {
             continue;
@@ -208,7 +208,7 @@ impl Replay<'_> {
                         log.current_mut().file_bytes = size;
                         return Ok(0);
                     }
-                    if vouched_for(&rest, self.seal, offset) {
+                    if known_durable(&rest, self.seal, offset) {
                         return Err(LogError::damaged(&path, offset, what));
                     }
                     return Ok(size - offset);

@@ -1,4 +1,4 @@
-//! One segment file: making it, opening it, and reading its frames in order.
+//! Creates and opens one segment file, and iterates over its frames.
 
 use std::{path::Path, sync::Arc};
 

@@ -1,13 +1,13 @@
-//! The one writer. Jobs come through one queue and are carried out in its order. All
-//! appends that are waiting share one write and one sync; nothing waits for more to come.
+//! The log's single writer thread, with group commit: it executes jobs in queue order, and all
+//! queued appends share one write and one sync. It never waits for more to arrive.
 //!
-//! The first failure is final. The writer reports it, answers everything that waits and everything
-//! that comes later with an error, and touches the disk no more: after a failed sync the kernel
-//! may have dropped what it could not write, and a second sync would lie.
+//! The first failure is final. The writer reports it, fails all queued and later jobs, and stops
+//! using the disk: after a failed sync the kernel may have dropped the data, and a second sync
+//! would report a false success.
 //!
-//! A disk that hangs is seen by an operation that does not end ([`StallMonitor`]), so a writer without
-//! jobs makes one itself every few seconds: else an idle instance would pass for well until a
-//! client comes.
+//! A hung disk shows only as an operation that does not return ([`StallMonitor`]). So an idle
+//! writer probes the disk every few seconds; otherwise the instance would look healthy until a
+//! client arrives.
 
 use std::{
     io, mem,
@@ -69,7 +69,7 @@ pub(super) struct LogWriter {
 
 impl Drop for LogWriter {
     fn drop(&mut self) {
-        self.shared.break_off();
+        self.shared.abort();
     }
 }
 
@@ -180,7 +180,7 @@ impl LogWriter {
             });
         }
         // The answers are out; if making room fails, the next job will hear of it.
-        let _ = self.attempt(Self::make_room);
+        let _ = self.attempt(Self::reserve_space);
     }
 
     fn probe_due(&self) -> Instant {
@@ -216,7 +216,7 @@ impl LogWriter {
             tracing::error!(error = %fault, "the raft log can no longer be written");
             let error = self.faults.report(fault);
             self.failed = Some((error.kind(), error.to_string()));
-            self.shared.break_off();
+            self.shared.abort();
             error
         })
     }

@@ -1,7 +1,6 @@
-//! Logs, on standard error: text for people or one JSON object per line for machines. What is
-//! logged can be changed while the process runs. What goes to standard output passes here as well,
-//! so that neither stream, if none reads it, holds the service up. A build with the feature `otlp`
-//! can also send the spans of requests to a collector.
+//! Sets up logging to stderr, as text or JSON lines, with a filter that can change at run time.
+//! Writes to stdout pass through here too, so that neither stream can block the service. With the
+//! feature `otlp`, request spans can also be exported.
 
 mod compat;
 #[cfg(feature = "otlp")]
@@ -102,7 +101,7 @@ impl OtlpEndpoint {
 #[derive(Debug, thiserror::Error)]
 pub enum LoggingError {
     /// There is no thread for the lines.
-    #[error("the process cannot have threads: {0}")]
+    #[error("cannot start a thread: {0}")]
     Thread(#[from] io::Error),
     /// Traces cannot be sent.
     #[cfg(feature = "otlp")]
@@ -152,7 +151,7 @@ pub fn start(
 ) -> Result<LogHandle, LoggingError> {
     let (filter, handle) = reload::Layer::new(level.filter());
     let queue = LineQueue::start(io::stderr(), &DROPPED, |_| {})?;
-    let output = LineQueue::start(io::stdout(), &UNSAID, tell_output_failed)?;
+    let output = LineQueue::start(io::stdout(), &UNSAID, warn_output_failed)?;
     log_panics();
     let lines = fmt::layer().with_writer(queue.clone());
     let lines = match format {
@@ -177,7 +176,7 @@ pub fn start(
 
 /// A reader that closed standard output does not want more, and that is no fault. The instance
 /// serves all the same; what reads these lines misses one.
-fn tell_output_failed(error: &io::Error) {
+fn warn_output_failed(error: &io::Error) {
     if error.kind() != io::ErrorKind::BrokenPipe {
         tracing::warn!(%error, "standard output cannot be written");
     }

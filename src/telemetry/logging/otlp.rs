@@ -1,5 +1,5 @@
-//! Traces: the spans of requests, sent in batches to a collector by OTLP over HTTP. What cannot be
-//! sent is dropped; no request waits for a collector.
+//! Exports request spans to an OpenTelemetry collector, in batches over HTTP. Spans that cannot be
+//! sent are dropped, so no request waits for the collector.
 
 use std::time::Duration;
 

@@ -1,6 +1,5 @@
-//! Lines on their way to standard error or standard output. A thread of its own writes them, so
-//! that a reader that does not read, such as a stalled pipe, holds up no request and no stop: what
-//! has no room is dropped and counted, and so is what cannot be written.
+//! A bounded queue and writer thread for stderr or stdout, so that a stalled pipe blocks neither
+//! requests nor shutdown. Lines that overflow the queue or fail to write are dropped and counted.
 
 use std::{
     io::{self, Write},
@@ -90,10 +89,7 @@ fn write_all(
         if outcome.is_ok() && left == 0 && now > told {
             let lines = now - told;
             told = now;
-            tracing::warn!(
-                lines,
-                "log lines were dropped because standard error did not take them"
-            );
+            tracing::warn!(lines, "log lines were dropped because standard error was blocked");
         }
     }
 }

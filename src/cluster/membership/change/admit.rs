@@ -1,4 +1,4 @@
-//! Adding an instance, moving one, and letting it vote.
+//! Adds a learner, changes a member's address, and promotes a learner to voter.
 
 use std::{collections::BTreeMap, io, time::Duration};
 
@@ -26,7 +26,7 @@ impl Leading<'_> {
     ) -> Result<String, ChangeError> {
         let id = instance.0;
         if id == 0 {
-            let why = "0 is not the number of an instance: numbers begin at 1";
+            let why = "0 is not a valid node id: ids begin at 1";
             return Err(ChangeError::Refused(why.to_owned()));
         }
         let address = member.raft_addr.clone();
@@ -49,8 +49,8 @@ impl Leading<'_> {
         }
         if self.view.read(|registry| registry.instance(instance).is_some()) {
             return Err(ChangeError::Refused(format!(
-                "instance {id} was a member before, and a number is never used twice: give the \
-                 new one a number that no instance had"
+                "instance {id} was a member before, and a node id is never reused: give the new \
+                 instance an unused node id"
             )));
         }
         apply(
@@ -174,8 +174,8 @@ impl Leading<'_> {
         // The one that counts from now on must be the one that was asked.
         if self.peers.store(instance) != Some(store) {
             return Err(ChangeError::Refused(format!(
-                "another store answers as instance {id} now; remove it, and add it under a number \
-                 that no instance had"
+                "another store answers as instance {id} now; remove it, and add it under an \
+                 unused node id"
             )));
         }
         apply(raft, ChangeMembers::AddVoterIds([id].into())).await?;
@@ -198,8 +198,8 @@ impl Leading<'_> {
             Some(recorded) if recorded == store => {}
             Some(recorded) => {
                 return Err(ChangeError::Refused(format!(
-                    "number {id} belongs to store {recorded}, and {store} answers: a number is \
-                     never used twice; remove it, and add it under a number that no instance had"
+                    "node id {id} belongs to store {recorded}, and {store} answers: a node id is \
+                     never reused; remove it, and add it under an unused node id"
                 )));
             }
             None => {

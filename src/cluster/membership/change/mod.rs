@@ -1,8 +1,8 @@
-//! Changes of the cluster itself, made where the leader is: its members, its voters, its leader.
-//! Each says in words what it did or why it did not.
+//! Membership changes and leadership transfer, executed on the leader. Each operation returns a
+//! message for the operator.
 //!
-//! An instance is added as a learner, which replicates and does not vote, and promoted when it has
-//! caught up. So a newcomer never makes the cluster wait for it.
+//! An instance joins as a learner, which replicates without voting, and is promoted once it has
+//! caught up. So the quorum never waits for a new member.
 
 mod admit;
 
@@ -94,7 +94,7 @@ impl Leading<'_> {
                 Change::Upgrade => unreachable!("the rules are raised by `Upgrades`"),
             }
         };
-        let late = || ChangeError::Unknown("it was not finished in time".to_owned());
+        let late = || ChangeError::Unknown("the change timed out".to_owned());
         timeout(CHANGE_MAX, making).await.unwrap_or_else(|_| Err(late()))
     }
 
@@ -108,7 +108,7 @@ impl Leading<'_> {
             Some(to) => self.fit_to_lead(to).await?.0,
             None => self.furthest().await.ok_or_else(|| {
                 ChangeError::Refused(format!(
-                    "no other voter is there and has caught up, so instance {me} keeps the \
+                    "no other voter is reachable and caught up, so instance {me} keeps the \
                      leadership"
                 ))
             })?,
@@ -119,7 +119,7 @@ impl Leading<'_> {
         taken.map(|_| format!("instance {to} leads")).map_err(|_| {
             let now = raft.metrics().borrow_watched().current_leader;
             let leads = now.map_or_else(
-                || "no instance leads at the moment".to_owned(),
+                || "there is no leader at the moment".to_owned(),
                 |leader| format!("instance {leader} leads"),
             );
             ChangeError::Refused(format!("instance {to} did not take the leadership; {leads}"))
@@ -141,7 +141,7 @@ impl Leading<'_> {
         }
         if !self.answers(id).await {
             return Err(ChangeError::Refused(format!(
-                "instance {id} is not heard{}, so instance {me} keeps the leadership",
+                "instance {id} does not respond{}, so instance {me} keeps the leadership",
                 self.why(to)
             )));
         }
@@ -213,8 +213,8 @@ async fn remove(
             let heard = count();
             if 2 * heard <= rest.len() {
                 return Err(ChangeError::Refused(format!(
-                    "of the {} voters that would be left only {heard} are there, and nothing \
-                     could be written any more; start or replace the others first",
+                    "of the {} voters that would be left only {heard} are reachable, so the \
+                     cluster would lose its quorum; start or replace the others first",
                     rest.len()
                 )));
             }
@@ -222,7 +222,7 @@ async fn remove(
         }
         Some(false) => apply(raft, ChangeMembers::RemoveNodes([id].into())).await?,
     }
-    Ok(format!("instance {id} is no longer a member; stop it, and never use its number again"))
+    Ok(format!("instance {id} is no longer a member; stop it, and never reuse its node id"))
 }
 
 /// Returns the number of entries that a member lags behind; `None` if it has acknowledged none yet.

@@ -167,7 +167,7 @@ fn files_that_do_not_protect_are_refused() {
     make_certs(other.path(), CLUSTER, &[(InstanceId(1), vec![])]).unwrap();
     let strange = TlsFiles { ca: other.path().join("ca.pem"), ..files.clone() };
     let told = Tls::load(strange.clone(), name(1)).unwrap_err().to_string();
-    assert!(told.contains("it is not of the CA in"), "{told}");
+    assert!(told.contains("it is not signed by the CA in"), "{told}");
     assert!(check_files(&strange, Some(name(1))).is_err());
     let both = [&strange.ca, &files.ca].map(|path| fs::read(path).unwrap()).concat();
     fs::write(&strange.ca, both).unwrap();

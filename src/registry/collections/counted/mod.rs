@@ -15,7 +15,7 @@ const LIST_MAX: usize = 64;
 
 /// Serials in order.
 #[derive(Clone, Debug, Default)]
-pub(in crate::registry) enum Counted {
+pub(in crate::registry) enum CountedSet {
     #[default]
     Empty,
     One(Serial),
@@ -27,15 +27,15 @@ pub(in crate::registry) enum Counted {
     Bitmap(Box<Bitmap>),
 }
 
-impl PartialEq for Counted {
+impl PartialEq for CountedSet {
     fn eq(&self, other: &Self) -> bool {
         self.len() == other.len() && self.iter().eq(other.iter())
     }
 }
 
-impl Eq for Counted {}
+impl Eq for CountedSet {}
 
-impl Counted {
+impl CountedSet {
     fn from_sorted(serials: Vec<Serial>) -> Self {
         match serials[..] {
             [] => Self::Empty,
@@ -170,7 +170,7 @@ mod tests {
             removed in Just((0..400_u64).collect::<Vec<_>>()).prop_shuffle(),
             (first, end) in (0..400_u64, 0..400_u64),
         ) {
-            let (mut counted, mut tree) = (Counted::default(), BTreeSet::new());
+            let (mut counted, mut tree) = (CountedSet::default(), BTreeSet::new());
             let range = Serial(first)..Serial(end);
             let added = added.into_iter().map(|serial| (true, Serial(serial)));
             for (is_added, serial) in added.chain(removed.into_iter().map(|n| (false, Serial(n)))) {

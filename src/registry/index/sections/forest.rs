@@ -8,7 +8,7 @@
 
 use std::ops::{Index, IndexMut};
 
-use super::Sums;
+use super::SectionCounts;
 
 /// The position of a node in the arena. Each node stands for a record, so 32 bits are plenty.
 pub(super) type Slot = u32;
@@ -20,9 +20,9 @@ const RIGHT: usize = 1;
 #[derive(Clone, Debug)]
 struct TreeNode<T> {
     value: T,
-    own: Sums,
+    own: SectionCounts,
     /// Over the node and its descendants.
-    sum: Sums,
+    sum: SectionCounts,
     height: u8,
     parent: Option<Slot>,
     children: [Option<Slot>; 2],
@@ -84,11 +84,11 @@ impl<T> Forest<T> {
         self.vacant.push(slot);
     }
 
-    pub(super) fn own(&self, slot: Slot) -> Sums {
+    pub(super) fn own(&self, slot: Slot) -> SectionCounts {
         self.node(slot).own
     }
 
-    pub(super) fn set_own(&mut self, slot: Slot, own: Sums) {
+    pub(super) fn set_own(&mut self, slot: Slot, own: SectionCounts) {
         let before = std::mem::replace(&mut self.node_mut(slot).own, own);
         let mut at = Some(slot);
         while let Some(slot) = at {
@@ -99,7 +99,7 @@ impl<T> Forest<T> {
     }
 
     /// Returns the sums over the tree that a node is in.
-    pub(super) fn total(&self, slot: Slot) -> Sums {
+    pub(super) fn total(&self, slot: Slot) -> SectionCounts {
         self.node(self.root(slot)).sum
     }
 
@@ -129,7 +129,7 @@ impl<T> Forest<T> {
         &self,
         slot: Slot,
         forward: bool,
-        has: impl Fn(Sums) -> bool,
+        has: impl Fn(SectionCounts) -> bool,
     ) -> Option<Slot> {
         let (near, far) = if forward { (LEFT, RIGHT) } else { (RIGHT, LEFT) };
         let holder = |at, side: usize| self.node(at).children[side].filter(|it| has(self.sum(*it)));
@@ -248,7 +248,7 @@ impl<T> Forest<T> {
         tree.map_or(0, |root| self.node(root).height)
     }
 
-    fn sum(&self, slot: Slot) -> Sums {
+    fn sum(&self, slot: Slot) -> SectionCounts {
         self.node(slot).sum
     }
 

@@ -1,10 +1,11 @@
-//! The order of one chain's clients, where it is no longer that of their serials.
+//! The order of a chain's clients, once repairs have made it differ from the order in which they
+//! joined.
 //!
-//! A run is a list of *sections*, and a section is all clients of the chain in a range of serials.
-//! Records hold the ranges, and which section comes next; this is what is derived from them: for
-//! each run a balanced tree of its sections ([`forest`]), each node with the sums over its part of
-//! the run. So the run of a client, its next asking section, and how many clients a run has are
-//! found in O(log n) in the worst case, and so is the run cut and joined.
+//! A run (a connected part of a chain) is a list of *sections*, and a section is all clients of the
+//! chain in a range of serials. Records store the ranges and their successors. From them this
+//! module derives a balanced tree of sections for each run ([`forest`]), with aggregate counts in
+//! every node. Finding a client's run, the next section with a waiting socket or the length of a
+//! run, and splitting or joining runs, are O(log n) in the worst case.
 
 mod forest;
 mod sums;
@@ -13,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::registry::Serial;
 use forest::{Forest, Slot};
-pub(super) use sums::Sums;
+pub(super) use sums::SectionCounts;
 
 /// The serial of a section's record.
 pub(in crate::registry) type SectionId = Serial;
@@ -125,7 +126,7 @@ impl Sections {
         (first, last.map_or(Serial(u64::MAX), |last| Serial(last.0 + 1)))
     }
 
-    pub(in crate::registry) fn own(&self, id: SectionId) -> Sums {
+    pub(in crate::registry) fn own(&self, id: SectionId) -> SectionCounts {
         self.forest().own(self.slot(id))
     }
 
@@ -173,7 +174,7 @@ impl Sections {
     }
 
     /// Sets what a section has.
-    pub(in crate::registry) fn set_own(&mut self, id: SectionId, own: Sums) {
+    pub(in crate::registry) fn set_own(&mut self, id: SectionId, own: SectionCounts) {
         let slot = self.slot(id);
         self.runs_mut().forest.set_own(slot, own);
     }
@@ -195,7 +196,7 @@ impl Sections {
     }
 
     /// Returns the sums over the run of a section.
-    pub(in crate::registry) fn run(&self, id: SectionId) -> Sums {
+    pub(in crate::registry) fn run(&self, id: SectionId) -> SectionCounts {
         self.forest().total(self.slot(id))
     }
 
@@ -223,7 +224,7 @@ impl Sections {
         &self,
         id: SectionId,
         forward: bool,
-        has: impl Fn(Sums) -> bool,
+        has: impl Fn(SectionCounts) -> bool,
     ) -> Option<SectionId> {
         Some(self.forest()[self.forest().beyond(self.slot(id), forward, has)?].id)
     }
@@ -275,7 +276,7 @@ mod tests {
     fn trees_are_the_lists_that_they_stand_for() {
         let mut sections = Sections::default();
         let mut runs: Vec<Vec<Serial>> = Vec::new();
-        let mut owns = BTreeMap::<Serial, Sums>::new();
+        let mut owns = BTreeMap::<Serial, SectionCounts>::new();
         let mut bits = 1_u64;
         let mut below = |bound: usize| {
             bits = bits.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -288,7 +289,7 @@ mod tests {
                 sections.set_first(id, id);
                 sections.set_last(id, Some(Serial(id.0 + 9)));
                 runs.push(vec![id]);
-                owns.insert(id, Sums::default());
+                owns.insert(id, SectionCounts::default());
             }
             match below(3) {
                 0 if runs.len() > 1 => {
@@ -307,17 +308,18 @@ mod tests {
                 _ => {
                     let run = &runs[below(runs.len())];
                     let id = run[below(run.len())];
-                    let own = Sums {
+                    let own = SectionCounts {
                         clients: below(9) as u64,
                         marked: below(9) as u64 / 8,
-                        ..Sums::default()
+                        ..SectionCounts::default()
                     };
                     sections.set_own(id, own);
                     owns.insert(id, own);
                 }
             }
             let run = &runs[below(runs.len())];
-            let sum = run.iter().map(|id| owns[id]).fold(Sums::default(), Sums::plus);
+            let sum =
+                run.iter().map(|id| owns[id]).fold(SectionCounts::default(), SectionCounts::plus);
             let at = below(run.len());
             assert_eq!(sections.run(run[at]), sum);
             height(&sections, run[at]);

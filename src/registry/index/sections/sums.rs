@@ -1,8 +1,8 @@
-//! The counts that each section has, and that the trees of sections add up.
+//! The per-section counts that the section trees aggregate.
 
 /// The sums over sections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::registry) struct Sums {
+pub(in crate::registry) struct SectionCounts {
     /// Clients.
     pub(in crate::registry) clients: u64,
     /// Clients whose heads are not linked.
@@ -13,7 +13,7 @@ pub(in crate::registry) struct Sums {
     pub(in crate::registry) asking: u64,
 }
 
-impl Sums {
+impl SectionCounts {
     pub(in crate::registry) fn plus(self, other: Self) -> Self {
         self.with(other, |one, other| one + other)
     }

@@ -1,15 +1,15 @@
-//! Room: the choice of an entry to evict when a table is full, or when one source has its share
-//! (rule 19 of `proto-docs/protocol/chains.md`). A bound keeps no client out for good: what one hand has
-//! made too much of goes, and the newcomer comes in.
+//! Chooses the entry to evict when a table is full or a source exceeds its quota (rule 19 of
+//! `proto-docs/protocol/chains.md`). Evicting from the heaviest user keeps one source from locking
+//! new clients out.
 //!
-//! The entry to go is found in O(log n): an index holds the entries of each source and network in
-//! the order in which they go, and the networks by what they could give.
+//! The choice is O(log n): an index keeps the entries of each source and network in eviction order,
+//! and ranks the networks by their evictable entries.
 
 use crate::{
     base::ids::{ChainName, QuotaKey, SessionId, Source},
     registry::{
         Cause, Ended, EventKind, Forgotten, PendingRef, Record, Registry, RegistryEvent, Serial,
-        index::quotas::Shares, policy::NETWORK_SHARES,
+        index::quotas::Quotas, policy::NETWORK_SHARES,
     },
 };
 
@@ -32,7 +32,7 @@ enum Over {
 /// bounded. The shares may lack `more` entries of any source.
 ///
 /// A bound is one at least, so what is over it holds something that can go.
-fn over(shares: &Shares, source: Source, (whole, each): (u64, u64), more: u64) -> Option<Over> {
+fn over(shares: &Quotas, source: Source, (whole, each): (u64, u64), more: u64) -> Option<Over> {
     let (whole, each) = (whole.max(1), each.max(1));
     if !source.is_local() && 2 * (shares.len() + more) > whole {
         let narrow = QuotaKey::Source(source);
@@ -52,11 +52,11 @@ fn over(shares: &Shares, source: Source, (whole, each): (u64, u64), more: u64) -
 impl Registry {
     /// Has entries go until one more from `source` is none too many. `spare` finds what goes, and
     /// `evict` takes it out.
-    fn make_room(
+    fn evict_if_full(
         &mut self,
         source: Source,
         bounds: (u64, u64),
-        shares: fn(&Self) -> &Shares,
+        shares: fn(&Self) -> &Quotas,
         spare: impl Fn(&Self, Over) -> Option<Serial>,
         evict: impl Fn(&mut Self, Serial),
     ) {
@@ -72,7 +72,7 @@ impl Registry {
     }
 
     /// Makes room for one more client of a chain.
-    pub(in crate::registry) fn room_for_client(
+    pub(in crate::registry) fn admit_client(
         &mut self,
         source: Source,
         session: SessionId,
@@ -92,7 +92,7 @@ impl Registry {
             registry.forget_client(spare, Cause::MadeRoom, Some(session));
             registry.settle();
         };
-        self.make_room(source, bounds, |it| &it.index.client_shares, spare, evict);
+        self.evict_if_full(source, bounds, |it| &it.index.client_shares, spare, evict);
     }
 
     /// Returns the client that gives way when the registry is full: one of the source that has the
@@ -110,21 +110,21 @@ impl Registry {
 
     /// Makes room for one more wait of a socket that no chain knows: the oldest goes, because what
     /// it waits for has not come for the longest time.
-    pub(in crate::registry) fn room_for_caller(&mut self, source: Source) {
+    pub(in crate::registry) fn admit_caller(&mut self, source: Source) {
         let bounds = (self.policy().repairs_max, self.policy().repairs_per_source_max);
         let spare = |registry: &Self, over| oldest(&registry.index.caller_shares, over, source);
         let evict = |registry: &mut Self, spare| {
             registry.give_up(PendingRef::Caller(spare), Ended::MadeRoom);
         };
-        self.make_room(source, bounds, |it| &it.index.caller_shares, spare, evict);
+        self.evict_if_full(source, bounds, |it| &it.index.caller_shares, spare, evict);
     }
 
     /// Makes room for one more EMNet entry. The oldest goes: an entry is asked for soon after it
     /// was made, or never.
-    pub(in crate::registry) fn room_for_peer(&mut self, source: Source) {
+    pub(in crate::registry) fn admit_peer(&mut self, source: Source) {
         let bounds = (self.policy().peers_max, self.policy().peers_per_source_max);
         let spare = |registry: &Self, over| oldest(&registry.index.peer_shares, over, source);
-        self.make_room(source, bounds, |it| &it.index.peer_shares, spare, Self::evict);
+        self.evict_if_full(source, bounds, |it| &it.index.peer_shares, spare, Self::evict);
     }
 
     /// Has answers go until there are no more than may be: always the oldest of the source that
@@ -165,7 +165,7 @@ impl Registry {
 }
 
 /// Returns the entry to evict where the oldest goes first.
-fn oldest(shares: &Shares, over: Over, newcomer: Source) -> Option<Serial> {
+fn oldest(shares: &Quotas, over: Over, newcomer: Source) -> Option<Serial> {
     match over {
         Over::Share(holder) => shares.spare(holder),
         Over::Whole => shares.oldest_of_most(Some(newcomer)),

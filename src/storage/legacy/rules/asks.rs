@@ -1,4 +1,4 @@
-//! Sockets that wait for a partner, and what happens when two meet.
+//! Replays how version 0.2.0 tracked pending requests and linked two of them.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,4 @@
-//! The chain: joining, coming back, being taken out, and linking the sockets that face each other.
+//! Replays how clients joined, resumed and were removed from the chain in version 0.2.0.
 
 use std::{collections::BTreeSet, net::IpAddr};
 

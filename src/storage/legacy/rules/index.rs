@@ -1,4 +1,4 @@
-//! The look-ups of the replay, derived from the records.
+//! The indexes that the replay of a 0.2.0 log needs, derived from the records.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Repairs: sockets that lost their partners, and the answers that are kept for their retries.
+//! Replays RECONNECT as version 0.2.0 handled it, including the responses cached for retries.
 
 use std::net::IpAddr;
 
