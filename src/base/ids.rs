@@ -43,14 +43,14 @@ impl InstanceId {
     }
 }
 
-/// One life of an instance: every start of the process gets a higher one from the registry.
+/// One run of an instance: every start of the process gets a higher number from the registry.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Incarnation(pub u64);
 
 impl Incarnation {
-    /// Returns the life after this one.
+    /// Returns the next incarnation.
     pub fn next(self) -> Self {
         Self(self.0 + 1)
     }
@@ -88,8 +88,8 @@ impl fmt::Display for StoreId {
     }
 }
 
-/// A history: everything that one cluster has agreed on since it was founded or restored. The
-/// first leader draws it at random; two histories never share one, even with equal member lists.
+/// Identifies a cluster's lineage since its bootstrap or restore. The first leader picks it at
+/// random, so two clusters differ even if their member lists are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct HistoryId(pub u128);
 
@@ -99,26 +99,26 @@ impl fmt::Display for HistoryId {
     }
 }
 
-/// One client's TCP connection to one life of one instance.
+/// One client's TCP connection to one incarnation of an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId {
     /// The instance that accepted the connection.
     pub instance: InstanceId,
-    /// The life of that instance in which it did.
+    /// The incarnation that accepted it.
     pub incarnation: Incarnation,
-    /// Counts the connections of that life.
+    /// Its sequence number within that incarnation.
     pub connection: u64,
 }
 
-/// The id of the request that came over it, for people: instance, life and connection.
+/// The request id in logs: instance, incarnation and connection.
 impl fmt::Display for SessionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}-{}", self.instance.0, self.incarnation.0, self.connection)
     }
 }
 
-/// Milliseconds of *log time*: it passes only while a leader stamps entries, it never goes back,
-/// and no wall clock has a say in it.
+/// Milliseconds of *log time*, which advances only while a leader stamps entries, never decreases,
+/// and ignores the wall clock.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -175,8 +175,8 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// A socket as a client spelled it. Neighbours are told the very text that was announced, as the
-/// seed does; comparisons use the [`Endpoint`].
+/// A socket address as the client wrote it. Neighbours get that exact text, as in the original
+/// implementation; comparisons use the [`Endpoint`].
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(from = "SpelledSocket", into = "SpelledSocket")]
 pub struct Socket(Spelling);
@@ -304,8 +304,8 @@ impl fmt::Display for Part {
     }
 }
 
-/// The name of a chain. The seed's clients are all in the one with the empty name, for which people
-/// say [`ChainName::DEFAULT`], and which takes no memory of its own.
+/// The name of a chain. Legacy clients are all in the chain with the empty name, which is displayed
+/// as [`ChainName::DEFAULT`] and needs no allocation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(from = "Box<str>")]
 pub struct ChainName(pub Arc<str>);
@@ -422,7 +422,7 @@ impl Source {
     }
 }
 
-/// A holder of places and turns. A bound for sources alone is none for an IPv6 site.
+/// What a quota or rate limit applies to. A limit per source alone would not bound an IPv6 site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum QuotaKey {
     /// One source.
@@ -432,7 +432,7 @@ pub enum QuotaKey {
 }
 
 impl QuotaKey {
-    /// Returns a number that no other holder has. An IPv6 network has that of a source in `1::/16`,
+    /// Returns a unique number for this key. An IPv6 network has that of a source in `1::/16`,
     /// which is reserved too.
     pub fn number(self) -> u64 {
         match self {

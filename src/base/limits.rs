@@ -41,11 +41,11 @@ pub const PROFILE_DATA_BYTES_MAX: usize = 256;
 /// enough for a closed laptop, short enough that finished game rooms do not pile up.
 pub const ABANDONED_RETENTION: Duration = Duration::from_secs(60 * 60);
 
-/// Between two messages of a client of protocol 2 at its full rate. One that says more is not
-/// listened to for a moment, so the network makes it wait.
+/// The sustained message rate of a protocol 2 client. Beyond it reading pauses, so TCP applies
+/// backpressure.
 pub const SESSION_MESSAGE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Messages that a client of protocol 2 may say at once.
+/// The burst of messages that a protocol 2 client may send.
 pub const SESSION_MESSAGE_BURST: u32 = 20;
 
 /// Pings that a client of protocol 2 may leave out: networks lose packets for some seconds, and
@@ -55,8 +55,8 @@ pub const SESSION_PINGS_MISSED: u32 = 3;
 /// Longest time for a CONNECT of protocol 2 without a leader: an election takes half of it.
 pub const SESSION_READY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time in which clients of protocol 2 go over to other instances when one stops. They come one by
-/// one: a crowd that comes at once would wait longer.
+/// The time over which the protocol 2 clients of a stopping instance are moved to others. Moving
+/// all at once would make each wait longer.
 pub const MOVE_WITHIN: Duration = Duration::from_secs(5);
 
 /// Further sockets of one socket of a client: one of IPv4 and one of IPv6.
@@ -92,30 +92,28 @@ pub const SNAPSHOT_AFTER_LOG_BYTES: u64 = 256 * 1024 * 1024;
 /// Raft entries kept behind a snapshot, for members that lag a little.
 pub const LOG_ENTRIES_KEPT: u64 = 10_000;
 
-/// The most bytes that a client may send without a request in them before it is cut off: room for
-/// mistakes, not for keeping us busy.
+/// The bytes that a client may send without a valid request before it is disconnected.
 pub const JUNK_BYTES_MAX: usize = 64 * 1024;
 
 /// The most bytes that are read and discarded behind a client's request; beyond it the client's
 /// kernel keeps them.
 pub const DISCARDED_BYTES_MAX: usize = 1024 * 1024;
 
-/// Bytes told to a slow reader that may wait beyond what its socket takes; an answer is below 400,
-/// and one of protocol 2 below 2500.
+/// The bytes buffered for a slow reader beyond its socket buffer. A response is below 400, and one
+/// of protocol 2 below 2500.
 pub const UNSENT_BYTES_MAX: usize = 8 * 1024;
 
 /// A snapshot that is taken from another instance, in bytes: more than fits into memory as a
 /// registry, so that none can fill the disk.
 pub const SNAPSHOT_BYTES_MAX: u64 = 16 * 1024 * 1024 * 1024;
 
-/// Connections of other instances that have introduced themselves: three of each are kept, so this
-/// is enough for 21. It is what the budget of descriptors sets aside for both directions, which is
-/// enough for ten.
+/// Established connections from other instances. Each needs three, so this is enough for 21. The
+/// file descriptor budget reserves this number for both directions, which is enough for ten.
 pub const RPC_CONNECTIONS_MAX: usize = 64;
 
-/// Connections at the raft port that have not introduced themselves yet, with those that have made
-/// room and are being closed, for which there is a quarter. An honest one is in that state for some
-/// milliseconds, and strangers make room for each other, so few are enough.
+/// Connections on the raft port that have not completed the handshake; a quarter is for evicted
+/// ones that are still closing. A legitimate handshake takes milliseconds, and these connections
+/// evict each other, so few are enough.
 pub const RPC_STRANGERS_MAX: usize = 32;
 
 /// Chains that have metrics of their own. Clients name chains, so their number has no bound;
@@ -126,13 +124,13 @@ pub const CHAIN_LABELS_MAX: usize = 50;
 /// where there is a rate: one such address often stands for many clients.
 pub const LOCAL_RATE_FACTOR: u32 = 20;
 
-/// Wrong ids that a source may ask EMNet for at once. People that mistype need a few; of 5,000 ids
-/// in use among a million, twenty tries find one in ten times.
+/// The burst of wrong EMNet ids that a source may request. Typing errors need a few; with 5,000 of
+/// a million ids in use, twenty guesses succeed one time in ten.
 pub const PEER_GUESSES_BURST: u32 = 20;
 
-/// Between two further wrong ids of one source: 43,200 a day, so that in the ten minutes that an
-/// entry lives one source in 3,300 finds it. It is as short as that because those that share a
-/// guesser's address wait behind it, this time for each of its questions that wait.
+/// The interval between further wrong ids of one source: 43,200 a day, so one source in 3,300 finds
+/// an entry within its ten minutes. It is no longer because clients that share a guesser's address
+/// queue behind each of its requests.
 pub const PEER_GUESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Questions of one source that may wait at one time because of its wrong ids: the last of them is
@@ -145,27 +143,27 @@ pub const TOKEN_GUESSES_BURST: u32 = 5;
 /// Between two further wrong tokens of one source: a token of 64 bits outlives that by far.
 pub const TOKEN_GUESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Descriptors that connections which must make room may still have when the next newcomer is let
-/// in. Each listener may go one beyond, which the budget of descriptors allows for.
+/// Evicted connections that may still hold a descriptor when the next one is accepted. Each
+/// listener may exceed it by one, which the file descriptor budget allows for.
 pub const CLOSING_MAX: usize = 8;
 
 /// Connections that were accepted and whose tasks have not run yet. The kernel keeps the others
 /// until a busy processor has time for them.
 pub const UNSEEN_MAX: usize = 32;
 
-/// Sources of one IPv6 /48 that may do at one time all that a source may: have its connections, be
-/// answered its datagrams, show wrong ids and tokens. A /48 has 65,536, often in one hand.
+/// An IPv6 /48 gets the connection, datagram and guess limits of this many sources. It has 65,536,
+/// often under one owner.
 pub const NETWORK_SOURCES: u32 = 16;
 
-/// Connections of one of the operator's own networks that weigh as one of a public source where
-/// one must make room: an address there often stands for many clients, or is a supervisor's.
+/// For eviction, this many connections from a private address weigh as one from a public address:
+/// such an address often serves many clients, or a supervisor.
 pub const LOCAL_PLACES: usize = 8;
 
 /// One IPv6 /48 may have all connections divided by this.
 pub const NETWORK_SHARE: usize = 4;
 
-/// One in this number of connections is kept for those that have no request in hand yet: a newcomer
-/// needs a round trip to ask, and is not to lose its place in that time.
+/// One in this many connections is reserved for those that have sent no request yet, so that a new
+/// client is not evicted during its first round trip.
 pub const SILENT_SHARE: usize = 8;
 
 /// Things that happened lately and are remembered for `explain`: at some 120 bytes each, 8 MiB. An

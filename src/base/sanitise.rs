@@ -18,7 +18,7 @@ fn is_plain(c: char) -> bool {
     !c.is_control() && !TURNS.iter().any(|range| range.contains(&c))
 }
 
-/// Returns a text with U+FFFD in the place of each control character.
+/// Returns the text with each control character replaced by U+FFFD.
 pub fn plain(text: &str) -> String {
     text.chars().map(|c| if is_plain(c) { c } else { char::REPLACEMENT_CHARACTER }).collect()
 }

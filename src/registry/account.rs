@@ -14,8 +14,8 @@ use crate::base::ids::{
     ChainName, HeadAddr, Incarnation, InstanceId, Part, SessionId, Socket, Source, TailAddr,
 };
 
-/// The part of a client that only protocol 2 has. It is a record of its own: most clients have
-/// none, and need no room for it.
+/// The state that only a protocol 2 client has. It is a separate record, so that legacy clients do
+/// not pay for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
     /// The record of the client.
@@ -30,9 +30,9 @@ pub struct Account {
     pub session: Option<SessionId>,
     /// The client in its own words.
     pub profile: Profile,
-    /// The last word on its head.
+    /// The last update sent about its head.
     pub head_word: LastSent,
-    /// The last word on its tail.
+    /// The last update sent about its tail.
     pub tail_word: LastSent,
     /// Whether its session answers probes, and whether one is outstanding.
     #[serde(with = "crate::base::codec::Since::<3>")]
@@ -52,9 +52,8 @@ pub enum ProbeState {
     Pending,
 }
 
-/// SHA-256 of a chain's name and a secret, so the same secret in another chain is another client's.
-/// A client is looked up by it: the time that takes depends on the hash, and tells nothing of a
-/// secret.
+/// SHA-256 of a chain's name and a secret, so the same secret in another chain identifies another
+/// client. Lookup time depends on the hash, and leaks nothing about the secret.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SecretHash(pub [u8; 32]);
 
@@ -80,10 +79,11 @@ pub struct Profile {
     pub tail_alt: Vec<Socket>,
 }
 
-/// The state of a socket as its client was told last.
+/// The state of a socket as last sent to its client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastSent {
-    /// Names this word, and a link: both ends have the same number. It rises with each word.
+    /// The version of this update, which increases with each one. Both ends of a link get the same
+    /// number.
     pub link: Serial,
     /// Why it has no partner; `None` if it has one.
     pub lack: Option<UnlinkedReason>,
@@ -100,7 +100,7 @@ pub enum UnlinkedReason {
     Tip,
     /// Its neighbour and it have lost each other again and again; they try once more in a while.
     Unreachable,
-    /// It never had a partner, and the neighbour does not ask.
+    /// It never had a partner, and the neighbour has no pending request.
     Waiting,
 }
 
@@ -128,13 +128,13 @@ pub struct SignIn {
     pub chain: ChainName,
     /// The hash of the token that it has for that chain.
     pub token: Option<SecretHash>,
-    /// Whether it may only join a chain that has terms.
+    /// Whether it may only join a chain that has a join policy.
     pub needs_terms: bool,
     /// The socket that faces the later neighbour.
     pub head: HeadAddr,
     /// The socket that faces the earlier neighbour.
     pub tail: TailAddr,
-    /// Proves that its owner asks.
+    /// Authenticates the client's owner.
     pub secret: SecretHash,
     /// Rises with each CONNECT of this secret.
     pub seq: u64,
@@ -151,12 +151,11 @@ pub(super) struct Accounts {
     by_session: BTreeMap<SessionId, Serial>,
     /// Clients with a session, of the chains that have any.
     connected: BTreeMap<ChainName, u64>,
-    /// Sockets that changed, and may have to ask.
-    stirred: BTreeSet<(Serial, Part)>,
-    /// Sockets that changed, or may lack a partner for another reason; their clients were not told
-    /// yet.
-    unsaid: BTreeSet<(Serial, Part)>,
-    /// Clients that came back, and are told again.
+    /// Sockets that changed, and may need a pending request.
+    dirty: BTreeSet<(Serial, Part)>,
+    /// Sockets whose state or reason for being unlinked has changed since the last update.
+    unpublished: BTreeSet<(Serial, Part)>,
+    /// Clients that resumed, and get their state again.
     again: BTreeSet<Serial>,
 }
 
@@ -187,7 +186,7 @@ impl Accounts {
             is.inspect(|(session, client)| _ = self.by_session.insert(*session, *client));
         }
         if let (None, Some(Account { client, .. })) = (old, new) {
-            self.stirred.extend([(*client, Part::Tail), (*client, Part::Head)]);
+            self.dirty.extend([(*client, Part::Tail), (*client, Part::Head)]);
         }
     }
 
@@ -205,38 +204,38 @@ impl Accounts {
         self.connected.get(chain).copied().unwrap_or_default()
     }
 
-    /// Notes that a socket changed: its client may have to ask, and is told.
-    pub(super) fn stir(&mut self, client: Serial, part: Part) {
-        self.stirred.insert((client, part));
+    /// Marks a socket as changed: it may need a pending request, and its client an update.
+    pub(super) fn mark_dirty(&mut self, client: Serial, part: Part) {
+        self.dirty.insert((client, part));
     }
 
-    /// Returns the next socket that changed; its client has not been told yet.
+    /// Returns the next changed socket whose update is not sent yet.
     pub(super) fn next_dirty(&mut self) -> Option<(Serial, Part)> {
-        let socket = self.stirred.pop_first()?;
-        self.unsaid.insert(socket);
+        let socket = self.dirty.pop_first()?;
+        self.unpublished.insert(socket);
         Some(socket)
     }
 
-    /// Notes that something changed beside a socket that asks.
+    /// Marks that the surroundings of a waiting socket have changed.
     pub(super) fn recheck(&mut self, client: Serial, part: Part) {
         if self.of(client).is_some() {
-            self.unsaid.insert((client, part));
+            self.unpublished.insert((client, part));
         }
     }
 
-    /// Notes that a client is to be told again.
+    /// Marks a client for a resend of its state.
     pub(super) fn repeat(&mut self, client: Serial) {
         self.again.insert(client);
     }
 
-    /// Returns the sockets that may have changed, and the clients that are told again.
+    /// Returns the sockets that may have changed, and the clients that get their state again.
     pub(super) fn take_unpublished(&mut self) -> (BTreeSet<(Serial, Part)>, BTreeSet<Serial>) {
-        (std::mem::take(&mut self.unsaid), std::mem::take(&mut self.again))
+        (std::mem::take(&mut self.unpublished), std::mem::take(&mut self.again))
     }
 
-    /// Takes what the records hold as said.
-    pub(super) fn calm(&mut self) {
-        self.stirred.clear();
+    /// Treats the recorded state as already sent.
+    pub(super) fn mark_published(&mut self) {
+        self.dirty.clear();
     }
 
     /// Returns the account of a client.
@@ -254,7 +253,7 @@ impl Accounts {
         self.by_session.get(&session).copied()
     }
 
-    /// Returns the sessions of an instance up to a life of it, and their clients.
+    /// Returns the sessions of an instance up to an incarnation, with their clients.
     pub(super) fn sessions_of(
         &self,
         instance: InstanceId,
@@ -267,7 +266,7 @@ impl Accounts {
 }
 
 impl Account {
-    /// Returns the last word on a socket.
+    /// Returns the last update sent about a socket.
     pub fn word(&self, part: Part) -> LastSent {
         match part {
             Part::Head => self.head_word,

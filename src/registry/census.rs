@@ -22,7 +22,7 @@ pub struct ChainTotals {
     pub clients: u64,
     /// Clients that are cut off from the path.
     pub cut_off: u64,
-    /// Sockets that ask.
+    /// Sockets with a pending request.
     pub asks: u64,
     /// Links between neighbours in the path.
     pub links: u64,
@@ -30,7 +30,7 @@ pub struct ChainTotals {
     pub broken_links: u64,
 }
 
-/// In which order chains are told.
+/// The order in which chains are listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChainOrder<'a> {
     /// Those with neighbours that are not linked, the most of them first.

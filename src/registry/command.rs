@@ -20,14 +20,14 @@ pub struct Proposal {
     pub commands: Vec<Command>,
 }
 
-/// Names one batch of commands of one life of an instance.
+/// Identifies one batch of commands of one incarnation of an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BatchId {
     /// The instance whose clients sent the commands.
     pub instance: InstanceId,
-    /// Its life. A batch of an earlier life than the registry knows is ignored.
+    /// The instance's incarnation. Batches of earlier incarnations are ignored.
     pub incarnation: Incarnation,
-    /// Counts the batches of that life from 1, without gaps.
+    /// The sequence number within that incarnation, from 1 and without gaps.
     pub number: u64,
 }
 
@@ -54,7 +54,7 @@ pub enum Command {
     },
     /// A client's CONNECT: join the chain, or come back to it.
     Connect {
-        /// The connection that will be told.
+        /// The session that gets the response.
         session: SessionId,
         /// The connection's source address, which owns the client.
         source: Source,
@@ -71,7 +71,8 @@ pub enum Command {
         /// Whose kernel.
         session: SessionId,
     },
-    /// The session is gone (reset, keepalive failed, cut off): its asks are withdrawn.
+    /// The session has ended (reset, keepalive timeout, eviction): its pending requests are
+    /// cancelled.
     Disconnect {
         /// The session that is gone.
         session: SessionId,
@@ -83,7 +84,7 @@ pub enum Command {
     },
     /// A client's RECONNECT: the partner at `orphan` is gone.
     Reconnect {
-        /// The connection that will be told.
+        /// The session that gets the response.
         session: SessionId,
         /// The connection's source address.
         source: Source,
@@ -94,13 +95,13 @@ pub enum Command {
     },
     /// From now on these settings hold.
     SetPolicy(Policy),
-    /// A new life of an instance begins: the sessions of its earlier lives are gone, and their
-    /// asks wait for the resume grace. The instance says so itself, or the leader says it of an
-    /// instance that has died.
+    /// Starts a new incarnation of an instance. The sessions of earlier ones are gone, and their
+    /// pending requests wait for the resume grace. The instance proposes this itself, or the leader
+    /// does for one that has died.
     Start {
         /// The instance.
         instance: InstanceId,
-        /// The life that begins; it is ignored if not above the one the registry knows.
+        /// The new incarnation; ignored unless it is higher than the recorded one.
         incarnation: Incarnation,
     },
     /// Nothing but the passing of time.
@@ -136,9 +137,9 @@ pub enum Command {
         /// The connection that asked.
         session: SessionId,
     },
-    /// An operator gives a chain these terms.
+    /// An operator sets a chain's join policy.
     SetTerms(Box<JoinPolicy>),
-    /// An operator leaves a chain without terms.
+    /// An operator removes a chain's join policy.
     DropTerms {
         /// The chain.
         chain: ChainName,
@@ -152,7 +153,7 @@ pub enum Command {
     /// Sets how long abandoned clients are kept, in milliseconds of log time; 0 for ever.
     #[serde(with = "crate::base::codec::Only::<3>")]
     SetAbandonedRetention(u64),
-    /// An operator removes all clients of a chain. Its terms stay.
+    /// An operator removes all clients of a chain. Its join policy stays.
     #[serde(with = "crate::base::codec::Only::<3>")]
     DropChain(ChainName),
     /// The made-up version 4 counts these.

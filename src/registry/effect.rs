@@ -28,7 +28,7 @@ pub enum Verdict {
     Duplicate,
     /// An earlier batch of the same instance has not been applied; propose again from there.
     Early,
-    /// It is from an earlier life of its instance, or from one that was never started.
+    /// It belongs to an earlier incarnation of its instance, or to one that was never started.
     Stale,
 }
 
@@ -37,7 +37,7 @@ pub enum Verdict {
 pub enum Effect {
     /// Send a message.
     Tell {
-        /// The connection that is told.
+        /// The recipient.
         session: SessionId,
         /// The message.
         message: Message,
@@ -88,7 +88,7 @@ pub enum Message {
     },
     /// EMNet: the address is kept under `id`.
     PeerAdded {
-        /// The id to ask for.
+        /// The id under which the address is stored.
         id: PeerId,
     },
     /// EMNet: the address that was kept.
@@ -109,7 +109,7 @@ pub enum Notification {
     Alone {
         /// Which of them.
         part: Part,
-        /// The number of this word.
+        /// The version of this update.
         link: Serial,
         /// Why.
         why: UnlinkedReason,
@@ -127,7 +127,7 @@ pub enum Notification {
     },
     /// It is in its chain.
     Welcome {
-        /// The client, as its neighbours are told.
+        /// The client's id, as its neighbours see it.
         node: Serial,
         /// The chain.
         chain: ChainName,
@@ -136,7 +136,7 @@ pub enum Notification {
     },
 }
 
-/// The partner of a socket, as protocol 2 tells it.
+/// The partner of a socket, as protocol 2 reports it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartnerUpdate {
     /// Which of the client's sockets.
@@ -147,7 +147,7 @@ pub struct PartnerUpdate {
     pub link: Serial,
     /// The cause of the link.
     pub by: LinkedBy,
-    /// The partner and what it says of itself, if it speaks protocol 2 as well.
+    /// The partner's id and profile, if it uses protocol 2 too.
     pub peer: Option<(Serial, Profile)>,
 }
 
@@ -167,16 +167,15 @@ pub enum AfterSend {
 /// Why a session is closed without a further byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum CloseReason {
-    /// Everything it can be told has been told.
+    /// All of its requests have been answered.
     Answered,
-    /// The ask reached the end of its time, or an operator dropped the chain.
+    /// The request timed out, or an operator dropped the chain.
     Expired,
-    /// The client said LEAVE.
+    /// The client sent LEAVE.
     Left,
     /// The same client asked again over another connection.
     Superseded,
-    /// This client made room for another one, or a newer pair of its own took its place; it may
-    /// ask again.
+    /// The client was evicted, or replaced by a newer pair of its own sockets. It may retry.
     TakenOut,
 }
 
@@ -204,7 +203,7 @@ pub struct RegistryEvent {
     /// The sockets that it is about: the head and the tail of one client, the two that became
     /// partners, or only one.
     pub about: [Option<Endpoint>; 2],
-    /// The connection whose request brought it about, or whose ask it ended.
+    /// The session whose request caused it, or whose pending request it ended.
     pub session: Option<SessionId>,
     /// The kind of event.
     pub what: EventKind,
@@ -213,17 +212,17 @@ pub struct RegistryEvent {
 /// The kinds of events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EventKind {
-    /// A socket lost its partner, and asks for another one with this id.
+    /// A socket lost its partner, and requests another with this repair id.
     Asked(RepairId),
-    /// A client that is known already asks again.
+    /// A known client has sent its request again.
     CameBack,
-    /// The instance that held the connection is gone; the ask has the resume grace.
+    /// The instance that held the session is gone; the request waits for the resume grace.
     Detached,
-    /// An ask ended without a partner.
+    /// A pending request ended without a partner.
     Ended(Ended),
     /// Something was forgotten.
     Forgotten(Forgotten),
-    /// A tail that lost its partner counts as first, because no head asks before it.
+    /// A tail that lost its partner counts as first, because no head waits before it.
     CountsAsFirst,
     /// Clients were cut off from their run; the note is about the tail of the first and the head
     /// of the last.
@@ -235,13 +234,13 @@ pub enum EventKind {
     },
     /// A client joined its chain at the tip.
     Joined,
-    /// Something that was kept for a time made room for something newer.
+    /// A cached entry was evicted for a newer one.
     MadeRoom(Forgotten),
     /// Two neighbours were linked.
     Linked {
         /// The cause.
         by: LinkedBy,
-        /// Wait of the earlier of the two asks, in milliseconds of log time.
+        /// How long the earlier of the two requests waited, in milliseconds of log time.
         waited_ms: u64,
     },
     /// Two partners are so no more.
@@ -263,14 +262,14 @@ pub enum EventKind {
     TakenOut(Cause),
 }
 
-/// Why an ask ended without a partner.
+/// Why a pending request ended without a partner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Ended {
     /// It reached the end of its time.
     Expired(Asked),
     /// The client closed or lost its connection, or its kernel did not take what was offered.
     HungUp,
-    /// It made room for another one.
+    /// It was evicted.
     MadeRoom,
     /// The same client has sent a newer request.
     Superseded,
@@ -287,7 +286,7 @@ impl From<Ended> for CloseReason {
     }
 }
 
-/// The kind of an ask, without the particulars.
+/// The kind of a pending request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Asked {
     /// By CONNECT.
@@ -299,7 +298,7 @@ pub enum Asked {
 /// An entry that was kept for a time, and is kept no longer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Forgotten {
-    /// An answer that was kept for a caller that would ask again.
+    /// A response that was cached for retries.
     Answer,
     /// A client that was not refreshed, or that was taken out and did not come back.
     Client,
@@ -312,15 +311,15 @@ pub enum Forgotten {
 pub enum Cause {
     /// It was silent for the retention time, or an operator dropped its chain.
     Forgotten,
-    /// It was silent, or in doubt, and those beside it have lost it.
+    /// It was unresponsive or held down, and its neighbours have reported it lost.
     Lost,
-    /// It made room for another one.
+    /// It was evicted.
     MadeRoom,
     /// Its owner uses one of its sockets in another pair.
     Replaced,
     /// It kept silent for the gather window while clients before and after it asked.
     Silent,
-    /// It said that it leaves.
+    /// It sent LEAVE.
     Left,
 }
 
@@ -333,7 +332,7 @@ pub enum LinkedBy {
     Join,
     /// Both had lost a partner.
     Repair,
-    /// Both ask again, after one of them had reported the other.
+    /// Both requested a partner again, after one had reported the other.
     Again,
 }
 

@@ -36,7 +36,7 @@ impl Registry {
         self.sockets_belong_to_one_client()?;
         self.sections_hold_every_client()?;
         self.links_are_symmetric()?;
-        self.facing_asks_are_engaged()?;
+        self.facing_requests_are_linked()?;
         self.offers_are_mutual()?;
         self.sent_updates_match_state()
     }
@@ -97,7 +97,7 @@ impl Registry {
         Ok(())
     }
 
-    fn facing_asks_are_engaged(&self) -> Result<(), Violation> {
+    fn facing_requests_are_linked(&self) -> Result<(), Violation> {
         for (_, chain) in self.index.chains.iter() {
             for left in chain.asks.clients() {
                 let Some(right) = chain.neighbour(left, Part::Head) else { continue };
@@ -118,8 +118,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Returns whether one of two facing asks is on offer to another ask, by their common repair
-    /// id.
+    /// Returns whether one of two facing requests is offered to a third, through their common
+    /// repair id.
     fn is_spoken_for(&self, left: Serial, right: Serial) -> bool {
         use super::PendingRef::Side;
         self.index.offers.contains_key(&Side(left, Part::Head))
@@ -139,7 +139,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Each client of protocol 2 has one account, asks where it can, and was told how it stands.
+    /// Each protocol 2 client has one account, waits wherever it can, and has been sent its current
+    /// state.
     fn sent_updates_match_state(&self) -> Result<(), Violation> {
         for (serial, record) in self.image.records.iter() {
             let Record::Account(account) = record else { continue };

@@ -124,13 +124,13 @@ pub struct Totals {
     pub cut_off: u64,
     /// Chains with at least one client.
     pub chains: u64,
-    /// Sockets that ask.
+    /// Sockets with a pending request.
     pub asks: u64,
     /// Links between neighbours in paths.
     pub links: u64,
     /// Neighbours in paths that are not linked, and should be.
     pub broken_links: u64,
-    /// Asks that came by RECONNECT.
+    /// Pending requests that came by RECONNECT.
     pub repairs_pending: u64,
     /// EMNet entries.
     pub peers: u64,
@@ -163,7 +163,7 @@ impl Registry {
 
     /// Applies one proposal. Deterministic: equal registries stay equal.
     pub fn apply(&mut self, proposal: &Proposal) -> Applied {
-        // Most commands tell a newcomer and its neighbour.
+        // Most commands send to a newcomer and its neighbour.
         self.applied.effects.reserve(2 * proposal.commands.len());
         self.applied.notes.reserve(2 * proposal.commands.len());
         self.advance(proposal.at);
@@ -203,13 +203,13 @@ impl Registry {
         &self.image.meta.policy
     }
 
-    /// Returns the present life of an instance; 0 if it was never started.
+    /// Returns the current incarnation of an instance; 0 if it was never started.
     pub fn incarnation(&self, instance: InstanceId) -> Incarnation {
         self.image.meta.instances.get(&instance).map(|known| known.incarnation).unwrap_or_default()
     }
 
-    /// Returns the instances whose sessions hold asks, or clients of protocol 2, each with its
-    /// present life.
+    /// Returns the instances whose sessions hold pending requests or protocol 2 clients, each with
+    /// its current incarnation.
     pub fn instances_with_sessions(&self) -> Vec<(InstanceId, Incarnation)> {
         let known = self.image.meta.instances.iter();
         let holds = |id: InstanceId, life: Incarnation| {
@@ -242,9 +242,9 @@ impl Registry {
         }
     }
 
-    /// Returns whether a batch is the next one of the present life of its instance. An instance's
-    /// commands take effect in the order in which it proposed them: a hang-up cannot overtake its
-    /// CONNECT.
+    /// Returns whether a batch is the next one of its instance's current incarnation. An instance's
+    /// commands take effect in the order in which it proposed them, so a disconnect cannot overtake
+    /// its CONNECT.
     fn admit(&mut self, batch: BatchId) -> Verdict {
         let known = self.image.meta.instances.entry(batch.instance).or_default();
         if batch.incarnation != known.incarnation {
@@ -321,8 +321,8 @@ impl Registry {
     /// instances stay known, so that none of them is used again; the one that goes on is named by
     /// the next [`Self::members_changed`].
     pub fn leave_history(&mut self) {
-        // Clients of protocol 2 may have heard higher numbers since the backup was made, and take
-        // lower ones for stale.
+        // Protocol 2 clients may have seen higher numbers since the backup, and would discard lower
+        // ones as stale.
         self.image.meta.next_serial.0 += SERIALS_SKIPPED;
         self.image.meta.history = None;
         for known in self.image.meta.instances.values_mut() {

@@ -10,15 +10,15 @@ use crate::base::{codec, ids::ChainName};
 /// at least.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
-    /// Time for which the asks of a dead instance's sessions wait for their clients to return.
+    /// How long the pending requests of a dead instance wait for their clients to reconnect.
     pub resume_grace_ms: u64,
-    /// Time that silent clients between two asking sockets have to ask too.
+    /// How long a repair waits for the silent clients inside a gap before it bypasses them.
     pub gather_ms: u64,
-    /// The longest that any ask may wait.
+    /// The timeout of a pending request.
     pub ask_ms_max: u64,
     /// Time for which finished repair ids and EMNet entries are kept.
     pub retention_ms: u64,
-    /// Time for which a client without asks is kept when it is not refreshed; 0 for ever.
+    /// How long an inactive client without pending requests is kept; 0 means for ever.
     pub client_retention_ms: u64,
     /// Clients in the registry, over all chains.
     pub clients_max: u64,
@@ -39,7 +39,7 @@ pub struct Policy {
     pub peers_per_source_max: u64,
 }
 
-/// The terms of one chain.
+/// The access policy of one chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinPolicy {
     /// The chain.
@@ -72,20 +72,20 @@ impl Default for Rules {
     }
 }
 
-/// An IPv6 /48 may have as much as this number of sources: sites whose users have a /64 each get
-/// along, and one hand with 65,536 of them gets no more than four addresses' worth.
+/// An IPv6 /48 gets the quota of this many sources. That serves a site whose users have a /64 each,
+/// and limits an attacker with 65,536 of them to four addresses' worth.
 pub(super) const NETWORK_SHARES: u64 = 4;
 
-/// A repaired link that is reported within this time gives rise to doubt (rule 7), in milliseconds.
-/// It has to do with how soon clients notice a loss, and not with how long a gap may wait.
+/// A repaired link that is reported lost within this many milliseconds causes a hold-down (rule 7).
+/// It depends on how soon clients detect a loss, not on how long a gap may wait.
 pub(super) const SHORT_MS: u32 = 60_000;
 
 /// The same for the sockets of protocol 2 clients, from rules version 3 on. They notice a dead link
 /// within five seconds, so a link that lasted longer has worked.
 pub(super) const SHORT_V2_MS: u32 = 10_000;
 
-/// The time by which a doubt outlasts the link that gave rise to it (rule 7), in milliseconds.
-pub(super) const DOUBT_MS: u32 = 5_000;
+/// How much longer a hold-down lasts than the link that caused it (rule 7), in milliseconds.
+pub(super) const HOLD_DOWN_MS: u32 = 5_000;
 
 /// The time that a half-closed client's kernel has to take what it was offered (rule 15), in
 /// milliseconds. That is a matter of networks, and not of how soon clients notice a loss.
@@ -96,8 +96,7 @@ pub(super) const OFFER_MS: u32 = 5_000;
 pub(super) const RETURN_MS: u32 = 2_000;
 
 impl Policy {
-    /// Returns the time for which a client without a partner is kept, since it was last heard of or
-    /// reported.
+    /// Returns how long a client without a partner is kept after its last request or report.
     pub(super) fn lost_retention_ms(&self) -> u64 {
         let longest = match self.client_retention_ms {
             0 => u64::MAX,

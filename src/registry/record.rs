@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Account, Cause, JoinPolicy, LinkedBy, Policy, Rules, Serial, Table,
-    policy::{DOUBT_MS, SHORT_MS},
+    policy::{HOLD_DOWN_MS, SHORT_MS},
 };
 use crate::base::{
     codec,
@@ -32,7 +32,7 @@ pub enum Record {
     Section(Section),
     /// The part of a client that only protocol 2 has.
     Account(Box<Account>),
-    /// The terms of a chain.
+    /// The join policy of a chain.
     Terms(Box<JoinPolicy>),
 }
 
@@ -49,7 +49,7 @@ pub struct Client {
     pub source: Source,
     /// When it took its place in the path.
     pub joined: Timestamp,
-    /// When it was last heard of.
+    /// When it was last active.
     pub refreshed: Timestamp,
     /// The connection over which it last asked.
     pub session: SessionId,
@@ -68,10 +68,10 @@ pub struct Client {
 /// The state of one socket of a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Side {
-    /// It has no partner and does not ask for one.
+    /// It has no partner and no pending request.
     Open(Past),
-    /// It waits to be told its partner; few do, so the others need not have room for it. The copy
-    /// that each change of a record makes shares it.
+    /// It waits for a partner. Few do, so the request is allocated separately, and copies of the
+    /// record share it.
     Asking(Arc<PendingRequest>),
     /// It is linked with the facing socket of the neighbour in the path.
     Linked {
@@ -82,7 +82,7 @@ pub enum Side {
     },
     /// It was paired by a repair id with a socket that is not its neighbour.
     Paired {
-        /// That socket; few are paired, so the others need not have room for it.
+        /// That socket; boxed, because few are paired.
         partner: Box<Socket>,
         /// Since when.
         since: Timestamp,
@@ -96,29 +96,29 @@ pub enum Past {
     New,
     /// It lost it.
     Lost,
-    /// One of the two said that the other is gone.
+    /// One of the two reported the other lost.
     Parted(Parting),
 }
 
-/// The end of a link or a pair by the word of one side.
+/// The end of a link or a pair through a report by one side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parting {
     /// The partner of before.
     pub from: Serial,
-    /// When one of the two said that the other is gone.
+    /// When the report was made.
     pub since: Timestamp,
     /// The time that they had been partners, if a repair had made them so; else the most there is.
     pub lasted_ms: u32,
-    /// Whether the partner said it of this client, which has not asked since.
+    /// Whether the partner reported this client, which has sent no request since.
     pub is_reported: bool,
 }
 
-/// A socket that waits to be told its partner.
+/// The request of a socket that waits for a partner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingRequest {
-    /// The connection that will be told.
+    /// The session that gets the response.
     pub session: SessionId,
-    /// Orders the asks: the later of two has the higher number.
+    /// Orders the requests: a later one has a higher number.
     pub number: Serial,
     /// When it began to wait.
     pub since: Timestamp,
@@ -132,12 +132,12 @@ pub struct PendingRequest {
     pub past: Past,
 }
 
-/// Finds an ask.
+/// Identifies a pending request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PendingRef {
-    /// The ask of a client's socket.
+    /// The request of a client's socket.
     Side(Serial, Part),
-    /// The ask of a [`Caller`].
+    /// The request of a [`Caller`].
     Caller(Serial),
 }
 
@@ -150,17 +150,17 @@ pub enum Request {
     Reconnect(RepairId),
 }
 
-/// The state of the connection that holds an ask.
+/// The state of the connection that holds a pending request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConnectionState {
     /// Both directions are open.
     Open,
     /// The client closed its sending side.
     HalfClosed,
-    /// The client closed its sending side, and this partner's address is on the way to it; the
-    /// partner is told once its kernel has taken the bytes.
+    /// The client has half-closed, and this partner's address is being sent to it. The partner gets
+    /// its response once the client's kernel has acknowledged the bytes.
     Offered(PendingRef),
-    /// The instance that held it is gone; the client may come back until the ask's time is up.
+    /// The instance that held it is gone; the client may resume until the request times out.
     Detached,
 }
 
@@ -182,7 +182,7 @@ pub struct Answer {
     pub id: RepairId,
     /// The caller's socket.
     pub socket: Endpoint,
-    /// The source address that may ask again.
+    /// The source address that may retry.
     pub source: Source,
     /// The partner in the answer.
     pub partner: Socket,
@@ -260,11 +260,11 @@ pub struct Meta {
 /// The record of an instance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
-    /// Its present life.
+    /// Its current incarnation.
     pub incarnation: Incarnation,
     /// Its batches are applied up to this number.
     pub batches_through: u64,
-    /// The store that bears the number, since an entry said so; it never changes again.
+    /// The store under this raft id, once an entry has recorded it; it never changes again.
     pub store: Option<StoreId>,
     /// The entry that removed it from the cluster; the number is not used again.
     pub removed_by: Option<u64>,
@@ -336,7 +336,7 @@ impl Client {
         [&self.tail_side, &self.head_side]
     }
 
-    /// Returns whether neither socket has a partner or asks for one.
+    /// Returns whether neither socket has a partner or a pending request.
     pub fn is_idle(&self) -> bool {
         self.sides().iter().all(|side| matches!(side, Side::Open(_)))
     }
@@ -346,18 +346,18 @@ impl Client {
         self.sides().iter().all(|side| side.is_new())
     }
 
-    /// Returns whether neither socket asks.
+    /// Returns whether neither socket has a pending request.
     pub fn is_silent(&self) -> bool {
         self.sides().iter().all(|side| side.ask().is_none())
     }
 
-    /// Returns whether a partner said that this client is gone, and it has not spoken up since.
+    /// Returns whether a partner reported this client lost, and it has sent nothing since.
     pub fn is_reported(&self) -> bool {
         self.sides().iter().any(|side| side.is_reported())
     }
 
-    /// Returns its rank in making room for another one. One whose partner went goes as any silent
-    /// one: any number of clients lose theirs when one hand has its own make room.
+    /// Returns its eviction rank. Losing a partner does not raise it: an attacker could cause that
+    /// for any number of clients by getting its own evicted.
     pub(super) fn spare(&self) -> EvictionRank {
         let is_lone = |side: &&Side| matches!(side, Side::Open(Past::New)) || side.is_reported();
         if !self.is_silent() {
@@ -387,18 +387,18 @@ impl Client {
 }
 
 impl Parting {
-    /// Returns until when a socket that says this of its neighbour doubts it (rule 7), if it does.
+    /// Returns when the hold-down (rule 7) that this report causes ends, if it causes one.
     ///
-    /// A client that answers none of its neighbours asks whenever one of them reports it. The word
-    /// of both counts when it is there at the same time: so each doubts for longer than it took it
-    /// to notice, and one of the two waits when the other one asks.
+    /// A client that responds to no neighbour still sends a request whenever one reports it. Both
+    /// reports count only if they overlap, so each hold-down outlasts the time that detection took,
+    /// and one neighbour is still waiting when the other reports.
     pub(super) fn hold_down_ends(&self) -> Option<Timestamp> {
         let is_short = self.lasted_ms < SHORT_MS;
-        is_short.then(|| self.since.plus_ms((self.lasted_ms + DOUBT_MS).into()))
+        is_short.then(|| self.since.plus_ms((self.lasted_ms + HOLD_DOWN_MS).into()))
     }
 
-    /// Returns what the socket says of the partner that reported it, now that it asks for another
-    /// one: the same, only later.
+    /// Returns the same report with a later time, for a reported socket that now requests another
+    /// partner.
     pub(super) fn at_time(self, now: Timestamp) -> Self {
         let noticed_ms = u32::try_from(now.ms_since(self.since)).unwrap_or(u32::MAX);
         let lasted_ms = self.lasted_ms.saturating_add(noticed_ms);
@@ -407,7 +407,7 @@ impl Parting {
 }
 
 impl Side {
-    /// Returns the ask, if it asks.
+    /// Returns its pending request, if any.
     pub fn ask(&self) -> Option<&PendingRequest> {
         match self {
             Self::Asking(ask) => Some(ask),
@@ -424,12 +424,12 @@ impl Side {
         }
     }
 
-    /// Returns whether it is open because the partner said that this client is gone.
+    /// Returns whether it is unlinked because its partner reported this client lost.
     pub fn is_reported(&self) -> bool {
         self.reported_at().is_some()
     }
 
-    /// Returns when the partner said that this client is gone, if it is open because of that.
+    /// Returns when the partner reported this client lost, if it is unlinked because of that.
     pub(super) fn reported_at(&self) -> Option<Timestamp> {
         match self {
             Self::Open(Past::Parted(parting)) if parting.is_reported => Some(parting.since),
@@ -443,13 +443,12 @@ impl Side {
     }
 }
 
-/// The rank of an entry in making room for another one: of those of one holder, a client that was
-/// reported or is new, else a silent one, else any.
+/// The eviction order within one quota: reported or new clients first, then silent ones, then any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum EvictionRank {
     /// An abandoned client, or an entry that is no client. The oldest goes; of others the newest.
     Aging,
-    /// A client that asks, most likely over a connection that lives.
+    /// A client with a pending request, most likely over a live connection.
     Asks,
     /// A client that is silent.
     Silent,

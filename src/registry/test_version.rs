@@ -10,7 +10,7 @@ use crate::base::ids::InstanceId;
 /// The rules.
 const VERSION_4: Rules = Rules(4);
 
-/// A new command: an instance says that it knows the new version.
+/// A new command: an instance announces that it supports the new version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
     /// The instance.
@@ -31,8 +31,8 @@ impl Registry {
         self.image.meta.marks.marks += 1;
     }
 
-    /// Carries out the rule that changes: each ADD_PEER is counted, and its record says by which
-    /// rules it was made.
+    /// Applies the changed rule: each ADD_PEER is counted, and its record names the rules version
+    /// that created it.
     pub(super) fn mark_peer(&mut self) -> Option<Rules> {
         let rules = self.rules();
         (rules >= VERSION_4).then(|| {

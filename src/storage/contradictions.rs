@@ -29,9 +29,8 @@ pub(super) fn older_vote(vote: u64, newest: Option<LogId>) -> Option<String> {
     ))
 }
 
-/// Says what is wrong with a raft log that makes the directory the store `own`, where its identity,
-/// or the members that image and snapshot know, say that it is another: a number has one store for
-/// ever.
+/// Reports a raft log whose store id `own` differs from the one in the identity file, or in the
+/// membership of image and snapshot. A raft id keeps one store for ever.
 pub(super) fn other_store<'a>(
     identity: Identity,
     known: impl IntoIterator<Item = &'a SnapshotMeta>,

@@ -19,8 +19,8 @@ const EVERY: u64 = 64;
 /// behind.
 const KEPT: usize = 128;
 
-/// The encoding and hash of records. Digests of two kinds say nothing about each other, so that a
-/// program whose records have another encoding is not taken for one with other records.
+/// The encoding and hash of records. Digests of different kinds are not compared, so that another
+/// encoding is not mistaken for divergence.
 const KIND: u32 = 1;
 
 /// The digests of a replica's registry at some entries.
@@ -41,7 +41,7 @@ pub struct DigestPoint {
     pub digest: u64,
 }
 
-/// The digests of the registry of this replica. A registry that takes its place has others.
+/// The recent digests of this replica. Installing a snapshot resets them.
 #[derive(Debug)]
 pub(super) struct DigestPoints {
     running: RunningDigest,
@@ -93,7 +93,7 @@ impl DigestPoints {
         self.running.tally()
     }
 
-    /// None is told any more.
+    /// No digests are reported any more.
     pub(super) fn disown(&mut self) {
         self.disowned = true;
     }

@@ -3,7 +3,7 @@
 
 use crate::registry::{Command, Proposal, Registry};
 
-/// Begins a new life of every instance, so that no session of an old one is waited for.
+/// Starts a new incarnation of every instance, so that no old session is waited for.
 pub(super) fn end_sessions(registry: &mut Registry) {
     let known = registry.image().meta.instances.iter();
     let commands = known.map(|(instance, known)| Command::Start {

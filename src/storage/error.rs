@@ -35,7 +35,7 @@ pub enum LogError {
         #[source]
         what: ErrorSource,
     },
-    /// The disk did not do what it was asked.
+    /// A disk operation failed.
     #[error(transparent)]
     Io(#[from] DiskFault),
 }
@@ -80,7 +80,7 @@ pub enum StorageError {
         path: PathBuf,
         /// The fault.
         what: String,
-        /// The way out for the operator.
+        /// The remedy for the operator.
         way_out: &'static str,
     },
     /// An earlier start, or a restore that was interrupted, has found the directory of no use.

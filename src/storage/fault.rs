@@ -75,7 +75,7 @@ pub fn channel() -> (FaultReporter, FaultWatch) {
 }
 
 impl FaultReporter {
-    /// Reports a failure; only the first is kept. Gives back an error to hand on to openraft.
+    /// Reports a failure; only the first is kept. Returns an error to pass to openraft.
     pub fn report(&self, fault: impl Into<Fault>) -> io::Error {
         let fault = fault.into();
         let error = io::Error::new(fault.kind(), fault.to_string());
@@ -87,7 +87,7 @@ impl FaultReporter {
         error
     }
 
-    /// Reports that data are refused; the text reads as a sentence, and says the way out.
+    /// Reports contradictory data; the text includes the remedy.
     pub fn refuse(&self, why: impl ToString) -> io::Error {
         self.report(DataFault::new(why.to_string()))
     }

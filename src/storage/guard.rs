@@ -17,8 +17,8 @@ use crate::{
     storage::raft_types::{Entry, LogId, Vote},
 };
 
-/// The operator's way out of two histories.
-const WAY_OUT: &str = "two histories were mixed, or a disk came back older than it was. Nothing \
+/// The remedy for conflicting histories.
+const REMEDY: &str = "two histories were mixed, or a disk came back older than it was. Nothing \
                        was changed here. Keep the data directories of all instances, and compare \
                        them with `EMNetChain check` before any of them starts again";
 
@@ -99,7 +99,7 @@ impl LogGuard {
                 let index = id.index;
                 let fault = DataFault::new(format!(
                     "the leader (vote {vote}) sends {id} as entry {index}, and {own} was applied \
-                     here: {WAY_OUT}"
+                     here: {REMEDY}"
                 ));
                 faults.report(fault.clone());
                 return Err(fault);
@@ -125,7 +125,7 @@ impl LogGuard {
             Some(applied) if first <= applied.index => {
                 let own = self.own(first).unwrap_or(applied);
                 Err(DataFault::new(format!(
-                    "raft {what}, where the log has {own} and {applied} was applied: {WAY_OUT}"
+                    "raft {what}, where the log has {own} and {applied} was applied: {REMEDY}"
                 )))
             }
             Some(_) | None => Ok(()),
@@ -142,7 +142,7 @@ impl LogGuard {
             let own = own.unwrap_or(applied);
             return Err(DataFault::new(format!(
                 "raft forgets the entries up to {upto}, where the log has {own} and {applied} was \
-                 applied: {WAY_OUT}"
+                 applied: {REMEDY}"
             )));
         }
         Ok(())
@@ -166,7 +166,7 @@ impl LogGuard {
         let (own, applied) = (name(own), name(applied));
         Err(DataFault::new(format!(
             "{id} is to be applied, where the log has {own} and {applied} was applied last: \
-             {WAY_OUT}"
+             {REMEDY}"
         )))
     }
 }

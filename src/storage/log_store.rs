@@ -43,7 +43,7 @@ pub struct LogStore {
     wal: Wal,
     reader: LogReader,
     guard: LogGuard,
-    /// The encoding of the entry in hand; kept for its memory.
+    /// The encoding of the current entry; the buffer is reused.
     bytes: Vec<u8>,
 }
 
@@ -91,7 +91,8 @@ impl LogStore {
         dir: &Path,
         cluster_id: [u8; 16],
     ) -> Result<bool, LogError> {
-        // Each start asks, and a log that was ever used has a vote: only others are read.
+        // This runs at every start. A log that was ever used has a vote, so only other logs are
+        // scanned.
         if wal::has_begun(disk, dir)? {
             return Ok(false);
         }
@@ -139,7 +140,7 @@ impl LogStore {
         self.wal.store
     }
 
-    /// Returns the pulse of the thread that writes the log.
+    /// Returns the stall monitor of the log's writer thread.
     pub fn pulse(&self) -> StallMonitor {
         self.wal.pulse.clone()
     }

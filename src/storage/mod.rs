@@ -116,14 +116,13 @@ pub struct Stores {
     pub cluster: ClusterId,
     /// Checks what leaders send against what was applied here.
     pub guard: LogGuard,
-    /// The place where snapshots of other instances arrive.
+    /// Receives the snapshots of other instances.
     pub inbox: SnapshotInbox,
 }
 
 impl Stores {
-    /// Opens the data directory of `node`, in the order told above. What entries bring about will
-    /// come out of `effects`' other end. A new directory becomes that of the given cluster, or of a
-    /// new one.
+    /// Opens the data directory of `node`, in the order described above. The effects of applied
+    /// entries are sent to `effects`. A new directory joins the given cluster, or a new one.
     ///
     /// # Errors
     /// If the directory is in use, another node's, damaged beyond healing, or cannot be read.

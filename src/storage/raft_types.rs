@@ -36,9 +36,9 @@ pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>
 /// A leader, or a candidate: its term, then its number. openraft lets a term have several leaders,
 /// one after the other, with rising numbers.
 ///
-/// Term 0 has no leader. Each founder writes the founding entry itself, and the entry must have one
-/// id in all their logs: where ids differ, the first leader cuts the entry away and writes its own,
-/// and a power cut in between leaves a log that names no members beside a vote that was given.
+/// Term 0 has no leader. Each initial member writes the bootstrap entry itself, and it must have
+/// the same id in all logs. Otherwise the first leader would truncate it and write its own, and a
+/// power cut in between would leave a log without members beside a granted vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LeaderId {
     /// The term.
@@ -98,7 +98,7 @@ pub enum MemberError {
     /// It is no `HOST:PORT`.
     #[error("{0:?} is not the address of an instance; write HOST:PORT, such as 10.0.0.1:7000")]
     NoAddress(String),
-    /// It is where an instance may listen, and no place to connect to.
+    /// It is a wildcard address, which an instance can listen on but not connect to.
     #[error("no instance can connect to {0}; write HOST:PORT as the others reach this one")]
     Unspecified(SocketAddr),
 }

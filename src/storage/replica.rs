@@ -105,13 +105,13 @@ impl RegistryView {
         registry.apply(&crate::registry::Proposal { at, batch, commands });
     }
 
-    /// This registry is known to be wrong: it tells no digests until another one is installed.
+    /// Marks this registry as diverged: it reports no digests until a snapshot is installed.
     pub fn disown(&self) {
         lock(&self.replica).points.disown();
     }
 
-    /// Returns the number of snapshots that have taken the place of the registry. The effects of
-    /// the entries that they stand for were never sent.
+    /// Returns the number of snapshots that have replaced the registry. The effects of the entries
+    /// that they cover were never sent.
     pub fn installed(&self) -> u64 {
         self.installed.load(Ordering::Acquire)
     }

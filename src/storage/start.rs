@@ -57,7 +57,7 @@ struct RegistrySources {
     snapshot_faults: Vec<(PathBuf, String)>,
 }
 
-/// Chooses a source, heals what can be healed, and says so in the log.
+/// Chooses a source, repairs what can be repaired, and logs it.
 pub(super) fn restore(
     dir: &DataDir,
     log: LogEnds,
@@ -119,9 +119,8 @@ fn find(
     Ok(RegistrySources { images, image, image_fault, snapshot, snapshot_faults })
 }
 
-/// Nothing that was applied is ever revoked, and no vote is taken back. So where image, snapshot
-/// and log tell different stories, one of them is of another history, or is an older copy that was
-/// put back.
+/// Applied entries are never revoked and votes never decrease. So if image, snapshot and log
+/// disagree, one of them is from another history or is an older copy.
 fn refuse_contradictions(
     dir: &DataDir,
     log: LogEnds,
@@ -133,7 +132,7 @@ fn refuse_contradictions(
         sources.snapshot.as_ref().map(SnapshotFile::meta),
     ];
     let refuse = |path: PathBuf, what: String| {
-        Err(StorageError::Damaged { path, what, way_out: data_dir::WAY_OUT })
+        Err(StorageError::Damaged { path, what, way_out: data_dir::REMEDY })
     };
     if let Some(what) = other_store(dir.identity(), metas.into_iter().flatten(), guard.store()) {
         return refuse(dir.raft_dir(), what);
@@ -168,7 +167,7 @@ fn accept_short_log(dir: &DataDir, log: LogEnds, at: &SnapshotMeta) -> Result<()
         return Err(StorageError::Damaged {
             path: dir.raft_dir(),
             what,
-            way_out: data_dir::WAY_OUT,
+            way_out: data_dir::REMEDY,
         });
     }
     tracing::warn!(applied, ?last, "the raft log ends before the registry; it begins again there");
@@ -210,7 +209,7 @@ fn choose(
     Ok(Chosen { registry, at, digest, image: None })
 }
 
-/// Makes room for a new image, and says why there is need of one.
+/// Removes the image so that it is rebuilt, and logs why.
 fn replace_image(dir: &DataDir, sources: &mut RegistrySources) -> Result<(), StorageError> {
     let registry = dir.registry_dir();
     if let Some(fault) = &sources.image_fault {
@@ -248,7 +247,7 @@ fn refuse(dir: &DataDir, log: LogEnds, sources: &RegistrySources) -> StorageErro
     if snapshot_faults.is_empty() {
         what.push_str(&format!("; {}: missing or too old", dir.snapshot_dir().display()));
     }
-    StorageError::Damaged { path: dir.path().to_path_buf(), what, way_out: data_dir::WAY_OUT }
+    StorageError::Damaged { path: dir.path().to_path_buf(), what, way_out: data_dir::REMEDY }
 }
 
 fn index(log_id: Option<LogId>) -> Option<u64> {

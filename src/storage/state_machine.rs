@@ -171,8 +171,8 @@ impl StateMachine {
         let verdict = applied.verdict;
         self.options.metrics.raft_applied_index.set(gauge(log_id));
         if !(applied.effects.is_empty() && applied.notes.is_empty()) {
-            // With no task left to receive, the instance is on its way out; sessions learn from the
-            // next life of it what they were not told.
+            // Without a receiver the instance is shutting down; clients get the missed responses
+            // when they reconnect.
             let _ = self.options.effects.send(applied).await;
         }
         Ok(verdict)
@@ -201,7 +201,7 @@ impl StateMachine {
         }
     }
 
-    /// Puts a registry that was received in the place of ours.
+    /// Replaces the registry with a received one.
     async fn install(&mut self, snapshot: SnapshotFile) -> io::Result<()> {
         let (snapshots, received) = (self.snapshots.clone(), snapshot.clone());
         snapshots.wait().await;

@@ -41,18 +41,18 @@ thread_local! {
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// From here on, chance on this thread follows from a seed. For a runtime of one thread.
+/// Makes all randomness on this thread derive from a seed. For a single-threaded runtime.
 pub fn follow_seed(seed: u64) {
     SEED.set(Some(seed));
 }
 
-/// Returns whether chance on this thread follows a seed: then this is the one thread of a
-/// simulation, and nothing may block it or run beside it.
+/// Returns whether this thread is seeded. It is then the only thread of a simulation, and nothing
+/// may block it or run beside it.
 pub fn follows_seed() -> bool {
     SEED.get().is_some()
 }
 
-/// Draws the next seed, if chance on this thread follows one.
+/// Returns the next seed, if this thread is seeded.
 fn next_seed() -> Option<u64> {
     let seed = SEED.get()?;
     SEED.set(Some(seed.wrapping_add(1)));
@@ -85,7 +85,7 @@ pub async fn spawn_blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)
 }
 
-/// [`TokioRuntime`], with chance as told above.
+/// [`TokioRuntime`], made deterministic as described above.
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
 

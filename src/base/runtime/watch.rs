@@ -93,7 +93,7 @@ impl<T: OptionalSend + OptionalSync> WatchSender<OrderedWatch, T> for Sender<T> 
 impl<T: OptionalSend + OptionalSync> WatchReceiver<OrderedWatch, T> for Receiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
         loop {
-            // It hears the bell from here on, so no change goes unnoticed behind the look.
+            // Subscribe before checking, so that no change is missed in between.
             let mut rung = pin!(self.bell.notified());
             rung.as_mut().enable();
             if self.value.borrow().has_changed() {

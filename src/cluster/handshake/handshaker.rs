@@ -59,8 +59,8 @@ use crate::{
     },
 };
 
-/// Longest time for the introduction of a connection, on either side.
-pub(in crate::cluster) const GREETING_MAX: Duration = Duration::from_secs(2);
+/// The handshake timeout, on either side.
+pub(in crate::cluster) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The members as they are in this instance's own log.
 pub type Roster = BTreeMap<InstanceId, Member>;
@@ -126,7 +126,8 @@ impl Handshaker {
         rules: Rules,
         view: RegistryView,
     ) -> Self {
-        // Without chance all runs look alike, and only its own instance notices an older copy.
+        // Without randomness all runs get the same id, and only the instance itself detects an
+        // older copy.
         let run = runtime::random().unwrap_or_default() as u64;
         Self(Arc::new(Inner {
             me,
@@ -177,12 +178,12 @@ impl Handshaker {
         &self.0.place
     }
 
-    /// Returns whether raft may hear the others.
+    /// Returns the gate that admits raft messages.
     pub fn gate(&self) -> &RaftGate {
         &self.0.gate
     }
 
-    /// Returns the progress that this instance vouches for.
+    /// Returns the progress that this instance has acknowledged.
     pub fn acknowledged(&self) -> &Acknowledged {
         &self.0.acknowledged
     }
@@ -272,7 +273,7 @@ impl Handshaker {
         }
     }
 
-    /// Returns whether a peer may speak with this instance, by what it says of itself.
+    /// Decides from a peer's facts whether to accept it.
     fn evaluate(&self, peer: InstanceId, facts: &PeerFacts) -> Result<(), PeerRefusal> {
         let mine = self.0.view.read(Registry::history);
         if mine.zip(facts.history).is_some_and(|(mine, theirs)| mine != theirs) {
@@ -320,7 +321,7 @@ impl Handshaker {
             Known::Named { lived: true, .. } if self.is_empty() => {
                 self.turn(FenceReason::Lost { me, by, recorded: None });
             }
-            // One that the founding entry names writes that first; see `found`.
+            // A member of the bootstrap entry writes that entry first; see `node::bootstrap`.
             Known::Named { store: None, .. } if self.is_empty() => {
                 if !self.0.gate.is_open() {
                     tracing::info!(peer = by.0, "the cluster knows this instance; joining");
@@ -362,7 +363,7 @@ impl Handshaker {
         self.facts(peer, self.0.peers.store(peer))
     }
 
-    /// Judges a peer again by what it says now, and learns from it.
+    /// Evaluates a connected peer's updated facts, and records them.
     ///
     /// # Errors
     /// If it is refused from now on.
@@ -400,7 +401,8 @@ impl Handshaker {
         if let Some(facts) = &facts {
             self.learn(to, facts);
         }
-        // A probe goes where the peer may not be, and says nothing of the way to it that is open.
+        // A probe may go to an address where the peer is not, so it says nothing about the open
+        // connection.
         let is_probe = lane == Lane::Probe;
         if let Some(refusal) = refusal {
             if !is_probe {
@@ -429,8 +431,8 @@ impl Handshaker {
         }
     }
 
-    /// Hears which instance has opened a connection, and answers. `proven` says whether the
-    /// transport has proven a name.
+    /// Performs the listener's side of the handshake. `proven` returns whether the transport has
+    /// authenticated the peer under a name.
     ///
     /// # Errors
     /// If one of the two refuses the other, or it takes too long.
@@ -439,7 +441,7 @@ impl Handshaker {
         stream: &mut Box<dyn Stream>,
         proven: impl Fn(NodeName) -> bool,
     ) -> Result<VerifiedPeer, HandshakeError> {
-        let hearing = timeout(GREETING_MAX, self.complete_handshake(stream, proven));
+        let hearing = timeout(HANDSHAKE_TIMEOUT, self.complete_handshake(stream, proven));
         hearing.await.unwrap_or(Err(HandshakeError::Refused(PeerRefusal::Timeout)))
     }
 
@@ -462,7 +464,7 @@ impl Handshaker {
         let peer = hello.from.node;
         let is_its = || if proven(hello.from) { Ok(()) } else { Err(PeerRefusal::Identity) };
         if let Err(refusal) = hello.check(self.0.me).and_then(|()| is_its()) {
-            // A stranger is told nothing of this instance.
+            // An unauthenticated peer learns nothing about this instance.
             hello::send(stream, version, Some(refusal), None).await.map_err(broken)?;
             return Err(refuse(refusal));
         }

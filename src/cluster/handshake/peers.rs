@@ -41,15 +41,15 @@ struct PeerTable {
 /// An entry of the table.
 #[derive(Debug, Default)]
 struct PeerEntry {
-    /// The store that introduced itself last.
+    /// The store of the latest handshake.
     store: Option<StoreId>,
     /// The run of its process that was not refused last.
     run: Option<u64>,
     rules: Option<Rules>,
     /// The progress that each store under this number has acknowledged.
     acknowledged: BTreeMap<StoreId, Progress>,
-    /// The connections for calls that are open. One takes another's place, and the end of the old
-    /// one may be told after the beginning of the new one.
+    /// The number of open call connections. When one replaces another, the old one's end may be
+    /// reported after the new one's start.
     open: usize,
     reach: Reachability,
     /// Why it was not reached since it last was, as far as that was logged.
@@ -83,7 +83,7 @@ impl Peers {
         self.0.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes note of a peer that has introduced itself and was not refused.
+    /// Records a peer whose handshake was accepted.
     pub fn met(&self, id: InstanceId, facts: &PeerFacts) {
         let mut peers = self.guard();
         let peer = peers.entry(id).or_default();
@@ -94,7 +94,7 @@ impl Peers {
         peer.rules = Some(facts.rules);
         peer.told = None;
         peer.last_seen = Some(clock::now());
-        // The tail of its log may be cut off yet, so of what it says itself only the vote counts.
+        // The tail of its log may still be truncated, so of its own claims only the vote counts.
         peer.remember(facts.store, Progress::of_vote(facts.progress.vote));
         if let Some(acknowledged) = facts.acknowledged {
             peer.remember(facts.store, acknowledged);
@@ -111,8 +111,7 @@ impl Peers {
         Arc::clone(&self.guard().entry(id).or_default().arrives).notified_owned()
     }
 
-    /// Takes note of a connection for calls that was opened to a peer; its end is to be told to
-    /// [`Self::ended`].
+    /// Records a new call connection to a peer. Its end must be reported to [`Self::ended`].
     pub fn reached(&self, id: InstanceId) {
         let mut peers = self.guard();
         let peer = peers.entry(id).or_default();
@@ -147,9 +146,9 @@ impl Peers {
         self.0.lost.notified().await;
     }
 
-    /// Takes note that no connection could be opened to a peer, which says nothing of those that
-    /// are open. Each reason is logged once until the peer is reached: the last one may be a
-    /// certificate, behind a lost connection.
+    /// Records a failed attempt to connect, which says nothing about open connections. Each cause
+    /// is logged once until the peer is reached, because a lost connection may be followed by a
+    /// certificate error.
     pub fn not_reached(&self, id: InstanceId, why: &str) {
         let mut peers = self.guard();
         let peer = peers.entry(id).or_default();
@@ -230,12 +229,12 @@ impl Peers {
         stores.into_iter().any(|(other, known)| *other != store && known.last.is_some())
     }
 
-    /// Returns the store that answers under a number, if it has introduced itself.
+    /// Returns the store that completed a handshake under a raft id.
     pub fn store(&self, id: InstanceId) -> Option<StoreId> {
         self.guard().get(&id)?.store
     }
 
-    /// Returns the newest rules that a peer can apply; `None` if it has not introduced itself yet.
+    /// Returns the newest rules version that a peer supports; `None` before its first handshake.
     pub fn newest_rules(&self, id: InstanceId) -> Option<Rules> {
         self.guard().get(&id)?.rules
     }

@@ -6,19 +6,18 @@ use std::{io, net::SocketAddr, sync::Arc};
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
-use super::handshaker::{GREETING_MAX, Handshaker, Roster};
+use super::handshaker::{HANDSHAKE_TIMEOUT, Handshaker, Roster};
 use crate::{
     base::ids::InstanceId,
     cluster::rpc::transport::{Lane, Stream, Transport},
     storage::raft_types::Member,
 };
 
-/// A transport whose connections were introduced. It finds members where the membership says they
-/// are now.
+/// A transport that performs the handshake on each connection.
 pub struct VerifiedTransport {
     transport: Arc<dyn Transport>,
     greeter: Handshaker,
-    /// Whether it looks for members where the membership says they are.
+    /// Whether it dials members at their addresses in the current membership.
     follows: bool,
 }
 
@@ -58,7 +57,7 @@ impl Transport for VerifiedTransport {
             let late = || io::Error::new(io::ErrorKind::TimedOut, "no response to the handshake");
             let opening = async {
                 let mut stream = connecting.await?;
-                let greeted = timeout(GREETING_MAX, greeter.greet(&mut stream, target, lane));
+                let greeted = timeout(HANDSHAKE_TIMEOUT, greeter.greet(&mut stream, target, lane));
                 greeted.await.unwrap_or_else(|_| Err(late()))?;
                 Ok(stream)
             };

@@ -36,11 +36,11 @@ use crate::{
     },
 };
 
-/// Interval at which the leader hears which rules the members know.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// How often the leader polls the members' supported rules versions.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Longest wait for the answer of a member.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time for which all members must have known newer rules before the leader raises them by itself.
 pub const RAISE_AFTER: Duration = Duration::from_secs(60 * 60);
@@ -95,7 +95,7 @@ enum RaiseDecision {
     Raise(Rules),
     /// No member knows newer ones.
     Current,
-    /// Not all members can; a sentence that names them and says what to do.
+    /// Not all members can; the message names them and the remedy.
     Blocked(String),
 }
 
@@ -166,8 +166,8 @@ impl Upgrades {
         Self(Arc::new(Inner { raft, network, greeter, writer, view, raise_after }))
     }
 
-    /// Raises the rules to the newest that every member knows, if this instance leads. Returns a
-    /// sentence that says what is now the case.
+    /// Upgrades to the newest rules version that every member supports, if this instance leads.
+    /// Returns a message for the operator.
     ///
     /// # Errors
     /// If a member cannot follow, or it is not known whether the entry was written.
@@ -200,7 +200,7 @@ impl Upgrades {
         let raise_after = self.0.raise_after;
         let mut able: Option<(Rules, Instant)> = None;
         loop {
-            sleep(LOOK_EVERY.min(raise_after)).await;
+            sleep(POLL_INTERVAL.min(raise_after)).await;
             if !self.leads() {
                 able = None;
                 continue;
@@ -236,8 +236,8 @@ impl Upgrades {
         self.0.raft.metrics().borrow_watched().state == ServerState::Leader
     }
 
-    /// Hears every member, voters and learners. What one said before it was lost does not count:
-    /// another program may run there next.
+    /// Polls every member, learners included. An earlier response of an unreachable member does not
+    /// count, because it may return with another binary.
     async fn survey(&self) -> RulesSurvey {
         let in_force = self.0.view.read(|registry| registry.rules());
         let voters = self.0.raft.voter_ids().map(InstanceId).collect();
@@ -263,7 +263,7 @@ impl Upgrades {
     /// refused.
     async fn hear(&self, id: InstanceId, member: &Member) -> Option<Rules> {
         let Inner { network, greeter, .. } = &*self.0;
-        let facts = network.ask(id, member, greeter.facts_for(id), ANSWER_MAX).await.ok()?;
+        let facts = network.ask(id, member, greeter.facts_for(id), POLL_TIMEOUT).await.ok()?;
         greeter.meet_again(id, &facts).ok()?;
         greeter.peers().newest_rules(id)
     }

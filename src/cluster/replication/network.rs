@@ -58,7 +58,7 @@ pub use self::{MemberClient as Peer, MemberNetwork as Network};
 
 /// Longest wait of entries for their answer. openraft's own limit is that of a heartbeat, but the
 /// other end syncs its disk first.
-const APPEND_WAIT_MAX: Duration = Duration::from_secs(3);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The ways to the other members; clones share them. Where a member is, the transport knows better
 /// than openraft, which keeps the address that a member had when it first spoke to it.
@@ -69,7 +69,7 @@ pub struct MemberNetwork {
     calls: Arc<Mutex<MemberLinks>>,
     /// Told what the others acknowledge.
     peers: Peers,
-    /// Told the vote of this instance before others hear of it, because they remember it.
+    /// Records this instance's vote before it is sent, because the recipients remember it.
     acknowledged: Acknowledged,
     patience: Timeouts,
 }
@@ -119,11 +119,11 @@ impl MemberNetwork {
         Ok(written)
     }
 
-    /// Asks an instance one of the [`Question`]s.
+    /// Sends a typed request ([`Question`]) to an instance.
     ///
     /// # Errors
-    /// [`CallError::Failed`] if it refuses, with the reason; else it is unknown whether it has done
-    /// what was asked.
+    /// [`CallError::Failed`] with the reason if it refuses; after any other error the outcome is
+    /// unknown.
     pub async fn ask<Q: Question>(
         &self,
         target: InstanceId,
@@ -158,8 +158,7 @@ impl MemberNetwork {
         Ok(self.peers.store(target))
     }
 
-    /// Returns the addresses among `others` that stand for the same socket as this one, however
-    /// they are spelled.
+    /// Returns the addresses among `others` that resolve to the same socket as this one.
     pub async fn same_as(&self, address: &str, others: Vec<String>) -> Vec<String> {
         let sockets = async |address: String| {
             let found = self.transport.resolve(&address).await;
@@ -264,8 +263,8 @@ impl MemberClient {
         link.call(&request, within).await.map_err(rpc_error)
     }
 
-    /// Asks for a vote, or whether there would be one. openraft's limit is less than a slow disk
-    /// takes for the one sync of a vote, so it does not count.
+    /// Requests a vote or pre-vote. openraft's timeout is ignored, because a slow disk takes longer
+    /// to sync a vote.
     async fn vote_call(
         &self,
         request: RpcRequest,
@@ -296,7 +295,7 @@ impl MemberClient {
                 let link = link.get_or_insert_with(|| {
                     Arc::new(self.network.link(self.target, &self.member, Lane::Append))
                 });
-                (Arc::clone(link), APPEND_WAIT_MAX.max(option.soft_ttl()))
+                (Arc::clone(link), APPEND_TIMEOUT.max(option.soft_ttl()))
             }
         }
     }

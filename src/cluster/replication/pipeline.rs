@@ -35,7 +35,7 @@ pub(in crate::cluster) type AppendResult =
     Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 pub(in crate::cluster) type AppendResults<'s> = BoxStream<'s, AppendResult>;
 
-/// Requests with entries on their way, answered in their order.
+/// The AppendEntries requests in flight, whose responses arrive in order.
 pub(in crate::cluster) struct Pipeline {
     link: Arc<Link>,
     within: Duration,
@@ -56,7 +56,7 @@ struct Sent {
 }
 
 impl Pipeline {
-    /// Sends what comes out of `input`; each answer may take `within`. `note` is told what
+    /// Sends the requests of `input`, each with the timeout `within`. `note` is called with what
     /// the member acknowledges.
     pub(in crate::cluster) fn new(
         link: Arc<Link>,
@@ -88,7 +88,7 @@ impl Pipeline {
             let room = self.in_flight.len() < APPENDS_IN_FLIGHT_MAX
                 && (self.entries_in_flight < ENTRIES_IN_FLIGHT_MAX || self.in_flight.is_empty());
             tokio::select! {
-                // Answers come first: entries are committed by them, and they make room.
+                // Responses first: they commit entries and free the window.
                 biased;
                 Some((sent, answer)) = self.in_flight.next() => {
                     self.entries_in_flight -= sent.entries;

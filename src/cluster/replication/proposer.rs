@@ -36,9 +36,9 @@ pub use crate::cluster::rpc::WrittenEntry;
 // Paths of version 0.2.0.
 pub use self::{EntryWriter as Writer, WrittenEntry as Written};
 
-/// The time between two batches while one is on its way. It is little beside the way to a distant
-/// leader. Where all processors are busy it halves the entries, each of which costs every instance
-/// a sync and several wake-ups.
+/// The minimum interval between batches while one is in flight. It is small beside the round trip
+/// to a distant leader. Under CPU load it halves the number of entries, each of which costs every
+/// instance a sync and several wake-ups.
 const PACE: Duration = Duration::from_millis(5);
 
 /// Something that commands can be written to: raft, or a double of it.
@@ -50,7 +50,7 @@ pub trait EntryWriter: Send + Sync + 'static {
         commands: Vec<Command>,
     ) -> BoxFuture<'static, Result<WrittenEntry, WriteError>>;
 
-    /// Waits until there is a leader, and it is heard.
+    /// Waits until there is a leader with a current lease.
     fn led(&self) -> BoxFuture<'static, ()> {
         std::future::ready(()).boxed()
     }
@@ -77,7 +77,7 @@ impl WriteError {
 /// Why the proposer ended.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposerError {
-    /// The registry knows a later life of this instance.
+    /// The registry has recorded a later incarnation of this instance.
     #[error("this incarnation of the instance has ended")]
     Over,
     /// Raft has stopped.
@@ -85,7 +85,7 @@ pub enum ProposerError {
     Stopped(#[from] WriteError),
 }
 
-/// Batches the commands of one life of one instance.
+/// Batches the commands of one incarnation of an instance.
 pub struct Proposer<W> {
     writer: Arc<W>,
     instance: InstanceId,
@@ -107,8 +107,8 @@ impl<W> std::fmt::Debug for Proposer<W> {
 }
 
 impl<W: EntryWriter> Proposer<W> {
-    /// Creates a proposer for the given life of the instance. Batches are marked in `pulse` until
-    /// they are applied.
+    /// Creates a proposer for an incarnation. Batches count as pending in `pulse` until they are
+    /// applied.
     pub fn new(
         writer: W,
         instance: InstanceId,
@@ -132,8 +132,8 @@ impl<W: EntryWriter> Proposer<W> {
     /// Proposes what comes out of `queue`, until its senders are gone and all is applied.
     ///
     /// # Errors
-    /// If raft has stopped, or this life of the instance is over; then the next life's proposer
-    /// goes on with the queue.
+    /// If raft has stopped, or this incarnation has ended; the next one's proposer then takes over
+    /// the queue.
     pub async fn run(mut self, queue: &mut mpsc::Receiver<Queued>) -> Result<(), ProposerError> {
         let mut open = true;
         // One for all rounds, because it has room for a full entry.
@@ -149,14 +149,14 @@ impl<W: EntryWriter> Proposer<W> {
             }
             let left = ENTRY_COMMANDS_MAX - batch.len();
             tokio::select! {
-                // Outcomes come first, because they make room for batches.
+                // Results first, because they free the window for more batches.
                 biased;
                 Some((outcome, left_out)) = self.in_flight.next() => {
                     self.acknowledge(outcome, left_out).await?;
                 }
                 received = queue.recv_many(&mut batch, left), if open && left > 0 => {
                     open = received > 0;
-                    // The registry would take a batch of this life for all sessions in it.
+                    // The registry would attribute every session in the batch to this incarnation.
                     batch.retain(|queued| self.is_of_this_life(&queued.command));
                 }
                 () = sleep(pause), if room && !batch.is_empty() => {}

@@ -31,13 +31,13 @@ use crate::{
 const HEARD_WITHIN: Duration = Duration::from_millis(300);
 
 /// Longest wait of a write for a leader.
-const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Longest wait of a write that failed at the leader for another leader, before it says so.
+/// How long a write that failed at the leader waits for a new leader before it returns the error.
 const FAILED_PAUSE: Duration = Duration::from_millis(100);
 
 /// Longest wait for the leader with a write that was passed on to it; it gives up before that.
-const PASSED_ON_MAX: Duration = Duration::from_secs(6);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Writes entries to raft, stamped with log time, if this instance leads.
 #[derive(Clone)]
@@ -150,8 +150,8 @@ fn leader_in(states: &RaftServerMetrics<TypeConfig>) -> Option<Leader> {
 }
 
 impl Router {
-    /// Creates a router that writes with `local` while this instance leads. `contact` knows when
-    /// another leader was heard.
+    /// Creates a router that writes with `local` while this instance leads. `contact` tracks the
+    /// lease of any other leader.
     pub fn new(local: LocalWriter, network: MemberNetwork, contact: LeaderLease) -> Self {
         Self { local, network, contact }
     }
@@ -196,17 +196,16 @@ impl Router {
         batch: Option<BatchId>,
         commands: Vec<Command>,
     ) -> Result<WrittenEntry, WriteError> {
-        let Some(leader) = self.find_leader(LEADER_WAIT_MAX).await else {
+        let Some(leader) = self.find_leader(LEADER_TIMEOUT).await else {
             return Err(WriteError::Again("no instance leads".to_owned()));
         };
-        // Only the instance that leads now can say whether it is written; one that was replaced may
-        // never answer.
+        // Only the current leader can confirm the write; a replaced one may never respond.
         let writing = async {
             if leader.id.0 == *self.local.0.raft.node_id() {
                 return self.local.write(batch, commands).await;
             }
             let Leader { id, member, .. } = &leader;
-            self.network.propose(*id, member, batch, commands, PASSED_ON_MAX).await
+            self.network.propose(*id, member, batch, commands, FORWARD_TIMEOUT).await
         };
         let replaced = self.replaced(&leader);
         tokio::pin!(replaced);
@@ -238,8 +237,8 @@ impl EntryWriter for Router {
     fn led(&self) -> BoxFuture<'static, ()> {
         let this = self.clone();
         async move {
-            // A leader that went silent is still known, and what is sent to it may arrive much
-            // later, when its clients have asked elsewhere.
+            // An unresponsive leader is still the known one, and a request to it may arrive much
+            // later, after its clients have retried elsewhere.
             let known = this.any_leader().await;
             if known.is_some_and(|leader| leader.id.0 != *this.local.0.raft.node_id()) {
                 this.contact.heard_within(HEARD_WITHIN).await;

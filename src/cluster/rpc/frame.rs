@@ -27,7 +27,7 @@ const ID_BYTES: usize = 8;
 /// Where the bytes begin that length and checksum cover.
 const COVERED_FROM: usize = HEADER_BYTES - ID_BYTES;
 
-/// The bytes that one read of the connection asks for.
+/// The size of one read from the connection.
 const READ_BYTES: usize = 64 * 1024;
 
 /// A buffer that has grown beyond this is given back once it is empty.

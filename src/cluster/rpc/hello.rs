@@ -60,7 +60,7 @@ pub enum PeerRefusal {
     Crowded,
     /// Its history is another one.
     History,
-    /// Its certificate is not that of the instance that it says it is.
+    /// Its certificate is not for the instance that it claims to be.
     Identity,
     /// It does not begin as connections between instances do.
     Preamble,
@@ -72,7 +72,7 @@ pub enum PeerRefusal {
     Store,
     /// It is looking for another instance.
     Target,
-    /// It took too long to introduce itself.
+    /// The handshake timed out.
     Timeout,
     /// It did not get through TLS: no certificate, or one of another CA, or one out of time.
     Tls,
@@ -183,8 +183,7 @@ pub struct PeerFacts {
     pub store: StoreId,
     /// The run of its process: drawn at random when it starts.
     pub run: u64,
-    /// The progress that it vouches for: the highest of what its log held at its start and of what
-    /// it has acknowledged since.
+    /// Its progress: the higher of its log at startup and what it has acknowledged since.
     pub progress: Progress,
     /// The progress that it has acknowledged since its start.
     pub acknowledged: Option<Progress>,
@@ -220,7 +219,7 @@ struct Body {
 }
 
 impl Hello {
-    /// Returns whether `me` may go on with it, as far as the hello says.
+    /// Checks that the hello is meant for `me` and comes from the same cluster.
     ///
     /// # Errors
     /// Its fault.
@@ -345,7 +344,7 @@ fn client_addrs(rest: &[u8]) -> ClientAddrs {
     postcard::from_bytes(rest).unwrap_or_default()
 }
 
-/// Reads an answer or a verdict: a refusal or none, and what the other end says.
+/// Reads a response or a verdict: an optional refusal, and the peer's facts.
 ///
 /// # Errors
 /// If the connection fails, or carries something else.

@@ -40,15 +40,15 @@ const WRITE_BYTES: usize = 256 * 1024;
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(400));
 
 /// A connection on which nothing moves for this time, though something should, is given up.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(3);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The number of checks until silence is believed.
 const SILENCE_CHECKS: u32 = 4;
 
-/// Why a request has no answer. Whether it was carried out is unknown unless it is said here.
+/// Why a request has no response. Unless the variant says otherwise, it may have been executed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The other instance says that it could not carry the request out.
+    /// The other instance reports that the request failed.
     #[error("{0}")]
     Failed(String),
     /// No answer in time.
@@ -76,7 +76,7 @@ pub struct Link {
     last_id: AtomicU64,
 }
 
-/// A request on its way.
+/// A queued request.
 #[derive(Debug)]
 struct Outgoing {
     id: u64,
@@ -113,7 +113,7 @@ impl PendingAnswer {
 }
 
 impl Link {
-    /// Creates a way to the member; it connects when there is something to ask.
+    /// Creates a link to the member, which connects on the first request.
     pub fn new(
         transport: Arc<dyn Transport>,
         target: InstanceId,
@@ -126,8 +126,7 @@ impl Link {
         Self { target, queue, last_id: AtomicU64::new(0) }
     }
 
-    /// Puts a request on its way, behind those that were put there before. Waits only for a place
-    /// in the queue.
+    /// Queues a request behind the earlier ones. Waits only for space in the queue.
     ///
     /// # Errors
     /// If it is too long.
@@ -141,7 +140,7 @@ impl Link {
         Ok(PendingAnswer { answer: waiting, target: self.target })
     }
 
-    /// Asks, and waits for the answer at most that long.
+    /// Sends a request and waits for its response, with a timeout.
     ///
     /// # Errors
     /// If there is no answer.
@@ -208,11 +207,11 @@ impl LinkTarget {
 }
 
 fn refuse(outgoing: Outgoing, why: &io::Error) {
-    // A caller that has stopped waiting need not be told.
+    // The caller may have stopped waiting.
     let _ = outgoing.answer.send(Err(CallError::Unreachable(why.to_string())));
 }
 
-/// Fails what is asked until the pause is over, or the member is there again.
+/// Fails all requests until the backoff ends or the member connects to us.
 async fn fail_all(
     queue: &mut mpsc::Receiver<Outgoing>,
     why: &io::Error,
@@ -297,7 +296,7 @@ pub(in crate::cluster) async fn write_out(
         output.write_all(out).await?;
         output.flush().await
     };
-    timeout(SILENCE_MAX, writing).await.map_err(|_| io::ErrorKind::TimedOut)??;
+    timeout(IDLE_TIMEOUT, writing).await.map_err(|_| io::ErrorKind::TimedOut)??;
     out.clear();
     out.shrink_to(WRITE_BYTES);
     Ok(())
@@ -310,12 +309,12 @@ async fn dispatch_responses(
     let mut frames = RpcFrameReader::new(input);
     let mut silent = (0, None);
     loop {
-        match timeout(SILENCE_MAX / SILENCE_CHECKS, frames.next()).await {
+        match timeout(IDLE_TIMEOUT / SILENCE_CHECKS, frames.next()).await {
             Ok(Ok(Some(frame))) => {
                 silent = (0, None);
                 let response = frame::decode(&frame.body)?;
                 if let Some(answer) = asked.guard().remove(&frame.id) {
-                    // A caller that has stopped waiting need not be told.
+                    // The caller may have stopped waiting.
                     let _ = answer.send(Ok(response));
                 }
             }

@@ -24,7 +24,7 @@ use crate::{
 /// An entry that is on a majority's disks and applied where it was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WrittenEntry {
-    /// Its place in the log.
+    /// Its index in the log.
     pub index: u64,
     /// The outcome of its commands.
     pub verdict: Verdict,
@@ -50,7 +50,7 @@ pub enum Change {
     Upgrade,
 }
 
-/// The standing of an instance in the cluster, as it tells another that wants to get in.
+/// The bootstrap state of an instance, as it reports it to one that wants to join.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BootstrapAnswer {
     /// Its log is empty.
@@ -64,9 +64,9 @@ pub enum BootstrapAnswer {
     Founded {
         /// Its store.
         store: StoreId,
-        /// Its knowledge of the number of the one that asks.
+        /// What it knows about the requester's raft id.
         known: Known,
-        /// The founding entry, while no later entry has changed the membership.
+        /// The bootstrap entry's members, as long as no later entry has changed the membership.
         first: Option<BTreeMap<InstanceId, Member>>,
     },
 }
@@ -101,9 +101,9 @@ pub enum RpcRequest {
     Introduce,
     /// Change the cluster, for you lead.
     Change(Change),
-    /// This is the case with me now, beside what I said when we were introduced.
+    /// The sender's current facts, which update those of the handshake.
     Announce(PeerFacts),
-    /// Asks for the digests of the registry. See [`crate::cluster::node::consistency`].
+    /// Requests the registry's digests, for the consistency check.
     Digests,
     /// The made-up version 4: I know it too. For the leader.
     #[cfg(feature = "rules-3")]
@@ -129,7 +129,7 @@ pub enum Response {
     TransferLeader(TransferLeaderResponse<TypeConfig>),
     /// To either kind of vote.
     Vote(VoteResponse<TypeConfig>),
-    /// To an introduction.
+    /// The response to [`RpcRequest::Introduce`].
     Introduced(BootstrapAnswer),
     /// To a change: it is made. The sentence is for people.
     Changed(String),

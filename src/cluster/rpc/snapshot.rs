@@ -25,7 +25,7 @@ use crate::{
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// Longest time for checking and installing before the sender begins again.
-const INSTALL_WAIT_MAX: Duration = Duration::from_secs(300);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Sends a snapshot over a connection of its own, and waits until it is installed. Dropping the
 /// future cancels it.
@@ -54,8 +54,8 @@ pub async fn send(
     }
     write_out(&mut stream, &mut out).await.map_err(lost)?;
     let mut frames = RpcFrameReader::new(stream);
-    let answered = timeout(INSTALL_WAIT_MAX, frames.next()).await;
-    let answered = answered.map_err(|_| CallError::Late(INSTALL_WAIT_MAX))?;
+    let answered = timeout(INSTALL_TIMEOUT, frames.next()).await;
+    let answered = answered.map_err(|_| CallError::Late(INSTALL_TIMEOUT))?;
     let answer = answered.ok().flatten().ok_or(CallError::Lost)?;
     let answer = frame::decode(&answer.body).map_err(|_| CallError::Mismatched)?;
     if let Response::Failed(why) = answer {

@@ -28,16 +28,16 @@ impl NodeName {
     }
 }
 
-/// The purpose of a connection. Each kind has one of its own, so that a snapshot or a crowd of
-/// entries delays neither a heartbeat nor a vote.
+/// The purpose of a connection. Each lane has its own, so that a snapshot or a backlog of entries
+/// delays neither heartbeats nor votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
     /// Entries, one request after another without waiting, answered in order.
     Append,
     /// Heartbeats, votes and forwarded proposals, answered as they are done.
     Calls,
-    /// Nothing: the one that opens it wants to know which store answers at an address, and the
-    /// introduction says so. It takes no other connection's place.
+    /// Only the handshake, to learn which store responds at an address. It replaces no other
+    /// connection.
     Probe,
     /// One snapshot.
     Snapshot,
@@ -62,11 +62,10 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for T {}
 
 /// Opens connections to other instances.
 pub trait Transport: Send + Sync + 'static {
-    /// Opens a connection to `target`, which this end has proven as far as the transport can (with
-    /// TLS: by the certificate). Both ends then introduce themselves over it
-    /// ([`hello`](super::hello)): this one by
-    /// [`Handshaker::greet`](crate::cluster::handshake::handshaker::Greeter::greet), the other one in
-    /// [`Service::serve`](crate::cluster::service::Service::serve).
+    /// Opens a connection to `target`, authenticated as far as the transport can (with TLS, by its
+    /// certificate). The [`hello`](super::hello) handshake follows, through the
+    /// [`Handshaker`](crate::cluster::handshake::handshaker::Handshaker) on this side and
+    /// [`Service::serve`](crate::cluster::service::Service::serve) on the other.
     ///
     /// The implementation bounds the time that this takes.
     fn connect(
@@ -82,7 +81,7 @@ pub trait Transport: Send + Sync + 'static {
         None
     }
 
-    /// Returns the sockets that an address stands for at present; none if that cannot be told.
+    /// Resolves an address to socket addresses; empty if that fails.
     fn resolve(&self, _address: &str) -> BoxFuture<'static, Vec<SocketAddr>> {
         Box::pin(std::future::ready(Vec::new()))
     }
@@ -91,7 +90,7 @@ pub trait Transport: Send + Sync + 'static {
     /// whether this instance had a use for it.
     fn ended(&self, _target: InstanceId, _is_missed: bool) {}
 
-    /// Waits until `target` connects to this instance, which says that it is there again.
+    /// Waits until `target` connects to this instance, which shows that it is back.
     fn arrival(&self, _target: InstanceId) -> BoxFuture<'static, ()> {
         Box::pin(std::future::pending())
     }

@@ -16,7 +16,7 @@ pub trait Question: Sized {
     /// Returns the answer in a response; `None` if it is another kind of response.
     fn answer(response: Response) -> Option<Self::Answer>;
 
-    /// Asks over a link, and waits for this time at most.
+    /// Sends the request over a link and waits for its response, with a timeout.
     ///
     /// # Errors
     /// If no answer comes, or one of another kind.
@@ -33,7 +33,7 @@ pub trait Question: Sized {
     }
 }
 
-/// An instance that wants to get into the cluster asks how another one stands.
+/// A joining instance requests the bootstrap state of another.
 #[derive(Clone, Copy, Debug)]
 pub struct Introduce;
 
@@ -49,7 +49,7 @@ impl Question for Introduce {
     }
 }
 
-/// An instance tells how it is now, and hears the same of the other one.
+/// Two instances exchange their current facts.
 impl Question for PeerFacts {
     type Answer = Self;
 
@@ -62,7 +62,7 @@ impl Question for PeerFacts {
     }
 }
 
-/// The leader is to change the cluster, and says what is now the case.
+/// The leader changes the cluster, and responds with a message for the operator.
 impl Question for Change {
     type Answer = String;
 

@@ -20,7 +20,7 @@ pub(super) struct OpenConnections {
 }
 
 impl OpenConnections {
-    /// Notes a connection; what is returned is ready when a newer one has taken its place.
+    /// Registers a connection. The returned channel closes when a newer one replaces it.
     pub(super) fn register(&self, peer: InstanceId, lane: Lane) -> oneshot::Receiver<Infallible> {
         let (place, superseded) = oneshot::channel();
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);

@@ -27,10 +27,10 @@ use crate::{
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 
 /// Longest wait of the receiver for the next frame.
-const CHUNK_WAIT_MAX: Duration = Duration::from_secs(10);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Longest wait of a snapshot for entries in the log to be applied: many heartbeats.
-const CATCH_UP_MAX: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Receives one snapshot, has it installed, and answers.
 pub(super) async fn receive(
@@ -84,7 +84,7 @@ async fn fill(
     let mut draft = inbox.begin(peer).await?;
     let mut at = 0;
     while at < bytes {
-        let next = timeout(CHUNK_WAIT_MAX, frames.next()).await;
+        let next = timeout(CHUNK_TIMEOUT, frames.next()).await;
         let frame = next.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
         let frame = frame.map_err(Unfilled::Connection)?;
         let cut = || RpcFrameError::Io(io::ErrorKind::UnexpectedEof.into());
@@ -99,17 +99,18 @@ async fn fill(
     Ok(draft)
 }
 
-/// Waits until every entry in the log is applied, or for long enough. openraft 0.10.0-alpha.37
-/// purges the log behind a snapshot at once, and panics if entries that it purged have been written
-/// under the present leader and not been applied: the snapshot says that they are committed, and
-/// their ids are gone (openraft #2116). With the next heartbeat it hears that they are, and has
-/// applied them before the snapshot comes. Entries of an earlier leader it does not apply, so they
-/// do no harm, and may keep this waiting in vain.
+/// Waits, with a timeout, until every entry in the log is applied. openraft 0.10.0-alpha.37 purges
+/// the log behind a snapshot at once, and panics if a purged entry of the current leader was not
+/// applied: the snapshot marks it as committed, and its id is gone (openraft #2116). The next
+/// heartbeat commits such entries, so they are applied before the snapshot is installed. Entries of
+/// an earlier leader are never applied; they are harmless, but may make this wait until the
+/// timeout.
 async fn catch_up(raft: &Raft<TypeConfig, StateMachine>) {
     let is_applied = |now: &RaftMetrics<TypeConfig>| {
         now.last_log_index <= now.last_applied.as_ref().map(|last| last.index)
     };
-    let waited = raft.wait(Some(CATCH_UP_MAX)).metrics(is_applied, "all entries are applied").await;
+    let waited =
+        raft.wait(Some(CATCH_UP_TIMEOUT)).metrics(is_applied, "all entries are applied").await;
     if waited.is_err() {
         tracing::debug!("installing a snapshot in place of unapplied entries");
     }

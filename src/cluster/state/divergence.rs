@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use crate::base::ids::InstanceId;
 
-/// Why a life is over whose replica has left service.
+/// Why an incarnation ends when its replica has diverged.
 pub const UNFIT: &str = "the registry of this instance differs from that of others";
 
 /// The agreement of this instance's registry with those of the others.
@@ -19,8 +19,8 @@ pub enum Divergence {
     /// Nothing speaks against it.
     #[default]
     Fits,
-    /// Two digests contradicted each other at this entry when it was last looked; no majority was
-    /// heard for either of them, which may have been chance.
+    /// Two digests differed at this entry in the last round, and neither had a quorum. That may be
+    /// transient.
     Suspect {
         /// The entry.
         entry: u64,
@@ -127,7 +127,7 @@ pub(in crate::cluster) fn judge(
         return Comparison::Differs(entry);
     }
     let agreed = mine.keys().rev().find(|entry| right.contains_key(entry));
-    // What a voter says that a majority contradicts elsewhere raises no doubt in the others.
+    // A voter that a quorum contradicts at another entry casts no suspicion on the others.
     let sound = |id: &InstanceId| known.get(id).is_some_and(|digests| differs(digests).is_none());
     let contested = mine.iter().rev().find(|(entry, digest)| {
         let others = holders.get(entry).into_iter().flatten().filter(|(other, _)| other != digest);

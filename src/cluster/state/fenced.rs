@@ -70,6 +70,6 @@ pub enum FenceReason {
 pub struct FenceState {
     /// Why it cannot go on.
     pub turned: Option<FenceReason>,
-    /// The entry that removed it from the cluster, and the instance that said so.
+    /// The index of the entry that removed it from the cluster, and the instance that reported it.
     pub removed: Option<(u64, InstanceId)>,
 }

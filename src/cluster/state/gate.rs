@@ -27,8 +27,8 @@ use std::sync::{
 
 use crate::{base::ids::StoreId, storage::raft_types::Membership};
 
-/// Whether raft may hear the others. Clones share it; it begins closed. It opens when this store is
-/// known to have forgotten nothing, and closes for good when it turns out that it has.
+/// Whether raft may receive messages. Clones share the state, which starts closed. It opens when
+/// this store is known to have lost nothing, and closes for good if it has.
 #[derive(Clone, Debug, Default)]
 pub struct RaftGate(Arc<State>);
 

@@ -15,12 +15,12 @@ use crate::{
     storage::raft_types::TypeConfig,
 };
 
-/// For how long a voter that heard its leader lets no other lead. It is above [`VOTE_TTL`],
-/// because openraft wants it so, and below what a failover may take.
+/// How long after a message from its leader a voter rejects other candidates. openraft requires it
+/// to exceed [`VOTE_TTL`], and it must stay below the failover target.
 pub const LEASE: Duration = Duration::from_millis(650);
 
-/// An instance that the leader has not heard from for this time is taken for dead. Its clients have
-/// the resume grace on top.
+/// The leader presumes an instance dead after this long without a response. Its clients get the
+/// resume grace on top.
 pub const LOST_AFTER: Duration = Duration::from_secs(3);
 
 /// A voter that has answered no heartbeat for this time is not counted on, neither to lead nor to
@@ -36,7 +36,7 @@ pub struct LeaderLease(Arc<Shared>);
 #[derive(Debug, Default)]
 struct Shared {
     heard: Mutex<ContactTimes>,
-    /// Told whenever the leader is heard.
+    /// Notified on every message from the leader.
     leader: Notify,
     /// Told when the leader is gone.
     gone: Notify,
@@ -51,7 +51,7 @@ struct ContactTimes {
 }
 
 impl LeaderLease {
-    /// The leader was heard, or it is this instance from now on.
+    /// Records a message from the leader, or that this instance has become the leader.
     pub fn heard_now(&self) {
         let mut heard = self.heard();
         (heard.leader, heard.gone) = (Some(clock::now()), None);
@@ -78,27 +78,27 @@ impl LeaderLease {
         self.0.gone.notified().await;
     }
 
-    /// A candidate asked for the vote of this instance, or was given it.
+    /// Records that a candidate requested, or was granted, this instance's vote.
     pub fn candidate_now(&self) {
         self.heard().candidate = Some(clock::now());
     }
 
-    /// Returns when the leader was heard; `None` if it never was.
+    /// Returns the time of the last message from the leader, if any.
     pub fn leader_heard(&self) -> Option<Instant> {
         self.heard().leader
     }
 
-    /// Returns when a candidate was heard; `None` if none ever was.
+    /// Returns the time of the last message from a candidate, if any.
     pub fn candidate_heard(&self) -> Option<Instant> {
         self.heard().candidate
     }
 
-    /// For how long the leader was not heard; `None` if it never was.
+    /// Returns the time since the last message from the leader, if any.
     pub fn silence(&self) -> Option<Duration> {
         self.leader_heard().map(|at| clock::now().duration_since(at))
     }
 
-    /// Waits until less than `within` has passed since the leader was heard, and it is not gone.
+    /// Waits until the last message from a running leader is less than `within` old.
     pub async fn heard_within(&self, within: Duration) {
         loop {
             let next = self.0.leader.notified();
@@ -115,8 +115,8 @@ impl LeaderLease {
     }
 }
 
-/// For how long the leader, whose states these are, has not heard an instance; `None` if it never
-/// did, or does not lead.
+/// Returns the time since this leader's last response from an instance; `None` without one, or if
+/// it does not lead.
 pub(in crate::cluster) fn silence_of(
     states: &RaftMetrics<TypeConfig>,
     id: u64,

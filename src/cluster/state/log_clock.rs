@@ -43,8 +43,8 @@ impl Default for LogClock {
 }
 
 impl LogClock {
-    /// Log time now, in the given term. `applied` is asked once a term for the registry's time,
-    /// from which the term's time goes on.
+    /// Returns the current log time in `term`. `applied` is called once per term, for the
+    /// registry's time from which the term's clock starts.
     pub fn now(&self, term: u64, applied: impl FnOnce() -> Timestamp) -> Timestamp {
         let mut state = self.state();
         let run = state.run_until(clock::now());

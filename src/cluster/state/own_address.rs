@@ -17,7 +17,7 @@ use std::{
 
 use crate::base::clock;
 
-/// Time that members have to call an instance that has started, before it says that none does.
+/// How long after startup the members have to connect before the address counts as wrong.
 const CALLED_WITHIN: Duration = Duration::from_secs(4);
 
 /// Where this instance is; clones share it.
@@ -39,7 +39,7 @@ impl Default for OwnAddress {
 }
 
 impl OwnAddress {
-    /// Takes note of where this instance listens for others. Without it, it is in no wrong place.
+    /// Records this instance's raft listener. Without one, its address is never wrong.
     pub fn listens_at(&self, address: SocketAddr) {
         self.0.listening.get_or_init(|| address);
     }

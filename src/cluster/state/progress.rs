@@ -94,7 +94,7 @@ impl fmt::Display for Progress {
     }
 }
 
-/// The progress that this instance has vouched for; clones share it.
+/// The progress that this instance has acknowledged; clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Acknowledged(Arc<Mutex<State>>);
 
@@ -112,7 +112,7 @@ impl Acknowledged {
         Self(Arc::new(Mutex::new(State { vouched: held, since_start: None })))
     }
 
-    /// Returns the highest that this instance vouches for, to be compared by others.
+    /// Returns the highest progress that this instance reports in handshakes.
     pub fn now(&self) -> Progress {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).vouched
     }

@@ -17,8 +17,8 @@ pub struct Timeouts {
     pub quiet_turn: Option<Duration>,
     /// The longest time for a vote, which the voter makes durable first.
     pub vote: Duration,
-    /// The longest time in which a voter must say that it is there before the leadership is handed
-    /// to it; `None` if it is not asked.
+    /// How long a voter has to respond to a probe before leadership is transferred to it; `None`
+    /// skips the probe.
     pub heir: Option<Duration>,
 }
 

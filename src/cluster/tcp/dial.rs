@@ -15,7 +15,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{HANDSHAKE_MAX, NodeName, Security, set_options};
+use super::{NodeName, Security, TLS_TIMEOUT, set_options};
 use crate::{
     base::ids::InstanceId,
     cluster::rpc::transport::{Lane, Stream, Transport},
@@ -24,10 +24,10 @@ use crate::{
 };
 
 /// Longest time for the resolution of a name.
-const RESOLVE_MAX: Duration = Duration::from_secs(2);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Longest time for one address to connect, before the next one is tried.
-const CONNECT_MAX: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Connects by TCP. Names are resolved at every connect, and all addresses tried.
 #[derive(Clone, Debug)]
@@ -44,7 +44,7 @@ impl TcpTransport {
     }
 
     async fn open(self, to: InstanceId, address: String) -> io::Result<Box<dyn Stream>> {
-        let resolved = timeout(RESOLVE_MAX, lookup_host(&address)).await;
+        let resolved = timeout(RESOLVE_TIMEOUT, lookup_host(&address)).await;
         let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
         for address in resolved.map_err(|_| late("the name was not resolved in time"))?? {
             if !self.security.permits(address) {
@@ -54,11 +54,11 @@ impl TcpTransport {
                 );
                 continue;
             }
-            let connected = timeout(CONNECT_MAX, TcpStream::connect(address)).await;
+            let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
             let connected = connected.unwrap_or_else(|_| Err(late("no connection in time")));
             match connected {
                 Ok(stream) => {
-                    let securing = timeout(HANDSHAKE_MAX, self.secure(stream, to));
+                    let securing = timeout(TLS_TIMEOUT, self.secure(stream, to));
                     match securing
                         .await
                         .unwrap_or_else(|_| Err(late("the TLS handshake did not complete in time")))
@@ -162,7 +162,7 @@ impl Transport for TcpTransport {
     fn resolve(&self, address: &str) -> BoxFuture<'static, Vec<SocketAddr>> {
         let address = address.to_owned();
         Box::pin(async move {
-            let resolved = timeout(RESOLVE_MAX, lookup_host(&address)).await;
+            let resolved = timeout(RESOLVE_TIMEOUT, lookup_host(&address)).await;
             resolved.map_or_else(|_| Vec::new(), |found| found.into_iter().flatten().collect())
         })
     }

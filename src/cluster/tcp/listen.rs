@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use super::{
-    HANDSHAKE_MAX, Security, names, set_options,
+    Security, TLS_TIMEOUT, names, set_options,
     slots::{ConnectionSlot, Slots},
 };
 use crate::{
@@ -92,7 +92,7 @@ impl RpcServer {
         self.door.assigned = Some(assigned);
     }
 
-    /// Returns where it listens, as far as the system tells.
+    /// Returns the listener's address, if the system reports it.
     pub fn address(&self) -> Option<SocketAddr> {
         self.listener.local_addr().ok()
     }
@@ -145,8 +145,8 @@ fn is_of_one(error: &io::Error) -> bool {
     kinds.contains(&error.kind())
 }
 
-/// Decodes the hello without consuming it. A hello is one small write; if it is split on the way
-/// all the same, the peer's next attempt brings another.
+/// Decodes the hello without consuming it. A hello is one small write; should it arrive split, the
+/// peer's next attempt brings another.
 async fn peek_hello(stream: &mut BufReader<Box<dyn Stream>>) -> Option<Hello> {
     let mut received = stream.fill_buf().await.ok()?;
     Hello::read(&mut received).await.ok().map(|(_version, hello)| hello)
@@ -158,7 +158,7 @@ impl AcceptChecks {
         tracing::debug!(%address, reason, "raft connection refused");
     }
 
-    /// Logs why another end has no TLS with us, once in a while: strangers may try all day.
+    /// Logs a failed TLS handshake, rate-limited because anyone can connect.
     fn tell(&self, address: SocketAddr, error: &io::Error) {
         let now = clock::now();
         let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
@@ -206,8 +206,7 @@ impl AcceptChecks {
         }
     }
 
-    /// Secures a connection and has the two ends introduce themselves, or returns the reason under
-    /// which it is counted as refused.
+    /// Performs the TLS and identity handshakes, or returns the metric label of the refusal.
     async fn introduce(
         &self,
         stream: TcpStream,
@@ -216,7 +215,7 @@ impl AcceptChecks {
     ) -> Result<(Box<dyn Stream>, VerifiedPeer), Option<&'static str>> {
         let (mut stream, certificate): (Box<dyn Stream>, _) = match &self.security {
             Security::Insecure | Security::Loopback => (Box::new(stream), None),
-            Security::Tls(tls) => match timeout(HANDSHAKE_MAX, tls.accept(stream)).await {
+            Security::Tls(tls) => match timeout(TLS_TIMEOUT, tls.accept(stream)).await {
                 Ok(Ok((stream, certificate))) => (Box::new(stream), Some(certificate)),
                 Ok(Err(error)) => {
                     self.tell(address, &error);
@@ -228,7 +227,7 @@ impl AcceptChecks {
         let proven = |name| certificate.as_ref().is_none_or(|it| names::is_of(it, name));
         if let Some(assigned) = &self.assigned {
             let mut buffered = BufReader::new(stream);
-            let hello = timeout(HANDSHAKE_MAX, peek_hello(&mut buffered)).await;
+            let hello = timeout(TLS_TIMEOUT, peek_hello(&mut buffered)).await;
             let hello = hello.map_err(|_| Some(PeerRefusal::Timeout.as_str()))?;
             if let Some(hello) = hello.filter(|hello| proven(hello.from)) {
                 assigned.send_if_modified(|me| {

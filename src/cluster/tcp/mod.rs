@@ -33,7 +33,7 @@ pub use listen::{RpcServer, RpcServerError};
 pub use tls::{Tls, TlsFiles, check_files, look_into};
 
 /// Longest time for the TLS handshake of a connection, on either side.
-const HANDSHAKE_MAX: Duration = Duration::from_secs(2);
+const TLS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An idle connection whose other end is gone is noticed within idle + 3 intervals; one that sends,
 /// within the third.
@@ -44,7 +44,7 @@ const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(3);
 /// The protection of connections between instances.
 #[derive(Clone, Debug)]
 pub enum Security {
-    /// Nothing; the operator says that the network is safe.
+    /// Plaintext, because the operator declares the network trusted.
     Insecure,
     /// Nothing; but connections do not leave this machine.
     Loopback,
@@ -62,8 +62,8 @@ pub enum Security {
 pub struct Unprotected(pub SocketAddr);
 
 impl Security {
-    /// Returns the protection of an instance that listens on `address` for others: TLS if there is
-    /// one; nothing if nothing from elsewhere gets there, or `insecure` says that this is wanted.
+    /// Chooses the security of a raft listener on `address`: TLS if configured; plaintext only on
+    /// loopback, or if `insecure` allows it.
     ///
     /// # Errors
     /// If there should be TLS.

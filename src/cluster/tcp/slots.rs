@@ -33,12 +33,12 @@ struct State {
     introduced: usize,
 }
 
-/// One connection's place; given back when dropped.
+/// One connection's slot, released on drop.
 #[derive(Debug)]
 pub(super) struct ConnectionSlot {
     of: Arc<Slots>,
     hold: HeldSlot,
-    /// Ready when the place is needed for another stranger.
+    /// Resolves when the connection is evicted.
     needed: oneshot::Receiver<Infallible>,
 }
 
@@ -59,18 +59,18 @@ impl Slots {
         Arc::new(Self { strangers_max, state: Mutex::default() })
     }
 
-    /// Returns whether one more may be accepted beside `connections`, among them those that had to
-    /// make room and still have a descriptor.
+    /// Returns whether another connection may be accepted. `connections` includes evicted ones that
+    /// still hold a descriptor.
     pub(super) fn has_room(&self, connections: usize) -> bool {
         connections.saturating_sub(self.state().introduced) <= self.strangers_max
     }
 
-    /// Gives a newcomer its place, for which another stranger may have to make room.
+    /// Gives a new connection a slot, evicting another unauthenticated one if necessary.
     pub(super) fn admit(self: &Arc<Self>, from: IpAddr) -> ConnectionSlot {
         let (place, needed) = oneshot::channel();
         let mut state = self.state();
-        // What made room has a descriptor until its task has run; a quarter is left to those, so
-        // that a quick flood does not make the listener wait for each of them.
+        // An evicted connection holds its descriptor until its task runs. A quarter of the slots is
+        // reserved for those, so that a flood does not make the listener wait for each.
         let kept = self.strangers_max - self.strangers_max / 4;
         while state.strangers.len() >= kept
             && let Some(oldest) = state.strangers.oldest_of_largest()
@@ -87,13 +87,13 @@ impl Slots {
 }
 
 impl ConnectionSlot {
-    /// Waits until another stranger needs it.
+    /// Waits until the connection is evicted.
     pub(super) async fn needed(&mut self) {
         let _ = (&mut self.needed).await;
     }
 
-    /// Notes that the connection has introduced itself; false if it has lost its place, or there
-    /// are too many that have.
+    /// Marks the handshake as complete. Returns false if the connection was evicted, or too many
+    /// are established.
     pub(super) fn introduce(&mut self) -> bool {
         let mut state = self.of.state();
         let HeldSlot::Stranger(arrival) = std::mem::replace(&mut self.hold, HeldSlot::Nothing)

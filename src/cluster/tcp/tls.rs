@@ -68,7 +68,7 @@ struct LoadedTls {
     ca: Vec<CertificateDer<'static>>,
     /// The certificate of this instance, and what leads from it to the CA.
     chain: Vec<CertificateDer<'static>>,
-    /// When all of them are good; `None` if a certificate does not tell.
+    /// The period in which all certificates are valid; `None` if one cannot be parsed.
     dates: Option<Dates>,
     client: ClientConfig,
     verifier: Arc<WebPkiServerVerifier>,
@@ -117,7 +117,7 @@ impl Tls {
         Ok(before.ca != loaded.ca || before.chain != loaded.chain)
     }
 
-    /// Until when the certificates are good, in seconds since 1970; 0 if they do not tell.
+    /// When the first certificate expires, in seconds since 1970; 0 if unknown.
     pub fn good_until(&self) -> i64 {
         self.current().dates.map_or(0, |dates| dates.until)
     }
@@ -135,7 +135,7 @@ impl Tls {
         self.reminder.keep(|| self.current().dates).await
     }
 
-    /// Returns the news of a moment about the time that is left, if that was not said yet.
+    /// Returns the expiry notice that is due, unless it was logged already.
     #[cfg(test)]
     pub(super) fn due(&self, now: i64) -> Option<certificates::Notice> {
         self.reminder.due(self.current().dates, now)
@@ -286,8 +286,8 @@ fn assemble(
     Ok(LoadedTls { ca, chain, dates, client, verifier, server: Arc::new(server) })
 }
 
-/// Returns whether a certificate leads to one of these CAs. What is out of date is another matter,
-/// so this is asked of the last moment at which the certificate is good.
+/// Returns whether a certificate chains to one of these CAs. Expiry is checked separately, so this
+/// verifies at the last moment of its validity.
 fn is_signed_by(ca: &[CertificateDer<'static>], chain: &[CertificateDer<'static>]) -> bool {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(ca.iter().cloned());

@@ -53,16 +53,16 @@ pub(super) struct Index {
     /// Sockets that no chain knows, and their waits.
     pub(super) callers: SortedSet<(Endpoint, Serial)>,
     pub(super) answers: BTreeMap<(Endpoint, Source, RepairId), Serial>,
-    /// Asks whose address is on the way to a half-closed partner, and that partner.
+    /// Pending requests whose address has been offered to a half-closed partner, and that partner.
     pub(super) offers: BTreeMap<PendingRef, PendingRef>,
     /// The windows that are open, and when each ends.
     pub(super) windows: BTreeMap<Timer, Timestamp>,
-    /// The asks that an id may pair, each with the chain of its client.
+    /// The pending requests that a repair id may pair, each with its client's chain.
     pub(super) free: SortedSet<(RepairId, Option<ChainName>, PendingRef)>,
     pub(super) peers: BTreeMap<PeerId, Serial>,
     /// The clients of protocol 2.
     pub(super) accounts: Accounts,
-    /// The chains that operators have made, and their terms.
+    /// The join policies of the chains that operators have created.
     pub(super) terms: BTreeMap<ChainName, Serial>,
     /// The clients by their owners.
     pub(super) client_shares: Quotas,
@@ -70,7 +70,7 @@ pub(super) struct Index {
     pub(super) abandoned_shares: Quotas,
     /// The waits of sockets that no chain knows, by their owners.
     pub(super) caller_shares: Quotas,
-    /// The answers by those that may ask again.
+    /// The cached responses, by the source that may retry.
     pub(super) answer_shares: Quotas,
     /// The EMNet entries by those that gave them.
     pub(super) peer_shares: Quotas,
@@ -81,13 +81,13 @@ pub(super) struct Index {
     pub(super) gaps: u64,
     /// Links between clients of paths.
     pub(super) links: u64,
-    /// Asks of clients.
+    /// Pending requests of clients.
     pub(super) asks: u64,
     /// Places whose surroundings changed since they were last settled.
     pub(super) unsettled: BTreeSet<(ChainName, Serial)>,
-    /// Asks that began or ceased to have part in an offer since they were last settled.
+    /// Requests that entered or left an offer since they were last settled.
     pub(super) unsettled_offers: BTreeSet<PendingRef>,
-    /// Asks that can be matched with more or with less than when they were last settled.
+    /// Requests whose possible matches have changed since they were last settled.
     pub(super) unsettled_asks: BTreeSet<PendingRef>,
     /// The chains that changed since they were last ranked, and what they counted for then.
     unranked: BTreeMap<ChainName, Ranks>,
@@ -118,7 +118,7 @@ impl Index {
             index.chains.iter().map(|(name, _)| (name.clone(), Ranks::default())).collect();
         index.rank_changed();
         index.unsettled_offers.clear();
-        index.accounts.calm();
+        index.accounts.mark_published();
         // A registry at rest is settled; only the windows are to be opened again.
         index.unsettled_asks = index.waiting.iter().map(|(_, at)| *at).collect();
         for (name, chain) in index.chains.iter() {
@@ -191,8 +191,8 @@ impl Index {
         }
     }
 
-    /// Returns the asks that a session holds.
-    pub(super) fn asks_of(&self, session: SessionId) -> Vec<PendingRef> {
+    /// Returns the pending requests of a session.
+    pub(super) fn requests_of(&self, session: SessionId) -> Vec<PendingRef> {
         self.sessions
             .from((session, LOWEST))
             .take_while(|(of, _)| *of == session)
@@ -200,13 +200,13 @@ impl Index {
             .collect()
     }
 
-    /// Returns whether a session holds any ask.
-    pub(super) fn holds_asks(&self, session: SessionId) -> bool {
+    /// Returns whether a session has a pending request.
+    pub(super) fn has_requests(&self, session: SessionId) -> bool {
         self.sessions.from((session, LOWEST)).next().is_some_and(|(of, _)| of == session)
     }
 
-    /// Returns the asks that wait with a repair id.
-    pub(super) fn asks_with(&self, id: &RepairId) -> impl Iterator<Item = PendingRef> + '_ {
+    /// Returns the requests that wait with a repair id.
+    pub(super) fn requests_with(&self, id: &RepairId) -> impl Iterator<Item = PendingRef> + '_ {
         let of_id = id.clone();
         let waiting = self.waiting.from((id.clone(), LOWEST));
         waiting.take_while(move |(of, _)| *of == of_id).map(|(_, ask)| ask)

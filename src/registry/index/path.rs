@@ -19,13 +19,13 @@ pub(in crate::registry) struct Chain {
     pub(in crate::registry) asks: PendingSockets,
     /// The clients whose heads are not linked; the last one of a run is always among them.
     pub(in crate::registry) loose: CountedSet,
-    /// Asking sockets that doubt, or have doubted, their neighbours. Where none does,
-    /// which is nearly always, none need be looked for.
+    /// Waiting sockets with a current or past hold-down. It is almost always 0, which skips the
+    /// search for them.
     pub(in crate::registry) doubts: u64,
     /// The clients that count as first.
     pub(in crate::registry) marked: CountedSet,
     pub(in crate::registry) sections: Sections,
-    /// The last clients of runs that are cut off, as far as their heads ask.
+    /// The last clients of detached runs, if their heads are waiting.
     pub(in crate::registry) waiting_runs: BTreeSet<Serial>,
 }
 
@@ -51,7 +51,7 @@ impl PendingSockets {
         }
     }
 
-    /// Returns the clients with a socket that asks.
+    /// Returns the clients with a waiting socket.
     pub(in crate::registry) fn clients(&self) -> impl Iterator<Item = Serial> + '_ {
         self.clients.iter()
     }
@@ -84,7 +84,7 @@ pub(in crate::registry) struct Presence {
     pub(in crate::registry) is_taken: bool,
     pub(in crate::registry) is_loose: bool,
     pub(in crate::registry) is_marked: bool,
-    /// Whether the tail asks, and the head.
+    /// Whether the tail and the head are waiting.
     pub(in crate::registry) asks: [bool; 2],
     pub(in crate::registry) doubts: u64,
 }
@@ -95,8 +95,8 @@ impl Chain {
         self.clients.len()
     }
 
-    /// Returns the tip, if its head alone asks in the whole chain, and `place` is beside newcomers.
-    /// It is nearly always so when one joins: then no two are to be linked, and none is cut off.
+    /// Returns the tip, if its head is the only waiting socket in the chain and `place` is beside
+    /// newcomers. This is the fast path of a join: nothing is to be linked or cut off.
     pub(in crate::registry) fn lone_request(&self, place: Serial) -> Option<Serial> {
         let is_lone = self.asks.tails.is_empty() && self.asks.heads.len() == 1;
         let is_quiet = self.marked.is_empty() && self.waiting_runs.is_empty();
@@ -297,7 +297,7 @@ impl Chain {
         }
     }
 
-    /// Returns the last of a run that is cut off and waits for a tip that asks.
+    /// Returns the last client of a detached run that waits for the tip.
     pub(in crate::registry) fn waiting_run(&self) -> Option<Serial> {
         self.waiting_runs.first().copied()
     }
@@ -309,8 +309,8 @@ pub(in crate::registry) struct NamedChains {
     /// Without holes, so that it can shrink: the last chain moves into the slot of one that goes.
     slots: Vec<(ChainName, Chain)>,
     names: BTreeMap<ChainName, usize>,
-    /// The slot that was changed last. A command asks for its chain some forty times, and only once
-    /// is it looked for among all names.
+    /// The slot that was changed last. A command accesses its chain some forty times, and this
+    /// saves all lookups by name but one.
     last: usize,
 }
 

@@ -8,8 +8,8 @@ use crate::{
     registry::{Serial, collections::sorted::SortedSet, record::EvictionRank},
 };
 
-/// An entry of a holder: in the order in which they make room, so the rank is in the highest bits,
-/// above the serial.
+/// An entry of a quota, sortable in eviction order: the rank is in the highest bits, above the
+/// serial.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Ranked(u64);
 
@@ -29,19 +29,19 @@ impl Ranked {
     }
 }
 
-/// The entries of one holder.
+/// The entries of one source or network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 enum Quota {
     #[default]
     Nothing,
-    /// Most holders have one, which needs no memory of its own.
+    /// Most have one entry, which needs no allocation.
     One(Ranked),
     Many(Box<Entries>),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Entries {
-    /// In the order in which they make room.
+    /// In eviction order.
     all: SortedSet<Ranked>,
     /// The number of clients that are silent and never had a partner.
     new: u32,
@@ -98,8 +98,8 @@ impl Quota {
         }
     }
 
-    /// Returns the entry that makes room: the newest client of those that make it the most
-    /// readily, or, in a table without clients, the oldest entry.
+    /// Returns the entry to evict: the newest client of the highest rank or, in a table without
+    /// clients, the oldest entry.
     fn spare(&self) -> Option<Serial> {
         let all = match self {
             Self::Nothing => return None,
@@ -135,7 +135,7 @@ impl Quota {
 /// The entries of one table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::registry) struct Quotas {
-    /// By the numbers of the holders.
+    /// By the number of their quota key.
     held: BTreeMap<u64, Quota>,
     /// The networks by all that they have.
     most: NetworkRanking,
@@ -149,7 +149,7 @@ impl Quotas {
         self.len
     }
 
-    /// Has an entry come, go, or make room more or less readily.
+    /// Adds an entry, removes it, or changes its eviction rank.
     pub(in crate::registry) fn change(
         &mut self,
         source: Source,
@@ -179,19 +179,19 @@ impl Quotas {
         self.held.get(&network_of(source)).map(Quota::ranks).unwrap_or_default()
     }
 
-    /// Returns the number of entries of a holder.
+    /// Returns the number of entries under a quota key.
     pub(in crate::registry) fn of(&self, holder: QuotaKey) -> u64 {
         self.held.get(&holder.number()).map_or(0, |share| share.len().into())
     }
 
-    /// Returns the entry of a holder that makes room.
+    /// Returns the entry to evict under a quota key.
     pub(in crate::registry) fn spare(&self, holder: QuotaKey) -> Option<Serial> {
         self.held.get(&holder.number())?.spare()
     }
 
-    /// Returns the client that makes room of the network that has the most; of equal ones of that
-    /// of the newcomer, or else of the one whose client is the newest. The `tip` that the newcomer
-    /// comes behind is passed over as long as another one has as many.
+    /// Returns the client to evict from the network with the most. Ties go to the newcomer's
+    /// network, then to the one with the newest client. The `tip` that the newcomer will link to is
+    /// spared while another network has as many.
     pub(in crate::registry) fn newest_of_most(
         &self,
         newcomer: Source,
@@ -212,9 +212,8 @@ impl Quotas {
         pick(&self.most_new, own, self.most_new.last())
     }
 
-    /// Returns the entry that makes room in a table without clients: the oldest of the network that
-    /// has the most; of equal ones of that of the newcomer, if there is one, or else the oldest of
-    /// all of theirs.
+    /// Returns the entry to evict from a table without clients: the oldest of the network with the
+    /// most. Ties go to the newcomer's network, then to the oldest entry.
     pub(in crate::registry) fn oldest_of_most(&self, newcomer: Option<Source>) -> Option<Serial> {
         let own = newcomer.and_then(|newcomer| self.ranks(newcomer).most);
         let (most, _) = self.most.last()?;

@@ -132,8 +132,8 @@ fn abandoned_share_of(record: &Record) -> Option<(Source, EvictionRank)> {
     record.client().filter(|client| client.is_abandoned).map(|it| (it.source, EvictionRank::Aging))
 }
 
-/// Returns the one deadline of a record. That of a client is when the first of its asks is given
-/// up, or else when it is forgotten.
+/// Returns a record's single deadline. For a client it is the earliest timeout of its pending
+/// requests, or else its expiry.
 fn deadline_of(serial: Serial, record: &Record, meta: &Meta) -> Option<(Timestamp, Timer)> {
     match record {
         Record::Client(client) => {

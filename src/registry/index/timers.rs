@@ -9,7 +9,7 @@ use crate::{
 /// The subject of a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::registry) enum Timer {
-    /// An ask is given up. That of a client's tail stands for the first of both of its asks.
+    /// A pending request times out. For a client, the tail's stands for the earlier of its two.
     Ask(PendingRef),
     /// A record is forgotten.
     Forget(Serial),
@@ -18,7 +18,7 @@ pub(in crate::registry) enum Timer {
     /// The asking tail of this one has no asking head before it: it counts as first, or the run
     /// that is cut off is split before it.
     Front(Serial),
-    /// An ask may be paired by its id with a socket that it does not face.
+    /// A request may now be paired by its repair id with a socket that it does not face.
     Free(PendingRef),
 }
 

@@ -102,7 +102,7 @@ impl Index {
             self.chains.get_or_make(&client.chain).change_presence(serial, was, is);
             let asks = |seat: Presence| seat.asks.into_iter().map(u64::from).sum::<u64>();
             self.asks = self.asks + asks(is) - asks(was);
-            // A doubt alone brings no two together.
+            // A hold-down alone links nothing.
             if (Presence { doubts: 0, ..was }) != (Presence { doubts: 0, ..is }) {
                 self.unsettled.insert((client.chain.clone(), serial));
             }
@@ -110,7 +110,7 @@ impl Index {
         if let (Some(old), Some(new), Some(_)) = (old, new, self.accounts.of(serial)) {
             let changed = [Part::Tail, Part::Head].into_iter();
             let changed = changed.filter(|part| old.side(*part) != new.side(*part));
-            changed.for_each(|part| self.accounts.stir(serial, part));
+            changed.for_each(|part| self.accounts.mark_dirty(serial, part));
         }
         for part in [Part::Tail, Part::Head] {
             let [old, new] = [old, new].map(|client| client.and_then(|it| it.side(part).ask()));
@@ -125,7 +125,7 @@ impl Index {
         old: Option<&PendingRequest>,
         new: Option<&PendingRequest>,
     ) {
-        // The copies of a record share each ask that has not changed.
+        // Copies of a record share each unchanged request.
         if old.map(std::ptr::from_ref) == new.map(std::ptr::from_ref) {
             return;
         }

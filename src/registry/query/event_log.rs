@@ -40,7 +40,7 @@ pub struct Event {
 }
 
 impl EventLog {
-    /// Makes room for this number of events.
+    /// Creates a log that keeps this many events.
     pub fn new(capacity: usize) -> Self {
         Self { events: VecDeque::new(), capacity }
     }
@@ -66,7 +66,7 @@ impl EventLog {
         events
     }
 
-    /// Returns the number of events that are kept, and the number that there is room for.
+    /// Returns the number of events kept, and the capacity.
     pub fn room(&self) -> (usize, usize) {
         (self.events.len(), self.capacity)
     }

@@ -160,8 +160,8 @@ impl Registry {
         self.index.windows.get(&Timer::Gather(left)).map(|at| (facing, *at))
     }
 
-    /// Returns when an asking tail, before which no head asks, counts as first, or brings its run
-    /// back.
+    /// Returns when a waiting tail with no waiting head before it counts as first, or reattaches
+    /// its run.
     pub fn waits_as_first(&self, serial: Serial) -> Option<Timestamp> {
         self.index.windows.get(&Timer::Front(serial)).copied()
     }

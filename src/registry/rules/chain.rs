@@ -44,7 +44,7 @@ impl Registry {
         }
         // The same owner uses one of these sockets in another pair: that pair is history.
         let history: BTreeSet<Serial> = holders.into_iter().flatten().collect();
-        // What it replaces makes room for it.
+        // The clients that it replaces free their quota for it.
         let mut partners = [None, None];
         if history.is_empty() {
             self.admit_client(source, session, chain);
@@ -101,7 +101,8 @@ impl Registry {
         }))
     }
 
-    /// The client comes back: it gets its answers again, and asks for the rest.
+    /// The client has reconnected: it gets its existing partners again, and waits for the missing
+    /// ones.
     fn resume(&mut self, serial: Serial, session: SessionId) {
         for part in [Part::Tail, Part::Head] {
             self.conclude_offer(PendingRef::Side(serial, part));
@@ -121,13 +122,14 @@ impl Registry {
         let told: Vec<_> = [Part::Tail, Part::Head].into_iter().filter_map(partner).collect();
         let last = told.len();
         for (number, (part, ip)) in (1..).zip(told) {
-            let done = number == last && !self.index.holds_asks(session);
+            let done = number == last && !self.index.has_requests(session);
             let then = if done { AfterSend::Close } else { AfterSend::Stay };
             self.tell(session, Message::Link { part, ip }, then);
         }
     }
 
-    /// Both sockets ask that have no partner; the tail of the first client of the path does not.
+    /// Starts a pending request for each unlinked socket, except the tail of the chain's first
+    /// client.
     pub(in crate::registry) fn request_if_unlinked(&mut self, serial: Serial, session: SessionId) {
         for part in [Part::Tail, Part::Head] {
             let is_open = self
@@ -182,7 +184,7 @@ impl Registry {
             Side::Open(_) | Side::Asking(_) => return,
         };
         let now = self.now();
-        // A link may end as soon as it was made, and be made again: that is no doubt yet.
+        // A link may end right after it was made and be made again, without a hold-down.
         let lasted_ms = match client.side(part) {
             Side::Linked { since, by: LinkedBy::Again } => {
                 u32::try_from(now.ms_since(*since)).unwrap_or(u32::MAX)
@@ -234,7 +236,8 @@ impl Registry {
         session: Option<SessionId>,
     ) {
         for part in [Part::Tail, Part::Head] {
-            // A socket that was offered this client has been told it: that stands, and ends.
+            // A socket that was offered this client may have read the offer, so the link is
+            // concluded before it ends.
             self.conclude_offer_of(PendingRef::Side(serial, part));
             self.part(serial, part, false, session);
         }

@@ -7,7 +7,7 @@ use crate::{
 };
 
 impl Registry {
-    /// Returns the terms of a chain, if an operator has made it.
+    /// Returns the join policy of a chain, if an operator has created it.
     pub fn terms_of(&self, chain: &ChainName) -> Option<&JoinPolicy> {
         match self.image.records.get(*self.index.terms.get(chain)?)? {
             Record::Terms(terms) => Some(terms),
@@ -20,7 +20,7 @@ impl Registry {
         }
     }
 
-    /// Returns all terms, in the order of the chains' names.
+    /// Returns all join policies, by chain name.
     pub fn all_terms(&self) -> impl Iterator<Item = &JoinPolicy> {
         self.index.terms.keys().filter_map(|chain| self.terms_of(chain))
     }
@@ -30,7 +30,8 @@ impl Registry {
         self.index.accounts.connected(chain)
     }
 
-    /// Gives a chain these terms, unless too many have some. Those that are in it stay.
+    /// Sets a chain's join policy, unless the limit of policies is reached. Its current clients
+    /// stay.
     pub(in crate::registry) fn set_terms(&mut self, terms: &JoinPolicy) {
         if let Some(serial) = self.index.terms.get(&terms.chain).copied() {
             self.edit(serial, |record| *record = Record::Terms(Box::new(terms.clone())));
@@ -39,7 +40,7 @@ impl Registry {
         }
     }
 
-    /// Leaves a chain without terms.
+    /// Removes a chain's join policy.
     pub(in crate::registry) fn drop_terms(&mut self, chain: &ChainName) {
         if let Some(serial) = self.index.terms.get(chain).copied() {
             self.remove(serial);

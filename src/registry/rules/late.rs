@@ -70,7 +70,7 @@ impl Registry {
         }
     }
 
-    /// Each repetition of an ask restarts its timeout, so the deadline dates the latest one.
+    /// Each retry of a request restarts its timeout, so the deadline dates the latest one.
     fn was_made_after(&self, ask: &PendingRequest, time: Timestamp) -> bool {
         ask.since > time || ask.until > time.plus_ms(self.policy().ask_ms_max)
     }

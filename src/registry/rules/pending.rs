@@ -49,7 +49,7 @@ impl Registry {
         });
     }
 
-    /// Returns a new ask over `session`, of a socket that remembers this.
+    /// Returns a new pending request of `session`, for a socket with this past.
     pub(in crate::registry) fn new_request(
         &mut self,
         session: SessionId,
@@ -68,7 +68,7 @@ impl Registry {
         }
     }
 
-    /// Has an open socket of a client ask.
+    /// Starts a pending request for an unlinked socket of a client.
     pub(in crate::registry) fn begin_request(
         &mut self,
         serial: Serial,
@@ -78,13 +78,14 @@ impl Registry {
     ) {
         let past = match self.client(serial).map(|client| client.side(part)) {
             Some(Side::Open(Past::Parted(parting))) if parting.is_reported => match request {
-                // It asks by itself, and has no link left that it could report (rule 21).
+                // The request is automatic, and there is no link left that it could report (rule
+                // 21).
                 Request::Connect
                     if parting.hold_down_ends().is_some() && self.account_of(serial).is_some() =>
                 {
                     Past::Parted(Parting { is_reported: false, ..*parting })
                 }
-                // A client that asks is not gone, even if its partner said so.
+                // A client that sends a request is alive, even if its partner reported it.
                 Request::Connect => Past::Lost,
                 Request::Reconnect(_) => Past::Parted(parting.at_time(self.now())),
             },
@@ -95,7 +96,7 @@ impl Registry {
         self.edit_client(serial, |client| *client.side_mut(part) = Side::Asking(Arc::new(ask)));
     }
 
-    /// An ask is repeated over a new connection, which will be told instead of the old one.
+    /// Moves a pending request to the connection that has retried it.
     pub(in crate::registry) fn take_over(
         &mut self,
         at: PendingRef,
@@ -109,33 +110,33 @@ impl Registry {
             (ask.session, ask.request, ask.line, ask.until) =
                 (session, request, ConnectionState::Open, until);
         });
-        // A tail that asks by CONNECT is bound by other rules than one that asks by RECONNECT.
+        // Different rules apply to a tail that waits by CONNECT and by RECONNECT.
         self.unsettle(at);
-        if previous != session && !self.index.holds_asks(previous) {
+        if previous != session && !self.index.has_requests(previous) {
             self.release(previous, CloseReason::Superseded);
         }
-        // What was offered may have been read: it stands, and is told again.
+        // The offer may have been read, so it stands and is sent again.
         if let ConnectionState::Offered(partner) = line {
             self.conclude(at, partner, None, LinkedBy::Repair);
         }
     }
 
-    /// Makes partners of an ask and the one that it was offered, before anything else happens to
-    /// it: it may have read the offer.
+    /// Links a request with the partner that it was offered. This precedes any other change to it,
+    /// because it may have read the offer.
     pub(in crate::registry) fn conclude_offer(&mut self, to: PendingRef) {
         if let Some(ConnectionState::Offered(partner)) = self.ask(to).map(|ask| ask.line.clone()) {
             self.conclude(to, partner, Some(to), LinkedBy::Repair);
         }
     }
 
-    /// The same for the ask whose address was offered. Returns whether there was such an offer.
+    /// The same for the request whose address was offered. Returns whether there was such an offer.
     pub(in crate::registry) fn conclude_offer_of(&mut self, at: PendingRef) -> bool {
         let Some(offered) = self.index.offers.get(&at).copied() else { return false };
         self.conclude(offered, at, Some(offered), LinkedBy::Repair);
         true
     }
 
-    /// Two asks meet: they are told each other, or the half-closed one is offered the other first.
+    /// Links two requests: each gets the other's address, or a half-closed one gets an offer first.
     pub(in crate::registry) fn engage(&mut self, a: PendingRef, b: PendingRef, by: LinkedBy) {
         if self.is_engaged(a) || self.is_engaged(b) {
             return;
@@ -178,8 +179,8 @@ impl Registry {
         let waited_ms = self.now().ms_since(of_a.ask.since.min(of_b.ask.since));
         let is_new = [&of_a, &of_b].iter().any(|party| party.ask.past == Past::New);
         let both_repair = [&of_a, &of_b].iter().all(|party| party.ask.request != Request::Connect);
-        // The one that was offered the other is done first. Of a newcomer's link the earlier client
-        // is told first, of any other pair the second caller.
+        // The recipient of an offer is completed first. Otherwise the earlier client of a
+        // newcomer's link gets its response first, and of any other pair the second caller.
         let a_first = match told {
             Some(offered) => offered == a,
             None if both_repair || !linked => of_a.ask.number > of_b.ask.number,
@@ -225,7 +226,7 @@ impl Registry {
         Some(Party { at, ask: self.ask(at)?.clone(), socket: self.socket(at)?.clone(), source })
     }
 
-    /// The ask ends with a partner: the socket remembers it, and so does the repair id.
+    /// Completes a request with a partner, and records it for the socket and the repair id.
     fn settle_party(&mut self, party: &Party, partner: &Socket, linked: Option<LinkedBy>) {
         let now = self.now();
         match party.at {
@@ -265,7 +266,7 @@ impl Registry {
             return; // its news goes out when all is settled
         }
         let session = party.ask.session;
-        let done = !self.index.holds_asks(session);
+        let done = !self.index.has_requests(session);
         if !already {
             let then = if done { AfterSend::Close } else { AfterSend::Stay };
             self.tell(session, message_for(&party.ask.request, party.at, partner.clone()), then);
@@ -274,8 +275,8 @@ impl Registry {
         }
     }
 
-    /// Ends an ask without a partner. An offer that may have been read stands: unless the client
-    /// hung up, which says that the offer was not read, the two become partners after all.
+    /// Cancels a pending request. An offer that may have been read stands and the two are linked
+    /// after all, unless the client disconnected, which shows that it did not read the offer.
     pub(in crate::registry) fn withdraw(&mut self, at: PendingRef, why: Ended) {
         if self.conclude_offer_of(at) {
             return;
@@ -312,9 +313,8 @@ impl Registry {
         true
     }
 
-    /// A neighbour did not take the offer of this ask. It may have asked elsewhere meanwhile, and
-    /// is welcome when it comes back; but if the two have parted before, that says as much as a
-    /// report (rule 7).
+    /// A neighbour did not accept the offer of this request. It may have retried elsewhere, and may
+    /// come back; but if the two have parted before, this counts as a report (rule 7).
     fn part_from_silent(&mut self, at: PendingRef, other: PendingRef) {
         let PendingRef::Side(from, _) = other else { return };
         if !self.face_each_other(at, other) {
@@ -334,7 +334,7 @@ impl Registry {
     pub(in crate::registry) fn disconnect(&mut self, session: SessionId) {
         self.hang_up(session);
         let ends = self.now().plus_ms(RETURN_MS.into());
-        for at in self.index.asks_of(session) {
+        for at in self.index.requests_of(session) {
             // One that has read its offer and one that has exited look alike: it may come back.
             if self.ask(at).is_some_and(|ask| matches!(ask.line, ConnectionState::Offered(_))) {
                 self.edit_request(at, |ask| ask.until = ask.until.min(ends));
@@ -345,7 +345,7 @@ impl Registry {
     }
 
     pub(in crate::registry) fn half_close(&mut self, session: SessionId) {
-        for at in self.index.asks_of(session) {
+        for at in self.index.requests_of(session) {
             if self.ask(at).is_some_and(|ask| ask.line == ConnectionState::Open) {
                 self.edit_request(at, |ask| ask.line = ConnectionState::HalfClosed);
             }
@@ -356,12 +356,12 @@ impl Registry {
         if let Some(client) = self.index.accounts.at(session) {
             self.end_probe(client, session);
         }
-        for at in self.index.asks_of(session) {
+        for at in self.index.requests_of(session) {
             self.conclude_offer(at);
         }
     }
 
-    /// The instance that held the ask is gone; its client has the resume grace to come back.
+    /// The instance that held the request is gone; its client has the resume grace to reconnect.
     pub(in crate::registry) fn detach(&mut self, at: PendingRef) {
         self.index_request(at, EventKind::Detached);
         let grace_ends = self.now().plus_ms(self.policy().resume_grace_ms);
@@ -386,7 +386,7 @@ impl Registry {
         }
     }
 
-    /// Returns whether two asks are the facing sockets of neighbours in one chain.
+    /// Returns whether two requests are of the facing sockets of neighbours in one chain.
     fn face_each_other(&self, a: PendingRef, b: PendingRef) -> bool {
         match (a, b) {
             (PendingRef::Side(left, Part::Head), PendingRef::Side(right, Part::Tail))
@@ -409,7 +409,7 @@ struct Party {
     source: Source,
 }
 
-/// Returns the words for a partner, as the request's server says them.
+/// Returns the response that names a partner, in the format of the request's protocol.
 fn message_for(request: &Request, at: PendingRef, ip: Socket) -> Message {
     match (request, at) {
         (Request::Connect, PendingRef::Side(_, part)) => Message::Link { part, ip },

@@ -23,8 +23,8 @@ impl Registry {
         }
     }
 
-    /// Suspends the asks of a client that was just reported. The probe itself goes out with the
-    /// news of the lost link.
+    /// Suspends the pending requests of a client that was just reported. The probe itself is sent
+    /// with the update about the lost link.
     pub(in crate::registry) fn begin_probe(&mut self, client: Serial) {
         if self.probe_of(client) != ProbeState::Idle {
             return;
@@ -38,7 +38,7 @@ impl Registry {
         }
     }
 
-    /// Resumes the asks of a client that has shown itself to be running.
+    /// Resumes the requests of a client that has answered its probe.
     pub(in crate::registry) fn end_probe(&mut self, client: Serial, session: SessionId) {
         if self.probe_of(client) != ProbeState::Pending {
             return;
@@ -47,7 +47,7 @@ impl Registry {
         self.mark_active(client, session);
         for part in [Part::Tail, Part::Head] {
             if self.partner(client, part).is_none() {
-                self.index.accounts.stir(client, part);
+                self.index.accounts.mark_dirty(client, part);
             }
         }
     }

@@ -65,7 +65,7 @@ impl Registry {
         id: &RepairId,
         orphan: &Socket,
     ) -> Option<(PendingRef, Source)> {
-        self.index.asks_with(id).find_map(|at| match at {
+        self.index.requests_with(id).find_map(|at| match at {
             PendingRef::Caller(serial) => {
                 let caller = self.image.records.get(serial)?.caller()?;
                 let is_its = caller.socket.endpoint() == orphan.endpoint();
@@ -129,7 +129,7 @@ impl Registry {
         }
     }
 
-    /// A socket of a client lost its partner: that is over on both sides, and the socket asks.
+    /// A socket has lost its partner: ends the link on both sides, and starts a pending request.
     fn repair(&mut self, serial: Serial, part: Part, session: SessionId, id: &RepairId) {
         let at = PendingRef::Side(serial, part);
         let request = Request::Reconnect(id.clone());
@@ -173,12 +173,12 @@ impl Registry {
         holds.then(|| answer.partner.clone())
     }
 
-    /// An ask ends without a partner, unless an offer stands.
+    /// Ends a pending request without a partner, unless an offer stands.
     pub(in crate::registry) fn give_up(&mut self, at: PendingRef, why: Ended) {
         let Some(session) = self.ask(at).map(|ask| ask.session) else { return };
         let unanswered = why == Ended::HungUp || !self.is_engaged(at);
         self.withdraw(at, why);
-        if unanswered && !self.index.holds_asks(session) {
+        if unanswered && !self.index.has_requests(session) {
             self.release(session, why.into());
         }
     }

@@ -11,11 +11,12 @@ use crate::{
     },
 };
 
-/// An ask that its id may pair: the id, the chain of its client, and the ask.
+/// A request that its repair id may pair: the id, its client's chain, and the request.
 type FreeKey = (RepairId, Option<ChainName>, PendingRef);
 
-/// The most clients between two sockets that are cut off on the word of both, even if they ask.
-const DOUBTED_MAX: usize = 2;
+/// The most clients that two sockets can have cut off by reporting them, even if those clients are
+/// waiting too.
+const HELD_DOWN_MAX: usize = 2;
 
 /// Between absent clients the gather window shrinks by this factor, to a second by default. Those
 /// that are awake have noticed the loss about as soon as the two ends of the gap.
@@ -32,7 +33,7 @@ impl Registry {
             if let Some((chain, place)) = self.index.unsettled.pop_first() {
                 self.settle_place(&chain, place);
             } else if !self.index.unsettled_asks.is_empty() {
-                self.settle_asks();
+                self.settle_requests();
             } else if !self.abandonment_checks.is_empty() {
                 self.settle_abandonment();
             } else {
@@ -41,8 +42,8 @@ impl Registry {
         }
     }
 
-    /// Rule 11: first says which asks are free, then pairs them id by id, in their order.
-    fn settle_asks(&mut self) {
+    /// Rule 11: determines which requests are free, then pairs them id by id, in order.
+    fn settle_requests(&mut self) {
         let asks = std::mem::take(&mut self.index.unsettled_asks);
         let free = asks.into_iter().filter_map(|at| self.settle_free(at));
         let mut free: Vec<_> = free.collect();
@@ -56,7 +57,7 @@ impl Registry {
         }
     }
 
-    /// Has an ask, and the place of its client, looked at.
+    /// Marks a request and its client's position for another look.
     pub(in crate::registry) fn unsettle(&mut self, at: PendingRef) {
         self.index.unsettled_asks.insert(at);
         if let PendingRef::Side(serial, _) = at
@@ -83,8 +84,8 @@ impl Registry {
         let section = known.sections.find(place);
         self.drop_if_empty(chain, section);
         self.close_windows_of_silent(chain, place);
-        self.spare_the_first(chain);
-        if self.cut_doubted_around(chain, place) {
+        self.exempt_the_first(chain);
+        if self.cut_held_down_around(chain, place) {
             self.index.unsettled.insert((chain.clone(), place));
             return;
         }
@@ -116,8 +117,8 @@ impl Registry {
         }
     }
 
-    /// Follows a change around an asking socket: its client may be told another reason for the lack
-    /// of a partner, and whether it is one end of a gap decides whether its id may pair it.
+    /// Follows a change around a waiting socket. Its reason for being unlinked may have changed,
+    /// and whether it is at the end of a gap decides whether its repair id may pair it.
     fn recheck(&mut self, serial: Serial, part: Part) {
         self.index.accounts.recheck(serial, part);
         let at = PendingRef::Side(serial, part);
@@ -143,8 +144,8 @@ impl Registry {
         }
     }
 
-    /// Rule 6: no client is before the first, so its joining tail asks no longer.
-    fn spare_the_first(&mut self, chain: &ChainName) {
+    /// Rule 6: the first client has no predecessor, so its joining tail stops waiting.
+    fn exempt_the_first(&mut self, chain: &ChainName) {
         let Some((first, _)) = self.chain(chain).and_then(|known| known.path_ends()) else {
             return;
         };
@@ -158,18 +159,18 @@ impl Registry {
         }
         let (session, past) = (ask.session, ask.past);
         self.edit_client(first, |client| client.tail_side = Side::Open(past));
-        if !self.index.holds_asks(session) {
+        if !self.index.has_requests(session) {
             self.release(session, CloseReason::Answered);
         }
     }
 
-    /// Rules 5, 8 and 9: a head that asks, and the next asking socket after it.
+    /// Rules 5, 8 and 9: a waiting head, and the next waiting socket after it.
     fn settle_head(&mut self, chain: &ChainName, left: Serial) {
         let deadline = self.settle_gap(chain, left);
         self.index.set_window(Timer::Gather(left), deadline);
     }
 
-    /// Links the two ends of a gap, or says when what is between them is cut off.
+    /// Links the two ends of a gap, or schedules cutting off the clients between them.
     fn settle_gap(&mut self, chain: &ChainName, left: Serial) -> Option<Timestamp> {
         if self.cut_lost(chain, left, Part::Head) {
             return None;
@@ -208,7 +209,7 @@ impl Registry {
         if let Some((one, other)) = edges {
             return Some(one.max(other).plus_ms(window_ms / ABSENT_WINDOW_DIVISOR));
         }
-        // The word of one alone has to stand for twice as long.
+        // A report from one side alone must stand twice as long.
         let ends = |ask: &PendingRequest, is_confirmed| {
             let windows = if is_confirmed { 1 } else { 2 };
             ask.since.plus_ms(window_ms.saturating_mul(windows))
@@ -216,8 +217,8 @@ impl Registry {
         Some(ends(a, is_b_sure).max(ends(b, is_a_sure)))
     }
 
-    /// Rule 9: returns whether an ask says that a client is gone, and may know. A newcomer does not
-    /// say it, and one that parts from every partner soon is rather to blame itself.
+    /// Rule 9: returns whether a request is a credible report that a client is gone. A newcomer
+    /// reports nothing, and a client that soon loses every partner is more likely at fault itself.
     fn is_witness(&self, ask: &PendingRequest) -> bool {
         match ask.past {
             Past::New => false,
@@ -255,13 +256,12 @@ impl Registry {
         let (a, b) = (PendingRef::Side(left, Part::Head), PendingRef::Side(right, Part::Tail));
         match self.hold_down_between(left, right) {
             None => self.engage(a, b, LinkedBy::Gather),
-            // They were neighbours before, and parted in doubt (rule 5).
+            // They were neighbours before, and a hold-down applies (rule 5).
             Some(_) => self.unsettle(a),
         }
     }
 
-    /// Rule 7: returns until when two neighbours that ask are kept apart, because one doubts the
-    /// other.
+    /// Rule 7: returns until when a hold-down keeps two waiting neighbours apart.
     fn hold_down_between(&self, left: Serial, right: Serial) -> Option<Timestamp> {
         self.held_down_until(left, Part::Head).max(self.held_down_until(right, Part::Tail))
     }
@@ -271,7 +271,7 @@ impl Registry {
     }
 
     /// Rules 9 and 10: returns since when a client is known to be absent, as seen from one side. A
-    /// reported protocol 2 client asks again at once, unless it has no session or does not answer
+    /// reported protocol 2 client waits again at once, unless it has no session or does not answer
     /// its probe.
     fn absent_since(&self, serial: Serial, part: Part) -> Option<Timestamp> {
         let is_v2 = self.rules() >= Rules::V3 && self.account_of(serial).is_some();
@@ -279,7 +279,7 @@ impl Registry {
         client.side(part).reported_at().or(client.is_abandoned.then_some(client.refreshed))
     }
 
-    /// Rule 7: until when an asking socket doubts its neighbour, if it does.
+    /// Rule 7: returns until when a waiting socket holds its neighbour down, if it does.
     pub(in crate::registry) fn held_down_until(
         &self,
         serial: Serial,
@@ -319,25 +319,26 @@ impl Registry {
         }
     }
 
-    /// Rule 8: cuts off what two sockets around `place` doubt. What changed at a place can be the
-    /// last that was missing for any of the sockets whose word is about it or about a client beside
-    /// it. These need not be the nearest that ask: what is between them may ask as well.
-    fn cut_doubted_around(&mut self, chain: &ChainName, place: Serial) -> bool {
+    /// Rule 8: cuts off the clients that two sockets around `place` hold down. A change here can
+    /// complete the condition for any socket that has reported this client or one beside it. Those
+    /// need not be the nearest waiting sockets, because the clients between them may be waiting
+    /// too.
+    fn cut_held_down_around(&mut self, chain: &ChainName, place: Serial) -> bool {
         let Some(known) = self.chain(chain).filter(|known| known.doubts > 0) else { return false };
         let before = std::iter::successors(Some(place), |at| known.neighbour(*at, Part::Tail));
-        let heads: Vec<Serial> = before.take(DOUBTED_MAX + 2).collect();
+        let heads: Vec<Serial> = before.take(HELD_DOWN_MAX + 2).collect();
         // Of two that could be cut off, the one nearer to the front is.
-        heads.into_iter().rev().any(|head| self.cut_doubted(chain, head))
+        heads.into_iter().rev().any(|head| self.cut_held_down(chain, head))
     }
 
-    /// Rule 8: cuts off the client behind a head, or the two, of which this head and the tail
-    /// beyond say that they are gone, and one of them doubts. What they ask does not count: it is
-    /// what kept the two apart.
-    fn cut_doubted(&mut self, chain: &ChainName, left: Serial) -> bool {
+    /// Rule 8: cuts off the one or two clients behind a head, if this head and the tail beyond have
+    /// both reported them and one has a hold-down. Their own requests do not count: those are what
+    /// kept the two apart.
+    fn cut_held_down(&mut self, chain: &ChainName, left: Serial) -> bool {
         let Some(known) = self.chain(chain) else { return false };
         let behind = |at: Serial| known.neighbour(at, Part::Head);
         let Some(first) = behind(left) else { return false };
-        let mut lasts = std::iter::successors(Some(first), |at| behind(*at)).take(DOUBTED_MAX);
+        let mut lasts = std::iter::successors(Some(first), |at| behind(*at)).take(HELD_DOWN_MAX);
         let last = lasts.find(|last| {
             let Some(right) = behind(*last) else { return false };
             let ends = [(left, Part::Head, first), (right, Part::Tail, *last)];
@@ -365,7 +366,7 @@ impl Registry {
         ends.into_iter().any(|end| matches!(past(end), Some(Past::Parted(it)) if it.since >= old))
     }
 
-    /// Rule 8: returns whether two neighbours ask for others, and not for each other.
+    /// Rule 8: returns whether two neighbours wait for other partners, and not for each other.
     fn want_other_partners(&self, first: Serial, last: Serial) -> bool {
         let asks = |serial, part| self.ask(PendingRef::Side(serial, part)).is_some();
         let is_linked = self.client(first).is_some_and(|client| client.head_side.is_linked());
@@ -374,8 +375,8 @@ impl Registry {
             && !(is_linked || asks(first, Part::Head) || asks(last, Part::Tail))
     }
 
-    /// Returns whether a socket that asks, and has part in no offer, has reported the client
-    /// beside it, or asks that one in vain, as newcomers do too.
+    /// Returns whether a waiting socket that is in no offer has reported the client beside it, or
+    /// waits for it in vain, as newcomers do too.
     fn reports_gone(&self, serial: Serial, part: Part, of: Serial) -> bool {
         let at = PendingRef::Side(serial, part);
         let Some(past) = self.ask(at).map(|ask| ask.past) else { return false };
@@ -384,7 +385,7 @@ impl Registry {
         is_gone && !self.is_engaged(at)
     }
 
-    /// Rules 10 and 12: a tail that asks, with no asking head right before it.
+    /// Rules 10 and 12: a waiting tail with no waiting head right before it.
     fn settle_tail(&mut self, chain: &ChainName, serial: Serial) {
         let deadline = self.settle_front(chain, serial);
         self.index.set_window(Timer::Front(serial), deadline);
@@ -415,7 +416,8 @@ impl Registry {
         let is_behind_absent = || before.and_then(|it| self.absent_since(it, Part::Head)).is_some();
         let wait_ms = if !is_path && is_behind_absent() { 0 } else { self.policy().gather_ms };
         let ends = ask.since.plus_ms(wait_ms);
-        // A client at the front of what is cut off could ask for ever and never answer.
+        // A client at the front of a detached run could send requests for ever and never respond to
+        // its neighbour.
         let is_doubt =
             || self.held_down_until(serial, Part::Tail).is_some_and(|until| until >= ends);
         let has_gap = known.across((serial, Part::Tail)).is_some() && (is_path || !is_doubt());
@@ -445,7 +447,7 @@ impl Registry {
         self.put_back(&chain, serial);
     }
 
-    /// Rule 10: keeps account of runs that are cut off and whose last head asks.
+    /// Rule 10: tracks the detached runs whose last head is waiting.
     fn settle_run_end(&mut self, chain: &ChainName, place: Serial) {
         let Some(known) = self.index.chains.get_mut(chain) else { return };
         let waits = known.asks.contains(&(place, Part::Head))
@@ -458,7 +460,7 @@ impl Registry {
         }
     }
 
-    /// Rule 10: a run whose last client's head asks comes back, unless the tip's does.
+    /// Rule 10: reattaches a run whose last head is waiting, unless the tip's head is.
     fn settle_tip(&mut self, chain: &ChainName) {
         let Some(known) = self.chain(chain) else { return };
         let waiting = known.waiting_run();
@@ -473,7 +475,8 @@ impl Registry {
         }
     }
 
-    /// Opens or closes the window of an ask, and says whether its id may pair it.
+    /// Opens or closes the grace period of a request, and records whether its repair id may pair
+    /// it.
     fn settle_free(&mut self, at: PendingRef) -> Option<FreeKey> {
         let Some(Request::Reconnect(id)) = self.ask(at).map(|ask| ask.request.clone()) else {
             self.index.set_window(Timer::Free(at), None);
@@ -499,8 +502,8 @@ impl Registry {
         Some(key)
     }
 
-    /// Pairs an ask with the first one in the order of asks that fits it, unless an earlier one
-    /// fits that. Whether there was any.
+    /// Pairs a request with the earliest one that fits it, unless an earlier request fits that one.
+    /// Returns whether there was any.
     fn pair_by_id(&mut self, key: &FreeKey) -> bool {
         let Some(other) = self.first_fitting(key) else { return false };
         let Some(first) = self.first_fitting(&other) else { return false };
@@ -508,7 +511,7 @@ impl Registry {
         true
     }
 
-    /// Returns the first ask that this one's id may pair it with.
+    /// Returns the earliest request that this one's repair id may pair it with.
     fn first_fitting(&self, (id, chain, at): &FreeKey) -> Option<FreeKey> {
         let from = |chain| (id.clone(), chain, crate::registry::index::LOWEST);
         let strangers = self.index.free.from(from(None));
@@ -522,14 +525,15 @@ impl Registry {
         others.filter(fits).min_by_key(|(_, _, other)| *other)
     }
 
-    /// Rule 11: the gather window of an ask by RECONNECT is over.
+    /// Rule 11: the grace period of a RECONNECT is over.
     pub(in crate::registry) fn free(&mut self, at: PendingRef) {
         self.index.set_window(Timer::Free(at), None);
         self.index.unsettled_asks.insert(at);
     }
 
-    /// Returns whether two asks with one id are of one socket or of one client. A client's socket
-    /// may have begun to wait before it joined its chain, or another source may wait in its name.
+    /// Returns whether two requests with one repair id are of the same socket or client. A socket
+    /// may have started waiting before it joined its chain, or another source may be waiting in its
+    /// name.
     fn is_same_party(&self, a: PendingRef, b: PendingRef) -> bool {
         match (a, b) {
             (PendingRef::Side(client, _), PendingRef::Side(other, _)) => client == other,

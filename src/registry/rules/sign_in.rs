@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-/// The sides of a client, in the order of its news.
+/// The sides of a client, in the order of its updates.
 const PARTS: [Part; 2] = [Part::Tail, Part::Head];
 
 impl Registry {
@@ -93,9 +93,9 @@ impl Registry {
         }
     }
 
-    /// Returns whether a client gives its sockets up to another owner at the same address, as a NAT
-    /// does that gives a port to another host. One that asks or has a session is there, and one
-    /// that was there a moment ago is coming back.
+    /// Returns whether a client yields its sockets to another owner at the same address, as when a
+    /// NAT reassigns a port. One with a pending request or a session is alive, and one that was
+    /// active a moment ago is probably reconnecting.
     pub(in crate::registry) fn yields_sockets_to(&self, holder: Serial, source: Source) -> bool {
         let is_gone = |client: &Client| {
             let back_until = client.refreshed.plus_ms(self.policy().resume_grace_ms);
@@ -148,8 +148,8 @@ impl Registry {
         self.welcome(client, *session, false);
     }
 
-    /// The client is back, or has moved: it keeps its place and its partners, and is told again
-    /// what it is known to have.
+    /// The client has reconnected or moved: it keeps its position and partners, and gets its state
+    /// again.
     fn return_with(&mut self, client: Serial, request: &SignIn) {
         let (session, until) = (request.session, self.now().plus_ms(self.policy().ask_ms_max));
         let Some(Account { session: before, profile, .. }) = self.account_of(client).cloned()
@@ -188,10 +188,11 @@ impl Registry {
             });
             self.edit_account(client, |account| account.profile = request.profile.clone());
         }
-        // Its links are new ones. A legacy partner cannot be told, and asks when it notices.
+        // Its links are new ones. A legacy partner cannot be notified, and sends RECONNECT when it
+        // notices.
         for part in PARTS.into_iter().filter(|_| has_moved) {
             if self.partner(client, part).is_some() {
-                self.index.accounts.stir(client, part);
+                self.index.accounts.mark_dirty(client, part);
             }
         }
         self.index.accounts.repeat(client);
@@ -220,7 +221,7 @@ impl Registry {
         }
     }
 
-    /// The session of a client is gone, and it said nothing: its neighbours may want to look.
+    /// A client's session has ended without LEAVE: its neighbours get a hint to check on it.
     pub(in crate::registry) fn hang_up(&mut self, session: SessionId) {
         let Some(client) = self.index.accounts.at(session) else { return };
         self.end_session(client, session);
@@ -254,7 +255,7 @@ impl Registry {
         self.send_notification(session, Notification::Status(totals));
     }
 
-    /// Has the sockets ask that changed, have no partner, and belong to a client with a session.
+    /// Starts pending requests for changed, unlinked sockets of clients that have a session.
     pub(in crate::registry) fn settle_accounts(&mut self) {
         while let Some((client, _)) = self.index.accounts.next_dirty() {
             match self.account_of(client).map(|account| (account.session, account.probe)) {
@@ -265,8 +266,8 @@ impl Registry {
         }
     }
 
-    /// Tells clients what has become of their sockets, once all is settled: what came and went
-    /// meanwhile is not worth a word.
+    /// Sends clients the new state of their sockets once everything has settled, so that
+    /// intermediate states are never sent.
     pub(in crate::registry) fn publish_changes(&mut self) {
         let (changed, again) = self.index.accounts.take_unpublished();
         if changed.is_empty() && again.is_empty() {
@@ -293,8 +294,8 @@ impl Registry {
         said.into_iter().for_each(|(client, part)| self.send_update(client, part));
     }
 
-    /// Makes the word on a socket, and on the partner's if that speaks protocol 2 as well. Returns
-    /// the sockets that it is about.
+    /// Builds the update for a socket, and for its partner if that uses protocol 2 too. Returns the
+    /// sockets concerned.
     fn socket_update(
         &mut self,
         client: Serial,
@@ -320,7 +321,7 @@ impl Registry {
         }
         if let Some(account) = self.account_of(client).filter(|it| it.probe == ProbeState::Pending)
         {
-            // It does not ask, so changes around it are not its concern until it has answered.
+            // It is not waiting, so changes around it do not concern it until it has answered.
             return account.word(part).lack.or(Some(UnlinkedReason::Lost));
         }
         let Some(neighbour) = self.neighbour(client, part) else {
@@ -348,7 +349,7 @@ impl Registry {
         })
     }
 
-    /// Tells a client the last word on one of its sockets, if it has a session.
+    /// Sends a client the latest update for one of its sockets, if it has a session.
     fn send_update(&mut self, client: Serial, part: Part) {
         let Some(account) = self.account_of(client) else { return };
         let Some(session) = account.session else { return };

@@ -34,7 +34,7 @@ impl Registry {
         self.image.meta.now = now;
     }
 
-    /// An ask reaches the end of its time. A client has one deadline for its two.
+    /// A pending request times out. A client has one deadline for both of its requests.
     fn expire(&mut self, at: PendingRef) {
         let at = match at {
             PendingRef::Side(serial, _) => {
@@ -47,7 +47,7 @@ impl Registry {
         };
         let Some(ask) = self.ask(at) else { return };
         let why = match (&ask.line, &ask.request) {
-            // Its instance would have said so if its kernel had taken the offer.
+            // Its instance would have reported it if the offer had been acknowledged.
             (ConnectionState::Offered(_), _) if self.lives(ask.session) => Ended::HungUp,
             (_, Request::Connect) => Ended::Expired(Asked::Connect),
             (_, Request::Reconnect(_)) => Ended::Expired(Asked::Reconnect),
@@ -55,7 +55,7 @@ impl Registry {
         self.give_up(at, why);
     }
 
-    /// Returns whether the instance of a session still has the life in which it began.
+    /// Returns whether a session belongs to the current incarnation of its instance.
     fn lives(&self, session: SessionId) -> bool {
         self.incarnation(session.instance) <= session.incarnation
     }
@@ -87,7 +87,7 @@ impl Registry {
         self.note(RegistryEvent { about, session: None, what: EventKind::Forgotten(what) });
     }
 
-    /// A new life of an instance begins: all that its earlier lives held is detached.
+    /// Starts a new incarnation of an instance, and detaches all requests of earlier ones.
     pub(in crate::registry) fn start(&mut self, instance: InstanceId, incarnation: Incarnation) {
         let known = self.image.meta.instances.entry(instance).or_default();
         if incarnation <= known.incarnation {

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::WAY_OUT;
+use super::REMEDY;
 use crate::{
     base::ids::{ClusterId, InstanceId, StoreId},
     storage::{
@@ -20,12 +20,12 @@ pub(super) const FORMAT: u32 = 2;
 /// The layout of version 0.2.0, which is migrated.
 const FORMAT_OF_0_2: u32 = 1;
 
-/// The operator's way out with a directory of version 0.2.0.
+/// The remedy for a directory of version 0.2.0.
 pub(in crate::storage) const MIGRATE: &str = "a single instance migrates it when it starts; for a \
     cluster, stop all instances, then run `EMNetChain migrate export FILE DIR...` on copies of \
     their directories and `EMNetChain migrate import FILE --data-dir DIR` on each";
 
-/// The operator's way out with a directory of a later version.
+/// The remedy for a directory of a later version.
 const NEWER: &str = "install a newer EMNetChain";
 
 /// Its name in the data directory.
@@ -111,7 +111,7 @@ pub(super) fn parse_identity(
     bytes: &[u8],
     expected: u32,
 ) -> Result<Identity, (String, &'static str)> {
-    let damaged = |what: String| (what, WAY_OUT);
+    let damaged = |what: String| (what, REMEDY);
     let file: IdentityFile =
         serde_json::from_slice(bytes).map_err(|error| damaged(format!("not readable: {error}")))?;
     if file.check != file.expected_check() {

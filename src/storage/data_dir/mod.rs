@@ -48,8 +48,8 @@ const RAFT_DIR: &str = "raft";
 const REGISTRY_DIR: &str = "registry";
 const SNAPSHOT_DIR: &str = "snapshot";
 
-/// The operator's way out when a directory cannot be trusted any more.
-pub(super) const WAY_OUT: &str = "restore a backup into a new data directory, or start with \
+/// The remedy for a directory that cannot be trusted any more.
+pub(super) const REMEDY: &str = "restore a backup into a new data directory, or start with \
                                   an empty one (in a cluster: join it under a new node id)";
 
 /// A locked data directory, known to be this node's.
@@ -113,7 +113,7 @@ impl DataDir {
             return Err(StorageError::Damaged {
                 path: dir.raft_dir(),
                 what: "the raft log is missing, and its votes with it".into(),
-                way_out: WAY_OUT,
+                way_out: REMEDY,
             });
         }
         Ok(dir)
@@ -152,7 +152,7 @@ impl DataDir {
         Arc::new(WatchedDisk::new(Arc::clone(&self.disk), self.pulses.snapshot.clone()))
     }
 
-    /// Returns the place of the registry's image.
+    /// Returns the store of the registry's image.
     pub(super) fn image_store(&self) -> Arc<dyn ImageStore> {
         self.disk.image_store(&self.registry_dir(), self.seal())
     }
@@ -251,7 +251,7 @@ pub(super) fn snapshot_dir(path: &Path) -> PathBuf {
     path.join(SNAPSHOT_DIR)
 }
 
-/// Founds the identity of an empty directory.
+/// Creates the identity of an empty directory.
 fn found_identity(
     disk: &dyn Disk,
     path: &Path,
@@ -263,7 +263,7 @@ fn found_identity(
             return Err(StorageError::Damaged {
                 path: path.join(IDENTITY_FILE),
                 what: format!("the file is missing, though {name}/ holds data"),
-                way_out: WAY_OUT,
+                way_out: REMEDY,
             });
         }
     }
@@ -303,7 +303,7 @@ fn chosen(cluster: Option<ClusterId>, path: &Path) -> Result<ClusterId, StorageE
 /// snapshot.
 fn is_blank(disk: &dyn Disk, path: &Path, identity: Identity) -> Result<bool, StorageError> {
     let raft = raft_dir(path);
-    // What is wrong with a log or an image is told when it is opened to be written.
+    // A damaged log or image is reported when it is opened for writing.
     let has_no_log = match disk.names(&raft)?.is_empty() {
         true => !identity.initialised,
         false => LogStore::is_blank(disk, &raft, identity.log_id()).unwrap_or(false),

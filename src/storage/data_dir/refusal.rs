@@ -3,7 +3,7 @@
 
 use std::{io, path::Path};
 
-use super::WAY_OUT;
+use super::REMEDY;
 use crate::storage::{
     StorageError,
     disk::{Disk, files},
@@ -14,7 +14,7 @@ use crate::storage::{
 /// Its name in the data directory. That it is there counts, also if a power cut took its text.
 const REFUSAL_FILE: &str = "REFUSED";
 
-/// Has every later start refuse a data directory, for this reason: a sentence that says what to do.
+/// Makes every later start refuse a data directory, with this reason and remedy.
 ///
 /// # Errors
 /// If the disk fails.
@@ -52,7 +52,7 @@ pub(in crate::storage) fn check_refusal(
     let Some(why) = files::read(disk, &path)? else { return Ok(()) };
     let why = match String::from_utf8_lossy(&why).trim() {
         "" => format!(
-            "this directory was marked unusable, and the reason was lost in a power cut; {WAY_OUT}"
+            "this directory was marked unusable, and the reason was lost in a power cut; {REMEDY}"
         ),
         why => why.to_owned(),
     };

@@ -107,8 +107,8 @@ pub(in crate::storage) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBu
     Ok(disk.names(dir)?.iter().map(|name| dir.join(name)).collect())
 }
 
-/// The steps in which a large file is written. One sync of all of it could take minutes, would keep
-/// the syncs of the raft log waiting, and could not be told from a disk that hangs.
+/// The size of the steps in which a large file is synced. One sync of the whole file could take
+/// minutes, would delay the raft log's syncs, and would look like a hung disk.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::storage) struct WritePace {
     /// Bytes between two syncs.

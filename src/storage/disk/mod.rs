@@ -55,7 +55,7 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// If there is none ([`std::io::ErrorKind::NotFound`]), or the system refuses it.
     fn open(&self, path: &Path, access: Access) -> Result<Arc<dyn DiskFile>, DiskFault>;
 
-    /// Gives a file another name in the same directory, in place of the file that had it.
+    /// Renames a file within its directory, replacing any file of that name.
     ///
     /// # Errors
     /// If the system refuses it.
@@ -80,8 +80,8 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// If there is no file, or the system refuses it.
     fn lock(&self, path: &Path, access: Access) -> Result<Option<DiskLock>, DiskFault>;
 
-    /// Returns the place where the image of a registry is kept. sled writes to the machine's own
-    /// disk only, so a simulated disk brings something in its place.
+    /// Returns the store of a registry's image. sled writes only to the real file system, so a
+    /// simulated disk supplies a fake.
     fn image_store(&self, path: &Path, cluster: ClusterId) -> Arc<dyn ImageStore>;
 
     /// Returns the time that a simulated disk takes before the next batch of writes below `dir`,

@@ -19,7 +19,7 @@ const WINDOW: Duration = Duration::from_secs(10);
 /// An operation that takes longer than this is stuck, unless all of them are so slow.
 const STUCK_AFTER: Duration = Duration::from_millis(1250);
 
-/// A disk whose slow operations take this time, or longer, gets no more patience.
+/// The cap on the measured duration of slow operations, which other timeouts scale with.
 const SLOWEST_MAX: Duration = Duration::from_secs(4);
 
 /// Marks what a thread is doing; clones share it.

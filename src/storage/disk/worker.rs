@@ -58,7 +58,7 @@ pub(in crate::storage) trait Worker: Send + 'static {
 /// The sending side of a worker's queue. Its drop ends the worker, once all that was sent is done.
 #[derive(Debug)]
 pub(in crate::storage) struct JobQueue<J> {
-    // The order counts: a task that hears the bell finds the sender gone.
+    // The order matters: a task that is woken must find the sender dropped.
     sender: Sender<J>,
     bell: Option<JobNotifier>,
 }
@@ -93,7 +93,7 @@ pub(in crate::storage) type WorkerThread = Option<JoinHandle<()>>;
 /// Starts a worker.
 ///
 /// # Errors
-/// If the system has no thread to give; `fault` says of it what was to be started.
+/// If the thread cannot be spawned; `fault` names what was to be started.
 pub(in crate::storage) fn start<W: Worker>(
     worker: W,
     fault: impl FnOnce(io::Error) -> DiskFault,

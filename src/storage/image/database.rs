@@ -40,7 +40,7 @@ pub(super) const STAMP: [u8; 1] = [b'S'];
 /// The keys with more than one piece, and how many each has.
 pub(super) type LongValues = BTreeMap<Vec<u8>, u8>;
 
-/// Syncs the data file; tests put another function in its place to see that it is called.
+/// Syncs the data file; tests substitute it to verify that it is called.
 pub(in crate::storage) type SyncFn = Arc<dyn Fn(&File) -> io::Result<()> + Send + Sync>;
 
 /// Options that tests change.
@@ -135,7 +135,7 @@ impl Database {
         self.put(batch, &STAMP, &bytes);
     }
 
-    /// Puts bytes in the place of those that the key had; no bytes leave nothing there.
+    /// Replaces the value of a key; an empty value removes it.
     fn put(&mut self, batch: &mut sled::Batch, key: &[u8], bytes: &[u8]) {
         let pieces = bytes.chunks(PIECE_BYTES_MAX);
         let count = u8::try_from(pieces.len()).expect("no page or stamp is as long as 2 MiB");

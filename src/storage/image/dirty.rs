@@ -51,11 +51,11 @@ enum WriterState {
 /// The changes that the image lacks, as of one entry.
 #[derive(Debug)]
 pub(in crate::storage) enum ImageChanges {
-    /// Pages that take the place of those that the image has.
+    /// Pages that overwrite those of the image.
     Pages(Vec<ImagePage>, Stamp),
     /// The same, still to be encoded from this registry.
     Numbers(BTreeSet<u64>, Image, Stamp),
-    /// All of the registry, in the place of the image.
+    /// The whole registry, which replaces the image.
     Whole(Image, Stamp),
 }
 
@@ -86,8 +86,7 @@ impl DirtyPages {
         self.call(is_awaited)
     }
 
-    /// Notes that another registry has taken the place of the one before; returns whether the
-    /// writer must be called.
+    /// Records that the registry was replaced; returns whether the writer must be woken.
     #[must_use]
     pub(in crate::storage) fn replace(&mut self) -> bool {
         self.pages.clear();

@@ -34,9 +34,9 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 
-/// The rest behind each sync. It bounds how long a change is in no image. Meanwhile the pages of a
-/// crowd of newcomers fill up, and are written once.
-const REST: Duration = Duration::from_millis(500);
+/// The pause after each sync, which bounds how far the image lags. Meanwhile the pages of a burst
+/// of joins fill up, and are written once.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Fetches what the image lacks; `None` if nothing has changed.
 pub(in crate::storage) type ChangeSource = Box<dyn FnMut() -> Option<ImageChanges> + Send>;
@@ -46,7 +46,7 @@ pub(in crate::storage) type ChangeSource = Box<dyn FnMut() -> Option<ImageChange
 pub(in crate::storage) struct ImageNotifier(JobQueue<()>);
 
 impl ImageNotifier {
-    /// Calls the writer, as [`super::DirtyPages`] says.
+    /// Wakes the writer when [`super::DirtyPages`] requires it.
     pub(in crate::storage) fn ring(&self) {
         // A writer that has ended has reported why, and the instance ends.
         let _ = self.0.send(());
@@ -125,8 +125,8 @@ pub(in crate::storage) fn spawn(
     Ok((ImageNotifier(queue), ImageProgress(watch)))
 }
 
-/// The order of the fields counts, because they are dropped in it: sled closes its files, then the
-/// directory is free for others, and then those that wait for the end are told.
+/// Fields are dropped in this order: sled closes its files, the directory is unlocked, and then
+/// waiters are notified.
 struct ImageWriter {
     image: Option<Box<dyn OpenImage>>,
     store: Arc<dyn ImageStore>,
@@ -226,12 +226,12 @@ impl ImageWriter {
         drop(beat);
         self.metrics.image_bytes.set(i64::try_from(image.bytes()).unwrap_or(i64::MAX));
         self.progress.send_replace(self.at);
-        (self.is_synced, self.rests_until) = (true, Some(clock::now() + REST));
+        (self.is_synced, self.rests_until) = (true, Some(clock::now() + FLUSH_INTERVAL));
         Ok(())
     }
 
-    /// Puts a new image in the place of the old one. The stamp goes in last: a crash before leaves
-    /// no image, and the start finds the snapshot or the log instead.
+    /// Replaces the image. The stamp is written last, so a crash before it leaves no image, and
+    /// startup uses the snapshot or the log.
     fn replace(&mut self, image: &Image, stamp: &Stamp) -> Result<(), DiskFault> {
         drop(self.image.take());
         let new = {
@@ -243,7 +243,7 @@ impl ImageWriter {
             let _beat = self.pulse.begin();
             new.write(&pages_of(numbers.iter().copied(), image), None)?;
             // sled cannot cope with much that is not flushed.
-            if clock::now() - synced >= REST {
+            if clock::now() - synced >= FLUSH_INTERVAL {
                 new.flush()?;
                 synced = clock::now();
             }

@@ -48,7 +48,7 @@ fn key_of(serial: Serial) -> [u8; 9] {
 #[derive(Clone, Debug, Default)]
 pub struct RunningDigest {
     tally: Tally,
-    /// The encoding of the record in hand; kept for its memory.
+    /// The encoding of the current record; the buffer is reused.
     bytes: Vec<u8>,
 }
 

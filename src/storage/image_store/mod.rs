@@ -18,7 +18,7 @@ use crate::{
     storage::raft_types::SnapshotMeta,
 };
 
-/// The place of one image.
+/// The storage for one image.
 pub trait ImageStore: Send + Sync + fmt::Debug {
     /// Opens the image and reads all of it. What contradicts itself is not believed.
     ///
@@ -49,8 +49,8 @@ pub trait ImageStore: Send + Sync + fmt::Debug {
 
 /// An image that is written. Only its writer has it.
 pub trait OpenImage: Send {
-    /// Writes pages, each in the place of the one that was there, and in the same batch the stamp
-    /// of the registry that they make complete. An image without a stamp counts as none.
+    /// Overwrites pages, and in the same batch writes the stamp of the resulting registry. An image
+    /// without a stamp is ignored.
     ///
     /// The caller stops at the first error.
     ///
@@ -85,7 +85,7 @@ pub struct Stamp {
     pub tally: Tally,
 }
 
-/// The state of the place of an image.
+/// The result of opening an image.
 #[derive(Debug)]
 pub enum FoundImage {
     /// Nothing.
@@ -103,7 +103,7 @@ pub enum FoundImage {
 pub struct Intact {
     /// The image, for its writer.
     pub image: Box<dyn OpenImage>,
-    /// The log position that it stands for.
+    /// The log position that it reflects.
     pub at: SnapshotMeta,
     /// The registry at that position.
     pub registry: Registry,

@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-const WAY_OUT: &str = "nothing was changed. If a file was moved, put it back. Version 0.2.0 can \
+const REMEDY: &str = "nothing was changed. If a file was moved, put it back. Version 0.2.0 can \
                        rebuild a snapshot from its image; otherwise restore a backup, or in a \
                        cluster export from the other members";
 
@@ -137,6 +137,6 @@ impl OldDirectory {
         for (path, fault) in &self.damaged {
             what += &format!("; {}: {fault}", path.display());
         }
-        StorageError::Damaged { path: self.path.clone(), what, way_out: WAY_OUT }
+        StorageError::Damaged { path: self.path.clone(), what, way_out: REMEDY }
     }
 }

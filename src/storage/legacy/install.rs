@@ -58,7 +58,7 @@ pub(super) fn stage(
 pub(super) fn finish(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
     let identity = data_dir::read_identity(disk, dir)?;
     let Some(identity) = identity.filter(|_| is_staged(disk, dir)) else { return Ok(()) };
-    let at = read_staged(disk, dir, data_dir::WAY_OUT)?.at;
+    let at = read_staged(disk, dir, data_dir::REMEDY)?.at;
     // A process that was killed may have left the new identity unsynced.
     disk.sync_dir(dir)?;
     let purged = at.last_log_id;

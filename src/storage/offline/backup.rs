@@ -213,7 +213,7 @@ fn gather(data_dir: &Path, identity: Identity) -> Result<(Registry, SnapshotMeta
     }
     let wrong = || at.last_log_id.and_then(|at| contradiction(at, log.id_at(at.index)));
     if let Some(what) = other_store(identity, [&at], Some(log.store())).or_else(wrong) {
-        let (path, way_out) = (data_dir.to_path_buf(), data_dir::WAY_OUT);
+        let (path, way_out) = (data_dir.to_path_buf(), data_dir::REMEDY);
         return Err(StorageError::Damaged { path, what, way_out });
     }
     let purged = log.summary().purged.map(|purged| purged.index);
@@ -224,7 +224,7 @@ fn gather(data_dir: &Path, identity: Identity) -> Result<(Registry, SnapshotMeta
                 "it begins after entry {}, and neither image nor snapshot reach so far",
                 purged.unwrap_or_default()
             ),
-            way_out: data_dir::WAY_OUT,
+            way_out: data_dir::REMEDY,
         });
     }
     let next = at.last_log_id.map_or(0, |last| last.index + 1);
@@ -232,7 +232,7 @@ fn gather(data_dir: &Path, identity: Identity) -> Result<(Registry, SnapshotMeta
     log.for_each(next, |entry| {
         newer = newer.or_else(|| check_entry(&entry, Rules::NEWEST).err());
         if newer.is_none() {
-            // No receiver is there to be told.
+            // Nobody receives the effects.
             apply_to(&mut registry, &mut at, entry);
             registry.take_changed();
         }

@@ -43,7 +43,7 @@ pub struct CheckReport {
     migration: Option<String>,
 }
 
-/// The result of a check in one place.
+/// The result of checking one part.
 #[derive(Debug)]
 pub enum Finding {
     /// Nothing.
@@ -164,10 +164,10 @@ impl fmt::Display for CheckReport {
             write!(f, "\nrefused:  {refusal}")?;
         }
         if let Some(what) = self.foreign_log() {
-            write!(f, "\nstore:    {what}; else {}", data_dir::WAY_OUT)?;
+            write!(f, "\nstore:    {what}; else {}", data_dir::REMEDY)?;
         }
         if let Some(purged) = self.gap() {
-            let way_out = data_dir::WAY_OUT;
+            let way_out = data_dir::REMEDY;
             write!(
                 f,
                 "\ngap:      the raft log begins after entry {purged}, and nothing connects with \
@@ -175,7 +175,7 @@ impl fmt::Display for CheckReport {
             )?;
         }
         if let Some(what) = self.older_vote() {
-            write!(f, "\nvote:     {what}; {}", data_dir::WAY_OUT)?;
+            write!(f, "\nvote:     {what}; {}", data_dir::REMEDY)?;
         }
         Ok(())
     }
@@ -254,7 +254,7 @@ pub(in crate::storage) enum Held {
     Legacy(Box<OldDirectory>),
 }
 
-/// Locks a data directory that is there, and says whose it is.
+/// Locks an existing data directory, and returns its identity.
 pub(in crate::storage) fn hold(data_dir: &Path) -> Result<(Option<DiskLock>, Held), StorageError> {
     let lock = data_dir::lock_existing(&RealDisk, data_dir)?;
     if let Some(old) = OldDirectory::read(&RealDisk, data_dir)? {
@@ -269,7 +269,7 @@ pub(in crate::storage) fn hold(data_dir: &Path) -> Result<(Option<DiskLock>, Hel
     Err(StorageError::Damaged {
         path: data_dir.to_path_buf(),
         what: "no identity.json: this is no data directory, or it has lost its identity".into(),
-        way_out: data_dir::WAY_OUT,
+        way_out: data_dir::REMEDY,
     })
 }
 

@@ -59,8 +59,8 @@ impl fmt::Display for Restoration {
     }
 }
 
-/// Founds a new cluster with the registry of a backup, in a data directory that is empty or does
-/// not exist. `node` will be its only member, which others reach as `member` says.
+/// Bootstraps a new cluster from a backup, in an empty or missing data directory. `node` becomes
+/// its only member, at the address of `member`.
 ///
 /// # Errors
 /// If the backup is damaged, the directory holds anything, or the disk fails.

@@ -85,9 +85,8 @@ pub(in crate::storage) struct Contents {
     pub(in crate::storage) check: u32,
 }
 
-/// Reads a whole snapshot, checks everything that can be checked about it, and hands its records
-/// over on the way, many at a time. They count for nothing if an error follows. Without a cluster,
-/// the snapshot of any will do.
+/// Reads and verifies a whole snapshot, passing its records on in batches. The caller must discard
+/// them if an error follows. Without a cluster id, any cluster's snapshot is accepted.
 pub(in crate::storage) fn read(
     input: &mut impl Read,
     cluster: Option<ClusterId>,

@@ -23,10 +23,10 @@ use crate::{
     },
 };
 
-/// The way out of a damaged snapshot from a sender.
+/// The remedy for a snapshot that arrives corrupt.
 pub(in crate::storage) const SENT_AGAIN: &str = "it was discarded; the sender will retry";
 
-/// The place where snapshots of other instances arrive.
+/// Receives the snapshots of other instances.
 #[derive(Clone, Debug)]
 pub struct SnapshotInbox {
     disk: Arc<dyn Disk>,

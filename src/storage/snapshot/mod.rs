@@ -42,8 +42,7 @@ use crate::{
 /// Bytes that are gathered for one write.
 const WRITE_BYTES: usize = 64 * 1024;
 
-/// A snapshot on disk. The handle keeps the bytes readable even when a newer snapshot has taken
-/// the file's place meanwhile.
+/// A snapshot on disk. The handle stays readable after a newer snapshot has replaced the file.
 #[derive(Clone, Debug)]
 pub struct SnapshotFile {
     path: PathBuf,
@@ -76,7 +75,7 @@ impl SnapshotFile {
     /// # Errors
     /// If it is not whole any more, or cannot be read.
     pub(super) fn restore(&self) -> Result<Registry, StorageError> {
-        self.load().map_err(|unusable| unusable.refusal(&self.path, data_dir::WAY_OUT))
+        self.load().map_err(|unusable| unusable.refusal(&self.path, data_dir::REMEDY))
     }
 
     /// Returns where it lay when it was opened.
@@ -139,8 +138,8 @@ pub(super) fn load(
     Ok(LoadedSnapshot { registry, at: found.header.at, check: found.check })
 }
 
-/// Reads all of a file of any cluster, checks its checksums, and hands its records over on the way,
-/// many at a time. They count for nothing if an error follows.
+/// Reads and verifies a file of any cluster, passing its records on in batches. The caller must
+/// discard them if an error follows.
 pub(super) fn verify(
     file: &dyn DiskFile,
     take: impl FnMut(Vec<(Serial, Record)>),
@@ -211,7 +210,7 @@ pub(super) struct SnapshotDir {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     cluster: ClusterId,
-    /// The newest durable snapshot. Held while files change places.
+    /// The newest durable snapshot. Locked while files are renamed.
     current: Arc<Mutex<Option<SnapshotFile>>>,
 }
 
@@ -289,8 +288,7 @@ impl SnapshotDir {
         Ok(published)
     }
 
-    /// The slot is whole at any time, so a thread that panicked with it in hand broke
-    /// nothing.
+    /// The slot is always consistent, so a poisoned lock is harmless.
     fn guard(&self) -> MutexGuard<'_, Option<SnapshotFile>> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -260,7 +260,7 @@ async fn files_of_another_cluster_are_refused() {
     for part in ["registry", "snapshot"] {
         let copy = copy_of(ours.path());
         fs::remove_dir_all(copy.path().join(part)).unwrap();
-        image::tree::copy(&theirs.path().join(part), &copy.path().join(part)).unwrap();
+        image::dirs::copy(&theirs.path().join(part), &copy.path().join(part)).unwrap();
         let dir = DataDir::open(copy.path(), NODE, None).unwrap();
         let error = restore(&dir, ends(None, 29)).unwrap_err();
         assert!(matches!(error, StorageError::Foreign { .. }), "{part}: {error}");

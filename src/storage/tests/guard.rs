@@ -237,7 +237,7 @@ async fn two_histories_in_one_directory_are_seen_by_start_check_and_backup() {
     let (ours, theirs) = (directory_of_term(2).await, directory_of_term(1).await);
     assert!(!storage::check(ours.path()).unwrap().is_damaged());
     fs::remove_dir_all(ours.path().join("registry")).unwrap();
-    image::tree::copy(&theirs.path().join("registry"), &ours.path().join("registry")).unwrap();
+    image::dirs::copy(&theirs.path().join("registry"), &ours.path().join("registry")).unwrap();
 
     let names_both = |text: &str| {
         let last = WRITTEN - 1;
@@ -278,7 +278,7 @@ async fn a_vote_that_is_older_than_the_entries_is_seen_by_check_and_start() {
 async fn the_log_of_another_directory_is_seen_by_start_check_and_backup() {
     let (ours, theirs) = (directory_of_term(2).await, directory_of_term(2).await);
     fs::remove_dir_all(ours.path().join("raft")).unwrap();
-    image::tree::copy(&theirs.path().join("raft"), &ours.path().join("raft")).unwrap();
+    image::dirs::copy(&theirs.path().join("raft"), &ours.path().join("raft")).unwrap();
     let told = "`raft` belongs to another data directory";
 
     let report = storage::check(ours.path()).unwrap();
@@ -318,6 +318,6 @@ async fn a_directory_in_which_nothing_was_stored_takes_the_cluster_that_it_is_st
     assert_eq!(started_for(9), 9);
     // Beside the log of another directory, the image may be all that is left.
     fs::remove_dir_all(ours.path().join("raft")).unwrap();
-    image::tree::copy(&theirs.path().join("raft"), &ours.path().join("raft")).unwrap();
+    image::dirs::copy(&theirs.path().join("raft"), &ours.path().join("raft")).unwrap();
     assert_eq!(started_for(10), 9);
 }

@@ -321,6 +321,6 @@ async fn filled_by(mut model: Model, entries: u64, covered: u64) -> (TempDir, Mo
 /// Returns a copy of a data directory that can be damaged.
 fn copy_of(path: &Path) -> TempDir {
     let copy = tempfile::tempdir().unwrap();
-    image::tree::copy(path, copy.path()).unwrap();
+    image::dirs::copy(path, copy.path()).unwrap();
     copy
 }

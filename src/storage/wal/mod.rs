@@ -179,7 +179,7 @@ pub(super) struct Wal {
     pub(super) shared: Arc<SharedLog>,
     /// Drawn at random when the log was made.
     pub(super) store: StoreId,
-    /// The pulse of the writer.
+    /// The writer's stall monitor.
     pub(super) pulse: StallMonitor,
     queue: Option<JobQueue<LogJob>>,
     running: WorkerThread,

@@ -6,7 +6,7 @@ use super::{frame::SegmentHeader, recover::segment_path, segment::Segment, write
 use crate::{base::clock, storage::fault::DiskFault};
 
 impl LogWriter {
-    /// Makes room for the next frames, before they come.
+    /// Preallocates space for the next frames.
     pub(super) fn reserve_space(&mut self) -> Result<(), DiskFault> {
         let ahead = self.sizes.ahead_bytes as u64;
         let (is_full, lacks_zeros) = {
@@ -90,7 +90,8 @@ impl LogWriter {
         });
         let any = self.state.dropped.len() < before;
         if any {
-            // A segment that came back after a power cut would otherwise be taken for a stranger.
+            // Otherwise a deleted segment could reappear after a power cut, and be taken for a
+            // foreign file.
             self.disk.sync_dir(&self.dir)?;
         }
         Ok(any)

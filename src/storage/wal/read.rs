@@ -30,7 +30,7 @@ pub(super) struct Extent {
 }
 
 impl Plan {
-    /// Returns whether reading asks the disk.
+    /// Returns whether the read needs the disk.
     pub(in crate::storage) fn needs_disk(&self) -> bool {
         !self.extents.is_empty()
     }
@@ -104,7 +104,7 @@ struct EntryReader<T> {
 }
 
 impl<T> EntryReader<T> {
-    /// Returns whether there was room for the entry.
+    /// Returns whether the entry fitted.
     fn take(&mut self, encoded: &[u8]) -> bool {
         if self.bytes_left == 0 {
             return false;

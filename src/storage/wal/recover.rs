@@ -145,8 +145,8 @@ impl Replay<'_> {
             let what = format!("no segment has the entries from {next} on");
             return Err(LogError::damaged(&state_path, 0, what));
         };
-        // Entries that were purged may still stand in the first segment: they are read, because
-        // each frame vouches for the one before it, and forgotten afterwards.
+        // The first segment may still hold purged entries. They are read, because each frame's
+        // checksum chains to the previous one, and then dropped.
         let mut log = Log::new(first, self.sizes);
         let mut torn_bytes = 0;
         for (number, &first) in self.state.segments.iter().enumerate() {

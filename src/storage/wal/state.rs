@@ -170,7 +170,7 @@ impl StateFile {
         let written = clock::now();
         let since = self.one_copy.as_ref().map_or(written, |one| one.since);
         self.one_copy = Some(OneCopy { slot, since, written });
-        // Never before the sync: the watermark must not vouch for a state that a power cut takes.
+        // Only after the sync: the watermark must not cover a state that a power cut could lose.
         self.note_durable(state.generation, state.durable)
     }
 

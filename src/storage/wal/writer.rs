@@ -38,8 +38,8 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 
-/// For how long nothing was asked of the disk before it is probed. A probe is a write of one page
-/// and a sync, which costs an idle machine little.
+/// How long the disk is idle before it is probed. A probe writes one page and syncs, which costs an
+/// idle machine little.
 const PROBE_AFTER: Duration = Duration::from_secs(3);
 
 /// On a slow disk probes are rarer, by this factor of what its slow syncs take: a vote may have to
@@ -80,8 +80,8 @@ impl Worker for LogWriter {
     /// A failed disk does not end it: every job that waits, or still comes, must be
     /// answered.
     fn work(&mut self, job: LogJob, behind: &Receiver<LogJob>) -> ControlFlow<()> {
-        // Appends that wait already share a sync; the others each need their own, in their place of
-        // the order, because raft counts on it that a vote is not overtaken.
+        // Queued appends share a sync. Every other job gets its own, in queue order, because raft
+        // relies on a vote not being overtaken.
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
         let mut next = Ok(job);
@@ -179,7 +179,7 @@ impl LogWriter {
                 Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
             });
         }
-        // The answers are out; if making room fails, the next job will hear of it.
+        // The results are sent; if preallocation fails, the next job gets the error.
         let _ = self.attempt(Self::reserve_space);
     }
 
@@ -188,8 +188,8 @@ impl LogWriter {
         self.idle_since + PROBE_AFTER + times * self.pulse.slowest().min(slowest_max)
     }
 
-    /// Writes and syncs the watermark, which says what it said before. A file system that is frozen
-    /// holds up the write, a device that hangs the sync.
+    /// Rewrites the watermark unchanged and syncs it. A frozen file system blocks the write, a hung
+    /// device the sync.
     fn probe(&mut self) -> Result<(), DiskFault> {
         self.look()?;
         let (_, bytes) = self.current();

@@ -1,6 +1,26 @@
-//! Paths of version 0.2.0 whose items have moved or were renamed.
+//! Method names and log targets of earlier releases.
 
 use super::{LogLevel, OtlpEndpoint};
+
+/// The modules that log and have moved: their path in a release, and today's.
+const MOVED_TARGETS: &[(&str, &str)] =
+    &[("cluster::election", "cluster::node::election"), ("logging", "telemetry::logging")];
+
+/// Extends a filter so that a directive for a module's old path also applies to its new one.
+pub(super) fn add_moved_targets(directives: &str) -> String {
+    let mut all = directives.to_owned();
+    for (target, level) in directives.split(',').filter_map(|it| it.split_once('=')) {
+        let Some(target) = target.strip_prefix("emnetchain::") else { continue };
+        for (old, new) in MOVED_TARGETS {
+            if let Some(inner) = target.strip_prefix(old)
+                && (inner.is_empty() || inner.starts_with("::"))
+            {
+                all += &format!(",emnetchain::{new}{inner}={level}");
+            }
+        }
+    }
+    all
+}
 
 impl LogLevel {
     /// Does what [`Self::parse`] does.
@@ -23,5 +43,35 @@ impl OtlpEndpoint {
             return Err("this build sends no traces; make one with `--features otlp`".to_owned());
         }
         Self::parse(text).ok_or_else(|| format!("{text:?} is no address such as http://host:4318"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    #[test]
+    fn a_filter_for_an_old_path_also_covers_the_new_one() {
+        let directives = |text| LogLevel::parse(text).unwrap().directives;
+        assert_eq!(
+            directives("info,emnetchain::cluster::election=debug"),
+            "info,emnetchain::cluster::election=debug,emnetchain::cluster::node::election=debug"
+        );
+        assert_eq!(
+            directives("emnetchain::logging::otlp=off"),
+            "emnetchain::logging::otlp=off,emnetchain::telemetry::logging::otlp=off"
+        );
+        assert_eq!(directives("emnetchain::cluster=debug"), "emnetchain::cluster=debug");
+    }
+
+    #[test]
+    fn every_new_path_is_a_module() {
+        for (_, new) in MOVED_TARGETS {
+            let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+            let path = path.join(new.replace("::", "/"));
+            assert!(path.is_dir() || path.with_extension("rs").is_file(), "{new} has moved");
+        }
     }
 }

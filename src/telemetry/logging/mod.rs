@@ -75,7 +75,7 @@ impl LogLevel {
         // The parser panics at white space of more than one byte, such as U+2028.
         let parses = || text.is_ascii() && EnvFilter::builder().parse(&directives).is_ok();
         let is_good = text.split(',').all(is_good) && parses();
-        is_good.then_some(Self { directives })
+        is_good.then(|| Self { directives: compat::add_moved_targets(&directives) })
     }
 
     fn filter(&self) -> EnvFilter {

@@ -14,8 +14,8 @@ use crate::{
     storage::raft_types::Member,
 };
 
-/// Longest time in which an instance says which store answers at an address.
-const LOOK_MAX: Duration = Duration::from_secs(2);
+/// The timeout of a probe for the store at an address.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Leading<'_> {
     /// Takes an instance in as a learner, or changes where a member is reached.
@@ -115,8 +115,8 @@ impl Leading<'_> {
         ))
     }
 
-    /// Looks whether a member that was heard a moment ago is at its new address already, or was
-    /// stopped since. Returns whether it runs.
+    /// Checks whether a recently active member is at its new address already, or has been stopped
+    /// since. Returns whether it runs.
     ///
     /// # Errors
     /// If it is at its old one: an address where it is not would cut off a member that is well.
@@ -128,14 +128,14 @@ impl Leading<'_> {
         store: Option<StoreId>,
     ) -> Result<bool, ChangeError> {
         let id = instance.0;
-        let why = match self.network.look_for(instance, moved, LOOK_MAX).await {
+        let why = match self.network.look_for(instance, moved, PROBE_TIMEOUT).await {
             Ok(found) if found == store => return Ok(true),
             Ok(_) => "another store answers there".to_owned(),
             Err(error) => error.to_string(),
         };
-        // Only what says that it is not there proves it: one that does not answer may be slow.
+        // Only a refused connection proves that it is gone; one that does not respond may be slow.
         let gone = [io::ErrorKind::ConnectionRefused, io::ErrorKind::ConnectionAborted];
-        let still = self.network.look_for(instance, known, LOOK_MAX).await;
+        let still = self.network.look_for(instance, known, PROBE_TIMEOUT).await;
         if still.is_err_and(|error| gone.contains(&error.kind())) {
             return Ok(false);
         }
@@ -171,7 +171,7 @@ impl Leading<'_> {
             }
         }
         let store = self.record_store(instance).await?;
-        // The one that counts from now on must be the one that was asked.
+        // The store that is recorded must be the one that responded.
         if self.peers.store(instance) != Some(store) {
             return Err(ChangeError::Refused(format!(
                 "another store answers as instance {id} now; remove it, and add it under an \
@@ -182,12 +182,12 @@ impl Leading<'_> {
         Ok(format!("instance {id} votes"))
     }
 
-    /// Asks a learner for its store and writes it into the membership, once and for all. It must
-    /// stand there before the learner is a voter: a store votes only if its own log names it.
+    /// Requests a learner's store id and records it in the membership, permanently. This precedes
+    /// promotion, because a store votes only if its own log names it.
     async fn record_store(&self, instance: InstanceId) -> Result<StoreId, ChangeError> {
         let id = instance.0;
         let known = node(self.raft, id).ok_or_else(|| not_a_member(self.raft, id))?;
-        let asked = self.network.ask(instance, &known, Introduce, LOOK_MAX).await;
+        let asked = self.network.ask(instance, &known, Introduce, PROBE_TIMEOUT).await;
         let store = asked.map(|standing| standing.store()).map_err(|error| {
             ChangeError::Refused(format!(
                 "instance {id} does not say which store it has ({error}); promote it again when it \

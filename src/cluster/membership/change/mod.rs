@@ -32,17 +32,17 @@ use crate::{
 };
 
 /// Longest time for a change at the leader.
-const CHANGE_MAX: Duration = Duration::from_secs(10);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Pause while another change is being made.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Time for which a leader that is new, and has heard no other yet, listens before it says which
-/// are away. It learns their lag over new connections, which takes four round trips at least.
-const LISTEN_MAX: Duration = Duration::from_secs(3);
+/// How long a new leader waits for responses before it reports members as unreachable. It learns
+/// their lag over new connections, which takes at least four round trips.
+const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Longest wait for a new leader to appear.
-const TRANSFER_MAX: Duration = Duration::from_secs(3);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The advice in the answer to an addition when the instance has no data yet.
 pub const START_EMPTY: &str = "start it with an empty data directory";
@@ -51,7 +51,7 @@ pub const START_EMPTY: &str = "start it with an empty data directory";
 /// given the leadership.
 pub const PROMOTE_LAG_MAX: u64 = 1000;
 
-/// Why a change was not made: a sentence for people, which says what to do.
+/// Why a change was not made, with the remedy for the operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// There is no leader.
@@ -95,7 +95,7 @@ impl Leading<'_> {
             }
         };
         let late = || ChangeError::Unknown("the change timed out".to_owned());
-        timeout(CHANGE_MAX, making).await.unwrap_or_else(|_| Err(late()))
+        timeout(CHANGE_TIMEOUT, making).await.unwrap_or_else(|_| Err(late()))
     }
 
     async fn transfer(&self, to: Option<InstanceId>) -> Result<String, ChangeError> {
@@ -115,7 +115,7 @@ impl Leading<'_> {
         };
         let asked = raft.trigger().transfer_leader(to).await;
         asked.map_err(|error| ChangeError::Refused(error.to_string()))?;
-        let taken = raft.wait(Some(TRANSFER_MAX)).current_leader(to, "the transfer").await;
+        let taken = raft.wait(Some(TRANSFER_TIMEOUT)).current_leader(to, "the transfer").await;
         taken.map(|_| format!("instance {to} leads")).map_err(|_| {
             let now = raft.metrics().borrow_watched().current_leader;
             let leads = now.map_or_else(
@@ -156,8 +156,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Asks a member whether it is there. That it was heard a moment ago does not suffice: one that
-    /// has just died would cost clients the time of a transfer that comes to nothing.
+    /// Probes a member. A recent response is not enough: a transfer to one that has just died would
+    /// stall clients until it times out.
     async fn answers(&self, id: u64) -> bool {
         let Some(member) = node(self.raft, id) else { return false };
         let Some(within) = self.network.patience().heir else { return true };
@@ -237,7 +237,7 @@ fn is_caught_up(raft: &Raft<TypeConfig, StateMachine>, id: u64) -> bool {
     lag(raft, id).is_some_and(|lag| lag <= PROMOTE_LAG_MAX)
 }
 
-/// Waits up to [`LISTEN_MAX`] for a condition on the members: a new leader knows nothing of them
+/// Waits up to [`FIRST_CONTACT_TIMEOUT`] for a condition on the members: a new leader knows nothing of them
 /// yet, which does not mean that they are down or behind.
 async fn wait_until(condition: impl Fn() -> bool) {
     let listen = async {
@@ -245,11 +245,11 @@ async fn wait_until(condition: impl Fn() -> bool) {
             sleep(PAUSE).await;
         }
     };
-    // One that is not heard by then is away, which the caller finds out for itself.
-    drop(timeout(LISTEN_MAX, listen).await);
+    // The caller detects members that have not responded by then.
+    drop(timeout(FIRST_CONTACT_TIMEOUT, listen).await);
 }
 
-/// Returns whether the leader has heard from a member within this time.
+/// Returns whether a member has responded to the leader within this time.
 fn is_heard(raft: &Raft<TypeConfig, StateMachine>, id: u64, within: Duration) -> bool {
     let states = raft.metrics();
     let now = states.borrow_watched();
@@ -285,7 +285,7 @@ pub(in crate::cluster) async fn apply(
     raft: &Raft<TypeConfig, StateMachine>,
     change: ChangeMembers<u64, Member>,
 ) -> Result<(), ChangeError> {
-    let deadline = clock::now() + LISTEN_MAX;
+    let deadline = clock::now() + FIRST_CONTACT_TIMEOUT;
     loop {
         return match raft.change_membership(change.clone(), false).await {
             Ok(_) => Ok(()),

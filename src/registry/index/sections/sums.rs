@@ -9,7 +9,7 @@ pub(in crate::registry) struct SectionCounts {
     pub(in crate::registry) loose: u64,
     /// Clients that count as first.
     pub(in crate::registry) marked: u64,
-    /// Clients that ask.
+    /// Clients with a pending request.
     pub(in crate::registry) asking: u64,
 }
 

@@ -71,7 +71,7 @@ impl Registry {
         }
     }
 
-    /// Makes room for one more client of a chain.
+    /// Evicts if necessary, so that a chain can take one more client.
     pub(in crate::registry) fn admit_client(
         &mut self,
         source: Source,
@@ -85,7 +85,7 @@ impl Registry {
                 // well, so one that floods the table behind an address of many pushes out what it
                 // has just made.
                 Over::Share(holder) => registry.index.client_shares.spare(holder),
-                Over::Whole => registry.spare_client(source, chain),
+                Over::Whole => registry.client_to_evict(source, chain),
             })
         };
         let evict = |registry: &mut Self, spare| {
@@ -95,11 +95,11 @@ impl Registry {
         self.evict_if_full(source, bounds, |it| &it.index.client_shares, spare, evict);
     }
 
-    /// Returns the client that gives way when the registry is full: one of the source that has the
-    /// most, so that a flood is its own loss. Nothing else may decide. What is silent is no worse
-    /// than what asks: a few connections keep clients asking. What was reported or cut off may be
-    /// well: two hostile ends bring that about.
-    fn spare_client(&self, source: Source, chain: &ChainName) -> Option<Serial> {
+    /// Returns the client to evict when the registry is full: one of the source with the most, so
+    /// that a flood harms only its sender. No other criterion is safe. A few connections can keep
+    /// clients waiting, so silence is no signal, and two hostile ends can get healthy clients
+    /// reported or cut off.
+    fn client_to_evict(&self, source: Source, chain: &ChainName) -> Option<Serial> {
         let shares = &self.index.client_shares;
         // Where all have one client each the tip is the newest. If it went, no newcomer would ever
         // be linked with the one before it.
@@ -108,8 +108,8 @@ impl Registry {
         shares.newest_of_most_new(source).or_else(|| shares.newest_of_most(source, tip))
     }
 
-    /// Makes room for one more wait of a socket that no chain knows: the oldest goes, because what
-    /// it waits for has not come for the longest time.
+    /// Evicts if necessary for one more request of a socket that no chain knows. The oldest goes,
+    /// because it is the least likely to be answered.
     pub(in crate::registry) fn admit_caller(&mut self, source: Source) {
         let bounds = (self.policy().repairs_max, self.policy().repairs_per_source_max);
         let spare = |registry: &Self, over| oldest(&registry.index.caller_shares, over, source);
@@ -119,8 +119,8 @@ impl Registry {
         self.evict_if_full(source, bounds, |it| &it.index.caller_shares, spare, evict);
     }
 
-    /// Makes room for one more EMNet entry. The oldest goes: an entry is asked for soon after it
-    /// was made, or never.
+    /// Evicts if necessary for one more EMNet entry. The oldest goes: an entry is fetched soon
+    /// after its creation, or never.
     pub(in crate::registry) fn admit_peer(&mut self, source: Source) {
         let bounds = (self.policy().peers_max, self.policy().peers_per_source_max);
         let spare = |registry: &Self, over| oldest(&registry.index.peer_shares, over, source);
