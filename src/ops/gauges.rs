@@ -18,24 +18,25 @@ use crate::{
 };
 
 /// Interval between questions to the disk for its free space.
-const DISK_EVERY: Duration = Duration::from_secs(5);
+const DISK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The label of all chains that have none of their own.
 const OTHER_CHAINS: &str = "_other";
 
 /// Sets the gauges that follow from the registry and from raft.
 pub fn refresh(cluster: &Cluster, image: &ImageProgress, metrics: &Metrics) {
-    let look = |registry: &crate::registry::Registry| {
-        (registry.totals(), registry.census(CHAIN_LABELS_MAX), *registry.policy())
-    };
-    let (totals, census, policy) = cluster.view().read(look);
+    // One read, so that all gauges describe the same log entry.
+    let (totals, census, policy, abandoned) = cluster.view().read(|registry| {
+        let census = registry.census(CHAIN_LABELS_MAX);
+        (registry.totals(), census, *registry.policy(), registry.abandoned_clients())
+    });
     metrics.clients.set(signed(totals.clients));
     metrics.chains.set(signed(totals.chains));
     metrics.asks.set(signed(totals.asks));
     metrics.links_now.set(signed(totals.links));
     metrics.broken_links.set(signed(totals.broken_links));
     metrics.cut_off.set(signed(totals.cut_off));
-    metrics.abandoned.set(signed(cluster.view().read(|it| it.abandoned_clients())));
+    metrics.abandoned.set(signed(abandoned));
     metrics.repairs_pending.set(signed(totals.repairs_pending));
     metrics.peers.set(signed(totals.peers));
     metrics.clients_max.set(signed(policy.clients_max));
@@ -46,11 +47,11 @@ pub fn refresh(cluster: &Cluster, image: &ImageProgress, metrics: &Metrics) {
     metrics.raft_has_leader.set(i64::from(cluster.trouble().is_none()));
     let lines = logging::lines_dropped();
     metrics.log_lines_dropped.inc_by(lines.saturating_sub(metrics.log_lines_dropped.get()));
-    show_chains(&census, metrics);
-    show_members(&cluster.status(), metrics);
+    set_chains(&census, metrics);
+    set_members(&cluster.status(), metrics);
 }
 
-fn show_chains(census: &Census, metrics: &Metrics) {
+fn set_chains(census: &Census, metrics: &Metrics) {
     let named = census.largest.iter().map(|(name, totals)| (name.shown(), *totals));
     let others = census.others.map(|totals| (OTHER_CHAINS, totals));
     // Clients may have named a chain like one of the two labels above: then both are added up.
@@ -69,7 +70,7 @@ fn show_chains(census: &Census, metrics: &Metrics) {
     show(&metrics.chain_broken_links, &gauges(|chain| chain.broken_links));
 }
 
-fn show_members(status: &ClusterStatus, metrics: &Metrics) {
+fn set_members(status: &ClusterStatus, metrics: &Metrics) {
     let voters = status.members.values().filter(|member| member.voter).count();
     let learners = status.members.len() - voters;
     for (kind, count) in [("voter", voters), ("learner", learners)] {
@@ -90,8 +91,8 @@ fn show_members(status: &ClusterStatus, metrics: &Metrics) {
 pub async fn watch_disk(data_dir: impl AsRef<Path>, metrics: Metrics) -> String {
     loop {
         let dir = data_dir.as_ref().to_owned();
-        let asked = tokio::task::spawn_blocking(move || disk::size(&dir));
-        match asked.await {
+        let size = tokio::task::spawn_blocking(move || disk::size(&dir));
+        match size.await {
             Ok(Ok(disk)) => {
                 metrics.disk_free.set(signed(disk.free));
                 metrics.disk_size.set(signed(disk.all));
@@ -99,7 +100,7 @@ pub async fn watch_disk(data_dir: impl AsRef<Path>, metrics: Metrics) -> String 
             Ok(Err(error)) => tracing::debug!(%error, "the size of the disk is unknown"),
             Err(panic) => return panic.to_string(),
         }
-        sleep(DISK_EVERY).await;
+        sleep(DISK_POLL_INTERVAL).await;
     }
 }
 
@@ -129,12 +130,12 @@ mod tests {
         let named = |name: &str, clients| (ChainName(name.into()), chain(clients));
         let others = Some(chain(9));
         let largest = vec![named("", 5), named("blue", 3), named("_other", 1)];
-        show_chains(&Census { largest, others }, &metrics);
+        set_chains(&Census { largest, others }, &metrics);
         let text = metrics.render();
         for line in ["{chain=\"default\"} 5", "{chain=\"blue\"} 3", "{chain=\"_other\"} 10"] {
             assert!(text.contains(&format!("emnetchain_chain_clients{line}")), "{line} in {text}");
         }
-        show_chains(&Census { largest: vec![named("blue", 4)], others: None }, &metrics);
+        set_chains(&Census { largest: vec![named("blue", 4)], others: None }, &metrics);
         let text = metrics.render();
         assert!(text.contains("emnetchain_chain_links{chain=\"blue\"} 3"), "{text}");
         assert!(
@@ -169,7 +170,7 @@ mod tests {
                 (InstanceId(3), member(None, Some(60))),
             ]),
         };
-        show_members(&status, &metrics);
+        set_members(&status, &metrics);
         let text = metrics.render();
         for line in [
             "emnetchain_raft_members{kind=\"voter\"} 3",
@@ -184,7 +185,7 @@ mod tests {
         for member in status.members.values_mut() {
             (member.lag, member.silence) = (None, None);
         }
-        show_members(&status, &metrics);
+        set_members(&status, &metrics);
         let text = metrics.render();
         assert!(!text.contains("peer=") && !text.contains("emnetchain_raft_failure_tolerance 0"));
     }

@@ -9,16 +9,18 @@
 //!   metrics up to date.
 
 pub mod api;
-pub mod events;
+pub mod counters;
 pub mod gauges;
 pub mod http;
 pub mod readiness;
 
 mod backend;
+mod compat;
 mod running;
 
 pub use self::{
     backend::{Backend, BackupFile, NoBackup, ReadAt},
+    compat::*,
     readiness::Readiness,
     running::Running,
 };

@@ -25,7 +25,7 @@ use crate::{
 const LISTENERS: [&str; 4] = ["chain", "repair", "emnet", "http"];
 
 /// Room on the disk that a backup's snapshot leaves to the raft log, in bytes.
-const ROOM_LEFT: i64 = 64 * 1024 * 1024;
+const DISK_RESERVE_BYTES: i64 = 64 * 1024 * 1024;
 
 /// This instance.
 #[derive(Clone, Debug)]
@@ -63,7 +63,7 @@ impl Backend for Running {
     }
 
     fn drain(&self) -> BoxFuture<'_, String> {
-        self.leave_service().boxed()
+        self.start_drain().boxed()
     }
 
     fn backup(&self) -> BoxFuture<'_, Result<BackupFile, NoBackup>> {
@@ -87,7 +87,7 @@ impl Running {
         }
     }
 
-    async fn leave_service(&self) -> String {
+    async fn start_drain(&self) -> String {
         self.metrics.draining.set(1);
         self.phase.send_if_modified(|phase| {
             let is_new = *phase < Phase::Drained;
@@ -104,7 +104,7 @@ impl Running {
     }
 
     async fn make_backup(&self) -> Result<BackupFile, NoBackup> {
-        if let Some(free) = too_little_room(&self.metrics) {
+        if let Some(free) = low_disk_space(&self.metrics) {
             return Err(NoBackup::NoRoom { free });
         }
         let file = self.cluster.backup().await?;
@@ -112,18 +112,18 @@ impl Running {
             bytes: file.bytes(),
             entry: file.meta().last_log_id.map_or(0, |last| last.index),
             records: file.records(),
-            read_at: Arc::new(move |piece, at| file.read_at(piece, at)),
+            read_at: Arc::new(move |buffer, at| file.read_at(buffer, at)),
         })
     }
 }
 
 /// Returns the bytes that are left on the disk, if a backup's snapshot might take the last of them:
 /// a disk that is full ends the instance.
-fn too_little_room(metrics: &Metrics) -> Option<i64> {
+fn low_disk_space(metrics: &Metrics) -> Option<i64> {
     // Until the system has told, there is no knowing.
     let free = Some(metrics.disk_free.get()).filter(|free| *free > 0)?;
     let snapshot = metrics.snapshot_bytes.get().saturating_mul(2);
-    (free < snapshot.saturating_add(ROOM_LEFT)).then_some(free)
+    (free < snapshot.saturating_add(DISK_RESERVE_BYTES)).then_some(free)
 }
 
 fn status(cluster: &Cluster, metrics: &Metrics) -> Status {
@@ -177,10 +177,10 @@ mod tests {
         let metrics = Metrics::new();
         let mebibyte = 1024 * 1024;
         metrics.snapshot_bytes.set(100 * mebibyte);
-        assert_eq!(too_little_room(&metrics), None, "no figures yet");
+        assert_eq!(low_disk_space(&metrics), None, "no figures yet");
         metrics.disk_free.set(265 * mebibyte);
-        assert_eq!(too_little_room(&metrics), None);
+        assert_eq!(low_disk_space(&metrics), None);
         metrics.disk_free.set(263 * mebibyte);
-        assert_eq!(too_little_room(&metrics), Some(263 * mebibyte));
+        assert_eq!(low_disk_space(&metrics), Some(263 * mebibyte));
     }
 }

@@ -38,7 +38,7 @@ pub struct Nothing {}
 /// The answer to a change, and every error: a sentence for people.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Sentence {
+pub enum ApiMessage {
     /// It was done, and this is now the case.
     Done(String),
     /// It was not done, or that is not known.

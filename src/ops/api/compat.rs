@@ -1,6 +1,6 @@
 //! Names of earlier releases.
 
 pub use super::{
-    HistoryEvent as Told, JoinPolicy as Terms, Label as Word, LastSent as LastWord,
-    PendingRequest as Ask,
+    ApiMessage as Sentence, EventLogStats as Remembered, HistoryEvent as Told, JoinPolicy as Terms,
+    Label as Word, LastSent as LastWord, NewJoinPolicy as NewTerms, PendingRequest as Ask,
 };

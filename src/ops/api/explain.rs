@@ -20,7 +20,7 @@ pub struct Explanation {
     /// The events, the oldest first.
     pub events: Vec<HistoryEvent>,
     /// The extent of this instance's memory.
-    pub history: Remembered,
+    pub history: EventLogStats,
 }
 
 /// One thing that happened.
@@ -38,7 +38,7 @@ pub struct HistoryEvent {
 
 /// The extent of an instance's memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Remembered {
+pub struct EventLogStats {
     /// The number of events in memory.
     pub events: usize,
     /// The most events that it keeps.

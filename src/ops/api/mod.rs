@@ -6,16 +6,16 @@ use std::borrow::Cow;
 mod cluster;
 mod compat;
 mod explain;
+mod join_policy;
 mod status;
-mod terms;
 mod views;
 
 pub use self::{
-    cluster::{AnyMember, NewMember, Nothing, OneMember, Sentence},
+    cluster::{AnyMember, ApiMessage, NewMember, Nothing, OneMember},
     compat::*,
-    explain::{Explanation, HistoryEvent, Remembered},
+    explain::{EventLogStats, Explanation, HistoryEvent},
+    join_policy::{JoinPolicy, NewJoinPolicy, OneChain},
     status::{Chains, Digest, Member, Status},
-    terms::{JoinPolicy, NewTerms, OneChain},
     views::{Account, Chain, Client, LastSent, List, PendingRequest, Run, Side, Totals, Window},
 };
 

@@ -15,10 +15,10 @@ use axum::{
     routing::post,
 };
 
-use super::{HttpSources, fresh};
+use super::{HttpSources, no_store};
 use crate::{
     cluster::membership::change::{Change, ChangeError},
-    ops::api::{AnyMember, NewMember, Nothing, OneMember, Sentence},
+    ops::api::{AnyMember, ApiMessage, NewMember, Nothing, OneMember},
 };
 
 pub(super) fn routes() -> Router<HttpSources> {
@@ -32,9 +32,9 @@ pub(super) fn routes() -> Router<HttpSources> {
 }
 
 /// The body of a request. An error in it is answered as all errors are.
-pub(super) struct Wish<T>(pub(super) T);
+pub(super) struct JsonBody<T>(pub(super) T);
 
-impl<T> FromRequest<HttpSources> for Wish<T>
+impl<T> FromRequest<HttpSources> for JsonBody<T>
 where
     Json<T>: FromRequest<HttpSources, Rejection = JsonRejection>,
 {
@@ -45,22 +45,25 @@ where
         sources: &HttpSources,
     ) -> Result<Self, Response> {
         let body = Json::from_request(request, sources).await;
-        let body = body.map_err(|error| refuse(error.status(), error.body_text()))?;
+        let body = body.map_err(|error| error_response(error.status(), error.body_text()))?;
         Ok(Self(body.0))
     }
 }
 
 async fn add(
     State(sources): State<HttpSources>,
-    Wish(NewMember { id, address }): Wish<NewMember>,
+    JsonBody(NewMember { id, address }): JsonBody<NewMember>,
 ) -> Response {
     match address.parse() {
         Ok(member) => change(&sources, Change::Add { instance: id, member }).await,
-        Err(why) => refuse(StatusCode::CONFLICT, why),
+        Err(why) => error_response(StatusCode::CONFLICT, why),
     }
 }
 
-async fn drain(State(sources): State<HttpSources>, Wish(Nothing {}): Wish<Nothing>) -> Response {
+async fn drain(
+    State(sources): State<HttpSources>,
+    JsonBody(Nothing {}): JsonBody<Nothing>,
+) -> Response {
     let outcome = sources.backend.drain().await;
     tracing::info!(outcome, "an operator drains this instance");
     done(outcome)
@@ -68,33 +71,36 @@ async fn drain(State(sources): State<HttpSources>, Wish(Nothing {}): Wish<Nothin
 
 async fn promote(
     State(sources): State<HttpSources>,
-    Wish(OneMember { id }): Wish<OneMember>,
+    JsonBody(OneMember { id }): JsonBody<OneMember>,
 ) -> Response {
     change(&sources, Change::Promote(id)).await
 }
 
 async fn remove(
     State(sources): State<HttpSources>,
-    Wish(OneMember { id }): Wish<OneMember>,
+    JsonBody(OneMember { id }): JsonBody<OneMember>,
 ) -> Response {
     change(&sources, Change::Remove(id)).await
 }
 
 async fn transfer_leader(
     State(sources): State<HttpSources>,
-    Wish(AnyMember { id }): Wish<AnyMember>,
+    JsonBody(AnyMember { id }): JsonBody<AnyMember>,
 ) -> Response {
     change(&sources, Change::TransferLeader(id)).await
 }
 
-async fn upgrade(State(sources): State<HttpSources>, Wish(Nothing {}): Wish<Nothing>) -> Response {
+async fn upgrade(
+    State(sources): State<HttpSources>,
+    JsonBody(Nothing {}): JsonBody<Nothing>,
+) -> Response {
     change(&sources, Change::Upgrade).await
 }
 
 async fn change(sources: &HttpSources, change: Change) -> Response {
     let outcome = sources.backend.change(change.clone()).await;
     tracing::info!(?change, ?outcome, "an operator changes the cluster");
-    outcome.map_or_else(|error| refuse(status_of(&error), error), done)
+    outcome.map_or_else(|error| error_response(status_of(&error), error), done)
 }
 
 /// Returns the status code that says why a change was not made.
@@ -108,10 +114,10 @@ pub(super) fn status_of(error: &ChangeError) -> StatusCode {
 
 /// Tells an operator what was done.
 pub(super) fn done(sentence: String) -> Response {
-    fresh(Json(Sentence::Done(sentence)))
+    no_store(Json(ApiMessage::Done(sentence)))
 }
 
 /// Tells an operator why nothing was done.
-pub(super) fn refuse(status: StatusCode, why: impl Display) -> Response {
-    fresh((status, Json(Sentence::Error(why.to_string()))))
+pub(super) fn error_response(status: StatusCode, why: impl Display) -> Response {
+    no_store((status, Json(ApiMessage::Error(why.to_string()))))
 }

@@ -10,7 +10,7 @@ use axum::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{HttpSources, client::of_cause, fresh, gate::Reader};
+use super::{HttpSources, access::Reader, client::describe_cause, no_store};
 use crate::{
     base::{
         ids::{ChainName, Socket},
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Why there is no answer: the code, and a sentence that says what to do.
-pub(super) type Complaint = (StatusCode, String);
+pub(super) type ApiError = (StatusCode, String);
 
 /// The number of chains listed, and of clients shown, unless a request asks for more or less.
 const CHAINS: usize = 100;
@@ -33,16 +33,16 @@ pub(super) fn routes() -> Router<HttpSources> {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Listing {
+struct ListQuery {
     #[serde(default)]
-    order: By,
+    order: ListOrder,
     prefix: Option<String>,
     limit: Option<usize>,
 }
 
 #[derive(Clone, Copy, Default, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
-enum By {
+enum ListOrder {
     Broken,
     Name,
     #[default]
@@ -70,24 +70,24 @@ impl JoinPolicy {
 
 async fn chains(
     State(sources): State<HttpSources>,
-    query: Result<Query<Listing>, QueryRejection>,
+    query: Result<Query<ListQuery>, QueryRejection>,
 ) -> Response {
-    answer(query, |listing: Listing| listing.carry_out(&sources))
+    respond(query, |query: ListQuery| query.run(&sources))
 }
 
-impl Listing {
-    fn carry_out(self, sources: &HttpSources) -> Result<List, Complaint> {
+impl ListQuery {
+    fn run(self, sources: &HttpSources) -> Result<List, ApiError> {
         let limit = limit(self.limit, CHAINS)?;
         let prefix = self.prefix.as_deref().unwrap_or_default();
-        if self.order != By::Name && !prefix.is_empty() {
-            return Err(usage("`prefix` goes with `order=name`"));
+        if self.order != ListOrder::Name && !prefix.is_empty() {
+            return Err(bad_request("`prefix` goes with `order=name`"));
         }
         let order = match self.order {
-            By::Broken => ChainOrder::Gaps,
-            By::Name => ChainOrder::Name { prefix },
-            By::Size => ChainOrder::Size,
+            ListOrder::Broken => ChainOrder::Gaps,
+            ListOrder::Name => ChainOrder::Name { prefix },
+            ListOrder::Size => ChainOrder::Size,
         };
-        Ok(sources.see(|look| {
+        Ok(sources.read(|look| {
             let mut chains = look.registry.chains(order, limit + 1);
             let more = chains.len() > limit;
             chains.truncate(limit);
@@ -104,7 +104,7 @@ impl Listing {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Show {
+struct WindowQuery {
     #[serde(default)]
     name: String,
     at: Option<String>,
@@ -121,7 +121,7 @@ impl Run {
             last: run.last.0,
             clients: run.clients,
             since_ms: look.now.ms_since(run.cut.since),
-            why: of_cause(run.cut.cause).into(),
+            why: describe_cause(run.cut.cause).into(),
         }
     }
 }
@@ -129,32 +129,32 @@ impl Run {
 async fn chain(
     State(sources): State<HttpSources>,
     Extension(reader): Extension<Reader>,
-    query: Result<Query<Show>, QueryRejection>,
+    query: Result<Query<WindowQuery>, QueryRejection>,
 ) -> Response {
-    answer(query, |show: Show| show.carry_out(&sources, reader))
+    respond(query, |query: WindowQuery| query.run(&sources, reader))
 }
 
-impl Show {
-    fn carry_out(self, sources: &HttpSources, reader: Reader) -> Result<Window, Complaint> {
+impl WindowQuery {
+    fn run(self, sources: &HttpSources, reader: Reader) -> Result<Window, ApiError> {
         let limit = limit(self.limit, CLIENTS)?;
         let at = self.at.as_deref();
         let given =
             [at.is_some(), self.from.is_some(), self.after.is_some(), self.before.is_some()];
         if given.into_iter().filter(|is_given| *is_given).count() > 1 {
-            return Err(usage("only one of `at`, `from`, `after` and `before` can be meant"));
+            return Err(bad_request("only one of `at`, `from`, `after` and `before` can be meant"));
         }
         let at = at.map(socket).transpose()?;
-        let name = ChainName::parse(&self.name).ok_or_else(|| usage(ChainName::FORM))?;
-        sources.see(|look| {
+        let name = ChainName::parse(&self.name).ok_or_else(|| bad_request(ChainName::FORM))?;
+        sources.read(|look| {
             let found = at.as_ref().map(|socket| find(look, &name, socket)).transpose()?;
-            let places = [
+            let starts = [
                 found.map(WindowEntry::Around),
                 self.before.map(|before| WindowEntry::Before(Serial(before))),
                 self.after.map(|after| WindowEntry::After(Serial(after))),
                 self.from.map(|from| WindowEntry::From(Serial(from))),
             ];
-            let place = places.into_iter().flatten().next().unwrap_or(WindowEntry::Start);
-            let shown = match look.registry.window(&name, place, limit) {
+            let start = starts.into_iter().flatten().next().unwrap_or(WindowEntry::Start);
+            let shown = match look.registry.window(&name, start, limit) {
                 Some(shown) => shown,
                 // These are there whether or not a client is in them: the chain of the seed's
                 // clients, and those that operators have made.
@@ -166,7 +166,7 @@ impl Show {
                         "there is no chain {}; `EMNetChain chain list` (/api/v1/chains) shows them",
                         quoted(&name)
                     );
-                    return Err(missing(why));
+                    return Err(not_found(why));
                 }
             };
             let clients = shown.clients.iter();
@@ -190,12 +190,12 @@ impl Show {
 }
 
 /// Returns the client of this chain that owns the socket.
-fn find(look: RegistryAndLog<'_>, name: &ChainName, socket: &Socket) -> Result<Serial, Complaint> {
+fn find(look: RegistryAndLog<'_>, name: &ChainName, socket: &Socket) -> Result<Serial, ApiError> {
     let owner = look.registry.find(socket.endpoint()).map(|(serial, _)| serial);
     let member = owner
         .filter(|serial| look.registry.client(*serial).is_some_and(|client| client.chain == *name));
     member.ok_or_else(|| {
-        missing(format!(
+        not_found(format!(
             "no client in chain {} owns {socket}; `EMNetChain explain {socket}` \
              (/api/v1/explain?address={socket}) says why",
             quoted(name)
@@ -209,34 +209,36 @@ pub(super) fn quoted(name: &ChainName) -> String {
 }
 
 /// Returns the socket in question.
-pub(super) fn socket(text: &str) -> Result<Socket, Complaint> {
-    Socket::parse(text).ok_or_else(|| usage(&format!("{text:?} is not an IP:PORT or [IP]:PORT")))
+pub(super) fn socket(text: &str) -> Result<Socket, ApiError> {
+    Socket::parse(text)
+        .ok_or_else(|| bad_request(&format!("{text:?} is not an IP:PORT or [IP]:PORT")))
 }
 
-pub(super) fn usage(why: &str) -> Complaint {
+pub(super) fn bad_request(why: &str) -> ApiError {
     (StatusCode::BAD_REQUEST, why.to_owned())
 }
 
-fn missing(why: String) -> Complaint {
+fn not_found(why: String) -> ApiError {
     (StatusCode::NOT_FOUND, why)
 }
 
-fn limit(asked: Option<usize>, usual: usize) -> Result<usize, Complaint> {
-    let limit = asked.unwrap_or(usual);
+fn limit(requested: Option<usize>, default: usize) -> Result<usize, ApiError> {
+    let limit = requested.unwrap_or(default);
     let fits = (1..=VIEW_ITEMS_MAX).contains(&limit);
-    fits.then_some(limit).ok_or_else(|| usage(&format!("`limit` is from 1 to {VIEW_ITEMS_MAX}")))
+    fits.then_some(limit)
+        .ok_or_else(|| bad_request(&format!("`limit` is from 1 to {VIEW_ITEMS_MAX}")))
 }
 
 /// Answers a query, or says what is wrong with it.
-pub(super) fn answer<Q, A: Serialize>(
+pub(super) fn respond<Q, A: Serialize>(
     query: Result<Query<Q>, QueryRejection>,
-    carry_out: impl FnOnce(Q) -> Result<A, Complaint>,
+    run: impl FnOnce(Q) -> Result<A, ApiError>,
 ) -> Response {
     let answer = match query {
-        Ok(Query(query)) => carry_out(query),
+        Ok(Query(query)) => run(query),
         Err(rejection) => Err((rejection.status(), rejection.body_text())),
     };
-    fresh(match answer {
+    no_store(match answer {
         Ok(answer) => Json(answer).into_response(),
         Err((code, error)) => (code, Json(serde_json::json!({ "error": error }))).into_response(),
     })
@@ -244,7 +246,7 @@ pub(super) fn answer<Q, A: Serialize>(
 
 impl HttpSources {
     /// Shows the present state to a reader.
-    pub(super) fn see<T>(&self, what: impl FnOnce(RegistryAndLog<'_>) -> T) -> T {
+    pub(super) fn read<T>(&self, what: impl FnOnce(RegistryAndLog<'_>) -> T) -> T {
         let (mut what, mut seen) = (Some(what), None);
         self.backend.look(&mut |look| seen = what.take().map(|what| what(look)));
         seen.expect("a reader is shown the registry once")

@@ -1,6 +1,6 @@
 //! Shows a client and its two sockets as the registry has them.
 
-use super::gate::Reader;
+use super::access::Reader;
 use crate::{
     base::ids::{Part, SessionId, Timestamp},
     ops::api::{Account, Client, LastSent, PendingRequest, Side},
@@ -104,7 +104,7 @@ impl PendingRequest {
 }
 
 /// Returns why a client left or was cut off.
-pub(super) fn of_cause(cause: Cause) -> &'static str {
+pub(super) fn describe_cause(cause: Cause) -> &'static str {
     match cause {
         Cause::Forgotten => "its retention ended, or an operator dropped its chain",
         Cause::Left => "it said that it leaves",

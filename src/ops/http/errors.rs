@@ -14,7 +14,7 @@ use super::admin;
 const TEXT_BYTES_MAX: usize = 4096;
 
 /// Gives an error its form.
-pub(super) async fn in_one_form(answer: Response) -> Response {
+pub(super) async fn to_json(answer: Response) -> Response {
     let status = answer.status();
     let is_error = status.is_client_error() || status.is_server_error();
     let kind = answer.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
@@ -36,7 +36,7 @@ pub(super) async fn in_one_form(answer: Response) -> Response {
         _ if text.is_empty() => status.canonical_reason().unwrap_or("it failed").to_lowercase(),
         _ => text,
     };
-    let mut told = admin::refuse(status, sentence);
+    let mut told = admin::error_response(status, sentence);
     // What else a client is told, such as the methods that there are, it goes on being told.
     for (name, value) in &head.headers {
         if ![header::CONTENT_TYPE, header::CONTENT_LENGTH, header::CACHE_CONTROL].contains(name) {

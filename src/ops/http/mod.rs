@@ -8,19 +8,20 @@
 //! flood the oldest is one that came only to stay. The exception is a backup, which takes as long
 //! as it takes, and of which there is one at a time.
 
+pub mod access;
 pub mod admin;
 pub mod backup;
-pub mod gate;
 
 mod chains;
 mod client;
+mod compat;
+mod deadline;
 mod errors;
 mod explain;
-mod life;
+mod join_policy;
 mod page;
 mod scrape;
 mod sign_in;
-mod terms;
 #[cfg(test)]
 mod tests;
 
@@ -53,7 +54,8 @@ use tokio::{
 };
 use tracing::warn;
 
-use self::life::Lifetime;
+pub use self::compat::*;
+use self::deadline::ConnectionDeadline;
 use super::{Backend, Readiness, api::Status};
 use crate::{
     base::ids::Source,
@@ -86,7 +88,7 @@ pub struct HttpOptions {
     /// or an eighth of the descriptors that the process may open if that is less.
     pub connections_max: usize,
     /// The pages that every reader may have.
-    pub open: gate::Open,
+    pub open: access::Open,
 }
 
 impl Default for HttpOptions {
@@ -95,7 +97,7 @@ impl Default for HttpOptions {
             request_deadline: Duration::from_secs(10),
             connection_life_max: Duration::from_secs(60),
             connections_max: FdBudget::of_this_process().operators,
-            open: gate::Open::default(),
+            open: access::Open::default(),
         }
     }
 }
@@ -104,20 +106,20 @@ impl Default for HttpOptions {
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 
 /// Pause when the system has no descriptor or memory for a new connection.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Where the answers come from.
 #[derive(Clone)]
 pub struct HttpSources {
     /// The figures.
     metrics: Metrics,
-    last_page: scrape::LastPage,
+    scrape_cache: scrape::ScrapeCache,
     /// Whether clients can be answered now.
     readiness: watch::Receiver<Readiness>,
     /// The instance.
     backend: Arc<dyn Backend>,
     /// The token that they show to have it done.
-    token: watch::Receiver<gate::AdminToken>,
+    token: watch::Receiver<access::AdminToken>,
 }
 
 impl HttpSources {
@@ -126,10 +128,10 @@ impl HttpSources {
         backend: Arc<dyn Backend>,
         metrics: &Metrics,
         readiness: &watch::Receiver<Readiness>,
-        token: watch::Receiver<gate::AdminToken>,
+        token: watch::Receiver<access::AdminToken>,
     ) -> Self {
         let (metrics, readiness) = (metrics.clone(), readiness.clone());
-        Self { metrics, last_page: scrape::LastPage::default(), readiness, backend, token }
+        Self { metrics, scrape_cache: scrape::ScrapeCache::default(), readiness, backend, token }
     }
 }
 
@@ -184,20 +186,20 @@ impl HttpServer {
                         warn!(%error, "the HTTP listener pauses");
                     }
                     is_pausing = true;
-                    time::sleep(ACCEPT_PAUSE).await;
+                    time::sleep(ACCEPT_BACKOFF).await;
                     continue;
                 }
             };
             is_pausing = false;
             accepted.inc();
-            connections.make_room(self.options.connections_max);
+            connections.evict_if_full(self.options.connections_max);
             let counted = GaugeGuard::raise(metrics.connections.with_label_values(&["http"]));
-            let caller = Extension(gate::FarEnd(peer.ip()));
-            let life = Lifetime::new(self.options.connection_life_max);
-            let router = router.clone().layer(caller).layer(Extension(life.clone()));
-            let answer = answer(stream, router, life.clone(), self.options);
-            connections.add(life, peer.ip(), async move {
-                answer.await;
+            let remote = Extension(access::RemoteIp(peer.ip()));
+            let deadline = ConnectionDeadline::new(self.options.connection_life_max);
+            let router = router.clone().layer(remote).layer(Extension(deadline.clone()));
+            let serving = serve_connection(stream, router, deadline.clone(), self.options);
+            connections.add(deadline, peer.ip(), async move {
+                serving.await;
                 drop(counted);
             });
             // The newcomer may speak before the next one comes, and perhaps is done by then.
@@ -223,44 +225,49 @@ fn bind_default() -> io::Result<TcpListener> {
 struct Connections {
     tasks: JoinSet<()>,
     /// Those that give way to newcomers.
-    crowd: EvictionQueue<OpenConnection>,
+    evictable: EvictionQueue<OpenConnection>,
 }
 
 struct OpenConnection {
     task: AbortHandle,
-    life: Lifetime,
+    deadline: ConnectionDeadline,
 }
 
 impl Connections {
     /// Closes a connection if there is no room for one more: the oldest of the source or site that
     /// has the most. So a crowd of readers makes room for each other, and what has one or two
     /// connections, as a supervisor and Prometheus do, is answered in any crowd.
-    fn make_room(&mut self, connections_max: usize) {
+    fn evict_if_full(&mut self, connections_max: usize) {
         while self.tasks.try_join_next().is_some() {}
         // One that hands out a backup gives way to none, and has not long to live afterwards.
-        self.crowd.retain(|open| !open.task.is_finished() && !open.life.is_kept());
+        self.evictable.retain(|open| !open.task.is_finished() && !open.deadline.is_pinned());
         if self.tasks.len() < connections_max {
             return;
         }
-        let oldest = self.crowd.oldest_of_largest();
-        if let Some((_, open)) = oldest.and_then(|arrival| self.crowd.leave(arrival)) {
+        let oldest = self.evictable.oldest_of_largest();
+        if let Some((_, open)) = oldest.and_then(|arrival| self.evictable.leave(arrival)) {
             open.task.abort();
         }
     }
 
     fn add(
         &mut self,
-        life: Lifetime,
+        deadline: ConnectionDeadline,
         from: IpAddr,
-        answer: impl Future<Output = ()> + Send + 'static,
+        serving: impl Future<Output = ()> + Send + 'static,
     ) {
-        let task = self.tasks.spawn(answer);
-        self.crowd.enter(Source::of(from), OpenConnection { task, life });
+        let task = self.tasks.spawn(serving);
+        self.evictable.enter(Source::of(from), OpenConnection { task, deadline });
     }
 }
 
 /// Answers the requests of one connection within its life.
-async fn answer(stream: TcpStream, router: Router, life: Lifetime, options: HttpOptions) {
+async fn serve_connection(
+    stream: TcpStream,
+    router: Router,
+    deadline: ConnectionDeadline,
+    options: HttpOptions,
+) {
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(options.request_deadline)
@@ -269,13 +276,13 @@ async fn answer(stream: TcpStream, router: Router, life: Lifetime, options: Http
     // Neither a client that goes away nor one that takes too long is worth a log line.
     select! {
         ended = connection => drop(ended),
-        () = life.over() => {}
+        () = deadline.expired() => {}
     }
 }
 
-fn router(sources: HttpSources, open: gate::Open) -> Router {
-    let guesses = gate::Guesses::new(sources.metrics.clone());
-    let gate = gate::Gate { token: sources.token.clone(), open, guesses };
+fn router(sources: HttpSources, open: access::Open) -> Router {
+    let throttle = access::TokenThrottle::new(sources.metrics.clone());
+    let control = access::AccessControl { token: sources.token.clone(), open, throttle };
     Router::new()
         .route("/livez", get(livez))
         .route("/metrics", get(scrape::metrics))
@@ -286,22 +293,22 @@ fn router(sources: HttpSources, open: gate::Open) -> Router {
         .merge(chains::routes())
         .merge(explain::routes())
         .merge(page::routes())
-        .merge(terms::routes())
-        .fallback(nothing)
-        .layer(middleware::from_fn_with_state(gate, gate::pass))
-        .layer(middleware::map_response(errors::in_one_form))
+        .merge(join_policy::routes())
+        .fallback(not_found)
+        .layer(middleware::from_fn_with_state(control, access::authorise))
+        .layer(middleware::map_response(errors::to_json))
         .with_state(sources)
 }
 
 async fn livez() -> Response {
-    fresh("alive\n")
+    no_store("alive\n")
 }
 
 async fn readyz(State(sources): State<HttpSources>) -> Response {
     let readiness = sources.readiness.borrow().clone();
     match readiness {
-        Readiness::NotReady(why) => fresh((StatusCode::SERVICE_UNAVAILABLE, why + "\n")),
-        Readiness::Ready => fresh("ready\n"),
+        Readiness::NotReady(why) => no_store((StatusCode::SERVICE_UNAVAILABLE, why + "\n")),
+        Readiness::Ready => no_store("ready\n"),
     }
 }
 
@@ -321,17 +328,17 @@ async fn status(State(sources): State<HttpSources>, RawQuery(query): RawQuery) -
         Readiness::NotReady(why) => Some(why.clone()),
         Readiness::Ready => None,
     };
-    fresh(Json(Status { registry, trouble, ..sources.backend.status() }))
+    no_store(Json(Status { registry, trouble, ..sources.backend.status() }))
 }
 
-async fn nothing() -> Response {
+async fn not_found() -> Response {
     let names = "there are /, /livez, /metrics, /readyz, /status and, under /api/v1/, backup, \
                  chain, chains, cluster/... and explain";
-    admin::refuse(StatusCode::NOT_FOUND, format!("there is no such path; {names}"))
+    admin::error_response(StatusCode::NOT_FOUND, format!("there is no such path; {names}"))
 }
 
 /// Returns an answer that no proxy may keep.
-fn fresh(answer: impl IntoResponse) -> Response {
+fn no_store(answer: impl IntoResponse) -> Response {
     let mut response = answer.into_response();
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response

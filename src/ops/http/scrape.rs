@@ -18,17 +18,17 @@ use tokio::{
     time::sleep,
 };
 
-use super::{HttpSources, fresh};
+use super::{HttpSources, no_store};
 use crate::base::clock;
 
 /// The least time from one page to the next.
-const PACE: Duration = Duration::from_millis(20);
+const RENDER_INTERVAL_MIN: Duration = Duration::from_millis(20);
 
 /// The last page, and when it was begun.
 #[derive(Clone, Debug, Default)]
-pub(super) struct LastPage(Arc<Mutex<Option<(Instant, Bytes)>>>);
+pub(super) struct ScrapeCache(Arc<Mutex<Option<(Instant, Bytes)>>>);
 
-impl LastPage {
+impl ScrapeCache {
     /// Returns a page that is begun after the call, so that a reader finds in it what it has done.
     /// It is written beside the threads that serve: a client would have to wait for it.
     ///
@@ -36,7 +36,7 @@ impl LastPage {
     /// If the instance ends.
     async fn next(
         &self,
-        write: impl FnOnce() -> String + Send + 'static,
+        render: impl FnOnce() -> String + Send + 'static,
     ) -> Result<Bytes, JoinError> {
         let asked = clock::now();
         let mut last = Arc::clone(&self.0).lock_owned().await;
@@ -44,12 +44,12 @@ impl LastPage {
             if *begun > asked {
                 return Ok(page.clone());
             }
-            sleep(PACE.saturating_sub(clock::now() - *begun)).await;
+            sleep(RENDER_INTERVAL_MIN.saturating_sub(clock::now() - *begun)).await;
         }
         // The page keeps its place until it is written, whether its reader is still there or not.
         spawn_blocking(move || {
             let begun = clock::now();
-            let page = Bytes::from(write());
+            let page = Bytes::from(render());
             *last = Some((begun, page.clone()));
             page
         })
@@ -58,15 +58,15 @@ impl LastPage {
 }
 
 pub(super) async fn metrics(State(sources): State<HttpSources>) -> Response {
-    let HttpSources { backend, metrics, last_page, .. } = sources;
-    let write = move || {
+    let HttpSources { backend, metrics, scrape_cache, .. } = sources;
+    let render = move || {
         backend.refresh();
         metrics.render()
     };
     let kind = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
-    match last_page.next(write).await {
-        Ok(page) => fresh((kind, page)),
-        Err(_) => fresh(StatusCode::SERVICE_UNAVAILABLE),
+    match scrape_cache.next(render).await {
+        Ok(page) => no_store((kind, page)),
+        Err(_) => no_store(StatusCode::SERVICE_UNAVAILABLE),
     }
 }
 
@@ -78,16 +78,16 @@ mod tests {
 
     #[tokio::test]
     async fn a_reader_that_hangs_up_leaves_no_second_page_beside_its_own() {
-        let (last, (begun, is_begun)) = (LastPage::default(), std::sync::mpsc::channel());
+        let (last, (begun, is_begun)) = (ScrapeCache::default(), std::sync::mpsc::channel());
         let (go_on, is_released) = std::sync::mpsc::channel();
-        let write = move || {
+        let render = move || {
             begun.send(()).unwrap();
             is_released.recv().unwrap();
             "first".to_owned()
         };
         let reader = tokio::spawn({
             let last = last.clone();
-            async move { last.next(write).await }
+            async move { last.next(render).await }
         });
         spawn_blocking(move || is_begun.recv().unwrap()).await.unwrap();
         reader.abort();
@@ -100,7 +100,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn readers_that_hang_up_in_turn_hold_up_no_other() {
-        let last = LastPage::default();
+        let last = ScrapeCache::default();
         last.next(|| "first".to_owned()).await.unwrap();
         let since = clock::now();
         let read = || {
@@ -112,25 +112,25 @@ mod tests {
         };
         let (hasty, patient) = ([(); 5].map(|()| read()), read());
         for reader in hasty {
-            sleep(PACE / 2 - Duration::from_millis(2)).await;
+            sleep(RENDER_INTERVAL_MIN / 2 - Duration::from_millis(2)).await;
             reader.abort();
         }
-        assert_eq!(patient.await.unwrap(), PACE);
+        assert_eq!(patient.await.unwrap(), RENDER_INTERVAL_MIN);
     }
 
     #[tokio::test(start_paused = true)]
     async fn readers_in_a_crowd_share_pages_that_are_newer_than_their_questions() {
-        let last = LastPage::default();
+        let last = ScrapeCache::default();
         let since = clock::now();
         assert_eq!(last.next(|| "1".to_owned()).await.unwrap(), "1");
         assert_eq!(clock::now(), since, "a lone reader does not wait");
         let next = last.next(|| "2".to_owned()).await.unwrap();
         assert_eq!(next, "2", "what was done meanwhile is in it");
-        assert_eq!(clock::now() - since, PACE);
+        assert_eq!(clock::now() - since, RENDER_INTERVAL_MIN);
         let crowd = (0..100).map(|_| last.next(|| "shared".to_owned()));
         let shared =
             |page: &Result<Bytes, JoinError>| page.as_ref().is_ok_and(|page| page == "shared");
         assert!(join_all(crowd).await.iter().all(shared));
-        assert_eq!(clock::now() - since, 2 * PACE);
+        assert_eq!(clock::now() - since, 2 * RENDER_INTERVAL_MIN);
     }
 }

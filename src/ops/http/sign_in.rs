@@ -5,7 +5,7 @@ use axum::{
     response::Response,
 };
 
-use super::fresh;
+use super::no_store;
 
 /// The rights of the form in a browser. It has no script.
 const FORM_POLICY: &str = "default-src 'none'; style-src 'self'; base-uri 'none'; \
@@ -27,5 +27,5 @@ pub(super) fn form(status: StatusCode, why: &str, has_token: bool) -> Response {
         (header::REFERRER_POLICY, "no-referrer"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ];
-    fresh((status, headers, text))
+    no_store((status, headers, text))
 }

@@ -1,7 +1,7 @@
 //! `/api/v1/explain?address=IP:PORT`: what a socket is linked to, since when and why, and what it
 //! waits for. In words for people, and in figures for scripts.
 
-mod words;
+mod text;
 
 use axum::{
     Extension, Router,
@@ -13,12 +13,12 @@ use serde::Deserialize;
 
 use super::{
     HttpSources,
-    chains::{answer, socket},
-    gate::Reader,
+    access::Reader,
+    chains::{respond, socket},
 };
 use crate::{
     base::ids::{Endpoint, Part, Socket},
-    ops::api::{Client, Explanation, HistoryEvent, PendingRequest, Remembered},
+    ops::api::{Client, EventLogStats, Explanation, HistoryEvent, PendingRequest},
     registry::{Event, EventKind, RegistryAndLog},
 };
 
@@ -31,18 +31,18 @@ pub(super) fn routes() -> Router<HttpSources> {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Lookup {
+struct ExplainQuery {
     address: String,
 }
 
 async fn explain(
     State(sources): State<HttpSources>,
     Extension(reader): Extension<Reader>,
-    query: Result<Query<Lookup>, QueryRejection>,
+    query: Result<Query<ExplainQuery>, QueryRejection>,
 ) -> Response {
-    answer(query, |question: Lookup| {
-        let socket = socket(&question.address)?;
-        Ok(sources.see(|look| Explanation::of(look, &socket, reader)))
+    respond(query, |query: ExplainQuery| {
+        let socket = socket(&query.address)?;
+        Ok(sources.read(|look| Explanation::of(look, &socket, reader)))
     })
 }
 
@@ -55,13 +55,13 @@ impl Explanation {
             Some(_) => Vec::new(),
             None => look.registry.callers(endpoint),
         };
-        let own = Own::of(look, endpoint);
+        let own = OwnSockets::of(look, endpoint);
         let events = look.history.about(&own.sockets(), EVENTS_MAX);
         let says = match found {
-            Some((serial, part)) => words::of_client(look, serial, part, reader),
-            None if callers.is_empty() => vec![words::of_stranger(socket)],
+            Some((serial, part)) => text::of_client(look, serial, part, reader),
+            None if callers.is_empty() => vec![text::of_unknown(socket)],
             None => {
-                callers.iter().map(|caller| words::of_caller(look.now, caller, reader)).collect()
+                callers.iter().map(|caller| text::of_caller(look.now, caller, reader)).collect()
             }
         };
         let (remembered, capacity) = look.history.room();
@@ -78,7 +78,7 @@ impl Explanation {
                 .into_iter()
                 .map(|event| HistoryEvent::of(look, &own, event, reader))
                 .collect(),
-            history: Remembered {
+            history: EventLogStats {
                 events: remembered,
                 capacity,
                 since_ms: look.history.since().map(|since| look.now.ms_since(since)),
@@ -88,20 +88,20 @@ impl Explanation {
 }
 
 impl HistoryEvent {
-    fn of(look: RegistryAndLog<'_>, own: &Own, event: &Event, reader: Reader) -> Self {
+    fn of(look: RegistryAndLog<'_>, own: &OwnSockets, event: &Event, reader: Reader) -> Self {
         Self {
             ago_ms: look.now.ms_since(event.at),
             entry: event.entry,
             request: event.note.session.map(|session| session.to_string()),
-            text: words::of_note(own, &event.note, reader),
+            text: text::of_event(own, &event.note, reader),
         }
     }
 }
 
 /// The sockets of the client in question, or the one socket if there is no more.
-struct Own(Vec<(Endpoint, Option<Part>)>);
+struct OwnSockets(Vec<(Endpoint, Option<Part>)>);
 
-impl Own {
+impl OwnSockets {
     fn of(look: RegistryAndLog<'_>, socket: Endpoint) -> Self {
         let parts = [Part::Head, Part::Tail];
         if let Some(client) =

@@ -16,7 +16,7 @@ use axum::{
 };
 use serde::Deserialize;
 
-use super::{HttpSources, fresh, gate, sign_in};
+use super::{HttpSources, access, no_store, sign_in};
 
 /// The rights of the page in a browser: our scripts, our styles, our answers, and nothing else; in
 /// no other page's frame.
@@ -34,16 +34,16 @@ const STYLE: &str = "text/css; charset=utf-8";
 /// works below any path that a proxy gives it.
 pub(super) fn routes() -> Router<HttpSources> {
     Router::new()
-        .route("/", get(async || part(HTML, include_str!("index.html"))))
-        .route("/page/main.js", get(async || part(SCRIPT, include_str!("main.js"))))
-        .route("/page/draw.js", get(async || part(SCRIPT, include_str!("draw.js"))))
-        .route("/page/words.js", get(async || part(SCRIPT, include_str!("words.js"))))
-        .route("/page/style.css", get(async || part(STYLE, include_str!("style.css"))))
+        .route("/", get(async || asset(HTML, include_str!("index.html"))))
+        .route("/page/main.js", get(async || asset(SCRIPT, include_str!("main.js"))))
+        .route("/page/draw.js", get(async || asset(SCRIPT, include_str!("draw.js"))))
+        .route("/page/words.js", get(async || asset(SCRIPT, include_str!("words.js"))))
+        .route("/page/style.css", get(async || asset(STYLE, include_str!("style.css"))))
         .route("/sign-in", get(form).post(sign_in).layer(DefaultBodyLimit::max(FORM_BYTES_MAX)))
 }
 
 #[derive(Deserialize)]
-struct Form {
+struct SignInForm {
     token: String,
 }
 
@@ -61,22 +61,22 @@ async fn form(State(sources): State<HttpSources>) -> Response {
 /// Takes the token from the form, and gives a cookie for it.
 async fn sign_in(
     State(sources): State<HttpSources>,
-    Extension(guess): Extension<gate::Guess>,
+    Extension(throttle): Extension<access::SourceThrottle>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Response {
     let token = sources.token.borrow().clone();
-    let form: Option<Form> = serde_urlencoded::from_bytes(&body).ok();
-    let right = form.filter(|form| token.is(form.token.trim()));
-    if let Some(wait) = guess.take_form(right.is_some()) {
-        return gate::too_many(wait);
+    let form: Option<SignInForm> = serde_urlencoded::from_bytes(&body).ok();
+    let valid = form.filter(|form| token.is(form.token.trim()));
+    if let Some(wait) = throttle.check_form(valid.is_some()) {
+        return access::too_many_requests(wait);
     }
-    match right {
+    match valid {
         Some(form) => {
-            let cookie = gate::cookie(form.token.trim(), &headers);
+            let cookie = access::cookie(form.token.trim(), &headers);
             // Back to where the page is, by a path that holds below that of a proxy.
             let headers = [(header::LOCATION, "./".to_owned()), (header::SET_COOKIE, cookie)];
-            fresh((StatusCode::SEE_OTHER, headers))
+            no_store((StatusCode::SEE_OTHER, headers))
         }
         None => {
             let why = "this is not the operators' token; it is in the file of --admin-token-file";
@@ -86,12 +86,12 @@ async fn sign_in(
 }
 
 /// No part may be kept: after an upgrade they must fit each other.
-fn part(kind: &'static str, text: &'static str) -> Response {
+fn asset(kind: &'static str, text: &'static str) -> Response {
     let headers = [
         (header::CONTENT_TYPE, kind),
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::REFERRER_POLICY, "no-referrer"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ];
-    fresh((headers, text).into_response())
+    no_store((headers, text).into_response())
 }

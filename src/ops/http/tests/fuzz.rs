@@ -52,16 +52,16 @@ fn http() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let fake = Arc::new(Fake::new());
     let (sources, _readiness, _secret) = sources(Metrics::new(), Arc::clone(&fake) as _);
-    let router = router(sources, gate::Open::default());
+    let router = router(sources, access::Open::default());
     let (life, routes) =
-        (Lifetime::new(Duration::from_secs(3600)), TowerToHyperService::new(router));
+        (ConnectionDeadline::new(Duration::from_secs(3600)), TowerToHyperService::new(router));
     let target = Target::new("http", 512 * 1024).inputs_below(2048);
     target.run(2000, |input, chance| {
         // Enough callers that none of them uses up its guesses of the token.
         let host = u8::try_from(chance.between(1, 254)).unwrap();
         let caller = chance.pick(&[[127, 0, 0, host], [10, 0, host, 1], [203, 0, 113, host]]);
         let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {
-            request.extensions_mut().insert(gate::FarEnd(caller.into()));
+            request.extensions_mut().insert(access::RemoteIp(caller.into()));
             request.extensions_mut().insert(life.clone());
             routes.call(request)
         });

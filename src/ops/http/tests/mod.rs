@@ -1,14 +1,14 @@
 //! The operators' HTTP over real connections on free ports.
 
+mod access_control;
 mod backups;
-mod doors;
 mod fake;
 mod fuzz;
 mod views;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{gate::AdminToken, *};
+use super::{access::AdminToken, *};
 use fake::Fake;
 
 /// A server on a free port, and what makes it ready.

@@ -7,6 +7,8 @@
 //! check: when it has the file on its disk, it says so by `POST /api/v1/backup/kept`, and the
 //! metric tells that there is a backup.
 
+mod compat;
+
 use std::{
     io,
     sync::{
@@ -30,11 +32,12 @@ use tokio::{
     task::spawn_blocking,
 };
 
+pub use self::compat::*;
 use super::{
     HttpSources,
-    admin::{Wish, done, refuse},
-    fresh,
-    life::{Kept, Lifetime},
+    admin::{JsonBody, done, error_response},
+    deadline::{ConnectionDeadline, PinGuard},
+    no_store,
 };
 use crate::{
     base::clock,
@@ -42,10 +45,10 @@ use crate::{
 };
 
 /// Longest wait for the first byte. The instance gives up before that.
-pub const PREPARATION_MAX: Duration = Duration::from_secs(330);
+pub const PREPARATION_TIMEOUT: Duration = Duration::from_secs(330);
 
 /// Bytes that are in memory at one time.
-const PIECE_BYTES: usize = 256 * 1024;
+const CHUNK_BYTES: usize = 256 * 1024;
 
 /// The media type of a backup.
 const BYTES: &str = "application/octet-stream";
@@ -60,41 +63,41 @@ const RECORDS: HeaderName = HeaderName::from_static("emnetchain-records");
 #[derive(Clone)]
 struct Backups {
     /// There is one at a time.
-    turn: Arc<Semaphore>,
+    permit: Arc<Semaphore>,
     /// When the last one that was handed out whole was made, in seconds of Unix time; 0 for none.
     last: Arc<AtomicI64>,
 }
 
 pub(super) fn routes() -> Router<HttpSources> {
-    let backups = Backups { turn: Arc::new(Semaphore::new(1)), last: Arc::default() };
+    let backups = Backups { permit: Arc::new(Semaphore::new(1)), last: Arc::default() };
     Router::new()
-        .route("/api/v1/backup", get(hand_out).head(describe))
-        .route("/api/v1/backup/kept", post(keep))
+        .route("/api/v1/backup", get(download).head(head))
+        .route("/api/v1/backup/kept", post(confirm))
         .layer(Extension(backups))
 }
 
 /// Answers HEAD without making a backup, so without its length (RFC 9110 section 9.3.2).
-async fn describe() -> Response {
-    fresh([(header::CONTENT_TYPE, BYTES)])
+async fn head() -> Response {
+    no_store([(header::CONTENT_TYPE, BYTES)])
 }
 
-async fn hand_out(
+async fn download(
     State(sources): State<HttpSources>,
-    Extension(life): Extension<Lifetime>,
-    Extension(Backups { turn, last }): Extension<Backups>,
+    Extension(deadline): Extension<ConnectionDeadline>,
+    Extension(Backups { permit, last }): Extension<Backups>,
 ) -> Response {
-    let Ok(turn) = turn.try_acquire_owned() else {
+    let Ok(permit) = permit.try_acquire_owned() else {
         let why = "this instance is handing out another backup; ask again when that is done";
-        return refuse(StatusCode::SERVICE_UNAVAILABLE, why);
+        return error_response(StatusCode::SERVICE_UNAVAILABLE, why);
     };
-    let life = life.keep();
-    life.renew_for(PREPARATION_MAX);
+    let deadline = deadline.pin();
+    deadline.renew_for(PREPARATION_TIMEOUT);
     let made = i64::try_from(clock::unix_seconds()).unwrap_or(i64::MAX);
     let backup = match sources.backend.backup().await {
         Ok(backup) => backup,
         Err(why) => {
             tracing::warn!(%why, "an operator is denied a backup");
-            return refuse(StatusCode::SERVICE_UNAVAILABLE, why);
+            return error_response(StatusCode::SERVICE_UNAVAILABLE, why);
         }
     };
     let BackupFile { bytes, entry, records, .. } = backup;
@@ -107,53 +110,59 @@ async fn hand_out(
         (ENTRY, entry.to_string()),
         (RECORDS, records.to_string()),
     ];
-    fresh(
-        (headers, Body::from_stream(pieces(backup, Sending { life, _turn: turn, made, last })))
+    no_store(
+        (
+            headers,
+            Body::from_stream(chunks(
+                backup,
+                BackupTransfer { deadline, _permit: permit, made, last },
+            )),
+        )
             .into_response(),
     )
 }
 
 /// The parts of a backup while it is sent.
-struct Sending {
-    life: Kept,
-    _turn: OwnedSemaphorePermit,
+struct BackupTransfer {
+    deadline: PinGuard,
+    _permit: OwnedSemaphorePermit,
     made: i64,
     last: Arc<AtomicI64>,
 }
 
 /// Returns the bytes of the file; the last piece sets everything free.
-fn pieces(backup: BackupFile, held: Sending) -> impl Stream<Item = io::Result<Vec<u8>>> {
+fn chunks(backup: BackupFile, transfer: BackupTransfer) -> impl Stream<Item = io::Result<Vec<u8>>> {
     let BackupFile { bytes, read_at, .. } = backup;
-    stream::try_unfold((0, Some(held)), move |(at, held)| {
+    stream::try_unfold((0, Some(transfer)), move |(at, transfer)| {
         let read_at = Arc::clone(&read_at);
         async move {
-            let Some(held) = held.filter(|_| at < bytes) else { return Ok(None) };
-            held.life.renew();
-            let length = usize::try_from(bytes - at).unwrap_or(usize::MAX).min(PIECE_BYTES);
+            let Some(transfer) = transfer.filter(|_| at < bytes) else { return Ok(None) };
+            transfer.deadline.renew();
+            let length = usize::try_from(bytes - at).unwrap_or(usize::MAX).min(CHUNK_BYTES);
             let read = spawn_blocking(move || {
-                let mut piece = vec![0; length];
-                read_at(&mut piece, at).map(|()| piece)
+                let mut chunk = vec![0; length];
+                read_at(&mut chunk, at).map(|()| chunk)
             });
-            let piece = read.await.map_err(io::Error::other)??;
+            let chunk = read.await.map_err(io::Error::other)??;
             let next = at + length as u64;
             if next == bytes {
-                held.last.store(held.made, Ordering::Relaxed);
+                transfer.last.store(transfer.made, Ordering::Relaxed);
             }
-            Ok(Some((piece, (next, (next < bytes).then_some(held)))))
+            Ok(Some((chunk, (next, (next < bytes).then_some(transfer)))))
         }
     })
 }
 
 /// Notes that an operator has the last backup of this instance on a disk.
-async fn keep(
+async fn confirm(
     State(sources): State<HttpSources>,
     Extension(Backups { last, .. }): Extension<Backups>,
-    Wish(Nothing {}): Wish<Nothing>,
+    JsonBody(Nothing {}): JsonBody<Nothing>,
 ) -> Response {
     match last.load(Ordering::Relaxed) {
         0 => {
             let why = "this instance has handed out no backup since it started";
-            refuse(StatusCode::CONFLICT, why)
+            error_response(StatusCode::CONFLICT, why)
         }
         made => {
             sources.metrics.backup_timestamp.set(made);

@@ -4,7 +4,7 @@
 use axum::http::{HeaderMap, header};
 
 /// The name by which a command of this program introduces itself; its version follows.
-pub(crate) const COMMAND: &str = "EMNetChain/";
+pub(crate) const CLI_USER_AGENT: &str = "EMNetChain/";
 
 /// Why a request may not be made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,50 +13,50 @@ pub(super) enum Denial {
     WrongToken,
     NoToken,
     NeedsToken,
-    Elsewhere,
+    Remote,
     Forwarded,
     OtherHost,
 }
 
 /// The kind of the program that asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Asker {
+pub(super) enum UserAgent {
     /// The command line of this program.
-    Command,
+    Cli,
     /// Anything else that speaks HTTP.
-    Program,
+    Other,
 }
 
-impl Asker {
+impl UserAgent {
     pub(super) fn of(headers: &HeaderMap) -> Self {
         let agent = headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
-        match agent.is_some_and(|agent| agent.starts_with(COMMAND)) {
-            true => Self::Command,
-            false => Self::Program,
+        match agent.is_some_and(|agent| agent.starts_with(CLI_USER_AGENT)) {
+            true => Self::Cli,
+            false => Self::Other,
         }
     }
 
     /// Returns the way in which it shows the token.
-    fn shows_token(self) -> &'static str {
+    fn token_hint(self) -> &'static str {
         match self {
-            Self::Command => {
+            Self::Cli => {
                 "give --admin-token-file FILE (or EMNETCHAIN_ADMIN_TOKEN_FILE, or admin_token_file \
                  in the file of --config) with the file that holds the instance's token"
             }
-            Self::Program => {
+            Self::Other => {
                 "send `Authorization: Bearer TOKEN` with the token of --admin-token-file"
             }
         }
     }
 
     /// Returns the way in which it asks an instance that has no token.
-    fn asks_without(self) -> &'static str {
+    fn no_token_hint(self) -> &'static str {
         match self {
-            Self::Command => {
+            Self::Cli => {
                 "start the instance with --admin-token-file and give this command the same token, \
                  or run it on the instance's own machine, at 127.0.0.1 or localhost"
             }
-            Self::Program => {
+            Self::Other => {
                 "start the instance with --admin-token-file and send that token as `Authorization: \
                  Bearer TOKEN`, or ask on its own machine, at 127.0.0.1 or localhost"
             }
@@ -66,7 +66,7 @@ impl Asker {
 
 impl Denial {
     /// Says what to do.
-    pub(super) fn sentence(self, has_token: bool, asker: Asker) -> String {
+    pub(super) fn describe(self, has_token: bool, agent: UserAgent) -> String {
         let how = match self {
             Self::CrossSite => {
                 return "another web site had a browser ask this; open the status page itself, or \
@@ -78,25 +78,25 @@ impl Denial {
                         or ask without a token on its own machine"
                     .to_owned();
             }
-            Self::WrongToken => return format!("{NOT_IT}; {}", asker.shows_token()),
-            Self::NeedsToken => return format!("{NEEDED}; {}", asker.shows_token()),
-            Self::Elsewhere => "this request comes from another machine",
+            Self::WrongToken => return format!("{WRONG_TOKEN}; {}", agent.token_hint()),
+            Self::NeedsToken => return format!("{TOKEN_REQUIRED}; {}", agent.token_hint()),
+            Self::Remote => "this request comes from another machine",
             Self::Forwarded => "this request came through a proxy",
             Self::OtherHost => "this request does not name this machine (`Host`)",
         };
-        match (has_token, asker) {
-            (false, _) => format!("{how}; {}", asker.asks_without()),
-            (true, Asker::Command) => format!("{how}; {}", asker.shows_token()),
-            (true, Asker::Program) => {
-                format!("{how}; {}, or sign in at the status page", asker.shows_token())
+        match (has_token, agent) {
+            (false, _) => format!("{how}; {}", agent.no_token_hint()),
+            (true, UserAgent::Cli) => format!("{how}; {}", agent.token_hint()),
+            (true, UserAgent::Other) => {
+                format!("{how}; {}, or sign in at the status page", agent.token_hint())
             }
         }
     }
 }
 
 /// The answer to a wrong token.
-const NOT_IT: &str = "this is not the operators' token";
+const WRONG_TOKEN: &str = "this is not the operators' token";
 
 /// The answer to a request without a token.
-const NEEDED: &str = "this instance has an operators' token, and changes and backups need it, on \
+const TOKEN_REQUIRED: &str = "this instance has an operators' token, and changes and backups need it, on \
                       its own machine as well";

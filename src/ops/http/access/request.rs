@@ -7,14 +7,14 @@ use axum::{
     http::{HeaderMap, HeaderName, Uri, header},
 };
 
-use super::{AdminToken, FarEnd};
+use super::{AdminToken, RemoteIp};
 
 /// The cookie with the token.
 const COOKIE: &str = "emnetchain-token";
 
 /// The token, as a request carries it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Token {
+pub(super) enum TokenStatus {
     Missing,
     /// In a header, and it is another one.
     Wrong,
@@ -32,8 +32,8 @@ pub(super) struct RequestFacts {
     /// A proxy says that it is another's request.
     pub(super) is_forwarded: bool,
     /// It is for this machine by a loopback name or address.
-    pub(super) names_us: bool,
-    pub(super) token: Token,
+    pub(super) is_loopback_host: bool,
+    pub(super) token: TokenStatus,
     /// A browser sends it for a page of another site.
     pub(super) is_cross_site: bool,
     /// A person follows a link with it.
@@ -43,12 +43,12 @@ pub(super) struct RequestFacts {
 impl RequestFacts {
     pub(super) fn of(request: &Request, token: &AdminToken) -> Self {
         let headers = request.headers();
-        let caller = request.extensions().get::<FarEnd>();
+        let remote = request.extensions().get::<RemoteIp>();
         Self {
-            is_local: caller.is_some_and(|caller| caller.0.to_canonical().is_loopback()),
-            is_forwarded: headers.keys().any(is_of_a_proxy),
-            names_us: names_us(request.uri(), headers),
-            token: carried(headers, token),
+            is_local: remote.is_some_and(|remote| remote.0.to_canonical().is_loopback()),
+            is_forwarded: headers.keys().any(is_proxy_header),
+            is_loopback_host: is_loopback_host(request.uri(), headers),
+            token: token_status(headers, token),
             is_cross_site: is_cross_site(headers),
             is_followed_link: is(headers, "sec-fetch-mode", "navigate")
                 && is(headers, "sec-fetch-dest", "document"),
@@ -61,7 +61,7 @@ fn is(headers: &HeaderMap, name: &str, value: &str) -> bool {
 }
 
 /// RFC 7239, RFC 9110 section 7.6.3, and what proxies send by custom.
-fn is_of_a_proxy(name: &HeaderName) -> bool {
+fn is_proxy_header(name: &HeaderName) -> bool {
     const NAMES: [&str; 7] = [
         "cf-connecting-ip",
         "forwarded",
@@ -75,7 +75,7 @@ fn is_of_a_proxy(name: &HeaderName) -> bool {
 }
 
 /// The headers in which proxies name the address for which they ask.
-const NAMING: [&str; 6] = [
+const CLIENT_IP_HEADERS: [&str; 6] = [
     "cf-connecting-ip",
     "forwarded",
     "true-client-ip",
@@ -88,13 +88,13 @@ const NAMING: [&str; 6] = [
 /// can write these headers too. What it wrote stands before what the proxy appends, or in a header
 /// that the proxy leaves alone, and which one that is cannot be told from here.
 pub(super) fn forwarded_for(headers: &HeaderMap) -> Vec<IpAddr> {
-    NAMING.iter().filter_map(|name| named_last(headers, name)).collect()
+    CLIENT_IP_HEADERS.iter().filter_map(|name| last_address(headers, name)).collect()
 }
 
-fn named_last(headers: &HeaderMap, name: &str) -> Option<IpAddr> {
+fn last_address(headers: &HeaderMap, name: &str) -> Option<IpAddr> {
     let line = headers.get_all(name).iter().next_back()?.to_str().ok()?;
     let last = line.rsplit(',').next()?;
-    let said = match name {
+    let address = match name {
         // RFC 7239 section 4: `for=192.0.2.7;proto=https`, and quotes around what has colons.
         "forwarded" => last.split(';').find_map(|pair| {
             let (name, value) = pair.split_once('=')?;
@@ -102,15 +102,15 @@ fn named_last(headers: &HeaderMap, name: &str) -> Option<IpAddr> {
         })?,
         _ => last,
     };
-    let said = said.trim().trim_matches('"');
-    let bare = said.trim_matches(['[', ']']);
-    bare.parse().ok().or_else(|| said.parse().ok().map(|socket: SocketAddr| socket.ip()))
+    let address = address.trim().trim_matches('"');
+    let bare = address.trim_matches(['[', ']']);
+    bare.parse().ok().or_else(|| address.parse().ok().map(|socket: SocketAddr| socket.ip()))
 }
 
 /// Tells whether each name that the request gives its receiver is a loopback one; it gives one at
 /// the least. A target with a host of its own overrules the header (RFC 9112 section 3.2.2), and a
 /// server in between may have gone by either.
-fn names_us(uri: &Uri, headers: &HeaderMap) -> bool {
+fn is_loopback_host(uri: &Uri, headers: &HeaderMap) -> bool {
     let target = uri.authority().map(|authority| Some(authority.as_str()));
     let hosts = headers.get_all(header::HOST).iter().map(|host| host.to_str().ok());
     let mut names = target.into_iter().chain(hosts).peekable();
@@ -147,12 +147,16 @@ fn is_cross_site(headers: &HeaderMap) -> bool {
     origin.map(|(_, authority)| authority) != host || host.is_none()
 }
 
-fn carried(headers: &HeaderMap, token: &AdminToken) -> Token {
+fn token_status(headers: &HeaderMap, token: &AdminToken) -> TokenStatus {
     let credentials = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     if let Some((scheme, given)) = credentials.and_then(|value| value.split_once(' '))
         && scheme.eq_ignore_ascii_case("bearer")
     {
-        return if token.is(given.trim_start()) { Token::InHeader } else { Token::Wrong };
+        return if token.is(given.trim_start()) {
+            TokenStatus::InHeader
+        } else {
+            TokenStatus::Wrong
+        };
     }
     let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
     let mut cookies = cookies.flat_map(|cookies| cookies.split(';')).filter_map(|cookie| {
@@ -160,10 +164,10 @@ fn carried(headers: &HeaderMap, token: &AdminToken) -> Token {
         (name == COOKIE).then_some(value)
     });
     // One request is one guess, however many cookies it has.
-    let Some(cookie) = cookies.next_back() else { return Token::Missing };
+    let Some(cookie) = cookies.next_back() else { return TokenStatus::Missing };
     let expected = token.0.as_deref().map(|token| AdminToken(Some(escaped(token).into())));
     let is_right = expected.is_some_and(|expected| expected.is(cookie));
-    if is_right { Token::InCookie } else { Token::Stale }
+    if is_right { TokenStatus::InCookie } else { TokenStatus::Stale }
 }
 
 /// Returns the cookie that a browser is to keep until it is closed. It has no path of its own: so

@@ -14,48 +14,48 @@ use crate::base::clock;
 
 /// The life of one connection.
 #[derive(Clone, Debug)]
-pub(super) struct Lifetime {
-    max: Duration,
-    term: Arc<watch::Sender<Term>>,
+pub(super) struct ConnectionDeadline {
+    timeout: Duration,
+    state: Arc<watch::Sender<DeadlineState>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Term {
-    ends: Instant,
-    is_kept: bool,
+struct DeadlineState {
+    at: Instant,
+    is_pinned: bool,
 }
 
 fn from_now(time: Duration) -> Instant {
     Instant::from_std(clock::now() + time)
 }
 
-impl Lifetime {
+impl ConnectionDeadline {
     /// Creates a life that begins now.
-    pub(super) fn new(max: Duration) -> Self {
-        let term = Term { ends: from_now(max), is_kept: false };
-        Self { max, term: Arc::new(watch::Sender::new(term)) }
+    pub(super) fn new(timeout: Duration) -> Self {
+        let state = DeadlineState { at: from_now(timeout), is_pinned: false };
+        Self { timeout, state: Arc::new(watch::Sender::new(state)) }
     }
 
     /// Keeps the connection for as long as the guard is there and renews its life.
-    pub(super) fn keep(&self) -> Kept {
-        self.term.send_modify(|term| term.is_kept = true);
-        Kept(self.clone())
+    pub(super) fn pin(&self) -> PinGuard {
+        self.state.send_modify(|state| state.is_pinned = true);
+        PinGuard(self.clone())
     }
 
     /// Returns whether something long is being answered.
-    pub(super) fn is_kept(&self) -> bool {
-        self.term.borrow().is_kept
+    pub(super) fn is_pinned(&self) -> bool {
+        self.state.borrow().is_pinned
     }
 
     /// Waits for the end.
-    pub(super) async fn over(&self) {
-        let mut term = self.term.subscribe();
+    pub(super) async fn expired(&self) {
+        let mut state = self.state.subscribe();
         loop {
-            let ends = term.borrow_and_update().ends;
+            let at = state.borrow_and_update().at;
             select! {
                 biased;
-                _ = term.changed() => {}
-                () = sleep_until(ends) => return,
+                _ = state.changed() => {}
+                () = sleep_until(at) => return,
             }
         }
     }
@@ -63,22 +63,22 @@ impl Lifetime {
 
 /// Keeps a connection.
 #[derive(Debug)]
-pub(super) struct Kept(Lifetime);
+pub(super) struct PinGuard(ConnectionDeadline);
 
-impl Kept {
+impl PinGuard {
     /// A whole life begins again.
     pub(super) fn renew(&self) {
-        self.renew_for(self.0.max);
+        self.renew_for(self.0.timeout);
     }
 
     /// The connection lives for this time from now on.
     pub(super) fn renew_for(&self, time: Duration) {
-        self.0.term.send_modify(|term| term.ends = from_now(time));
+        self.0.state.send_modify(|state| state.at = from_now(time));
     }
 }
 
-impl Drop for Kept {
+impl Drop for PinGuard {
     fn drop(&mut self) {
-        self.0.term.send_modify(|term| term.is_kept = false);
+        self.0.state.send_modify(|state| state.is_pinned = false);
     }
 }

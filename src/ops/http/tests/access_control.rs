@@ -238,11 +238,15 @@ async fn one_ipv6_site_takes_no_place_of_another_reader() {
     let mut connections = Connections::default();
     let mut come = async |from: String| {
         let from: IpAddr = from.parse().unwrap();
-        connections.make_room(8);
-        connections.add(Lifetime::new(Duration::from_secs(3600)), from, std::future::pending());
+        connections.evict_if_full(8);
+        connections.add(
+            ConnectionDeadline::new(Duration::from_secs(3600)),
+            from,
+            std::future::pending(),
+        );
         time::sleep(Duration::from_millis(1)).await;
         let others = QuotaKey::Source(Source::of("2001:db8:9::1".parse().unwrap()));
-        connections.crowd.oldest(others).is_some()
+        connections.evictable.oldest(others).is_some()
     };
     assert!(come("2001:db8:9::1".to_owned()).await);
     for number in 0..50 {
@@ -260,7 +264,7 @@ async fn what_is_open_can_be_chosen() {
         ("none", ["403"; 5]),
         ("readyz,views", ["403", "503", "403", "200", "200"]),
     ] {
-        let open_to_all = gate::Open::parse(open).unwrap();
+        let open_to_all = access::Open::parse(open).unwrap();
         let options = HttpOptions { open: open_to_all, ..HttpOptions::default() };
         let bench = Bench::start(options);
         for (path, expected) in paths.into_iter().zip(codes) {

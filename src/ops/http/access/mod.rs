@@ -10,11 +10,11 @@
 //! nothing, so that no other page can use it. Repair ids that wait are told to the token alone: an
 //! id is what pairs two clients, and a stranger that reads it could take the place of one.
 
-mod facts;
-mod guesses;
-mod refusal;
+mod denial;
+mod request;
 #[cfg(test)]
 mod tests;
+mod throttle;
 
 use std::{net::IpAddr, path::Path, sync::Arc};
 
@@ -28,14 +28,14 @@ use axum::{
 use subtle::ConstantTimeEq as _;
 use tokio::sync::watch;
 
-pub(crate) use self::refusal::COMMAND;
-pub(super) use self::{
-    facts::cookie,
-    guesses::{Guess, Guesses, too_many},
-};
+pub(crate) use self::denial::CLI_USER_AGENT;
 use self::{
-    facts::{RequestFacts, Token, forwarded_for},
-    refusal::{Asker, Denial},
+    denial::{Denial, UserAgent},
+    request::{RequestFacts, TokenStatus, forwarded_for},
+};
+pub(super) use self::{
+    request::cookie,
+    throttle::{SourceThrottle, TokenThrottle, too_many_requests},
 };
 use super::{admin, sign_in};
 use crate::platform::secrets::{TokenError, read_token};
@@ -68,7 +68,7 @@ impl AdminToken {
 
 /// The other end of a connection.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct FarEnd(pub(super) IpAddr);
+pub(super) struct RemoteIp(pub(super) IpAddr);
 
 /// The pages that every reader may have without a token, from everywhere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,7 +106,7 @@ impl Default for Open {
 
 /// The kind of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum AccessClass {
     /// It is open to every reader.
     Open,
     /// Shows an operator what goes on.
@@ -117,7 +117,7 @@ enum Kind {
     Change,
 }
 
-impl Kind {
+impl AccessClass {
     /// Returns the kind of a route. What is not known to be harmless is a change.
     fn of(method: &Method, route: &str, open: Open) -> Self {
         let is_read = method == Method::GET || method == Method::HEAD;
@@ -142,32 +142,40 @@ pub(super) struct Reader {
 }
 
 /// Decides; `has_token` says whether the instance has one.
-fn decide(kind: Kind, facts: RequestFacts, has_token: bool) -> Result<Reader, Denial> {
-    let RequestFacts { is_local, is_forwarded, names_us, token, is_cross_site, is_followed_link } =
-        facts;
-    let sees_ids = matches!(token, Token::InCookie | Token::InHeader);
+fn decide(kind: AccessClass, facts: RequestFacts, has_token: bool) -> Result<Reader, Denial> {
+    let RequestFacts {
+        is_local,
+        is_forwarded,
+        is_loopback_host,
+        token,
+        is_cross_site,
+        is_followed_link,
+    } = facts;
+    let sees_ids = matches!(token, TokenStatus::InCookie | TokenStatus::InHeader);
     match kind {
-        Kind::Open => return Ok(Reader { sees_ids }),
+        AccessClass::Open => return Ok(Reader { sees_ids }),
         // A person that follows a link to a view reads it; the page with the link does not.
-        Kind::View if is_cross_site && !is_followed_link => return Err(Denial::CrossSite),
-        Kind::Change | Kind::SignIn if is_cross_site => return Err(Denial::CrossSite),
-        Kind::SignIn => return Ok(Reader { sees_ids: false }),
-        Kind::View | Kind::Change => {}
+        AccessClass::View if is_cross_site && !is_followed_link => return Err(Denial::CrossSite),
+        AccessClass::Change | AccessClass::SignIn if is_cross_site => {
+            return Err(Denial::CrossSite);
+        }
+        AccessClass::SignIn => return Ok(Reader { sees_ids: false }),
+        AccessClass::View | AccessClass::Change => {}
     }
     match token {
-        Token::InHeader => return Ok(Reader { sees_ids }),
-        Token::InCookie if kind == Kind::View => return Ok(Reader { sees_ids }),
-        Token::Wrong if has_token => return Err(Denial::WrongToken),
-        Token::Wrong => return Err(Denial::NoToken),
-        Token::InCookie | Token::Missing | Token::Stale => {}
+        TokenStatus::InHeader => return Ok(Reader { sees_ids }),
+        TokenStatus::InCookie if kind == AccessClass::View => return Ok(Reader { sees_ids }),
+        TokenStatus::Wrong if has_token => return Err(Denial::WrongToken),
+        TokenStatus::Wrong => return Err(Denial::NoToken),
+        TokenStatus::InCookie | TokenStatus::Missing | TokenStatus::Stale => {}
     }
-    if kind == Kind::Change && has_token {
+    if kind == AccessClass::Change && has_token {
         Err(Denial::NeedsToken)
     } else if !is_local {
-        Err(Denial::Elsewhere)
+        Err(Denial::Remote)
     } else if is_forwarded {
         Err(Denial::Forwarded)
-    } else if !names_us {
+    } else if !is_loopback_host {
         Err(Denial::OtherHost)
     } else {
         Ok(Reader { sees_ids: false })
@@ -176,44 +184,45 @@ fn decide(kind: Kind, facts: RequestFacts, has_token: bool) -> Result<Reader, De
 
 /// The knowledge of the gate.
 #[derive(Clone, Debug)]
-pub(super) struct Gate {
+pub(super) struct AccessControl {
     pub(super) token: watch::Receiver<AdminToken>,
     pub(super) open: Open,
-    pub(super) guesses: Guesses,
+    pub(super) throttle: TokenThrottle,
 }
 
 /// Lets a request pass, with what it may be told, or refuses it.
-pub(super) async fn pass(
-    State(gate): State<Gate>,
-    Extension(caller): Extension<FarEnd>,
+pub(super) async fn authorise(
+    State(control): State<AccessControl>,
+    Extension(remote): Extension<RemoteIp>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    let (parts, token) = (request.extensions(), gate.token.borrow().clone());
+    let (parts, token) = (request.extensions(), control.token.borrow().clone());
     // A path that no route has is a view: a list of the paths that there are.
     let route = parts.get::<MatchedPath>().map_or("", MatchedPath::as_str).to_owned();
-    let kind = Kind::of(request.method(), &route, gate.open);
+    let kind = AccessClass::of(request.method(), &route, control.open);
     let mut facts = RequestFacts::of(&request, &token);
-    let guess = gate.guesses.of(caller.0, facts.is_forwarded, &forwarded_for(request.headers()));
-    if let Some(wait) = guess.take(facts.token) {
-        if kind != Kind::Open {
-            return too_many(wait);
+    let source =
+        control.throttle.of(remote.0, facts.is_forwarded, &forwarded_for(request.headers()));
+    if let Some(wait) = source.check(facts.token) {
+        if kind != AccessClass::Open {
+            return too_many_requests(wait);
         }
-        facts.token = Token::Missing;
+        facts.token = TokenStatus::Missing;
     }
-    request.extensions_mut().insert(guess);
+    request.extensions_mut().insert(source);
     let decided = decide(kind, facts, token.0.is_some());
     match decided {
         Ok(reader) => {
             request.extensions_mut().insert(reader);
             next.run(request).await
         }
-        Err(refusal) => {
-            let why = refusal.sentence(token.0.is_some(), Asker::of(request.headers()));
+        Err(denial) => {
+            let why = denial.describe(token.0.is_some(), UserAgent::of(request.headers()));
             if route == "/" && request.method() != Method::POST {
                 return sign_in::form(StatusCode::FORBIDDEN, &why, token.0.is_some());
             }
-            admin::refuse(StatusCode::FORBIDDEN, why)
+            admin::error_response(StatusCode::FORBIDDEN, why)
         }
     }
 }

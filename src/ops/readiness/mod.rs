@@ -1,10 +1,13 @@
 //! Whether an instance can answer clients now, and if not, why.
 
+mod compat;
+
 use std::time::Instant;
 
 use prometheus::IntGauge;
 use tokio::{sync::watch, task::JoinSet};
 
+pub use self::compat::*;
 use crate::{base::clock, cluster::Cluster, server::Phase, telemetry::metrics::Metrics};
 
 /// The reason of an instance that an operator had leave service.
@@ -22,7 +25,7 @@ pub enum Readiness {
 
 /// The causes of readiness.
 #[derive(Debug)]
-pub struct Watching {
+pub struct ReadinessMonitor {
     cluster: Cluster,
     phase: watch::Receiver<Phase>,
     progress: watch::Receiver<String>,
@@ -30,7 +33,7 @@ pub struct Watching {
     led_since: Option<Instant>,
 }
 
-impl Watching {
+impl ReadinessMonitor {
     /// Watches these; `progress` tells what is waited for at the start.
     pub fn new(
         cluster: &Cluster,
@@ -46,26 +49,26 @@ impl Watching {
         metrics: &Metrics,
         tasks: &mut JoinSet<String>,
     ) -> watch::Receiver<Readiness> {
-        let (readiness, watch) = watch::channel(self.judge());
-        tasks.spawn(self.show(readiness, metrics.ready.clone()));
+        let (readiness, watch) = watch::channel(self.evaluate());
+        tasks.spawn(self.publish(readiness, metrics.ready.clone()));
         watch
     }
 
-    async fn show(mut self, readiness: watch::Sender<Readiness>, ready: IntGauge) -> String {
-        let mut told = None;
+    async fn publish(mut self, readiness: watch::Sender<Readiness>, ready: IntGauge) -> String {
+        let mut logged = None;
         loop {
-            let now = self.judge();
+            let now = self.evaluate();
             ready.set(i64::from(now == Readiness::Ready));
             let cause = match &now {
                 Readiness::NotReady(why) => Some(without_times(why)),
                 Readiness::Ready => None,
             };
             if let Readiness::NotReady(why) = &now
-                && cause != told
+                && cause != logged
             {
                 tracing::warn!("not ready: {why}");
             }
-            told = cause;
+            logged = cause;
             readiness.send_if_modified(|shown| {
                 let is_new = *shown != now;
                 *shown = now;
@@ -93,7 +96,7 @@ impl Watching {
         self.cluster.unwritten(waited).unwrap_or_else(|| "it begins to serve".to_owned())
     }
 
-    fn judge(&mut self) -> Readiness {
+    fn evaluate(&mut self) -> Readiness {
         let phase = *self.phase.borrow();
         if phase >= Phase::Draining {
             return Readiness::NotReady("it is being stopped".to_owned());
@@ -109,9 +112,9 @@ impl Watching {
 
     /// Returns why this instance cannot answer clients, whether it may take them or not.
     fn cause(&mut self, phase: Phase) -> Option<String> {
-        let accord = self.cluster.accord().borrow().trouble();
-        if accord.is_some() {
-            return accord;
+        let divergence = self.cluster.accord().borrow().trouble();
+        if divergence.is_some() {
+            return divergence;
         }
         let hang = self.cluster.hang();
         if phase == Phase::Starting {

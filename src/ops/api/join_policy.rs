@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// Makes a chain, or changes its terms. What is left out stays as it is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct NewTerms {
+pub struct NewJoinPolicy {
     /// The name of the chain; empty for the default chain.
     pub name: String,
     /// The token that clients need; empty for none.

@@ -1,10 +1,10 @@
 //! The sentences of `explain`. Each tells the state, its cause, and the events that would change
 //! it.
 
-use super::Own;
+use super::OwnSockets;
 use crate::{
     base::ids::{Age, Endpoint, Part, RepairId, Socket, Timestamp},
-    ops::http::{chains::quoted, client::of_cause, gate::Reader},
+    ops::http::{access::Reader, chains::quoted, client::describe_cause},
     registry::{
         Account, Asked, Caller, Client, ConnectionState, Cut, Ended, EventKind, Forgotten,
         LinkedBy, Past, PendingRequest, ProbeState, Refusal, RegistryAndLog, RegistryEvent,
@@ -79,12 +79,12 @@ pub(super) fn of_caller(now: Timestamp, caller: &Caller, reader: Reader) -> Stri
          same id.",
         caller.socket,
         waits(now, &caller.ask, reader),
-        given_up(now, &caller.ask)
+        expiry(now, &caller.ask)
     )
 }
 
 /// Describes a socket of which nothing is known.
-pub(super) fn of_stranger(socket: &Socket) -> String {
+pub(super) fn of_unknown(socket: &Socket) -> String {
     format!(
         "No chain knows {socket}, and it does not wait for a repair: it was never announced, or it \
          left and is forgotten."
@@ -97,7 +97,7 @@ fn cut_off(look: RegistryAndLog<'_>, cut: &Cut) -> String {
          run keeps its links, and returns behind the tip when the tail of its first client asks, \
          or when the head of its last one asks and the tip does not.",
         Age(look.now.ms_since(cut.since)),
-        of_cause(cut.cause)
+        describe_cause(cut.cause)
     )
 }
 
@@ -154,8 +154,12 @@ fn of_side(
             // As long as a client of protocol 2 is signed in, its sockets ask again by themselves.
             let is_lasting =
                 look.registry.account_of(serial).is_some_and(|it| it.session.is_some());
-            let end = if is_lasting { String::new() } else { given_up(look.now, ask) };
-            format!("{whose} {}{end}{}. {why}", waits(look.now, ask, reader), of_line(&ask.line))
+            let end = if is_lasting { String::new() } else { expiry(look.now, ask) };
+            format!(
+                "{whose} {}{end}{}. {why}",
+                waits(look.now, ask, reader),
+                of_connection(&ask.line)
+            )
         }
     }
 }
@@ -181,11 +185,11 @@ fn waits(now: Timestamp, ask: &PendingRequest, reader: Reader) -> String {
     )
 }
 
-fn given_up(now: Timestamp, ask: &PendingRequest) -> String {
+fn expiry(now: Timestamp, ask: &PendingRequest) -> String {
     format!(" and is given up in {}", Age(ask.until.ms_since(now)))
 }
 
-fn of_line(line: &ConnectionState) -> &'static str {
+fn of_connection(line: &ConnectionState) -> &'static str {
     match line {
         ConnectionState::Open => "",
         ConnectionState::HalfClosed => "; the client has closed its sending side",
@@ -254,7 +258,7 @@ fn why_it_waits(
 }
 
 /// Returns an event in words, as seen from one client.
-pub(super) fn of_note(own: &Own, note: &RegistryEvent, reader: Reader) -> String {
+pub(super) fn of_event(own: &OwnSockets, note: &RegistryEvent, reader: Reader) -> String {
     let sockets = || note.about.iter().flatten().copied();
     let mine = sockets().find_map(|socket| own.part(socket));
     let its = match mine.flatten() {
@@ -309,13 +313,13 @@ pub(super) fn of_note(own: &Own, note: &RegistryEvent, reader: Reader) -> String
         }
         EventKind::CutOff { clients, cause } => format!(
             "{clients} clients of which it is the first or the last were cut off: {}",
-            of_cause(*cause)
+            describe_cause(*cause)
         ),
         EventKind::Returned { clients } => format!(
             "{clients} clients of which it is the first or the last came back behind the tip"
         ),
         EventKind::Refused(why) => format!("its request was refused: {}", of_refusal(*why)),
-        EventKind::TakenOut(cause) => format!("it left its chain: {}", of_cause(*cause)),
+        EventKind::TakenOut(cause) => format!("it left its chain: {}", describe_cause(*cause)),
     }
 }
 

@@ -6,13 +6,13 @@ use crate::{
 };
 
 /// Counts what entries brought about.
-pub fn count(notes: &[RegistryEvent], metrics: &Metrics) {
+pub fn count(events: &[RegistryEvent], metrics: &Metrics) {
     let seconds = |ms: u64| ms as f64 / 1000.0;
     let expired = |what: &str| metrics.expired.with_label_values(&[what]).inc();
-    let made_room = |what: &str| metrics.made_room.with_label_values(&[what]).inc();
+    let evicted = |what: &str| metrics.made_room.with_label_values(&[what]).inc();
     let repairs = |end: &str| metrics.repairs.with_label_values(&[end]).inc();
-    for note in notes {
-        match note.what {
+    for event in events {
+        match event.what {
             EventKind::Ended(Ended::Expired(Asked::Connect)) => expired("ask"),
             EventKind::Ended(Ended::Expired(Asked::Reconnect)) => {
                 expired("repair");
@@ -36,12 +36,12 @@ pub fn count(notes: &[RegistryEvent], metrics: &Metrics) {
             EventKind::CutOff { clients, .. } => metrics.clients_cut_off.inc_by(clients),
             EventKind::Returned { clients } => metrics.clients_returned.inc_by(clients),
             EventKind::Ended(Ended::Superseded) => metrics.superseded.inc(),
-            EventKind::Ended(Ended::MadeRoom) => made_room("wait"),
-            EventKind::MadeRoom(Forgotten::Answer) => made_room("answer"),
+            EventKind::Ended(Ended::MadeRoom) => evicted("wait"),
+            EventKind::MadeRoom(Forgotten::Answer) => evicted("answer"),
             EventKind::MadeRoom(Forgotten::Client) | EventKind::TakenOut(Cause::MadeRoom) => {
-                made_room("client");
+                evicted("client");
             }
-            EventKind::MadeRoom(Forgotten::Peer) => made_room("peer"),
+            EventKind::MadeRoom(Forgotten::Peer) => evicted("peer"),
             EventKind::TakenOut(
                 Cause::Forgotten | Cause::Left | Cause::Lost | Cause::Replaced | Cause::Silent,
             ) => {
@@ -61,7 +61,7 @@ pub fn count(notes: &[RegistryEvent], metrics: &Metrics) {
 }
 
 /// Sets the metric that tells version, profile and platform.
-pub fn tell_build(metrics: &Metrics) {
+pub fn set_build_info(metrics: &Metrics) {
     let profile = if cfg!(debug_assertions) { "debug" } else { "release" };
     let platform = format!("{}-{}", std::env::consts::ARCH, std::env::consts::OS);
     metrics.build_info.with_label_values(&[env!("CARGO_PKG_VERSION"), profile, &platform]).set(1);

@@ -5,7 +5,7 @@ use axum::{Router, extract::State, http::StatusCode, response::Response, routing
 
 use super::{
     HttpSources,
-    admin::{Wish, done, refuse, status_of},
+    admin::{JsonBody, done, error_response, status_of},
     chains::quoted,
 };
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
         ids::ChainName,
         limits::{TERMS_MAX, TOKEN_BYTES},
     },
-    ops::api::{NewTerms, OneChain},
+    ops::api::{NewJoinPolicy, OneChain},
     registry::{Command, JoinPolicy, RegistryAndLog, Rules},
     server::hash_of,
 };
@@ -26,74 +26,80 @@ pub(super) fn routes() -> Router<HttpSources> {
         .route("/api/v1/chain/drop", post(drop_clients))
 }
 
-async fn create(State(sources): State<HttpSources>, Wish(wish): Wish<NewTerms>) -> Response {
-    make(&sources, wish, true).await
+async fn create(
+    State(sources): State<HttpSources>,
+    JsonBody(body): JsonBody<NewJoinPolicy>,
+) -> Response {
+    set_policy(&sources, body, true).await
 }
 
-async fn change(State(sources): State<HttpSources>, Wish(wish): Wish<NewTerms>) -> Response {
-    make(&sources, wish, false).await
+async fn change(
+    State(sources): State<HttpSources>,
+    JsonBody(body): JsonBody<NewJoinPolicy>,
+) -> Response {
+    set_policy(&sources, body, false).await
 }
 
 async fn delete(
     State(sources): State<HttpSources>,
-    Wish(OneChain { name }): Wish<OneChain>,
+    JsonBody(OneChain { name }): JsonBody<OneChain>,
 ) -> Response {
-    let Some(chain) = ChainName::parse(&name) else { return TermsFault::Name.answer() };
-    let Some(terms) = sources.see(|look| look.registry.terms_of(&chain).cloned()) else {
-        return TermsFault::NotMade(quoted(&chain)).answer();
+    let Some(chain) = ChainName::parse(&name) else { return JoinPolicyError::Name.response() };
+    let Some(policy) = sources.read(|look| look.registry.terms_of(&chain).cloned()) else {
+        return JoinPolicyError::NotMade(quoted(&chain)).response();
     };
     let (name, operand) = (quoted(&chain), chain.shown());
     let mut done = format!(
         "chain {name} has no terms any more; its clients stay in it (`EMNetChain chain drop \
          {operand}` removes them)"
     );
-    if terms.token.is_some() {
+    if policy.token.is_some() {
         done += "; WARNING: the chain is public now: anyone can join it without the token, unless \
                  the instances run with --chains listed";
     }
-    order(&sources, Command::DropTerms { chain }, done).await
+    submit(&sources, Command::DropTerms { chain }, done).await
 }
 
 async fn drop_clients(
     State(sources): State<HttpSources>,
-    Wish(OneChain { name }): Wish<OneChain>,
+    JsonBody(OneChain { name }): JsonBody<OneChain>,
 ) -> Response {
-    let Some(chain) = ChainName::parse(&name) else { return TermsFault::Name.answer() };
-    match sources.see(|look| describe_drop(look, &chain)) {
-        Ok(done) => order(&sources, Command::DropChain(chain), done).await,
-        Err(refusal) => refusal.answer(),
+    let Some(chain) = ChainName::parse(&name) else { return JoinPolicyError::Name.response() };
+    match sources.read(|look| describe_drop(look, &chain)) {
+        Ok(done) => submit(&sources, Command::DropChain(chain), done).await,
+        Err(error) => error.response(),
     }
 }
 
 /// Returns what dropping a chain does, or why it cannot be dropped.
-fn describe_drop(look: RegistryAndLog<'_>, chain: &ChainName) -> Result<String, TermsFault> {
+fn describe_drop(look: RegistryAndLog<'_>, chain: &ChainName) -> Result<String, JoinPolicyError> {
     if look.registry.rules() < Rules::V3 {
-        return Err(TermsFault::OldRules);
+        return Err(JoinPolicyError::OldRules);
     }
-    let (name, has_terms) = (quoted(chain), look.registry.terms_of(chain).is_some());
+    let (name, has_policy) = (quoted(chain), look.registry.terms_of(chain).is_some());
     let clients = match look.registry.clients_of(chain) {
-        0 => return Err(TermsFault::Empty(name)),
+        0 => return Err(JoinPolicyError::Empty(name)),
         1 => "1 client".to_owned(),
         count => format!("{count} clients"),
     };
     let then =
-        if has_terms { "its terms stay" } else { "it has no terms, so clients can join again" };
+        if has_policy { "its terms stay" } else { "it has no terms, so clients can join again" };
     Ok(format!("removed {clients} from chain {name}; {then}"))
 }
 
-async fn make(sources: &HttpSources, wish: NewTerms, is_new: bool) -> Response {
-    match sources.see(|look| wish.read(look, is_new)) {
-        Ok(terms) => {
-            let done = sentence(&terms);
-            order(sources, Command::SetTerms(Box::new(terms)), done).await
+async fn set_policy(sources: &HttpSources, body: NewJoinPolicy, is_new: bool) -> Response {
+    match sources.read(|look| body.resolve(look, is_new)) {
+        Ok(policy) => {
+            let done = describe(&policy);
+            submit(sources, Command::SetTerms(Box::new(policy)), done).await
         }
-        Err(refusal) => refusal.answer(),
+        Err(error) => error.response(),
     }
 }
 
 /// Why terms are not taken.
 #[derive(Debug, thiserror::Error)]
-enum TermsFault {
+enum JoinPolicyError {
     #[error("chain {0} has no clients; `EMNetChain chain list` shows the chains that have")]
     Empty(String),
     #[error("there are {TERMS_MAX} chains with terms; delete one first")]
@@ -115,29 +121,33 @@ enum TermsFault {
     Unknown(String),
 }
 
-impl TermsFault {
-    fn answer(&self) -> Response {
-        refuse(StatusCode::CONFLICT, self)
+impl JoinPolicyError {
+    fn response(&self) -> Response {
+        error_response(StatusCode::CONFLICT, self)
     }
 }
 
 /// Has the registry follow, and says what is then the case.
-async fn order(sources: &HttpSources, command: Command, then: String) -> Response {
+async fn submit(sources: &HttpSources, command: Command, then: String) -> Response {
     let outcome = sources.backend.order(command).await;
     tracing::info!(done = then, ?outcome, "an operator rules a chain");
-    outcome.map_or_else(|error| refuse(status_of(&error), error), |()| done(then))
+    outcome.map_or_else(|error| error_response(status_of(&error), error), |()| done(then))
 }
 
-impl NewTerms {
+impl NewJoinPolicy {
     /// Returns the terms that are to hold.
-    fn read(self, look: RegistryAndLog<'_>, is_new: bool) -> Result<JoinPolicy, TermsFault> {
-        let chain = ChainName::parse(&self.name).ok_or(TermsFault::Name)?;
+    fn resolve(
+        self,
+        look: RegistryAndLog<'_>,
+        is_new: bool,
+    ) -> Result<JoinPolicy, JoinPolicyError> {
+        let chain = ChainName::parse(&self.name).ok_or(JoinPolicyError::Name)?;
         let (known, name) = (look.registry.terms_of(&chain).cloned(), quoted(&chain));
         let before = match (known, is_new) {
-            (Some(_), true) => return Err(TermsFault::Known(name)),
-            (None, false) => return Err(TermsFault::Unknown(name)),
+            (Some(_), true) => return Err(JoinPolicyError::Known(name)),
+            (None, false) => return Err(JoinPolicyError::Unknown(name)),
             (None, true) if look.registry.all_terms().count() >= TERMS_MAX => {
-                return Err(TermsFault::Full);
+                return Err(JoinPolicyError::Full);
             }
             (Some(before), false) => before,
             (None, true) => {
@@ -149,7 +159,7 @@ impl NewTerms {
             None => before.token,
             Some(token) if token.is_empty() => None,
             Some(token) if is_token(&token) => Some(hash_of(&chain, &token)),
-            Some(_) => return Err(TermsFault::Token),
+            Some(_) => return Err(JoinPolicyError::Token),
         };
         let connected_max = match self.max {
             None => before.connected_max,
@@ -167,12 +177,12 @@ fn is_token(text: &str) -> bool {
     TOKEN_BYTES.contains(&text.len()) && text.bytes().all(is_plain)
 }
 
-fn sentence(terms: &JoinPolicy) -> String {
-    let with = if terms.token.is_some() { "with the token only" } else { "without a token" };
-    let most = match terms.connected_max {
+fn describe(policy: &JoinPolicy) -> String {
+    let with = if policy.token.is_some() { "with the token only" } else { "without a token" };
+    let most = match policy.connected_max {
         Some(most) => format!("{most} of them at one time"),
         None => "any number of them".to_owned(),
     };
-    let legacy = if terms.takes_legacy { "legacy clients too" } else { "no legacy clients" };
-    format!("chain {} takes clients {with}, {most}, and {legacy}", quoted(&terms.chain))
+    let legacy = if policy.takes_legacy { "legacy clients too" } else { "no legacy clients" };
+    format!("chain {} takes clients {with}, {most}, and {legacy}", quoted(&policy.chain))
 }

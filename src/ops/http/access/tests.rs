@@ -2,7 +2,7 @@
 
 use axum::{body::Body, http::HeaderMap};
 
-use super::{facts::escaped, *};
+use super::{request::escaped, *};
 
 fn token() -> AdminToken {
     AdminToken(Some("secret; of \"them\"".into()))
@@ -10,7 +10,7 @@ fn token() -> AdminToken {
 
 /// Returns a request as it comes in.
 fn asked(from: &str, headers: &[(&str, &str)]) -> Request {
-    let mut request = Request::builder().uri("/").extension(FarEnd(from.parse().unwrap()));
+    let mut request = Request::builder().uri("/").extension(RemoteIp(from.parse().unwrap()));
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
@@ -24,49 +24,51 @@ fn facts(headers: &[(&str, &str)]) -> RequestFacts {
 /// Every combination, and what must come of it; written down as rules that do not follow the code.
 #[test]
 fn the_table() {
-    let kinds = [Kind::Open, Kind::View, Kind::SignIn, Kind::Change];
-    let tokens = [Token::Missing, Token::Wrong, Token::InCookie, Token::InHeader];
+    let kinds = [AccessClass::Open, AccessClass::View, AccessClass::SignIn, AccessClass::Change];
+    let tokens =
+        [TokenStatus::Missing, TokenStatus::Wrong, TokenStatus::InCookie, TokenStatus::InHeader];
     let mut passed = [0; 4];
     for case in 0..4 * 4 * 64 {
         let (kind, token) = (kinds[case % 4], tokens[case / 4 % 4]);
         let bit = |n: usize| case >> (4 + n) & 1 == 1;
-        let [is_local, is_forwarded, names_us, is_cross_site, is_followed_link, has_token] =
+        let [is_local, is_forwarded, is_loopback_host, is_cross_site, is_followed_link, has_token] =
             std::array::from_fn(bit);
-        if !has_token && matches!(token, Token::InCookie | Token::InHeader) {
+        if !has_token && matches!(token, TokenStatus::InCookie | TokenStatus::InHeader) {
             continue; // there is no token to show
         }
         let facts = RequestFacts {
             is_local,
             is_forwarded,
-            names_us,
+            is_loopback_host,
             token,
             is_cross_site,
             is_followed_link,
         };
-        let is_direct = is_local && !is_forwarded && names_us && token != Token::Wrong;
-        let in_header = token == Token::InHeader;
-        let shows_token = in_header || token == Token::InCookie;
+        let is_direct =
+            is_local && !is_forwarded && is_loopback_host && token != TokenStatus::Wrong;
+        let in_header = token == TokenStatus::InHeader;
+        let shows_token = in_header || token == TokenStatus::InCookie;
         let expected = match kind {
-            Kind::Open => true,
-            Kind::SignIn => !is_cross_site,
-            Kind::View => (!is_cross_site || is_followed_link) && (is_direct || shows_token),
-            Kind::Change if has_token => !is_cross_site && in_header,
-            Kind::Change => !is_cross_site && is_direct,
+            AccessClass::Open => true,
+            AccessClass::SignIn => !is_cross_site,
+            AccessClass::View => (!is_cross_site || is_followed_link) && (is_direct || shows_token),
+            AccessClass::Change if has_token => !is_cross_site && in_header,
+            AccessClass::Change => !is_cross_site && is_direct,
         };
         let decided = decide(kind, facts, has_token);
         assert_eq!(decided.is_ok(), expected, "{kind:?} {facts:?} {has_token}: {decided:?}");
         if decided.is_ok_and(|reader| reader.sees_ids) {
             assert!(shows_token, "{kind:?} {facts:?} {has_token}");
         }
-        if let Err(refusal) = decided {
-            for asker in [Asker::Command, Asker::Program] {
-                let says = refusal.sentence(has_token, asker);
+        if let Err(denial) = decided {
+            for agent in [UserAgent::Cli, UserAgent::Other] {
+                let says = denial.describe(has_token, agent);
                 let is_way_out = ["--admin-token-file", "open the status page"];
                 assert!(is_way_out.iter().any(|way| says.contains(way)), "{says}");
                 let is_of_http = ["Authorization", "Bearer", "sign in"];
                 let is_of_http = is_of_http.iter().any(|word| says.contains(word));
                 assert!(
-                    asker == Asker::Program || !is_of_http,
+                    agent == UserAgent::Other || !is_of_http,
                     "a command sends no header: {says}"
                 );
             }
@@ -79,35 +81,35 @@ fn the_table() {
 
 #[test]
 fn each_route_has_its_kind() {
-    let kind = |method: Method, route| Kind::of(&method, route, Open::default());
+    let kind = |method: Method, route| AccessClass::of(&method, route, Open::default());
     for route in ["/livez", "/readyz", "/metrics", "/page/style.css"] {
-        assert_eq!(kind(Method::GET, route), Kind::Open, "{route}");
-        assert_eq!(kind(Method::POST, route), Kind::Change, "{route}");
+        assert_eq!(kind(Method::GET, route), AccessClass::Open, "{route}");
+        assert_eq!(kind(Method::POST, route), AccessClass::Change, "{route}");
     }
     for route in ["/", "/status", "/api/v1/chain", "/api/v1/chains", "/api/v1/explain", ""] {
-        assert_eq!(kind(Method::GET, route), Kind::View, "{route}");
-        assert_eq!(kind(Method::HEAD, route), Kind::View, "{route}");
+        assert_eq!(kind(Method::GET, route), AccessClass::View, "{route}");
+        assert_eq!(kind(Method::HEAD, route), AccessClass::View, "{route}");
         for method in [Method::POST, Method::PUT, Method::DELETE, Method::OPTIONS] {
-            assert_eq!(kind(method, route), Kind::Change, "{route}");
+            assert_eq!(kind(method, route), AccessClass::Change, "{route}");
         }
     }
     for method in [Method::GET, Method::HEAD, Method::POST] {
-        assert_eq!(kind(method, "/api/v1/backup"), Kind::Change);
+        assert_eq!(kind(method, "/api/v1/backup"), AccessClass::Change);
     }
-    assert_eq!(kind(Method::POST, "/api/v1/cluster/drain"), Kind::Change);
-    assert_eq!(kind(Method::POST, "/sign-in"), Kind::SignIn);
+    assert_eq!(kind(Method::POST, "/api/v1/cluster/drain"), AccessClass::Change);
+    assert_eq!(kind(Method::POST, "/sign-in"), AccessClass::SignIn);
 }
 
 #[test]
 fn what_is_open_is_a_setting() {
-    let kind = |open: &str, route| Kind::of(&Method::GET, route, Open::parse(open).unwrap());
+    let kind = |open: &str, route| AccessClass::of(&Method::GET, route, Open::parse(open).unwrap());
     assert_eq!(Open::parse("livez, readyz,metrics"), Ok(Open::default()));
-    assert_eq!(kind("none", "/livez"), Kind::View);
-    assert_eq!(kind("livez", "/metrics"), Kind::View);
-    assert_eq!(kind("livez", "/livez"), Kind::Open);
-    assert_eq!(kind("views", "/api/v1/explain"), Kind::Open);
-    assert_eq!(kind("views", "/"), Kind::Open);
-    assert_eq!(kind("views", "/api/v1/backup"), Kind::Change);
+    assert_eq!(kind("none", "/livez"), AccessClass::View);
+    assert_eq!(kind("livez", "/metrics"), AccessClass::View);
+    assert_eq!(kind("livez", "/livez"), AccessClass::Open);
+    assert_eq!(kind("views", "/api/v1/explain"), AccessClass::Open);
+    assert_eq!(kind("views", "/"), AccessClass::Open);
+    assert_eq!(kind("views", "/api/v1/backup"), AccessClass::Change);
     for wrong in ["", "all", "livez,", "none,livez"] {
         assert!(Open::parse(wrong).is_err(), "{wrong}");
     }
@@ -117,7 +119,7 @@ fn what_is_open_is_a_setting() {
 fn this_machine_has_loopback_names_only() {
     let ours = ["127.0.0.1:9180", "127.0.0.1", "127.8.9.1:1", "[::1]:9180", "[::1]", "LocalHost:1"];
     for host in ours {
-        assert!(facts(&[("host", host)]).names_us, "{host}");
+        assert!(facts(&[("host", host)]).is_loopback_host, "{host}");
     }
     let others = [
         "203.0.113.9",
@@ -135,14 +137,17 @@ fn this_machine_has_loopback_names_only() {
         "",
     ];
     for host in others {
-        assert!(!facts(&[("host", host)]).names_us, "{host}");
+        assert!(!facts(&[("host", host)]).is_loopback_host, "{host}");
     }
-    assert!(!facts(&[]).names_us, "no name at all");
-    assert!(!facts(&[("host", "localhost"), ("host", "evil.example")]).names_us, "two names");
+    assert!(!facts(&[]).is_loopback_host, "no name at all");
+    assert!(
+        !facts(&[("host", "localhost"), ("host", "evil.example")]).is_loopback_host,
+        "two names"
+    );
     let mut request = asked("127.0.0.1", &[("host", "localhost")]);
     *request.uri_mut() = "http://evil.example/".parse().unwrap();
     assert!(
-        !RequestFacts::of(&request, &token()).names_us,
+        !RequestFacts::of(&request, &token()).is_loopback_host,
         "the target's name overrules the header"
     );
 }
@@ -165,7 +170,7 @@ fn what_came_through_a_proxy_says_so() {
 /// The last proxy is the operators' own: what it appends is true, and what came before is not.
 #[test]
 fn a_proxy_says_for_which_address_it_asks() {
-    let said = |headers: &[(&str, &str)]| forwarded_for(asked("127.0.0.1", headers).headers());
+    let address = |headers: &[(&str, &str)]| forwarded_for(asked("127.0.0.1", headers).headers());
     let one: Vec<IpAddr> = vec!["192.0.2.7".parse().unwrap()];
     for headers in [
         &[("x-forwarded-for", "192.0.2.7")][..],
@@ -175,16 +180,16 @@ fn a_proxy_says_for_which_address_it_asks() {
         &[("x-real-ip", "192.0.2.7")],
         &[("forwarded", "for=198.51.100.1;proto=http, proto=https;For=\"192.0.2.7:80\"")],
     ] {
-        assert_eq!(said(headers), one, "{headers:?}");
+        assert_eq!(address(headers), one, "{headers:?}");
     }
-    let v6 = said(&[("forwarded", "for=\"[2001:db8::1]:80\"")]);
+    let v6 = address(&[("forwarded", "for=\"[2001:db8::1]:80\"")]);
     assert_eq!(v6, ["2001:db8::1".parse::<IpAddr>().unwrap()]);
     let pair = [("x-real-ip", "192.0.2.7"), ("x-forwarded-for", "198.51.100.1")];
     for both in [pair, [pair[1], pair[0]]] {
-        assert_eq!(said(&both).len(), 2, "either may be the client's own words");
+        assert_eq!(address(&both).len(), 2, "either may be the client's own words");
     }
     for none in [("via", "1.1 x"), ("x-forwarded-for", "unknown"), ("forwarded", "for=_hidden")] {
-        assert!(said(&[none]).is_empty(), "{none:?}");
+        assert!(address(&[none]).is_empty(), "{none:?}");
     }
 }
 
@@ -215,19 +220,23 @@ fn the_token_comes_in_a_header_or_a_cookie() {
     let all = token();
     let secret = all.0.as_deref().unwrap();
     let shown = |name: &str, value: &str| facts(&[(name, value)]).token;
-    assert_eq!(shown("authorization", &format!("Bearer {secret}")), Token::InHeader);
+    assert_eq!(shown("authorization", &format!("Bearer {secret}")), TokenStatus::InHeader);
     for wrong in [&secret[1..], &secret[..3], "", &format!("{secret}s")] {
-        assert_eq!(shown("authorization", &format!("Bearer {wrong}")), Token::Wrong, "{wrong}");
+        assert_eq!(
+            shown("authorization", &format!("Bearer {wrong}")),
+            TokenStatus::Wrong,
+            "{wrong}"
+        );
     }
-    assert_eq!(shown("authorization", secret), Token::Missing, "it is of another scheme");
+    assert_eq!(shown("authorization", secret), TokenStatus::Missing, "it is of another scheme");
     let given = cookie(secret, &HeaderMap::new());
     let (given, attributes) = given.split_once("; ").unwrap();
     assert_eq!(attributes, "HttpOnly; SameSite=Strict");
-    assert_eq!(shown("cookie", &format!("a=b; {given}; c=d")), Token::InCookie);
-    assert_eq!(shown("cookie", &given[..given.len() - 1]), Token::Stale);
-    assert_eq!(shown("cookie", &format!("other={}", escaped(secret))), Token::Missing);
+    assert_eq!(shown("cookie", &format!("a=b; {given}; c=d")), TokenStatus::InCookie);
+    assert_eq!(shown("cookie", &given[..given.len() - 1]), TokenStatus::Stale);
+    assert_eq!(shown("cookie", &format!("other={}", escaped(secret))), TokenStatus::Missing);
     let none = RequestFacts::of(&asked("::1", &[("authorization", "Bearer ")]), &AdminToken(None));
-    assert_eq!(none.token, Token::Wrong, "nothing is no token");
+    assert_eq!(none.token, TokenStatus::Wrong, "nothing is no token");
     let secure =
         HeaderMap::from_iter([("x-forwarded-proto".parse().unwrap(), "https".parse().unwrap())]);
     assert!(cookie("x", &secure).ends_with("; Secure"));
