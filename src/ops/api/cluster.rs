@@ -1,46 +1,50 @@
-//! Changes of the cluster.
+//! Request bodies of `/api/v1/cluster/*`, and the response to every change.
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use crate::base::ids::InstanceId;
 
-/// Takes an instance in as a learner, or changes where a member is reached.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// An instance to add as a learner, or an existing member's new address.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewMember {
-    /// Its number.
+    /// The instance id.
+    #[schema(value_type = u64)]
     pub id: InstanceId,
     /// `HOST:PORT` of its raft listener.
     pub address: String,
 }
 
-/// Names one member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Selects a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OneMember {
-    /// Its number.
+    /// The instance id.
+    #[schema(value_type = u64)]
     pub id: InstanceId,
 }
 
-/// Names one member, or leaves the choice to the cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Selects a member, or lets the cluster choose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AnyMember {
-    /// Its number.
+    /// The instance id; if omitted, the most up-to-date voter.
+    #[schema(value_type = Option<u64>)]
     pub id: Option<InstanceId>,
 }
 
-/// A request that says all by its path.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// An empty object, for requests without arguments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Nothing {}
 
-/// The answer to a change, and every error: a sentence for people.
+/// The response to a change, and the body of every error: a message for people.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ApiMessage {
-    /// It was done, and this is now the case.
+    /// The change succeeded.
     Done(String),
-    /// It was not done, or that is not known.
+    /// The request failed, or its outcome is unknown.
     Error(String),
 }

@@ -1,48 +1,53 @@
-//! All that is known of one socket. Ages are in milliseconds of log time.
+//! The response of `/api/v1/explain`. Ages are in milliseconds of log time.
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::{Client, Label, PendingRequest};
 
-/// All that is known of a socket.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The state and recent history of a socket.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Explanation {
     /// The socket.
     pub address: String,
     /// `head` or `tail`, if a client owns it.
+    #[schema(value_type = Option<String>, required)]
     pub part: Option<Label>,
-    /// The client that owns it.
+    /// The client that owns it; null if it is in no chain.
+    #[schema(required)]
     pub client: Option<Client>,
-    /// Its waits by RECONNECT, if no chain knows it.
+    /// Its pending RECONNECT requests, if it is in no chain.
     pub waits: Vec<PendingRequest>,
-    /// The same for people, a sentence each.
+    /// The state as text for people. The wording may change.
     pub says: Vec<String>,
-    /// The events, the oldest first.
+    /// The last 100 events of the client or socket at most, oldest first.
     pub events: Vec<HistoryEvent>,
-    /// The extent of this instance's memory.
+    /// How far back this instance's event log goes.
     pub history: EventLogStats,
 }
 
-/// One thing that happened.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// An event from the event log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct HistoryEvent {
-    /// The age of the event.
+    /// Milliseconds since the event.
     pub ago_ms: u64,
-    /// The entry that brought it about.
+    /// The index of the log entry that caused it.
     pub entry: u64,
-    /// The id of the request that it is about.
+    /// The id of the request that it concerns.
+    #[schema(required)]
     pub request: Option<String>,
-    /// The event, in words.
+    /// The event as text for people. The wording may change.
     pub text: String,
 }
 
-/// The extent of an instance's memory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The size of an instance's in-memory event log, which all chains share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct EventLogStats {
-    /// The number of events in memory.
+    /// The number of events in the log.
     pub events: usize,
-    /// The most events that it keeps.
+    /// The maximum number of events.
     pub capacity: usize,
-    /// The age of the oldest.
+    /// Milliseconds since the oldest event; null if there is none.
+    #[schema(required)]
     pub since_ms: Option<u64>,
 }

@@ -1,42 +1,46 @@
-//! Chains that operators make, and the terms on which clients join them.
+//! Join policies, which control who may join a chain, and the request bodies of `/api/v1/chain/*`.
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
-/// Makes a chain, or changes its terms. What is left out stays as it is.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Creates or changes a join policy. On a change, omitted fields keep their values.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewJoinPolicy {
     /// The name of the chain; empty for the default chain.
     pub name: String,
-    /// The token that clients need; empty for none.
+    /// The token that clients must present: 8 to 128 visible ASCII characters other than `}`. Empty
+    /// for no token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
-    /// The most clients of protocol 2 that may be connected at one time; 0 for any number.
+    /// The maximum number of connected protocol 2 clients; 0 for no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max: Option<u64>,
-    /// Whether legacy clients may join, which have no token.
+    /// Whether legacy clients, which cannot present a token, may join. For a new policy the default
+    /// is true unless it has a token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub legacy: Option<bool>,
 }
 
-/// Names one chain.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Selects a chain.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OneChain {
     /// Its name; empty for the default chain.
     pub name: String,
 }
 
-/// The terms of a chain.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The join policy of a chain.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct JoinPolicy {
     /// The name of the chain; empty for the default chain.
     pub name: String,
-    /// Whether its clients need a token.
+    /// Whether clients need a token. The token itself is never returned.
     pub token: bool,
-    /// The most clients of protocol 2 that may be connected at one time.
+    /// The maximum number of connected protocol 2 clients; null for no limit.
+    #[schema(required)]
     pub max: Option<u64>,
-    /// The clients of protocol 2 that are connected.
+    /// The number of connected protocol 2 clients.
     pub connected: u64,
     /// Whether legacy clients may join.
     pub legacy: bool,

@@ -1,5 +1,8 @@
-//! Requests and answers of the operators' HTTP as types: the server writes, the command line
-//! reads. Scripts read them too: keys are added, never renamed or taken away.
+//! Request and response types of the admin API, shared by the HTTP server and the command line.
+//!
+//! Field names are JSON keys that scripts rely on: add keys, but never rename or remove one. The
+//! doc comments become the descriptions in `deploy/openapi.json`, so write them for users of the
+//! API.
 
 use std::borrow::Cow;
 
@@ -19,5 +22,5 @@ pub use self::{
     views::{Account, Chain, Client, LastSent, List, PendingRequest, Run, Side, Totals, Window},
 };
 
-/// A word of a fixed set, which a later version may extend.
+/// A string from a fixed set, which later versions may extend.
 pub type Label = Cow<'static, str>;

@@ -1,79 +1,90 @@
-//! The shape of `/status`.
+//! The response of `/status`.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::Label;
 use crate::base::ids::InstanceId;
 
-/// The instance as `/status` tells it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The status of an instance and its cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Status {
     /// The version of the program.
+    #[schema(value_type = String)]
     pub version: Label,
-    /// The cluster, in 32 hexadecimal digits.
+    /// The cluster id: 32 hexadecimal digits.
     pub cluster: String,
-    /// This instance.
+    /// The id of this instance.
+    #[schema(value_type = u64)]
     pub node: InstanceId,
-    /// Its role in its cluster: leader, follower, candidate, learner or shutdown.
+    /// Its raft role: `leader`, `follower`, `candidate`, `learner` or `shutdown`.
+    #[schema(value_type = String)]
     pub role: Label,
-    /// The leader, if this instance hears one.
+    /// The leader's id; null unless this instance is in contact with a leader.
+    #[schema(value_type = Option<u64>, required)]
     pub leader: Option<InstanceId>,
     /// The raft term.
     pub term: u64,
-    /// The last entry in this instance's log.
+    /// The index of the last entry in this instance's log.
     pub last_log_index: u64,
-    /// The last entry that is applied here.
+    /// The index of the last entry that this instance has applied.
     pub applied_index: u64,
-    /// Why clients cannot be answered now, as `/readyz` says it; nothing if they can.
+    /// Why the instance is not ready, as in `/readyz`; null if it is ready.
+    #[schema(required)]
     pub trouble: Option<String>,
-    /// The version of the rules by which entries are applied.
+    /// The cluster's rules version.
     pub rules: u32,
-    /// The newest version of the rules that this instance knows.
+    /// The newest rules version that this instance supports.
     pub newest_rules: u32,
-    /// All members, by number.
+    /// All members, ordered by id.
     pub members: Vec<Member>,
-    /// The chains, in figures.
+    /// Totals over all chains.
     pub chains: Chains,
     /// Open client connections of this instance, by listener.
+    #[schema(value_type = BTreeMap<String, u64>)]
     pub connections: BTreeMap<Label, u64>,
     /// The digest of the registry; only in `/status?digest`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub registry: Option<Digest>,
 }
 
-/// The digest of the registry after an entry. All instances that tell the same entry must tell the
-/// same digest; if they do not, they have told clients different things.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A digest of the registry. Instances that have applied the same entries must report the same
+/// digest; otherwise their replicas have diverged, and clients have received conflicting results.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Digest {
-    /// The entry.
+    /// The index of the last entry that the digest covers.
     pub applied: u64,
     /// The digest, in 16 hexadecimal digits.
     pub digest: String,
 }
 
-/// A member of the cluster as the asked instance knows it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A cluster member, as the responding instance sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Member {
-    /// Its number.
+    /// Its instance id.
+    #[schema(value_type = u64)]
     pub node: InstanceId,
-    /// Where other members reach it; empty while there are none.
+    /// Its raft address; empty while there are no other members.
     pub address: String,
-    /// Whether it votes.
+    /// True for a voter, false for a learner.
     pub voter: bool,
-    /// The entries that it lags behind the leader; only the leader knows.
+    /// The number of log entries it is behind the leader; only the leader reports it.
+    #[schema(required)]
     pub lag: Option<u64>,
-    /// Milliseconds since this instance last received from it. Followers exchange a message once a
-    /// second; above 3,000 the member is down or unreachable from here.
+    /// Milliseconds since this instance last received a message from it. Followers exchange one
+    /// every second; above 3,000 the member is down or unreachable from this instance.
+    #[schema(required)]
     pub silent_ms: Option<u64>,
-    /// The newest version of the rules that it knows: the leader has asked it, and every instance
-    /// knows its own.
+    /// The newest rules version that it supports. The leader knows this of the members it has
+    /// queried; other instances know only their own.
+    #[schema(required)]
     pub newest_rules: Option<u32>,
 }
 
-/// The chains, in figures; those of the whole cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Totals over all chains of the cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Chains {
     /// Chains with at least one client.
     pub count: u64,
@@ -81,12 +92,12 @@ pub struct Chains {
     pub clients: u64,
     /// Clients that are cut off from the paths of their chains.
     pub cut_off: u64,
-    /// Sockets that wait to be told their partner.
+    /// Sockets waiting for a partner.
     pub asks: u64,
     /// Links between neighbours in paths.
     pub links: u64,
-    /// Neighbours in paths that are not linked, and should be.
+    /// Pairs of neighbours in paths that should be linked but are not.
     pub broken_links: u64,
-    /// Repair ids that wait for their second caller.
+    /// Pending RECONNECT requests.
     pub repairs_pending: u64,
 }

@@ -1,100 +1,105 @@
-//! Chains and their clients. Ages are in milliseconds of log time.
+//! The responses of `/api/v1/chains` and `/api/v1/chain`. Ages are in milliseconds of log time.
 
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::{JoinPolicy, Label};
 use crate::base::ids::InstanceId;
 
-/// Some chains.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A list of chains.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct List {
-    /// The last entry that is applied.
+    /// The index of the last applied log entry.
     pub applied: u64,
-    /// The number of all chains.
+    /// The number of chains in the registry.
     pub total: u64,
-    /// Whether there are more than these.
+    /// Whether the list was truncated at `limit`.
     pub more: bool,
     /// The chains.
     pub chains: Vec<Chain>,
-    /// The terms of the chains that operators have made.
+    /// All join policies, regardless of the query.
     #[serde(default)]
     pub terms: Vec<JoinPolicy>,
 }
 
-/// One of them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A chain's name and totals.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Chain {
     /// Its name; empty for the default chain.
     pub name: String,
-    /// Its figures.
+    /// Its totals.
     #[serde(flatten)]
     pub totals: Totals,
 }
 
-/// A chain in figures.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// The totals of a chain.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Totals {
-    /// Its clients.
+    /// Clients, including those that are cut off.
     pub clients: u64,
-    /// Those that are cut off from its path.
+    /// Clients that are cut off from the path.
     pub cut_off: u64,
-    /// Sockets that wait to be told their partner.
+    /// Sockets waiting for a partner.
     pub asks: u64,
     /// Links between neighbours in the path.
     pub links: u64,
-    /// Neighbours in the path that are not linked, and should be.
+    /// Pairs of neighbours in the path that should be linked but are not.
     pub broken_links: u64,
 }
 
-/// A window over one chain.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Consecutive clients of a chain, with the chain's totals.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Window {
     /// The chain's name; empty for the default chain.
     pub name: String,
-    /// The last entry that is applied.
+    /// The index of the last applied log entry.
     pub applied: u64,
-    /// The chain's figures.
+    /// The chain's totals.
     #[serde(flatten)]
     pub totals: Totals,
-    /// The first client of the path.
+    /// The serial of the first client of the path.
+    #[schema(required)]
     pub first: Option<u64>,
-    /// The last one.
+    /// The serial of the last client of the path.
+    #[schema(required)]
     pub last: Option<u64>,
-    /// The clients after which the path is broken.
+    /// Serials of clients whose head should be linked to the next client but is not; 200 at most.
     pub gaps: Vec<u64>,
-    /// Whether there are more of them.
+    /// Whether `gaps` was truncated.
     pub more_gaps: bool,
-    /// Runs that are cut off.
+    /// Runs that are cut off from the path; 200 at most.
     pub runs_cut_off: Vec<Run>,
-    /// Whether clients come before those shown.
+    /// Whether there are clients before the window.
     pub earlier: bool,
-    /// Whether clients come after those shown.
+    /// Whether there are clients after the window.
     pub later: bool,
-    /// The client that was asked for.
+    /// The serial of the client that `at` selected.
+    #[schema(required)]
     pub found: Option<u64>,
-    /// The clients shown.
+    /// The clients in the window, in chain order.
     pub window: Vec<Client>,
 }
 
-/// A run that is cut off.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A run of clients that is cut off from the path.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Run {
-    /// Its first client.
+    /// The serial of its first client.
     pub first: u64,
-    /// Its last client.
+    /// The serial of its last client.
     pub last: u64,
     /// The number of its clients.
     pub clients: u64,
-    /// Since when.
+    /// Milliseconds since it was cut off.
     pub since_ms: u64,
-    /// Why, in words.
+    /// The cause, as text for people. The wording may change.
+    #[schema(value_type = String)]
     pub why: Label,
 }
 
 /// A client.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Client {
-    /// The number under which it joined; as long as no run was cut off, clients are in this order.
+    /// A unique number assigned on joining. Clients are in this order unless a run was cut off.
     pub serial: u64,
     /// The name of its chain; empty for the default chain.
     pub chain: String,
@@ -104,97 +109,109 @@ pub struct Client {
     pub tail: String,
     /// The source address that owns it.
     pub source: String,
-    /// `member` of the path; `counts as first`: a member before which no client asks; or `cut off`.
+    /// `member` (in the path), `counts as first` (in the path, and no earlier client requests a
+    /// partner) or `cut off`.
+    #[schema(value_type = String)]
     pub standing: Label,
-    /// The instance that it asked last.
+    /// The instance that received its last request.
+    #[schema(value_type = u64)]
     pub instance: InstanceId,
-    /// The id of that request.
+    /// The id of that request: `INSTANCE-INCARNATION-CONNECTION`.
     pub request: String,
-    /// Since when it has its place.
+    /// Milliseconds since it joined.
     pub joined_ms: u64,
-    /// Since when it was not heard of.
+    /// Milliseconds since it was last seen.
     pub refreshed_ms: u64,
     /// The state of its head.
     pub head_side: Side,
     /// The state of its tail.
     pub tail_side: Side,
-    /// The part that only a client of protocol 2 has.
+    /// Present only for a protocol 2 client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<Account>,
 }
 
-/// A client of protocol 2, as it and the service know it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The additional state of a protocol 2 client.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Account {
-    /// The name that it gives itself: up to 32 bytes of anything.
+    /// The name that the client chose: up to 32 bytes of untrusted text. Escape it for display.
     pub name: String,
-    /// The instance at which it is signed in; `None` while it is away.
+    /// The instance that it is connected to; null while it is disconnected.
+    #[schema(value_type = Option<u64>, required)]
     pub session: Option<InstanceId>,
-    /// The last word on its head.
+    /// The latest update for its head.
     pub head: LastSent,
-    /// The last word on its tail.
+    /// The latest update for its tail.
     pub tail: LastSent,
 }
 
-/// The number by which a client knows the state of one of its sockets.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The latest update that the service sent a protocol 2 client about one of its sockets.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LastSent {
-    /// The number: of a link, both ends have the same.
+    /// The version of the socket's state. Both ends of a link have the same.
     pub link: u64,
-    /// Why the socket has no partner, as NONE says it; `None` if it has one.
+    /// Why the socket has no partner, as in the NONE message: `first`, `lost`, `tip`, `unreachable`
+    /// or `waiting`. Null if it has a partner.
+    #[schema(value_type = Option<String>, required)]
     pub why: Option<Label>,
 }
 
 /// The state of one socket of a client.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "state", rename_all = "lowercase")]
 pub enum Side {
-    /// It waits to be told its partner.
+    /// It is waiting for a partner.
     Asking(PendingRequest),
     /// It is linked with its neighbour.
     Linked {
         /// The neighbour's socket.
         partner: String,
-        /// Since when.
+        /// Milliseconds since it was linked.
         since_ms: u64,
-        /// The cause of the link: `join`, `repair` or `gather`.
+        /// The cause of the link: `join`, `repair`, `gather` (the clients in between were
+        /// unresponsive) or `again` (the same neighbours both requested a partner).
+        #[schema(value_type = String)]
         by: Label,
     },
-    /// It has no partner and does not ask.
+    /// It has no partner and no pending request.
     Open,
     /// It was paired by a repair id with a socket that is not its neighbour.
     Paired {
         /// That socket.
         partner: String,
-        /// Since when.
+        /// Milliseconds since it was paired.
         since_ms: u64,
     },
-    /// Its partner said that this client is gone; it has not asked since.
+    /// Its partner reported this client as lost, and it has sent no request since.
     Reported {
-        /// Since when.
+        /// Milliseconds since the report.
         since_ms: u64,
     },
-    /// A state that a later version has added.
+    /// Never sent. Stands for a state that a later version adds.
     #[serde(other)]
     Other,
 }
 
-/// A socket that waits.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A socket's pending request for a partner.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PendingRequest {
-    /// Since when.
+    /// Milliseconds that it has waited.
     pub since_ms: u64,
-    /// The time that is left, unless it finds its partner.
+    /// Milliseconds until the request expires.
     pub left_ms: u64,
-    /// The instance whose connection it is.
+    /// The instance that holds its connection.
+    #[schema(value_type = u64)]
     pub instance: InstanceId,
     /// The id of the request.
     pub request: String,
     /// `CONNECT` or `RECONNECT`.
+    #[schema(value_type = String)]
     pub by: Label,
-    /// The repair id of a RECONNECT, for a reader with the token.
+    /// The repair id of a RECONNECT; null unless the HTTP request has the admin token.
+    #[schema(required)]
     pub id: Option<String>,
-    /// The state of the connection: `open`, `half-closed`, `offered` (the partner's address is
-    /// on the way to it) or `detached` (its instance is gone, and it may come back).
+    /// The state of the connection: `open`, `half-closed`, `offered` (the partner's address is in
+    /// flight) or `detached` (its instance is gone; the client may resume).
+    #[schema(value_type = String)]
     pub line: Label,
 }

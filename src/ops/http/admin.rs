@@ -5,49 +5,46 @@
 //! Which requests may be made, [`super::gate`] decides. A request must also say that it is JSON,
 //! which no web page can make a visitor's browser do unasked.
 
-use std::fmt::Display;
+use axum::{extract::State, http::StatusCode, response::Response};
 
-use axum::{
-    Json, Router,
-    extract::{FromRequest, State, rejection::JsonRejection},
-    http::StatusCode,
-    response::Response,
-    routing::post,
+use super::{
+    HttpSources,
+    json::{JsonBody, done, error_response},
+    route::ApiRoute,
 };
-
-use super::{HttpSources, no_store};
 use crate::{
     cluster::membership::change::{Change, ChangeError},
-    ops::api::{AnyMember, ApiMessage, NewMember, Nothing, OneMember},
+    ops::api::{AnyMember, NewMember, Nothing, OneMember},
 };
 
-pub(super) fn routes() -> Router<HttpSources> {
-    Router::new()
-        .route("/api/v1/cluster/add", post(add))
-        .route("/api/v1/cluster/drain", post(drain))
-        .route("/api/v1/cluster/promote", post(promote))
-        .route("/api/v1/cluster/remove", post(remove))
-        .route("/api/v1/cluster/transfer-leader", post(transfer_leader))
-        .route("/api/v1/cluster/upgrade", post(upgrade))
+pub(super) fn routes() -> Vec<ApiRoute> {
+    let replicated = [
+        ApiRoute::action("/api/v1/cluster/add", "addMember", add)
+            .summary("Add an instance as a learner, or change a member's address"),
+        ApiRoute::action("/api/v1/cluster/promote", "promoteMember", promote)
+            .summary("Promote a learner to a voter"),
+        ApiRoute::action("/api/v1/cluster/remove", "removeMember", remove)
+            .summary("Remove a member"),
+        ApiRoute::action("/api/v1/cluster/transfer-leader", "transferLeader", transfer_leader)
+            .summary("Transfer leadership"),
+        ApiRoute::action("/api/v1/cluster/upgrade", "upgradeCluster", upgrade)
+            .summary("Raise the rules version to the newest that every member supports"),
+    ];
+    let local = ApiRoute::action("/api/v1/cluster/drain", "drainInstance", drain)
+        .summary("Drain this instance")
+        .description(
+            "The instance stops accepting new clients and hands over leadership, but keeps \
+             replicating. Restart it to return it to service.",
+        );
+    replicated.into_iter().map(with_change_errors).chain([local]).collect()
 }
 
-/// The body of a request. An error in it is answered as all errors are.
-pub(super) struct JsonBody<T>(pub(super) T);
-
-impl<T> FromRequest<HttpSources> for JsonBody<T>
-where
-    Json<T>: FromRequest<HttpSources, Rejection = JsonRejection>,
-{
-    type Rejection = Response;
-
-    async fn from_request(
-        request: axum::extract::Request,
-        sources: &HttpSources,
-    ) -> Result<Self, Response> {
-        let body = Json::from_request(request, sources).await;
-        let body = body.map_err(|error| error_response(error.status(), error.body_text()))?;
-        Ok(Self(body.0))
-    }
+/// Describes the responses of [`status_of`].
+pub(super) fn with_change_errors(route: ApiRoute) -> ApiRoute {
+    route
+        .error(409, "The change was rejected; nothing changed.")
+        .error(503, "There is no leader or no quorum; nothing changed.")
+        .error(504, "The outcome is unknown; check the state and retry if necessary.")
 }
 
 async fn add(
@@ -110,14 +107,4 @@ pub(super) fn status_of(error: &ChangeError) -> StatusCode {
         ChangeError::NoLeader | ChangeError::NoMajority(_) => StatusCode::SERVICE_UNAVAILABLE,
         ChangeError::Unknown(_) => StatusCode::GATEWAY_TIMEOUT,
     }
-}
-
-/// Tells an operator what was done.
-pub(super) fn done(sentence: String) -> Response {
-    no_store(Json(ApiMessage::Done(sentence)))
-}
-
-/// Tells an operator why nothing was done.
-pub(super) fn error_response(status: StatusCode, why: impl Display) -> Response {
-    no_store((status, Json(ApiMessage::Error(why.to_string()))))
 }

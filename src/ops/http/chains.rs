@@ -2,15 +2,15 @@
 //! window over one. Each instance answers from its own replica.
 
 use axum::{
-    Extension, Json, Router,
+    Extension, Json,
     extract::{Query, State, rejection::QueryRejection},
     http::StatusCode,
     response::{IntoResponse, Response},
-    routing::get,
 };
 use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
 
-use super::{HttpSources, access::Reader, client::describe_cause, no_store};
+use super::{HttpSources, access::Reader, client::describe_cause, no_store, route::ApiRoute};
 use crate::{
     base::{
         ids::{ChainName, Socket},
@@ -27,20 +27,44 @@ pub(super) type ApiError = (StatusCode, String);
 const CHAINS: usize = 100;
 const CLIENTS: usize = 50;
 
-pub(super) fn routes() -> Router<HttpSources> {
-    Router::new().route("/api/v1/chain", get(chain)).route("/api/v1/chains", get(chains))
+// `#[param]` takes only literals, so the queries below repeat these numbers.
+const _: () = assert!(CHAINS == 100 && CLIENTS == 50 && VIEW_ITEMS_MAX == 1000);
+
+pub(super) fn routes() -> Vec<ApiRoute> {
+    vec![
+        ApiRoute::get("/api/v1/chains", "listChains", chains)
+            .summary("List chains")
+            .query::<ListQuery>()
+            .json::<List>("The first chains in the requested order, and all join policies."),
+        ApiRoute::get("/api/v1/chain", "getChain", chain)
+            .summary("Get consecutive clients of a chain")
+            .description(
+                "At most one of `at`, `from`, `after` and `before` may be given; by default the \
+                 window starts at the first client of the path. A window positioned in a cut-off \
+                 run shows that run.",
+            )
+            .query::<WindowQuery>()
+            .json::<Window>("The chain's totals and a window of its clients.")
+            .error(404, "The chain does not exist, or none of its clients owns the socket `at`."),
+    ]
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 struct ListQuery {
+    /// `size` (default): largest first. `broken`: only chains with broken links, most broken first.
+    /// `name`: by name.
     #[serde(default)]
+    #[param(inline)]
     order: ListOrder,
+    /// Only chains whose names start with this. Requires `order=name`.
     prefix: Option<String>,
+    /// The maximum number of chains.
+    #[param(minimum = 1, maximum = 1000, default = 100)]
     limit: Option<usize>,
 }
 
-#[derive(Clone, Copy, Default, Deserialize, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, Deserialize, PartialEq, Eq, ToSchema)]
 #[serde(rename_all = "lowercase")]
 enum ListOrder {
     Broken,
@@ -102,15 +126,22 @@ impl ListQuery {
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 struct WindowQuery {
+    /// The chain's name; omit it for the default chain.
     #[serde(default)]
     name: String,
+    /// Centre the window on the client that owns this socket (`IP:PORT`).
     at: Option<String>,
+    /// Start at the client with this serial.
     from: Option<u64>,
+    /// Start after the client with this serial.
     after: Option<u64>,
+    /// End before the client with this serial.
     before: Option<u64>,
+    /// The maximum number of clients.
+    #[param(minimum = 1, maximum = 1000, default = 50)]
     limit: Option<usize>,
 }
 

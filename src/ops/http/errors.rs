@@ -8,7 +8,7 @@ use axum::{
     response::Response,
 };
 
-use super::admin;
+use super::json;
 
 /// The longest text that is carried over, in bytes; ours are a line.
 const TEXT_BYTES_MAX: usize = 4096;
@@ -36,7 +36,7 @@ pub(super) async fn to_json(answer: Response) -> Response {
         _ if text.is_empty() => status.canonical_reason().unwrap_or("it failed").to_lowercase(),
         _ => text,
     };
-    let mut told = admin::error_response(status, sentence);
+    let mut told = json::error_response(status, sentence);
     // What else a client is told, such as the methods that there are, it goes on being told.
     for (name, value) in &head.headers {
         if ![header::CONTENT_TYPE, header::CONTENT_LENGTH, header::CACHE_CONTROL].contains(name) {

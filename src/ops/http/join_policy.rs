@@ -1,12 +1,14 @@
 //! The terms of chains: `POST /api/v1/chain/<create|change|delete|drop>` with a JSON object. The
 //! rights and the answers are those of [`super::admin`].
 
-use axum::{Router, extract::State, http::StatusCode, response::Response, routing::post};
+use axum::{extract::State, http::StatusCode, response::Response};
 
 use super::{
     HttpSources,
-    admin::{JsonBody, done, error_response, status_of},
+    admin::{status_of, with_change_errors},
     chains::quoted,
+    json::{JsonBody, done, error_response},
+    route::ApiRoute,
 };
 use crate::{
     base::{
@@ -18,12 +20,23 @@ use crate::{
     server::hash_of,
 };
 
-pub(super) fn routes() -> Router<HttpSources> {
-    Router::new()
-        .route("/api/v1/chain/create", post(create))
-        .route("/api/v1/chain/change", post(change))
-        .route("/api/v1/chain/delete", post(delete))
-        .route("/api/v1/chain/drop", post(drop_clients))
+pub(super) fn routes() -> Vec<ApiRoute> {
+    let routes = [
+        ApiRoute::action("/api/v1/chain/create", "createJoinPolicy", create)
+            .summary("Create a chain's join policy"),
+        ApiRoute::action("/api/v1/chain/change", "changeJoinPolicy", change)
+            .summary("Change a chain's join policy"),
+        ApiRoute::action("/api/v1/chain/delete", "deleteJoinPolicy", delete)
+            .summary("Delete a chain's join policy")
+            .description(
+                "Its clients stay in the chain. Anyone can then join, unless the instances run \
+                 with `--chains listed`.",
+            ),
+        ApiRoute::action("/api/v1/chain/drop", "dropChain", drop_clients)
+            .summary("Remove all clients from a chain")
+            .description("Its join policy stays. Requires rules version 3."),
+    ];
+    routes.map(with_change_errors).into()
 }
 
 async fn create(

@@ -19,7 +19,10 @@ mod deadline;
 mod errors;
 mod explain;
 mod join_policy;
+mod json;
+mod openapi;
 mod page;
+mod route;
 mod scrape;
 mod sign_in;
 #[cfg(test)]
@@ -38,7 +41,6 @@ use axum::{
     http::{HeaderValue, StatusCode, header},
     middleware,
     response::{IntoResponse, Response},
-    routing::get,
 };
 use hyper::server::conn::http1;
 use hyper_util::{
@@ -53,9 +55,16 @@ use tokio::{
     time,
 };
 use tracing::warn;
+use utoipa::{
+    PartialSchema as _,
+    openapi::path::{ParameterBuilder, ParameterIn},
+};
 
 pub use self::compat::*;
-use self::deadline::ConnectionDeadline;
+use self::{
+    deadline::ConnectionDeadline,
+    route::{ApiRoute, router_of},
+};
 use super::{Backend, Readiness, api::Status};
 use crate::{
     base::ids::Source,
@@ -114,6 +123,7 @@ pub struct HttpSources {
     /// The figures.
     metrics: Metrics,
     scrape_cache: scrape::ScrapeCache,
+    backups: backup::Backups,
     /// Whether clients can be answered now.
     readiness: watch::Receiver<Readiness>,
     /// The instance.
@@ -131,7 +141,14 @@ impl HttpSources {
         token: watch::Receiver<access::AdminToken>,
     ) -> Self {
         let (metrics, readiness) = (metrics.clone(), readiness.clone());
-        Self { metrics, scrape_cache: scrape::ScrapeCache::default(), readiness, backend, token }
+        Self {
+            metrics,
+            scrape_cache: scrape::ScrapeCache::default(),
+            backups: backup::Backups::new(),
+            readiness,
+            backend,
+            token,
+        }
     }
 }
 
@@ -280,20 +297,52 @@ async fn serve_connection(
     }
 }
 
+/// Returns every route. Both the router and the OpenAPI description are built from this list.
+fn route_table() -> Vec<ApiRoute> {
+    let modules = [
+        health_routes(),
+        admin::routes(),
+        backup::routes(),
+        chains::routes(),
+        explain::routes(),
+        join_policy::routes(),
+        openapi::routes(),
+        page::routes(),
+        scrape::routes(),
+    ];
+    modules.into_iter().flatten().collect()
+}
+
+fn health_routes() -> Vec<ApiRoute> {
+    let digest = ParameterBuilder::new()
+        .name("digest")
+        .parameter_in(ParameterIn::Query)
+        .schema(Some(String::schema()))
+        .description(Some(
+            "Adds `registry`, a digest of the registry, which may take seconds. The query must be \
+             exactly `?digest`, without `=`; any other query is ignored.",
+        ));
+    vec![
+        ApiRoute::get("/livez", "getLiveness", livez).summary("Liveness probe").text(
+            200,
+            "text/plain",
+            "The process is running.",
+        ),
+        ApiRoute::get("/readyz", "getReadiness", readyz)
+            .summary("Readiness probe")
+            .text(200, "text/plain", "The instance can serve clients.")
+            .text(503, "text/plain", "The instance cannot serve clients; the body says why."),
+        ApiRoute::get("/status", "getStatus", status)
+            .summary("Get the status of the instance and its cluster")
+            .parameter(digest.build())
+            .json::<Status>("The status as this instance sees it."),
+    ]
+}
+
 fn router(sources: HttpSources, open: access::Open) -> Router {
     let throttle = access::TokenThrottle::new(sources.metrics.clone());
     let control = access::AccessControl { token: sources.token.clone(), open, throttle };
-    Router::new()
-        .route("/livez", get(livez))
-        .route("/metrics", get(scrape::metrics))
-        .route("/readyz", get(readyz))
-        .route("/status", get(status))
-        .merge(admin::routes())
-        .merge(backup::routes())
-        .merge(chains::routes())
-        .merge(explain::routes())
-        .merge(page::routes())
-        .merge(join_policy::routes())
+    router_of(route_table())
         .fallback(not_found)
         .layer(middleware::from_fn_with_state(control, access::authorise))
         .layer(middleware::map_response(errors::to_json))
@@ -334,7 +383,7 @@ async fn status(State(sources): State<HttpSources>, RawQuery(query): RawQuery) -
 async fn not_found() -> Response {
     let names = "there are /, /livez, /metrics, /readyz, /status and, under /api/v1/, backup, \
                  chain, chains, cluster/... and explain";
-    admin::error_response(StatusCode::NOT_FOUND, format!("there is no such path; {names}"))
+    json::error_response(StatusCode::NOT_FOUND, format!("there is no such path; {names}"))
 }
 
 /// Returns an answer that no proxy may keep.

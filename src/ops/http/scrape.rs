@@ -18,7 +18,7 @@ use tokio::{
     time::sleep,
 };
 
-use super::{HttpSources, no_store};
+use super::{HttpSources, no_store, route::ApiRoute};
 use crate::base::clock;
 
 /// The least time from one page to the next.
@@ -57,7 +57,15 @@ impl ScrapeCache {
     }
 }
 
-pub(super) async fn metrics(State(sources): State<HttpSources>) -> Response {
+pub(super) fn routes() -> Vec<ApiRoute> {
+    let route = ApiRoute::get("/metrics", "getMetrics", metrics)
+        .summary("Get Prometheus metrics")
+        .text(200, "text/plain", "Text exposition format 0.0.4; see deploy/metrics.md.")
+        .empty(503, "The instance is shutting down.");
+    vec![route]
+}
+
+async fn metrics(State(sources): State<HttpSources>) -> Response {
     let HttpSources { backend, metrics, scrape_cache, .. } = sources;
     let render = move || {
         backend.refresh();

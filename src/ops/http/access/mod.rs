@@ -34,10 +34,10 @@ use self::{
     request::{RequestFacts, TokenStatus, forwarded_for},
 };
 pub(super) use self::{
-    request::cookie,
+    request::{COOKIE, cookie},
     throttle::{SourceThrottle, TokenThrottle, too_many_requests},
 };
-use super::{admin, sign_in};
+use super::{json, sign_in};
 use crate::platform::secrets::{TokenError, read_token};
 
 /// The secret of the operators; without one, there are fewer ways in.
@@ -75,6 +75,9 @@ pub(super) struct RemoteIp(pub(super) IpAddr);
 pub struct Open([bool; 4]);
 
 impl Open {
+    /// `--http-open none`.
+    pub(super) const NONE: Self = Self([false; 4]);
+
     /// The names, as `--http-open` takes them. `views` is what the status page shows.
     pub const NAMES: [&'static str; 4] = ["livez", "readyz", "metrics", "views"];
 
@@ -106,7 +109,7 @@ impl Default for Open {
 
 /// The kind of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum AccessClass {
+pub(super) enum AccessClass {
     /// It is open to every reader.
     Open,
     /// Shows an operator what goes on.
@@ -119,7 +122,7 @@ enum AccessClass {
 
 impl AccessClass {
     /// Returns the kind of a route. What is not known to be harmless is a change.
-    fn of(method: &Method, route: &str, open: Open) -> Self {
+    pub(super) fn of(method: &Method, route: &str, open: Open) -> Self {
         let is_read = method == Method::GET || method == Method::HEAD;
         let is_open = |name: &str| if open.has(name) { Self::Open } else { Self::View };
         match route {
@@ -222,7 +225,7 @@ pub(super) async fn authorise(
             if route == "/" && request.method() != Method::POST {
                 return sign_in::form(StatusCode::FORBIDDEN, &why, token.0.is_some());
             }
-            admin::error_response(StatusCode::FORBIDDEN, why)
+            json::error_response(StatusCode::FORBIDDEN, why)
         }
     }
 }

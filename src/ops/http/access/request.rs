@@ -10,7 +10,7 @@ use axum::{
 use super::{AdminToken, RemoteIp};
 
 /// The cookie with the token.
-const COOKIE: &str = "emnetchain-token";
+pub(in crate::ops::http) const COOKIE: &str = "emnetchain-token";
 
 /// The token, as a request carries it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -25,7 +25,7 @@ use axum::{
     response::Response,
 };
 
-use super::{admin, request::TokenStatus};
+use super::{json, request::TokenStatus};
 use crate::{
     base::{
         clock,
@@ -135,7 +135,7 @@ pub(in crate::ops::http) fn too_many_requests(wait: Duration) -> Response {
         "too many wrong tokens came from this address, or through this proxy, so none is looked \
          at now; try again in {seconds} s"
     );
-    let mut response = admin::error_response(StatusCode::TOO_MANY_REQUESTS, why);
+    let mut response = json::error_response(StatusCode::TOO_MANY_REQUESTS, why);
     response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
     response
 }

@@ -19,12 +19,11 @@ use std::{
 };
 
 use axum::{
-    Extension, Router,
+    Extension,
     body::Body,
     extract::State,
-    http::{HeaderName, StatusCode, header},
+    http::{HeaderName, Method, StatusCode, header},
     response::{IntoResponse, Response},
-    routing::{get, post},
 };
 use futures_util::{Stream, stream};
 use tokio::{
@@ -35,9 +34,10 @@ use tokio::{
 pub use self::compat::*;
 use super::{
     HttpSources,
-    admin::{JsonBody, done, error_response},
     deadline::{ConnectionDeadline, PinGuard},
+    json::{JsonBody, done, error_response},
     no_store,
+    route::ApiRoute,
 };
 use crate::{
     base::clock,
@@ -61,19 +61,36 @@ const RECORDS: HeaderName = HeaderName::from_static("emnetchain-records");
 
 /// The backups of one instance.
 #[derive(Clone)]
-struct Backups {
+pub(super) struct Backups {
     /// There is one at a time.
     permit: Arc<Semaphore>,
     /// When the last one that was handed out whole was made, in seconds of Unix time; 0 for none.
     last: Arc<AtomicI64>,
 }
 
-pub(super) fn routes() -> Router<HttpSources> {
-    let backups = Backups { permit: Arc::new(Semaphore::new(1)), last: Arc::default() };
-    Router::new()
-        .route("/api/v1/backup", get(download).head(head))
-        .route("/api/v1/backup/kept", post(confirm))
-        .layer(Extension(backups))
+impl Backups {
+    pub(super) fn new() -> Self {
+        Self { permit: Arc::new(Semaphore::new(1)), last: Arc::default() }
+    }
+}
+
+pub(super) fn routes() -> Vec<ApiRoute> {
+    vec![
+        ApiRoute::get("/api/v1/backup", "downloadBackup", download)
+            .summary("Download a backup")
+            .description("It contains every result that a client received before the request.")
+            .response(200, "The registry as a snapshot file.", BYTES, None)
+            .header::<u64>(200, ENTRY.as_str(), "The index of the last log entry in the backup.")
+            .header::<u64>(200, RECORDS.as_str(), "The number of records in the backup.")
+            .error(503, "Another backup is in progress, disk space is low, or the backup failed."),
+        ApiRoute::new(Method::HEAD, "/api/v1/backup", "checkBackupAccess", head)
+            .summary("Check access without creating a backup")
+            .empty(200, "Access is allowed."),
+        ApiRoute::action("/api/v1/backup/kept", "confirmBackup", confirm)
+            .summary("Confirm that the last backup is safely stored")
+            .description("Sets the metric `emnetchain_backup_timestamp_seconds`.")
+            .error(409, "This instance has sent no complete backup since it started."),
+    ]
 }
 
 /// Answers HEAD without making a backup, so without its length (RFC 9110 section 9.3.2).
@@ -84,8 +101,8 @@ async fn head() -> Response {
 async fn download(
     State(sources): State<HttpSources>,
     Extension(deadline): Extension<ConnectionDeadline>,
-    Extension(Backups { permit, last }): Extension<Backups>,
 ) -> Response {
+    let Backups { permit, last } = sources.backups.clone();
     let Ok(permit) = permit.try_acquire_owned() else {
         let why = "this instance is handing out another backup; ask again when that is done";
         return error_response(StatusCode::SERVICE_UNAVAILABLE, why);
@@ -156,10 +173,9 @@ fn chunks(backup: BackupFile, transfer: BackupTransfer) -> impl Stream<Item = io
 /// Notes that an operator has the last backup of this instance on a disk.
 async fn confirm(
     State(sources): State<HttpSources>,
-    Extension(Backups { last, .. }): Extension<Backups>,
     JsonBody(Nothing {}): JsonBody<Nothing>,
 ) -> Response {
-    match last.load(Ordering::Relaxed) {
+    match sources.backups.last.load(Ordering::Relaxed) {
         0 => {
             let why = "this instance has handed out no backup since it started";
             error_response(StatusCode::CONFLICT, why)

@@ -4,17 +4,18 @@
 mod text;
 
 use axum::{
-    Extension, Router,
+    Extension,
     extract::{Query, State, rejection::QueryRejection},
     response::Response,
-    routing::get,
 };
 use serde::Deserialize;
+use utoipa::IntoParams;
 
 use super::{
     HttpSources,
     access::Reader,
     chains::{respond, socket},
+    route::ApiRoute,
 };
 use crate::{
     base::ids::{Endpoint, Part, Socket},
@@ -25,13 +26,18 @@ use crate::{
 /// The most events that are told.
 const EVENTS_MAX: usize = 100;
 
-pub(super) fn routes() -> Router<HttpSources> {
-    Router::new().route("/api/v1/explain", get(explain))
+pub(super) fn routes() -> Vec<ApiRoute> {
+    let route = ApiRoute::get("/api/v1/explain", "explainSocket", explain)
+        .summary("Explain the state of a socket")
+        .query::<ExplainQuery>()
+        .json::<Explanation>("Its state and recent events; also for an unknown socket.");
+    vec![route]
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 struct ExplainQuery {
+    /// The socket: `IP:PORT` or `[IP]:PORT`.
     address: String,
 }
 

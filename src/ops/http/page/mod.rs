@@ -6,17 +6,20 @@
 //! Repair ids and chain names on it are chosen by strangers. The page sets them as text only, and
 //! should that ever fail, its policy lets a browser run no script but ours and ask no one else.
 
+use std::future::ready;
+
 use axum::{
-    Extension, Router,
+    Extension,
     body::Bytes,
     extract::{DefaultBodyLimit, State},
-    http::{HeaderMap, StatusCode, header},
+    handler::Handler as _,
+    http::{HeaderMap, Method, StatusCode, header},
     response::{IntoResponse, Response},
-    routing::get,
 };
 use serde::Deserialize;
+use utoipa::ToSchema;
 
-use super::{HttpSources, access, no_store, sign_in};
+use super::{HttpSources, access, no_store, route::ApiRoute, sign_in};
 
 /// The rights of the page in a browser: our scripts, our styles, our answers, and nothing else; in
 /// no other page's frame.
@@ -26,24 +29,44 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
 /// The longest form, in bytes: a token with each character escaped.
 const FORM_BYTES_MAX: usize = 16 * 1024;
 
-const HTML: &str = "text/html; charset=utf-8";
-const SCRIPT: &str = "text/javascript; charset=utf-8";
-const STYLE: &str = "text/css; charset=utf-8";
+const HTML: &str = "text/html";
+const SCRIPT: &str = "text/javascript";
+const STYLE: &str = "text/css";
 
 /// Returns the page and its parts. The parts have paths below the page's own, so that all of it
 /// works below any path that a proxy gives it.
-pub(super) fn routes() -> Router<HttpSources> {
-    Router::new()
-        .route("/", get(async || asset(HTML, include_str!("index.html"))))
-        .route("/page/main.js", get(async || asset(SCRIPT, include_str!("main.js"))))
-        .route("/page/draw.js", get(async || asset(SCRIPT, include_str!("draw.js"))))
-        .route("/page/words.js", get(async || asset(SCRIPT, include_str!("words.js"))))
-        .route("/page/style.css", get(async || asset(STYLE, include_str!("style.css"))))
-        .route("/sign-in", get(form).post(sign_in).layer(DefaultBodyLimit::max(FORM_BYTES_MAX)))
+pub(super) fn routes() -> Vec<ApiRoute> {
+    let file = |path, id, media_type: &'static str, text: &'static str| {
+        ApiRoute::get(path, id, move || ready(asset(media_type, text)))
+            .summary("Get a file of the status page")
+            .text(200, media_type, "The file.")
+    };
+    let submit = sign_in.layer(DefaultBodyLimit::max(FORM_BYTES_MAX));
+    vec![
+        file("/", "getPage", HTML, include_str!("index.html")).summary("Get the status page"),
+        file("/page/main.js", "getPageMain", SCRIPT, include_str!("main.js")),
+        file("/page/draw.js", "getPageDraw", SCRIPT, include_str!("draw.js")),
+        file("/page/words.js", "getPageWords", SCRIPT, include_str!("words.js")),
+        file("/page/style.css", "getPageStyle", STYLE, include_str!("style.css")),
+        ApiRoute::get("/sign-in", "getSignInForm", form).summary("Get the sign-in form").text(
+            200,
+            HTML,
+            "The form, or a notice if the instance has no admin token.",
+        ),
+        ApiRoute::new(Method::POST, "/sign-in", "signIn", submit)
+            .summary("Exchange the admin token for a cookie")
+            .body::<SignInForm>("application/x-www-form-urlencoded")
+            .empty(303, "Signed in.")
+            .header::<String>(303, "Location", "The status page.")
+            .header::<String>(303, "Set-Cookie", "A session cookie: HttpOnly, SameSite=Strict.")
+            .text(403, HTML, "The token is invalid (HTML), or the request is cross-site (JSON).")
+            .error(413, "The body exceeds 16 KiB."),
+    ]
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, ToSchema)]
 struct SignInForm {
+    /// The admin token.
     token: String,
 }
 
@@ -86,9 +109,10 @@ async fn sign_in(
 }
 
 /// No part may be kept: after an upgrade they must fit each other.
-fn asset(kind: &'static str, text: &'static str) -> Response {
+fn asset(media_type: &str, text: &'static str) -> Response {
+    let content_type = format!("{media_type}; charset=utf-8");
     let headers = [
-        (header::CONTENT_TYPE, kind),
+        (header::CONTENT_TYPE, content_type.as_str()),
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::REFERRER_POLICY, "no-referrer"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),

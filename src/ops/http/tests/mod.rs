@@ -2,6 +2,7 @@
 
 mod access_control;
 mod backups;
+mod description;
 mod fake;
 mod fuzz;
 mod views;

@@ -1,0 +1,133 @@
+//! `GET /api/v1/openapi.json`: the OpenAPI 3.1 description, generated from the route table.
+//!
+//! Schemas come from the types in [`crate::ops::api`], whose doc comments become their
+//! descriptions. Authentication comes from [`super::access`]. `deploy/openapi.json` is a copy that
+//! a unit test keeps current.
+
+use std::sync::LazyLock;
+
+use axum::{
+    http::{Method, header},
+    response::Response,
+};
+use utoipa::openapi::{
+    Components, HttpMethod, InfoBuilder, License, Object, ObjectBuilder, OpenApi, Paths, RefOr,
+    Schema, Type,
+    security::{
+        ApiKey, ApiKeyValue, HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme,
+    },
+};
+
+use super::{
+    access::{AccessClass, COOKIE, Open},
+    no_store,
+    route::{ApiRoute, DONE_SCHEMA, ERROR_SCHEMA},
+    route_table,
+};
+
+const BEARER_SCHEME: &str = "adminToken";
+const COOKIE_SCHEME: &str = "adminCookie";
+
+const OVERVIEW: &str = "The HTTP API on `--http-addr`, for operators and the command line. Reads \
+    are served from the replica of the instance that receives them; changes of the cluster and of \
+    chains are forwarded to the leader. Keys are added, but never renamed or removed, and a string \
+    from a fixed set may gain values. Durations in the views of chains are in log time, which \
+    stands still while there is no leader. Every GET route also answers HEAD. An unknown path is \
+    404 and an unsupported method is 405, both with an `Error` body. deploy/http.md has the access \
+    rules and limits in full.";
+
+static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
+    document().to_pretty_json().expect("the description serialises to JSON") + "\n"
+});
+
+pub(super) fn routes() -> Vec<ApiRoute> {
+    let route = ApiRoute::get("/api/v1/openapi.json", "getOpenApi", serve)
+        .summary("Get this description")
+        .response(200, "An OpenAPI 3.1 document.", "application/json", Some(Object::new().into()));
+    vec![route]
+}
+
+async fn serve() -> Response {
+    no_store(([(header::CONTENT_TYPE, "application/json")], DOCUMENT.as_str()))
+}
+
+fn document() -> OpenApi {
+    let (mut paths, mut components) = (Paths::new(), components());
+    for route in route_table().into_iter().map(with_access) {
+        let method = match route.method {
+            Method::GET => HttpMethod::Get,
+            Method::HEAD => HttpMethod::Head,
+            Method::POST => HttpMethod::Post,
+            ref other => unreachable!("no route uses {other}"),
+        };
+        paths.add_path_operation(route.path, vec![method], route.operation);
+        components.schemas.extend(route.schemas);
+    }
+    // The version is that of the API (`/api/v1`), not of the program.
+    let info = InfoBuilder::new().title("EMNetChain admin API").version("1");
+    let info = info.description(Some(OVERVIEW)).license(Some(License::new("MIT")));
+    let mut document = OpenApi::new(info.build(), paths);
+    document.components = Some(components);
+    document
+}
+
+/// Returns the schemas and security schemes that all routes share.
+fn components() -> Components {
+    let mut components = Components::new();
+    components.schemas.extend([
+        (DONE_SCHEMA.to_owned(), message("done", "The result, as text for people.")),
+        (ERROR_SCHEMA.to_owned(), message("error", "The cause and remedy, as text for people.")),
+    ]);
+    let bearer = HttpBuilder::new()
+        .scheme(HttpAuthScheme::Bearer)
+        .description(Some("The admin token: the content of the instance's `--admin-token-file`."));
+    let cookie = ApiKeyValue::with_description(COOKIE, "Set by `POST /sign-in`. Read-only access.");
+    components.add_security_scheme(BEARER_SCHEME, SecurityScheme::Http(bearer.build()));
+    components.add_security_scheme(COOKIE_SCHEME, SecurityScheme::ApiKey(ApiKey::Cookie(cookie)));
+    components
+}
+
+/// Returns the schema of one variant of [`crate::ops::api::ApiMessage`]. A derived schema would
+/// allow either variant with any status.
+fn message(key: &str, description: &str) -> RefOr<Schema> {
+    let text = ObjectBuilder::new().schema_type(Type::String).description(Some(description));
+    ObjectBuilder::new().property(key, text).required(key).into()
+}
+
+/// Adds the credentials that access control accepts for a route, and the responses it may send.
+fn with_access(mut route: ApiRoute) -> ApiRoute {
+    let class = |open| AccessClass::of(&route.method, route.path, open);
+    let (schemes, rule): (&[&str], _) = match (class(Open::NONE), class(Open::default())) {
+        (AccessClass::Open, _) => {
+            route.operation.security = Some(Vec::new());
+            return route;
+        }
+        (AccessClass::SignIn, _) => (&[], "Open to all but cross-site requests."),
+        (AccessClass::View, AccessClass::Open) => (
+            &[BEARER_SCHEME, COOKIE_SCHEME],
+            "Open to all by default. If `--http-open` omits it, it needs the admin token or a \
+             direct loopback request.",
+        ),
+        (AccessClass::View, _) => (
+            &[BEARER_SCHEME, COOKIE_SCHEME],
+            "Needs the admin token or a direct loopback request, unless `--http-open` includes \
+             `views`.",
+        ),
+        (AccessClass::Change, _) => (
+            &[BEARER_SCHEME],
+            "Needs the admin token in the `Authorization` header. An instance without a token \
+             accepts only direct loopback requests.",
+        ),
+    };
+    let schemes = schemes.iter().map(|name| SecurityRequirement::new(*name, Vec::<String>::new()));
+    // The empty requirement stands for the requests that need no token.
+    route.operation.security = Some(schemes.chain([SecurityRequirement::default()]).collect());
+    let route = match route.path {
+        "/" => route.text(403, "text/html", "Access denied; the body is the sign-in form."),
+        _ => route.error(403, "Access denied."),
+    };
+    route
+        .description(rule)
+        .error(429, "Too many invalid tokens from this source; the token was not checked.")
+        .header::<u64>(429, "Retry-After", "Seconds until the next attempt is allowed.")
+}
