@@ -1,5 +1,5 @@
-//! The views and changes of the operators' HTTP. A trait, so that the server can be tested without
-//! a cluster.
+//! [`Backend`]: what the admin HTTP server reads from an instance and changes in it. It is a trait
+//! so that the server can be tested without a cluster.
 
 use std::{io, sync::Arc};
 
@@ -14,47 +14,47 @@ use crate::{
     registry::{Command, RegistryAndLog},
 };
 
-/// An instance, as its operators' HTTP needs it.
+/// The admin HTTP server's interface to an instance.
 pub trait Backend: Send + Sync {
-    /// Brings up to date the metrics that are counted only when they are read; it must not block.
+    /// Updates the metrics that are computed at scrape time. Must not block.
     fn refresh(&self);
 
-    /// Makes the status; it must not block.
+    /// Returns the status. Must not block.
     fn status(&self) -> Status;
 
-    /// Makes a digest of the registry; it may take seconds.
+    /// Computes a digest of the registry. May take seconds.
     fn digest(&self) -> Digest;
 
-    /// Shows the registry and its history; `show` must not block for long.
+    /// Calls `show` once with the registry and its event log. `show` must not block for long.
     fn look(&self, show: &mut dyn FnMut(RegistryAndLog<'_>));
 
-    /// Changes the cluster, and returns a sentence that says what is now the case.
+    /// Changes the cluster, and returns a message that describes the result.
     fn change(&self, change: Change) -> BoxFuture<'_, Result<String, ChangeError>>;
 
-    /// Writes a command of an operator, and waits until this instance has applied it.
+    /// Replicates an operator's command, and waits until this instance has applied it.
     fn order(&self, command: Command) -> BoxFuture<'_, Result<(), ChangeError>>;
 
-    /// Takes this instance out of service: no new clients, no leadership. It goes on replicating
-    /// until it is stopped. Returns a sentence that says so.
+    /// Drains this instance: it accepts no new clients and hands over leadership, but keeps
+    /// replicating until it is stopped. Returns a message for the operator.
     fn drain(&self) -> BoxFuture<'_, String>;
 
-    /// Makes a backup of everything that was answered before.
+    /// Creates a backup that contains every result sent to a client before the call.
     fn backup(&self) -> BoxFuture<'_, Result<BackupFile, NoBackup>>;
 }
 
-/// A file that can be handed out.
+/// A backup that is ready for download.
 pub struct BackupFile {
-    /// Its length.
+    /// Its length in bytes.
     pub bytes: u64,
     /// The last entry that it covers.
     pub entry: u64,
     /// The number of its records.
     pub records: u64,
-    /// Fills a buffer from a place in the file; it may block.
+    /// Reads from the file; may block.
     pub read_at: ReadAt,
 }
 
-/// Fills a buffer from a place in a file.
+/// Fills a buffer from the given offset of a file.
 pub type ReadAt = Arc<dyn Fn(&mut [u8], u64) -> io::Result<()> + Send + Sync>;
 
 impl std::fmt::Debug for BackupFile {
@@ -63,19 +63,19 @@ impl std::fmt::Debug for BackupFile {
     }
 }
 
-/// Why there is no backup.
+/// Why a backup could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum NoBackup {
-    /// A disk that is full ends the instance.
+    /// The snapshot might fill the disk, which would stop the instance.
     #[error(
-        "the disk of this instance has only {free} bytes left, which is too little for another \
-         snapshot; make room, or ask another instance"
+        "only {free} bytes of disk space are free, too few for another snapshot; free some space, \
+         or back up another instance"
     )]
     NoRoom {
-        /// The bytes that are left.
+        /// Free disk space in bytes.
         free: i64,
     },
-    /// The cluster has none.
+    /// The cluster could not produce a snapshot.
     #[error(transparent)]
     Cluster(#[from] cluster::backup::BackupError),
 }

@@ -1,11 +1,11 @@
-//! Metrics that follow from what entries brought about.
+//! Updates the counters and histograms for the registry events that applied log entries produce.
 
 use crate::{
     registry::{Asked, Cause, Ended, EventKind, Forgotten, LinkedBy, RegistryEvent},
     telemetry::metrics::Metrics,
 };
 
-/// Counts what entries brought about.
+/// Records `events` in the metrics.
 pub fn count(events: &[RegistryEvent], metrics: &Metrics) {
     let seconds = |ms: u64| ms as f64 / 1000.0;
     let expired = |what: &str| metrics.expired.with_label_values(&[what]).inc();
@@ -47,7 +47,7 @@ pub fn count(events: &[RegistryEvent], metrics: &Metrics) {
             ) => {
                 metrics.taken_out.inc();
             }
-            // Sessions count what they are told, and no figure counts the others.
+            // Sessions count their own rejections; the other events have no metric.
             EventKind::Asked(_)
             | EventKind::CameBack
             | EventKind::CountsAsFirst
@@ -60,7 +60,7 @@ pub fn count(events: &[RegistryEvent], metrics: &Metrics) {
     }
 }
 
-/// Sets the metric that tells version, profile and platform.
+/// Sets `emnetchain_build_info`.
 pub fn set_build_info(metrics: &Metrics) {
     let profile = if cfg!(debug_assertions) { "debug" } else { "release" };
     let platform = format!("{}-{}", std::env::consts::ARCH, std::env::consts::OS);

@@ -1,5 +1,5 @@
-//! The gauges that are set when `/metrics` is read, and those of the disk, which are looked at now
-//! and then: a disk that hangs must not hang its readers.
+//! Sets the gauges: those of the registry and raft at scrape time, and those of the disk from a
+//! background task, so that a stalled disk cannot block a scrape.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
@@ -17,13 +17,13 @@ use crate::{
     },
 };
 
-/// Interval between questions to the disk for its free space.
+/// How often free disk space is measured.
 const DISK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The label of all chains that have none of their own.
+/// The label for the sum of all chains that are too small for their own.
 const OTHER_CHAINS: &str = "_other";
 
-/// Sets the gauges that follow from the registry and from raft.
+/// Sets the gauges that are derived from the registry and from raft.
 pub fn refresh(cluster: &Cluster, image: &ImageProgress, metrics: &Metrics) {
     // One read, so that all gauges describe the same log entry.
     let (totals, census, policy, abandoned) = cluster.view().read(|registry| {
@@ -54,7 +54,7 @@ pub fn refresh(cluster: &Cluster, image: &ImageProgress, metrics: &Metrics) {
 fn set_chains(census: &Census, metrics: &Metrics) {
     let named = census.largest.iter().map(|(name, totals)| (name.shown(), *totals));
     let others = census.others.map(|totals| (OTHER_CHAINS, totals));
-    // Clients may have named a chain like one of the two labels above: then both are added up.
+    // A chain may be named `default` or `_other`; it is then added to that series.
     let mut chains: BTreeMap<&str, ChainTotals> = BTreeMap::new();
     for (label, totals) in named.chain(others) {
         let shown = chains.entry(label).or_default();
@@ -87,7 +87,7 @@ fn set_members(status: &ClusterStatus, metrics: &Metrics) {
     show(&metrics.raft_peer_silence, &silence.collect());
 }
 
-/// Keeps telling how much of the disk is free.
+/// Polls the size and free space of the disk. Returns only if a poll panics.
 pub async fn watch_disk(data_dir: impl AsRef<Path>, metrics: Metrics) -> String {
     loop {
         let dir = data_dir.as_ref().to_owned();
@@ -97,7 +97,7 @@ pub async fn watch_disk(data_dir: impl AsRef<Path>, metrics: Metrics) -> String 
                 metrics.disk_free.set(signed(disk.free));
                 metrics.disk_size.set(signed(disk.all));
             }
-            Ok(Err(error)) => tracing::debug!(%error, "the size of the disk is unknown"),
+            Ok(Err(error)) => tracing::debug!(%error, "cannot read the size of the disk"),
             Err(panic) => return panic.to_string(),
         }
         sleep(DISK_POLL_INTERVAL).await;

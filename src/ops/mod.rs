@@ -1,12 +1,11 @@
-//! The operators' side of an instance: metrics for Prometheus, health for supervisors and load
-//! balancers, a status page, changes of the cluster and backups. It stands above
-//! [`crate::cluster`], and beside [`crate::server`], which is for clients.
+//! Operating an instance: the admin HTTP API, the status page, health checks and metrics. It builds
+//! on [`crate::cluster`]; clients are served by [`crate::server`].
 //!
-//! - [`api`] holds the requests and answers, as the HTTP server and the command line share them.
+//! - [`api`] has the request and response types, which the command line shares.
 //! - [`http`] is the server.
-//! - [`Backend`] is what the server shows and changes; [`Running`] is the instance behind it.
-//! - [`readiness`] decides whether clients can be answered now; `gauges` and [`events`] bring the
-//!   metrics up to date.
+//! - [`Backend`] is the server's interface to the instance; [`Running`] implements it.
+//! - [`readiness`] decides whether the instance can serve clients.
+//! - [`gauges`] and [`counters`] keep the metrics up to date.
 
 pub mod api;
 pub mod counters;

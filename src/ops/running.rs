@@ -1,4 +1,5 @@
-//! The instance that an operator's HTTP server shows and changes.
+//! [`Running`]: the [`Backend`] of a real instance, over its cluster member, metrics and lifecycle
+//! phase.
 
 use std::sync::Arc;
 
@@ -21,13 +22,13 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 
-/// The listeners whose connections `/status` tells.
+/// The listeners whose connection counts `/status` reports.
 const LISTENERS: [&str; 4] = ["chain", "repair", "emnet", "http"];
 
-/// Room on the disk that a backup's snapshot leaves to the raft log, in bytes.
+/// Disk space that a backup's snapshot must leave free for the raft log.
 const DISK_RESERVE_BYTES: i64 = 64 * 1024 * 1024;
 
-/// This instance.
+/// The running instance, as a [`Backend`].
 #[derive(Clone, Debug)]
 pub struct Running {
     cluster: Cluster,
@@ -72,7 +73,7 @@ impl Backend for Running {
 }
 
 impl Running {
-    /// Shows and changes this cluster's member, whose image, metrics and phase these are.
+    /// Creates the backend of this cluster member.
     pub fn new(
         cluster: &Cluster,
         image: &ImageProgress,
@@ -95,10 +96,10 @@ impl Running {
             is_new
         });
         let still_leads = self.cluster.step_down().await;
-        let still_leads = still_leads.map(|why| format!("; it still leads: {why}"));
+        let still_leads = still_leads.map(|why| format!("; it is still the leader: {why}"));
         format!(
-            "this instance takes no new clients; stop it when it is to go, or restart it to have \
-             it serve again{}",
+            "this instance accepts no new clients; stop it, or restart it to return it to \
+             service{}",
             still_leads.unwrap_or_default()
         )
     }
@@ -117,10 +118,10 @@ impl Running {
     }
 }
 
-/// Returns the bytes that are left on the disk, if a backup's snapshot might take the last of them:
-/// a disk that is full ends the instance.
+/// Returns the free disk space if a backup's snapshot might exhaust it: a full disk stops the
+/// instance.
 fn low_disk_space(metrics: &Metrics) -> Option<i64> {
-    // Until the system has told, there is no knowing.
+    // Zero means that it has not been measured yet.
     let free = Some(metrics.disk_free.get()).filter(|free| *free > 0)?;
     let snapshot = metrics.snapshot_bytes.get().saturating_mul(2);
     (free < snapshot.saturating_add(DISK_RESERVE_BYTES)).then_some(free)

@@ -1,9 +1,6 @@
-//! The changes that an operator can make by HTTP: members of the cluster, its leader, and whether
-//! this instance serves. `POST /api/v1/cluster/<action>` with a JSON object; the answer is a JSON
-//! object with a sentence for people under `done`, or under `error`.
+//! `POST /api/v1/cluster/*`: membership changes, leadership transfer, rules upgrade and draining.
 //!
-//! Which requests may be made, [`super::gate`] decides. A request must also say that it is JSON,
-//! which no web page can make a visitor's browser do unasked.
+//! [`super::access`] authorises these requests before they reach a handler.
 
 use axum::{extract::State, http::StatusCode, response::Response};
 
@@ -62,7 +59,7 @@ async fn drain(
     JsonBody(Nothing {}): JsonBody<Nothing>,
 ) -> Response {
     let outcome = sources.backend.drain().await;
-    tracing::info!(outcome, "an operator drains this instance");
+    tracing::info!(outcome, "drain requested");
     done(outcome)
 }
 
@@ -96,11 +93,11 @@ async fn upgrade(
 
 async fn change(sources: &HttpSources, change: Change) -> Response {
     let outcome = sources.backend.change(change.clone()).await;
-    tracing::info!(?change, ?outcome, "an operator changes the cluster");
+    tracing::info!(?change, ?outcome, "cluster change requested");
     outcome.map_or_else(|error| error_response(status_of(&error), error), done)
 }
 
-/// Returns the status code that says why a change was not made.
+/// Returns the HTTP status for a failed change.
 pub(super) fn status_of(error: &ChangeError) -> StatusCode {
     match error {
         ChangeError::Refused(_) => StatusCode::CONFLICT,

@@ -1,5 +1,5 @@
-//! Chains for people and scripts: `/api/v1/chains` lists some of them, `/api/v1/chain` shows a
-//! window over one. Each instance answers from its own replica.
+//! `GET /api/v1/chains` lists chains, and `GET /api/v1/chain` returns consecutive clients of one.
+//! Both read the local replica.
 
 use axum::{
     Extension, Json,
@@ -20,10 +20,10 @@ use crate::{
     registry::{self, ChainOrder, ChainTotals, CutOff, RegistryAndLog, Serial, WindowEntry},
 };
 
-/// Why there is no answer: the code, and a sentence that says what to do.
+/// An HTTP status and an error message.
 pub(super) type ApiError = (StatusCode, String);
 
-/// The number of chains listed, and of clients shown, unless a request asks for more or less.
+/// The default `limit` for chains and for clients.
 const CHAINS: usize = 100;
 const CLIENTS: usize = 50;
 
@@ -104,7 +104,7 @@ impl ListQuery {
         let limit = limit(self.limit, CHAINS)?;
         let prefix = self.prefix.as_deref().unwrap_or_default();
         if self.order != ListOrder::Name && !prefix.is_empty() {
-            return Err(bad_request("`prefix` goes with `order=name`"));
+            return Err(bad_request("`prefix` requires `order=name`"));
         }
         let order = match self.order {
             ListOrder::Broken => ChainOrder::Gaps,
@@ -172,7 +172,7 @@ impl WindowQuery {
         let given =
             [at.is_some(), self.from.is_some(), self.after.is_some(), self.before.is_some()];
         if given.into_iter().filter(|is_given| *is_given).count() > 1 {
-            return Err(bad_request("only one of `at`, `from`, `after` and `before` can be meant"));
+            return Err(bad_request("only one of `at`, `from`, `after` and `before` may be given"));
         }
         let at = at.map(socket).transpose()?;
         let name = ChainName::parse(&self.name).ok_or_else(|| bad_request(ChainName::FORM))?;
@@ -187,14 +187,14 @@ impl WindowQuery {
             let start = starts.into_iter().flatten().next().unwrap_or(WindowEntry::Start);
             let shown = match look.registry.window(&name, start, limit) {
                 Some(shown) => shown,
-                // These are there whether or not a client is in them: the chain of the seed's
-                // clients, and those that operators have made.
+                // The default chain and chains with a join policy exist even when empty.
                 None if name.0.is_empty() || look.registry.terms_of(&name).is_some() => {
                     <_>::default()
                 }
                 None => {
                     let why = format!(
-                        "there is no chain {}; `EMNetChain chain list` (/api/v1/chains) shows them",
+                        "there is no chain {}; `EMNetChain chain list` (/api/v1/chains) lists the \
+                         chains",
                         quoted(&name)
                     );
                     return Err(not_found(why));
@@ -227,19 +227,19 @@ fn find(look: RegistryAndLog<'_>, name: &ChainName, socket: &Socket) -> Result<S
         .filter(|serial| look.registry.client(*serial).is_some_and(|client| client.chain == *name));
     member.ok_or_else(|| {
         not_found(format!(
-            "no client in chain {} owns {socket}; `EMNetChain explain {socket}` \
-             (/api/v1/explain?address={socket}) says why",
+            "no client in chain {} owns {socket}; see `EMNetChain explain {socket}` \
+             (/api/v1/explain?address={socket})",
             quoted(name)
         ))
     })
 }
 
-/// Returns a chain's name, for a sentence.
+/// Returns a chain's name, quoted for a message.
 pub(super) fn quoted(name: &ChainName) -> String {
     format!("{:?}", name.shown())
 }
 
-/// Returns the socket in question.
+/// Parses a socket address from a query.
 pub(super) fn socket(text: &str) -> Result<Socket, ApiError> {
     Socket::parse(text)
         .ok_or_else(|| bad_request(&format!("{text:?} is not an IP:PORT or [IP]:PORT")))
@@ -257,10 +257,10 @@ fn limit(requested: Option<usize>, default: usize) -> Result<usize, ApiError> {
     let limit = requested.unwrap_or(default);
     let fits = (1..=VIEW_ITEMS_MAX).contains(&limit);
     fits.then_some(limit)
-        .ok_or_else(|| bad_request(&format!("`limit` is from 1 to {VIEW_ITEMS_MAX}")))
+        .ok_or_else(|| bad_request(&format!("`limit` must be from 1 to {VIEW_ITEMS_MAX}")))
 }
 
-/// Answers a query, or says what is wrong with it.
+/// Runs a query, and converts its result or rejection to a JSON response.
 pub(super) fn respond<Q, A: Serialize>(
     query: Result<Query<Q>, QueryRejection>,
     run: impl FnOnce(Q) -> Result<A, ApiError>,
@@ -276,10 +276,10 @@ pub(super) fn respond<Q, A: Serialize>(
 }
 
 impl HttpSources {
-    /// Shows the present state to a reader.
+    /// Calls `what` with the current registry and event log.
     pub(super) fn read<T>(&self, what: impl FnOnce(RegistryAndLog<'_>) -> T) -> T {
         let (mut what, mut seen) = (Some(what), None);
         self.backend.look(&mut |look| seen = what.take().map(|what| what(look)));
-        seen.expect("a reader is shown the registry once")
+        seen.expect("`Backend::look` calls its argument once")
     }
 }

@@ -1,4 +1,4 @@
-//! Shows a client and its two sockets as the registry has them.
+//! Converts a registry client and its two sockets to the types of [`crate::ops::api`].
 
 use super::access::Reader;
 use crate::{
@@ -106,13 +106,16 @@ impl PendingRequest {
 /// Returns why a client left or was cut off.
 pub(super) fn describe_cause(cause: Cause) -> &'static str {
     match cause {
-        Cause::Forgotten => "its retention ended, or an operator dropped its chain",
-        Cause::Left => "it said that it leaves",
-        Cause::Lost => "its neighbours have lost it",
-        Cause::MadeRoom => "it made room for another one: a table was full, or its source's share",
-        Cause::Replaced => "its owner uses one of its sockets in another pair",
+        Cause::Forgotten => "its retention expired, or an operator dropped its chain",
+        Cause::Left => "it announced that it was leaving",
+        Cause::Lost => "its neighbours reported it lost",
+        Cause::MadeRoom => {
+            "it was evicted because the registry was full or its source had reached its quota"
+        }
+        Cause::Replaced => "its source registered one of its sockets in another pair",
         Cause::Silent => {
-            "it was silent for the gather window while clients on both sides of it asked"
+            "it was unresponsive for the grace period (--gather) while clients on both sides \
+             waited"
         }
     }
 }

@@ -1,6 +1,7 @@
-//! The life of a connection of the operators' HTTP: a short while, however busy it is. A long
-//! answer keeps its connection, and renews its life with every piece that the reader takes; a kept
-//! connection does not give way to newcomers.
+//! The deadline at which an admin HTTP connection is closed, even if it is active.
+//!
+//! A long download pins its connection. That exempts it from eviction, and lets it extend the
+//! deadline with every chunk that the client reads.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,7 +13,7 @@ use tokio::{
 
 use crate::base::clock;
 
-/// The life of one connection.
+/// The deadline of one connection; clones share it.
 #[derive(Clone, Debug)]
 pub(super) struct ConnectionDeadline {
     timeout: Duration,
@@ -30,24 +31,24 @@ fn from_now(time: Duration) -> Instant {
 }
 
 impl ConnectionDeadline {
-    /// Creates a life that begins now.
+    /// Creates a deadline `timeout` from now.
     pub(super) fn new(timeout: Duration) -> Self {
         let state = DeadlineState { at: from_now(timeout), is_pinned: false };
         Self { timeout, state: Arc::new(watch::Sender::new(state)) }
     }
 
-    /// Keeps the connection for as long as the guard is there and renews its life.
+    /// Pins the connection until the guard is dropped.
     pub(super) fn pin(&self) -> PinGuard {
         self.state.send_modify(|state| state.is_pinned = true);
         PinGuard(self.clone())
     }
 
-    /// Returns whether something long is being answered.
+    /// Returns whether the connection is exempt from eviction.
     pub(super) fn is_pinned(&self) -> bool {
         self.state.borrow().is_pinned
     }
 
-    /// Waits for the end.
+    /// Waits until the deadline passes, following any extensions.
     pub(super) async fn expired(&self) {
         let mut state = self.state.subscribe();
         loop {
@@ -61,17 +62,17 @@ impl ConnectionDeadline {
     }
 }
 
-/// Keeps a connection.
+/// Exempts a connection from eviction, and can extend its deadline.
 #[derive(Debug)]
 pub(super) struct PinGuard(ConnectionDeadline);
 
 impl PinGuard {
-    /// A whole life begins again.
+    /// Restarts the full timeout.
     pub(super) fn renew(&self) {
         self.renew_for(self.0.timeout);
     }
 
-    /// The connection lives for this time from now on.
+    /// Sets the deadline to `time` from now.
     pub(super) fn renew_for(&self, time: Duration) {
         self.0.state.send_modify(|state| state.at = from_now(time));
     }

@@ -1,6 +1,7 @@
-//! The one form of an error: JSON with a sentence for people under `error`. What routes refuse by
-//! themselves has it already. The router's own refusals, and those of what takes a request apart
-//! before a route sees it, are text or have no body at all, and get it here.
+//! Middleware that converts error responses to `{"error": "..."}`.
+//!
+//! Handlers already use this format. The rejections of axum's router and extractors are plain text
+//! or empty, and are converted here.
 
 use axum::{
     body::to_bytes,
@@ -10,38 +11,39 @@ use axum::{
 
 use super::json;
 
-/// The longest text that is carried over, in bytes; ours are a line.
+/// Maximum size of a rejection's text; in practice it is one line.
 const TEXT_BYTES_MAX: usize = 4096;
 
-/// Gives an error its form.
-pub(super) async fn to_json(answer: Response) -> Response {
-    let status = answer.status();
+/// Converts an error response to JSON, unless it is JSON already or exempt.
+pub(super) async fn to_json(response: Response) -> Response {
+    let status = response.status();
     let is_error = status.is_client_error() || status.is_server_error();
-    let kind = answer.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
-    // The form to sign in is for people. The text of a 503 is that of /readyz, which is no error:
-    // it is what a supervisor asked for.
+    let kind = response.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes);
+    // Exempt: the HTML sign-in form, and the 503 of /readyz, whose text is the result that the
+    // supervisor asked for.
     let is_page = kind.is_some_and(|kind| kind.starts_with(b"text/html"));
-    let has_form = kind.is_some_and(|kind| kind.starts_with(b"application/json"));
-    if !is_error || is_page || has_form || status == StatusCode::SERVICE_UNAVAILABLE {
-        return answer;
+    let is_json = kind.is_some_and(|kind| kind.starts_with(b"application/json"));
+    if !is_error || is_page || is_json || status == StatusCode::SERVICE_UNAVAILABLE {
+        return response;
     }
-    let (head, body) = answer.into_parts();
+    let (head, body) = response.into_parts();
     let text = to_bytes(body, TEXT_BYTES_MAX).await.unwrap_or_default();
     let text = String::from_utf8_lossy(&text).trim().to_owned();
-    let sentence = match status {
+    let message = match status {
         StatusCode::METHOD_NOT_ALLOWED => {
-            "this path does not take this method; the header `Allow` names those that it takes"
-                .to_owned()
+            "method not allowed; the `Allow` header lists the methods of this path".to_owned()
         }
-        _ if text.is_empty() => status.canonical_reason().unwrap_or("it failed").to_lowercase(),
+        _ if text.is_empty() => {
+            status.canonical_reason().unwrap_or("request failed").to_lowercase()
+        }
         _ => text,
     };
-    let mut told = json::error_response(status, sentence);
-    // What else a client is told, such as the methods that there are, it goes on being told.
+    let mut converted = json::error_response(status, message);
+    // Keep the other headers, such as `Allow`.
     for (name, value) in &head.headers {
         if ![header::CONTENT_TYPE, header::CONTENT_LENGTH, header::CACHE_CONTROL].contains(name) {
-            told.headers_mut().append(name, value.clone());
+            converted.headers_mut().append(name, value.clone());
         }
     }
-    told
+    converted
 }

@@ -1,5 +1,5 @@
-//! The terms of chains: `POST /api/v1/chain/<create|change|delete|drop>` with a JSON object. The
-//! rights and the answers are those of [`super::admin`].
+//! `POST /api/v1/chain/*`: creates, changes and deletes join policies, and drops the clients of a
+//! chain. Access rules and error statuses are those of [`super::admin`].
 
 use axum::{extract::State, http::StatusCode, response::Response};
 
@@ -63,7 +63,7 @@ async fn delete(
     };
     let (name, operand) = (quoted(&chain), chain.shown());
     let mut done = format!(
-        "chain {name} has no terms any more; its clients stay in it (`EMNetChain chain drop \
+        "deleted the join policy of chain {name}; its clients stay in it (`EMNetChain chain drop \
          {operand}` removes them)"
     );
     if policy.token.is_some() {
@@ -84,7 +84,7 @@ async fn drop_clients(
     }
 }
 
-/// Returns what dropping a chain does, or why it cannot be dropped.
+/// Returns the success message for dropping a chain, or why it cannot be dropped.
 fn describe_drop(look: RegistryAndLog<'_>, chain: &ChainName) -> Result<String, JoinPolicyError> {
     if look.registry.rules() < Rules::V3 {
         return Err(JoinPolicyError::OldRules);
@@ -95,8 +95,11 @@ fn describe_drop(look: RegistryAndLog<'_>, chain: &ChainName) -> Result<String, 
         1 => "1 client".to_owned(),
         count => format!("{count} clients"),
     };
-    let then =
-        if has_policy { "its terms stay" } else { "it has no terms, so clients can join again" };
+    let then = if has_policy {
+        "its join policy is unchanged"
+    } else {
+        "it has no join policy, so clients can join again"
+    };
     Ok(format!("removed {clients} from chain {name}; {then}"))
 }
 
@@ -110,18 +113,18 @@ async fn set_policy(sources: &HttpSources, body: NewJoinPolicy, is_new: bool) ->
     }
 }
 
-/// Why terms are not taken.
+/// Why a request is rejected with 409.
 #[derive(Debug, thiserror::Error)]
 enum JoinPolicyError {
-    #[error("chain {0} has no clients; `EMNetChain chain list` shows the chains that have")]
+    #[error("chain {0} has no clients; `EMNetChain chain list` lists the chains")]
     Empty(String),
-    #[error("there are {TERMS_MAX} chains with terms; delete one first")]
+    #[error("the limit of {TERMS_MAX} join policies is reached; delete one first")]
     Full,
-    #[error("chain {0} was made before; `EMNetChain chain change` changes its terms")]
+    #[error("chain {0} already has a join policy; use `EMNetChain chain change`")]
     Known(String),
     #[error("a chain {}", ChainName::FORM)]
     Name,
-    #[error("chain {0} has no terms to delete; `EMNetChain chain drop` removes its clients")]
+    #[error("chain {0} has no join policy to delete; `EMNetChain chain drop` removes its clients")]
     NotMade(String),
     #[error("dropping a chain needs rules version 3; run `EMNetChain cluster upgrade` first")]
     OldRules,
@@ -130,7 +133,7 @@ enum JoinPolicyError {
         TOKEN_BYTES.start(), TOKEN_BYTES.end()
     )]
     Token,
-    #[error("no operator has made chain {0}; `EMNetChain chain create` does")]
+    #[error("chain {0} has no join policy; create one with `EMNetChain chain create`")]
     Unknown(String),
 }
 
@@ -140,15 +143,15 @@ impl JoinPolicyError {
     }
 }
 
-/// Has the registry follow, and says what is then the case.
+/// Replicates `command`, and responds with the message `then` once it is applied.
 async fn submit(sources: &HttpSources, command: Command, then: String) -> Response {
     let outcome = sources.backend.order(command).await;
-    tracing::info!(done = then, ?outcome, "an operator rules a chain");
+    tracing::info!(done = then, ?outcome, "chain change requested");
     outcome.map_or_else(|error| error_response(status_of(&error), error), |()| done(then))
 }
 
 impl NewJoinPolicy {
-    /// Returns the terms that are to hold.
+    /// Validates the request, and merges it with the current policy or the defaults.
     fn resolve(
         self,
         look: RegistryAndLog<'_>,
@@ -183,19 +186,19 @@ impl NewJoinPolicy {
     }
 }
 
-/// Returns whether a client can send a text as a token: the first message to a server that may be
-/// the original has no `}` in a string.
+/// Returns whether a client could send `text` as a token. Its first message must have no `}` inside
+/// a string, because the server may be the original implementation.
 fn is_token(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_graphic() && byte != b'}';
     TOKEN_BYTES.contains(&text.len()) && text.bytes().all(is_plain)
 }
 
 fn describe(policy: &JoinPolicy) -> String {
-    let with = if policy.token.is_some() { "with the token only" } else { "without a token" };
+    let with = if policy.token.is_some() { "only with the token" } else { "without a token" };
     let most = match policy.connected_max {
-        Some(most) => format!("{most} of them at one time"),
-        None => "any number of them".to_owned(),
+        Some(most) => format!("at most {most} at a time"),
+        None => "in any number".to_owned(),
     };
     let legacy = if policy.takes_legacy { "legacy clients too" } else { "no legacy clients" };
-    format!("chain {} takes clients {with}, {most}, and {legacy}", quoted(&policy.chain))
+    format!("chain {} accepts clients {with}, {most}, and {legacy}", quoted(&policy.chain))
 }

@@ -1,12 +1,13 @@
-//! The operators' HTTP: metrics for Prometheus, health for what routes clients here, status for
-//! scripts and a page for people (`page`), and changes of the cluster ([`admin`]) and backups
-//! ([`backup`]). [`gate`] decides which request may have what.
+//! The admin HTTP server: its listener, connection limits, route table and health checks.
 //!
-//! No client can keep it from answering for long: a request has a deadline, a connection has a
-//! life, and when there are too many connections the oldest of the busiest source (or IPv6 site)
-//! gives way. A client with a question asks it at once and is answered within milliseconds, so in a
-//! flood the oldest is one that came only to stay. The exception is a backup, which takes as long
-//! as it takes, and of which there is one at a time.
+//! Each submodule contributes its routes to `route_table`, from which both the router and the
+//! OpenAPI description are built. [`access`] authorises every request.
+//!
+//! No client can block the server for long. Request headers have a timeout, a connection has a
+//! maximum lifetime, and at the connection limit the oldest connection of the source (or IPv6 /48)
+//! with the most is evicted. A legitimate client sends its request at once and is served within
+//! milliseconds, so under a flood the oldest connection is an idle one. The exception is a backup,
+//! which may take any time, but only one runs at once.
 
 pub mod access;
 pub mod admin;
@@ -72,31 +73,31 @@ use crate::{
     telemetry::metrics::{GaugeGuard, Metrics},
 };
 
-/// The default address of the operators' HTTP.
+/// The default address of the admin HTTP server.
 pub const DEFAULT_ADDR: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9180);
 
-/// Where the operators' HTTP listens.
+/// Where the admin HTTP server listens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HttpAddr {
-    /// Here.
+    /// On this address.
     At(SocketAddr),
-    /// On the default address, or on a free port beside it.
+    /// On the default address, or on a free port if that is in use.
     Auto,
-    /// Nowhere.
+    /// Disabled.
     Off,
 }
 
-/// Bounds of the operators' HTTP.
+/// Limits and access settings of the admin HTTP server.
 #[derive(Clone, Copy, Debug)]
 pub struct HttpOptions {
-    /// Longest time for a request to arrive, and for a kept connection to bring the next one.
+    /// Timeout for a request's headers, and for the next request on a keep-alive connection.
     pub request_deadline: Duration,
-    /// Longest life of a connection, however busy; one that hands out a backup lives on.
+    /// Maximum lifetime of a connection, even an active one. A backup download extends it.
     pub connection_life_max: Duration,
-    /// Connections at one time; one more closes the oldest of the busiest source. By default 128,
-    /// or an eighth of the descriptors that the process may open if that is less.
+    /// Maximum number of connections; a further one evicts the oldest of the busiest source. The
+    /// default is 128, or an eighth of the file descriptor limit if that is less.
     pub connections_max: usize,
-    /// The pages that every reader may have.
+    /// The routes that need no authentication.
     pub open: access::Open,
 }
 
@@ -111,29 +112,25 @@ impl Default for HttpOptions {
     }
 }
 
-/// The most bytes of a request's line and headers; hyper wants 8 KiB at least.
+/// Maximum size of the request line and headers; hyper requires at least 8 KiB.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 
-/// Pause when the system has no descriptor or memory for a new connection.
+/// Delay after a failed accept, as when the system is out of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Where the answers come from.
+/// The state that all handlers share.
 #[derive(Clone)]
 pub struct HttpSources {
-    /// The figures.
     metrics: Metrics,
     scrape_cache: scrape::ScrapeCache,
     backups: backup::Backups,
-    /// Whether clients can be answered now.
     readiness: watch::Receiver<Readiness>,
-    /// The instance.
     backend: Arc<dyn Backend>,
-    /// The token that they show to have it done.
     token: watch::Receiver<access::AdminToken>,
 }
 
 impl HttpSources {
-    /// Answers come from `backend`, to operators that show the token.
+    /// Creates the state for serving `backend`. `token` may change at run time.
     pub fn new(
         backend: Arc<dyn Backend>,
         metrics: &Metrics,
@@ -158,7 +155,7 @@ impl std::fmt::Debug for HttpSources {
     }
 }
 
-/// The bound listener, not serving yet.
+/// The admin HTTP server: bound, but not yet serving.
 #[derive(Debug)]
 pub struct HttpServer {
     listener: TcpListener,
@@ -167,10 +164,7 @@ pub struct HttpServer {
 }
 
 impl HttpServer {
-    /// Binds the listener; `None` if there is to be none.
-    ///
-    /// # Errors
-    /// If the address cannot be bound. The default address may be taken: then it is a free port.
+    /// Binds the listener; returns `None` for [`HttpAddr::Off`].
     pub fn bind(address: HttpAddr, options: HttpOptions) -> io::Result<Option<Self>> {
         let listener = match address {
             HttpAddr::At(address) => listen::listen(address, |_| Ok(()))?,
@@ -181,12 +175,12 @@ impl HttpServer {
         Ok(Some(Self { listener, address, options }))
     }
 
-    /// Returns where it listens.
+    /// Returns the bound address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Serves for ever; to drop the future closes the listener and all connections.
+    /// Serves until the future is dropped, which closes the listener and all connections.
     pub async fn serve(self, sources: HttpSources) {
         let metrics = sources.metrics.clone();
         let accepted = metrics.accepted.with_label_values(&["http"]);
@@ -200,7 +194,7 @@ impl HttpServer {
                 Err(error) => {
                     pauses.inc();
                     if !is_pausing {
-                        warn!(%error, "the HTTP listener pauses");
+                        warn!(%error, "cannot accept HTTP connections; retrying");
                     }
                     is_pausing = true;
                     time::sleep(ACCEPT_BACKOFF).await;
@@ -219,7 +213,7 @@ impl HttpServer {
                 serving.await;
                 drop(counted);
             });
-            // The newcomer may speak before the next one comes, and perhaps is done by then.
+            // Let the new connection run, and perhaps finish, before accepting the next.
             yield_now().await;
         }
     }
@@ -230,7 +224,7 @@ fn bind_default() -> io::Result<TcpListener> {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
             let listener = listen::listen((DEFAULT_ADDR.ip(), 0).into(), |_| Ok(()))?;
             let instead = listener.local_addr()?;
-            warn!(%instead, "{DEFAULT_ADDR} is taken; --http-addr sets the address of HTTP");
+            warn!(%instead, "{DEFAULT_ADDR} is in use; choose an HTTP address with --http-addr");
             Ok(listener)
         }
         result => result,
@@ -241,7 +235,7 @@ fn bind_default() -> io::Result<TcpListener> {
 #[derive(Default)]
 struct Connections {
     tasks: JoinSet<()>,
-    /// Those that give way to newcomers.
+    /// The candidates for eviction.
     evictable: EvictionQueue<OpenConnection>,
 }
 
@@ -251,12 +245,12 @@ struct OpenConnection {
 }
 
 impl Connections {
-    /// Closes a connection if there is no room for one more: the oldest of the source or site that
-    /// has the most. So a crowd of readers makes room for each other, and what has one or two
-    /// connections, as a supervisor and Prometheus do, is answered in any crowd.
+    /// At the limit, evicts the oldest connection of the source or /48 that has the most. A flood
+    /// therefore evicts its own connections, and sources with only one or two, such as a supervisor
+    /// or Prometheus, are still served.
     fn evict_if_full(&mut self, connections_max: usize) {
         while self.tasks.try_join_next().is_some() {}
-        // One that hands out a backup gives way to none, and has not long to live afterwards.
+        // A backup download is exempt, and its connection closes soon afterwards.
         self.evictable.retain(|open| !open.task.is_finished() && !open.deadline.is_pinned());
         if self.tasks.len() < connections_max {
             return;
@@ -278,7 +272,7 @@ impl Connections {
     }
 }
 
-/// Answers the requests of one connection within its life.
+/// Serves one connection until it closes or its deadline passes.
 async fn serve_connection(
     stream: TcpStream,
     router: Router,
@@ -290,7 +284,7 @@ async fn serve_connection(
         .header_read_timeout(options.request_deadline)
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
-    // Neither a client that goes away nor one that takes too long is worth a log line.
+    // Disconnects and timeouts are routine, so they are not logged.
     select! {
         ended = connection => drop(ended),
         () = deadline.expired() => {}
@@ -361,7 +355,7 @@ async fn readyz(State(sources): State<HttpSources>) -> Response {
     }
 }
 
-/// One digest at a time, because it takes all of a core.
+/// Allows one digest at a time, because each occupies a whole core.
 static DIGESTING: Semaphore = Semaphore::const_new(1);
 
 async fn status(State(sources): State<HttpSources>, RawQuery(query): RawQuery) -> Response {
@@ -381,14 +375,14 @@ async fn status(State(sources): State<HttpSources>, RawQuery(query): RawQuery) -
 }
 
 async fn not_found() -> Response {
-    let names = "there are /, /livez, /metrics, /readyz, /status and, under /api/v1/, backup, \
-                 chain, chains, cluster/... and explain";
-    json::error_response(StatusCode::NOT_FOUND, format!("there is no such path; {names}"))
+    let names =
+        "try /, /livez, /metrics, /readyz or /status; /api/v1/openapi.json lists all routes";
+    json::error_response(StatusCode::NOT_FOUND, format!("no such path; {names}"))
 }
 
-/// Returns an answer that no proxy may keep.
-fn no_store(answer: impl IntoResponse) -> Response {
-    let mut response = answer.into_response();
+/// Adds `Cache-Control: no-store`.
+fn no_store(response: impl IntoResponse) -> Response {
+    let mut response = response.into_response();
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }

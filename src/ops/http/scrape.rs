@@ -1,5 +1,5 @@
-//! `/metrics`. A page takes a thousand times as long to write as `/livez`, and any stranger may ask
-//! for it, so readers in a crowd share their pages.
+//! `GET /metrics`. Rendering costs about a thousand times as much as `/livez` and needs no
+//! authentication by default, so concurrent scrapes share one rendering.
 
 use std::{
     sync::Arc,
@@ -21,19 +21,19 @@ use tokio::{
 use super::{HttpSources, no_store, route::ApiRoute};
 use crate::base::clock;
 
-/// The least time from one page to the next.
+/// Minimum interval between two renderings.
 const RENDER_INTERVAL_MIN: Duration = Duration::from_millis(20);
 
-/// The last page, and when it was begun.
+/// The last rendered page, and when its rendering started.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ScrapeCache(Arc<Mutex<Option<(Instant, Bytes)>>>);
 
 impl ScrapeCache {
-    /// Returns a page that is begun after the call, so that a reader finds in it what it has done.
-    /// It is written beside the threads that serve: a client would have to wait for it.
+    /// Returns a page whose rendering started after this call, so that it reflects everything the
+    /// caller did before. Rendering runs on a blocking thread, so that it delays no client.
     ///
     /// # Errors
-    /// If the instance ends.
+    /// If the runtime is shutting down.
     async fn next(
         &self,
         render: impl FnOnce() -> String + Send + 'static,
@@ -46,7 +46,7 @@ impl ScrapeCache {
             }
             sleep(RENDER_INTERVAL_MIN.saturating_sub(clock::now() - *begun)).await;
         }
-        // The page keeps its place until it is written, whether its reader is still there or not.
+        // The task holds the lock until it finishes, even if the request is cancelled.
         spawn_blocking(move || {
             let begun = clock::now();
             let page = Bytes::from(render());

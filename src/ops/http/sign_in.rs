@@ -1,4 +1,5 @@
-//! The form by which a person shows the token, on the page and wherever the page is refused.
+//! Renders the HTML form for the admin token, shown at `/sign-in` and when access to the status
+//! page is denied.
 
 use axum::{
     http::{StatusCode, header},
@@ -7,12 +8,11 @@ use axum::{
 
 use super::no_store;
 
-/// The rights of the form in a browser. It has no script.
+/// The form's Content Security Policy; it allows no scripts.
 const FORM_POLICY: &str = "default-src 'none'; style-src 'self'; base-uri 'none'; \
     form-action 'self'; frame-ancestors 'none'";
 
-/// Returns the form for the token, and why it is needed. Without a token there is nothing to fill
-/// in.
+/// Returns a page with the notice `why`, and with the form if the instance has a token.
 pub(super) fn form(status: StatusCode, why: &str, has_token: bool) -> Response {
     let form = if has_token { include_str!("page/sign-in.html") } else { "" };
     let text = format!(

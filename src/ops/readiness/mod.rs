@@ -1,4 +1,5 @@
-//! Whether an instance can answer clients now, and if not, why.
+//! Computes readiness for `/readyz` and the service manager: whether the instance can serve
+//! clients, and if not, why.
 
 mod compat;
 
@@ -10,31 +11,31 @@ use tokio::{sync::watch, task::JoinSet};
 pub use self::compat::*;
 use crate::{base::clock, cluster::Cluster, server::Phase, telemetry::metrics::Metrics};
 
-/// The reason of an instance that an operator had leave service.
-const DRAINED: &str = "an operator drained this instance (`EMNetChain cluster drain`), so it takes \
-                       no new clients: restart it to have it serve again";
+/// The reason that a drained instance reports.
+const DRAINED: &str = "an operator drained this instance (`EMNetChain cluster drain`), so it accepts no new clients: \
+     restart it to return it to service";
 
-/// Whether the instance can answer clients now.
+/// Whether the instance can serve clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Readiness {
-    /// Not now, and this is why: half a sentence.
+    /// It cannot; the reason is a lower-case clause.
     NotReady(String),
-    /// Yes.
+    /// It can.
     Ready,
 }
 
-/// The causes of readiness.
+/// Derives [`Readiness`] from the state of the cluster and the lifecycle phase.
 #[derive(Debug)]
 pub struct ReadinessMonitor {
     cluster: Cluster,
     phase: watch::Receiver<Phase>,
     progress: watch::Receiver<String>,
-    /// Since when a leader is heard, while this instance does not serve yet.
+    /// When a leader was first seen during startup.
     led_since: Option<Instant>,
 }
 
 impl ReadinessMonitor {
-    /// Watches these; `progress` tells what is waited for at the start.
+    /// Creates a monitor; `progress` describes what startup is waiting for.
     pub fn new(
         cluster: &Cluster,
         phase: &watch::Receiver<Phase>,
@@ -43,7 +44,7 @@ impl ReadinessMonitor {
         Self { cluster: cluster.clone(), phase: phase.clone(), progress, led_since: None }
     }
 
-    /// Tells from now on whether clients can be answered; a task keeps it true.
+    /// Spawns a task that keeps the returned channel and `emnetchain_ready` up to date.
     pub fn begin(
         mut self,
         metrics: &Metrics,
@@ -76,14 +77,14 @@ impl ReadinessMonitor {
             });
             tokio::select! {
                 changed = self.phase.changed() => if changed.is_err() {
-                    return "the instance is gone".to_owned();
+                    return "the instance has stopped".to_owned();
                 },
                 () = self.cluster.looks().next() => {}
             }
         }
     }
 
-    /// Returns the thing that is waited for at the start.
+    /// Returns what startup is waiting for.
     fn starting(&mut self) -> String {
         let progress = self.progress.borrow().clone();
         let trouble = if progress.is_empty() { self.cluster.trouble() } else { Some(progress) };
@@ -93,7 +94,7 @@ impl ReadinessMonitor {
         }
         let now = clock::now();
         let waited = now.saturating_duration_since(*self.led_since.get_or_insert(now));
-        self.cluster.unwritten(waited).unwrap_or_else(|| "it begins to serve".to_owned())
+        self.cluster.unwritten(waited).unwrap_or_else(|| "startup is almost complete".to_owned())
     }
 
     fn evaluate(&mut self) -> Readiness {
@@ -105,12 +106,12 @@ impl ReadinessMonitor {
             (None, false) => Readiness::Ready,
             (None, true) => Readiness::NotReady(DRAINED.to_owned()),
             (Some(why), false) => Readiness::NotReady(why),
-            // The operator that drained it may wait for what is missing besides.
-            (Some(why), true) => Readiness::NotReady(format!("{DRAINED}; besides, {why}")),
+            // Report both: the operator may be waiting for the other cause to clear.
+            (Some(why), true) => Readiness::NotReady(format!("{DRAINED}; also, {why}")),
         }
     }
 
-    /// Returns why this instance cannot answer clients, whether it may take them or not.
+    /// Returns why this instance cannot serve clients, regardless of draining.
     fn cause(&mut self, phase: Phase) -> Option<String> {
         let divergence = self.cluster.accord().borrow().trouble();
         if divergence.is_some() {
@@ -126,7 +127,7 @@ impl ReadinessMonitor {
     }
 }
 
-/// Returns the cause alone: for how many seconds it has been so is not news each second.
+/// Strips durations such as `3 s`, so that an unchanged cause is not logged every second.
 fn without_times(why: &str) -> String {
     let words: Vec<&str> = why.split(' ').collect();
     let is_number = |word: &str| word.bytes().all(|byte| byte.is_ascii_digit());

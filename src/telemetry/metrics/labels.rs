@@ -1,4 +1,4 @@
-//! The label values that are known in advance. Their series are exported at zero from the start.
+//! Label values that are known in advance, so that their series are exported at zero from startup.
 
 use prometheus::IntCounterVec;
 
@@ -74,8 +74,8 @@ const RAFT_REFUSAL_REASONS: &[&str] = &[
 ];
 
 impl Metrics {
-    /// A counter that appears with its first event hides that event from `rate()`, so what
-    /// is known to come begins at zero.
+    /// Creates the known series at zero. `rate()` misses the first event of a series that appears
+    /// with that event.
     pub(super) fn with_known_labels(self) -> Self {
         let known: [(&IntCounterVec, &[&str]); _] = [
             (&self.links, &["again", "gather", "join", "repair"]),

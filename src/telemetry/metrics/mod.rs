@@ -1,8 +1,10 @@
-//! All metrics on one page: the doc line of each is its HELP text. Names follow Prometheus: base
-//! units, `_total` for counters, no client address as a label. What is counted while entries are
-//! applied is counted by every instance alike (take `max`, not `sum`, over instances), and not
-//! counted again when a start applies what its log had already; what is counted at a connection, a
-//! disk or a datagram is the instance's own.
+//! Declares every Prometheus metric. The doc comment of each is its HELP text, and
+//! `deploy/metrics.md` is generated from them.
+//!
+//! Names follow the Prometheus conventions: base units, `_total` for counters, and no client
+//! address as a label. Counters that are updated when log entries are applied have the same value
+//! on every instance (aggregate with `max`, not `sum`), and skip the entries that are replayed at
+//! startup. Metrics of connections, disks and datagrams are local to the instance.
 
 pub(crate) mod labels;
 
@@ -81,15 +83,15 @@ macro_rules! metrics {
 }
 
 metrics! {
-    /// Always 1; the labels name the running version.
+    /// Always 1; the labels identify the running build.
     build_info: IntGaugeVec = "emnetchain_build_info" ["version", "profile", "platform"];
-    /// 1 while this instance can answer clients, as /readyz says.
+    /// 1 while this instance can serve clients, as reported by /readyz.
     ready: IntGauge = "emnetchain_ready";
     /// Clients in the registry, over all chains.
     clients: IntGauge = "emnetchain_clients";
     /// Chains with at least one client.
     chains: IntGauge = "emnetchain_chains";
-    /// Sockets that wait for a partner.
+    /// Sockets waiting for a partner (pending requests).
     asks: IntGauge = "emnetchain_asks";
     /// Links between neighbours in the paths of chains.
     links_now: IntGauge = "emnetchain_links";
@@ -100,60 +102,63 @@ metrics! {
     /// Protocol 2 clients with neither a session nor a live neighbour. They expire after
     /// `abandoned_retention`, and are evicted first.
     abandoned: IntGauge = "emnetchain_abandoned_clients";
-    /// Sockets that wait for a partner by RECONNECT.
+    /// Sockets waiting for a partner after a RECONNECT.
     repairs_pending: IntGauge = "emnetchain_repairs_pending";
-    /// EMNet entries kept.
+    /// EMNet entries in the registry.
     peers: IntGauge = "emnetchain_peers";
-    /// The `clients_max` in force in the cluster; at this number, each new client evicts one.
+    /// The cluster's effective `clients_max`; at this limit, each new client evicts another.
     clients_max: IntGauge = "emnetchain_clients_max";
-    /// The `repairs_max` in force in the cluster.
+    /// The cluster's effective `repairs_max`.
     repairs_max: IntGauge = "emnetchain_repairs_max";
-    /// The `peers_max` in force in the cluster.
+    /// The cluster's effective `peers_max`.
     peers_max: IntGauge = "emnetchain_peers_max";
     /// Clients of a chain, including those that are cut off. The largest chains are labelled by
     /// name, the unnamed chain is `default`, and `_other` is the sum of the rest.
     chain_clients: IntGaugeVec = "emnetchain_chain_clients" ["chain"];
     /// Clients of a chain that are cut off from its path.
     chain_cut_off: IntGaugeVec = "emnetchain_chain_cut_off" ["chain"];
-    /// Sockets of a chain that wait for a partner.
+    /// Sockets of a chain that are waiting for a partner.
     chain_waiting: IntGaugeVec = "emnetchain_chain_waiting" ["chain"];
     /// Links between neighbours in the path of a chain.
     chain_links: IntGaugeVec = "emnetchain_chain_links" ["chain"];
     /// Pairs of neighbours in the path of a chain that should be linked and are not.
     chain_broken_links: IntGaugeVec = "emnetchain_chain_broken_links" ["chain"];
-    /// Links made, by cause: again, gather, join or repair.
+    /// Links created, by cause: again (same neighbours), gather (unresponsive clients bypassed),
+    /// join or repair.
     links: IntCounterVec = "emnetchain_links_total" ["by"];
     /// Seconds that the earlier socket of a new link waited, in log time.
     link_seconds: Histogram = "emnetchain_link_seconds";
     /// Repairs by outcome: linked, paired (by id alone), expired.
     repairs: IntCounterVec = "emnetchain_repairs_total" ["outcome"];
-    /// Seconds that the first caller of a finished repair waited, in log time.
+    /// Seconds that the first request of a completed repair waited, in log time.
     repair_seconds: Histogram = "emnetchain_repair_seconds";
-    /// Legacy requests that were ignored or ended because their client had sent a newer one.
+    /// Legacy requests that were ignored or cancelled because their client had sent a newer one.
     superseded: IntCounter = "emnetchain_requests_superseded_total";
     /// Clients removed from their chains: they left, expired, or were replaced or dropped.
     taken_out: IntCounter = "emnetchain_clients_taken_out_total";
-    /// Clients cut off from their runs, because a neighbour reported them or they stayed silent.
+    /// Clients cut off from their runs, because a neighbour reported them or they were
+    /// unresponsive.
     clients_cut_off: IntCounter = "emnetchain_clients_cut_off_total";
-    /// Clients that were cut off and have returned to the path.
+    /// Clients that were cut off and have rejoined the path.
     clients_returned: IntCounter = "emnetchain_clients_returned_total";
-    /// Entries that reached the end of their time: ask (by CONNECT), repair (by RECONNECT), answer
-    /// (kept for a caller that asks again), client, peer (EMNet).
+    /// Registry records that expired, by kind: ask (pending CONNECT), repair (pending RECONNECT),
+    /// answer (result cached for retries), client, peer (EMNet entry).
     expired: IntCounterVec = "emnetchain_expired_total" ["what"];
-    /// Entries evicted for a newer one, because a table was full or its source had its share:
-    /// client, wait (for a repair id), answer (kept for a caller that asks again), peer (EMNet).
+    /// Registry records evicted because a table was full or their source had reached its quota, by
+    /// kind: client, wait (pending RECONNECT), answer (result cached for retries), peer (EMNet
+    /// entry).
     made_room: IntCounterVec = "emnetchain_made_room_total" ["what"];
-    /// Requests and connections turned away, in any protocol, by reason.
+    /// Requests and connections rejected, in any protocol, by reason.
     rejected: IntCounterVec = "emnetchain_rejected_total" ["reason"];
-    /// Ids that clients asked EMNet for, by outcome: found, missed (no such id); limited counts
-    /// those that first had to wait, after too many wrong ids from their source or its /48.
+    /// EMNet id lookups, by outcome: found, missed (no such id). The outcome limited counts lookups
+    /// that were delayed after too many misses from their source or its /48.
     emnet_asks: IntCounterVec = "emnetchain_emnet_asks_total" ["outcome"];
-    /// Requests to the operators' HTTP that were refused for their token: wrong, or rate (after
-    /// too many wrong ones from the source or its /48, this one was not checked).
+    /// Admin HTTP requests with a rejected token, by reason: wrong (invalid token), rate (not
+    /// checked, after too many invalid tokens from the source or its /48).
     http_tokens_refused: IntCounterVec = "emnetchain_http_tokens_refused_total" ["reason"];
     /// Open client connections by listener: chain, repair, emnet, http.
     connections: IntGaugeVec = "emnetchain_connections" ["listener"];
-    /// The `connections_max` of this instance; it bounds all listeners but http together.
+    /// The `connections_max` of this instance: the limit for all listeners together, except http.
     connections_max: IntGauge = "emnetchain_connections_max";
     /// Connections accepted, by listener.
     accepted: IntCounterVec = "emnetchain_accepted_total" ["listener"];
@@ -162,9 +167,9 @@ metrics! {
     sessions: IntGaugeVec = "emnetchain_sessions" ["protocol", "tls"];
     /// Client connections that sent a request, by protocol and TLS.
     sessions_started: IntCounterVec = "emnetchain_sessions_started_total" ["protocol", "tls"];
-    /// Protocol 2 clients welcomed as new nodes.
+    /// Protocol 2 clients that joined as new nodes.
     v2_joins: IntCounter = "emnetchain_v2_joins_total";
-    /// Protocol 2 clients that resumed their place in a chain.
+    /// Protocol 2 clients that resumed their position in a chain.
     v2_resumes: IntCounter = "emnetchain_v2_resumes_total";
     /// LEAVE messages received: a node left its chain.
     v2_leaves: IntCounter = "emnetchain_v2_leaves_total";
@@ -174,53 +179,55 @@ metrics! {
     v2_suspects: IntCounter = "emnetchain_v2_suspects_total";
     /// PROBE messages sent: a neighbour has reported the node.
     v2_probes: IntCounter = "emnetchain_v2_probes_total";
-    /// Probes that were answered: the node was running, or has woken up.
+    /// Probes answered: the node was running, or has woken up.
     v2_probes_answered: IntCounter = "emnetchain_v2_probes_answered_total";
-    /// MOVE messages sent: this instance is draining or reaches no leader.
+    /// MOVE messages sent: this instance is draining or cannot reach a leader.
     v2_moves: IntCounter = "emnetchain_v2_moves_total";
     /// Protocol 2 ERROR messages sent, by their code, such as `BAD_ADDRESS`.
     v2_errors: IntCounterVec = "emnetchain_v2_errors_total" ["code"];
-    /// Waiting clients that closed their sending side, by listener; some of them have exited.
+    /// Waiting clients that half-closed their connection, by listener; some of them have exited.
     half_closed: IntCounterVec = "emnetchain_half_closed_total" ["listener"];
-    /// Pauses of the accept loop, by listener: out of descriptors or memory.
+    /// Backoffs of the accept loop for lack of file descriptors or memory, by listener.
     accept_pauses: IntCounterVec = "emnetchain_accept_pauses_total" ["listener"];
-    /// Seconds from proposing a batch of requests to its commit on the disks of a majority.
+    /// Seconds from proposing a batch of requests until a quorum has it on disk.
     commit_seconds: Histogram = "emnetchain_commit_seconds";
     /// Datagrams answered, by kind: text or stun.
     udp_answered: IntCounterVec = "emnetchain_udp_answered_total" ["kind"];
     /// Datagrams dropped, by reason.
     udp_dropped: IntCounterVec = "emnetchain_udp_dropped_total" ["reason"];
-    /// 1 while this instance hears a leader; on the leader, while it reaches a majority.
+    /// 1 while this instance is in contact with a leader; on the leader, while it reaches a quorum.
     raft_has_leader: IntGauge = "emnetchain_raft_has_leader";
-    /// 1 while this instance leads.
+    /// 1 while this instance is the leader.
     raft_is_leader: IntGauge = "emnetchain_raft_is_leader";
-    /// The raft term.
+    /// The current raft term.
     raft_term: IntGauge = "emnetchain_raft_term";
-    /// Changes of leader seen by this instance.
+    /// Leader changes seen by this instance.
     raft_leader_changes: IntCounter = "emnetchain_raft_leader_changes_total";
     /// Index of the last raft entry in the log.
     raft_last_index: IntGauge = "emnetchain_raft_last_log_index";
-    /// Index of the last raft entry known to be on the disks of a majority.
+    /// Index of the last raft entry known to be committed (on disk at a quorum).
     raft_committed_index: IntGauge = "emnetchain_raft_committed_index";
     /// Index of the last raft entry applied to the registry.
     raft_applied_index: IntGauge = "emnetchain_raft_applied_index";
     /// Members of the cluster by kind: voter, learner.
     raft_members: IntGaugeVec = "emnetchain_raft_members" ["kind"];
-    /// Voters that may still fail without losing the majority; only the leader reports it.
+    /// Number of further voters that can fail without loss of quorum; only the leader reports it.
     raft_failure_tolerance: IntGaugeVec = "emnetchain_raft_failure_tolerance" [];
-    /// Raft entries that a member lags behind, by its node id; only the leader reports it.
+    /// Replication lag of a member in raft entries, by instance id; only the leader reports it.
     raft_peer_lag: IntGaugeVec = "emnetchain_raft_peer_lag_entries" ["peer"];
-    /// Seconds since this instance heard another one, by its node id: every instance reports all
+    /// Seconds since the last message from a member, by instance id; every instance reports all
     /// other members.
     raft_peer_silence: GaugeVec = "emnetchain_raft_peer_silence_seconds" ["peer"];
-    /// Lives that this instance began: one at its start, and one each time that the others had
-    /// given it up or a snapshot brought it up to date. Its clients then have to reconnect.
+    /// Incarnations started by this instance: one at startup, and one each time the cluster had
+    /// declared it dead or it caught up from a snapshot. Its clients then have to reconnect.
     lives: IntCounter = "emnetchain_lives_total";
-    /// 1 while this instance is out of service because its registry differs from the others'.
+    /// 1 while this instance is out of service because its registry has diverged from other
+    /// replicas.
     replicas_differ: IntGauge = "emnetchain_replicas_differ";
-    /// Lives of other instances that this one ended as the leader, because they were silent.
+    /// Incarnations of other instances that this one ended as the leader, because they were
+    /// unresponsive.
     lives_ended: IntCounter = "emnetchain_lives_ended_total";
-    /// 1 if raft connects to other machines without TLS (insecure_cluster).
+    /// 1 if raft connects to other hosts without TLS (insecure_cluster).
     raft_insecure: IntGauge = "emnetchain_raft_insecure";
     /// Raft entries that this instance proposed and that are not yet committed.
     raft_proposals_pending: IntGauge = "emnetchain_raft_proposals_pending";
@@ -229,11 +236,13 @@ metrics! {
     oldest_proposal: Gauge = "emnetchain_oldest_proposal_seconds";
     /// Committed raft entries that this instance proposed.
     raft_proposals_committed: IntCounter = "emnetchain_raft_proposals_committed_total";
-    /// Proposals that were retried: no leader, or leadership lost on the way.
+    /// Proposals retried because there was no leader, or leadership changed while they were in
+    /// flight.
     raft_proposals_retried: IntCounter = "emnetchain_raft_proposals_retried_total";
-    /// Requests dropped before they were proposed: the client hung up while there was no leader.
+    /// Requests cancelled before they were proposed: the client disconnected while there was no
+    /// leader.
     requests_taken_back: IntCounter = "emnetchain_requests_taken_back_total";
-    /// Batches that arrived twice and were applied once.
+    /// Duplicate batches, which were received twice and applied once.
     raft_duplicates: IntCounter = "emnetchain_raft_duplicate_batches_total";
     /// Connections from other instances that were refused or closed, by reason: cluster, crowded,
     /// forged, frame, history, identity, preamble, removed, rolled-back, store, target, timeout,
@@ -243,20 +252,20 @@ metrics! {
     raft_connections: IntGaugeVec = "emnetchain_raft_connections" ["kind"];
     /// Attempts to connect to other instances, by outcome: open, failed.
     raft_connects: IntCounterVec = "emnetchain_raft_connects_total" ["outcome"];
-    /// Seconds of each sync of the raft log to the disk.
+    /// Duration in seconds of each fsync of the raft log.
     log_sync_seconds: Histogram = "emnetchain_raft_log_fsync_seconds";
-    /// Raft entries written per sync of the log.
+    /// Raft entries written per fsync of the log.
     log_sync_entries: Histogram = "emnetchain_raft_log_fsync_entries";
     /// Bytes of the raft log on disk.
     log_bytes: IntGauge = "emnetchain_raft_log_bytes";
-    /// Bytes of interrupted, never acknowledged writes that the start cut off the raft log.
+    /// Bytes of torn, never acknowledged writes truncated from the raft log at startup.
     log_torn_bytes: IntCounter = "emnetchain_raft_log_torn_bytes_total";
     /// Raft entries applied in memory and not yet in the image on disk.
     image_lag: IntGauge = "emnetchain_image_lag_entries";
-    /// Times that the image was given up because its writer fell behind, as on a disk that hangs;
-    /// it is rewritten once the writer works.
+    /// Times that the image was discarded because its writer fell behind, as on a stalled disk; it
+    /// is rewritten when the writer recovers.
     image_given_up: IntCounter = "emnetchain_image_given_up_total";
-    /// Seconds of each sync of the image to the disk.
+    /// Duration in seconds of each fsync of the image.
     image_sync_seconds: Histogram = "emnetchain_image_fsync_seconds";
     /// Bytes of the image on disk.
     image_bytes: IntGauge = "emnetchain_store_bytes";
@@ -264,14 +273,14 @@ metrics! {
     snapshot_bytes: IntGauge = "emnetchain_snapshot_bytes";
     /// Unix time at which the last snapshot was written; 0 while there is none.
     snapshot_timestamp: IntGauge = "emnetchain_snapshot_timestamp_seconds";
-    /// Snapshots taken into use, by where they came from: built (here), received (from the leader).
+    /// Snapshots installed, by origin: built (locally), received (from the leader).
     snapshots: IntCounterVec = "emnetchain_snapshots_total" ["origin"];
-    /// Seconds that building a snapshot took.
+    /// Duration in seconds of building a snapshot.
     snapshot_seconds: Histogram = "emnetchain_snapshot_seconds";
     /// Unix time of the last complete `EMNetChain backup` of this instance; 0 if there was none
     /// since its start.
     backup_timestamp: IntGauge = "emnetchain_backup_timestamp_seconds";
-    /// Bytes that this process may still write on the disk of the data directory.
+    /// Bytes available to this process on the disk of the data directory.
     disk_free: IntGauge = "emnetchain_disk_free_bytes";
     /// Size in bytes of the disk or volume of the data directory.
     disk_size: IntGauge = "emnetchain_disk_size_bytes";
@@ -286,7 +295,7 @@ metrics! {
     /// Log lines dropped because standard error was not read or could not be written; the service
     /// does not wait for it.
     log_lines_dropped: IntCounter = "emnetchain_log_lines_dropped_total";
-    /// 1 while the instance drains before it stops.
+    /// 1 while the instance is draining.
     draining: IntGauge = "emnetchain_draining";
 }
 
@@ -309,14 +318,14 @@ impl Metrics {
     }
 }
 
-/// Makes `gauges`, which have one label or none, say exactly these values. Those that stay are
-/// never away in between, because they may be read meanwhile.
+/// Replaces all series of `gauges`, which has at most one label, with `values`. Series that remain
+/// are never removed in between, because a scrape may run concurrently.
 pub fn show<A: Atomic>(gauges: &GenericGaugeVec<A>, values: &BTreeMap<Vec<&str>, A::T>) {
     for family in gauges.collect() {
         for metric in family.get_metric() {
             let labels: Vec<&str> = metric.get_label().iter().map(|label| label.value()).collect();
             if !values.contains_key(&labels) {
-                // Another reader may have been quicker.
+                // A concurrent call may have removed it already.
                 let _ = gauges.remove_label_values(&labels);
             }
         }
@@ -326,7 +335,7 @@ pub fn show<A: Atomic>(gauges: &GenericGaugeVec<A>, values: &BTreeMap<Vec<&str>,
     }
 }
 
-/// A kind of metric that can be made from its declaration.
+/// A metric type that can be constructed from its declaration.
 trait Declare: Collector + Clone + Sized + 'static {
     fn make(name: &str, help: &str, labels: &[&str]) -> prometheus::Result<Self>;
 }
@@ -370,7 +379,7 @@ impl Declare for GaugeVec {
 impl Declare for Histogram {
     fn make(name: &str, help: &str, _: &[&str]) -> prometheus::Result<Self> {
         let (start, factor, count) = match name {
-            // Clients wait for others: from 1 ms to 18 hours.
+            // Time spent waiting for other clients: from 1 ms to 18 hours.
             "emnetchain_link_seconds" | "emnetchain_repair_seconds" => (0.001, 4.0, 14),
             // From 100 µs to 13 s for work, from 1 to 1024 for counts.
             name if name.ends_with("_seconds") => (0.0001, 2.0, 18),
@@ -392,7 +401,7 @@ fn declare<M: Declare>(
     metric
 }
 
-/// One more in a gauge for as long as it lives.
+/// Increments a gauge, and decrements it when dropped.
 #[derive(Debug)]
 pub struct GaugeGuard(IntGauge);
 

@@ -1,12 +1,12 @@
-//! The refusals, each with a way out. Each caller gets it in its own terms: a command
-//! of this program takes a file, a program that speaks HTTP sends a header.
+//! The reasons for a 403, and their messages. Each message includes a remedy that suits the caller:
+//! a flag for the command line, a header for other HTTP clients.
 
 use axum::http::{HeaderMap, header};
 
-/// The name by which a command of this program introduces itself; its version follows.
+/// The `User-Agent` prefix of this program's command line; the version follows.
 pub(crate) const CLI_USER_AGENT: &str = "EMNetChain/";
 
-/// Why a request may not be made.
+/// Why a request is denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Denial {
     CrossSite,
@@ -18,12 +18,12 @@ pub(super) enum Denial {
     OtherHost,
 }
 
-/// The kind of the program that asks.
+/// The kind of client that sent a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum UserAgent {
     /// The command line of this program.
     Cli,
-    /// Anything else that speaks HTTP.
+    /// Any other HTTP client.
     Other,
 }
 
@@ -36,53 +36,53 @@ impl UserAgent {
         }
     }
 
-    /// Returns the way in which it shows the token.
+    /// Returns how this client can send the token.
     fn token_hint(self) -> &'static str {
         match self {
             Self::Cli => {
-                "give --admin-token-file FILE (or EMNETCHAIN_ADMIN_TOKEN_FILE, or admin_token_file \
-                 in the file of --config) with the file that holds the instance's token"
+                "pass --admin-token-file FILE (or set EMNETCHAIN_ADMIN_TOKEN_FILE, or \
+                 admin_token_file in the --config file), where FILE contains the instance's token"
             }
             Self::Other => {
-                "send `Authorization: Bearer TOKEN` with the token of --admin-token-file"
+                "send `Authorization: Bearer TOKEN` with the token from --admin-token-file"
             }
         }
     }
 
-    /// Returns the way in which it asks an instance that has no token.
+    /// Returns how this client can reach an instance that has no token.
     fn no_token_hint(self) -> &'static str {
         match self {
             Self::Cli => {
-                "start the instance with --admin-token-file and give this command the same token, \
-                 or run it on the instance's own machine, at 127.0.0.1 or localhost"
+                "start the instance with --admin-token-file and pass the same token to this \
+                 command, or run it on the instance's host against 127.0.0.1 or localhost"
             }
             Self::Other => {
                 "start the instance with --admin-token-file and send that token as `Authorization: \
-                 Bearer TOKEN`, or ask on its own machine, at 127.0.0.1 or localhost"
+                 Bearer TOKEN`, or connect from its own host to 127.0.0.1 or localhost"
             }
         }
     }
 }
 
 impl Denial {
-    /// Says what to do.
+    /// Returns the error message: the cause, then the remedy.
     pub(super) fn describe(self, has_token: bool, agent: UserAgent) -> String {
         let how = match self {
             Self::CrossSite => {
-                return "another web site had a browser ask this; open the status page itself, or \
-                        ask with a program"
+                return "cross-site requests are not allowed; open the status page directly, or use an \
+                     HTTP client"
                     .to_owned();
             }
             Self::NoToken => {
-                return "this instance has no operators' token; start it with --admin-token-file, \
-                        or ask without a token on its own machine"
+                return "this instance has no admin token; start it with --admin-token-file, or send \
+                     the request from its own host without a token"
                     .to_owned();
             }
             Self::WrongToken => return format!("{WRONG_TOKEN}; {}", agent.token_hint()),
             Self::NeedsToken => return format!("{TOKEN_REQUIRED}; {}", agent.token_hint()),
-            Self::Remote => "this request comes from another machine",
+            Self::Remote => "this request comes from another host",
             Self::Forwarded => "this request came through a proxy",
-            Self::OtherHost => "this request does not name this machine (`Host`)",
+            Self::OtherHost => "the `Host` header is not a loopback name",
         };
         match (has_token, agent) {
             (false, _) => format!("{how}; {}", agent.no_token_hint()),
@@ -94,9 +94,9 @@ impl Denial {
     }
 }
 
-/// The answer to a wrong token.
-const WRONG_TOKEN: &str = "this is not the operators' token";
+/// The cause for [`Denial::WrongToken`].
+const WRONG_TOKEN: &str = "invalid admin token";
 
-/// The answer to a request without a token.
-const TOKEN_REQUIRED: &str = "this instance has an operators' token, and changes and backups need it, on \
-                      its own machine as well";
+/// The cause for [`Denial::NeedsToken`].
+const TOKEN_REQUIRED: &str =
+    "changes and backups require the admin token, even from the instance's own host";

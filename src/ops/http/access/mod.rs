@@ -1,14 +1,14 @@
-//! The rights of a request: the one place that decides.
+//! Access control for the admin HTTP API: the one middleware that authorises every request.
 //!
-//! A request that changes something can take the cluster apart, and a backup holds all that the
-//! registry knows. Both take the operators' token where there is one. Without one they take a
-//! direct request from this machine that names this machine: a reverse proxy on the same host would
-//! otherwise lend its loopback address to strangers, and a web page whose own name leads here, by a
-//! trick of its name server (DNS rebinding), would lend a visitor's browser to its author.
+//! A change can break up the cluster, and a backup contains the whole registry. Both need the admin
+//! token if the instance has one. Otherwise they need a direct loopback request: from a loopback
+//! address, without proxy headers, and with a loopback `Host`. Without the second condition, a
+//! reverse proxy on the same host would make remote requests look local. Without the third, a web
+//! page could reach the API through its visitor's browser by DNS rebinding.
 //!
-//! Views take the same or the token; the token may be in a cookie, for browsers. A cookie changes
-//! nothing, so that no other page can use it. Repair ids that wait are told to the token alone: an
-//! id is what pairs two clients, and a stranger that reads it could take the place of one.
+//! Reads need a direct loopback request or the token, which browsers may send in a cookie. The
+//! cookie never authorises a change, which rules out CSRF. Pending repair ids are shown only with
+//! the token: an id pairs two clients, so anyone who reads it could impersonate one of them.
 
 mod denial;
 mod request;
@@ -40,7 +40,7 @@ pub(super) use self::{
 use super::{json, sign_in};
 use crate::platform::secrets::{TokenError, read_token};
 
-/// The secret of the operators; without one, there are fewer ways in.
+/// The admin token, if one is configured.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct AdminToken(pub Option<Arc<str>>);
 
@@ -51,26 +51,26 @@ impl std::fmt::Debug for AdminToken {
 }
 
 impl AdminToken {
-    /// Reads it from its file, if there is one.
+    /// Reads the token from `path`, if given.
     ///
     /// # Errors
-    /// Says what is wrong with the file, and what to do.
+    /// If the file is unreadable or invalid; the error says how to fix it.
     pub fn read(path: Option<&Path>) -> Result<Self, TokenError> {
         Ok(Self(path.map(read_token).transpose()?.map(Arc::from)))
     }
 
-    /// Tells whether this is the token, in a time that does not tell how much of it is right.
+    /// Compares `carried` with the token in constant time.
     pub(super) fn is(&self, carried: &str) -> bool {
         let Some(token) = &self.0 else { return false };
         carried.as_bytes().ct_eq(token.as_bytes()).into()
     }
 }
 
-/// The other end of a connection.
+/// The source address of a connection, as a request extension.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RemoteIp(pub(super) IpAddr);
 
-/// The pages that every reader may have without a token, from everywhere.
+/// The routes that need no authentication from any address: the value of `--http-open`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Open([bool; 4]);
 
@@ -78,13 +78,13 @@ impl Open {
     /// `--http-open none`.
     pub(super) const NONE: Self = Self([false; 4]);
 
-    /// The names, as `--http-open` takes them. `views` is what the status page shows.
+    /// The names that `--http-open` accepts. `views` is the status page and the data behind it.
     pub const NAMES: [&'static str; 4] = ["livez", "readyz", "metrics", "views"];
 
-    /// Reads a list such as `livez,readyz`; `none` for nothing.
+    /// Parses a list such as `livez,readyz`, or `none`.
     ///
     /// # Errors
-    /// The first name that is not known.
+    /// Returns the first unknown name.
     pub fn parse(text: &str) -> Result<Self, &str> {
         let mut open = [false; 4];
         if text == "none" {
@@ -107,26 +107,26 @@ impl Default for Open {
     }
 }
 
-/// The kind of a request.
+/// The level of protection that a route needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AccessClass {
-    /// It is open to every reader.
+    /// Needs no authentication.
     Open,
-    /// Shows an operator what goes on.
+    /// Reads operational data.
     View,
-    /// Shows the token, to be given a cookie.
+    /// Exchanges the token for a cookie.
     SignIn,
-    /// Changes something, or takes everything.
+    /// Changes state, or downloads a backup.
     Change,
 }
 
 impl AccessClass {
-    /// Returns the kind of a route. What is not known to be harmless is a change.
+    /// Classifies a route. Any method other than GET and HEAD is a change, except for sign-in.
     pub(super) fn of(method: &Method, route: &str, open: Open) -> Self {
         let is_read = method == Method::GET || method == Method::HEAD;
         let is_open = |name: &str| if open.has(name) { Self::Open } else { Self::View };
         match route {
-            // The parts of the page are the same for all, and the page to sign in needs one.
+            // The page's files hold no data, and the sign-in form needs the style sheet.
             _ if is_read && route.starts_with("/page/") => Self::Open,
             "/sign-in" => Self::SignIn,
             "/api/v1/backup" => Self::Change,
@@ -137,15 +137,15 @@ impl AccessClass {
     }
 }
 
-/// The right of a request.
+/// What an authorised request may see, as a request extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Reader {
     /// Whether it may see repair ids.
     pub(super) sees_ids: bool,
 }
 
-/// Decides; `has_token` says whether the instance has one.
-fn decide(kind: AccessClass, facts: RequestFacts, has_token: bool) -> Result<Reader, Denial> {
+/// Authorises a request; `has_token` is whether the instance has an admin token.
+fn decide(class: AccessClass, facts: RequestFacts, has_token: bool) -> Result<Reader, Denial> {
     let RequestFacts {
         is_local,
         is_forwarded,
@@ -155,9 +155,9 @@ fn decide(kind: AccessClass, facts: RequestFacts, has_token: bool) -> Result<Rea
         is_followed_link,
     } = facts;
     let sees_ids = matches!(token, TokenStatus::InCookie | TokenStatus::InHeader);
-    match kind {
+    match class {
         AccessClass::Open => return Ok(Reader { sees_ids }),
-        // A person that follows a link to a view reads it; the page with the link does not.
+        // Following a link is safe: the user sees the response, the linking page does not.
         AccessClass::View if is_cross_site && !is_followed_link => return Err(Denial::CrossSite),
         AccessClass::Change | AccessClass::SignIn if is_cross_site => {
             return Err(Denial::CrossSite);
@@ -167,12 +167,12 @@ fn decide(kind: AccessClass, facts: RequestFacts, has_token: bool) -> Result<Rea
     }
     match token {
         TokenStatus::InHeader => return Ok(Reader { sees_ids }),
-        TokenStatus::InCookie if kind == AccessClass::View => return Ok(Reader { sees_ids }),
+        TokenStatus::InCookie if class == AccessClass::View => return Ok(Reader { sees_ids }),
         TokenStatus::Wrong if has_token => return Err(Denial::WrongToken),
         TokenStatus::Wrong => return Err(Denial::NoToken),
         TokenStatus::InCookie | TokenStatus::Missing | TokenStatus::Stale => {}
     }
-    if kind == AccessClass::Change && has_token {
+    if class == AccessClass::Change && has_token {
         Err(Denial::NeedsToken)
     } else if !is_local {
         Err(Denial::Remote)
@@ -185,7 +185,7 @@ fn decide(kind: AccessClass, facts: RequestFacts, has_token: bool) -> Result<Rea
     }
 }
 
-/// The knowledge of the gate.
+/// The state of the [`authorise`] middleware.
 #[derive(Clone, Debug)]
 pub(super) struct AccessControl {
     pub(super) token: watch::Receiver<AdminToken>,
@@ -193,7 +193,7 @@ pub(super) struct AccessControl {
     pub(super) throttle: TokenThrottle,
 }
 
-/// Lets a request pass, with what it may be told, or refuses it.
+/// Middleware that passes a request on with its [`Reader`], or responds with 403 or 429.
 pub(super) async fn authorise(
     State(control): State<AccessControl>,
     Extension(remote): Extension<RemoteIp>,
@@ -201,20 +201,20 @@ pub(super) async fn authorise(
     next: Next,
 ) -> Response {
     let (parts, token) = (request.extensions(), control.token.borrow().clone());
-    // A path that no route has is a view: a list of the paths that there are.
+    // An unknown path is a view, because its 404 lists routes.
     let route = parts.get::<MatchedPath>().map_or("", MatchedPath::as_str).to_owned();
-    let kind = AccessClass::of(request.method(), &route, control.open);
+    let class = AccessClass::of(request.method(), &route, control.open);
     let mut facts = RequestFacts::of(&request, &token);
     let source =
         control.throttle.of(remote.0, facts.is_forwarded, &forwarded_for(request.headers()));
     if let Some(wait) = source.check(facts.token) {
-        if kind != AccessClass::Open {
+        if class != AccessClass::Open {
             return too_many_requests(wait);
         }
         facts.token = TokenStatus::Missing;
     }
     request.extensions_mut().insert(source);
-    let decided = decide(kind, facts, token.0.is_some());
+    let decided = decide(class, facts, token.0.is_some());
     match decided {
         Ok(reader) => {
             request.extensions_mut().insert(reader);

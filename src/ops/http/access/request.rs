@@ -1,4 +1,5 @@
-//! The facts of a request that show where it comes from.
+//! Extracts what access control needs from a request: its origin, proxy headers, `Host`, cross-site
+//! markers and token. Also builds the sign-in cookie.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -9,34 +10,34 @@ use axum::{
 
 use super::{AdminToken, RemoteIp};
 
-/// The cookie with the token.
+/// The name of the cookie that holds the token.
 pub(in crate::ops::http) const COOKIE: &str = "emnetchain-token";
 
-/// The token, as a request carries it.
+/// Whether a request has the token, and where.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TokenStatus {
     Missing,
-    /// In a header, and it is another one.
+    /// An invalid token in the `Authorization` header.
     Wrong,
-    /// In a cookie, and it is another one. It counts as none: it may be of yesterday.
+    /// An invalid token in the cookie. Treated as missing, since the token may have been rotated.
     Stale,
     InCookie,
     InHeader,
 }
 
-/// The facts that decide.
+/// The inputs to the access decision.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RequestFacts {
     /// It comes from a loopback address.
     pub(super) is_local: bool,
-    /// A proxy says that it is another's request.
+    /// It has a header that proxies add.
     pub(super) is_forwarded: bool,
-    /// It is for this machine by a loopback name or address.
+    /// It is addressed to `localhost` or a loopback address.
     pub(super) is_loopback_host: bool,
     pub(super) token: TokenStatus,
-    /// A browser sends it for a page of another site.
+    /// A browser sent it on behalf of another site.
     pub(super) is_cross_site: bool,
-    /// A person follows a link with it.
+    /// It is a top-level navigation.
     pub(super) is_followed_link: bool,
 }
 
@@ -60,7 +61,7 @@ fn is(headers: &HeaderMap, name: &str, value: &str) -> bool {
     headers.get(name).is_some_and(|it| it.as_bytes() == value.as_bytes())
 }
 
-/// RFC 7239, RFC 9110 section 7.6.3, and what proxies send by custom.
+/// Matches the headers of RFC 7239 and RFC 9110 section 7.6.3, and the de facto ones.
 fn is_proxy_header(name: &HeaderName) -> bool {
     const NAMES: [&str; 7] = [
         "cf-connecting-ip",
@@ -74,7 +75,7 @@ fn is_proxy_header(name: &HeaderName) -> bool {
     NAMES.contains(&name.as_str()) || name.as_str().starts_with("x-forwarded-")
 }
 
-/// The headers in which proxies name the address for which they ask.
+/// The headers in which proxies report the client's address.
 const CLIENT_IP_HEADERS: [&str; 6] = [
     "cf-connecting-ip",
     "forwarded",
@@ -84,9 +85,10 @@ const CLIENT_IP_HEADERS: [&str; 6] = [
     "x-real-ip",
 ];
 
-/// Returns the addresses for which the last proxy may ask: what each header names last. A client
-/// can write these headers too. What it wrote stands before what the proxy appends, or in a header
-/// that the proxy leaves alone, and which one that is cannot be told from here.
+/// Returns the candidates for the client's address: the last entry of each header.
+///
+/// A client can forge these headers. A forged entry comes before the one that the proxy appends, or
+/// is in a header that the proxy does not touch; we cannot tell which header that is.
 pub(super) fn forwarded_for(headers: &HeaderMap) -> Vec<IpAddr> {
     CLIENT_IP_HEADERS.iter().filter_map(|name| last_address(headers, name)).collect()
 }
@@ -95,7 +97,7 @@ fn last_address(headers: &HeaderMap, name: &str) -> Option<IpAddr> {
     let line = headers.get_all(name).iter().next_back()?.to_str().ok()?;
     let last = line.rsplit(',').next()?;
     let address = match name {
-        // RFC 7239 section 4: `for=192.0.2.7;proto=https`, and quotes around what has colons.
+        // RFC 7239 section 4: `for=192.0.2.7;proto=https`; values with colons are quoted.
         "forwarded" => last.split(';').find_map(|pair| {
             let (name, value) = pair.split_once('=')?;
             name.trim().eq_ignore_ascii_case("for").then_some(value)
@@ -107,9 +109,8 @@ fn last_address(headers: &HeaderMap, name: &str) -> Option<IpAddr> {
     bare.parse().ok().or_else(|| address.parse().ok().map(|socket: SocketAddr| socket.ip()))
 }
 
-/// Tells whether each name that the request gives its receiver is a loopback one; it gives one at
-/// the least. A target with a host of its own overrules the header (RFC 9112 section 3.2.2), and a
-/// server in between may have gone by either.
+/// Returns whether the request names at least one host, and only loopback ones. An absolute target
+/// overrides `Host` (RFC 9112 section 3.2.2), but an intermediary may have used either.
 fn is_loopback_host(uri: &Uri, headers: &HeaderMap) -> bool {
     let target = uri.authority().map(|authority| Some(authority.as_str()));
     let hosts = headers.get_all(header::HOST).iter().map(|host| host.to_str().ok());
@@ -118,7 +119,7 @@ fn is_loopback_host(uri: &Uri, headers: &HeaderMap) -> bool {
 }
 
 fn is_loopback_name(authority: &str) -> bool {
-    // The brackets of an IPv6 address have colons between them, which are of no port.
+    // Colons inside the brackets of an IPv6 address do not start a port.
     let name = match authority.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|c| c.is_ascii_digit()) => name,
         Some(_) | None => authority,
@@ -134,9 +135,8 @@ fn is_loopback_name(authority: &str) -> bool {
     }
 }
 
-/// Tells whether a browser sends this for a page of another origin. Newer browsers say so
-/// (`Sec-Fetch-Site`, which no page can set); older ones name the page's origin, and it is ours if
-/// it is the host that they ask.
+/// Returns whether a browser sent this on behalf of another origin. Current browsers set
+/// `Sec-Fetch-Site`, which scripts cannot; for older ones, `Origin` must match `Host`.
 fn is_cross_site(headers: &HeaderMap) -> bool {
     if let Some(site) = headers.get("sec-fetch-site") {
         return !matches!(site.as_bytes(), b"same-origin" | b"none");
@@ -163,21 +163,21 @@ fn token_status(headers: &HeaderMap, token: &AdminToken) -> TokenStatus {
         let (name, value) = cookie.trim().split_once('=')?;
         (name == COOKIE).then_some(value)
     });
-    // One request is one guess, however many cookies it has.
+    // Check only one cookie, so that a request is a single attempt.
     let Some(cookie) = cookies.next_back() else { return TokenStatus::Missing };
     let expected = token.0.as_deref().map(|token| AdminToken(Some(escaped(token).into())));
     let is_right = expected.is_some_and(|expected| expected.is(cookie));
     if is_right { TokenStatus::InCookie } else { TokenStatus::Stale }
 }
 
-/// Returns the cookie that a browser is to keep until it is closed. It has no path of its own: so
-/// it goes with the path that a proxy has the page below.
+/// Returns the `Set-Cookie` value for a session cookie. It has no `Path`, so it is scoped to the
+/// prefix under which a proxy serves the page.
 pub(in crate::ops::http) fn cookie(token: &str, headers: &HeaderMap) -> String {
     let secure = if is(headers, "x-forwarded-proto", "https") { "; Secure" } else { "" };
     format!("{COOKIE}={}; HttpOnly; SameSite=Strict{secure}", escaped(token))
 }
 
-/// Returns a token with nothing in it that ends the value of a cookie (RFC 6265 section 4.1.1).
+/// Percent-encodes the characters that could end a cookie value (RFC 6265 section 4.1.1).
 pub(super) fn escaped(token: &str) -> String {
     let escape = |c: char| match c {
         'a'..='z' | 'A'..='Z' | '0'..='9' | '-' | '_' | '.' | '~' | '+' | '/' | '=' => {

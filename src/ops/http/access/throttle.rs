@@ -1,17 +1,19 @@
-//! The rate of wrong tokens. Each source has a rate, and each IPv6 site one of sixteen
-//! times that; beyond it no token of it is looked at, right or wrong: else a guesser would go on at
-//! full speed. So it locks out, for as long as it guesses, those that share its address or its
-//! site, and no other source.
+//! Rate-limits attempts to guess the admin token.
 //!
-//! A request through a proxy of the operators', on this machine or a private network, counts for
-//! the address that the proxy says it asks for, so a stranger locks out neither an operator at the
-//! machine nor one behind the same proxy. A stranger may add a header of its own that names another
-//! address, and which header is the proxy's cannot be told. So a request that names several counts
-//! for all of them, and that apart from requests that name one: the stranger's own address is among
-//! them and has its rate, and an operator's request, which names one, shares none of it.
+//! Each source has a limit on invalid tokens, and each IPv6 /48 sixteen times that. Over the limit
+//! no token is checked, valid or not; otherwise an attacker could keep guessing at full speed. An
+//! attacker therefore locks out those who share its address or /48 while it guesses, and nobody
+//! else.
 //!
-//! All of a proxy's addresses together have a rate as well, 400 times that of one: a proxy that
-//! lets clients choose the address makes no guesser fast.
+//! A request through a trusted proxy (on this host or a private network) is charged to the client
+//! address that the proxy reports, so an attacker locks out neither a local operator nor one behind
+//! the same proxy. An attacker can add a header with another address, and we cannot tell which
+//! header the proxy set. A request that reports several addresses is therefore charged to all of
+//! them, in buckets separate from those of requests that report one. The attacker's real address is
+//! among them and limits it, and an operator's request, which reports one, is unaffected.
+//!
+//! All clients of a proxy also share a limit of 400 times that of one source, in case the proxy
+//! lets clients choose the reported address.
 
 use std::{
     collections::BTreeSet,
@@ -36,25 +38,25 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 
-/// Returns the rate of a public source.
+/// Returns the limit for a public source.
 fn public() -> Rate {
     Rate::every(TOKEN_GUESS_INTERVAL, TOKEN_GUESSES_BURST)
 }
 
-/// The guesses of all sources.
+/// The rate limiter for all sources; clones share it.
 #[derive(Clone, Debug)]
 pub(in crate::ops::http) struct TokenThrottle {
     clocks: Arc<Mutex<Clocks>>,
     metrics: Metrics,
 }
 
-/// The guesses that one source still has.
+/// The rate limiter, bound to the source of one request.
 #[derive(Clone, Debug)]
 pub(in crate::ops::http) struct SourceThrottle {
     throttle: TokenThrottle,
     source: Source,
     is_forwarded: bool,
-    /// The sources that a proxy of the operators' may ask for, each once.
+    /// The distinct client addresses that a trusted proxy reported.
     clients: Vec<Source>,
 }
 
@@ -63,14 +65,14 @@ impl TokenThrottle {
         Self { clocks: Arc::new(Mutex::new(Clocks::new(clock::now()))), metrics }
     }
 
-    /// Returns those of a source; `named` is what its headers say it asks for.
+    /// Returns the limiter for a request; `named` are the addresses in its proxy headers.
     pub(super) fn of(
         &self,
         remote: IpAddr,
         is_forwarded: bool,
         named: &[IpAddr],
     ) -> SourceThrottle {
-        // A stranger that asks us directly may say what it likes.
+        // Proxy headers from a public address are not trusted.
         let named = named.iter().filter(|_| is_local(remote));
         let clients: BTreeSet<_> = named.map(|address| Source::of(*address)).collect();
         let (source, clients) = (Source::of(remote), clients.into_iter().collect());
@@ -83,26 +85,28 @@ impl TokenThrottle {
 }
 
 impl SourceThrottle {
-    /// Counts a token in a header or a cookie; returns how long to wait if it counts for nothing.
+    /// Records a token from a header or cookie. Over the limit, returns the time to wait; the token
+    /// must then be ignored.
     pub(super) fn check(&self, token: TokenStatus) -> Option<Duration> {
         match token {
             TokenStatus::Missing => None,
             TokenStatus::InHeader => self.count(false, true),
             TokenStatus::Wrong => self.count(false, false),
-            // A page in a browser asks on with a cookie of yesterday; a person there can sign in.
+            // Cookies have their own buckets: an open page keeps polling with a stale cookie, and
+            // that must not stop its user from signing in.
             TokenStatus::InCookie => self.count(true, true),
             TokenStatus::Stale => self.count(true, false),
         }
     }
 
-    /// Counts a token in a form, as [`Self::take`] does.
+    /// Like [`Self::check`], for the token from the sign-in form.
     pub(in crate::ops::http) fn check_form(&self, is_valid: bool) -> Option<Duration> {
         self.count(false, is_valid)
     }
 
     fn count(&self, is_cookie: bool, is_valid: bool) -> Option<Duration> {
         let now = clock::now();
-        // All that a proxy asks for; it is of the operators' networks, and has their rate besides.
+        // The proxy's shared bucket. It is a local source, so its limit is scaled up as well.
         let proxy = (!self.clients.is_empty()).then_some(self.source);
         let sources = if proxy.is_some() { &self.clients[..] } else { &[self.source] };
         let key = (proxy, self.is_forwarded, is_cookie, sources.len() > 1);
@@ -128,12 +132,12 @@ impl SourceThrottle {
     }
 }
 
-/// Says when to try again (RFC 6585 section 4).
+/// Returns 429 with `Retry-After` (RFC 6585 section 4).
 pub(in crate::ops::http) fn too_many_requests(wait: Duration) -> Response {
     let seconds = wait.as_secs() + 1;
     let why = format!(
-        "too many wrong tokens came from this address, or through this proxy, so none is looked \
-         at now; try again in {seconds} s"
+        "too many invalid tokens from this address or through this proxy, so this token was not \
+         checked; try again in {seconds} s"
     );
     let mut response = json::error_response(StatusCode::TOO_MANY_REQUESTS, why);
     response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));

@@ -1,11 +1,9 @@
-//! `GET /api/v1/backup`: the whole registry as one file, while the instance serves. It holds every
-//! client's addresses and repair ids, so it takes what a change of the cluster takes
-//! ([`super::gate`]).
+//! `GET /api/v1/backup`: streams the registry as one file while the instance serves. A backup
+//! contains every client's addresses and repair ids, so [`super::access`] treats it like a change.
 //!
-//! One at a time, in pieces that are read from the disk as the reader takes them. A reader that
-//! takes none within the life of a connection is cut off. What has arrived is the reader's to
-//! check: when it has the file on its disk, it says so by `POST /api/v1/backup/kept`, and the
-//! metric tells that there is a backup.
+//! One backup runs at a time, read from disk in chunks at the client's pace. A client that reads
+//! nothing for a connection's maximum lifetime is disconnected. Only the client can verify and
+//! store the file, so the backup metric is set when it confirms with `POST /api/v1/backup/kept`.
 
 mod compat;
 
@@ -44,27 +42,27 @@ use crate::{
     ops::{BackupFile, api::Nothing},
 };
 
-/// Longest wait for the first byte. The instance gives up before that.
+/// Timeout for the first byte of a backup. The backend's own timeout is shorter.
 pub const PREPARATION_TIMEOUT: Duration = Duration::from_secs(330);
 
-/// Bytes that are in memory at one time.
+/// How much of a backup is in memory at a time.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// The media type of a backup.
 const BYTES: &str = "application/octet-stream";
 
-/// The entry through which a backup goes.
+/// Header with the index of the last log entry in the backup.
 const ENTRY: HeaderName = HeaderName::from_static("emnetchain-entry");
 
-/// The records that it holds.
+/// Header with the number of records in the backup.
 const RECORDS: HeaderName = HeaderName::from_static("emnetchain-records");
 
-/// The backups of one instance.
+/// The backup state of one instance.
 #[derive(Clone)]
 pub(super) struct Backups {
-    /// There is one at a time.
+    /// Allows one backup at a time.
     permit: Arc<Semaphore>,
-    /// When the last one that was handed out whole was made, in seconds of Unix time; 0 for none.
+    /// When the last completely sent backup was created, in Unix seconds; 0 for none.
     last: Arc<AtomicI64>,
 }
 
@@ -104,7 +102,7 @@ async fn download(
 ) -> Response {
     let Backups { permit, last } = sources.backups.clone();
     let Ok(permit) = permit.try_acquire_owned() else {
-        let why = "this instance is handing out another backup; ask again when that is done";
+        let why = "another backup is in progress on this instance; retry when it has finished";
         return error_response(StatusCode::SERVICE_UNAVAILABLE, why);
     };
     let deadline = deadline.pin();
@@ -113,16 +111,16 @@ async fn download(
     let backup = match sources.backend.backup().await {
         Ok(backup) => backup,
         Err(why) => {
-            tracing::warn!(%why, "an operator is denied a backup");
+            tracing::warn!(%why, "cannot create a backup");
             return error_response(StatusCode::SERVICE_UNAVAILABLE, why);
         }
     };
     let BackupFile { bytes, entry, records, .. } = backup;
-    tracing::info!(bytes, entry, records, "a backup is sent");
+    tracing::info!(bytes, entry, records, "sending a backup");
     let headers = [
         (header::CONTENT_TYPE, BYTES.to_owned()),
         (header::CONTENT_LENGTH, bytes.to_string()),
-        // The next backup does not wait for a reader that keeps the connection.
+        // Close, so that the next backup does not wait for a keep-alive connection.
         (header::CONNECTION, "close".to_owned()),
         (ENTRY, entry.to_string()),
         (RECORDS, records.to_string()),
@@ -139,7 +137,7 @@ async fn download(
     )
 }
 
-/// The parts of a backup while it is sent.
+/// What a download holds until it ends.
 struct BackupTransfer {
     deadline: PinGuard,
     _permit: OwnedSemaphorePermit,
@@ -147,7 +145,7 @@ struct BackupTransfer {
     last: Arc<AtomicI64>,
 }
 
-/// Returns the bytes of the file; the last piece sets everything free.
+/// Streams the file, and releases `transfer` with the last chunk.
 fn chunks(backup: BackupFile, transfer: BackupTransfer) -> impl Stream<Item = io::Result<Vec<u8>>> {
     let BackupFile { bytes, read_at, .. } = backup;
     stream::try_unfold((0, Some(transfer)), move |(at, transfer)| {
@@ -170,19 +168,19 @@ fn chunks(backup: BackupFile, transfer: BackupTransfer) -> impl Stream<Item = io
     })
 }
 
-/// Notes that an operator has the last backup of this instance on a disk.
+/// Records that the operator has stored this instance's last backup.
 async fn confirm(
     State(sources): State<HttpSources>,
     JsonBody(Nothing {}): JsonBody<Nothing>,
 ) -> Response {
     match sources.backups.last.load(Ordering::Relaxed) {
         0 => {
-            let why = "this instance has handed out no backup since it started";
+            let why = "this instance has sent no complete backup since it started";
             error_response(StatusCode::CONFLICT, why)
         }
         made => {
             sources.metrics.backup_timestamp.set(made);
-            done("the backup is known to be kept".to_owned())
+            done("the backup is recorded as stored".to_owned())
         }
     }
 }

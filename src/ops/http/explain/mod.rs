@@ -1,5 +1,5 @@
-//! `/api/v1/explain?address=IP:PORT`: what a socket is linked to, since when and why, and what it
-//! waits for. In words for people, and in figures for scripts.
+//! `GET /api/v1/explain?address=IP:PORT`: diagnoses one socket. It reports the socket's partner or
+//! pending request and its recent events, both as data and as text.
 
 mod text;
 
@@ -23,7 +23,7 @@ use crate::{
     registry::{Event, EventKind, RegistryAndLog},
 };
 
-/// The most events that are told.
+/// Maximum number of events in a response.
 const EVENTS_MAX: usize = 100;
 
 pub(super) fn routes() -> Vec<ApiRoute> {
@@ -104,7 +104,7 @@ impl HistoryEvent {
     }
 }
 
-/// The sockets of the client in question, or the one socket if there is no more.
+/// Both sockets of the explained client, or only the queried socket if no client is known.
 struct OwnSockets(Vec<(Endpoint, Option<Part>)>);
 
 impl OwnSockets {
@@ -116,7 +116,7 @@ impl OwnSockets {
             let own = parts.map(|part| (client.socket(part).endpoint(), Some(part)));
             return Self(own.to_vec());
         }
-        // Of a client that is gone its last joining tells both.
+        // For a removed client, its last join event names both sockets.
         let events = look.history.about(&[socket], usize::MAX);
         match events.iter().rev().find(|event| event.note.what == EventKind::Joined) {
             Some(joining) => {
@@ -131,7 +131,7 @@ impl OwnSockets {
         self.0.iter().map(|(socket, _)| *socket).collect()
     }
 
-    /// Returns which part a socket is, if it is one of them.
+    /// Returns `None` for a foreign socket; otherwise whether it is the head or tail, if known.
     fn part(&self, socket: Endpoint) -> Option<Option<Part>> {
         self.0.iter().find(|(own, _)| *own == socket).map(|(_, part)| *part)
     }

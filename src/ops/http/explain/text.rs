@@ -1,5 +1,4 @@
-//! The sentences of `explain`. Each tells the state, its cause, and the events that would change
-//! it.
+//! The English text of `explain`: a socket's state, its cause, and what would change it.
 
 use super::OwnSockets;
 use crate::{
@@ -12,7 +11,7 @@ use crate::{
     },
 };
 
-/// Describes a client that a chain knows.
+/// Describes a client that is in a chain.
 pub(super) fn of_client(
     look: RegistryAndLog<'_>,
     serial: Serial,
@@ -39,7 +38,7 @@ pub(super) fn of_client(
     says.extend([Part::Tail, Part::Head].map(|part| {
         let side = of_side(look, serial, client, part, reader);
         let link = account.map(|account| account.word(part).link.0);
-        let link = link.map(|link| format!(" Its client knows this as link {link}."));
+        let link = link.map(|link| format!(" The client knows this state as link {link}."));
         side + &link.unwrap_or_default()
     }));
     let may_expire = client.is_idle() || client.is_abandoned;
@@ -47,7 +46,7 @@ pub(super) fn of_client(
     let abandoned_until = client.abandoned_until(&look.registry.image().meta);
     if let Some(at) = retained_until.into_iter().chain(abandoned_until).min() {
         let left = Age(at.ms_since(look.now));
-        says.push(format!("Unless it asks again, it is forgotten in {left}."));
+        says.push(format!("Unless it sends another request, it expires in {left}."));
     }
     says
 }
@@ -55,27 +54,27 @@ pub(super) fn of_client(
 fn of_account(Account { session, profile, probe, .. }: &Account) -> String {
     let name = match profile.name.as_str() {
         "" => String::new(),
-        name => format!(", under the name {name:?}"),
+        name => format!(", with the name {name:?}"),
     };
     match session {
         Some(session) if *probe == ProbeState::Pending => format!(
-            "It speaks protocol 2{name}. It is connected to instance {} (request {session}), but \
-             has not answered a probe: it may be asleep, and gets no partner until it answers.",
+            "It uses protocol 2{name}. It is connected to instance {} (request {session}), but has \
+             not answered a probe: it may be suspended, and gets no partner until it answers.",
             session.instance.0
         ),
         Some(session) => format!(
-            "It speaks protocol 2{name}. It is connected to instance {} (request {session}), and \
-             hears of every change.",
+            "It uses protocol 2{name}. It is connected to instance {} (request {session}), and is \
+             notified of every change.",
             session.instance.0
         ),
-        None => format!("It speaks protocol 2{name}. It is not connected, and keeps its place."),
+        None => format!("It uses protocol 2{name}. It is not connected, but keeps its position."),
     }
 }
 
-/// Describes a socket that no chain knows, and that waits.
+/// Describes a socket that is in no chain but has a pending RECONNECT.
 pub(super) fn of_caller(now: Timestamp, caller: &Caller, reader: Reader) -> String {
     format!(
-        "No chain knows {}. It {}{}, and will be paired with the next other socket that sends the \
+        "{} is in no chain. It {}{}, and will be paired with the next other socket that sends the \
          same id.",
         caller.socket,
         waits(now, &caller.ask, reader),
@@ -83,19 +82,19 @@ pub(super) fn of_caller(now: Timestamp, caller: &Caller, reader: Reader) -> Stri
     )
 }
 
-/// Describes a socket of which nothing is known.
+/// Describes a socket that the registry does not contain.
 pub(super) fn of_unknown(socket: &Socket) -> String {
     format!(
-        "No chain knows {socket}, and it does not wait for a repair: it was never announced, or it \
-         left and is forgotten."
+        "{socket} is in no chain and has no pending repair: it was never registered, or its client \
+         has left or expired."
     )
 }
 
 fn cut_off(look: RegistryAndLog<'_>, cut: &Cut) -> String {
     format!(
-        "It has been cut off from the path of its chain for {}, together with its run: {}. The \
-         run keeps its links, and returns behind the tip when the tail of its first client asks, \
-         or when the head of its last one asks and the tip does not.",
+        "It has been cut off from the path of its chain for {}, together with its run: {}. The run \
+         keeps its links. It rejoins after the tip when the tail of its first client requests a \
+         partner, or when the head of its last client does and the tip does not.",
         Age(look.now.ms_since(cut.since)),
         describe_cause(cut.cause)
     )
@@ -117,10 +116,12 @@ fn of_side(
         Side::Linked { since, by } => {
             let partner = facing.map(ToString::to_string).unwrap_or_default();
             let by = match by {
-                LinkedBy::Gather => "the clients between them were silent and were cut off",
-                LinkedBy::Join => "the later of the two joined behind the other",
-                LinkedBy::Repair => "a repair brought them together",
-                LinkedBy::Again => "they were neighbours before, and both asked again",
+                LinkedBy::Gather => "the clients between them were unresponsive and were cut off",
+                LinkedBy::Join => "the later of the two joined after the other",
+                LinkedBy::Repair => "a repair linked them",
+                LinkedBy::Again => {
+                    "they were already neighbours, and both requested a partner again"
+                }
             };
             format!("{whose} has been linked with {partner} for {}: {by}.", for_ms(*since))
         }
@@ -130,28 +131,29 @@ fn of_side(
             for_ms(*since)
         ),
         Side::Open(Past::Parted(parting)) if parting.is_reported => format!(
-            "{whose} has no partner: the partner said {} ago that this client is gone, and it has \
-             not asked since.",
+            "{whose} has no partner: its last partner reported this client lost {} ago, and it has \
+             sent no request since.",
             for_ms(parting.since)
         ),
         Side::Open(_) => match (part, facing) {
             (_, None) if !look.registry.is_path(serial) => {
-                format!("{whose} has no partner: no client of its run is beside it.")
+                format!("{whose} has no partner: it is at the end of its run.")
             }
             (Part::Tail, None) => {
                 format!("{whose} has no partner: it is the oldest client of its chain.")
             }
             (Part::Head, None) => format!(
-                "{whose} has no partner and does not ask for one, though it is the newest client \
-                 of its chain: it gets a newcomer when it asks again."
+                "{whose} has no partner and no pending request. It is the newest client of its \
+                 chain, so after its next request it is linked with the next client to join."
             ),
             (_, Some(facing)) => format!(
-                "{whose} has no partner and does not ask for one; {facing} faces it across the gap."
+                "{whose} has no partner and no pending request; {facing} is on the other side of \
+                 the gap."
             ),
         },
         Side::Asking(ask) => {
             let why = why_it_waits(look, serial, client, part, facing);
-            // As long as a client of protocol 2 is signed in, its sockets ask again by themselves.
+            // The requests of a connected protocol 2 client are renewed automatically.
             let is_lasting =
                 look.registry.account_of(serial).is_some_and(|it| it.session.is_some());
             let end = if is_lasting { String::new() } else { expiry(look.now, ask) };
@@ -164,11 +166,11 @@ fn of_side(
     }
 }
 
-/// Returns a repair id, for a reader that may see it.
+/// Describes a RECONNECT, with its id only if the reader may see it.
 fn with_id(id: &RepairId, reader: Reader) -> String {
     match reader.sees_ids {
         true => format!("RECONNECT with id {:?}", id.0),
-        false => "RECONNECT with an id that is shown with the operators' token".to_owned(),
+        false => "RECONNECT with an id that only the admin token reveals".to_owned(),
     }
 }
 
@@ -178,7 +180,7 @@ fn waits(now: Timestamp, ask: &PendingRequest, reader: Reader) -> String {
         Request::Reconnect(id) => with_id(id, reader),
     };
     format!(
-        "has waited for {} by {by} (request {} at instance {})",
+        "has been waiting for {} on a {by} (request {} at instance {})",
         Age(now.ms_since(ask.since)),
         ask.session,
         ask.session.instance.0,
@@ -186,16 +188,16 @@ fn waits(now: Timestamp, ask: &PendingRequest, reader: Reader) -> String {
 }
 
 fn expiry(now: Timestamp, ask: &PendingRequest) -> String {
-    format!(" and is given up in {}", Age(ask.until.ms_since(now)))
+    format!(" and times out in {}", Age(ask.until.ms_since(now)))
 }
 
 fn of_connection(line: &ConnectionState) -> &'static str {
     match line {
         ConnectionState::Open => "",
-        ConnectionState::HalfClosed => "; the client has closed its sending side",
-        ConnectionState::Offered(_) => "; its partner's address is on the way to it",
+        ConnectionState::HalfClosed => "; the client has half-closed its connection",
+        ConnectionState::Offered(_) => "; its partner's address is being sent to it",
         ConnectionState::Detached => {
-            "; the instance that held its connection is gone, and it may come back"
+            "; the instance that held its connection is gone, but the client may resume"
         }
     }
 }
@@ -208,7 +210,8 @@ fn why_it_waits(
     facing: Option<&Socket>,
 ) -> String {
     if part == Part::Tail && client.is_marked {
-        return "No client before it has asked for the gather window: it counts as the first."
+        return "No earlier client requested a partner within the grace period, so it counts as the \
+             first."
             .to_owned();
     }
     if part == Part::Tail
@@ -216,18 +219,23 @@ fn why_it_waits(
     {
         let what = match look.registry.is_path(serial) {
             true => "it counts as the first",
-            false => "it comes back to the path, with those behind it",
+            false => "it rejoins the path, with the clients after it",
         };
-        return format!("If no client before it asks in {}, {what}.", Age(at.ms_since(look.now)));
+        return format!(
+            "If no earlier client requests a partner within {}, {what}.",
+            Age(at.ms_since(look.now))
+        );
     }
     let Some(facing) = facing else {
         return match part {
             Part::Head if !look.registry.is_path(serial) => {
-                "It is the last of its run, and waits for that to come back."
+                "It is the last of its run, and waits for the run to rejoin the path."
             }
-            Part::Head => "It is the newest of its chain: the next that joins will be its partner.",
+            Part::Head => {
+                "It is the newest of its chain: the next client to join will be its partner."
+            }
             Part::Tail => {
-                "No client is before it in its chain: only the same repair id can pair it."
+                "It is the first of its chain: only a request with the same repair id can pair it."
             }
         }
         .to_owned();
@@ -237,27 +245,27 @@ fn why_it_waits(
             let other = look.registry.client(other).map(|other| other.socket(part.opposite()));
             if other == Some(facing) {
                 return format!(
-                    "It or {facing} has reported the other soon after a repair: they are linked \
-                     again in {}, unless the client beyond says the same; then the one between is \
-                     cut off.",
+                    "The link with {facing} was reported lost soon after a repair, so it is held \
+                     down. They are linked again in {}, unless the client on the far side also \
+                     reports the one in between, which is then cut off.",
                     Age(at.ms_since(look.now))
                 );
             }
             format!(
-                "The clients between it and {} are silent: if they still are in {}, they are cut \
-                 off and the two are linked.",
+                "The clients between it and {} are unresponsive: unless they respond within {}, \
+                 they are cut off and the two are linked.",
                 other.map(ToString::to_string).unwrap_or_default(),
                 Age(at.ms_since(look.now))
             )
         }
         None => format!(
-            "Its neighbour {facing} does not ask: they are linked as soon as it does, or it is \
-             cut off when a client beyond it asks as well."
+            "Its neighbour {facing} has no pending request: they are linked as soon as it sends \
+             one, or it is cut off when a client beyond it also requests a partner."
         ),
     }
 }
 
-/// Returns an event in words, as seen from one client.
+/// Describes an event from the point of view of one client.
 pub(super) fn of_event(own: &OwnSockets, note: &RegistryEvent, reader: Reader) -> String {
     let sockets = || note.about.iter().flatten().copied();
     let mine = sockets().find_map(|socket| own.part(socket));
@@ -268,35 +276,36 @@ pub(super) fn of_event(own: &OwnSockets, note: &RegistryEvent, reader: Reader) -
     let other = sockets().find(|socket| own.part(*socket).is_none());
     let other = other.as_ref().map(Endpoint::to_string).unwrap_or_default();
     match &note.what {
-        // Also if a stranger asks, which the client need not know of.
+        // Passive, because someone other than the client may have sent the request.
         EventKind::Asked(id) => {
-            format!("a new partner was asked for {its} by {}", with_id(id, reader))
+            format!("a new partner was requested for {its} by {}", with_id(id, reader))
         }
-        EventKind::CameBack => "it asked again by CONNECT".to_owned(),
+        EventKind::CameBack => "it resumed with CONNECT".to_owned(),
         EventKind::Detached => format!(
-            "the instance that held the connection of {its} is gone; it has the resume grace"
+            "the instance that held the connection of {its} is gone; the grace period for resuming \
+             started"
         ),
         EventKind::Ended(Ended::Expired(Asked::Connect | Asked::Reconnect)) => {
-            format!("{its} waits no longer: its time was up")
+            format!("{its} stopped waiting: the request timed out")
         }
-        EventKind::Ended(Ended::HungUp) => format!("{its} waits no longer: its connection is gone"),
+        EventKind::Ended(Ended::HungUp) => format!("{its} stopped waiting: its connection closed"),
         EventKind::Ended(Ended::MadeRoom) => {
-            format!("{its} waits no longer: it made room for another one")
+            format!("{its} stopped waiting: the request was evicted")
         }
         EventKind::Ended(Ended::Superseded) => format!("a newer request superseded one for {its}"),
         EventKind::Forgotten(Forgotten::Answer) => {
-            "the answer kept for its retries expired".to_owned()
+            "the result cached for its retries expired".to_owned()
         }
-        EventKind::Forgotten(Forgotten::Client | Forgotten::Peer) => "it was forgotten".to_owned(),
+        EventKind::Forgotten(Forgotten::Client | Forgotten::Peer) => "it expired".to_owned(),
         EventKind::MadeRoom(Forgotten::Answer) => {
-            "the answer kept for its retries made room for a newer one".to_owned()
+            "the result cached for its retries was evicted".to_owned()
         }
-        EventKind::MadeRoom(Forgotten::Client | Forgotten::Peer) => "it made room".to_owned(),
+        EventKind::MadeRoom(Forgotten::Client | Forgotten::Peer) => "it was evicted".to_owned(),
         EventKind::Joined => "it joined its chain at the tip".to_owned(),
         EventKind::Linked { by, waited_ms } => {
             let by = match by {
-                LinkedBy::Gather => "past silent clients",
-                LinkedBy::Join => "as newcomer and tip",
+                LinkedBy::Gather => "bypassing unresponsive clients",
+                LinkedBy::Join => "by a join",
                 LinkedBy::Repair => "by a repair",
                 LinkedBy::Again => "again",
             };
@@ -306,19 +315,19 @@ pub(super) fn of_event(own: &OwnSockets, note: &RegistryEvent, reader: Reader) -
             format!("a RECONNECT for {its} was paired with {other}, after {}", Age(*waited_ms))
         }
         EventKind::Parted => {
-            format!("{its} has lost its partner {other}: one of the two was reported or removed")
+            format!("{its} lost its partner {other}: one of the two was reported or removed")
         }
         EventKind::CountsAsFirst => {
-            "it counts as the first of its chain: no client before it asks".to_owned()
+            "it counts as the first of its chain: no earlier client requests a partner".to_owned()
         }
         EventKind::CutOff { clients, cause } => format!(
-            "{clients} clients of which it is the first or the last were cut off: {}",
+            "a run of {clients} that starts or ends with it was cut off: {}",
             describe_cause(*cause)
         ),
-        EventKind::Returned { clients } => format!(
-            "{clients} clients of which it is the first or the last came back behind the tip"
-        ),
-        EventKind::Refused(why) => format!("its request was refused: {}", of_refusal(*why)),
+        EventKind::Returned { clients } => {
+            format!("a run of {clients} that starts or ends with it rejoined after the tip")
+        }
+        EventKind::Refused(why) => format!("its request was rejected: {}", of_refusal(*why)),
         EventKind::TakenOut(cause) => format!("it left its chain: {}", describe_cause(*cause)),
     }
 }
@@ -326,9 +335,9 @@ pub(super) fn of_event(own: &OwnSockets, note: &RegistryEvent, reader: Reader) -
 fn of_refusal(why: Refusal) -> &'static str {
     match why {
         Refusal::AddressTaken(_) => "another client uses one of its sockets",
-        Refusal::BadToken => "its chain takes clients with another token only",
-        Refusal::ChainFull => "its chain has as many connected clients as it may",
+        Refusal::BadToken => "its token is missing or invalid for this chain",
+        Refusal::ChainFull => "its chain has reached its limit of connected clients",
         Refusal::NotOwner => "one of its sockets belongs to another source address",
-        Refusal::TakenOver { .. } => "its client has connected again since",
+        Refusal::TakenOver { .. } => "the client has since opened a newer connection",
     }
 }

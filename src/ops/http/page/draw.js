@@ -47,7 +47,7 @@ function each(parent, items, keyOf, template, fill) {
 export function status(status, troubleSince) {
   const { tone, line, trouble } = words.stateWords(status);
   state(tone, line);
-  sayOrHide(byId("trouble"), trouble && `${trouble} It has been so since ${troubleSince} at least.`);
+  sayOrHide(byId("trouble"), trouble && `${trouble} Ongoing since ${troubleSince} or earlier.`);
   say(byId("whose"), `instance ${status.node}`);
   set(byId("whose"), "title", `cluster ${status.cluster}, version ${status.version}, term ${status.term}`);
   document.title = `${tone === "good" ? "" : "⚠ "}EMNetChain ${status.node}`;
@@ -69,13 +69,13 @@ export function freshness(pulse, since) {
   say(byId("pulse"), pulse);
   document.body.classList.toggle("stale", since !== null);
   sayOrHide(byId("stale"), since);
-  if (since !== null) state("bad", "This instance does not answer");
+  if (since !== null) state("bad", "This instance is not responding");
 }
 
 function figures({ chains, applied_index: applied }) {
   const all = [
-    ["chains", chains.count], ["clients known", chains.clients], ["links", chains.links],
-    ["waiting", chains.asks], ["gaps", chains.broken_links], ["repairs", chains.repairs_pending],
+    ["chains", chains.count], ["clients", chains.clients], ["links", chains.links],
+    ["waiting", chains.asks], ["gaps", chains.broken_links], ["repairs pending", chains.repairs_pending],
     ["entries applied", applied],
   ];
   each(byId("figures"), all, ([name]) => name, "figure", (node, [name, number]) => {
@@ -101,7 +101,7 @@ function members(status) {
 }
 
 function heardWords(member, isThis) {
-  if (isThis) return "this one";
+  if (isThis) return "this instance";
   return member.silent_ms === null ? "?" : `${words.duration(member.silent_ms)} ago`;
 }
 
@@ -127,8 +127,8 @@ export function list(answer, view, hrefOf) {
 function listNote({ chains, more, total }, view) {
   if (more) return `${words.count(chains.length)} of ${words.count(total)}; find others by name`;
   if (chains.length > 0) return "";
-  if (view.prefix !== null) return "No name begins so.";
-  return view.order === "broken" ? "No chain is broken." : "There is no chain yet.";
+  if (view.prefix !== null) return "No chain name has this prefix.";
+  return view.order === "broken" ? "No chain is broken." : "There are no chains yet.";
 }
 
 function title(text, chain) {
@@ -153,7 +153,7 @@ export function chain(chain, known) {
   chainTitle(chain.name);
   say(byId("summary"), [
     words.counted(chain.clients, "client"), words.counted(chain.links, "link"),
-    chain.broken_links === 0 ? "no gap" : words.counted(chain.broken_links, "gap"),
+    chain.broken_links === 0 ? "no gaps" : words.counted(chain.broken_links, "gap"),
     ...(chain.cut_off === 0 ? [] : [`${words.counted(chain.cut_off, "client")} cut off`]),
   ].join(" · "));
   sayOrHide(byId("cut-off"), chain.runs_cut_off.map(words.runCutOff).join(" "));
@@ -278,9 +278,9 @@ export function explanation(address, answer, refusal) {
 }
 
 function historyWords(events, history) {
-  if (history.since_ms === null) return "This instance remembers nothing yet.";
-  const reach = `This instance remembers the last ${words.duration(history.since_ms)}.`;
-  return events.length === 0 ? `Nothing of it is remembered. ${reach}` : reach;
+  if (history.since_ms === null) return "This instance has recorded no events yet.";
+  const reach = `The event log of this instance covers the last ${words.duration(history.since_ms)}.`;
+  return events.length === 0 ? `No events for this socket. ${reach}` : reach;
 }
 
 /** Brings a client of the window, or the gap after it, into sight. */

@@ -129,8 +129,8 @@ async function look() {
   draw.list(list, { ...asked, chain: name }, (chain) => fragmentOf({ ...AT_REST, order, prefix, chain }));
   if (name === null) {
     shown = null;
-    draw.noChain(null, status.chains.count > 0 ? "Choose one from the list."
-      : "Clients that connect appear here, each linked with the one before it.");
+    draw.noChain(null, status.chains.count > 0 ? "Select a chain from the list."
+      : "Clients that connect appear here, each linked to the previous one.");
     return;
   }
   const part = found ? { at: asked.address } : windowOf(asked);
@@ -165,8 +165,8 @@ let isFailing = false;
 function drawFreshness() {
   const isStale = isFailing || (dueAt !== null && Date.now() > dueAt);
   const at = answeredAt === null ? null : clock(new Date(answeredAt));
-  const since = at === null ? "It has not answered since this page was opened."
-    : `No answer since ${at}. What is shown is from then; this page goes on asking.`;
+  const since = at === null ? "No response since this page was opened."
+    : `No response since ${at}. Showing the last known state; retrying.`;
   draw.freshness(isStale || at === null ? "" : `live, ${at}`, isStale ? since : null);
 }
 

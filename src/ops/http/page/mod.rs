@@ -1,10 +1,8 @@
-//! The page for people: the cluster, its members and its chains, live. It is plain HTML, CSS and
-//! JavaScript, made by this program alone, and asks this instance alone.
+//! Serves the status page, a live view of the cluster and its chains, and handles sign-in. The page
+//! is plain HTML, CSS and JavaScript embedded in the binary, and contacts only this instance.
 //!
-//! A reader that needs the token is asked for it by a form, and gets a cookie for it.
-//!
-//! Repair ids and chain names on it are chosen by strangers. The page sets them as text only, and
-//! should that ever fail, its policy lets a browser run no script but ours and ask no one else.
+//! Repair ids and chain names are untrusted input. The page inserts them only as text. As defence
+//! in depth, its Content Security Policy allows no other scripts and no requests to other origins.
 
 use std::future::ready;
 
@@ -21,20 +19,18 @@ use utoipa::ToSchema;
 
 use super::{HttpSources, access, no_store, route::ApiRoute, sign_in};
 
-/// The rights of the page in a browser: our scripts, our styles, our answers, and nothing else; in
-/// no other page's frame.
+/// The page's Content Security Policy: same-origin scripts, styles and requests, and no framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// The longest form, in bytes: a token with each character escaped.
+/// Maximum size of the sign-in form: the longest token, fully percent-encoded.
 const FORM_BYTES_MAX: usize = 16 * 1024;
 
 const HTML: &str = "text/html";
 const SCRIPT: &str = "text/javascript";
 const STYLE: &str = "text/css";
 
-/// Returns the page and its parts. The parts have paths below the page's own, so that all of it
-/// works below any path that a proxy gives it.
+/// The page refers to its files by relative paths, so it works under a proxy's path prefix.
 pub(super) fn routes() -> Vec<ApiRoute> {
     let file = |path, id, media_type: &'static str, text: &'static str| {
         ApiRoute::get(path, id, move || ready(asset(media_type, text)))
@@ -70,18 +66,18 @@ struct SignInForm {
     token: String,
 }
 
-/// Shows the form to a reader that could do without it, and wants to see repair ids.
+/// Shows the form on request, for a user who already has access but wants to see repair ids.
 async fn form(State(sources): State<HttpSources>) -> Response {
     let has_token = sources.token.borrow().0.is_some();
     let why = if has_token {
-        "with the token, repair ids are shown as well"
+        "sign in with the admin token to see repair ids"
     } else {
-        "this instance has no operators' token; start it with --admin-token-file"
+        "this instance has no admin token; start it with --admin-token-file"
     };
     sign_in::form(StatusCode::OK, why, has_token)
 }
 
-/// Takes the token from the form, and gives a cookie for it.
+/// Exchanges the token in the form for a cookie.
 async fn sign_in(
     State(sources): State<HttpSources>,
     Extension(throttle): Extension<access::SourceThrottle>,
@@ -97,18 +93,18 @@ async fn sign_in(
     match valid {
         Some(form) => {
             let cookie = access::cookie(form.token.trim(), &headers);
-            // Back to where the page is, by a path that holds below that of a proxy.
+            // A relative redirect also works under a proxy's path prefix.
             let headers = [(header::LOCATION, "./".to_owned()), (header::SET_COOKIE, cookie)];
             no_store((StatusCode::SEE_OTHER, headers))
         }
         None => {
-            let why = "this is not the operators' token; it is in the file of --admin-token-file";
+            let why = "invalid admin token; use the content of the instance's --admin-token-file";
             sign_in::form(StatusCode::FORBIDDEN, why, token.0.is_some())
         }
     }
 }
 
-/// No part may be kept: after an upgrade they must fit each other.
+/// Serves a file uncached, so that a browser never mixes versions after an upgrade.
 fn asset(media_type: &str, text: &'static str) -> Response {
     let content_type = format!("{media_type}; charset=utf-8");
     let headers = [

@@ -29,82 +29,82 @@ export const chainName = (name) => (name === "" ? "default" : name);
 
 const LINES = {
   "open": "connected",
-  "half-closed": "its connection is half closed",
-  "offered": "its partner is offered to it, not yet confirmed",
-  "detached": "its connection or instance is gone; it may come back",
+  "half-closed": "connection half-closed",
+  "offered": "partner offered, not yet confirmed",
+  "detached": "connection or instance lost; may resume",
 };
 
 const WAYS = {
-  join: "as a newcomer",
+  join: "by join",
   repair: "by repair",
-  gather: "by gathering: those between were silent",
+  gather: "bypassing unresponsive clients",
 };
 
 /** On which terms clients join a chain that an operator has made. */
 export const termsWords = ({ token, legacy, max, connected }) => [
-  token ? "needs a token" : "",
+  token ? "token required" : "",
   legacy ? "" : "no legacy clients",
   max === null ? "" : `${count(connected)} of ${count(max)} connected`,
 ].filter(Boolean).join(" · ");
 
 /** A run that is cut off from the path. */
 export const runCutOff = (run) =>
-  `${counted(run.clients, "client")} from #${run.first} on cut off for ${duration(run.since_ms)}: ${run.why}.`;
+  `${counted(run.clients, "client")} starting at #${run.first} cut off for ${duration(run.since_ms)}: ${run.why}.`;
 
 /** What one side of a gap, or of an end of the chain, is doing. */
 export function sideWords(side) {
   switch (side.state) {
     case "asking":
       return [
-        `waits for ${duration(side.since_ms)}, ${duration(side.left_ms)} left`,
-        `${side.by} through instance ${side.instance}`,
+        `has been waiting for ${duration(side.since_ms)}, ${duration(side.left_ms)} left`,
+        `${side.by} via instance ${side.instance}`,
         LINES[side.line] ?? side.line,
         ...(side.id === null ? [] : ["repair id"]), // which follows
       ].join(" · ");
     case "linked":
       return `is linked with ${side.partner}`;
     case "paired":
-      return `is paired with ${side.partner}, no neighbour, for ${duration(side.since_ms)}`;
+      return `is paired with ${side.partner} (not a neighbour) for ${duration(side.since_ms)}`;
     case "reported":
-      return `is silent: its partner said ${duration(side.since_ms)} ago that it is gone`;
+      return `is silent: its partner reported it lost ${duration(side.since_ms)} ago`;
     default:
-      return "is silent: it has no partner and does not ask";
+      return "is silent: no partner and no pending request";
   }
 }
 
 const LACKS = {
-  first: "no partner: it is the first",
-  lost: "no partner: the last one is gone",
-  tip: "no partner yet: the next newcomer",
-  unreachable: "no partner: it and its neighbour do not reach each other",
-  waiting: "no partner: its neighbour does not ask",
+  first: "no partner: first in the chain",
+  lost: "no partner: the previous one was lost",
+  tip: "no partner: waiting for the next client to join",
+  unreachable: "no partner: its neighbour is unreachable",
+  waiting: "no partner: its neighbour has no pending request",
 };
 
 /** Whether a client of protocol 2 is signed in, and by which numbers it knows its links. */
 export const accountWords = ({ session, tail, head }) => [
-  session === null ? "away, keeps its place" : `signed in at instance ${session}`,
+  session === null ? "disconnected, keeps its position" : `connected to instance ${session}`,
   ...[["tail", tail], ["head", head]].map(([part, { link, why }]) =>
     `${part} link ${link}${why === null ? "" : `, ${LACKS[why] ?? why}`}`),
 ].join(" · ");
 
 export const linkWords = (side) => `linked for ${duration(side.since_ms)}, ${WAYS[side.by] ?? side.by}`;
 
-export const tipWords = (head) => (head.state === "asking" ? "The newest: it waits for a newcomer"
-  : "The newest; it does not wait for a newcomer now");
+export const tipWords = (head) => (head.state === "asking" ? "The newest: waiting for the next client"
+  : "The newest: not waiting for a client");
 
 /** What a gap is about, in a few words. */
 export function gapWords(head, tail) {
   const asking = [head, tail].filter((side) => side?.state === "asking");
-  if (asking.length === 2) return "Gap: both sides wait, and are about to be linked";
-  if (asking.length === 0) return "Gap: broken, and no client asks for a repair";
-  const what = asking[0].by === "RECONNECT" ? "under repair" : "one side waits";
-  return `Gap, ${what}: the other side has not asked yet`;
+  if (asking.length === 2) return "Gap: both sides are waiting and are about to be linked";
+  if (asking.length === 0) return "Gap: broken, and no client has requested a repair";
+  const what = asking[0].by === "RECONNECT" ? "under repair" : "one side waiting";
+  return `Gap, ${what}: the other side has sent no request yet`;
 }
 
 /** What a member is to the cluster. */
 export function roleWords(member, status) {
-  if (member.node === status.leader) return isHeard(member) ? "leader" : "leader, not heard";
-  if (!member.voter) return "learner, no vote";
+  if (member.node === status.leader) return isHeard(member) ? "leader" : "leader, unreachable";
+  if (!member.voter) return "learner (non-voting)";
   return member.node === status.node ? status.role : status.leader === null ? "voter" : "follower";
 }
 
@@ -122,22 +122,22 @@ export function stateWords(status) {
     return {
       tone: "bad",
       line: `Not serving · ${status.trouble}`,
-      trouble: "No client that asks this instance is answered now. " +
-        "The page shows its last known state, which may be old.",
+      trouble: "This instance cannot serve clients. " +
+        "The page shows its last known state, which may be stale.",
     };
   }
   if (status.leader === null) {
     return {
       tone: "bad",
-      line: "No leader · no client is answered now",
-      trouble: "The cluster has no leader: no instance can answer a client until a majority of the voters " +
-        "reaches each other. The page shows the last state that this instance knew, which may be old.",
+      line: "No leader · clients are not being served",
+      trouble: "The cluster has no leader: no instance can serve clients until a quorum of voters " +
+        "is connected. The page shows the last state known to this instance, which may be stale.",
     };
   }
   const { members } = status;
-  if (members.length === 1) return { tone: "good", line: "Serving · alone, a cluster of one" };
+  if (members.length === 1) return { tone: "good", line: "Serving · single instance" };
   if (status.leader !== status.node) {
-    const line = `Serving · leader is instance ${status.leader}, and is heard`;
+    const line = `Serving · leader is instance ${status.leader}`;
     const silent = members.filter((member) => member.silent_ms !== null && !isHeard(member));
     if (silent.length === 0) return { tone: "good", line };
     const names = silent.map((member) => `instance ${member.node}`).join(", ");
@@ -145,5 +145,5 @@ export function stateWords(status) {
   }
   const heard = members.filter(isHeard).length;
   const tone = heard === members.length ? "good" : "warn";
-  return { tone, line: `Serving · leader is this instance · ${heard} of ${members.length} members heard` };
+  return { tone, line: `Serving · leader is this instance · ${heard} of ${members.length} members reachable` };
 }

@@ -1,4 +1,4 @@
-//! Requests that come through a proxy, from a web page or by another name, over connections.
+//! Access control over real connections: proxied, cross-site and DNS-rebinding requests.
 
 use std::collections::BTreeMap;
 
@@ -83,7 +83,7 @@ async fn other_sites_start_nothing() {
             let headers = format!("{site}{shown}");
             for path in ["/api/v1/backup", "/api/v1/chain", "/status?digest"] {
                 let answer = bench.say("GET", path, &headers).await;
-                assert!(code(&answer) == "403" && answer.contains("another web site"), "{answer}");
+                assert!(code(&answer) == "403" && answer.contains("cross-site"), "{answer}");
             }
             assert_eq!(drain(&bench, &headers).await.0, "403");
         }

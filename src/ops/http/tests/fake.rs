@@ -1,4 +1,4 @@
-//! An instance that is none: it shows a small registry, and counts what it is asked to change.
+//! A fake [`Backend`] with a small registry, which counts the changes requested of it.
 
 use std::sync::{
     Mutex,

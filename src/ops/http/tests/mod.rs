@@ -1,4 +1,4 @@
-//! The operators' HTTP over real connections on free ports.
+//! Tests of the admin HTTP server, over real connections on free ports.
 
 mod access_control;
 mod backups;

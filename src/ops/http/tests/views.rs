@@ -198,32 +198,32 @@ async fn a_socket_is_explained() {
         &[
             "10.0.0.2:2 is the tail of a client in chain \"default\"",
             "Its tail has been linked with 10.0.0.1:1 for 8 s: the later of the two joined",
-            "Its neighbour 10.0.0.3:2 does not ask: they are linked as soon as it does",
+            "Its neighbour 10.0.0.3:2 has no pending request: they are linked as soon as it sends",
         ],
         &[
             joined,
-            "its tail was linked with 10.0.0.1:1 as newcomer and tip, after 1 s",
-            "its head was linked with 10.0.0.3:2 as newcomer and tip, after 1 s",
-            "a new partner was asked for its head by RECONNECT with id \"<b>\"",
-            "its head has lost its partner 10.0.0.3:2: one of the two was reported or removed",
+            "its tail was linked with 10.0.0.1:1 by a join, after 1 s",
+            "its head was linked with 10.0.0.3:2 by a join, after 1 s",
+            "a new partner was requested for its head by RECONNECT with id \"<b>\"",
+            "its head lost its partner 10.0.0.3:2: one of the two was reported or removed",
         ],
     )
     .await;
     let asked = json!({"ago_ms": 1500, "entry": 9, "request": "1-4-9",
-        "text": "a new partner was asked for its head by RECONNECT with id \"<b>\""});
+        "text": "a new partner was requested for its head by RECONNECT with id \"<b>\""});
     assert_eq!(second["events"][3], asked);
     explained(
         "10.0.0.3:1",
         &[
             "10.0.0.3:1 is the head",
-            "Its tail has no partner: the partner said 1 s ago that this client is gone",
+            "Its tail has no partner: its last partner reported this client lost 1 s ago",
             "Its head has been linked with 10.0.0.4:2",
         ],
         &[
             joined,
-            "its tail was linked with 10.0.0.2:1 as newcomer and tip, after 1 s",
-            "its head was linked with 10.0.0.4:2 as newcomer and tip, after 1 s",
-            "its tail has lost its partner 10.0.0.2:1: one of the two was reported or removed",
+            "its tail was linked with 10.0.0.2:1 by a join, after 1 s",
+            "its head was linked with 10.0.0.4:2 by a join, after 1 s",
+            "its tail lost its partner 10.0.0.2:1: one of the two was reported or removed",
         ],
     )
     .await;
@@ -233,9 +233,9 @@ async fn a_socket_is_explained() {
         &[joined],
     )
     .await;
-    let waits = ["It has waited for 500 ms by RECONNECT with id \"x\" (request 2-4-10"];
-    let asked = ["a new partner was asked for it by RECONNECT with id \"x\""];
+    let waits = ["It has been waiting for 500 ms on a RECONNECT with id \"x\" (request 2-4-10"];
+    let asked = ["a new partner was requested for it by RECONNECT with id \"x\""];
     let stranger = explained("10.0.0.77:1", &waits, &asked).await;
     assert_eq!(stranger["waits"][0]["id"], "x");
-    explained("10.0.0.99:1", &["No chain knows 10.0.0.99:1, and it does not wait"], &[]).await;
+    explained("10.0.0.99:1", &["10.0.0.99:1 is in no chain and has no pending"], &[]).await;
 }
