@@ -12,8 +12,8 @@ pub use self::compat::*;
 use crate::{base::clock, cluster::Cluster, server::Phase, telemetry::metrics::Metrics};
 
 /// The reason that a drained instance reports.
-const DRAINED: &str = "an operator drained this instance (`EMNetChain cluster drain`), so it accepts no new clients: \
-     restart it to return it to service";
+const DRAINED: &str = "an operator drained this instance (`EMNetChain cluster drain`), so it \
+                       accepts no new clients: restart it to return it to service";
 
 /// Whether the instance can serve clients.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -69,13 +69,13 @@ impl Denial {
     pub(super) fn describe(self, has_token: bool, agent: UserAgent) -> String {
         let how = match self {
             Self::CrossSite => {
-                return "cross-site requests are not allowed; open the status page directly, or use an \
-                     HTTP client"
+                return "cross-site requests are not allowed; open the status page directly, or \
+                        use an HTTP client"
                     .to_owned();
             }
             Self::NoToken => {
-                return "this instance has no admin token; start it with --admin-token-file, or send \
-                     the request from its own host without a token"
+                return "this instance has no admin token; start it with --admin-token-file, or \
+                        send the request from its own host without a token"
                     .to_owned();
             }
             Self::WrongToken => return format!("{WRONG_TOKEN}; {}", agent.token_hint()),
