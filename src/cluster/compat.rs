@@ -1,9 +1,26 @@
 //! Paths of earlier releases whose items have moved or were renamed.
 
-use std::time::Duration;
+use std::{net::SocketAddr, time::Duration};
 
-use super::{membership::change::Change, replication::network::MemberNetwork, rpc::CallError};
-use crate::{base::ids::InstanceId, storage::raft_types::Member};
+use tokio::sync::watch;
+
+use super::{
+    Cluster, ClusterError,
+    membership::change::{Change, ChangeError},
+    node::{bootstrap::Bootstrap, incarnation::ActiveIncarnation},
+    replication::{network::MemberNetwork, proposer::WriteError},
+    rpc::CallError,
+    state::{
+        divergence::Divergence,
+        fenced::{FenceReason, FenceState},
+        ticker::Ticker,
+    },
+};
+use crate::{
+    base::ids::InstanceId,
+    registry::{Command, Policy},
+    storage::raft_types::Member,
+};
 
 pub use super::{
     membership::{change, upgrade},
@@ -78,5 +95,111 @@ impl MemberNetwork {
         within: Duration,
     ) -> Result<String, CallError> {
         self.ask(leader, member, change, within).await
+    }
+}
+
+impl Cluster {
+    /// The former name of [`Self::run`].
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn keep(self) -> Result<(), WriteError> {
+        Box::pin(self.run()).await
+    }
+
+    /// The former name of [`Self::bootstrap`].
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn found(
+        &self,
+        founding: Bootstrap,
+        progress: &watch::Sender<String>,
+    ) -> Result<(), ClusterError> {
+        self.bootstrap(founding, progress).await
+    }
+
+    /// The former name of [`Self::reconcile`].
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn settle(&self, founding: &Bootstrap, policy: Policy) -> Result<(), ClusterError> {
+        self.reconcile(founding, policy).await
+    }
+
+    /// The former name of [`Self::begin_incarnation`].
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn begin_life(&self) -> Result<ActiveIncarnation, ClusterError> {
+        self.begin_incarnation().await
+    }
+
+    /// The former name of [`Self::wait_incarnation_ended`].
+    pub async fn life_over(&self, life: ActiveIncarnation) -> &'static str {
+        self.wait_incarnation_ended(life).await
+    }
+
+    /// The former name of [`Self::end_incarnation`].
+    pub async fn end_life(&self) {
+        self.end_incarnation().await;
+    }
+
+    /// The former name of [`Self::wait_fenced`].
+    pub async fn turned(&self) -> FenceReason {
+        self.wait_fenced().await
+    }
+
+    /// The former name of [`Self::wait_disk_timeout`].
+    pub async fn hung(&self) -> Duration {
+        self.wait_disk_timeout().await
+    }
+
+    /// The former name of [`Self::execute`].
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn order(&self, command: Command) -> Result<(), ChangeError> {
+        self.execute(command).await
+    }
+
+    /// The former name of [`Self::fence_state`].
+    pub fn learnt(&self) -> watch::Receiver<FenceState> {
+        self.fence_state()
+    }
+
+    /// The former name of [`Self::divergence`].
+    pub fn accord(&self) -> watch::Receiver<Divergence> {
+        self.divergence()
+    }
+
+    /// The former name of [`Self::unready_reason`].
+    pub fn trouble(&self) -> Option<String> {
+        self.unready_reason()
+    }
+
+    /// The former name of [`Self::disk_stall`].
+    pub fn hang(&self) -> Option<String> {
+        self.disk_stall()
+    }
+
+    /// The former name of [`Self::proposal_stall`].
+    pub fn stall(&self) -> Option<String> {
+        self.proposal_stall()
+    }
+
+    /// The former name of [`Self::write_delay_reason`].
+    pub fn unwritten(&self, waited: Duration) -> Option<String> {
+        self.write_delay_reason(waited)
+    }
+
+    /// The former name of [`Self::ticker`].
+    pub fn looks(&self) -> Ticker {
+        self.ticker()
+    }
+
+    /// The former name of [`Self::set_listen_addr`].
+    pub fn listens_at(&self, address: SocketAddr) {
+        self.set_listen_addr(address);
     }
 }

@@ -34,5 +34,9 @@ pub use compat::*;
 pub use membership::upgrade::RulesOptions;
 pub use node::main_loop::{ClientSessions, MainLoop};
 pub use node::status::{ClusterMember, ClusterStatus};
-pub use node::{Cluster, ClusterError, ClusterOptions, Started};
+pub use node::{
+    Cluster,
+    error::ClusterError,
+    start::{ClusterOptions, Started},
+};
 pub use replication::housekeeping::LogBounds;

@@ -1,5 +1,5 @@
-//! Keeps the addresses that clients are sent in step with the membership, the handshakes, DNS and
-//! the configuration.
+//! Maintains the list of server addresses that is advertised to clients. It follows the membership,
+//! the addresses learnt in handshakes, DNS and the configuration.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
@@ -19,7 +19,7 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 /// Publishes the [`Directory`].
 pub(super) struct Advertiser {
     own: ClientAddrs,
-    greeter: Handshaker,
+    handshaker: Handshaker,
     resolver: Arc<dyn Transport>,
     automatic: watch::Receiver<Automatic>,
     directory: watch::Sender<Directory>,
@@ -33,12 +33,12 @@ impl Advertiser {
         automatic: watch::Receiver<Automatic>,
     ) -> Self {
         let (own, directory) = (servers.client_addrs(), servers.directory());
-        Self { own, greeter: cluster.greeter.clone(), resolver, automatic, directory }
+        Self { own, handshaker: cluster.handshaker.clone(), resolver, automatic, directory }
     }
 
     /// Runs as long as the instance does.
     pub(super) async fn run(mut self) -> String {
-        let (mut roster, mut learned) = (self.greeter.roster(), self.greeter.client_addrs());
+        let (mut roster, mut learned) = (self.handshaker.roster(), self.handshaker.client_addrs());
         let mut hosts = BTreeMap::new();
         loop {
             let members = roster.borrow_and_update().clone();

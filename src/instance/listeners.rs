@@ -1,10 +1,10 @@
-//! The listeners of an instance: all are bound before any serves, and standard output says where.
+//! Binds all the listeners of an instance before any of them serves, and prints their addresses.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use tokio::{net::TcpListener, time::sleep};
 
-use super::error_chain;
+use super::exit::error_chain;
 use crate::{
     base::clock,
     config::{Automatic, ChainsOpen, Config},
@@ -26,59 +26,59 @@ pub(super) struct Listeners {
     default_stun: Vec<SocketAddr>,
 }
 
-/// Longest wait for an address: at boot the network may be late, and the last process may
-/// still hold a port. A supervisor that starts the instance again waits longer.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long to retry an address: at boot the network may be late, and the previous process may
+/// still hold a port. Longer waits are left to the service manager, which restarts the instance.
+const BIND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Between two attempts.
-const RETRY: Duration = Duration::from_millis(200);
+/// The delay between attempts to bind.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Why a listener cannot be bound.
-struct Unbound {
+struct BindFailure {
     flag: &'static str,
     why: String,
     kind: io::ErrorKind,
 }
 
-impl Unbound {
+impl BindFailure {
     fn new(flag: &'static str, error: &io::Error) -> Self {
         Self { flag, why: format!("cannot be bound: {error}"), kind: error.kind() }
     }
 
-    /// Returns whether the same address may be fine a moment later.
-    fn may_pass(&self) -> bool {
+    /// Returns whether a retry may succeed.
+    fn is_transient(&self) -> bool {
         matches!(self.kind, io::ErrorKind::AddrNotAvailable | io::ErrorKind::AddrInUse)
     }
 
-    /// Returns the exit code: every fault that is not the system's is the operator's.
+    /// Returns the exit code: a failure that is not transient is a configuration error.
     fn exit(&self) -> Exit {
-        if self.may_pass() { Exit::Lacking } else { Exit::Usage }
+        if self.is_transient() { Exit::Lacking } else { Exit::Usage }
     }
 }
 
-/// Binds every listener, or none; waits a while for addresses that the system does not have yet.
+/// Binds every listener or none, retrying transient failures until [`BIND_TIMEOUT`].
 pub(super) async fn bind(
     config: &Config,
     options: &LiveOptions,
     automatic: Automatic,
 ) -> Result<Listeners, Exit> {
-    let deadline = clock::now() + WAIT_MAX;
-    let mut is_told = false;
+    let deadline = clock::now() + BIND_TIMEOUT;
+    let mut has_warned = false;
     loop {
-        let unbound = match bind_now(config, options, automatic) {
+        let failure = match bind_now(config, options, automatic) {
             Ok(listeners) => return Ok(listeners),
-            Err(unbound) => unbound,
+            Err(failure) => failure,
         };
-        let Unbound { flag, why, .. } = &unbound;
-        if !unbound.may_pass() || clock::now() >= deadline {
+        let BindFailure { flag, why, .. } = &failure;
+        if !failure.is_transient() || clock::now() >= deadline {
             tracing::error!("{flag}: {why}; choose another address");
-            return Err(unbound.exit());
+            return Err(failure.exit());
         }
-        if !is_told {
-            tracing::warn!("{flag}: {why}; waiting for it, {} s at most", WAIT_MAX.as_secs());
-            is_told = true;
+        if !has_warned {
+            tracing::warn!("{flag}: {why}; waiting for it, {} s at most", BIND_TIMEOUT.as_secs());
+            has_warned = true;
         }
-        sleep(RETRY).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -86,23 +86,23 @@ fn bind_now(
     config: &Config,
     options: &LiveOptions,
     automatic: Automatic,
-) -> Result<Listeners, Unbound> {
+) -> Result<Listeners, BindFailure> {
     let wanted = addresses(config);
     let mut servers = Servers::bind(&wanted, options.clone()).map_err(|error| match &error {
         ServerError::Bind { server, source, .. } => {
-            Unbound { flag: flag_of(server), why: error_chain(&error), kind: source.kind() }
+            BindFailure { flag: flag_of(server), why: error_chain(&error), kind: source.kind() }
         }
-        ServerError::Accept { source, .. } => Unbound::new("", source),
+        ServerError::Accept { source, .. } => BindFailure::new("", source),
         ServerError::Poller { .. } | ServerError::Session { .. } => {
-            Unbound::new("", &io::Error::other(error_chain(&error)))
+            BindFailure::new("", &io::Error::other(error_chain(&error)))
         }
     })?;
     let raft = |address| listen::listen(address, |_| Ok(()));
     let raft = config.raft_addr.map(raft).transpose();
-    let raft = raft.map_err(|error| Unbound::new("--raft-addr", &error))?;
+    let raft = raft.map_err(|error| BindFailure::new("--raft-addr", &error))?;
     let http_options = HttpOptions { open: config.http_open, ..HttpOptions::default() };
     let http = HttpServer::bind(config.http_addr, http_options)
-        .map_err(|error| Unbound::new("--http-addr", &error))?;
+        .map_err(|error| BindFailure::new("--http-addr", &error))?;
     let bind_stun = |wanted| {
         let bound = servers.bind_default_reflector(wanted);
         // The operator did not ask for it, so it must not prevent a start.
@@ -132,12 +132,12 @@ fn default_reflectors(config: &Config, automatic: Automatic) -> Vec<SocketAddr> 
 }
 
 impl Listeners {
-    /// Returns where other instances reach this one, if they can.
+    /// Returns the address of the Raft listener, if there is one.
     pub(super) fn raft_address(&self) -> Option<SocketAddr> {
         self.raft.as_ref()?.local_addr().ok()
     }
 
-    /// Returns where clients, operators and other instances find this one.
+    /// Returns the addresses to print for clients, operators and other instances.
     pub(super) fn banner(&self) -> Banner {
         let addresses = self.servers.addresses();
         let chains = addresses.chains.iter().map(|(address, _)| ("EMNetChain", *address));
@@ -150,16 +150,16 @@ impl Listeners {
     }
 }
 
-/// The lines that tell where the servers of an instance listen.
+/// The lines on standard output that give the address of each server.
 pub(super) struct Banner {
     lines: Vec<(&'static str, SocketAddr)>,
-    /// Only logged: scripts count on the lines of standard output.
+    /// Only logged, because scripts rely on the exact lines of standard output.
     default_stun: Vec<SocketAddr>,
 }
 
 impl Banner {
-    /// Has them written to standard output.
-    pub(super) fn announce(&self, logs: &LogHandle) {
+    /// Writes the banner to standard output.
+    pub(super) fn print(&self, logs: &LogHandle) {
         for address in &self.default_stun {
             match address.port() == STUN_PORT || address.ip().is_loopback() {
                 true => tracing::info!(%address, "STUN server listening"),
@@ -176,7 +176,7 @@ impl Banner {
     }
 }
 
-/// Returns the flag that says where a server listens.
+/// Returns the flag that sets a server's address.
 fn flag_of(server: &str) -> &'static str {
     match server {
         "chain" => "--chain-addr",
@@ -186,7 +186,7 @@ fn flag_of(server: &str) -> &'static str {
     }
 }
 
-/// Returns where clients are served.
+/// Returns the configured client-facing addresses.
 fn addresses(config: &Config) -> Addresses {
     Addresses {
         chains: config.chain_addr.0.clone(),
@@ -196,7 +196,7 @@ fn addresses(config: &Config) -> Addresses {
     }
 }
 
-/// Returns the settings of the edge in a configuration, with the certificate that it names.
+/// Builds the client-facing servers' options from a configuration and its loaded certificate.
 pub(super) fn server_options(
     config: &Config,
     automatic: Automatic,

@@ -1,8 +1,9 @@
-//! What the service manager is told: when the start is complete, and the state of `/readyz`.
+//! Notifies the service manager (`sd_notify`) when startup is complete, and of the state of
+//! `/readyz`.
 //!
-//! An instance with data has started when it serves, so a rolling restart never takes down the
-//! next voter too early. An empty member has started when it listens: it waits for peers or for
-//! `cluster add`, and the operator can only see to those once `systemctl start` has returned.
+//! An instance with data has started once it serves, so a rolling restart never takes down the next
+//! voter too early. An empty member has started once it listens: it waits for its peers or for
+//! `cluster add`, and the operator can only provide those after `systemctl start` has returned.
 
 use std::{future::pending, time::Duration};
 
@@ -10,7 +11,7 @@ use tokio::{sync::watch, time::sleep};
 
 use crate::{ops::Readiness, platform::notify::ServiceManager};
 
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// systemd drops a message over 4096 bytes, and a character has up to four.
 const STATUS_CHARS_MAX: usize = 1000;
@@ -28,9 +29,9 @@ pub(super) async fn report(
             if !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!(%error, "cannot notify the service manager at NOTIFY_SOCKET");
             }
-            sleep(RETRY).await;
+            sleep(RETRY_DELAY).await;
         } else if readiness.changed().await.is_err() {
-            return "the readiness is no longer watched".to_owned();
+            return "the readiness task stopped unexpectedly".to_owned();
         }
     }
 }

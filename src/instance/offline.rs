@@ -1,10 +1,10 @@
-//! Work on the data of an instance that does not run: one line on standard output says
-//! what was found or made, and one on standard error what is at fault, because there are no logs
-//! here.
+//! The `check`, `backup` and `restore` commands, which work on the data directory of a stopped
+//! instance. Logging is not set up for them: results go to standard output, errors to standard
+//! error.
 
 use std::path::{Path, PathBuf};
 
-use super::error_chain;
+use super::exit::error_chain;
 use crate::{
     base::ids::InstanceId,
     platform::{
@@ -19,10 +19,10 @@ pub fn check(data_dir: PathBuf) -> Exit {
     unless_stopped("nothing was checked", move || match storage::check(&data_dir) {
         Ok(report) => {
             let damaged = report.is_damaged();
-            let said = console::say(&format!("{report}\n"));
-            if damaged { Exit::Data } else { said }
+            let printed = console::say(&format!("{report}\n"));
+            if damaged { Exit::Data } else { printed }
         }
-        Err(error) => refuse(&error),
+        Err(error) => fail(&error),
     })
 }
 
@@ -32,27 +32,26 @@ pub fn backup(data_dir: PathBuf, file: PathBuf) -> Exit {
         Ok(backup) => console::say(&format!("{}: {backup}\n", file.display())),
         Err(error @ StorageError::Locked { .. }) => {
             console::complain(&format!(
-                "{error}; or leave out --data-dir, and the instance that runs is asked, at \
+                "{error}; or leave out --data-dir to back up the running instance through \
                  --http-addr"
             ));
             Exit::of(error.exit_code())
         }
-        Err(error) => refuse(&error),
+        Err(error) => fail(&error),
     })
 }
 
-/// Does work on another thread. A signal ends the process before the work is done, and the
-/// temporary files of the work go with it.
-fn unless_stopped(undone: &str, work: impl FnOnce() -> Exit + Send + 'static) -> Exit {
+/// Runs `work` on another thread. A signal ends the process early and removes the temporary files.
+fn unless_stopped(consequence: &str, work: impl FnOnce() -> Exit + Send + 'static) -> Exit {
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
-        return work(); // a signal ends it as it ends any program
+        return work(); // signals keep their default action
     };
     let exit = runtime.block_on(async {
         tokio::select! {
             biased;
             () = signals::stopped() => {
                 storage::remove_scratch();
-                console::complain(&format!("it was told to stop; {undone}"));
+                console::complain(&format!("interrupted; {consequence}"));
                 Exit::Unavailable
             }
             done = tokio::task::spawn_blocking(work) => done.unwrap_or(Exit::Internal),
@@ -62,16 +61,16 @@ fn unless_stopped(undone: &str, work: impl FnOnce() -> Exit + Send + 'static) ->
     exit
 }
 
-/// Founds a new cluster with the registry of a backup.
+/// Creates the data directory of a new cluster from a backup.
 pub fn restore(file: &Path, data_dir: &Path, node: InstanceId) -> Exit {
-    // How others reach it is settled when it starts.
+    // Its Raft address is recorded when it starts.
     match storage::restore(file, data_dir, node, Member::default()) {
         Ok(restored) => console::say(&format!("{restored}\n")),
-        Err(error) => refuse(&error),
+        Err(error) => fail(&error),
     }
 }
 
-fn refuse(error: &StorageError) -> Exit {
+fn fail(error: &StorageError) -> Exit {
     console::complain(&error_chain(error));
     Exit::of(error.exit_code())
 }

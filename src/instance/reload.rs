@@ -1,6 +1,6 @@
-//! The reload at SIGHUP: the configuration, as far as a running instance can
-//! take new values, its certificates and the operators' secret. A fault is logged, and
-//! leaves everything as it was.
+//! Reloads the configuration, the certificates and the admin token on SIGHUP. Settings that need a
+//! restart are only reported. If anything is invalid, the error is logged and the previous values
+//! stay in force.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::{
     telemetry::{logging::LogHandle, metrics::Metrics},
 };
 
-/// Reads again what can be read again.
+/// Holds the configuration in force, and publishes changes to it.
 pub(super) struct Reload {
     sources: Sources,
     logs: LogHandle,
@@ -31,23 +31,23 @@ pub(super) struct Reload {
     abandoned_retention: watch::Sender<Duration>,
 }
 
-/// Why a configuration cannot be put into force.
+/// Why a configuration cannot be applied.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ReloadFault {
-    /// The clients' certificate cannot be used.
+pub(super) enum ReloadError {
+    /// The client-facing certificate is unusable.
     #[error(transparent)]
     Certificate(#[from] CertificateFileError),
-    /// Some values are not good.
+    /// Some values are invalid.
     #[error(transparent)]
     Configuration(#[from] ConfigErrors),
-    /// There is no operators' token in its file.
+    /// The admin token cannot be read from its file.
     #[error("--admin-token-file {0}")]
     Token(#[from] TokenError),
 }
 
-/// Where the parts of an instance see what is in force.
+/// Subscriptions to the settings that can change while the instance runs.
 #[derive(Clone)]
-pub(super) struct Live {
+pub(super) struct LiveSettings {
     pub(super) options: LiveOptions,
     pub(super) policy: watch::Receiver<Policy>,
     pub(super) token: watch::Receiver<AdminToken>,
@@ -56,15 +56,15 @@ pub(super) struct Live {
 }
 
 impl Reload {
-    /// Puts this configuration into force.
+    /// Applies the initial configuration.
     ///
     /// # Errors
-    /// If the operators' token or the clients' certificate cannot be used.
+    /// If the admin token or the client-facing certificate is unusable.
     pub(super) fn new(
         config: Config,
         sources: Sources,
         logs: LogHandle,
-    ) -> Result<(Self, Live), ReloadFault> {
+    ) -> Result<(Self, LiveSettings), ReloadError> {
         let token = AdminToken::read(config.admin_token_file.as_deref())?;
         let tls = config.client_tls()?;
         let (options, live_options) =
@@ -73,7 +73,7 @@ impl Reload {
         let (token, live_token) = watch::channel(token);
         let automatic = watch::Sender::new(sources.automatic());
         let abandoned_retention = watch::Sender::new(sources.abandoned_retention(&config));
-        let live = Live {
+        let live = LiveSettings {
             options: live_options,
             policy: live_policy,
             token: live_token,
@@ -91,19 +91,19 @@ impl Reload {
         &self.config
     }
 
-    /// Returns where lines for operators go.
+    /// Returns the handle for logs and standard output.
     pub(super) fn logs(&self) -> &LogHandle {
         &self.logs
     }
 
-    /// Exports the bound on connections that is in force.
+    /// Exports the connection limit in force.
     pub(super) fn export_bound(&self, metrics: &Metrics) {
         let bound = self.options.borrow().connections_max;
         metrics.connections_max.set(i64::try_from(bound).unwrap_or(i64::MAX));
     }
 
-    /// Does what SIGHUP asks for.
-    pub(super) fn carry_out(&mut self, security: Option<&Security>, metrics: &Metrics) {
+    /// Reloads everything, and logs the outcome.
+    pub(super) fn apply(&mut self, security: Option<&Security>, metrics: &Metrics) {
         match self.read() {
             Ok(Changes { adopted, postponed }) => {
                 if adopted.is_empty() {
@@ -122,9 +122,10 @@ impl Reload {
         self.export_bound(metrics);
         if let Some(Security::Tls(tls)) = security {
             match tls.reload() {
-                Ok(are_others) => {
-                    let told = if are_others { "they have changed" } else { "they are the same" };
-                    tracing::info!("the certificates were reloaded; {told} (raft)");
+                Ok(has_changed) => {
+                    let outcome =
+                        if has_changed { "they have changed" } else { "they are the same" };
+                    tracing::info!("the certificates were reloaded; {outcome} (raft)");
                     metrics.raft_certificate.set(tls.good_until());
                     tls.tell_dates();
                 }
@@ -133,7 +134,7 @@ impl Reload {
         }
     }
 
-    fn read(&mut self) -> Result<Changes, ReloadFault> {
+    fn read(&mut self) -> Result<Changes, ReloadError> {
         let new = self.sources.read()?;
         let token = AdminToken::read(new.admin_token_file.as_deref())?;
         let tls = new.client_tls()?;
@@ -167,17 +168,17 @@ impl Reload {
     }
 }
 
-/// Has the registry follow the settings of this instance; the cluster takes the latest of any.
-pub(super) async fn follow(
+/// Replicates the policy after each reload; the latest write of any instance wins.
+pub(super) async fn replicate_policy(
     cluster: Cluster,
-    founding: Bootstrap,
+    bootstrap: Bootstrap,
     mut policy: watch::Receiver<Policy>,
 ) -> String {
     while policy.changed().await.is_ok() {
         let new = *policy.borrow_and_update();
-        if let Err(error) = cluster.settle(&founding, new).await {
+        if let Err(error) = cluster.reconcile(&bootstrap, new).await {
             return error.to_string();
         }
     }
-    "the configuration is no longer read".to_owned()
+    "configuration reloading stopped unexpectedly".to_owned()
 }

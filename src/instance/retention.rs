@@ -32,7 +32,7 @@ pub(super) async fn replicate(
             return error.to_string();
         }
         if retention.changed().await.is_err() {
-            return "the configuration is no longer read".to_owned();
+            return "configuration reloading stopped unexpectedly".to_owned();
         }
     }
 }
@@ -40,8 +40,8 @@ pub(super) async fn replicate(
 async fn write(cluster: &Cluster, retention: Duration) -> Result<(), ClusterError> {
     let ms = u64::try_from(retention.as_millis()).expect("the key allows ten years at most");
     if cluster.view().read(Registry::abandoned_retention_ms) != ms {
-        let written = cluster.insist(Command::SetAbandonedRetention(ms)).await?;
-        cluster.applied(written.index).await?;
+        let written = cluster.write_with_retry(Command::SetAbandonedRetention(ms)).await?;
+        cluster.wait_applied(written.index).await?;
     }
     Ok(())
 }

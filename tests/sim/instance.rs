@@ -115,7 +115,7 @@ impl Instance {
     /// What it says about why it does not serve.
     pub(crate) fn says(&self) -> String {
         let Some(running) = &self.running else { return String::new() };
-        let trouble = self.cluster().and_then(Cluster::trouble).unwrap_or_default();
+        let trouble = self.cluster().and_then(Cluster::unready_reason).unwrap_or_default();
         format!("{} {trouble}", *running.progress.borrow())
     }
 
@@ -431,9 +431,11 @@ impl Process {
             main_loop.await.map_err(|error| text(&error))?;
             Err::<(), _>("the queue is closed".to_owned())
         };
-        let keep = Box::pin(cluster.clone().keep());
+        let keep = Box::pin(cluster.clone().run());
         let keeping = async { keep.await.map_err(|error| text(&error)) };
-        let hung = async { Err::<(), _>(format!("the disk hangs for {:?}", cluster.hung().await)) };
+        let hung = async {
+            Err::<(), _>(format!("the disk hangs for {:?}", cluster.wait_disk_timeout().await))
+        };
         tokio::try_join!(serving, keeping, hung, living).map(drop)
     }
 

@@ -184,7 +184,7 @@ pub(crate) async fn stranger(world: &mut World) {
     let instance = world.instances.get_mut(&others[0]).expect("it is there");
     instance.crash();
     instance.list.insert(InstanceId(9), Member::at("instance-9:1".to_owned()));
-    instance.may_end = Some("which this history never knew");
+    instance.may_end = Some("which was never a member of this cluster");
     world.start(others[0]);
     world.ends(others[0], "member-list: a list that names a stranger is refused").await;
 }

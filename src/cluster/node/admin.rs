@@ -1,92 +1,91 @@
-//! Any instance takes a [`Change`] of the cluster and passes it on to the leader, which makes it.
+//! Operator requests: membership changes, leadership transfers and administrative commands. Any
+//! instance accepts a [`Change`] and forwards it to the leader.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use openraft::{ChangeMembers, async_runtime::WatchReceiver};
+use openraft::async_runtime::WatchReceiver;
 use tokio::time::{sleep, timeout};
 
+use super::{Cluster, local_member};
 use crate::{
     base::ids::InstanceId,
     cluster::{
-        Cluster,
-        membership::change::{Leading, apply},
         replication::{proposer::EntryWriter as _, writer::Leader},
         rpc::CallError,
     },
     registry::Command,
-    storage::raft_types::Member,
 };
 
 // Paths of version 0.2.0.
 pub use crate::cluster::membership::change::{Change, ChangeError, PROMOTE_LAG_MAX};
 
-/// Longest wait for the answer of a leader elsewhere; it gives up before that.
-const PASSED_ON_MAX: Duration = Duration::from_secs(12);
+/// How long to wait for a remote leader's response; the leader itself times out earlier.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// Longest wait for a leader.
-const LEADER_WAIT_MAX: Duration = Duration::from_secs(3);
+/// How long to wait for a leader.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Interval between looks for a leader that can write.
-const PAUSE: Duration = Duration::from_millis(50);
+/// How often to check for a leader that can commit.
+const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Cluster {
-    /// Makes a change, at the leader if that is elsewhere. Returns a sentence that says what is now
-    /// the case.
+    /// Makes a change, forwarding it to the leader if necessary. Returns a sentence that describes
+    /// the result.
     ///
     /// # Errors
-    /// If it is not made, or it is not known whether it is.
+    /// If the change was refused, or its outcome is unknown.
     pub async fn change(&self, change: Change) -> Result<String, ChangeError> {
-        self.find_majority().await?;
-        let changed = self.change_now(change).await;
-        changed.map_err(|error| match (error, self.without_majority()) {
-            (ChangeError::Unknown(_), Some(why)) => {
-                ChangeError::Unknown(format!("this may be done once there is a majority: {why}"))
-            }
+        self.wait_for_quorum().await?;
+        let changed = self.change_at_leader(change).await;
+        changed.map_err(|error| match (error, self.no_quorum_reason()) {
+            (ChangeError::Unknown(_), Some(why)) => ChangeError::Unknown(format!(
+                "this may still take effect once there is a majority: {why}"
+            )),
             (error, _) => error,
         })
     }
 
-    /// Has the registry follow an operator: writes a command, and waits until it is applied here.
+    /// Commits an operator's command, and waits until it is applied here.
     ///
     /// # Errors
-    /// If it is not written, or it is not known whether it is.
-    pub async fn order(&self, command: Command) -> Result<(), ChangeError> {
-        self.find_majority().await?;
+    /// If there is no quorum, or the outcome is unknown.
+    pub async fn execute(&self, command: Command) -> Result<(), ChangeError> {
+        self.wait_for_quorum().await?;
         let unknown = |error: &dyn std::error::Error| ChangeError::Unknown(error.to_string());
         let written = self.router.write(None, vec![command]).await.map_err(|it| unknown(&it))?;
-        match timeout(PASSED_ON_MAX, self.applied(written.index)).await {
+        match timeout(FORWARD_TIMEOUT, self.wait_applied(written.index)).await {
             Ok(applied) => applied.map_err(|error| unknown(&error)),
             Err(late) => Err(unknown(&late)),
         }
     }
 
-    /// Waits for a leader that can write. An election is over by then; an outage is not.
-    async fn find_majority(&self) -> Result<(), ChangeError> {
+    /// Waits for a leader that can commit. The timeout outlasts an election, but not an outage.
+    async fn wait_for_quorum(&self) -> Result<(), ChangeError> {
         let waiting = async {
-            while self.without_majority().is_some() {
-                sleep(PAUSE).await;
+            while self.no_quorum_reason().is_some() {
+                sleep(QUORUM_POLL_INTERVAL).await;
             }
         };
-        if timeout(LEADER_WAIT_MAX, waiting).await.is_ok() {
+        if timeout(LEADER_TIMEOUT, waiting).await.is_ok() {
             return Ok(());
         }
-        self.without_majority().map_or(Ok(()), |why| Err(ChangeError::NoMajority(why)))
+        self.no_quorum_reason().map_or(Ok(()), |why| Err(ChangeError::NoMajority(why)))
     }
 
-    async fn change_now(&self, change: Change) -> Result<String, ChangeError> {
-        let find = || self.router.find_leader(LEADER_WAIT_MAX);
+    async fn change_at_leader(&self, change: Change) -> Result<String, ChangeError> {
+        let find = || self.router.find_leader(LEADER_TIMEOUT);
         let mut leader = find().await.ok_or(ChangeError::NoLeader)?;
         if change == Change::Remove(leader.id) || self.is_leaving(leader.id) {
             // A leader should belong to the cluster that it leads.
             let handed_over = self.change_at(&leader, Change::TransferLeader(None)).await;
-            tracing::debug!(?handed_over, "a leader is to be removed");
+            tracing::debug!(?handed_over, "transferred leadership before removing the leader");
             leader = find().await.ok_or(ChangeError::NoLeader)?;
         }
         self.change_at(&leader, change).await
     }
 
-    /// Returns whether the next change takes a voter out, because its removal was broken off
-    /// between the two entries that it takes (section 4.3 of the raft dissertation).
+    /// Returns whether the next change will drop this voter, because its removal was interrupted
+    /// during joint consensus (section 4.3 of the Raft dissertation).
     fn is_leaving(&self, id: InstanceId) -> bool {
         let states = self.raft.metrics();
         let membership = &states.borrow_watched().membership_config;
@@ -102,11 +101,11 @@ impl Cluster {
             return self.leading().carry_out(change).await;
         }
         let replaces_leader = matches!(change, Change::TransferLeader(to) if to != Some(leader.id));
-        match self.network.ask(leader.id, &leader.member, change, PASSED_ON_MAX).await {
+        match self.network.ask(leader.id, &leader.member, change, FORWARD_TIMEOUT).await {
             Ok(done) => {
                 if replaces_leader {
                     // Otherwise the operator's next change could be forwarded to the old leader.
-                    drop(timeout(LEADER_WAIT_MAX, self.router.replaced(leader)).await);
+                    drop(timeout(LEADER_TIMEOUT, self.router.replaced(leader)).await);
                 }
                 Ok(done)
             }
@@ -115,33 +114,9 @@ impl Cluster {
         }
     }
 
-    fn leading(&self) -> Leading<'_> {
-        Leading {
-            raft: &self.raft,
-            view: self.view(),
-            network: &self.network,
-            peers: self.greeter.peers(),
-        }
-    }
-
-    /// Makes the membership say which store bears this instance's number, and where it is reached,
-    /// if it is the only voter. A restored instance has no store in there yet.
-    ///
-    /// # Errors
-    /// If raft does not take it.
-    pub(in crate::cluster) async fn settle_own(&self, member: Member) -> Result<(), ChangeError> {
-        let nodes = BTreeMap::from([(self.instance.0, member)]);
-        apply(&self.raft, ChangeMembers::SetNodes(nodes)).await
-    }
-
-    /// Gives the leadership away, if this instance has it and another one can take it. Returns why
-    /// it keeps the leadership, if it does.
+    /// Transfers leadership, if this instance leads and another voter can take over. Returns the
+    /// reason if the transfer failed and it is still the leader.
     pub async fn step_down(&self) -> Option<String> {
-        if !self.leads() || self.raft.voter_ids().eq([self.instance.0]) {
-            return None;
-        }
-        let error = self.leading().carry_out(Change::TransferLeader(None)).await.err()?;
-        tracing::debug!(%error, "the leadership was not handed over");
-        self.leads().then(|| error.to_string())
+        local_member::step_down(&self.leading()).await
     }
 }

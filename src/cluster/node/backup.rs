@@ -1,36 +1,34 @@
-//! The registry as one file, taken while the cluster serves: a snapshot that this instance makes
-//! now. First it waits until it has applied all that was committed anywhere, so every answer that a
-//! client was answered before it was asked is in the file. Writers do not wait for any of it.
+//! Online backup: a snapshot of the registry, taken while the cluster serves. The instance first
+//! applies everything that has been committed, so the file reflects every response sent to a client
+//! before the backup was requested. Writes are not blocked.
 
 use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::{
-    cluster::{Cluster, ClusterError},
-    storage::{SnapshotFile, raft_types::TypeConfig},
-};
+use super::{Cluster, error::ClusterError};
+use crate::storage::{SnapshotFile, raft_types::TypeConfig};
 
-/// Longest wait for a leader, and until its committed entries are applied here.
-const CATCH_UP_MAX: Duration = Duration::from_secs(10);
+/// How long to wait for a leader, and for its committed entries to be applied here.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Longest time for writing the file.
-const WRITE_MAX: Duration = Duration::from_secs(300);
+/// How long writing the file may take.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Pause before raft is asked again; it does not hear while it makes a snapshot.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+/// When to trigger a snapshot again; Raft ignores a trigger while it is building one.
+const TRIGGER_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Why there is no backup.
+/// Why a backup failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// It is unknown what was answered.
+    /// This instance may lack committed entries.
     #[error(
-        "this instance does not know all that was answered: the cluster has no leader, or this \
-         instance lags far behind it; ask when a majority of the voters runs, or stop the instance \
-         and back up its data directory by --data-dir"
+        "this instance cannot catch up with the log: the cluster has no leader, or this instance \
+         lags far behind it; retry when a majority of the voters is running, or stop the instance \
+         and back up its data directory with --data-dir"
     )]
     Behind,
-    /// No instance can say that it would be right.
+    /// This replica has diverged, or may have.
     #[error("{0}; until then ask another instance for a backup")]
     Unfit(String),
     /// The file was not written in time.
@@ -42,22 +40,21 @@ pub enum BackupError {
 }
 
 impl Cluster {
-    /// Makes a snapshot that holds all that any client was answered before.
+    /// Returns a snapshot that reflects every response sent to a client before this call.
     ///
     /// # Errors
-    /// If this instance does not hear of a leader, differs from other replicas, or cannot write the
-    /// snapshot in time.
+    /// If there is no leader, this replica has diverged, or writing the snapshot times out.
     pub async fn backup(&self) -> Result<SnapshotFile, BackupError> {
-        if let Some(why) = self.accord().borrow().trouble() {
+        if let Some(why) = self.divergence().borrow().trouble() {
             return Err(BackupError::Unfit(why));
         }
-        let caught_up = timeout(CATCH_UP_MAX, self.catch_up()).await;
+        let caught_up = timeout(CATCH_UP_TIMEOUT, self.catch_up()).await;
         let entry = caught_up.map_err(|_| BackupError::Behind)??;
-        let written = timeout(WRITE_MAX, self.snapshot_of(entry)).await;
+        let written = timeout(WRITE_TIMEOUT, self.snapshot_of(entry)).await;
         Ok(written.map_err(|_| BackupError::Late)??)
     }
 
-    /// Returns a snapshot that covers this entry, which is applied here.
+    /// Returns a snapshot that covers `entry`, which must be applied here.
     async fn snapshot_of(&self, entry: u64) -> Result<SnapshotFile, ClusterError> {
         loop {
             let newest = self.raft.get_snapshot().await.map_err(ClusterError::raft)?;
@@ -69,11 +66,11 @@ impl Cluster {
             }
             let asked = self.raft.trigger().snapshot().await;
             asked.map_err(ClusterError::raft)?;
-            let raft = self.raft.wait(Some(ASK_AGAIN));
+            let raft = self.raft.wait(Some(TRIGGER_RETRY_DELAY));
             let is_written = |now: &openraft::RaftMetrics<TypeConfig>| {
                 covers(now.snapshot.as_ref().map(|last| last.index))
             };
-            // If raft has stopped, the next question tells.
+            // If Raft has stopped, the next call reports it.
             drop(raft.metrics(is_written, "a backup's snapshot").await);
         }
     }

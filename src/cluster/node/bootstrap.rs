@@ -1,41 +1,42 @@
-//! Founding and joining: an instance with an empty log founds a cluster with the others, or joins
-//! one that exists.
+//! Bootstraps a new cluster, joins an existing one, or rejoins after a restart.
 //!
-//! # Founding
+//! # Bootstrapping
 //!
-//! All instances of a new cluster are started with the same list of members. The founding entry
-//! names them all, each with the store in its data directory, and there is one such entry in the
-//! world:
+//! All instances of a new cluster start with the same member list. The bootstrap entry, the first
+//! in the log, names each of them with the id of its store. Only one such entry can exist:
 //!
-//! - Only the listed member with the lowest number decides on it, and only when *every* other
-//!   listed member answers that its log is empty and its list the same. A majority would not do:
-//!   two of three could found while the third one's disk is the only one that remembers an earlier
-//!   founding.
-//! - The others never decide. They copy that entry from a member that has it, and only if it names
-//!   their own store. So the entry was decided on one disk, once; if that disk is lost, the number
-//!   comes back with another store, which none of the copies names.
+//! - Only the listed member with the lowest id creates it, and only when *every* other listed
+//!   member reports an empty log and the same list. A majority would not do: two of three could
+//!   bootstrap while the third holds the only disk that remembers an earlier bootstrap.
+//! - The others never create it. They copy it from a member that has it, and only if it names their
+//!   own store. So the entry is decided once, on one disk. If that disk is lost, the instance id
+//!   returns with a new store, which no copy of the entry names.
 //!
-//! One that is missing is waited for and named. The way out is to start it, or to start the others
-//! with a shorter list and to add it later. The first leader then gives the history a random name
-//! ([`Command::Found`](crate::registry::Command::Found)), so two clusters never share a history,
-//! even with equal lists.
+//! A missing member is waited for and reported. The operator can start it, or start the others with
+//! a shorter list and add it later. Once there is a leader, the cluster gets a random history id
+//! ([`Command::Found`](crate::registry::Command::Found)), so two clusters never share one, even
+//! with equal lists.
 //!
 //! # Joining
 //!
-//! An instance whose number no entry has named waits until an operator adds it. A number that the
-//! membership names without a store is waited for by the leader: the gate opens
-//! ([`greeter`](crate::cluster::handshake::handshaker)), and the leader sends what the log holds. One that the founding
-//! entry names copies that entry first. A leader's first request makes its vote durable before its
-//! entries, and if the power is cut in between, the instance has a vote and no log: it could not
-//! vote ([`gate`](crate::cluster::state::gate)), and could not write the founding entry any more. A number that
-//! belongs to another store, or whose instance has served clients, has lost its disk: it ends, and
-//! needs a new number.
+//! An instance whose id no entry names waits until an operator adds it. If the membership names its
+//! id without a store, the leader is expecting it: the [handshake](crate::cluster::handshake) opens
+//! the gate, and the leader replicates the log.
 //!
-//! # Coming back
+//! An instance that the bootstrap entry names copies that entry first. A leader's first request
+//! syncs the vote before the entries, so a power cut in between would leave a vote and no log: the
+//! instance could not vote ([`gate`](crate::cluster::state::gate)), and could no longer write the
+//! bootstrap entry either.
 //!
-//! An instance with data greets all others before its gate opens, for a short while; those that do
-//! not answer do not hold it up. If one of them remembers more of this store than it holds, or has
-//! another history, the instance ends before it has voted.
+//! If the id belongs to another store, or has served clients before, the instance has lost its
+//! disk. It exits, and needs a new id.
+//!
+//! # Restarting
+//!
+//! An instance with data handshakes with all the others before its gate opens, with a short
+//! timeout, so that those which are down do not block it. If one of them remembers more progress of
+//! this store than the store holds, or has another history id, the instance exits before it has
+//! voted.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -46,11 +47,16 @@ use futures_util::future::join_all;
 use openraft::{Raft, async_runtime::WatchReceiver, errors::Fatal};
 use tokio::{sync::watch, time::timeout};
 
-use super::bootstrap_status::{Answers, Waiting, addresses};
+use super::{
+    Cluster,
+    announcer::Announcer,
+    bootstrap_status::{Answers, Waiting, addresses},
+    error::ClusterError,
+    local_member::is_sole_voter,
+};
 use crate::{
     base::ids::{InstanceId, StoreId},
     cluster::{
-        Cluster, ClusterError,
         handshake::handshaker::Handshaker,
         rpc::{BootstrapAnswer, Introduce, hello::Known},
         state::fenced::FenceReason,
@@ -64,38 +70,38 @@ use crate::{
 // A path of version 0.2.0.
 pub use crate::cluster::state::gate::RaftGate as Gate;
 
-/// Interval between questions to the others.
-const ASK_EVERY: Duration = Duration::from_millis(200);
+/// How often an empty instance queries the listed members.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Longest wait for an answer, and for all greetings of a start together.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// The timeout for one response, and for all the handshakes at startup together.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl BootstrapAnswer {
-    /// Returns the standing of this instance, as it tells `peer`; `None` while it starts.
+    /// Returns this instance's bootstrap state as reported to `peer`; `None` while it is starting.
     ///
     /// # Errors
-    /// If raft has stopped.
+    /// If Raft has stopped.
     pub(in crate::cluster) async fn of(
         raft: &Raft<TypeConfig, StateMachine>,
-        greeter: &Handshaker,
+        handshaker: &Handshaker,
         peer: InstanceId,
     ) -> Result<Option<Self>, Fatal<TypeConfig>> {
-        let store = greeter.store();
-        let founded = raft.is_initialized().await?;
+        let store = handshaker.store();
+        let is_initialised = raft.is_initialized().await?;
         let states = raft.metrics();
         let membership = states.borrow_watched().membership_config.clone();
-        if !founded {
-            return Ok(greeter.list().map(|list| Self::Empty { store, list }));
+        if !is_initialised {
+            return Ok(handshaker.list().map(|list| Self::Empty { store, list }));
         }
         let is_first = membership.log_id().is_some_and(|id| id.index == 0);
         let nodes = membership.membership().nodes();
         let first: BTreeMap<_, _> =
             nodes.map(|(id, member)| (InstanceId(*id), member.clone())).collect();
         let first = is_first.then_some(first);
-        Ok(Some(Self::Founded { store, known: greeter.known(peer), first }))
+        Ok(Some(Self::Founded { store, known: handshaker.known(peer), first }))
     }
 
-    /// Returns the store of the one that says so.
+    /// Returns the store of the responding instance.
     pub fn store(&self) -> StoreId {
         match self {
             Self::Empty { store, .. } | Self::Founded { store, .. } => *store,
@@ -103,17 +109,17 @@ impl BootstrapAnswer {
     }
 }
 
-/// The members that an instance with an empty log looks for.
+/// The initial members, for an instance whose log is empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Bootstrap {
-    /// None: it is the first member of a cluster of its own, and is reached like this.
+    /// It is the only member of a new cluster, at this address.
     Alone(Member),
-    /// These, by their numbers.
+    /// These members, by id.
     With(BTreeMap<InstanceId, Member>),
 }
 
 impl Bootstrap {
-    /// Returns the list by numbers and addresses.
+    /// Returns the addresses by instance id.
     pub(crate) fn list(&self, me: InstanceId) -> BTreeMap<InstanceId, String> {
         match self {
             Self::Alone(member) => BTreeMap::from([(me, member.raft_addr.clone())]),
@@ -123,166 +129,145 @@ impl Bootstrap {
 }
 
 impl Cluster {
-    /// Gets this instance into a cluster, unless it is in one; then makes sure that it may go on.
-    /// `progress` tells people what is waited for.
+    /// Bootstraps or joins a cluster; if this instance is already a member, verifies that it may
+    /// continue. `progress` tells operators what it is waiting for.
     ///
     /// # Errors
-    /// If this instance's votes are lost, or its data cannot be one with the others', or raft
+    /// If this instance has lost its votes, its data conflicts with that of the others, or Raft
     /// stops.
-    pub async fn found(
+    pub async fn bootstrap(
         &self,
-        founding: Bootstrap,
+        bootstrap: Bootstrap,
         progress: &watch::Sender<String>,
     ) -> Result<(), ClusterError> {
-        self.greeter.set_list(founding.list(self.instance));
-        let finding = async {
-            if self.is_founded().await? {
-                progress.send_replace("greeting the other instances".to_owned());
-                self.greet_all(&founding).await;
-                if let Some(turned) = self.learnt().borrow().turned.clone() {
-                    return Err(turned.into());
+        self.handshaker.set_list(bootstrap.list(self.instance));
+        let joining = async {
+            if self.is_initialised().await? {
+                progress.send_replace("handshaking with the other instances".to_owned());
+                self.handshake_all(&bootstrap).await;
+                if let Some(reason) = self.fence_state().borrow().turned.clone() {
+                    return Err(reason.into());
                 }
-                // No other remembers more of this store than it holds, as far as they are there.
-                self.greeter.gate().open();
+                // No reachable member remembers more progress of this store than it holds.
+                self.handshaker.gate().open();
             }
-            match founding {
-                Bootstrap::Alone(member) => self.found_alone(member).await,
-                Bootstrap::With(members) => self.found_with(members, progress).await,
+            match bootstrap {
+                Bootstrap::Alone(member) => self.bootstrap_alone(member).await,
+                Bootstrap::With(members) => self.bootstrap_with(members, progress).await,
             }
         };
         tokio::select! {
             biased;
-            turned = self.turned() => Err(turned.into()),
-            found = finding => found,
+            reason = self.wait_fenced() => Err(reason.into()),
+            joined = joining => joined,
         }
     }
 
-    /// Waits until it turns out that this instance cannot go on with its data directory.
-    pub async fn turned(&self) -> FenceReason {
-        let mut learnt = self.learnt();
+    /// Waits until this instance is fenced: it must not continue with its data directory.
+    pub async fn wait_fenced(&self) -> FenceReason {
+        let mut fence = self.fence_state();
         loop {
-            if let Some(turned) = learnt.borrow_and_update().turned.clone() {
-                return turned;
+            if let Some(reason) = fence.borrow_and_update().turned.clone() {
+                return reason;
             }
-            if learnt.changed().await.is_err() {
-                std::future::pending::<()>().await; // this instance keeps it, so it never ends
+            if fence.changed().await.is_err() {
+                std::future::pending::<()>().await; // unreachable: `self` holds the sender
             }
         }
     }
 
-    /// Returns whether this instance's log has a beginning.
-    pub(in crate::cluster) async fn is_founded(&self) -> Result<bool, ClusterError> {
+    /// Returns whether the log has its first entry.
+    async fn is_initialised(&self) -> Result<bool, ClusterError> {
         let known = self.raft.is_initialized().await;
         known.map_err(ClusterError::raft)
     }
 
-    /// Greets every other instance that this one has heard of, all at once.
-    pub(in crate::cluster) async fn greet_all(&self, founding: &Bootstrap) {
+    /// Handshakes with all other members and listed instances, concurrently.
+    pub(super) async fn handshake_all(&self, bootstrap: &Bootstrap) {
         let mut others = self.members();
-        if let Bootstrap::With(listed) = founding {
+        if let Bootstrap::With(listed) = bootstrap {
             for (id, member) in listed {
                 others.entry(*id).or_insert_with(|| member.clone());
             }
         }
-        others.remove(&self.instance);
-        let greeting = others.iter().map(|(id, member)| self.announce(*id, member, ANSWER_MAX));
-        let _ = timeout(ANSWER_MAX, join_all(greeting)).await;
+        let announcer = Announcer::new(self);
+        let announcing = announcer.announce_to_all(others, RESPONSE_TIMEOUT);
+        let _ = timeout(RESPONSE_TIMEOUT, announcing).await;
     }
 
-    /// Tells a member how this instance is now, and judges it by its answer.
-    pub(in crate::cluster) async fn announce(
-        &self,
-        id: InstanceId,
-        member: &Member,
-        within: Duration,
-    ) {
-        let facts = self.greeter.facts_for(id);
-        self.greeter.peers().expect_response(id);
-        match self.network.ask(id, member, facts, within).await {
-            Ok(facts) => {
-                if let Err(refusal) = self.greeter.meet_again(id, &facts) {
-                    self.metrics.raft_refused.with_label_values(&[refusal.as_str()]).inc();
-                    self.network.forget(id);
-                }
-            }
-            // Why it is not reached is known to the connection that was tried.
-            Err(error) => tracing::debug!(peer = id.0, %error, "no answer"),
-        }
-    }
-
-    async fn found_alone(&self, member: Member) -> Result<(), ClusterError> {
-        if !self.is_founded().await? {
-            let member = Member { store: Some(self.greeter.store()), ..member };
+    async fn bootstrap_alone(&self, member: Member) -> Result<(), ClusterError> {
+        if !self.is_initialised().await? {
+            let member = Member { store: Some(self.handshaker.store()), ..member };
             self.initialise(BTreeMap::from([(self.instance, member)])).await?;
         }
-        if self.raft.voter_ids().eq([self.instance.0]) {
-            // No other instance can lead; there is no election timeout to wait out.
+        if is_sole_voter(&self.raft) {
+            // No other instance can be the leader, so there is no need to wait for a timeout.
             let elected = self.raft.trigger().elect(false).await;
             elected.map_err(ClusterError::raft)?;
         }
         Ok(())
     }
 
-    /// Makes the founding entry the first one of this instance's log.
+    /// Writes the bootstrap entry as the first entry of the log.
     async fn initialise(&self, members: BTreeMap<InstanceId, Member>) -> Result<(), ClusterError> {
         let nodes: BTreeMap<u64, Member> =
             members.into_iter().map(|(id, member)| (id.0, member)).collect();
-        let founded = self.raft.initialize(nodes).await;
-        let founded = founded.map_err(|error| ClusterError::Found(error.into()));
-        if founded.is_err() && !self.is_founded().await? {
-            return founded;
+        let initialised = self.raft.initialize(nodes).await;
+        let initialised = initialised.map_err(|error| ClusterError::Found(error.into()));
+        if initialised.is_err() && !self.is_initialised().await? {
+            return initialised;
         }
-        // It is in the log now, or a leader was quicker and what it sent is.
-        self.greeter.gate().open();
+        // The log now holds this entry, or what a faster leader has replicated.
+        self.handshaker.gate().open();
         Ok(())
     }
 
-    async fn found_with(
+    async fn bootstrap_with(
         &self,
         members: BTreeMap<InstanceId, Member>,
         progress: &watch::Sender<String>,
     ) -> Result<(), ClusterError> {
         loop {
-            if self.is_founded().await? {
+            if self.is_initialised().await? {
                 return Ok(());
             }
-            let answers = self.ask_all(&members).await;
-            // The entry itself, if this store may write it; else what the leader will send.
-            if let Some(first) = self.founding_entry(&members, &answers) {
+            let answers = self.query_all(&members).await;
+            // Write the entry if this store may; otherwise wait for the leader to replicate it.
+            if let Some(first) = self.bootstrap_entry(&members, &answers) {
                 return self.initialise(first).await;
             }
-            if names_later(self.greeter.store(), &answers) {
-                self.greeter.gate().open();
+            if names_later(self.handshaker.store(), &answers) {
+                self.handshaker.gate().open();
             }
-            let learnt = self.learnt().borrow().clone();
+            let fence = self.fence_state().borrow().clone();
             let waiting = Waiting { me: self.instance, members: &members, answers: &answers };
-            progress.send_replace(waiting.text(&learnt, self.greeter.gate().is_open()));
-            tokio::time::sleep(ASK_EVERY).await;
+            progress.send_replace(waiting.text(&fence, self.handshaker.gate().is_open()));
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn ask_all(&self, members: &BTreeMap<InstanceId, Member>) -> Answers {
+    async fn query_all(&self, members: &BTreeMap<InstanceId, Member>) -> Answers {
         let others = members.iter().filter(|(id, _)| **id != self.instance);
         let asking = others.map(|(id, member)| async move {
-            let answer = self.network.ask(*id, member, Introduce, ANSWER_MAX).await;
+            let answer = self.network.ask(*id, member, Introduce, RESPONSE_TIMEOUT).await;
             (*id, answer)
         });
         join_all(asking).await.into_iter().collect()
     }
 
-    /// Returns the founding entry, if one was decided on and names this store, or if it is on this
-    /// instance to decide.
-    fn founding_entry(
+    /// Returns the bootstrap entry, if it exists and names this store, or if this instance is the
+    /// one to create it.
+    fn bootstrap_entry(
         &self,
         members: &BTreeMap<InstanceId, Member>,
         answers: &Answers,
     ) -> Option<BTreeMap<InstanceId, Member>> {
-        let mine = (self.instance, self.greeter.store());
+        let mine = (self.instance, self.handshaker.store());
         entry_to_copy(mine, answers).or_else(|| entry_to_decide(mine, members, answers))
     }
 }
 
-/// Returns the founding entry that a member has, if it names this store.
+/// Returns the bootstrap entry that another member holds, if it names this store.
 fn entry_to_copy(
     (me, store): (InstanceId, StoreId),
     answers: &Answers,
@@ -296,8 +281,8 @@ fn entry_to_copy(
     })
 }
 
-/// Returns whether a member's log names this store, and the founding entry is not the last to do
-/// so: then this instance cannot copy it, and gets it from the leader, with all that came after it.
+/// Returns whether a member's log names this store in a membership later than the bootstrap entry.
+/// This instance then cannot copy that entry, and receives the whole log from the leader.
 fn names_later(store: StoreId, answers: &Answers) -> bool {
     answers.values().any(|answer| match answer {
         Ok(BootstrapAnswer::Founded {
@@ -309,8 +294,8 @@ fn names_later(store: StoreId, answers: &Answers) -> bool {
     })
 }
 
-/// Returns the founding entry, if this instance has the lowest number of its list and every other
-/// listed one is there, empty and of the same list.
+/// Creates the bootstrap entry, if this instance has the lowest id in its list and every other
+/// listed instance reports an empty log and the same list.
 fn entry_to_decide(
     (me, store): (InstanceId, StoreId),
     members: &BTreeMap<InstanceId, Member>,
@@ -329,7 +314,7 @@ fn entry_to_decide(
         .iter()
         .map(|(id, member)| Some((*id, Member { store: Some(store_of(id)?), ..member.clone() })))
         .collect();
-    // Two numbers with one store are one data directory, copied.
+    // Two instances with the same store id run on copies of one data directory.
     let stores: BTreeSet<_> =
         entry.iter().flatten().filter_map(|(_, member)| member.store).collect();
     entry.filter(|entry| stores.len() == entry.len())

@@ -1,4 +1,4 @@
-//! The reason why an instance with an empty log waits, in a sentence for operators.
+//! Explains to operators what an instance with an empty log is waiting for, and what they can do.
 
 use std::collections::BTreeMap;
 
@@ -11,21 +11,19 @@ use crate::{
     storage::raft_types::Member,
 };
 
-/// Returns the addresses of a list.
-pub(in crate::cluster) fn addresses(
-    members: &BTreeMap<InstanceId, Member>,
-) -> BTreeMap<InstanceId, String> {
+/// Returns the addresses in a member list.
+pub(super) fn addresses(members: &BTreeMap<InstanceId, Member>) -> BTreeMap<InstanceId, String> {
     members.iter().map(|(id, member)| (*id, member.raft_addr.clone())).collect()
 }
 
-/// The answers of the others.
-pub(in crate::cluster) type Answers = BTreeMap<InstanceId, Result<BootstrapAnswer, CallError>>;
+/// The responses of the other listed instances.
+pub(super) type Answers = BTreeMap<InstanceId, Result<BootstrapAnswer, CallError>>;
 
-/// The reason for which an instance with an empty log waits.
-pub(in crate::cluster) struct Waiting<'a> {
-    pub(in crate::cluster) me: InstanceId,
-    pub(in crate::cluster) members: &'a BTreeMap<InstanceId, Member>,
-    pub(in crate::cluster) answers: &'a Answers,
+/// What an instance with an empty log knows while it waits.
+pub(super) struct Waiting<'a> {
+    pub(super) me: InstanceId,
+    pub(super) members: &'a BTreeMap<InstanceId, Member>,
+    pub(super) answers: &'a Answers,
 }
 
 impl Waiting<'_> {
@@ -35,9 +33,9 @@ impl Waiting<'_> {
     }
 
     /// Returns a sentence that says what is waited for and what an operator can do.
-    pub(in crate::cluster) fn text(&self, learnt: &FenceState, is_known: bool) -> String {
+    pub(super) fn text(&self, fence: &FenceState, is_known: bool) -> String {
         let me = self.me.0;
-        if let Some((entry, by)) = learnt.removed {
+        if let Some((entry, by)) = fence.removed {
             return removed_text(self.me, entry, by);
         }
         if is_known {
@@ -68,25 +66,25 @@ impl Waiting<'_> {
             .collect();
         if !differing.is_empty() {
             return format!(
-                "founding the cluster: {} was started with another --initial-cluster than this \
-                 instance; start all with the same list",
+                "bootstrapping the cluster: {} was started with a different --initial-cluster; \
+                 start all members with the same list",
                 differing.join(", ")
             );
         }
         let absent = self.absent();
         if absent.is_empty() {
             let first = self.members.keys().next().copied().unwrap_or(self.me);
-            return format!("founding the cluster: instance {} begins", first.0);
+            return format!("bootstrapping the cluster: waiting for instance {} to begin", first.0);
         }
         format!(
-            "founding the cluster: waiting for {}; all listed members must be there: start what is \
-             missing. If none of them ever served, you may instead start the others with a shorter \
-             --initial-cluster and add it later (EMNetChain cluster add)",
+            "bootstrapping the cluster: waiting for {}; all listed members must be running: start \
+             the missing ones. If none of them has ever served, you may instead start the others \
+             with a shorter --initial-cluster and add them later (EMNetChain cluster add)",
             absent.join(", ")
         )
     }
 
-    /// Returns the listed ones that do not answer, each with its address and why.
+    /// Returns the listed instances that did not respond, each with its address and the error.
     fn absent(&self) -> Vec<String> {
         let silent =
             self.answers.iter().filter_map(|(id, answer)| Some((id, answer.as_ref().err()?)));
@@ -94,11 +92,11 @@ impl Waiting<'_> {
     }
 }
 
-/// Says that this instance was removed.
-pub(in crate::cluster) fn removed_text(me: InstanceId, entry: u64, by: InstanceId) -> String {
+/// Returns the message for an instance that has been removed.
+pub(super) fn removed_text(me: InstanceId, entry: u64, by: InstanceId) -> String {
     format!(
-        "this instance was removed from the cluster by entry {entry}, as instance {} says; stop \
-         it: number {} is never used again, and a new one begins with an empty data directory",
+        "this instance was removed from the cluster by entry {entry}, according to instance {}; \
+         stop it: id {} is never used again, and a new instance needs an empty data directory",
         by.0, me.0
     )
 }
@@ -111,9 +109,9 @@ mod tests {
     #[test]
     fn what_is_waited_for_is_named_with_the_way_out() {
         let members = list(&[1, 2, 3]);
-        let text = |me: u64, answers: &Answers, learnt: &FenceState, is_known: bool| {
+        let text = |me: u64, answers: &Answers, fence: &FenceState, is_known: bool| {
             let me = InstanceId(me);
-            Waiting { me, members: &members, answers }.text(learnt, is_known)
+            Waiting { me, members: &members, answers }.text(fence, is_known)
         };
         let nothing = FenceState::default();
         let ids = [1, 2, 3];
@@ -129,16 +127,16 @@ mod tests {
         assert!(!told.contains("2 (host-2"), "{told}");
         let differing = answers(&[(2, empty(20, &[1, 2])), (3, empty(30, &ids))]);
         let told = text(1, &differing, &nothing, false);
-        assert!(told.contains("2 (host-2:7000) was started with another"), "{told}");
+        assert!(told.contains("2 (host-2:7000) was started with a different"), "{told}");
         let told =
             text(2, &answers(&[(1, empty(10, &ids)), (3, empty(30, &ids))]), &nothing, false);
-        assert!(told.contains("instance 1 begins"), "{told}");
+        assert!(told.contains("instance 1 to begin"), "{told}");
         let told = text(4, &missing, &nothing, false);
         assert!(told.contains("cluster add 4=HOST:PORT") && told.contains("no answer from 3"));
         let told = text(4, &missing, &nothing, true);
         assert!(told.contains("waiting for its leader"), "{told}");
         let removed = FenceState { removed: Some((7, InstanceId(2))), ..nothing };
         let told = text(3, &missing, &removed, false);
-        assert!(told.contains("by entry 7, as instance 2 says"), "{told}");
+        assert!(told.contains("by entry 7, according to instance 2"), "{told}");
     }
 }

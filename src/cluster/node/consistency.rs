@@ -1,17 +1,16 @@
-//! Replicas compare themselves with each other, because one that was damaged in memory or on disk,
-//! or applied an entry otherwise than the rest, would tell its clients other partners than the
-//! others do.
+//! Detects a diverged replica by comparing digests of the registry. A replica that was damaged in
+//! memory or on disk, or applied an entry differently, would give its clients other neighbours than
+//! the rest do.
 //!
-//! Every replica keeps the digests of its registry at the same entries ([`Digests`]), asks the
-//! voters for theirs at intervals, and judges itself: one whose digest at an entry is not that of a
-//! majority of the voters leaves service, and tells no digests any more. Where no digest has a
-//! majority and two contradict each other, it cannot be said which is right, so none of them
-//! answers until there is a majority. Raft goes on in either case, because it replicates entries,
-//! and the log is right.
+//! Every replica keeps digests taken at the same log entries ([`Digests`]), periodically fetches
+//! those of the voters, and judges only itself. If its digest differs from that of a majority of
+//! the voters, it leaves service and stops publishing digests. If two digests conflict and neither
+//! has a majority, there is no telling which is right, so neither replica serves until one has.
+//! Raft continues in both cases, because it replicates entries and the log is intact.
 //!
-//! No verdict is false. At the same applied entry all replicas of one log have the same registry,
-//! so two digests that differ are a fault of one; a replica that lags, was just started or has just
-//! installed a snapshot has fewer entries in common with the others, and nothing follows from that.
+//! There are no false positives. At the same applied entry all replicas of a log hold the same
+//! registry, so two different digests prove that one is faulty. A replica that lags, has just
+//! started or has just installed a snapshot merely has fewer entries to compare.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,104 +21,96 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use openraft::async_runtime::WatchReceiver;
 use tokio::{sync::watch, time::sleep};
 
+use super::{Cluster, local_member::step_down};
 use crate::{
     base::ids::InstanceId,
     cluster::{
-        Cluster,
+        membership::change::Leading,
         replication::proposer::WriteError,
         rpc::AskDigests,
         state::divergence::{Comparison, DigestsByEntry, Divergence, judge},
     },
     storage::{Digests, raft_types::Member},
+    telemetry::metrics::Metrics,
 };
 
-/// Interval between comparisons.
-const EVERY: Duration = Duration::from_secs(1);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Interval between comparisons when digests contradict each other and the answers of the others
-/// may just have been on their way.
-const AGAIN: Duration = Duration::from_millis(100);
+/// The interval after a conflict, when the deciding responses may only have been late.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Longest wait for the answer of a voter.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The most attempts of a replica to find a majority to compare itself with before it begins a life
-/// without: the others may run a program whose digests are of another kind.
-const PROOFS_MAX: u32 = 5;
+/// Attempts to compare with a majority before an incarnation begins regardless: the others may run
+/// a release whose digests are of another kind.
+const ATTEMPTS_MAX: u32 = 5;
 
-impl Cluster {
-    /// Returns the agreement of this instance's registry with those of the others; it can be
-    /// watched.
-    pub fn accord(&self) -> watch::Receiver<Divergence> {
-        self.standing.0.subscribe()
+pub(super) struct ConsistencyChecker<'a> {
+    instance: InstanceId,
+    /// Raft, the replica and the network, which are also what stepping down takes.
+    group: Leading<'a>,
+    divergence: &'a watch::Sender<Divergence>,
+    metrics: &'a Metrics,
+}
+
+impl<'a> ConsistencyChecker<'a> {
+    pub(super) fn new(cluster: &'a Cluster) -> Self {
+        let Cluster { instance, divergence, metrics, .. } = cluster;
+        Self { instance: *instance, group: cluster.leading(), divergence: &divergence.0, metrics }
     }
 
-    /// Compares this replica with the others before it answers clients, as far as they are there,
-    /// because what was wrong when an instance stopped is wrong when it starts. If it must not
-    /// answer, ends its life, so that no partner waits for its clients, and waits until it may;
-    /// then it returns false.
-    pub(in crate::cluster) async fn prove(&self) -> bool {
-        for _ in 0..PROOFS_MAX {
+    /// Runs until it is dropped. A diverged leader steps down.
+    pub(super) async fn run(self) -> Result<(), WriteError> {
+        loop {
+            self.compare().await;
+            let state = *self.divergence.borrow();
+            match state {
+                Divergence::Fits | Divergence::Contested { .. } => sleep(COMPARE_INTERVAL).await,
+                Divergence::Suspect { .. } => sleep(RECHECK_INTERVAL).await,
+                Divergence::Differs { .. } => {
+                    step_down(&self.group).await;
+                    sleep(COMPARE_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    /// Compares until the result is conclusive, at most [`ATTEMPTS_MAX`] times.
+    pub(super) async fn compare_until_conclusive(&self) {
+        for _ in 0..ATTEMPTS_MAX {
             let verdict = self.compare().await;
-            let suspect = matches!(*self.standing.0.borrow(), Divergence::Suspect { .. });
+            let suspect = matches!(*self.divergence.borrow(), Divergence::Suspect { .. });
             if verdict != Comparison::Nothing && !suspect {
                 break;
             }
-            sleep(AGAIN).await;
-        }
-        let mut accord = self.accord();
-        if accord.borrow_and_update().trouble().is_none() {
-            return true;
-        }
-        self.end_life().await;
-        // The sender is as old as this instance.
-        let _ = accord.wait_for(|accord| accord.trouble().is_none()).await;
-        false
-    }
-
-    /// Compares this replica with the others for as long as the instance runs, and gives the
-    /// leadership away while it differs from them.
-    ///
-    /// # Errors
-    /// Never; the type is that of the tasks beside it.
-    pub(in crate::cluster) async fn keep_comparing(&self) -> Result<(), WriteError> {
-        loop {
-            self.compare().await;
-            let accord = *self.standing.0.borrow();
-            match accord {
-                Divergence::Fits | Divergence::Contested { .. } => sleep(EVERY).await,
-                Divergence::Suspect { .. } => sleep(AGAIN).await,
-                Divergence::Differs { .. } => {
-                    self.step_down().await;
-                    sleep(EVERY).await;
-                }
-            }
+            sleep(RECHECK_INTERVAL).await;
         }
     }
 
-    /// Compares once, and takes note of what follows.
+    /// Compares once, and updates the divergence state.
     async fn compare(&self) -> Comparison {
-        let installed = self.view().installed();
-        let verdict = self.confer().await;
-        let replaced = self.view().installed() != installed;
-        self.standing.0.send_if_modified(|accord| {
-            // What was found out about a registry says nothing about the one in its place.
-            let next = if replaced { Divergence::default() } else { accord.after(verdict) };
-            let is_new = *accord != next;
+        let installed = self.group.view.installed();
+        let verdict = self.poll_voters().await;
+        let replaced = self.group.view.installed() != installed;
+        self.divergence.send_if_modified(|state| {
+            // A result says nothing about a registry that a snapshot has replaced since.
+            let next = if replaced { Divergence::default() } else { state.after(verdict) };
+            let is_new = *state != next;
             if is_new {
-                self.note_accord(*accord, next);
+                self.report_change(*state, next);
                 if matches!(next, Divergence::Differs { .. }) {
-                    // Otherwise it would raise doubts in those that are right, once some are away.
-                    self.view().disown();
+                    // Otherwise its digests would cast doubt on correct replicas while some are
+                    // down.
+                    self.group.view.disown();
                 }
             }
-            *accord = next;
+            *state = next;
             is_new
         });
         if replaced { Comparison::Nothing } else { verdict }
     }
 
-    fn note_accord(&self, before: Divergence, now: Divergence) {
+    fn report_change(&self, before: Divergence, now: Divergence) {
         self.metrics.replicas_differ.set(i64::from(now.trouble().is_some()));
         match (before.trouble(), now.trouble()) {
             (_, Some(why)) => tracing::error!("leaving service: {why}"),
@@ -128,38 +119,38 @@ impl Cluster {
         }
     }
 
-    /// Asks the voters, until a majority is found to agree or all have answered.
-    async fn confer(&self) -> Comparison {
-        let (electorate, others) = self.electorate();
-        let asks = others.into_iter().map(|(id, member)| async move {
-            let answer = self.network.ask(id, &member, AskDigests, ANSWER_MAX).await;
+    /// Fetches the voters' digests until a majority agrees or all have responded.
+    async fn poll_voters(&self) -> Comparison {
+        let (voter_sets, others) = self.voters();
+        let requests = others.into_iter().map(|(id, member)| async move {
+            let answer = self.group.network.ask(id, &member, AskDigests, RESPONSE_TIMEOUT).await;
             (id, answer)
         });
-        let mut asks: FuturesUnordered<_> = asks.collect();
+        let mut requests: FuturesUnordered<_> = requests.collect();
         let mut known = BTreeMap::new();
         loop {
-            // Entries come meanwhile, so ours are looked at again with every answer.
-            let mine = self.view().digests();
+            // Entries are applied meanwhile, so read the local digests again for each response.
+            let mine = self.group.view.digests();
             let kind = mine.kind;
             known.entry(self.instance).or_insert_with(DigestsByEntry::new).extend(by_entry(mine));
-            let verdict = judge(self.instance, &known, &electorate);
+            let verdict = judge(self.instance, &known, &voter_sets);
             if verdict == Comparison::Agrees {
                 return verdict;
             }
-            match asks.next().await {
+            match requests.next().await {
                 Some((id, Ok(theirs))) if theirs.kind == kind => {
                     known.insert(id, by_entry(theirs).collect());
                 }
                 Some((_, Ok(_))) => {}
-                Some((id, Err(error))) => tracing::debug!(id = id.0, %error, "not compared"),
+                Some((id, Err(error))) => tracing::debug!(id = id.0, %error, "no digests"),
                 None => return verdict,
             }
         }
     }
 
-    /// Returns the voters, in two sets while they change, and how the others of them are reached.
-    fn electorate(&self) -> (Vec<BTreeSet<InstanceId>>, BTreeMap<InstanceId, Member>) {
-        let states = self.raft.metrics();
+    /// Returns the voter sets (two during joint consensus), and the other voters by id.
+    fn voters(&self) -> (Vec<BTreeSet<InstanceId>>, BTreeMap<InstanceId, Member>) {
+        let states = self.group.raft.metrics();
         let now = states.borrow_watched();
         let membership = now.membership_config.membership();
         let sets = membership.get_joint_config().iter();

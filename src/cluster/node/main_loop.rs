@@ -9,12 +9,14 @@ use std::{future::pending, pin::pin};
 use tokio::sync::{mpsc, watch};
 
 use super::{
+    Cluster,
     bootstrap::Bootstrap,
+    error::ClusterError,
     incarnation::{ActiveIncarnation, GIVEN_UP},
 };
 use crate::{
     base::ids::Incarnation,
-    cluster::{Cluster, ClusterError, replication::proposer::ProposerError},
+    cluster::replication::proposer::ProposerError,
     registry::{Policy, Registry, Rules, queue::Queued},
 };
 
@@ -37,7 +39,7 @@ pub trait ClientSessions: Sync {
     fn stopping(&self) -> impl Future<Output = ()> + Send;
 }
 
-/// Takes an instance through its incarnations. [`Cluster::keep`] must run beside it.
+/// Takes an instance through its incarnations. [`Cluster::run`] must run beside it.
 #[derive(Debug)]
 pub struct MainLoop<S> {
     cluster: Cluster,
@@ -66,14 +68,25 @@ impl<S: ClientSessions> MainLoop<S> {
     /// If this instance cannot join the cluster or is fenced, or Raft stops.
     pub async fn run(self, mut queue: mpsc::Receiver<Queued>) -> Result<(), ClusterError> {
         let upgrading = async {
-            self.sessions.set_rules(self.cluster.rules_reached(Rules::V3).await);
+            self.sessions.set_rules(self.wait_for_rules(Rules::V3).await);
             pending().await
         };
         tokio::select! {
             biased;
             never = upgrading => never,
-            reason = self.cluster.turned() => Err(reason.into()),
+            reason = self.cluster.wait_fenced() => Err(reason.into()),
             served = self.join_and_serve(&mut queue) => served,
+        }
+    }
+
+    /// Waits until these rules or newer ones are in force here, and returns them.
+    async fn wait_for_rules(&self, wanted: Rules) -> Rules {
+        loop {
+            let rules = self.cluster.view().read(Registry::rules);
+            if rules >= wanted {
+                return rules;
+            }
+            self.cluster.ticker.next().await;
         }
     }
 
@@ -91,7 +104,7 @@ impl<S: ClientSessions> MainLoop<S> {
             let reason = tokio::select! {
                 biased;
                 // First, so that a busy proposer cannot delay it.
-                reason = self.cluster.life_over(active) => reason,
+                reason = self.cluster.wait_incarnation_ended(active) => reason,
                 ended = self.cluster.proposer(active.incarnation).run(queue) => match ended {
                     Ok(()) => return Ok(()),
                     Err(ProposerError::Over) => GIVEN_UP,
@@ -102,7 +115,7 @@ impl<S: ClientSessions> MainLoop<S> {
             // the old one and get no response.
             self.progress.send_replace(match self.cluster.is_removed() {
                 true => String::new(), // the cluster's own diagnosis says what to do
-                false => format!("{reason}; it serves again in a moment"),
+                false => format!("{reason}; it will serve again shortly"),
             });
             self.sessions.close(reason);
         }
@@ -110,10 +123,10 @@ impl<S: ClientSessions> MainLoop<S> {
     }
 
     async fn join(&self) -> Result<(), ClusterError> {
-        self.cluster.found(self.bootstrap.clone(), &self.progress).await?;
+        self.cluster.bootstrap(self.bootstrap.clone(), &self.progress).await?;
         // From here on the cluster's own diagnosis says what is missing.
         self.progress.send_replace(String::new());
-        self.cluster.settle(&self.bootstrap, self.policy).await
+        self.cluster.reconcile(&self.bootstrap, self.policy).await
     }
 
     /// Begins an incarnation. While this replica has diverged, or the instance has been removed or
@@ -123,8 +136,8 @@ impl<S: ClientSessions> MainLoop<S> {
         &self,
         queue: &mut mpsc::Receiver<Queued>,
     ) -> Result<Option<ActiveIncarnation>, ClusterError> {
-        let (mut divergence, mut fence) = (self.cluster.accord(), self.cluster.learnt());
-        let mut beginning = pin!(self.cluster.begin_life());
+        let (mut divergence, mut fence) = (self.cluster.divergence(), self.cluster.fence_state());
+        let mut beginning = pin!(self.cluster.begin_incarnation());
         let mut stopping = pin!(self.sessions.stopping());
         let mut is_stopping = false;
         loop {

@@ -1,22 +1,23 @@
-//! The state of the cluster at a glance, as an instance knows it.
+//! [`ClusterStatus`]: roles, log positions and members as this instance sees them, for the operator
+//! API and the metrics.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use openraft::{ServerState, async_runtime::WatchReceiver};
 
+use super::Cluster;
 use crate::{
     base::ids::InstanceId,
-    cluster::{Cluster, state::lease::silence_of},
+    cluster::state::lease::silence_of,
     registry::{Registry, Rules},
     storage::{ClusterId, raft_types::Member},
 };
 
-/// A leader that no majority has answered for this time, and a follower that has not heard its
-/// leader for this time, cannot answer clients now: the longest time until an election, and a half
-/// more.
-pub(in crate::cluster) const CUT_OFF_AFTER: Duration = Duration::from_millis(1500);
+/// A leader without a response from a quorum for this long, or a follower without a heartbeat,
+/// cannot serve clients. It is one and a half times the longest election timeout.
+pub(super) const CUT_OFF_AFTER: Duration = Duration::from_millis(1500);
 
-/// The state of the cluster at a glance.
+/// One instance's view of the cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterStatus {
     /// The cluster.
@@ -25,7 +26,7 @@ pub struct ClusterStatus {
     pub node: InstanceId,
     /// "leader", "follower", "candidate", "learner" or "shutdown".
     pub role: &'static str,
-    /// The leader; `None` if this instance hears none.
+    /// The leader; `None` if this instance has not heard from one recently.
     pub leader: Option<InstanceId>,
     /// The raft term.
     pub term: u64,
@@ -35,9 +36,9 @@ pub struct ClusterStatus {
     pub applied_index: u64,
     /// The rules in force here.
     pub rules: Rules,
-    /// The newest rules that this instance knows.
+    /// The newest rules that this instance supports.
     pub newest_rules: Rules,
-    /// The members by number.
+    /// The members by id.
     pub members: BTreeMap<InstanceId, ClusterMember>,
 }
 
@@ -48,18 +49,18 @@ pub struct ClusterMember {
     pub member: Member,
     /// Whether it votes.
     pub voter: bool,
-    /// The entries that it lags behind the leader; only the leader knows.
+    /// How many entries it lags behind the leader; only the leader knows.
     pub lag: Option<u64>,
     /// The time since its last heartbeat or response to one; between followers, since its last
     /// announcement, of which there is one a second.
     pub silence: Option<Duration>,
-    /// The newest rules that it knows, as it said when it was heard last; `None` if it was not.
+    /// The newest rules that it last reported to support; `None` before its first handshake.
     pub newest_rules: Option<Rules>,
 }
 
 impl ClusterStatus {
-    /// Returns the number of voters that may fail from now on with a majority left, counting those
-    /// that are not heard as failed already; `None` if this instance does not lead.
+    /// Returns how many more voters may fail without losing the quorum, counting silent ones as
+    /// failed; `None` unless this instance is the leader.
     pub fn failure_tolerance(&self) -> Option<i64> {
         if self.leader != Some(self.node) || self.role != "leader" {
             return None;
@@ -74,7 +75,7 @@ impl ClusterStatus {
 }
 
 impl Cluster {
-    /// Returns the state at a glance.
+    /// Returns this instance's view of the cluster.
     pub fn status(&self) -> ClusterStatus {
         let states = self.raft.metrics();
         let now = states.borrow_watched();
@@ -88,15 +89,15 @@ impl Cluster {
             if leads && id == self.instance.0 {
                 Some(Duration::ZERO)
             } else if leads {
-                silence_of(&now, id).or_else(|| self.contact.silence())
+                silence_of(&now, id).or_else(|| self.lease.silence())
             } else if now.current_leader == Some(id) {
-                self.contact.silence().or_else(|| self.greeter.peers().silence(InstanceId(id)))
+                self.lease.silence().or_else(|| self.handshaker.peers().silence(InstanceId(id)))
             } else {
-                self.greeter.peers().silence(InstanceId(id))
+                self.handshaker.peers().silence(InstanceId(id))
             }
         };
-        // The last one that was heard may have led long ago.
-        let is_heard = self.contact.silence().is_some_and(|it| it <= CUT_OFF_AFTER);
+        // The last known leader may have been replaced long ago.
+        let is_heard = self.lease.silence().is_some_and(|it| it <= CUT_OFF_AFTER);
         let membership = now.membership_config.membership();
         let members = membership.nodes().map(|(id, member)| {
             let voter = membership.voter_ids().any(|voter| voter == *id);
@@ -114,7 +115,7 @@ impl Cluster {
             last_log_index,
             applied_index: now.last_applied.as_ref().map_or(0, |id| id.index),
             rules: self.view().read(Registry::rules),
-            newest_rules: self.greeter.newest_rules(),
+            newest_rules: self.handshaker.newest_rules(),
             members: members.collect(),
         }
     }

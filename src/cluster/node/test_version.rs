@@ -1,39 +1,54 @@
-//! The made-up version 4 between instances, in test builds only: once its rules are in force, every
-//! instance has the leader write that it knows them, by a request that older versions lack.
+//! Test builds only: the RPC of the fictitious rules version 4. Once that version is in force,
+//! every instance periodically has the leader write a mark, using a request that older versions
+//! lack.
 
 use std::time::Duration;
 
 use tokio::time::sleep;
 
+use super::Cluster;
 use crate::{
-    cluster::{
-        Cluster,
-        replication::proposer::{EntryWriter as _, WriteError},
+    base::ids::InstanceId,
+    cluster::replication::{
+        network::MemberNetwork,
+        proposer::{EntryWriter as _, WriteError},
+        writer::{LocalWriter, Router},
     },
     registry::{Command, Mark, Registry, Rules},
+    storage::RegistryView,
 };
 
-/// Interval between marks.
-const MARK_EVERY: Duration = Duration::from_millis(200);
+const MARK_INTERVAL: Duration = Duration::from_millis(200);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Longest wait for the leader.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+pub(super) struct MarkWriter<'a> {
+    instance: InstanceId,
+    view: &'a RegistryView,
+    router: &'a Router,
+    local: &'a LocalWriter,
+    network: &'a MemberNetwork,
+}
 
-impl Cluster {
-    /// Marks from time to time, for as long as raft runs.
-    pub(in crate::cluster) async fn mark(&self) -> Result<(), WriteError> {
+impl<'a> MarkWriter<'a> {
+    pub(super) fn new(cluster: &'a Cluster) -> Self {
+        let Cluster { instance, view, router, local, network, .. } = cluster;
+        Self { instance: *instance, view, router, local, network }
+    }
+
+    /// Runs until it is dropped.
+    pub(super) async fn run(self) -> Result<(), WriteError> {
         loop {
-            sleep(MARK_EVERY).await;
-            if self.view().read(Registry::rules) < Rules(4) {
+            sleep(MARK_INTERVAL).await;
+            if self.view.read(Registry::rules) < Rules(4) {
                 continue;
             }
             let mark = Mark { by: self.instance };
-            let Some(leader) = self.router.find_leader(ANSWER_MAX).await else { continue };
+            let Some(leader) = self.router.find_leader(LEADER_TIMEOUT).await else { continue };
             if leader.id == self.instance {
-                // What fails is said again soon.
+                // The next round repeats a failed write.
                 drop(self.local.write(None, vec![Command::Mark(mark)]).await);
             } else {
-                self.network.mark(leader.id, &leader.member, mark, ANSWER_MAX).await;
+                self.network.mark(leader.id, &leader.member, mark, LEADER_TIMEOUT).await;
             }
         }
     }

@@ -91,7 +91,7 @@ async fn a_newcomer_is_added_promoted_and_removed_and_its_number_never_comes_bac
     expect(&fourth, promote(4), true, &["instance 4 votes"]).await;
     until("it may vote", || fourth.may_vote()).await;
     assert_eq!(voters(leader), [1, 2, 3, 4]);
-    assert_eq!(leader.member(4).unwrap().store, Some(fourth.greeter.store()));
+    assert_eq!(leader.member(4).unwrap().store, Some(fourth.handshaker.store()));
     until("it is the leader's to follow", || leader.status().failure_tolerance() == Some(1)).await;
 
     expect(second, remove(4), true, &["instance 4 is no longer a member"]).await;
@@ -100,7 +100,10 @@ async fn a_newcomer_is_added_promoted_and_removed_and_its_number_never_comes_bac
     assert!(!fourth.may_vote());
     until("its life is over", || fourth.was_over() == "this instance was removed from the cluster")
         .await;
-    assert_says(&fourth.trouble().unwrap(), &["was removed from the cluster by entry", "number 4"]);
+    assert_says(
+        &fourth.unready_reason().unwrap(),
+        &["was removed from the cluster by entry", "id 4"],
+    );
     expect(second, add(4, "host-4:7000"), false, &["instance 4 was a member before"]).await;
     // A learner goes as well.
     expect(second, add(5, "host-5:7000"), true, &["instance 5 at host-5:7000"]).await;
@@ -160,7 +163,7 @@ async fn the_leadership_goes_to_one_that_is_there_and_has_caught_up() {
     seconds(2.0).await;
     match only.change(remove(id)).await {
         Err(ChangeError::NoMajority(why)) => {
-            assert_says(&why, &["no majority of the voters is reached"])
+            assert_says(&why, &["no majority of the voters is reachable"])
         }
         other => panic!("{other:?}"),
     }
@@ -226,7 +229,7 @@ async fn a_member_is_moved_when_it_is_not_well_where_it_is() {
     assert_eq!(three[first].member(3).unwrap().raft_addr, "also:7000");
 
     let third = three.pop().unwrap();
-    let store = Some(third.greeter.store());
+    let store = Some(third.handshaker.store());
     let disk = third.stop();
     seconds(5.0).await;
     expect(
@@ -337,7 +340,7 @@ async fn the_leader_raises_the_rules_when_told_to_or_when_all_have_known_them_fo
     lead(&three, 1).await;
     let upgrades = |it: &Instance, raise_after| {
         let (writer, view) = (Arc::new(Recorder::default()), it.view().clone());
-        let (raft, network, greeter) = (it.raft.clone(), it.network.clone(), it.greeter.clone());
+        let (raft, network, greeter) = (it.raft.clone(), it.network.clone(), it.handshaker.clone());
         let made = Upgrades::new(raft, network, greeter, writer.clone(), view, raise_after);
         (made, writer)
     };

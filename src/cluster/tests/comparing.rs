@@ -7,7 +7,7 @@ use crate::cluster::{
 };
 
 fn accord(instance: &Instance) -> Divergence {
-    *instance.accord().borrow()
+    *instance.divergence().borrow()
 }
 
 #[tokio::test(start_paused = true)]

@@ -32,7 +32,10 @@ async fn a_voter_that_alone_cannot_reach_the_leader_topples_nothing() {
     wires.set_cut(2, 1, true);
     wires.set_cut(2, 1, false);
     let refused = "nothing listens there";
-    until("it knows", || three[1].unwritten(PATIENCE).is_some_and(|it| it.contains(refused))).await;
+    until("it knows", || {
+        three[1].write_delay_reason(PATIENCE).is_some_and(|it| it.contains(refused))
+    })
+    .await;
     seconds(5.0).await;
     assert_eq!((three[0].status().term, three[0].status().role), (term, "leader"));
 }

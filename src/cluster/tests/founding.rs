@@ -25,8 +25,8 @@ async fn the_listed_wait_for_each_other_and_found_one_cluster() {
     for instance in &three {
         let told = instance.says();
         assert_says(&told, &["waiting for 3 (host-3:7000): ", "Connection refused"]);
-        let trouble = instance.trouble().unwrap();
-        assert_says(&trouble, &["the cluster has no leader that speaks to this instance"]);
+        let trouble = instance.unready_reason().unwrap();
+        assert_says(&trouble, &["the cluster has no leader that contacts this instance"]);
         let status = instance.status();
         assert_eq!((status.leader, status.members.len(), status.role), (None, 0, "learner"));
         assert_eq!(status.failure_tolerance(), None);
@@ -35,7 +35,7 @@ async fn the_listed_wait_for_each_other_and_found_one_cluster() {
     three.push(Instance::start(&wires, Given::with(3, &ids)).await);
     until("all serve", || three.iter().all(Instance::serves)).await;
 
-    let expected: Vec<_> = three.iter().map(|it| Some(it.greeter.store())).collect();
+    let expected: Vec<_> = three.iter().map(|it| Some(it.handshaker.store())).collect();
     let history = three[0].view().read(Registry::history);
     assert!(history.is_some());
     for instance in &three {
@@ -43,7 +43,10 @@ async fn the_listed_wait_for_each_other_and_found_one_cluster() {
         assert_eq!(instance.view().read(Registry::history), history);
         until("the settings hold", || instance.view().read(|it| *it.policy() == policy())).await;
         assert_eq!(instance.life(), 1);
-        assert_eq!((instance.trouble(), instance.unwritten(Duration::ZERO)), (None, None));
+        assert_eq!(
+            (instance.unready_reason(), instance.write_delay_reason(Duration::ZERO)),
+            (None, None)
+        );
         assert!(instance.may_vote());
         assert_eq!(instance.member(2).unwrap().raft_addr, "host-2:7000");
     }
@@ -100,7 +103,7 @@ async fn one_that_was_started_alone_leads_alone_and_is_reached_where_its_flags_s
     let wires = Wires::default();
     let alone = Instance::start(&wires, Given::alone(1)).await;
     until("it serves", || alone.serves()).await;
-    let store = Some(alone.greeter.store());
+    let store = Some(alone.handshaker.store());
     assert_eq!(alone.member(1), Some(Member { store, ..Member::at("host-1:7000") }));
     let membership = alone.raft.metrics().borrow_watched().membership_config.clone();
     assert_eq!(membership.log_id().unwrap().index, 0, "the founding entry says all of it");
@@ -109,7 +112,7 @@ async fn one_that_was_started_alone_leads_alone_and_is_reached_where_its_flags_s
         (status.role, status.leader, status.failure_tolerance()),
         ("leader", Some(alone.id), Some(0))
     );
-    assert_eq!((alone.trouble(), alone.step_down().await), (None, None));
+    assert_eq!((alone.unready_reason(), alone.step_down().await), (None, None));
     let mut disk = alone.stop();
     for (started, reached) in [("", "host-1:7000"), ("new:7000", "new:7000")] {
         let founding = Bootstrap::Alone(Member::at(started));
@@ -150,14 +153,14 @@ async fn data_that_cannot_be_one_with_the_others_end_an_instance() {
         assert!(!it.serves());
         it.stop();
         for other in &three {
-            assert!(other.serves() && other.trouble().is_none(), "it did no harm: {words}");
+            assert!(other.serves() && other.unready_reason().is_none(), "it did no harm: {words}");
         }
     }
     // A list that names what this history never knew is of another cluster than the data.
     let founding = Given::with(3, &[1, 2, 3, 9]).founding;
     let it = Instance::start(&wires, Given { founding, ..Given::with(3, &[]) }.on(disk)).await;
     until("it is refused", || it.why_ended().is_some()).await;
-    let words = "names instance 9 (host-9:7000), which this history never knew";
+    let words = "names instance 9 (host-9:7000), which was never a member of this cluster";
     assert_says(&it.why_ended().unwrap(), &[words]);
     let disk = it.stop();
     let it = Instance::start(&wires, Given::with(3, &[1, 2, 3]).on(disk)).await;
@@ -174,7 +177,7 @@ async fn one_that_was_named_later_waits_until_it_is_added_and_then_joins_without
     let newcomer = Instance::start(&wires, Given::with(4, &[1, 2, 3])).await;
     seconds(3.0).await;
     assert_says(&newcomer.says(), &["waiting to be added to the cluster", "cluster add 4="]);
-    assert!(!newcomer.serves() && !newcomer.greeter.gate().is_open());
+    assert!(!newcomer.serves() && !newcomer.handshaker.gate().is_open());
     let (instance, member) = (newcomer.id, Member::at(address(4)));
     three[0].change(Change::Add { instance, member }).await.unwrap();
     until("it serves", || newcomer.serves()).await;

@@ -39,9 +39,9 @@ async fn a_peer_is_judged_by_its_history_its_store_and_what_it_has_forgotten() {
     let wires = Wires::default();
     let three = found(&wires, &[1, 2, 3]).await;
     let by = leader(&three).await;
-    let me = three[by].greeter.clone();
+    let me = three[by].handshaker.clone();
     let (second, other) = (three[(by + 1) % 3].id, StoreId(99));
-    let said = three[(by + 1) % 3].greeter.facts_for(three[by].id);
+    let said = three[(by + 1) % 3].handshaker.facts_for(three[by].id);
     assert_eq!(said.known, Known::Named { store: Some(me.store()), lived: true });
     assert_eq!(me.meet_again(second, &said), Ok(()));
     let judged = |peer: InstanceId, facts: PeerFacts| me.meet_again(peer, &facts);
@@ -88,7 +88,7 @@ async fn a_peer_is_judged_by_its_history_its_store_and_what_it_has_forgotten() {
     // And one that was removed is refused by all.
     let third = three[(by + 2) % 3].id;
     three[by].change(Change::Remove(third)).await.unwrap();
-    let removed = three[(by + 2) % 3].greeter.facts_for(three[by].id);
+    let removed = three[(by + 2) % 3].handshaker.facts_for(three[by].id);
     assert!(matches!(me.known(third), Known::Removed(entry) if entry > 0));
     assert_eq!(judged(third, removed), Err(PeerRefusal::Removed));
 }
@@ -100,7 +100,7 @@ async fn an_instance_that_has_forgotten_learns_it_from_any_other_and_never_votes
     until("it serves", || one.serves()).await;
     let (mine, other, by) = (StoreId(1), StoreId(9), InstanceId(2));
     let empty = Progress::default();
-    let told = one.greeter.facts_for(InstanceId(1));
+    let told = one.handshaker.facts_for(InstanceId(1));
     let named =
         |store: Option<StoreId>, lived| PeerFacts { known: Known::Named { store, lived }, ..told };
     let remembers = |entry| PeerFacts { remembered: Some(progress(3, entry)), ..told };
@@ -156,7 +156,7 @@ async fn both_ends_of_a_connection_know_whether_it_is_open_and_why_not() {
     runtime::follow_seed(53);
     let wires = Wires::default();
     let two = found(&wires, &[1, 2]).await;
-    let (mine, yours) = (two[0].greeter.clone(), two[1].greeter.clone());
+    let (mine, yours) = (two[0].handshaker.clone(), two[1].handshaker.clone());
     let [first, second] = [InstanceId(1), InstanceId(2)];
     let name = |node| NodeName { cluster: CLUSTER, node: InstanceId(node) };
     let shake = |from: Handshaker, to: Handshaker, proven: bool| async move {
@@ -230,7 +230,7 @@ async fn one_that_does_not_introduce_itself_in_time_or_at_all_is_let_go() {
     runtime::follow_seed(54);
     let wires = Wires::default();
     let two = found(&wires, &[1, 2]).await;
-    let greeter = two[0].greeter.clone();
+    let greeter = two[0].handshaker.clone();
     let [mut near, mut far] = ends();
     let begun = clock::now();
     let heard = greeter.hear(&mut far, |_| true).await;
@@ -240,7 +240,7 @@ async fn one_that_does_not_introduce_itself_in_time_or_at_all_is_let_go() {
     assert_eq!(near.read(&mut [0; 9]).await.unwrap(), 0, "no byte reaches it");
 
     // What speaks the first version is told so in its words; what is no instance, nothing.
-    let facts = two[1].greeter.facts_for(InstanceId(1));
+    let facts = two[1].handshaker.facts_for(InstanceId(1));
     let from = NodeName { cluster: CLUSTER, node: InstanceId(2) };
     let mut old = Hello { lane: Lane::Calls, from, to: InstanceId(1), facts }.encode();
     old[8] = 1;

@@ -40,7 +40,7 @@ async fn the_life_of_an_instance_that_is_lost_ends_if_its_clients_still_ask() {
         wires.set_apart(2, other, false);
     }
     until("it begins another life", || five[1].life() == 3).await;
-    assert_eq!(five[1].was_over(), "the others had given this instance up");
+    assert_eq!(five[1].was_over(), "the leader declared this instance lost");
 }
 
 /// It has not heard those that were away before, and they may be on their way to it.
@@ -92,7 +92,7 @@ async fn a_leader_judges_only_what_it_has_listened_for() {
     // And one that stops says so itself.
     let other = &three[1 - by];
     let before = life(other, other.id.0);
-    other.end_life().await;
+    other.end_incarnation().await;
     until("its life is over", || life(&three[by], other.id.0) > before).await;
 }
 

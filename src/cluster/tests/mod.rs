@@ -387,7 +387,7 @@ async fn live(
     let Started { cluster, service } = started.map_err(text)?;
     assert!(starts.send(cluster.clone()).is_ok(), "the test waits");
     if let Some(at) = given.listens {
-        cluster.listens_at(at);
+        cluster.set_listen_addr(at);
     }
     let (listener, incoming) = mpsc::unbounded_channel();
     if !given.address.is_empty() {
@@ -398,7 +398,7 @@ async fn live(
     let sessions = RecordedSessions(lives);
     let main_loop = MainLoop::new(cluster.clone(), sessions, given.founding, policy(), said);
     let living = async { Box::pin(main_loop.run(queue)).await.map_err(text) };
-    let keep = Box::pin(cluster.clone().keep());
+    let keep = Box::pin(cluster.clone().run());
     let keeping = async { keep.await.map_err(|error| error.to_string()) };
     let failing = async { Err::<(), _>(fault.wait().await.to_string()) };
     let ended: Result<_, String> =

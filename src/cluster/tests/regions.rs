@@ -14,7 +14,7 @@ async fn assert_stable_while_idle(instances: &[Instance], time: Duration) {
     while clock::now() - begun < time {
         seconds(0.37).await;
         assert_eq!(instances.iter().map(state).collect::<Vec<_>>(), before);
-        assert_eq!(instances.iter().find_map(|it| it.trouble()), None);
+        assert_eq!(instances.iter().find_map(|it| it.unready_reason()), None);
         let silence = leader.status().members.values().map(|it| it.silence.unwrap()).max();
         assert!(silence < Some(Duration::from_millis(300)), "{silence:?}");
     }

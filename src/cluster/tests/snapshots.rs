@@ -80,7 +80,8 @@ async fn what_is_no_snapshot_is_refused_at_its_first_wrong_byte() {
     runtime::follow_seed(62);
     let wires = Wires::default();
     let two = found(&wires, &[1, 2]).await;
-    let greeted = VerifiedTransport::new(Arc::new(Wire(wires, two[1].id)), two[1].greeter.clone());
+    let greeted =
+        VerifiedTransport::new(Arc::new(Wire(wires, two[1].id)), two[1].handshaker.clone());
     let open = || greeted.connect(two[0].id, &two[0].members()[&two[0].id], Lane::Snapshot);
     let refused = |reason| two[0].metrics.raft_refused.with_label_values(&[reason]).get();
     let vote = Vote::new_committed(99, 2);
@@ -144,7 +145,8 @@ async fn a_snapshot_is_taken_from_a_leader_of_its_term_or_a_later_one() {
     lead(&two, 1).await;
     two[0].write(vec![add_peer(1)]).await;
     let (file, term) = (two[0].backup().await.unwrap(), two[0].status().term);
-    let greeted = VerifiedTransport::new(Arc::new(Wire(wires, two[0].id)), two[0].greeter.clone());
+    let greeted =
+        VerifiedTransport::new(Arc::new(Wire(wires, two[0].id)), two[0].handshaker.clone());
     let send = async |term: u64| {
         let member = two[1].member(2).unwrap();
         let stream = greeted.connect(two[1].id, &member, Lane::Snapshot).await.unwrap();
@@ -192,5 +194,5 @@ async fn one_that_lags_behind_the_log_gets_a_snapshot_and_begins_another_life() 
     assert_eq!(three[2].was_over(), "this instance was brought up to date by a snapshot");
     assert_eq!((three[2].view().installed(), three[1].view().installed()), (1, 0));
     assert_eq!((three[1].life(), three[0].life()), (1, 1));
-    assert_eq!(three[2].trouble(), None);
+    assert_eq!(three[2].unready_reason(), None);
 }

@@ -45,7 +45,7 @@ async fn the_leader_knows_the_lag_of_all_and_a_follower_its_leader() {
     assert_eq!(leads.applied_index, follows.applied_index);
     assert_eq!(seen(&follows), [(None, Some(true)), (None, None), (None, Some(true))]);
     assert_eq!((leads.failure_tolerance(), follows.failure_tolerance()), (Some(1), None));
-    assert_eq!((three[0].stall(), three[0].hang()), (None, None));
+    assert_eq!((three[0].proposal_stall(), three[0].disk_stall()), (None, None));
 
     drop(three.pop().unwrap().stop());
     seconds(1.0).await;
@@ -60,7 +60,7 @@ async fn the_leader_knows_the_lag_of_all_and_a_follower_its_leader() {
         [(Some(0), Some(true)), (Some(0), Some(true)), (Some(7), Some(false))]
     );
     assert_eq!(status.failure_tolerance(), Some(0));
-    assert_eq!(three[0].trouble(), None, "two of three are a majority");
+    assert_eq!(three[0].unready_reason(), None, "two of three are a majority");
 }
 
 #[tokio::test(start_paused = true)]
@@ -72,41 +72,41 @@ async fn those_that_are_not_reached_are_named_with_the_reason_and_the_way_out() 
     let disk = three.pop().unwrap().stop();
     wires.set_apart(1, 2, true);
     seconds(1.0).await;
-    assert_eq!(three[0].trouble(), None, "it may just be slow");
+    assert_eq!(three[0].unready_reason(), None, "it may just be slow");
     seconds(3.0).await;
     assert_eq!(three[0].status().failure_tolerance(), Some(-1));
     let gone = "3 (host-3:7000): nothing listens there (connection refused); start what is missing";
-    let text = three[0].trouble().unwrap();
+    let text = three[0].unready_reason().unwrap();
     assert_says(
         &text,
-        &["no majority of the voters is reached: 2 (host-2:7000): no answer from there, ", gone],
+        &["no majority of the voters is reachable: 2 (host-2:7000): no answer from there, ", gone],
     );
-    let text = three[1].trouble().unwrap();
+    let text = three[1].unready_reason().unwrap();
     assert_says(
         &text,
         &[
-            "the cluster has no leader, because no majority of its 3 voters is reached: 1 \
+            "the cluster has no leader, because no majority of its 3 voters is reachable: 1 \
              (host-1:7000): \
              no answer from there, ",
             gone,
         ],
     );
     assert_eq!(three[1].status().leader, None, "it led when it was heard last");
-    assert_eq!(three[1].without_majority(), three[1].trouble());
+    assert_eq!(three[1].no_quorum_reason(), three[1].unready_reason());
 
     // What clients ask for is not done, and it is said why.
     let refused = three[0].change(Change::Remove(InstanceId(3))).await.unwrap_err();
     assert!(matches!(&refused, ChangeError::NoMajority(why) if why.contains(gone)), "{refused}");
     assert!(matches!(three[1].backup().await, Err(BackupError::Behind)));
-    assert_eq!(three[0].unwritten(Duration::from_secs(3)), None, "writing takes its time");
-    let text = three[0].unwritten(Duration::from_millis(3001)).unwrap();
+    assert_eq!(three[0].write_delay_reason(Duration::from_secs(3)), None, "writing takes its time");
+    let text = three[0].write_delay_reason(Duration::from_millis(3001)).unwrap();
     assert_says(
         &text,
-        &["this instance leads, and what it writes is not on the disks of a majority"],
+        &["this instance is the leader, and its writes have not been synced by a quorum"],
     );
 
     wires.set_apart(1, 2, false);
-    until("there is a majority", || three.iter().all(|it| it.trouble().is_none())).await;
+    until("there is a majority", || three.iter().all(|it| it.unready_reason().is_none())).await;
     until("two are well", || three.iter().any(|it| it.status().failure_tolerance() == Some(0)))
         .await;
     three.push(Instance::start(&wires, Given::with(3, &[1, 2, 3]).on(disk)).await);
@@ -122,38 +122,37 @@ async fn a_follower_tells_a_leader_that_is_away_from_one_that_says_nothing() {
     let wires = Wires::default();
     let three = found(&wires, &[1, 2, 3]).await;
     lead(&three, 1).await;
-    let says = |it: &Instance| it.trouble().unwrap_or_default();
+    let says = |it: &Instance| it.unready_reason().unwrap_or_default();
     // The leader cannot open connections to it, and is reached from there.
     wires.set_cut(1, 2, true);
     until("it says so", || {
-        says(&three[1]) == "the leader, instance 1, is reached and sends nothing"
+        says(&three[1]) == "the leader, instance 1, is reachable but sends no heartbeats"
     })
     .await;
-    assert_eq!(three[1].without_majority(), None, "it may do what it is asked");
+    assert_eq!(three[1].no_quorum_reason(), None, "it may do what it is asked");
     assert_says(
-        &three[1].unwritten(Duration::from_millis(3001)).unwrap(),
-        &["the leader, instance 1 (host-1:7000), is reached and has not written"],
+        &three[1].write_delay_reason(Duration::from_millis(3001)).unwrap(),
+        &["the leader, instance 1 (host-1:7000), is reachable but has not committed"],
     );
-    assert_eq!(three[1].unwritten(Duration::from_secs(3)), None);
+    assert_eq!(three[1].write_delay_reason(Duration::from_secs(3)), None);
     wires.set_cut(2, 1, true);
-    let elects = "the cluster has no leader; its voters elect one: 1 (host-1:7000): no answer from \
-                  there; start";
+    let elects = "the cluster has no leader; an election is in progress: 1 (host-1:7000): \
+                  no answer from there; start";
     until("it says so", || says(&three[1]).starts_with(elects)).await;
-    assert!(three[1].without_majority().is_some());
+    assert!(three[1].no_quorum_reason().is_some());
     assert_says(
-        &three[1].unwritten(Duration::ZERO).unwrap(),
-        &["the leader, instance 1, is heard, but it is not reached at host-1:7000: no answer \
-             from \
-             there"],
+        &three[1].write_delay_reason(Duration::ZERO).unwrap(),
+        &["the leader, instance 1, sends heartbeats, but is unreachable at host-1:7000: \
+           no answer from there"],
     );
     assert_eq!(
         three[0].status().leader,
         Some(InstanceId(1)),
         "a voter that hears it lets no other lead"
     );
-    assert_eq!((three[0].trouble(), three[2].trouble()), (None, None));
+    assert_eq!((three[0].unready_reason(), three[2].unready_reason()), (None, None));
     wires.set_apart(1, 2, false);
-    until("it hears its leader", || three[1].trouble().is_none()).await;
+    until("it hears its leader", || three[1].unready_reason().is_none()).await;
 
     // A learner elects none.
     let (instance, member) = (InstanceId(4), Member::at(address(4)));
@@ -162,12 +161,12 @@ async fn a_follower_tells_a_leader_that_is_away_from_one_that_says_nothing() {
     until("it serves", || learner.serves()).await;
     wires.set_apart(1, 4, true);
     let unheard =
-        "the cluster has no leader that speaks to this instance: 1 (host-1:7000): no answer";
+        "the cluster has no leader that contacts this instance: 1 (host-1:7000): no answer";
     until("it says so", || says(&learner).starts_with(unheard)).await;
     // A majority that is gone counts for more.
     wires.set_apart(2, 4, true);
     let no_majority =
-        "the cluster has no leader, because no majority of its 3 voters is reached: 1 (host";
+        "the cluster has no leader, because no majority of its 3 voters is reachable: 1 (host";
     until("it says so", || says(&learner).starts_with(no_majority)).await;
 }
 
@@ -185,18 +184,19 @@ async fn one_that_the_living_leader_refuses_says_why() {
     wires.distrust(2, 1);
     let refuses = "requests do not reach the leader, instance 1 (host-1:7000): it refuses this \
                    instance: its certificate is not that of its number";
-    until("it knows", || three[1].unwritten(Duration::ZERO).as_deref() == Some(refuses)).await;
-    assert_eq!(three[1].stall(), None, "its clients have asked for nothing");
+    until("it knows", || three[1].write_delay_reason(Duration::ZERO).as_deref() == Some(refuses))
+        .await;
+    assert_eq!(three[1].proposal_stall(), None, "its clients have asked for nothing");
     sender.send(connect(2, 1).into()).await.unwrap();
-    until("they wait", || three[1].stall().is_some()).await;
-    assert_eq!(three[1].trouble(), None, "the leader is heard");
+    until("they wait", || three[1].proposal_stall().is_some()).await;
+    assert_eq!(three[1].unready_reason(), None, "the leader is heard");
     let waits = "the oldest request has waited for 1 s to be written";
-    assert_eq!(three[1].stall().unwrap(), format!("{refuses}; {waits}"));
+    assert_eq!(three[1].proposal_stall().unwrap(), format!("{refuses}; {waits}"));
 
     // Then the leader is not heard either, and leads on.
     wires.set_cut(1, 2, true);
-    until("it is cut off", || three[1].trouble().is_some()).await;
-    assert_eq!(three[1].trouble().unwrap(), refuses);
+    until("it is cut off", || three[1].unready_reason().is_some()).await;
+    assert_eq!(three[1].unready_reason().unwrap(), refuses);
     assert_eq!(three[0].status().role, "leader");
 }
 
@@ -213,9 +213,12 @@ async fn one_that_was_started_elsewhere_says_where_it_is_looked_for_and_does_not
         Given { address: at.to_owned(), listens: Some(listens), ..Given::with(3, &[1, 2, 3]) };
     three.push(Instance::start(&wires, given.on(disk)).await);
     seconds(3.0).await;
-    assert!(!three[2].trouble().unwrap().contains("look for this instance"), "they may yet call");
+    assert!(
+        !three[2].unready_reason().unwrap().contains("look for this instance"),
+        "they may yet call"
+    );
     seconds(3.0).await;
-    let text = three[2].trouble().unwrap();
+    let text = three[2].unready_reason().unwrap();
     assert_eq!(
         text,
         "the members look for this instance at host-3:7000, but it is started for 10.0.0.9:7009: \
@@ -228,7 +231,7 @@ async fn one_that_was_started_elsewhere_says_where_it_is_looked_for_and_does_not
     wires.set_apart(1, 3, true);
     wires.set_apart(2, 3, true);
     until("the majority is missing too", || {
-        let text = three[2].trouble().unwrap();
+        let text = three[2].unready_reason().unwrap();
         !text.contains("look for this instance") && text.contains("no majority of its 3 voters")
     })
     .await;
@@ -240,7 +243,7 @@ async fn one_that_was_started_elsewhere_says_where_it_is_looked_for_and_does_not
     let said = three[1].change(change).await.unwrap();
     assert_says(&said, &["instance 3 is now looked for at 10.0.0.9:7009"]);
     until("it serves", || three[2].serves()).await;
-    assert_eq!(three[2].trouble(), None);
+    assert_eq!(three[2].unready_reason(), None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -251,23 +254,29 @@ async fn a_leader_whose_disk_hangs_gives_the_leadership_away_and_says_so() {
     lead(&three, 1).await;
     seconds(5.0).await;
     assert_eq!(
-        (three[0].hang(), three[0].metrics.disk_pending.with_label_values(&["log"]).get()),
+        (three[0].disk_stall(), three[0].metrics.disk_pending.with_label_values(&["log"]).get()),
         (None, 0.0)
     );
     three[0].disk.set_pace("raft", Pace::Hangs);
     let hung = clock::now();
     let writing = three[1].write(vec![add_peer(1)]);
-    let noticed = until("it is noticed", || three[0].hang().is_some());
+    let noticed = until("it is noticed", || three[0].disk_stall().is_some());
     tokio::join!(writing, noticed);
-    assert_says(&three[0].hang().unwrap(), &["a write of the raft log has been pending for 1 s"]);
+    assert_says(
+        &three[0].disk_stall().unwrap(),
+        &["a write of the raft log has been pending for 1 s"],
+    );
     until("another one leads", || three[1].status().leader.is_some_and(|id| id.0 != 1)).await;
     assert!(clock::now() - hung < Duration::from_secs(8), "{:?}", clock::now() - hung);
-    assert_eq!(three[1].trouble(), None);
-    let pending = three[0].hung().await;
+    assert_eq!(three[1].unready_reason(), None);
+    let pending = three[0].wait_disk_timeout().await;
     assert_eq!(pending.as_secs(), 30, "then it ends");
     assert!((30..32).contains(&(clock::now() - hung).as_secs()));
     three[0].disk.set_pace("raft", Pace::Quick);
-    until("the disk answers", || three[0].hang().is_none() && three[0].trouble().is_none()).await;
+    until("the disk answers", || {
+        three[0].disk_stall().is_none() && three[0].unready_reason().is_none()
+    })
+    .await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,80 @@
+//! [`ClusterError`]: the failures that end an instance's membership.
+
+use crate::{
+    base::ids::InstanceId,
+    cluster::{replication::proposer::WriteError, state::fenced::FenceReason},
+    storage::ErrorSource,
+};
+
+/// Why this instance cannot be a member.
+#[derive(Debug, thiserror::Error)]
+pub enum ClusterError {
+    /// It is fenced: it must not continue with its data directory.
+    #[error(transparent)]
+    Turned(Box<FenceReason>),
+    /// Its member list names an instance of another cluster.
+    #[error(
+        "--initial-cluster names instance {id} ({address}), which was never a member of this \
+         cluster: the list and the data directory belong to different clusters; use this \
+         cluster's list (`EMNetChain cluster members`), or start that instance with an empty data \
+         directory and add it (`EMNetChain cluster add`)",
+        id = id.0
+    )]
+    Stranger {
+        /// The instance.
+        id: InstanceId,
+        /// Its address in the list.
+        address: String,
+    },
+    /// The cluster could not be bootstrapped.
+    #[error("cannot bootstrap the cluster: {0}")]
+    Found(#[source] ErrorSource),
+    /// Raft is not running.
+    #[error("raft is not running: {0}")]
+    Raft(#[source] ErrorSource),
+    /// The first commands of an incarnation could not be written.
+    #[error(transparent)]
+    Write(#[from] WriteError),
+}
+
+impl From<FenceReason> for ClusterError {
+    fn from(reason: FenceReason) -> Self {
+        Self::Turned(Box::new(reason))
+    }
+}
+
+impl ClusterError {
+    pub(super) fn raft(source: impl Into<ErrorSource>) -> Self {
+        Self::Raft(source.into())
+    }
+
+    /// Returns whether the cause is the data directory.
+    pub fn refuses_data(&self) -> bool {
+        matches!(self, Self::Turned(_) | Self::Stranger { .. })
+    }
+
+    /// Returns whether the data directory must never be used again. That has to be recorded: at the
+    /// next start, the member that knows why may be down or have forgotten.
+    pub fn condemns_data(&self) -> bool {
+        matches!(self, Self::Turned(reason) if matches!(**reason, FenceReason::RolledBack { .. }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_directory_that_cannot_be_gone_on_with_is_refused() {
+        let (id, address) = (InstanceId(9), String::new());
+        let turned = FenceReason::Lost { me: id, by: id, recorded: None };
+        for (error, expected) in [
+            (turned.into(), true),
+            (ClusterError::Stranger { id, address }, true),
+            (ClusterError::Found("".into()), false),
+            (ClusterError::raft(""), false),
+        ] {
+            assert_eq!(error.refuses_data(), expected, "{error}");
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! The leader's detection of dead instances.
+//!
+//! When the leader has not heard from an instance for [`LOST_AFTER`], it begins that instance's
+//! next incarnation on its behalf. The pending requests of the clients that were connected there
+//! then wait for the resume grace period and no longer. If the instance is alive after all, it sees
+//! that its incarnation has ended and begins another.
+
+use std::time::{Duration, Instant};
+
+use openraft::{Raft, ServerState, async_runtime::WatchReceiver};
+
+use super::Cluster;
+use crate::{
+    base::{
+        clock,
+        ids::{Incarnation, InstanceId},
+    },
+    cluster::{
+        replication::{
+            proposer::{EntryWriter as _, WriteError},
+            writer::LocalWriter,
+        },
+        state::lease::{LOST_AFTER, silence_of},
+    },
+    registry::Command,
+    storage::{RegistryView, StateMachine, raft_types::TypeConfig},
+    telemetry::metrics::Metrics,
+};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) struct FailureDetector<'a> {
+    instance: InstanceId,
+    raft: &'a Raft<TypeConfig, StateMachine>,
+    local: &'a LocalWriter,
+    view: &'a RegistryView,
+    metrics: &'a Metrics,
+}
+
+impl<'a> FailureDetector<'a> {
+    pub(super) fn new(cluster: &'a Cluster) -> Self {
+        let Cluster { instance, raft, local, view, metrics, .. } = cluster;
+        Self { instance: *instance, raft, local, view, metrics }
+    }
+
+    /// Runs until Raft stops.
+    pub(super) async fn run(self) -> Result<(), WriteError> {
+        let mut window =
+            ObservationWindow { term: 0, since: clock::now(), last_check: clock::now() };
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            for (instance, last) in self.lost(&mut window) {
+                tracing::warn!(
+                    instance = instance.0,
+                    "an instance is unresponsive; ending its incarnation"
+                );
+                let start = Command::Start { instance, incarnation: last.next() };
+                match self.local.write(None, vec![start]).await {
+                    Ok(_) => self.metrics.lives_ended.inc(),
+                    Err(WriteError::Again(_)) => {}
+                    Err(error @ WriteError::Stopped(_)) => return Err(error),
+                }
+            }
+        }
+    }
+
+    /// Returns the lost instances that still have sessions, each with its current incarnation.
+    fn lost(&self, window: &mut ObservationWindow) -> Vec<(InstanceId, Incarnation)> {
+        let now = clock::now();
+        let states = self.raft.metrics();
+        let states = states.borrow_watched();
+        if states.state != ServerState::Leader {
+            return Vec::new();
+        }
+        let observed = window.observed(now, states.current_term);
+        let with_sessions: Vec<_> = self.view.read(|registry| registry.instances_with_sessions());
+        let is_gone = |id: InstanceId| {
+            let is_member = states.membership_config.membership().get_node(&id.0).is_some();
+            !is_member || is_lost(silence_of(&states, id.0), observed)
+        };
+        with_sessions.into_iter().filter(|(id, _)| *id != self.instance && is_gone(*id)).collect()
+    }
+}
+
+/// The time for which this instance has been the leader without a pause.
+struct ObservationWindow {
+    term: u64,
+    since: Instant,
+    last_check: Instant,
+}
+
+impl ObservationWindow {
+    /// Records a check at `now` in `term`, and returns the length of the window.
+    fn observed(&mut self, now: Instant, term: u64) -> Duration {
+        // An instance that was itself paused has heard no one, and cannot judge.
+        let was_paused = now - self.last_check > 4 * CHECK_INTERVAL;
+        if self.term != term || was_paused {
+            (self.term, self.since) = (term, now);
+        }
+        self.last_check = now;
+        now - self.since
+    }
+}
+
+/// Returns whether a member is lost after this `silence` (`None` if it was never heard). Only
+/// silence within the `observed` window counts.
+fn is_lost(silence: Option<Duration>, observed: Duration) -> bool {
+    silence.unwrap_or(observed).min(observed) > LOST_AFTER
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_counts_the_time_in_which_it_led_and_was_awake() {
+        let (start, ms) = (clock::now(), Duration::from_millis);
+        let mut window = ObservationWindow { term: 0, since: start, last_check: start };
+        // When it looks, in which term, and for how long it has listened.
+        for (at, term, observed) in [
+            (500, 1, 0),
+            (1000, 1, 500),
+            (3000, 1, 2500),
+            (3500, 2, 0),
+            (4000, 2, 500),
+            (6000, 2, 2500),
+            (8001, 2, 0),
+            (8501, 2, 500),
+        ] {
+            assert_eq!(window.observed(start + ms(at), term), ms(observed), "at {at} ms");
+        }
+    }
+
+    #[test]
+    fn a_member_is_lost_when_it_was_silent_for_as_long_as_the_leader_has_listened() {
+        let (least, more) = (LOST_AFTER, LOST_AFTER + Duration::from_millis(1));
+        for (silence, observed, expected) in [
+            (Some(least), more, false),
+            (Some(more), least, false),
+            (Some(more), more, true),
+            (None, least, false),
+            (None, more, true),
+            (Some(Duration::ZERO), more, false),
+        ] {
+            assert_eq!(is_lost(silence, observed), expected, "{silence:?} {observed:?}");
+        }
+    }
+}

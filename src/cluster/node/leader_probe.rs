@@ -1,0 +1,72 @@
+//! Detects that the leader's process has exited, and ends its lease early.
+//!
+//! The connections of a process close when it exits, and its host refuses new ones, so every voter
+//! knows at once. Only the failure of a host or of the network costs the whole lease. If a single
+//! voter is refused, the others still honour their leases, and no election succeeds.
+
+use std::{io::ErrorKind, time::Duration};
+
+use openraft::{Raft, async_runtime::WatchReceiver, raft::TransferLeaderRequest};
+
+use super::Cluster;
+use crate::{
+    base::ids::InstanceId,
+    cluster::{
+        handshake::peers::{Peers, Reachability},
+        replication::{
+            network::MemberNetwork,
+            proposer::WriteError,
+            writer::{Leader, Router},
+        },
+        state::{lease::LeaderLease, ticker::Ticker},
+    },
+    storage::{StateMachine, raft_types::TypeConfig},
+};
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) struct LeaderProbe<'a> {
+    instance: InstanceId,
+    raft: &'a Raft<TypeConfig, StateMachine>,
+    router: &'a Router,
+    network: &'a MemberNetwork,
+    peers: &'a Peers,
+    lease: &'a LeaderLease,
+    ticker: Ticker,
+}
+
+impl<'a> LeaderProbe<'a> {
+    pub(super) fn new(cluster: &'a Cluster) -> Self {
+        let Cluster { instance, raft, router, network, handshaker, lease, ticker, .. } = cluster;
+        let peers = handshaker.peers();
+        Self { instance: *instance, raft, router, network, peers, lease, ticker: *ticker }
+    }
+
+    /// Runs until Raft stops.
+    pub(super) async fn run(self) -> Result<(), WriteError> {
+        loop {
+            self.peers.any_lost().await;
+            while let Some(Leader { id, member, .. }) = self.router.leader()
+                && id != self.instance
+                && self.peers.reach(id) != Reachability::Reached
+            {
+                let vote = self.raft.metrics().borrow_watched().vote;
+                let probed = self.network.look_for(id, &member, PROBE_TIMEOUT).await;
+                let is_gone =
+                    probed.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused);
+                // There may be a new leader by now, whose lease holds.
+                if is_gone && self.raft.metrics().borrow_watched().vote == vote {
+                    // A workaround, because openraft has no call that ends a lease: a leadership
+                    // transfer does (section 4.2.3 of the Raft dissertation), and naming the dead
+                    // leader as its target makes no instance campaign.
+                    let over = TransferLeaderRequest::new(vote, id.0, None);
+                    let told = self.raft.handle_transfer_leader(over).await;
+                    drop(told.map_err(WriteError::stopped)?);
+                    self.lease.leader_is_gone();
+                }
+                // Its last messages may be read only now and renew the lease, so probe again.
+                self.ticker.next().await;
+            }
+        }
+    }
+}

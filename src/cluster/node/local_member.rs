@@ -1,0 +1,72 @@
+//! Questions about this instance's own role in the Raft group, and stepping down as leader. Several
+//! background loops share these.
+
+use openraft::{Raft, ServerState, async_runtime::WatchReceiver};
+
+use crate::{
+    base::ids::InstanceId,
+    cluster::{
+        handshake::handshaker::{Handshaker, Roster},
+        membership::change::{Change, Leading},
+        state::gate,
+    },
+    storage::{StateMachine, raft_types::TypeConfig},
+};
+
+/// This instance as a member, according to its own log and its handshakes.
+#[derive(Clone, Copy)]
+pub(super) struct LocalMember<'a> {
+    pub(super) raft: &'a Raft<TypeConfig, StateMachine>,
+    pub(super) handshaker: &'a Handshaker,
+}
+
+impl LocalMember<'_> {
+    pub(super) fn id(self) -> InstanceId {
+        self.handshaker.me()
+    }
+
+    pub(super) fn members(self) -> Roster {
+        self.handshaker.roster().borrow().clone()
+    }
+
+    pub(super) fn is_removed(self) -> bool {
+        self.handshaker.learnt().borrow().removed.is_some()
+    }
+
+    pub(super) fn may_vote(self) -> bool {
+        let takes_part = self.handshaker.gate().is_open() && !self.is_removed();
+        let states = self.raft.metrics();
+        let membership = &states.borrow_watched().membership_config;
+        takes_part && gate::names(membership, self.id().0, self.handshaker.store())
+    }
+
+    /// Returns the address in the membership and the one that this instance was started with, if
+    /// the members cannot reach it at the former. A sole voter has no mismatch, because its
+    /// membership follows its flags.
+    pub(super) fn address_mismatch(self) -> Option<(String, String)> {
+        let known = self.members().remove(&self.id())?.raft_addr;
+        let list = self.handshaker.list().unwrap_or_default();
+        let listed = list.get(&self.id()).map(String::as_str);
+        let started = self.handshaker.place().differing(listed, &known)?;
+        (!is_sole_voter(self.raft)).then_some((known, started))
+    }
+}
+
+pub(super) fn is_leader(raft: &Raft<TypeConfig, StateMachine>) -> bool {
+    raft.metrics().borrow_watched().state == ServerState::Leader
+}
+
+pub(super) fn is_sole_voter(raft: &Raft<TypeConfig, StateMachine>) -> bool {
+    raft.voter_ids().eq([*raft.node_id()])
+}
+
+/// Transfers leadership, if this instance leads and is not the sole voter. Returns the reason if
+/// the transfer failed and it is still the leader.
+pub(super) async fn step_down(leading: &Leading<'_>) -> Option<String> {
+    if !is_leader(leading.raft) || is_sole_voter(leading.raft) {
+        return None;
+    }
+    let error = leading.carry_out(Change::TransferLeader(None)).await.err()?;
+    tracing::debug!(%error, "leadership transfer failed");
+    is_leader(leading.raft).then(|| error.to_string())
+}

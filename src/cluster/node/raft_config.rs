@@ -1,0 +1,77 @@
+//! The openraft configuration, with the reasons for departing from its defaults.
+
+use std::time::Duration;
+
+use openraft::{Config, SnapshotPolicy};
+
+use super::error::ClusterError;
+use crate::{
+    base::runtime::VOTE_TTL,
+    cluster::{
+        replication::housekeeping::LogBounds,
+        state::{lease::LEASE, ticker::LOOK_EVERY},
+    },
+};
+
+fn ms(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).expect("a short time")
+}
+
+pub(super) fn config(
+    bounds: LogBounds,
+    quorum_loss_probe: Option<Duration>,
+) -> Result<Config, ClusterError> {
+    Config {
+        cluster_name: "emnetchain".to_owned(),
+        // Heartbeats do not wait for a disk, so the lease may be shorter than a sync on a busy one.
+        // openraft's election timer is off and `election` decides when to campaign; to openraft the
+        // two timeouts only mean how long a vote may take and how long a lease holds.
+        heartbeat_interval: ms(LOOK_EVERY),
+        enable_elect: false,
+        // The tick would wake this instance fifty times a second; `heartbeats` replaces it.
+        enable_tick: false,
+        election_timeout_min: ms(VOTE_TTL),
+        election_timeout_max: ms(LEASE),
+        // Otherwise a leader that reaches only a minority would keep it from voting for another.
+        quorum_loss_probe_interval: quorum_loss_probe.map(ms),
+        enable_pre_vote: Some(true),
+        // A restarted leader must be elected again. A power cut may have removed entries from its
+        // log that others hold, and in its old term it would write different ones at the same
+        // indexes.
+        enable_leader_restore: Some(false),
+        max_payload_entries: 64,
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: bounds.entries_kept,
+        purge_batch_size: bounds.entries_kept.clamp(1, 1024),
+        replication_lag_threshold: 50_000,
+        ..Config::default()
+    }
+    .validate()
+    .map_err(ClusterError::raft)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Checks what the service relies on, beyond what openraft does by itself.
+    #[test]
+    fn raft_is_set_up_as_the_rest_of_the_service_expects_it() {
+        let bounds = |entries_kept| LogBounds { snapshot_after_entries: 99, entries_kept };
+        let set = config(bounds(300), Some(Duration::from_millis(1300))).unwrap();
+        assert_eq!(set.cluster_name, "emnetchain");
+        // Five heartbeats may be lost before a lease is over.
+        assert_eq!((set.heartbeat_interval, set.election_timeout_max), (100, 650));
+        assert_eq!(set.election_timeout_min, 601);
+        assert!(!set.enable_elect && !set.enable_tick, "`election` and `heartbeats` do that");
+        assert_eq!((set.enable_pre_vote, set.enable_leader_restore), (Some(true), Some(false)));
+        assert_eq!(set.quorum_loss_probe_interval, Some(1300));
+        assert_eq!(set.snapshot_policy, SnapshotPolicy::Never, "`housekeeping` decides");
+        assert_eq!((set.max_in_snapshot_log_to_keep, set.purge_batch_size), (300, 300));
+        assert_eq!((set.max_payload_entries, set.replication_lag_threshold), (64, 50_000));
+        for (kept, batch) in [(0, 1), (1, 1), (1024, 1024), (5000, 1024)] {
+            assert_eq!(config(bounds(kept), None).unwrap().purge_batch_size, batch);
+        }
+        assert_eq!(config(bounds(0), None).unwrap().quorum_loss_probe_interval, None);
+    }
+}

@@ -1,0 +1,170 @@
+//! Starts Raft over an instance's stores, and builds the [`Cluster`] and its RPC service.
+
+use std::sync::Arc;
+
+use openraft::{Raft, async_runtime::WatchReceiver, storage::RaftLogStorage};
+
+use super::{Cluster, error::ClusterError, raft_config};
+use crate::{
+    base::ids::{InstanceId, StoreId},
+    cluster::{
+        handshake::{handshaker::Handshaker, verified::VerifiedTransport},
+        membership::upgrade::{RulesOptions, Upgrades},
+        replication::{
+            housekeeping::LogBounds,
+            network::MemberNetwork,
+            writer::{LocalWriter, Router},
+        },
+        rpc::transport::{NodeName, Transport},
+        service::{Service, ServiceOptions},
+        state::{
+            divergence::SharedDivergence, gate::RaftGate, lease::LeaderLease, progress,
+            ticker::Ticker, timeouts::Timeouts,
+        },
+    },
+    net::directory::ClientAddrs,
+    storage::{
+        ClusterId, LogGuard, RegistryView, SnapshotInbox, StallMonitor, StallMonitors,
+        StateMachine, fault::FaultReporter, raft_types::TypeConfig,
+    },
+    telemetry::metrics::Metrics,
+};
+
+/// What [`Cluster::start`] needs besides the log and the state machine.
+pub struct ClusterOptions {
+    /// The id of the cluster.
+    pub cluster: ClusterId,
+    /// The id of this instance, which is also its Raft node id.
+    pub instance: InstanceId,
+    /// The id of the store in its data directory.
+    pub store: StoreId,
+    /// Opens connections to the other instances.
+    pub transport: Arc<dyn Transport>,
+    /// Checks the entries that leaders send against those applied here.
+    pub guard: LogGuard,
+    /// Where snapshots are received.
+    pub inbox: SnapshotInbox,
+    /// When to take a snapshot and compact the log.
+    pub log_bounds: LogBounds,
+    /// The stall monitors of the threads that use the disk.
+    pub pulses: StallMonitors,
+    /// The rules versions that this instance supports.
+    pub rules: RulesOptions,
+    /// Whether Raft may receive RPCs from the start. By default it may not, until this store is
+    /// known to have lost nothing.
+    pub gate: RaftGate,
+    /// Timeouts for RPCs to the other instances.
+    pub patience: Timeouts,
+    /// Receives a fault when data from another instance is refused.
+    pub faults: FaultReporter,
+    /// The service's metrics.
+    pub metrics: Metrics,
+}
+
+impl std::fmt::Debug for ClusterOptions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ClusterOptions").field("instance", &self.instance).finish()
+    }
+}
+
+/// A running member and its RPC service.
+#[derive(Debug)]
+pub struct Started {
+    /// The member.
+    pub cluster: Cluster,
+    /// Handles RPCs from other instances; unless it is served, the member can send but not receive.
+    pub service: Service,
+}
+
+impl Cluster {
+    /// Starts Raft over the given stores. Replaying the log already sends effects to the state
+    /// machine's channel, so a task must be receiving from it.
+    ///
+    /// # Errors
+    /// If Raft cannot start: the stores contradict each other, or the disk fails.
+    pub async fn start(
+        options: ClusterOptions,
+        log: impl RaftLogStorage<TypeConfig>,
+        machine: StateMachine,
+        view: RegistryView,
+    ) -> Result<Started, ClusterError> {
+        Box::pin(Self::start_advertising(ClientAddrs::default(), options, log, machine, view)).await
+    }
+
+    /// Like [`Self::start`], and advertises these client listeners to the other instances.
+    pub(crate) async fn start_advertising(
+        addrs: ClientAddrs,
+        options: ClusterOptions,
+        mut log: impl RaftLogStorage<TypeConfig>,
+        machine: StateMachine,
+        view: RegistryView,
+    ) -> Result<Started, ClusterError> {
+        let ClusterOptions { cluster, instance, store, transport, guard, inbox, .. } = options;
+        let ClusterOptions { log_bounds, pulses, rules, gate, patience, .. } = options;
+        let ClusterOptions { faults, metrics, .. } = options;
+        let held = progress::held(&mut log).await.map_err(ClusterError::raft)?;
+        let me = NodeName { cluster, node: instance };
+        let handshaker = Handshaker::new(me, store, held, rules.newest, view.clone());
+        handshaker.advertise(addrs);
+        if gate.is_open() {
+            handshaker.gate().open();
+        }
+        let verified = VerifiedTransport::new(transport, handshaker.clone());
+        let network = MemberNetwork::new(
+            Arc::new(verified),
+            handshaker.peers().clone(),
+            handshaker.acknowledged().clone(),
+        )
+        .waiting(patience);
+        let config = Arc::new(raft_config::config(log_bounds, patience.quiet_turn)?);
+        let raft = Raft::new(instance.0, config, network.clone(), log, machine)
+            .await
+            .map_err(ClusterError::raft)?;
+        let local = LocalWriter::new(raft.clone(), view.clone());
+        handshaker.set_roster(&raft.metrics().borrow_watched().membership_config);
+        let lease = LeaderLease::default();
+        let writer = Arc::new(local.clone());
+        let upgrades = Upgrades::new(
+            raft.clone(),
+            network.clone(),
+            handshaker.clone(),
+            writer.clone(),
+            view.clone(),
+            rules.raise_after,
+        );
+        let service = Service::new(ServiceOptions {
+            raft: raft.clone(),
+            proposals: writer,
+            cluster,
+            guard,
+            inbox,
+            view: view.clone(),
+            contact: lease.clone(),
+            greeter: handshaker.clone(),
+            network: network.clone(),
+            upgrades: upgrades.clone(),
+            faults,
+            metrics: metrics.clone(),
+        });
+        let router = Router::new(local.clone(), network.clone(), lease.clone());
+        let cluster = Self {
+            raft,
+            network,
+            local,
+            router,
+            cluster,
+            instance,
+            lease,
+            handshaker,
+            divergence: SharedDivergence::default(),
+            upgrades,
+            view,
+            log_bounds,
+            disk: pulses,
+            proposals: StallMonitor::default(),
+            ticker: Ticker::begin(),
+            metrics,
+        };
+        Ok(Started { cluster, service })
+    }
+}

@@ -1,0 +1,40 @@
+//! Runs the background loops of a member, all in one future.
+
+use super::{
+    Cluster, announcer::Announcer, consistency::ConsistencyChecker, election::Election,
+    failure_detector::FailureDetector, heartbeats::HeartbeatSender, leader_probe::LeaderProbe,
+    raft_observer::RaftObserver, watchdog::Watchdog,
+};
+use crate::cluster::replication::{housekeeping, proposer::WriteError};
+
+impl Cluster {
+    /// Runs elections, heartbeats, deadlines, failure detection, consistency checks, upgrades and
+    /// log compaction for as long as Raft runs.
+    ///
+    /// # Errors
+    /// When Raft stops.
+    pub async fn run(self) -> Result<(), WriteError> {
+        let marking = async {
+            #[cfg(feature = "rules-3")]
+            super::test_version::MarkWriter::new(&self).run().await?;
+            Ok(())
+        };
+        // The order of polling decides what a simulated seed does.
+        tokio::try_join!(
+            housekeeping::count_time(self.local.clone(), self.ticker),
+            housekeeping::keep_time(self.local.clone(), self.view.next_deadline()),
+            housekeeping::keep_log_short(self.raft.clone(), self.log_bounds, self.metrics.clone()),
+            FailureDetector::new(&self).run(),
+            Election::new(&self).run(),
+            HeartbeatSender::new(&self).run(),
+            LeaderProbe::new(&self).run(),
+            Announcer::new(&self).run(),
+            ConsistencyChecker::new(&self).run(),
+            Watchdog::new(&self).run(),
+            self.upgrades.keep(),
+            RaftObserver::new(&self).run(),
+            marking,
+        )?;
+        Ok(())
+    }
+}

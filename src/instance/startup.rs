@@ -1,0 +1,190 @@
+//! Starts an instance: binds the listeners, opens the stores, starts Raft and spawns the tasks.
+
+use std::sync::Arc;
+
+use tokio::{
+    net::TcpListener,
+    sync::{mpsc, watch},
+    task::JoinSet,
+};
+
+use super::{
+    Instance,
+    advertise::Advertiser,
+    exit::{self, error_chain},
+    listeners::{self, Listeners},
+    reload::{self, LiveSettings},
+    replacement, retention, security,
+    sessions::ServerSessions,
+    tasks,
+};
+use crate::{
+    base::{ids::InstanceId, limits::PROPOSER_QUEUE_MAX},
+    cluster::{
+        Cluster, ClusterOptions, LogBounds, MainLoop, RulesOptions, Started,
+        node::bootstrap::Bootstrap,
+        rpc::transport::{Alone, Transport},
+        state::{gate::RaftGate, timeouts::Timeouts},
+        tcp::{NodeName, RpcServer, Security, TcpTransport},
+    },
+    config::Config,
+    ops::{Running, events, http::HttpSources, readiness::Watching},
+    platform::console::Exit,
+    registry::{Applied, Rules},
+    server::{Outbox, Phase},
+    storage::{Stores, fault},
+    telemetry::metrics::Metrics,
+};
+
+/// The most applied entries that may wait for the dispatcher, which never blocks on a client.
+const APPLIED_QUEUE_MAX: usize = 1024;
+
+impl Instance {
+    #[allow(clippy::too_many_lines, reason = "wiring in start order, without branches")]
+    pub(super) async fn start(config: &Config, live: LiveSettings) -> Result<Self, Exit> {
+        let metrics = Metrics::new();
+        events::tell_build(&metrics);
+        let automatic = *live.automatic.borrow();
+        let listeners = listeners::bind(config, &live.options, automatic).await?;
+        let (reporter, faults) = fault::channel();
+        let (applied, effects) = mpsc::channel(APPLIED_QUEUE_MAX);
+        let stores = open_stores(config, applied, &metrics, &reporter).await?;
+        let Stores { log, machine, view, image, pulses, cluster, guard, inbox } = stores;
+        let started_empty = log.last().is_none();
+
+        let outbox = Arc::new(Outbox::new(config.node_id, metrics.clone()));
+        let mut background = JoinSet::new();
+        background.spawn(tasks::dispatch(effects, Arc::clone(&outbox), metrics.clone()));
+        security::watch_client_certificate(&mut background, live.options, &metrics);
+        let raft_addr = listeners.raft_address();
+        let bootstrap = config.founding(raft_addr);
+        let me = NodeName { cluster, node: config.node_id };
+        let security = security::load(config, raft_addr, me, &metrics, &mut background)?;
+        let options = ClusterOptions {
+            cluster,
+            instance: config.node_id,
+            store: log.store(),
+            transport: transport(me, security.as_ref(), &metrics),
+            guard,
+            inbox,
+            log_bounds: LogBounds::default(),
+            pulses,
+            rules: rules_options(),
+            gate: RaftGate::default(),
+            patience: Timeouts::default(),
+            faults: reporter.clone(),
+            metrics: metrics.clone(),
+        };
+        let (own, resolver) = (listeners.servers.client_addrs(), Arc::clone(&options.transport));
+        let started = Box::pin(Cluster::start_advertising(own, options, log, machine, view)).await;
+        let Started { cluster, service } =
+            started.map_err(|error| exit::on_start_failure(&faults, &error))?;
+        let (phase, watch_phase) = watch::channel(Phase::Starting);
+        let (progress, watch_progress) = watch::channel("it is starting".to_owned());
+        tasks::watch_disk(&mut background, &cluster, config, &metrics, reporter);
+        let banner = listeners.banner();
+        let alone = matches!(bootstrap, Bootstrap::Alone(_)) && cluster.status().members.len() <= 1;
+        let Listeners { servers, http, raft, .. } = listeners;
+        let mut raft = raft_server(raft, security.clone(), &metrics);
+        let assigned = replacement::subscribe(me, raft.as_mut().filter(|_| started_empty));
+        tasks::run_cluster(&mut background, &cluster, raft, service);
+        background.spawn(Advertiser::new(&servers, &cluster, resolver, live.automatic).run());
+        let watching = Watching::new(&cluster, &watch_phase, watch_progress);
+        let readiness = watching.begin(&metrics, &mut background);
+        let running = Arc::new(Running::new(&cluster, &image, &metrics, &phase));
+        let sources = HttpSources::new(running, &metrics, &readiness, live.token);
+        tasks::serve_http(&mut background, http, sources);
+        background.spawn(tasks::shed_clients(readiness.clone(), Arc::clone(&outbox)));
+        let (commands, queue) = mpsc::channel(PROPOSER_QUEUE_MAX);
+        let servers = servers.serve(commands, &outbox, &metrics, &watch_phase);
+        background.spawn(reload::replicate_policy(cluster.clone(), bootstrap.clone(), live.policy));
+        let retention = live.abandoned_retention;
+        let (rules, watch_rules) = watch::channel(Rules::FIRST);
+        let replicating =
+            retention::replicate(cluster.clone(), watch_phase, watch_rules, retention);
+        background.spawn(replicating);
+        let sessions = ServerSessions { outbox: Arc::clone(&outbox), phase: phase.clone(), rules };
+        let main_loop =
+            MainLoop::new(cluster.clone(), sessions, bootstrap, config.policy(), progress);
+        Ok(Self {
+            cluster,
+            image,
+            faults,
+            phase,
+            outbox,
+            metrics,
+            security,
+            servers,
+            main_loop: JoinSet::from_iter([main_loop.run(queue)]),
+            background,
+            readiness,
+            banner: Some(banner),
+            alone,
+            started_empty,
+            assigned,
+        })
+    }
+}
+
+/// Opens the data directory on a blocking thread, because it may need reading, checking and repair.
+async fn open_stores(
+    config: &Config,
+    applied: mpsc::Sender<Applied>,
+    metrics: &Metrics,
+    faults: &fault::FaultReporter,
+) -> Result<Stores, Exit> {
+    let (dir, node): (_, InstanceId) = (config.data_dir.clone(), config.node_id);
+    let (metrics, faults, cluster) = (metrics.clone(), faults.clone(), config.founded_cluster());
+    let named = config.cluster_id;
+    let opening = tokio::task::spawn_blocking(move || {
+        let stores = Stores::open(&dir, node, cluster, applied, &metrics, &faults)?;
+        stores.of_cluster(named, &dir)?.limited_to(rules_options().newest)
+    });
+    match opening.await {
+        Ok(Ok(stores)) => Ok(stores),
+        Ok(Err(error)) => {
+            tracing::error!("{}", error_chain(&error));
+            Err(Exit::of(error.exit_code()))
+        }
+        Err(panic) => {
+            tracing::error!("panic while opening the data directory: {panic}");
+            Err(Exit::Internal)
+        }
+    }
+}
+
+/// Returns the transport to other instances.
+fn transport(me: NodeName, security: Option<&Security>, metrics: &Metrics) -> Arc<dyn Transport> {
+    metrics.raft_insecure.set(i64::from(matches!(security, Some(Security::Insecure))));
+    match security {
+        Some(security) => Arc::new(TcpTransport::new(me, security.clone(), metrics.clone())),
+        None => Arc::new(Alone),
+    }
+}
+
+/// Returns the RPC server for other instances, if there is a Raft listener.
+fn raft_server(
+    listener: Option<TcpListener>,
+    security: Option<Security>,
+    metrics: &Metrics,
+) -> Option<RpcServer> {
+    let (listener, security) = listener.zip(security)?;
+    Some(RpcServer::new(listener, security, metrics.clone()))
+}
+
+/// Returns which rules versions this instance supports, and when it upgrades. Test builds can
+/// pretend to be older, so that one binary plays both sides of an upgrade.
+fn rules_options() -> RulesOptions {
+    #[cfg(feature = "rules-3")]
+    {
+        let number = |name: &str| std::env::var(name).ok()?.parse::<u32>().ok();
+        let standard = RulesOptions::default();
+        let newest = number("EMNETCHAIN_TEST_RULES").map_or(standard.newest, Rules);
+        let raise_after = number("EMNETCHAIN_TEST_RAISE_AFTER_SECONDS");
+        let raise_after = raise_after
+            .map_or(standard.raise_after, |seconds| std::time::Duration::from_secs(seconds.into()));
+        RulesOptions { newest, raise_after }
+    }
+    #[cfg(not(feature = "rules-3"))]
+    RulesOptions::default()
+}
