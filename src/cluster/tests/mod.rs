@@ -2,17 +2,17 @@
 //! that the test can cut. Chance follows a seed, and time is tokio's, which goes as fast as the
 //! instances are done with it.
 
+mod bootstrap;
 mod changes;
-mod comparing;
+mod consistency;
+mod diagnosis;
 mod elections;
-mod founding;
-mod greeting;
+mod handshake;
 mod hangups;
+mod incarnations;
 mod latency;
-mod lives;
 mod regions;
 mod snapshots;
-mod standing;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
