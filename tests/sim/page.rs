@@ -1,5 +1,5 @@
-//! `proto-docs/internals/simulation.md` names every planted mistake, the promise that finds it, and where it
-//! is looked for.
+//! `proto-docs/internals/simulation.md` names every planted mistake, the promise that finds it, and
+//! where it is looked for.
 
 use crate::planted::TABLE;
 

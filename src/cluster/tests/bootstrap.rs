@@ -1,4 +1,4 @@
-//! The ways of instances into a cluster, back to it, and out of it.
+//! Bootstrapping, joining and restarting, and the data directories that are refused.
 
 use openraft::async_runtime::WatchReceiver as _;
 

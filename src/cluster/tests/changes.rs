@@ -1,4 +1,5 @@
-//! Changes of the members and of the leader: what is made, what is refused, and the words of both.
+//! Membership changes and leadership transfers: which succeed, which are refused, and their
+//! messages.
 
 use openraft::{ChangeMembers, RaftMetrics, async_runtime::WatchReceiver};
 

@@ -1,4 +1,4 @@
-//! A replica whose registry is not that of the others leaves service, and no other one does.
+//! A diverged replica leaves service, and no other does.
 
 use super::*;
 use crate::cluster::{

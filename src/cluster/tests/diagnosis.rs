@@ -1,5 +1,4 @@
-//! The figures and sentences of an instance about the cluster and itself, while members
-//! are lost and come back.
+//! The status and the readiness messages of an instance while members fail and return.
 
 use super::*;
 use crate::{

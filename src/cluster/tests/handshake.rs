@@ -1,4 +1,4 @@
-//! The conclusions of an instance from the statements of another one, about itself and about it.
+//! What an instance concludes from a handshake, about the peer and about itself.
 
 use openraft::{async_runtime::WatchReceiver as _, vote::RaftLeaderIdExt as _};
 use tokio::io::AsyncReadExt as _;

@@ -1,4 +1,4 @@
-//! The lives of instances: which ones end, when, and for what reason; and deadlines.
+//! Which incarnations end, when and why; and deadlines.
 
 use super::*;
 use crate::cluster::membership::change::Change;

@@ -1,6 +1,6 @@
-//! Whole instances on one thread: the real storage over disks in memory, real raft, and connections
-//! that the test can cut. Chance follows a seed, and time is tokio's, which goes as fast as the
-//! instances are done with it.
+//! Whole instances on one thread: the real storage over in-memory disks, real Raft, and connections
+//! that a test can cut. Randomness is seeded and tokio's clock is paused, so time advances whenever
+//! all instances are idle.
 
 mod bootstrap;
 mod changes;

@@ -1,4 +1,4 @@
-//! A snapshot on its way: its frames, what is refused of them, and the answers.
+//! Snapshot transfer: its frames, the invalid ones, and the responses.
 
 use openraft::raft::SnapshotResponse;
 use tokio::io::AsyncWriteExt as _;
