@@ -10,7 +10,9 @@ SIM_SECONDS ?= 3600
 SEED ?= $(shell date +%s)
 PIECE ?= 0/1
 MUTATED ?= src/cluster src/registry src/server src/storage src/wire
-MUTANT_TESTS ?= --lib --test registry_model --test transcripts -- --include-ignored
+# Of `protocol`, only the transcripts are quick enough to run for every mutant.
+MUTANT_SKIPS ?= clients compat nodes protocol_2 python_client
+MUTANT_TESTS ?= --lib --test model --test protocol -- --include-ignored $(MUTANT_SKIPS:%=--skip=%::)
 
 .PHONY: verify fmt clippy test test-all stages compat soak doc deny advisories fix bench instructions mutants run help
 
@@ -44,7 +46,7 @@ compat:
 	@tests/releases/run
 
 soak:
-	EMNETCHAIN_SOAK=1 $(CARGO) test --locked --test network -- --ignored --nocapture
+	EMNETCHAIN_SOAK=1 $(CARGO) test --locked --test network -- --ignored --nocapture --skip faults::
 	EMNETCHAIN_SIM_SECONDS=$(SIM_SECONDS) $(CARGO) test --locked --profile sim --test sim seeds \
 		-- --include-ignored --nocapture
 

@@ -1,5 +1,5 @@
 //! Drives a registry with protocol 2 clients in small chains ("rooms"). The benchmark and
-//! `tests/memory` share it, so that both measure the same workloads.
+//! `tests/model/memory` share it, so that both measure the same workloads.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},

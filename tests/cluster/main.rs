@@ -1,6 +1,6 @@
 //! Three instances as real processes: what clients are promised when they come to any of them, and
 //! when instances are killed, frozen, stopped, started again and founded. The networks in between
-//! are whole; `tests/faults` breaks them as well.
+//! are whole; `tests/network/faults` breaks them as well.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::print_stdout, reason = "measurements are for people")]
@@ -16,8 +16,13 @@ mod disks;
 mod founding;
 mod identity;
 mod late;
+mod membership;
+mod online_backup;
 mod outages;
 mod places;
+mod runbook;
 mod stopping;
+#[cfg(feature = "rules-3")]
+mod upgrade;
 
 use support::{cluster as replicas, slow, strangers, wrong};

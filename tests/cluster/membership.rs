@@ -1,18 +1,15 @@
 //! A cluster that changes while it serves: it grows from one instance to five, loses some for good
 //! and gets others, all by the commands of an operator.
 
-#![expect(clippy::unwrap_used, reason = "a helper that cannot go on fails its test")]
-
-mod support;
-
 use std::{net::TcpStream, path::Path, process::Command};
 
-use support::{
-    Client, Finish as _, Member, Service, chain, eventually, free_address,
+use tempfile::TempDir;
+
+use crate::support::{
+    self, Client, Finish as _, Member, Service, chain, eventually, free_address,
     operator::{done, is_ready, operate, read_status, refused},
     repaired, told,
 };
-use tempfile::TempDir;
 
 fn status(service: &Service) -> serde_json::Value {
     read_status(service, "/status")

@@ -1,10 +1,7 @@
 //! Backups of instances that go on serving: what is in them, and what becomes of those that cannot
 //! be had, or not whole.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::print_stderr, reason = "figures are for people")]
-
-mod support;
 
 use std::{
     fs,
@@ -16,7 +13,9 @@ use std::{
     thread,
 };
 
-use support::{
+use tempfile::TempDir;
+
+use crate::support::{
     Chance, Client, Finish as _, Member, PATIENCE, Service, chain,
     cluster::{Cluster, wait_for_clients},
     crowd::{Crowd, UNHURRIED},
@@ -25,7 +24,6 @@ use support::{
     site::Site,
     told,
 };
-use tempfile::TempDir;
 
 /// The node id of an instance that is restored.
 const NEW_NODE: [&str; 2] = ["--node-id", "11"];

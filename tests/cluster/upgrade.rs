@@ -3,22 +3,19 @@
 //! version 4 of the feature `rules-3`; an environment variable, which only builds with that feature
 //! have, makes a process the older one.
 //!
-//! `cargo test --features rules-3 --test upgrade`
-
-#![expect(clippy::unwrap_used, reason = "a helper that cannot go on fails its test")]
-
-mod support;
+//! `cargo test --features rules-3 --test cluster upgrade::`
 
 use std::{path::Path, process::ExitStatus};
 
-use support::{
+use tempfile::TempDir;
+
+use crate::support::{
     Service,
     cluster::Cluster,
     eventually,
     load::{Load, assert_nothing_is_lost, compare},
     operator,
 };
-use tempfile::TempDir;
 
 /// What makes a process the older version.
 const OLDER: [&str; 2] = ["/usr/bin/env", "EMNETCHAIN_TEST_RULES=3"];

@@ -1,4 +1,5 @@
-//! Holds the registry against a second, independent implementation of `proto-docs/protocol/chains.md`.
+//! Holds the registry against a second, independent implementation of
+//! `proto-docs/protocol/chains.md`.
 //!
 //! Sequences of commands are drawn from seeds. After each command the registry, the model, a
 //! replica that is rebuilt at random points, and the invariants over what sessions were told must
@@ -6,20 +7,15 @@
 //! seed and the shortest sequence that shows it. A quarter of the sequences stay at rules version
 //! 2, a quarter are raised to version 3 at a random step, and the rest from the start.
 //!
-//! - `EMNETCHAIN_SEED=7 cargo test --test registry_model` runs the sequences of one seed;
-//! - `EMNETCHAIN_SEQUENCES=1000000 cargo test --test registry_model` runs this number of each kind.
+//! - `EMNETCHAIN_SEED=7 cargo test --test model` runs the sequences of one seed;
+//! - `EMNETCHAIN_SEQUENCES=1000000 cargo test --test model` runs this number of each kind.
 
-#[path = "registry_model/generate.rs"]
 mod generate;
-#[path = "registry_model/liveness.rs"]
 mod liveness;
-#[path = "registry_model/lives.rs"]
 mod lives;
-#[path = "registry_model/model.rs"]
+mod memory;
 mod model;
-#[path = "registry_model/run.rs"]
 mod run;
-#[path = "registry_model/told.rs"]
 mod told;
 
 use emnetchain::registry::Registry;
@@ -116,7 +112,7 @@ fn assert_agrees(seed: u64, weights: Weights) {
     if let Err(failure) = run::run_seed(seed, weights) {
         panic!(
             "seed {seed} fails, replay with\n  EMNETCHAIN_SEED={seed} cargo test --test \
-             registry_model sample\n{failure}"
+             model sample\n{failure}"
         );
     }
 }

@@ -1,8 +1,8 @@
 //! The service as users meet it: on separate hosts, with delay, behind one DNS name, with clients
 //! behind NATs, and set up by the commands of the manual.
 //!
-//! Run as root: `cargo test --test network -- --ignored --nocapture`. `EMNETCHAIN_SOAK=1` selects
-//! the long form.
+//! Run as root: `cargo test --test network -- --ignored --nocapture --skip faults::`.
+//! `EMNETCHAIN_SOAK=1` selects the long form. [`faults`] injects faults on the same test network.
 
 #![cfg(target_os = "linux")]
 #![allow(
@@ -16,6 +16,7 @@ mod support;
 
 mod calibration;
 mod churn;
+mod faults;
 mod fleet;
 mod hosted;
 mod joining;
@@ -34,7 +35,7 @@ fn is_soak() -> bool {
     std::env::var_os("EMNETCHAIN_SOAK").is_some_and(|value| value == "1")
 }
 
-/// Runs one scenario at a time: a starved delay line would change what they test.
+/// Runs one scenario at a time: they measure deadlines, and would starve each other.
 fn exclusive() -> MutexGuard<'static, ()> {
     static LOCK: Mutex<()> = Mutex::new(());
     LOCK.lock().unwrap_or_else(PoisonError::into_inner)

@@ -1,14 +1,13 @@
 //! What the seed's clients could see and a transcript cannot say: which of two connections hears
 //! first, and that neither cuts in the stream nor a crowd of silent connections matter.
 
-mod support;
-
 use std::{collections::VecDeque, process::Command};
 
-use support::{
+use tempfile::TempDir;
+
+use crate::support::{
     Client, Member, Service, eventually, privileged::require, reconnect, repaired, told,
 };
-use tempfile::TempDir;
 
 /// How often the kernel may swap two answers on the way, out of [`ROUNDS`]: two processors may
 /// carry them. A service that wrote them the other way round was caught ten times on a busy

@@ -1,5 +1,6 @@
-//! The binary opens what each release stored. `src/storage/tests/fixtures.rs` and `tests/backup.rs`
-//! check the contents record by record; `legacy.rs` has the data directories of 0.2.0.
+//! The binary opens what each release stored. `src/storage/tests/fixtures.rs` and
+//! `tests/service/backup.rs` check the contents record by record; `legacy.rs` has the data
+//! directories of 0.2.0.
 
 use std::{
     path::{Path, PathBuf},

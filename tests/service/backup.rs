@@ -1,9 +1,5 @@
 //! A registry that moves to another machine: `backup`, `restore`, and the clients that come back.
 
-#![expect(clippy::unwrap_used, reason = "a helper that cannot go on fails its test")]
-
-mod support;
-
 use std::{
     collections::BTreeMap,
     fs,
@@ -11,8 +7,11 @@ use std::{
     process::{Child, Command, Output, Stdio},
 };
 
-use support::{Client, Finish as _, Member, Service, chain, reconnect, repaired, told};
 use tempfile::TempDir;
+
+use crate::support::{
+    self, Client, Finish as _, Member, Service, chain, reconnect, repaired, told,
+};
 
 /// The node id of the instance that is restored.
 const NEW_NODE: [&str; 2] = ["--node-id", "9"];

@@ -1,8 +1,6 @@
 //! What the service does for its clients and operators, seen from outside: with plain sockets,
 //! signals, and GET.
 
-mod support;
-
 use std::{
     fs,
     io::{BufRead as _, BufReader, Write as _},
@@ -12,8 +10,11 @@ use std::{
 };
 
 use serde_json::Value;
-use support::{Client, Member, PATIENCE, Service, chain, eventually, reconnect, repaired, told};
 use tempfile::TempDir;
+
+use crate::support::{
+    Client, Member, PATIENCE, Service, chain, eventually, reconnect, repaired, told,
+};
 
 fn five() -> Vec<Member> {
     (0..5).map(Member).collect()

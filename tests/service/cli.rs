@@ -1,9 +1,5 @@
 //! The command line from outside: the real binary, its bytes and its exit codes.
 
-#![expect(clippy::unwrap_used, reason = "a helper that cannot go on fails its test")]
-
-mod support;
-
 use std::{
     fs,
     io::{BufRead, BufReader, Read, Write},
@@ -16,8 +12,9 @@ use std::{
 };
 
 use emnetchain::config::{Config, Preset};
-use support::{Finish as _, output_of};
 use tempfile::TempDir;
+
+use crate::support::{self, Finish as _, output_of};
 
 /// How long a started process may take for its next line; a bound, not a wait.
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -1,9 +1,5 @@
 //! What commands do that no instance serves: how they end, what they read, and what they refuse.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking, and says why")]
-
-mod support;
-
 use std::{
     fs::{self, OpenOptions},
     io::{BufRead as _, BufReader, Write as _},
@@ -13,8 +9,9 @@ use std::{
     thread,
 };
 
-use support::{Finish as _, Service};
 use tempfile::TempDir;
+
+use crate::support::{Finish as _, Service};
 
 fn command(words: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));

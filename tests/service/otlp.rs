@@ -1,9 +1,5 @@
 //! Traces, as a collector receives them: the span of each request, under the id that `explain`
-//! tells. `cargo test --features otlp --test otlp`.
-
-#![expect(clippy::unwrap_used, reason = "a helper that cannot go on fails its test")]
-
-mod support;
+//! tells. `cargo test --features otlp --test service otlp::`.
 
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
@@ -13,8 +9,9 @@ use std::{
     time::Duration,
 };
 
-use support::{Client, Member, PATIENCE, Service, chain, told};
 use tempfile::TempDir;
+
+use crate::support::{Client, Member, PATIENCE, Service, chain, told};
 
 /// Takes one request after another, and passes on its path and its body.
 fn collector() -> (String, mpsc::Receiver<(String, Vec<u8>)>) {

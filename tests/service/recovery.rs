@@ -1,10 +1,6 @@
 //! What becomes of a chain when clients die, and when the service does: seen by clients that have
 //! nothing but sockets. `proto-docs/transcripts/mended_*` and `restart_*` tell the small stories.
 
-#![expect(clippy::unwrap_used, reason = "a helper that cannot go on fails its test")]
-
-mod support;
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{Read, Write},
@@ -19,8 +15,11 @@ use std::{
     time::Duration,
 };
 
-use support::{Chance, Client, Member, Service, chain, eventually, reconnect, repaired, told};
 use tempfile::TempDir;
+
+use crate::support::{
+    Chance, Client, Member, Service, chain, eventually, reconnect, repaired, told,
+};
 
 /// A client that is a process of its own, so that it can be killed.
 struct Process(Child);

@@ -2,16 +2,16 @@
 //! "wrong": here it meets servers with bugs on purpose. (A benchmark has a `main` of its own and
 //! so cannot hold tests itself.)
 
-#[path = "../benches/service/ledger.rs"]
+#[path = "../../benches/service/ledger.rs"]
 #[expect(dead_code, reason = "the benchmark uses all of it")]
 mod ledger;
-#[path = "../benches/service/load.rs"]
+#[path = "../../benches/service/load.rs"]
 #[expect(dead_code, reason = "the benchmark uses all of it")]
 mod load;
-#[path = "../benches/service/null.rs"]
+#[path = "../../benches/service/null.rs"]
 #[expect(dead_code, reason = "the benchmark uses all of it")]
 mod null;
-#[path = "../benches/service/protocol.rs"]
+#[path = "../../benches/service/protocol.rs"]
 mod protocol;
 
 use std::time::Duration;

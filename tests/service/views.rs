@@ -1,17 +1,15 @@
 //! What a person at a terminal is told of chains: `chain list`, `chain show` and `explain`, asked
 //! of any instance, and the ids by which a request is found again in the logs.
 
-#![expect(clippy::unwrap_used, reason = "a helper that cannot go on fails its test")]
-
-mod support;
-
 use std::process::Command;
 
 use cluster::{Cluster, chain_through, wait_for_asks, wait_for_clients};
 use serde_json::{Value, json};
-use support::cluster;
-use support::{Client, Finish as _, Member, Service, chain, eventually, reconnect, repaired};
 use tempfile::TempDir;
+
+use crate::support::{
+    Client, Finish as _, Member, Service, chain, cluster, eventually, reconnect, repaired,
+};
 
 /// `EMNetChain WORDS`, asked of this instance.
 #[track_caller]

@@ -50,7 +50,7 @@ mod run;
 #[path = "../support/sim_disk/mod.rs"]
 mod sim_disk;
 mod talkers;
-#[path = "../registry_model/told.rs"]
+#[path = "../model/told/mod.rs"]
 mod told;
 mod trace;
 mod visit;

@@ -2,26 +2,34 @@
 # The stages of `make test-all` and of CI. CONTRIBUTING.md describes them.
 
 source tests/stages/runner.sh
+source tests/stages/suites.sh
 # Where .ci/install puts its tools.
 export PATH=${XDG_CACHE_HOME:-$HOME/.cache}/emnetchain/bin:$PATH
 
 # Test programs are found as cargo finds them, so a new one gets a stage without being listed.
-mapfile -t PROGRAMS < <(printf '%s\n' tests/*.rs tests/*/main.rs | cut -d/ -f2 | sed 's/\.rs$//' | sort)
-# Another stage runs these whole: `features` and `compat`.
-FEATURE_PROGRAMS=(otlp upgrade)
+mapfile -t PROGRAMS < <(
+    shopt -s nullglob
+    printf '%s\n' tests/*.rs tests/*/main.rs | cut -d/ -f2 | sed 's/\.rs$//' | sort
+)
+# The stage `compat` runs this one whole.
 COMPAT_PROGRAM=releases
 # These measure deadlines, so nothing heavy may run beside them.
-TIMED_PROGRAMS=(faults network)
+TIMED_PROGRAMS=(network)
 # These compute so much that optimising our own code saves more time than it takes.
-OPTIMISED_PROGRAMS=(faults network registry_model sim)
+OPTIMISED_PROGRAMS=(model network sim)
 
 # CI prepares the builds of the late stages in the background of the early ones.
 EARLY_STAGES=(fmt clippy doc python deny test ignored-lib)
+LATE_STAGES=(features instructions compat packages)
 for program in "${PROGRAMS[@]}"; do
-    contains "$program" "${FEATURE_PROGRAMS[@]}" "$COMPAT_PROGRAM" "${TIMED_PROGRAMS[@]}" ||
-        EARLY_STAGES+=("ignored-$program")
+    mapfile -t names < <(ignored_stages "$program")
+    if contains "$program" "${TIMED_PROGRAMS[@]}"; then
+        LATE_STAGES+=("${names[@]}")
+    elif [ "$program" != "$COMPAT_PROGRAM" ]; then
+        EARLY_STAGES+=("${names[@]}")
+    fi
 done
-LATE_STAGES=(features instructions compat "${TIMED_PROGRAMS[@]/#/ignored-}" platforms)
+LATE_STAGES+=(platforms)
 STAGES=("${EARLY_STAGES[@]}" "${LATE_STAGES[@]}")
 
 stage() {
@@ -48,7 +56,10 @@ stage_doc() {
 }
 
 # These predate the linters, and get functional changes only.
-UNLINTED_PYTHON=(proto-docs/clients/{emnetchain,examples/chat,examples/hello}.py tests/nodes/nodes.py)
+UNLINTED_PYTHON=(
+    proto-docs/clients/{emnetchain,examples/chat,examples/hello}.py
+    tests/protocol/nodes/nodes.py
+)
 
 stage_python() {
     local files file status=0
@@ -69,16 +80,23 @@ stage_deny() { cargo deny --locked check bans licenses sources; }
 # The README's command.
 stage_test() { bounded cargo test --locked --no-fail-fast; }
 
+list_tests() { "$@" --list | sed -n 's/: test$//p' | sort; }
+
+# run_ignored PROGRAM[-SUITE]
 run_ignored() {
-    local options=(--test "$1")
-    [ "$1" != lib ] || options=(--lib --bins)
-    if contains "$1" "${OPTIMISED_PROGRAMS[@]}"; then
-        options+=(--config profile.dev.package.EMNetChain.opt-level=1) # as `make instructions`
+    local program suite names
+    IFS=- read -r program suite <<<"$1"
+    local command=(cargo test --locked --no-fail-fast)
+    if [ "$program" = lib ]; then command+=(--lib --bins); else command+=(--test "$program"); fi
+    if contains "$program" "${OPTIMISED_PROGRAMS[@]}"; then
+        command+=(--config profile.dev.package.EMNetChain.opt-level=1) # as `make instructions`
     fi
-    if contains "$1" "${TIMED_PROGRAMS[@]}"; then
+    if contains "$program" "${TIMED_PROGRAMS[@]}"; then
         unset RUST_TEST_THREADS
     fi
-    bounded cargo test --locked --no-fail-fast "${options[@]}" -- --ignored
+    names=$(list_tests "${command[@]}" --quiet -- --ignored | select_tests "$program" "$suite")
+    # shellcheck disable=SC2086 # a list of names
+    [ -z "$names" ] || bounded "${command[@]}" -- --ignored --exact $names
 }
 
 # A folder of its own, because this build may run while tests use target/debug/EMNetChain.
@@ -91,21 +109,17 @@ targets_with_features() {
     local program
     echo --lib
     for program in "${PROGRAMS[@]}"; do
-        if ! contains "$program" "${FEATURE_PROGRAMS[@]}" &&
-            grep -rqsE '^ *#!?\[cfg.*feature = ' "tests/$program" "tests/$program.rs"; then
+        if grep -rqsE '^ *#!?\[cfg.*feature = ' "tests/$program" "tests/$program.rs"; then
             echo "--test=$program"
         fi
     done
 }
 
-list_tests() { "$@" --quiet -- --list | sed -n 's/: test$//p' | sort; }
-
 stage_features() {
     local target default all added
-    test_all_features "${FEATURE_PROGRAMS[@]/#/--test=}" --no-fail-fast -- --include-ignored
     for target in $(targets_with_features); do
-        default=$(list_tests cargo test --locked "$target")
-        all=$(list_tests test_all_features "$target")
+        default=$(list_tests cargo test --locked --quiet "$target" --)
+        all=$(list_tests test_all_features --quiet "$target" --)
         # Tests that only this build has, and those of stored bytes, which new rules must not change.
         mapfile -t added < <(
             comm -13 <(echo "$default") <(echo "$all")
@@ -121,5 +135,7 @@ stage_instructions() {
 }
 
 stage_compat() { bounded tests/releases/run; }
+
+stage_packages() { bounded tests/packages/run; }
 
 stage_platforms() { tests/platforms/run; }

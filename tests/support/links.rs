@@ -1,5 +1,6 @@
 //! What clients of protocol 2 say and are told of their links, held against what
-//! `proto-docs/protocol/protocol-2.md` promises them. The names are those of `proto-docs/internals/simulation.md`.
+//! `proto-docs/protocol/protocol-2.md` promises them. The names are those of
+//! `proto-docs/internals/simulation.md`.
 //!
 //! Words are taken in as clients hear them. Over several connections that need not be the order in
 //! which they were said, so it is their numbers that count. Every cause is taken in before it is on

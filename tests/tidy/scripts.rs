@@ -55,6 +55,31 @@ fn a_waiver_covers_only_the_stage_that_it_names() {
 }
 
 #[test]
+#[ignore = "needs bash, awk"]
+fn each_ignored_test_belongs_to_exactly_one_stage() {
+    let dir = TempDir::new().unwrap();
+    for (module, text) in [("disk", "#[ignore]"), ("slow_disk", "#[ignore]"), ("helper", "")] {
+        let folder = dir.path().join("tests/app").join(module);
+        fs::create_dir_all(&folder).unwrap();
+        fs::write(folder.join("mod.rs"), text).unwrap();
+    }
+    let script = r#"
+        set -euo pipefail
+        source "$0"
+        for stage in $(ignored_stages app); do
+            IFS=- read -r _ program suite <<<"$stage"
+            echo "$stage:" $(printf '%s\n' "$@" | select_tests "$program" "$suite")
+        done"#;
+    let mut bash = Command::new("bash");
+    bash.args(["-c", script]).arg(root().join("tests/stages/suites.sh")).current_dir(&dir);
+    bash.args(["disk", "disk::a", "file::disk::b", "helper::c", "slow_disk::disk::d"]);
+    let expected = "ignored-app: disk file::disk::b helper::c\n\
+                    ignored-app-disk: disk::a\n\
+                    ignored-app-slow_disk: slow_disk::disk::d\n";
+    assert_eq!(run(&mut bash), (0, expected.to_owned()));
+}
+
+#[test]
 #[ignore = "needs awk"]
 fn only_listed_additions_to_the_api_are_accepted() {
     let dir = TempDir::new().unwrap();

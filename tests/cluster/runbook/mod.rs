@@ -2,17 +2,13 @@
 //! page, against real instances, by the scenario of its section. A command that no scenario runs
 //! fails the test, as does one that a scenario runs and the page does not have.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod causes;
 mod page;
 mod scenarios;
-#[path = "../support/mod.rs"]
-mod support;
-
-use support::{cluster as replicas, wrong};
 
 use page::{Section, sections_with_commands};
+
+use crate::support::{cluster as replicas, wrong};
 
 /// A test for each section that has commands.
 macro_rules! scenarios {

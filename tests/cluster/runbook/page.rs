@@ -10,10 +10,8 @@ use std::{
 
 use tempfile::TempDir;
 
-use super::{
-    replicas::Cluster,
-    support::{Service, eventually},
-};
+use super::replicas::Cluster;
+use crate::support::{Service, eventually};
 
 fn text() -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/RUNBOOK.md");

@@ -5,12 +5,12 @@ use std::{fs, os::unix::fs::PermissionsExt, path::Path, process::Command, time::
 use super::{
     page::{Section, Words},
     replicas::{Cluster, chain_through, tls_flags},
-    support::{
-        Client, Member, Service, chain, eventually, free_address, legacy,
-        operator::{operate, read_status},
-        reconnect, told,
-    },
     wrong::make_registry_wrong,
+};
+use crate::support::{
+    Client, Member, Service, chain, eventually, free_address, legacy,
+    operator::{operate, read_status},
+    reconnect, told,
 };
 
 const START: &str = "EMNetChain --config emnetchain.toml";

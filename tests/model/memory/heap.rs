@@ -6,7 +6,7 @@ use emnetchain::{
     registry::{Command, Totals},
 };
 
-use crate::{
+use super::{
     allocator::allocated,
     driver::{Driver, Payload},
     sizing::budget,

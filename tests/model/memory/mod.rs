@@ -3,10 +3,10 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "../../src/fuzz/memory.rs"]
+#[path = "../../../src/fuzz/memory.rs"]
 #[allow(dead_code, reason = "the fuzz targets use the rest")]
 mod allocator;
-#[path = "../../benches/rooms/driver.rs"]
+#[path = "../../../benches/rooms/driver.rs"]
 #[allow(dead_code, reason = "the benchmark uses the rest")]
 mod driver;
 mod heap;

@@ -1,6 +1,6 @@
-//! A second implementation of `proto-docs/protocol/chains.md`, written from that page alone. It is as naive
-//! as can be: runs are lists of clients, asks are one list, and every question is answered by
-//! looking at all of them. Numbers in comments are the page's rules.
+//! A second implementation of `proto-docs/protocol/chains.md`, written from that page alone. It is
+//! as naive as can be: runs are lists of clients, asks are one list, and every question is answered
+//! by looking at all of them. Numbers in comments are the page's rules.
 
 mod keyed;
 mod planted;

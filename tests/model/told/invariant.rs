@@ -1,5 +1,5 @@
-//! The promises themselves, by their names in `proto-docs/protocol/chains.md` (I) and in the checker of
-//! whole histories (S).
+//! The promises themselves, by their names in `proto-docs/protocol/chains.md` (I) and in the
+//! checker of whole histories (S).
 
 use emnetchain::ids::{Endpoint, RepairId, SessionId, Source};
 

@@ -1,6 +1,6 @@
 //! Invariants over what sessions were told. They know the commands and the effects, and nothing of
-//! how the registry or the model comes to them. The names are those of `proto-docs/protocol/chains.md`
-//! (I) and of the checker for histories of whole clusters (S).
+//! how the registry or the model comes to them. The names are those of
+//! `proto-docs/protocol/chains.md` (I) and of the checker for histories of whole clusters (S).
 //!
 //! What a socket was told is *in force* until something happened that may end it: a RECONNECT for
 //! it or for its partner, a new pair that replaces one of the two, the gather window, or time.

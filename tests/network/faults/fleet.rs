@@ -18,8 +18,8 @@ use super::{
     net::{Access, Net},
     replicas::{assert_equal_registries, tls_flags},
     slow::make_library,
-    support::{PATIENCE, Service, eventually, operator::read_status},
 };
+use crate::support::{PATIENCE, Service, eventually, operator::read_status};
 
 /// Where CONNECT is answered.
 pub(crate) const CHAIN_PORT: u16 = 8081;

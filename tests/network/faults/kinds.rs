@@ -2,7 +2,8 @@
 
 use std::{os::unix::process::ExitStatusExt as _, thread, time::Duration};
 
-use super::{disk::cut_power, fleet::Fleet, slow::FOR_EVER, support::Chance};
+use super::{disk::cut_power, fleet::Fleet, slow::FOR_EVER};
+use crate::support::Chance;
 
 /// What may happen to a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,10 +2,8 @@
 
 use std::process::Command;
 
-use super::{
-    fleet::{Fleet, RAFT_PORT},
-    support::{Finish as _, eventually},
-};
+use super::fleet::{Fleet, RAFT_PORT};
+use crate::support::{Finish as _, eventually};
 
 impl Fleet {
     /// Takes a new instance in, which votes in the end. Returns its number.

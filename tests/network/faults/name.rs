@@ -17,9 +17,8 @@ use super::{
     fleet::{CHAIN_PORT, REPAIR_PORT},
     net::SERVICE_NAME,
     site::{Door, Lost, Place},
-    support::Chance,
-    support::eventually,
 };
+use crate::support::{Chance, eventually};
 
 /// How long a connection may take.
 const CONNECTING_MAX: Duration = Duration::from_millis(300);

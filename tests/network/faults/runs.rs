@@ -1,9 +1,6 @@
 //! The runs: clients at work, and faults that happen to the cluster one after another.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use emnetchain::clock;
 
@@ -14,8 +11,10 @@ use super::{
     history::History,
     kinds::Fault,
     name::Name,
-    support::Chance,
-    support::{eventually, privileged::require},
+};
+use crate::{
+    exclusive,
+    support::{Chance, eventually, privileged::require},
 };
 
 /// Deadlines that do not pass during a run, so that only repairs may end a link.
@@ -45,12 +44,6 @@ impl Plan {
     }
 }
 
-/// One run at a time: they would starve each other.
-fn turn() -> MutexGuard<'static, ()> {
-    static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// By how much a run is longer than in a test of every day.
 fn scale() -> usize {
     match std::env::var("EMNETCHAIN_FAULTS") {
@@ -77,7 +70,7 @@ fn run(plan: &Plan) {
         Disks::Slowed => &["cc"],
     };
     require(tools);
-    let _turn = turn();
+    let _turn = exclusive();
     let mut chance = Chance::new();
     let mut fleet = Fleet::start(plan.instances, plan.protection, plan.disks, &UNHURRIED);
     let name = Name::new(fleet.net.dns(), chance.fork());

@@ -4,7 +4,8 @@ use std::{io::Read as _, time::Duration};
 
 use emnetchain::client::{Chain, CloseMode, Event, FlushError, NodeOptions, SendFailed};
 
-use super::{support::PATIENCE, *};
+use super::*;
+use crate::support::PATIENCE;
 
 /// Starts a neighbour: the service keeps no place for a node that never had one.
 fn first_node(service: &Service) -> Node {

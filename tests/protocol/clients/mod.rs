@@ -1,11 +1,7 @@
 //! Programs that are nodes of a chain: the command, the Rust and the Python client, and the
 //! programs of their pages, as neighbours of each other and with a real service.
 
-#![expect(clippy::unwrap_used, reason = "a helper that cannot go on fails its test")]
 #![expect(clippy::print_stderr, reason = "a test that fails shows what its nodes read")]
-
-#[path = "../support/mod.rs"]
-mod support;
 
 mod delivery;
 #[cfg(target_os = "linux")]
@@ -21,7 +17,9 @@ use std::{
 
 use emnetchain::client::{Scheme, ServiceUrl};
 use serde_json::Value;
-use support::{
+use tempfile::TempDir;
+
+use crate::support::{
     Finish as _, Service,
     cluster::Cluster,
     eventually, free_address,
@@ -30,12 +28,11 @@ use support::{
     proofs::{make_certificate, write_token},
     python::{PAGES, python},
 };
-use tempfile::TempDir;
 
 /// The first program of `proto-docs/clients/README.md`.
 #[allow(clippy::print_stdout, clippy::wildcard_enum_match_arm, reason = "it is a user's program")]
 mod hello {
-    include!("../../proto-docs/clients/examples/hello.rs");
+    include!("../../../proto-docs/clients/examples/hello.rs");
 
     pub(super) fn run() -> ! {
         let result = main().inspect_err(|error| eprintln!("{error}"));
@@ -484,8 +481,10 @@ fn the_programs_of_the_page_are_whole() {
 /// Runs `hello.rs`: this executable again, in which the test below finds a URL as its argument.
 fn hello_rs(url: &str) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
+    let (_crate, module) = module_path!().split_once("::").unwrap();
+    let test = format!("{module}::hello_rs_greets_and_fails_when_refused");
     // For the harness, the URL is the name of a test that it does not have.
-    command.args([url, "hello_rs_greets_and_fails_when_refused", "--exact", "--nocapture"]);
+    command.args([url, &test, "--exact", "--nocapture"]);
     command
 }
 

@@ -2,10 +2,8 @@
 
 use std::net::TcpListener;
 
-use super::{
-    support::net::{Access, Net, SERVICE_NAME},
-    *,
-};
+use super::*;
+use crate::support::net::{Access, Net, SERVICE_NAME};
 
 /// Starts a network whose name leads to one instance at site 1. Its STUN port is only in HELLO.
 fn hosted(dir: &Path) -> (Net, Service) {

@@ -14,14 +14,14 @@ use emnetchain::clock;
 use super::{
     ledger::{Book, Ledger},
     own::{Own, Place},
-    support::{eventually, python::python},
 };
+use crate::support::{eventually, python::python};
 
 /// Nodes that join at one time, and Python nodes in one process. The victims have processes of
 /// their own, to be killed with them.
 const TOGETHER: usize = 10;
 
-const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/nodes/nodes.py");
+const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/protocol/nodes/nodes.py");
 
 /// A process with nodes.
 #[derive(Debug)]

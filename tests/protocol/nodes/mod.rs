@@ -2,20 +2,13 @@
 //! restarted and gone, and then while nodes are killed: no link between two living nodes may break,
 //! no application may see an error, and each message arrives once and in order.
 //!
-//! `EMNETCHAIN_NODES=200 cargo test --test nodes -- --ignored --nocapture` is the long run,
-//! with this number of nodes; it takes a quarter of an hour and prints its figures. Give it the
-//! machine: a node that gets no processor for a second counts as dead. `EMNETCHAIN_TEST_SEED`
+//! `EMNETCHAIN_NODES=200 cargo test --test protocol nodes:: -- --ignored --nocapture` is the long
+//! run, with this number of nodes; it takes a quarter of an hour and prints its figures. Give it
+//! the machine: a node that gets no processor for a second counts as dead. `EMNETCHAIN_TEST_SEED`
 //! repeats the choices of a run, and not the timing. `EMNETCHAIN_NODES_NAME` has the nodes look for
 //! the service under this name, which must stand for 127.0.0.1, .2 and .3, as in `/etc/hosts`.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::print_stderr,
-    reason = "a test fails by panicking, and says why"
-)]
-
-#[path = "../support/mod.rs"]
-mod support;
+#![allow(clippy::print_stderr, reason = "a test fails by panicking, and says why")]
 
 mod crowd;
 mod ledger;
@@ -26,7 +19,8 @@ use std::{thread, time::Duration};
 use emnetchain::clock;
 
 use crowd::Crowd;
-use support::{Chance, cluster::Cluster, eventually, free_address};
+
+use crate::support::{self, Chance, cluster::Cluster, eventually, free_address};
 
 /// Between two kills of an instance.
 const INSTANCE_EVERY: Duration = Duration::from_secs(2);

@@ -5,13 +5,11 @@ use std::{path::Path, process::Command};
 use serde_json::json;
 use tempfile::TempDir;
 
-use crate::{
-    Talker, error_of,
-    support::{
-        Client, Finish as _, Member, Service, eventually,
-        operator::{done, is_ready, read_status, run},
-        proofs::write_token,
-    },
+use super::{Talker, error_of};
+use crate::support::{
+    Client, Finish as _, Member, Service, eventually,
+    operator::{done, is_ready, read_status, run},
+    proofs::write_token,
 };
 
 /// Joins a chain with the probe capability, and reads up to WELCOME.

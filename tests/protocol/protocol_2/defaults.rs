@@ -5,10 +5,8 @@ use std::{collections::BTreeSet, fs, net::UdpSocket};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{
-    Talker,
-    support::{Client, Member, PATIENCE, Service, cluster::Cluster, eventually},
-};
+use super::Talker;
+use crate::support::{Client, Member, PATIENCE, Service, cluster::Cluster, eventually};
 
 fn connect(service: &Service) -> Talker {
     let client = Client::connect(service.chain());

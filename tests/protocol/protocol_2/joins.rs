@@ -1,5 +1,5 @@
 //! Clients of both protocols that join at any of three instances, while these are killed one after
-//! the other. `EMNETCHAIN_JOINS=10000 cargo test --test protocol_2 joins -- --nocapture` has that
+//! the other. `EMNETCHAIN_JOINS=10000 cargo test --test protocol joins:: -- --nocapture` has that
 //! many join.
 
 #![allow(clippy::print_stdout, reason = "measurements are for people")]

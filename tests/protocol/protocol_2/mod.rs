@@ -1,16 +1,9 @@
 //! Clients of protocol 2 with plain sockets, against three instances as real processes: a client is
 //! its secret, at whichever instance it is.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-#[path = "protocol_2/churn.rs"]
 mod churn;
-#[path = "protocol_2/defaults.rs"]
 mod defaults;
-#[path = "protocol_2/joins.rs"]
 mod joins;
-#[path = "support/mod.rs"]
-mod support;
 
 use std::{
     fs::{self, Permissions},
@@ -22,18 +15,19 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use support::{
+use tokio_rustls::rustls::{
+    ClientConfig, ClientConnection, RootCertStore, StreamOwned,
+    crypto::ring,
+    pki_types::{CertificateDer, pem::PemObject as _},
+};
+
+use crate::support::{
     Client, Member, PATIENCE, Service,
     cluster::Cluster,
     eventually,
     operator::run,
     proofs::{make_certificate, write_token},
     reconnect, repaired, told,
-};
-use tokio_rustls::rustls::{
-    ClientConfig, ClientConnection, RootCertStore, StreamOwned,
-    crypto::ring,
-    pki_types::{CertificateDer, pem::PemObject as _},
 };
 
 /// A client that keeps its secret over its connections.

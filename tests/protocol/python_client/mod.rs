@@ -1,17 +1,19 @@
 //! Runs the `unittest` files of this directory, which test the Python client and its examples.
 //!
-//! To run some of them by hand:
-//! `EMNETCHAIN_BINARY=target/debug/EMNetChain python3 -B tests/python_client/run.py test_stun`.
+//! To run some of them by hand, set `EMNETCHAIN_BINARY=target/debug/EMNetChain` and run
+//! `python3 -B tests/protocol/python_client/run.py test_stun`.
 
-#[path = "../support/mod.rs"]
-mod support;
+use crate::support::{privileged::require, python::python};
 
 #[test]
 #[ignore = "needs python3, openssl"]
 fn the_python_client_passes_its_tests() {
-    support::privileged::require(&["python3", "openssl"]);
-    let output = support::python::python()
-        .args(["-Wdefault", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/python_client/run.py")])
+    require(&["python3", "openssl"]);
+    let output = python()
+        .args([
+            "-Wdefault",
+            concat!(env!("CARGO_MANIFEST_DIR"), "/tests/protocol/python_client/run.py"),
+        ])
         .env("EMNETCHAIN_BINARY", env!("CARGO_BIN_EXE_EMNetChain"))
         .output()
         .unwrap();

@@ -6,6 +6,6 @@ import unittest
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE.parents[1] / "proto-docs/clients"))
+sys.path.insert(0, str(HERE.parents[2] / "proto-docs/clients"))
 faulthandler.dump_traceback_later(900, exit=True)
 unittest.main(None, argv=[sys.argv[0], *(sys.argv[1:] or ["discover", "-v", "-s", str(HERE)])])

@@ -10,13 +10,13 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::{
+use super::{
     program::Program,
     replay::{Host, replay},
-    support::{SILENCE, eventually, free_address},
     tell,
     transcript::{Script, Server},
 };
+use crate::support::{SILENCE, eventually, free_address};
 
 /// A server, its name in a command, and the variable with its address.
 const SERVERS: [(Server, &str, &str); 4] = [

@@ -1,16 +1,12 @@
 //! Replays `proto-docs/transcripts/*.txt`, byte for byte, against the real service, and has the
-//! project's own clients play their parts in them. `proto-docs/protocol/conformance.md` tells how the same
-//! transcripts judge servers and clients of other makes.
-
-#![expect(clippy::unwrap_used, reason = "a helper that cannot go on fails its test")]
+//! project's own clients play their parts in them. `proto-docs/protocol/conformance.md` tells how
+//! the same transcripts judge servers and clients of other makes.
 
 mod elsewhere;
 mod part;
 mod program;
 mod replay;
 mod stage;
-#[path = "../support/mod.rs"]
-mod support;
 mod transcript;
 
 use std::{
@@ -28,9 +24,10 @@ use std::{
 
 use elsewhere::Elsewhere;
 use replay::{Host, replay};
-use support::{Service, eventually, privileged::require, python::PAGES};
 use tempfile::TempDir;
 use transcript::{Script, Server};
+
+use crate::support::{Service, eventually, privileged::require, python::PAGES};
 
 /// Transcripts replayed at one time; most of their time they listen to silence.
 const AT_ONE_TIME: usize = 8;

@@ -7,12 +7,12 @@ use std::{collections::BTreeMap, net::SocketAddr, thread, time::Duration};
 use emnetchain::clock;
 use serde_json::{Deserializer, Value};
 
-use crate::{
+use super::{
     program::Program,
     stage::{Call, Stage, Words},
-    support::{PATIENCE, SILENCE},
     transcript::{Piece, Script, Server, Step},
 };
+use crate::support::{PATIENCE, SILENCE};
 
 /// How long a client may take to send its new partner something.
 const GREETING_MAX: Duration = Duration::from_secs(10);

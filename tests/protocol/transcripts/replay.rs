@@ -9,10 +9,8 @@ use std::{
 
 use socket2::SockRef;
 
-use crate::{
-    support::{PATIENCE, SILENCE},
-    transcript::{Piece, Script, Server, Step},
-};
+use super::transcript::{Piece, Script, Server, Step};
+use crate::support::{PATIENCE, SILENCE};
 
 /// Where the servers are, and what else can be done with them.
 pub(crate) trait Host {

@@ -1,5 +1,5 @@
 //! The world of a client under test: two servers, a reflector and neighbours, all of them sockets
-//! without a mind. [`crate::part`] says what they say.
+//! without a mind. [`super::part`] says what they say.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +10,7 @@ use std::{
 use emnetchain::{ids::Endpoint, wire::reflector};
 use serde_json::{Deserializer, Value};
 
-use crate::transcript::Server;
+use super::transcript::Server;
 
 /// A message of the client.
 pub(crate) type Words = Value;

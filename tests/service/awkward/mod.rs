@@ -3,10 +3,6 @@
 //! must be served, byte for byte; how long it took is printed, and no test fails by that alone.
 
 #![allow(clippy::print_stdout, reason = "measurements are for people")]
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-#[path = "../support/mod.rs"]
-mod support;
 
 mod addresses;
 mod churn;

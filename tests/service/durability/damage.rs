@@ -18,9 +18,8 @@ use super::{
     crowd::{Crowd, EMNET, UNHURRIED, assert_totals, lengthen_log},
     history::History,
     site::Site,
-    support::Chance,
-    support::{Finish as _, Service, eventually},
 };
+use crate::support::{Chance, Finish as _, Service, eventually};
 
 /// The longest that a start over damaged data may take until it serves or says that it does not.
 const DECISION: Duration = Duration::from_secs(20);
@@ -167,7 +166,7 @@ fn with_snapshot(base: &Base) -> TempDir {
 /// Waits until a directory holds something else than it does.
 fn await_change(dir: &Path) {
     let before = files_below(dir);
-    let deadline = clock::now() + super::support::PATIENCE;
+    let deadline = clock::now() + crate::support::PATIENCE;
     while files_below(dir) == before {
         assert!(clock::now() < deadline, "nothing happens in {}", dir.display());
         thread::sleep(Duration::from_micros(200));

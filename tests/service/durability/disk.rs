@@ -12,9 +12,8 @@ use super::{
     damage::check,
     history::History,
     site::Site,
-    support::Chance,
-    support::{Service, eventually},
 };
+use crate::support::{Chance, Service, eventually};
 
 /// From the first failed write to the end of the process; a second on an idle machine.
 pub(crate) const LEAVING: Duration = Duration::from_secs(5);

@@ -17,8 +17,9 @@ use super::{
     mount::Mount,
     site::Site,
     slow::{FOR_EVER, Syncs, make_library},
-    support::Chance,
-    support::{Client, Member, Service, chain, eventually, privileged::require, told},
+};
+use crate::support::{
+    Chance, Client, Member, Service, chain, eventually, privileged::require, told,
 };
 
 const TOOLS: [&str; 4] = ["unshare", "nsenter", "mkfs.ext4", "fsfreeze"];

@@ -8,9 +8,8 @@ use super::{
     crowd::{Crowd, UNHURRIED, assert_all_is_as_told},
     history::History,
     site::Site,
-    support::Chance,
-    support::{Service, command, eventually},
 };
+use crate::support::{Chance, Service, command, eventually};
 
 const KILLS: usize = 50;
 

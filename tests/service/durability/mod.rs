@@ -4,14 +4,7 @@
 //! `EMNETCHAIN_TEST_SEED` repeats the choices of a run. What needs root (mounts, injected faults,
 //! hangs, a power cut) runs with `-- --ignored`.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::print_stderr,
-    reason = "a test fails by panicking, and says why"
-)]
-
-#[path = "../support/mod.rs"]
-mod support;
+#![allow(clippy::print_stderr, reason = "a test fails by panicking, and says why")]
 
 mod damage;
 mod disk;
@@ -19,4 +12,4 @@ mod hangs;
 mod kills;
 mod privileged;
 
-use support::{crowd, history, mount, site, slow};
+use crate::support::{crowd, history, mount, site, slow};

@@ -11,9 +11,8 @@ use super::{
     history::History,
     mount::{Mount, path, run},
     site::Site,
-    support::Chance,
-    support::{Client, Member, Service, eventually, privileged::require, told},
 };
+use crate::support::{Chance, Client, Member, Service, eventually, privileged::require, told};
 
 /// Power cuts that lose nothing.
 const POWER_CUTS: usize = 10;

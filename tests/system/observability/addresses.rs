@@ -8,7 +8,7 @@ use std::{
 
 use tempfile::TempDir;
 
-use super::support::{Service, command, eventually, privileged::require};
+use crate::support::{Service, command, eventually, privileged::require};
 
 /// An address that the system does not have at first.
 const LATE: &str = "192.0.2.7";

@@ -2,10 +2,8 @@
 
 use std::{net::UdpSocket, time::Duration};
 
-use super::{
-    cluster::Cluster,
-    support::{Client, Member, Service, reconnect, repaired, told},
-};
+use super::cluster::Cluster;
+use crate::support::{Client, Member, Service, reconnect, repaired, told};
 
 /// How long to wait for an answer to junk, which does not come.
 const MOMENT: Duration = Duration::from_millis(20);
@@ -22,7 +20,7 @@ impl Crowd {
     pub(crate) fn new(service: &Service) -> Self {
         let first = Member(1);
         let client = Client::say(service.chain(), first.connect());
-        super::support::eventually("the first is registered", || {
+        crate::support::eventually("the first is registered", || {
             (service.metric("emnetchain_clients") == 1.0).then_some(())
         });
         Self { tip: (first, client), next: 2, waiter: None }

@@ -4,14 +4,7 @@
 //! In the ignored tests, a real Prometheus watches a real cluster: every query of every
 //! panel must find something, and the right alerts must fire and clear.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::print_stderr,
-    reason = "a test fails by panicking, and says why"
-)]
-
-#[path = "../support/mod.rs"]
-mod support;
+#![allow(clippy::print_stderr, reason = "a test fails by panicking, and says why")]
 
 mod addresses;
 mod alerts;
@@ -25,9 +18,9 @@ mod prometheus;
 mod proxies;
 mod sandbox;
 
-use support::cluster;
-
 use std::{fs, path::Path};
+
+use crate::support::cluster;
 
 /// A file of `deploy/`.
 fn read(name: &str) -> String {

@@ -6,8 +6,8 @@ use tempfile::TempDir;
 use super::{
     panels::{DASHBOARDS, queries},
     prometheus::Prometheus,
-    support::{Service, privileged::require},
 };
+use crate::support::{Service, privileged::require};
 
 /// The job of the shipped configurations, and the usual one for the manifests' annotations.
 const JOBS: [&str; 2] = ["emnetchain", "kubernetes-pods"];

@@ -17,8 +17,8 @@ use super::{
     crowd::Crowd,
     panels::{DASHBOARDS, queries},
     prometheus::{Prometheus, promtool, wait_for_all},
-    support::{Service, eventually, privileged::require},
 };
+use crate::support::{Service, eventually, privileged::require};
 
 #[test]
 #[ignore = "needs promtool"]

@@ -14,11 +14,8 @@ use std::{
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{
-    cluster::Cluster,
-    read,
-    support::{Client, eventually},
-};
+use super::{cluster::Cluster, read};
+use crate::support::{Client, eventually};
 
 /// How long to wait for an alert: Prometheus looks twice a second, and the rules wait 2 s.
 const ALERT_PATIENCE_S: u64 = 60;

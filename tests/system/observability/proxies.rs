@@ -12,11 +12,9 @@ use std::{
 
 use tempfile::TempDir;
 
-use super::{
-    read,
-    support::{
-        Client, Member, Service, chain, eventually, free_address, privileged::require, reconnect,
-    },
+use super::read;
+use crate::support::{
+    Client, Member, Service, chain, eventually, free_address, privileged::require, reconnect,
 };
 
 const TOKEN: &str = "open; \"sesame\"";
@@ -56,7 +54,7 @@ impl Proxy {
     /// Asks as a browser or a program on another machine does; the code, and the whole answer.
     fn ask(&self, method: &str, path: &str, headers: &[&str], body: &str) -> (u16, String) {
         let mut stream = TcpStream::connect(self.address).unwrap();
-        stream.set_read_timeout(Some(super::support::PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(crate::support::PATIENCE)).unwrap();
         let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
         let length = body.len();
         let request = format!(

@@ -10,7 +10,7 @@ use std::{
 
 use tempfile::TempDir;
 
-use super::support::{
+use crate::support::{
     Client, Member, Service, chain, eventually, privileged::require, reconnect, repaired,
 };
 

@@ -14,7 +14,7 @@ use std::{
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::support::{PATIENCE, eventually, free_address};
+use crate::support::{PATIENCE, eventually, free_address};
 
 /// Runs in the page: the visible texts with less contrast than 4.5 to 1 (WCAG 2, level AA). What
 /// cannot be used now is left out, as there.

@@ -8,7 +8,7 @@ use std::{
     thread,
 };
 
-use super::support::{Client, PATIENCE, Service};
+use crate::support::{Client, PATIENCE, Service};
 
 /// Clients that wait at the same time.
 const AT_ONCE: usize = 48;

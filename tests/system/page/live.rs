@@ -10,8 +10,8 @@ use super::{
     browser::Browser,
     crowd::{chain_of, join, sockets},
     require_browser,
-    support::{Client, Member, Service, chain, reconnect, repaired, told},
 };
+use crate::support::{Client, Member, Service, chain, reconnect, repaired, told};
 
 /// Runs in the page: how each client that is drawn is joined with the next one.
 const KINDS: &str = "return [...document.querySelectorAll('.client')].map((it) => it.dataset.kind)";

@@ -5,7 +5,8 @@ use emnetchain::plain::plain;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{browser::Browser, require_browser, stage::Stage, support::Service};
+use super::{browser::Browser, require_browser, stage::Stage};
+use crate::support::Service;
 
 /// What would be a script if it were not text, with a character that turns the line around.
 const HOSTILE: &str =
@@ -185,7 +186,7 @@ fn privileged_many_chains_are_listed_in_part_and_searched_by_name() {
 /// Waits until the latest question of its kind begins so.
 fn until_asked(stage: &Stage, beginning: &str) {
     let kind = beginning.split('?').next().unwrap();
-    super::support::eventually(beginning, || {
+    crate::support::eventually(beginning, || {
         let last = stage.asked(&format!("{kind}?")).pop()?;
         last.starts_with(beginning).then_some(())
     });

@@ -4,14 +4,7 @@
 //! Each test leaves pictures of what it saw, in `EMNETCHAIN_SCREENSHOTS` or else below `target`.
 //! `EMNETCHAIN_PAGE_CLIENTS=100000` has the long chain as long as it may get.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::print_stderr,
-    reason = "a test fails by panicking, and says why"
-)]
-
-#[path = "../support/mod.rs"]
-mod support;
+#![allow(clippy::print_stderr, reason = "a test fails by panicking, and says why")]
 
 mod browser;
 mod crowd;
@@ -20,7 +13,7 @@ mod made_up;
 mod stage;
 mod trouble;
 
-use support::cluster;
+use crate::support::{self, cluster};
 
 fn require_browser() {
     support::privileged::require(&["chromium", "chromedriver"]);

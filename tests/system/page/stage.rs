@@ -12,7 +12,7 @@ use std::{
 
 use serde_json::Value;
 
-use super::support::{Client, Service};
+use crate::support::{Client, Service};
 
 /// How long an answer takes, as on a way to somewhere else: questions at one time would meet.
 const WAY: Duration = Duration::from_millis(20);

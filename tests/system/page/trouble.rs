@@ -10,8 +10,8 @@ use super::{
     cluster::{Cluster, chain_through},
     live::look_at,
     require_browser,
-    support::{Member, Service, free_address},
 };
+use crate::support::{Member, Service, free_address};
 
 #[test]
 #[ignore = "needs chromium, chromedriver"]

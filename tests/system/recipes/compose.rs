@@ -3,13 +3,13 @@
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::{
+use super::{
     container::Container,
     files::{commands, deploy, items, text, yaml},
     image::Image,
     process::{PROGRAM, Process, get, shell, succeed},
-    support::net::{Access, Host, Net},
 };
+use crate::support::net::{Access, Host, Net};
 
 fn pairs(list: &Value) -> impl Iterator<Item = (&str, &str)> {
     items(list).map(|item| text(item).split_once(':').unwrap())

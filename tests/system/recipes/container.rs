@@ -8,11 +8,11 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::{
+use super::{
     image::{Image, ImageConfig},
     process::{Process, shell, succeed},
-    support::{Finish as _, eventually, net::Host},
 };
+use crate::support::{Finish as _, eventually, net::Host};
 
 pub(crate) struct Container {
     pub(crate) config: ImageConfig,

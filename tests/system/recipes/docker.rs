@@ -2,13 +2,13 @@
 
 use std::fs;
 
-use crate::{
+use super::{
     container::Container,
     files::{commands, deploy, text, yaml},
     image::Image,
     process::{PROGRAM, Process, succeed},
-    support::net::{Access, Net},
 };
+use crate::support::net::{Access, Net};
 
 #[test]
 #[ignore = "needs root, bwrap, python3"]

@@ -8,7 +8,8 @@ use std::{
 
 use serde_json::Value;
 
-use crate::{process::succeed, support::privileged::require};
+use super::process::succeed;
+use crate::support::privileged::require;
 
 pub(crate) fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))

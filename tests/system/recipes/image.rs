@@ -11,11 +11,11 @@ use std::{
 
 use tempfile::TempDir;
 
-use crate::{
+use super::{
     files::{instructions, repository},
     process::{PROGRAM, shell, succeed},
-    support::privileged::require,
 };
+use crate::support::privileged::require;
 
 /// The settings of an image, which a container may override.
 #[derive(Clone, Default)]

@@ -5,12 +5,12 @@ use std::{fs, path::PathBuf};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::{
+use super::{
     files::{commands, items, repository, text, yaml},
     pods::{StatefulSet, copy_all, user},
     process::{Process, shell},
-    support::eventually,
 };
+use crate::support::eventually;
 
 const SET: &str = "statefulset/emnetchain";
 

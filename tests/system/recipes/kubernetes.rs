@@ -4,12 +4,12 @@ use std::fs;
 
 use serde_json::Value;
 
-use crate::{
+use super::{
     kubectl::Operator,
     process::{PROGRAM, Process},
     replace::voters,
-    support::{eventually, net::Access},
 };
+use crate::support::{eventually, net::Access};
 
 /// Installs the service, and links two clients.
 fn install() -> Operator {

@@ -3,11 +3,6 @@
 //! systemd is the real one. Docker and Kubernetes are replayed: the tests interpret the Dockerfile,
 //! the compose file and the manifests, and run the containers as chroots in the test network.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-#[path = "../support/mod.rs"]
-mod support;
-
 mod compose;
 mod container;
 mod docker;

@@ -10,15 +10,15 @@ use emnetchain::clock;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::{
+use super::{
     container::Container,
     files::{items, text},
     image::Image,
     process::{Process, get, shell},
-    support::{
-        eventually,
-        net::{Access, Net},
-    },
+};
+use crate::support::{
+    eventually,
+    net::{Access, Net},
 };
 
 /// Pod `n` runs on site `n` of the test network.

@@ -5,14 +5,12 @@ use std::{collections::BTreeSet, fs, thread};
 use emnetchain::cluster::contact::LOST_AFTER;
 use serde_json::Value;
 
-use crate::{
-    files::items,
-    support::{
-        Member, Service, chain,
-        cluster::Cluster,
-        eventually, free_address,
-        operator::{done, operate, refused, run},
-    },
+use super::files::items;
+use crate::support::{
+    Member, Service, chain,
+    cluster::Cluster,
+    eventually, free_address,
+    operator::{done, operate, refused, run},
 };
 
 pub(crate) fn voters(status: &Value) -> BTreeSet<u64> {

@@ -15,14 +15,14 @@ use std::{
 use emnetchain::cluster::contact::LOST_AFTER;
 use tempfile::TempDir;
 
-use crate::{
+use super::{
     files::{commands, deploy, repository},
     process::{PROGRAM, Process, shell, succeed},
-    support::{
-        self, Finish as _, PATIENCE, eventually,
-        net::{Access, Host, Net},
-        privileged::require,
-    },
+};
+use crate::support::{
+    self, Finish as _, PATIENCE, eventually,
+    net::{Access, Host, Net},
+    privileged::require,
 };
 
 const MEMBERS: &str = "1=host1.test:7000,2=host2.test:7000,3=host3.test:7000";
@@ -66,7 +66,7 @@ impl Machine {
         let root = TempDir::with_prefix("emnetchain-test-").unwrap();
         let cgroup = Cgroup::new(root.path().file_name().unwrap().to_str().unwrap());
         let mut boot = host.command("sh");
-        boot.arg(repository().join("tests/recipes/boot.sh"));
+        boot.arg(repository().join("tests/system/recipes/boot.sh"));
         boot.arg(&cgroup.0).arg(root.path()).arg(PROGRAM).arg(deploy(""));
         let machine = Self { sandbox: Process::spawn(&mut boot), _cgroup: cgroup, root };
         // systemd writes this file. Any earlier, a command could land outside the container.

@@ -5,7 +5,8 @@ use std::{fs, path::Path, process::Command};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::{read, support::privileged::require};
+use super::read;
+use crate::support::privileged::require;
 
 const LOCK: &str = include_str!("package-lock.json");
 
@@ -28,7 +29,7 @@ fn dashboards_match_the_schema_and_tiles_are_red_without_data() {
     // A copy keeps node_modules out of the source tree.
     let dir = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     for name in ["package.json", "package-lock.json", "schema.ts", "dashboards.test.cjs"] {
-        fs::copy(root.join("tests/observability/grafana").join(name), dir.path().join(name))
+        fs::copy(root.join("tests/system/observability/grafana").join(name), dir.path().join(name))
             .unwrap();
     }
     let run = |command: &mut Command| {

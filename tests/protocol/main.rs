@@ -1,0 +1,14 @@
+//! The clients' protocols: golden transcripts, the legacy protocol, protocol 2, and the Rust and
+//! Python clients against a real service.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod clients;
+mod compat;
+mod nodes;
+mod protocol_2;
+mod python_client;
+mod transcripts;

@@ -1,0 +1,19 @@
+//! One instance as a real process: its command line, its behaviour towards honest and hostile
+//! clients, and recovery of its data.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod awkward;
+mod backup;
+mod basics;
+mod cli;
+mod commands;
+mod durability;
+#[cfg(feature = "otlp")]
+mod otlp;
+mod recovery;
+mod service_bench;
+mod views;

@@ -1,0 +1,25 @@
+# shellcheck shell=bash
+# Divides the ignored tests of a program among stages. A suite is a top-level module that has its
+# own folder and contains ignored tests. Suites measure time or take over the machine, so each runs
+# alone, as `ignored-PROGRAM-SUITE`. `ignored-PROGRAM` runs the program's other ignored tests.
+
+# suites PROGRAM
+suites() {
+    local file
+    for file in tests/"$1"/*/mod.rs; do
+        if grep -rqs --include='*.rs' '^ *#\[ignore' "${file%/*}"; then basename "${file%/*}"; fi
+    done
+}
+
+# ignored_stages PROGRAM
+ignored_stages() {
+    echo "ignored-$1"
+    suites "$1" | sed "s/^/ignored-$1-/"
+}
+
+# select_tests PROGRAM [SUITE]: filters the test names on stdin. The harness's own filters match
+# anywhere in a name, so they could run a test twice or skip it.
+select_tests() {
+    awk -F:: -v suites=" $(suites "$1" | xargs) " -v wanted="${2:-}" \
+        '(NF > 1 && index(suites, " " $1 " ") ? $1 : "") == wanted'
+}
