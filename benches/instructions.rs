@@ -12,12 +12,12 @@
     reason = "the table is what the benchmark is for"
 )]
 
-#[path = "service/entries.rs"]
+#[path = "support/entries.rs"]
 mod entries;
-#[path = "service/protocol.rs"]
+#[path = "support/protocol.rs"]
 #[expect(dead_code, reason = "the other benchmark uses the rest")]
 mod protocol;
-#[path = "service/report.rs"]
+#[path = "support/report.rs"]
 #[expect(dead_code, reason = "the other benchmark uses all of it")]
 mod report;
 

@@ -1,17 +1,17 @@
-//! The load generator of `benches/service` judges what it measures, so it must be able to say
-//! "wrong": here it meets servers with bugs on purpose. (A benchmark has a `main` of its own and
-//! so cannot hold tests itself.)
+//! The load generator of the `service` benchmark checks the answers that it measures. These tests
+//! run it against servers with deliberate bugs, because a benchmark has its own `main` and cannot
+//! hold tests.
 
-#[path = "../../benches/service/ledger.rs"]
+#[path = "../../benches/service/throughput/ledger.rs"]
 #[expect(dead_code, reason = "the benchmark uses all of it")]
 mod ledger;
-#[path = "../../benches/service/load.rs"]
+#[path = "../../benches/service/throughput/load.rs"]
 #[expect(dead_code, reason = "the benchmark uses all of it")]
 mod load;
-#[path = "../../benches/service/null.rs"]
+#[path = "../../benches/service/throughput/null.rs"]
 #[expect(dead_code, reason = "the benchmark uses all of it")]
 mod null;
-#[path = "../../benches/service/protocol.rs"]
+#[path = "../../benches/support/protocol.rs"]
 mod protocol;
 
 use std::time::Duration;

@@ -6,7 +6,7 @@
 #[path = "../../../src/fuzz/memory.rs"]
 #[allow(dead_code, reason = "the fuzz targets use the rest")]
 mod allocator;
-#[path = "../../../benches/rooms/driver.rs"]
+#[path = "../../../benches/service/rooms/driver.rs"]
 #[allow(dead_code, reason = "the benchmark uses the rest")]
 mod driver;
 mod heap;

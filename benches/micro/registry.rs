@@ -4,7 +4,7 @@
 
 #![expect(clippy::print_stdout, reason = "progress is printed as it is made")]
 
-#[path = "service/report.rs"]
+#[path = "../support/report.rs"]
 #[expect(dead_code, reason = "the other benchmark uses all of it")]
 mod report;
 

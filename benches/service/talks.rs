@@ -5,13 +5,13 @@
 #![expect(clippy::print_stderr, reason = "progress is printed as it is made")]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot go on ends")]
 
-#[path = "service/protocol.rs"]
+#[path = "../support/protocol.rs"]
 #[allow(dead_code, reason = "the other benchmark uses the rest")]
 mod protocol;
-#[path = "service/report.rs"]
+#[path = "../support/report.rs"]
 #[allow(dead_code, reason = "the other benchmark uses the rest")]
 mod report;
-#[path = "../tests/support/mod.rs"]
+#[path = "../../tests/support/mod.rs"]
 mod support;
 
 use std::{

@@ -5,10 +5,10 @@
 
 #![expect(clippy::print_stdout, reason = "progress is printed as it is made")]
 
-#[path = "../tests/support/chance.rs"]
+#[path = "../../tests/support/chance.rs"]
 #[expect(dead_code, unreachable_pub, clippy::print_stderr, reason = "it is made for tests")]
 mod chance;
-#[path = "service/report.rs"]
+#[path = "../support/report.rs"]
 #[expect(dead_code, reason = "the other benchmark uses all of it")]
 mod report;
 

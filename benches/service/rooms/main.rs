@@ -3,20 +3,18 @@
 
 #![expect(clippy::print_stdout, reason = "progress is printed as it is made")]
 
-#[path = "rooms/driver.rs"]
 mod driver;
-#[path = "../src/fuzz/memory.rs"]
+#[path = "../../../src/fuzz/memory.rs"]
 #[allow(dead_code, reason = "the fuzz targets use the rest")]
 mod memory;
-#[path = "service/protocol.rs"]
+#[path = "../../support/protocol.rs"]
 #[allow(dead_code, reason = "the other benchmark uses the rest")]
 mod protocol;
-#[path = "service/report.rs"]
+#[path = "../../support/report.rs"]
 #[allow(dead_code, reason = "the other benchmark uses the rest")]
 mod report;
-#[path = "rooms/server.rs"]
 mod server;
-#[path = "../tests/support/mod.rs"]
+#[path = "../../../tests/support/mod.rs"]
 mod support;
 
 use std::{

@@ -3,7 +3,7 @@
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its table")]
 
-#[path = "service/report.rs"]
+#[path = "../support/report.rs"]
 #[expect(dead_code, reason = "the other benchmarks use all of it")]
 mod report;
 

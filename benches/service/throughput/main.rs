@@ -16,7 +16,9 @@ mod load;
 mod null;
 mod peers;
 mod process;
+#[path = "../../support/protocol.rs"]
 mod protocol;
+#[path = "../../support/report.rs"]
 mod report;
 
 use std::{io, path::PathBuf, process::ExitCode, time::Duration};

@@ -4,10 +4,10 @@
 #![expect(clippy::print_stdout, reason = "progress is printed as it is made")]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot go on ends")]
 
-#[path = "service/report.rs"]
+#[path = "../support/report.rs"]
 #[expect(dead_code, reason = "the other benchmark uses all of it")]
 mod report;
-#[path = "../tests/support/mod.rs"]
+#[path = "../../tests/support/mod.rs"]
 mod support;
 
 use std::{

@@ -5,10 +5,10 @@
 
 #![expect(clippy::print_stderr, reason = "progress is printed as it is made")]
 
-#[path = "service/report.rs"]
+#[path = "../support/report.rs"]
 #[allow(dead_code, reason = "the other benchmark uses the rest")]
 mod report;
-#[path = "../tests/support/mod.rs"]
+#[path = "../../tests/support/mod.rs"]
 mod support;
 
 use std::{
