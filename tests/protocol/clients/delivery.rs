@@ -42,7 +42,7 @@ fn piped_lines_pass_a_forwarder_and_wait_for_a_slow_reader() {
         let blocked = reader.lines.lock().unwrap();
         service.signal("STOP");
         let sender = scope.spawn(|| pipe(&url, &lines.join("\n")));
-        thread::sleep(support::SILENCE);
+        thread::sleep(crate::support::SILENCE);
         service.signal("CONT");
         forwarder.hears(&lines[600]);
         thread::sleep(Duration::from_secs(3));
@@ -118,7 +118,7 @@ fn a_secret_file_keeps_the_identity_over_a_signal_and_a_clock_that_went_back() {
         "msg": "CONNECT", "v": 2, "head": "127.0.0.1:1", "tail": "127.0.0.1:2",
         "secret": secret, "seq": 1_u64 << 50,
     });
-    let mut earlier = support::Client::say(service.chain(), format!("{from_the_future}\n"));
+    let mut earlier = crate::support::Client::say(service.chain(), format!("{from_the_future}\n"));
     assert!(earlier.object().contains("HELLO"));
     let welcome: Value = serde_json::from_str(&earlier.object()).unwrap();
     let start = || {
