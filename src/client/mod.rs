@@ -179,7 +179,7 @@ pub enum JoinFailed {
     #[error(transparent)]
     Url(#[from] UrlError),
     /// DNS knows no such host. A temporary DNS failure is retried instead.
-    #[error("no address of {host} is known")]
+    #[error("cannot resolve {host}")]
     Name {
         /// The host of the URL.
         host: String,
@@ -187,7 +187,7 @@ pub enum JoinFailed {
         source: std::io::Error,
     },
     /// The file of [`NodeOptions::secret_file`] can be neither read nor made.
-    #[error("the secret file {} cannot be used", path.display())]
+    #[error("cannot read or create the secret file {}", path.display())]
     Secret {
         /// The file.
         path: PathBuf,
@@ -195,12 +195,12 @@ pub enum JoinFailed {
         source: std::io::Error,
     },
     /// The system gives no UDP sockets or no random numbers.
-    #[error("the system gives no sockets")]
+    #[error("cannot open UDP sockets or obtain random numbers")]
     System(#[from] std::io::Error),
     /// The texts of [`NodeOptions`] do not fit into the first message. Signs other than letters and
     /// digits take six bytes each.
     #[error(
-        "name, data and token take {0} bytes, and 800 is the most: shorten them, or use base64"
+        "name, data and token take {0} bytes, over the limit of 800: shorten them, or use base64"
     )]
     TooMuch(usize),
     /// There is no certificate authority to trust, or a URL that needs none.
@@ -219,7 +219,7 @@ pub enum SendFailed {
     #[error("the node has ended")]
     Ended,
     /// Split the message.
-    #[error("a message has {LINK_MESSAGE_BYTES_MAX} bytes at most, not {0}")]
+    #[error("the message has {0} bytes, over the limit of {LINK_MESSAGE_BYTES_MAX}")]
     TooLarge(usize),
 }
 
@@ -229,7 +229,7 @@ impl Chain {
     /// It returns as soon as the sockets are open. [`Event::Up`] tells of each neighbour.
     ///
     /// # Errors
-    /// If the URL is wrong, its host unknown, or the system gives no sockets or, for `emnets://`,
+    /// If the URL is wrong, its host unknown, or cannot open UDP sockets or obtain random numbers or, for `emnets://`,
     /// no certificate authorities.
     ///
     /// # Panics
@@ -253,7 +253,8 @@ impl Chain {
             (Scheme::Secure, ca) => Some(Trust::new(ca.as_deref())?),
             (Scheme::Legacy | Scheme::Plain, None) => None,
             (Scheme::Legacy | Scheme::Plain, Some(_)) => {
-                let text = "`ca` is for a URL that begins with emnets://; this one asks for no TLS";
+                let text =
+                    "`ca` is for a URL that begins with emnets://; this one does not use TLS";
                 return Err(JoinFailed::Trust(text.to_owned()));
             }
         };
@@ -269,7 +270,7 @@ impl Chain {
         getrandom::u64().map_err(std::io::Error::from)?;
         let chance = || {
             let mut bytes = [0; 16];
-            getrandom::fill(&mut bytes).expect("the system gave random numbers before");
+            getrandom::fill(&mut bytes).expect("getrandom has already succeeded once");
             u128::from_be_bytes(bytes)
         };
         let own = (card, clock::unix_milliseconds());

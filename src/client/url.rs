@@ -78,9 +78,9 @@ pub struct UrlError {
 pub(super) enum UrlFault {
     #[error("does not begin with emnet://")]
     Scheme,
-    #[error("names a chain with other signs than letters, digits, dots and dashes")]
+    #[error("names a chain with an invalid name (letters, digits, `-`, `.` and `_` only)")]
     ChainName,
-    #[error("names a chain, and the legacy protocol knows only one")]
+    #[error("names a chain, but the legacy protocol has no named chains")]
     LegacyChain,
     #[error("has port 0")]
     PortZero,
@@ -88,7 +88,7 @@ pub(super) enum UrlFault {
     UnknownOption,
     #[error("has an IPv6 address without brackets")]
     Brackets,
-    #[error("has a port that is no number up to 65535")]
+    #[error("has a port that is not a number up to 65535")]
     Port,
     #[error("names no host")]
     Host,
@@ -251,8 +251,8 @@ mod tests {
             ("::1", "without brackets"),
             ("a?dis", "has an option"),
             ("a?tcp=b", "has an option"),
-            ("a/b/c", "names a chain with other signs"),
-            ("emnet+seed://a/b", "knows only one"),
+            ("a/b/c", "names a chain with an invalid name"),
+            ("emnet+seed://a/b", "no named chains"),
         ] {
             let told = url.parse::<ServiceUrl>().unwrap_err().to_string();
             assert!(told.contains(fault) && told.contains("emnet://chain.example"), "{told}");

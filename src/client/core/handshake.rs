@@ -120,7 +120,7 @@ impl Core {
     fn handle_no_hello(&mut self, address: SocketAddr) {
         let (at, name) = (&self.service.chain, &self.service.name);
         let text = if self.talk.is_spoken || self.failover.has_untried() {
-            format!("{address} does not answer; another instance may")
+            format!("{address} does not answer; trying another instance")
         } else if self.service.scheme == Scheme::Secure {
             format!(
                 "{at} does not answer in TLS: it is too busy, or has no certificate for clients \
@@ -128,7 +128,7 @@ impl Core {
             )
         } else if !name.is_empty() {
             format!(
-                "{at} does not say HELLO: it is too busy, or too old to know chains by name; then \
+                "{at} sent no HELLO: it is overloaded, or too old for named chains; in that case \
                  leave /{name} out of the URL"
             )
         } else {

@@ -171,7 +171,8 @@ impl Core {
                 let text = format!("{why}; see that the service runs there: {port}");
                 self.service_is(Some(Trouble::new(text)));
             } else if matches!(stage, CallStage::Reached { .. }) {
-                let text = format!("{} hangs up without a word: {port}", self.service.chain);
+                let text =
+                    format!("{} closed the connection without a reply: {port}", self.service.chain);
                 self.service_is(Some(Trouble::new(text)));
             }
             return self.connect_ended();
@@ -183,7 +184,7 @@ impl Core {
             }
             inquiry.end(now, chance);
             if let Some(why) = &why {
-                let text = format!("{why}; the URL names the repair server by ?dis=HOST:PORT");
+                let text = format!("{why}; set the repair server in the URL with ?dis=HOST:PORT");
                 self.service_is(Some(Trouble::new(text)));
             }
         }

@@ -253,7 +253,7 @@ impl Core {
         }
         if is_due(self.talk.pong_by) {
             self.talk.pong_by = None;
-            let text = format!("{} does not answer any more", self.service.chain);
+            let text = format!("{} has stopped responding", self.service.chain);
             self.give_up(Trouble::new(text));
         }
         let is_confirmed = self.is_address_confirmed();

@@ -20,19 +20,18 @@ use crate::client::{JoinFailed, options::trim};
 /// The way out of a failed handshake, by a name in its error.
 const WAYS_OUT: [(&str, &str); 5] = [
     ("BadSignature", OTHER_AUTHORITY),
-    ("CaUsedAsEndEntity", "; it needs a certificate that is no authority's own (CA:FALSE)"),
-    ("InvalidMessage", "; it speaks no TLS: see that the URL names the port of -chain-addr"),
+    ("CaUsedAsEndEntity", "; the server needs an end-entity certificate (CA:FALSE)"),
+    ("InvalidMessage", "; not a TLS port: see that the URL names the port of -chain-addr"),
     ("NotValidForName", "; write the URL with a name that the certificate is for"),
     ("UnknownIssuer", OTHER_AUTHORITY),
 ];
 
-const OTHER_AUTHORITY: &str =
-    "; if the service has an authority of its own, give its certificate as `ca`";
+const OTHER_AUTHORITY: &str = "; if the service uses a private CA, give its certificate as `ca`";
 
 /// Why an instance proves nothing to a node, with the way out.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Distrust {
-    #[error("no certificate can be for {host:?}; write its name")]
+    #[error("{host:?} is not a valid TLS server name")]
     Name { host: String },
     #[error("{source}{}", way_out(source))]
     Handshake { source: io::Error },
@@ -73,7 +72,7 @@ impl Trust {
             None => {
                 roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
                 if roots.is_empty() {
-                    let text = "this system trusts no certificate authority; install its package \
+                    let text = "no system CA certificates found; install the package \
                                 ca-certificates, or give a file as `ca`";
                     return Err(JoinFailed::Trust(text.to_owned()));
                 }
