@@ -1,20 +1,20 @@
-//! The events by which an application follows its place in the chain.
+//! The events and status that a node reports to its application.
 
 use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
 
 use crate::{base::ids::Part, wire::v2::Secret};
 
-/// Something that happened to this node.
+/// An event returned by [`Chain::next`](super::Chain::next).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// One of the two sides has a neighbour, and it answers.
+    /// A link to a neighbour is established.
     Up {
         /// This node's side: the head faces the later neighbour, the tail the earlier one.
         part: Part,
         /// The neighbour.
         peer: Arc<PeerInfo>,
     },
-    /// A side has lost its neighbour. The node asks the service for the next one by itself.
+    /// A link has ended. The node asks the service for a new neighbour automatically.
     Down {
         /// This node's side.
         part: Part,
@@ -23,28 +23,27 @@ pub enum Event {
     },
     /// A neighbour sent a message to this node.
     Message {
-        /// The side that it came in by; answer with [`Chain::send`](super::Chain::send).
+        /// The side that it arrived on; reply with [`Chain::send`](super::Chain::send).
         part: Part,
         /// The message.
         bytes: Vec<u8>,
     },
-    /// A node of the chain sent a message to all others. It has been passed on already.
+    /// Another node sent a broadcast. This node forwards it automatically.
     Broadcast {
-        /// The side that it came in by.
+        /// The side that it arrived on.
         part: Part,
         /// The message.
         bytes: Vec<u8>,
     },
-    /// The service refuses this node for good: the last event. Correct what it names, and join
-    /// again.
+    /// The service has rejected this node permanently. This is the last event: fix the reported
+    /// problem, and join again.
     Refused(Arc<Trouble>),
-    /// The service has taken the node in, or cannot: [`Status::id`] or [`Status::trouble`] has
-    /// changed. Links stay as they are.
+    /// [`Status::id`] or [`Status::trouble`] has changed. Links are not affected.
     Status(Status),
-    /// The application was too slow: the oldest events in its queue have made room.
-    /// [`Chain::status`](super::Chain::status) tells how things stand now.
+    /// The application read too slowly, and the oldest events were dropped.
+    /// [`Chain::status`](super::Chain::status) returns the current state.
     Missed {
-        /// The number of them.
+        /// The number of dropped events.
         count: u64,
     },
 }
@@ -56,23 +55,23 @@ pub struct Status {
     pub head: Neighbour,
     /// The earlier neighbour. The first node of a chain has none.
     pub tail: Neighbour,
-    /// The id of this node at the service, such as `n17`. It stays the same as long as the node has
-    /// its secret. Without protocol 2 there is none.
+    /// The id that the service assigned, such as `n17`. It is stable as long as the node keeps its
+    /// secret. The legacy protocol has no ids.
     pub id: Option<Arc<str>>,
-    /// Why there is no service for this node now, or else why a neighbour is unreachable.
+    /// The current problem with the service or, failing that, with reaching a neighbour.
     pub trouble: Option<Arc<Trouble>>,
 }
 
-/// A problem with the service or a neighbour, with the way out.
+/// A problem with the service or a neighbour.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
-    /// The service's word for it, such as `ADDRESS_TAKEN` (the page of protocol 2 has them all).
-    /// It is empty if the service was not reached. [`Self::UNREACHABLE`] and
-    /// [`Self::UNDELIVERED`] come from the node itself.
+    /// The error code, such as `ADDRESS_TAKEN`; `proto-docs/protocol/protocol-2.md` lists them. It
+    /// is empty if the service was not reached. [`Self::UNREACHABLE`] and [`Self::UNDELIVERED`]
+    /// come from the node itself.
     pub code: String,
-    /// The field of the request that is at fault, or nothing.
+    /// The request field that caused the error, or empty.
     pub field: String,
-    /// A sentence for people.
+    /// A human-readable description, usually with a suggested fix.
     pub text: String,
 }
 
@@ -88,7 +87,7 @@ impl Trouble {
         Self { code: code.to_owned(), field: part.to_string(), text }
     }
 
-    /// Stands for one that the service has not said itself.
+    /// Creates a problem without a code, for one that the node detected itself.
     pub(super) fn new(text: String) -> Self {
         Self { code: String::new(), field: String::new(), text }
     }
@@ -101,18 +100,19 @@ impl fmt::Display for Trouble {
     }
 }
 
-/// A neighbour. Of one that speaks the legacy protocol only the socket is known.
+/// Describes a neighbour. For a legacy neighbour, only the socket is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerInfo {
-    /// The socket that this side is linked with.
+    /// The neighbour's UDP address.
     pub socket: SocketAddr,
-    /// Its id at the service. A neighbour that moves, or starts again with its secret, keeps it.
+    /// The id that the service assigned to it, which survives address changes and restarts with the
+    /// same secret.
     pub id: String,
-    /// Its name, for people. Any node may have any name.
+    /// Its display name. Names are neither unique nor verified.
     pub name: String,
-    /// Any text that it has for its neighbours.
+    /// The text of its [`NodeOptions::data`](super::NodeOptions::data).
     pub data: String,
-    /// The key that its datagrams are proven with.
+    /// The public key that authenticates its datagrams.
     pub(super) key: Secret,
 }
 
@@ -133,35 +133,35 @@ impl fmt::Display for PeerInfo {
 /// The neighbour on one side of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Neighbour {
-    /// The service named it, and it has not answered yet.
+    /// The service has introduced a neighbour, which has not responded yet.
     Greeted {
-        /// The neighbour to be.
+        /// The introduced neighbour.
         peer: Arc<PeerInfo>,
     },
-    /// There is none; the node has asked the service for one, or is about to.
+    /// There is no neighbour. The node has requested one, or is about to.
     #[default]
     Missing,
-    /// It answers.
+    /// The link is established.
     Up {
         /// The neighbour.
         peer: Arc<PeerInfo>,
-        /// The time of its last answer to a hello.
+        /// The most recent round-trip time.
         round_trip: Duration,
     },
 }
 
-/// Why a neighbour is no longer one.
+/// The reason why a link ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// It said that it leaves, or that it has given this node up.
+    /// The neighbour left the chain or closed the link.
     Left,
     /// This node's own public address changed, so it joins the chain again.
     Moved,
-    /// The service named another one.
+    /// The service introduced a different neighbour.
     Replaced,
-    /// It began the link from its start.
+    /// The neighbour restarted the link.
     Restarted,
-    /// It does not answer.
+    /// The neighbour timed out.
     Silent,
 }
 

@@ -1,4 +1,5 @@
-//! A node of a chain, for programs: one call joins, and the node stays in its chain by itself.
+//! Joins a peer-to-peer chain as a node. One call joins; the node then maintains its links to both
+//! neighbours in the background.
 //!
 //! ```no_run
 //! use emnetchain::client::{Chain, Event};
@@ -19,20 +20,20 @@
 //! # }
 //! ```
 //!
-//! A node has two sides: its *tail* faces the neighbour that joined before it, its *head* the one
-//! that joined after it. The first node of a chain has no neighbour at its tail, the newest none at
-//! its head.
+//! A node has two sides: its *tail* faces the neighbour that joined before it, and its *head* the
+//! one that joined after it. The first node of a chain has no tail neighbour, and the newest has no
+//! head neighbour.
 //!
 //! # Staying in the chain
 //!
-//! The node asks the service for its neighbours, greets them through the routers in between, and
-//! says hello to them all the time. A neighbour that leaves says so; one that crashes is noticed
-//! within two seconds. In both cases the node asks the service for the next one. The service may be
-//! restarted, or be gone for hours: the links between nodes do not depend on it. Of several
-//! instances, any one does.
+//! The service introduces the node to its neighbours. The node reaches them by UDP hole punching
+//! and then exchanges heartbeats (*hellos*) with them. A neighbour that leaves announces it; a
+//! crash is detected within two seconds. Either way, the node asks the service for a replacement.
+//! Established links do not depend on the service, which may restart or be down for hours. If the
+//! service has several instances, the node fails over between them.
 //!
-//! With [`NodeOptions::secret_file`] a program that is started again is the same node, and takes
-//! its place again, if it crashed or ended with [`Chain::detach`]:
+//! With [`NodeOptions::secret_file`], a program that crashed or called [`Chain::detach`] resumes as
+//! the same node, in the same position:
 //!
 //! ```no_run
 //! # async fn join() -> Result<(), Box<dyn std::error::Error>> {
@@ -52,61 +53,62 @@
 //!
 //! | event | when |
 //! |---|---|
-//! | [`Event::Up`] | a side has a neighbour that answers; [`PeerInfo`] is all that is known of it |
-//! | [`Event::Down`] | it is gone, and [`Loss`] says why; the next one comes by itself |
-//! | [`Event::Message`], [`Event::Broadcast`] | a message came |
-//! | [`Event::Status`] | the service has taken the node in, or there is [`Trouble`] |
-//! | [`Event::Refused`] | the service will never take it as it is; the node ends |
-//! | [`Event::Missed`] | the program was too slow for its events |
+//! | [`Event::Up`] | a link is established; [`PeerInfo`] describes the neighbour |
+//! | [`Event::Down`] | a link has ended, and [`Loss`] gives the reason; repair is automatic |
+//! | [`Event::Message`], [`Event::Broadcast`] | a message arrived |
+//! | [`Event::Status`] | the service has accepted the node, or there is [`Trouble`] |
+//! | [`Event::Refused`] | the service has rejected the node permanently; the node stops |
+//! | [`Event::Missed`] | the application read too slowly, and events were dropped |
 //!
 //! # Two protocols
 //!
-//! The node prefers protocol 2 (`proto-docs/protocol/protocol-2.md`), by which neighbours have names and the
-//! service explains its errors. If none of its addresses sends HELLO, the service may be the
-//! original EMNetChain, or an older one; then the node speaks the legacy protocol, and everything
-//! else stays as it is. A chain with a name needs protocol 2, and so does `emnets://`, which is
-//! protocol 2 over TLS. `emnet+seed://` asks for nothing but the legacy protocol.
+//! The node prefers protocol 2 (`proto-docs/protocol/protocol-2.md`), which adds neighbour names
+//! and error messages. If no address of the service replies with HELLO, it may be the original
+//! implementation or an older release. The node then falls back to the legacy protocol, with the
+//! same API. Named chains require protocol 2, as does `emnets://`, which is protocol 2 over TLS.
+//! `emnet+seed://` forces the legacy protocol.
 //!
 //! # Messages
 //!
-//! A message has at most 1,200 bytes ([`LINK_MESSAGE_BYTES_MAX`](crate::base::limits)).
+//! A message is at most 1,200 bytes ([`LINK_MESSAGE_BYTES_MAX`](crate::limits)).
 //!
-//! | call | reaches | arrives |
+//! | method | destination | delivery |
 //! |---|---|---|
-//! | [`Chain::send`] | a neighbour | at once or never, as UDP does |
-//! | [`Chain::send_reliable`] | a neighbour | once and in order |
-//! | [`Chain::broadcast`] | every node of the chain | once, and in the order of its sender |
+//! | [`Chain::send`] | one neighbour | best effort, like UDP |
+//! | [`Chain::send_reliable`] | one neighbour | once and in order |
+//! | [`Chain::broadcast`] | every other node | once, and in order per sender |
 //!
-//! The last two are acknowledged from neighbour to neighbour. While there is no neighbour they wait
-//! for one, 15 seconds at most, and no more than 128 of them. Further ones make the sender wait
-//! while the node joins (15 seconds in all) and for five seconds after a loss, so that a usual
-//! repair loses none. Later the oldest is dropped, which [`Chain::flush`] and
-//! [`Trouble::UNDELIVERED`] report. Flush or leave before `main` returns: the node ends with its
+//! The last two are acknowledged hop by hop. Each side queues up to 128 messages, and keeps them
+//! for up to 15 seconds while it has no neighbour. When a queue is full, the sender waits if that
+//! side has a neighbour or expects one: during the first 15 seconds after joining, and for five
+//! seconds after a loss, so that a typical repair loses nothing. Otherwise, and at an end of the
+//! chain, the oldest message is dropped. [`Chain::flush`] and [`Trouble::UNDELIVERED`] report
+//! undelivered messages. Flush or leave before `main` returns, because the node stops with its
 //! runtime.
 //!
-//! A message is lost if a neighbour acknowledged it and crashed before passing it on. One to a
-//! neighbour alone comes twice if the link to it broke before it was acknowledged, and was made
-//! again.
+//! A message is lost if a neighbour acknowledges it and crashes before forwarding it. A message to
+//! a single neighbour arrives twice if the link breaks before the acknowledgement and is then
+//! re-established.
 //!
 //! # Security
 //!
-//! **Messages are not encrypted.** Every node of the chain can read and change what it passes on,
-//! and all that are on the way between two nodes can read it. Encrypt and sign in your application
-//! what needs it. Your neighbours learn your public address.
+//! **Messages are not encrypted.** Every node can read and modify what it forwards, and anyone on
+//! the network path between two nodes can read it. Encrypt and sign sensitive data in your
+//! application. Neighbours learn your public address.
 //!
-//! Nodes that speak protocol 2 put a proof into each datagram, by public keys that the service
-//! tells them. A program on the way between them can read datagrams, hold them back and drop them.
-//! Over `emnet://`, one on the way to the service can read the node's secret and its token, and
-//! change the keys; `emnets://` protects them. It trusts the certificate authorities of the system,
-//! or those in [`NodeOptions::ca`].
+//! Nodes that use protocol 2 authenticate each datagram with a MAC, keyed from the public keys that
+//! the service distributes. An on-path attacker between them can still read, delay and drop
+//! datagrams. Over `emnet://`, an attacker on the path to the service can read the node's secret
+//! and token, and replace the keys; `emnets://` prevents this. It trusts the system's certificate
+//! authorities, or those in [`NodeOptions::ca`].
 //!
-//! The datagrams of a neighbour that speaks the legacy protocol are not proven: they carry a random
-//! tag, which keeps out all that cannot read them. An operator can keep such clients out of a
-//! chain.
+//! Datagrams to and from a legacy neighbour are not authenticated. They carry a random tag, which
+//! only stops off-path attackers. An operator can exclude legacy clients from a chain.
 //!
 //! # Other languages
 //!
-//! `proto-docs/clients/` has the same client for Python, and says how to write another one.
+//! `proto-docs/clients/` has an equivalent Python client. `proto-docs/protocol/` specifies the
+//! protocols for writing another.
 
 mod core;
 mod event;
@@ -142,8 +144,8 @@ use self::{
     core::Core,
     io::{
         resolver::{Resolver, is_unknown_name},
-        task::{EVENTS_MAX, Errand, NodeShared, NodeTask},
-        tls::Trust,
+        task::{EVENTS_MAX, NodeCommand, NodeShared, NodeTask},
+        tls::TlsClient,
         udp::LinkSocket,
     },
 };
@@ -152,13 +154,14 @@ use crate::base::{
     limits::{LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX},
 };
 
-/// Wait for DNS to reject a mistyped name. A slower lookup goes on in the node's task.
+/// How long `join` waits for DNS to reject a mistyped name. A slower lookup continues in the node's
+/// task.
 const NAME_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Messages that the application may hand over ahead of the links.
+/// Capacity of the channel from the application to the node's task.
 const COMMANDS_MAX: usize = 16;
 
-/// A place in a chain. Dropping it leaves the chain.
+/// A handle to a node in a chain. Dropping it leaves the chain.
 #[derive(Debug)]
 pub struct Chain {
     sender: ChainSender,
@@ -171,86 +174,85 @@ pub struct Chain {
 impl std::panic::UnwindSafe for Chain {}
 impl std::panic::RefUnwindSafe for Chain {}
 
-/// Why a chain cannot be joined. A service that does not answer is no such reason: the node waits
-/// for it, and [`Status::trouble`] says why.
+/// An error from [`Chain::join`]. An unreachable service is not an error: the node keeps retrying,
+/// and reports the cause in [`Status::trouble`].
 #[derive(Debug, thiserror::Error)]
 pub enum JoinFailed {
-    /// The URL cannot be read.
+    /// The URL is invalid.
     #[error(transparent)]
     Url(#[from] UrlError),
-    /// DNS knows no such host. A temporary DNS failure is retried instead.
+    /// The host does not exist. A temporary DNS failure is retried instead.
     #[error("cannot resolve {host}")]
     Name {
         /// The host of the URL.
         host: String,
-        /// The system's reason.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The file of [`NodeOptions::secret_file`] can be neither read nor made.
+    /// [`NodeOptions::secret_file`] cannot be read or created.
     #[error("cannot read or create the secret file {}", path.display())]
     Secret {
         /// The file.
         path: PathBuf,
-        /// The system's reason.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The system gives no UDP sockets or no random numbers.
+    /// The operating system failed to provide UDP sockets or random numbers.
     #[error("cannot open UDP sockets or obtain random numbers")]
     System(#[from] std::io::Error),
-    /// The texts of [`NodeOptions`] do not fit into the first message. Signs other than letters and
-    /// digits take six bytes each.
+    /// The strings in [`NodeOptions`] do not fit into the first message; holds their encoded size.
+    /// Most punctuation is escaped, and takes six bytes per character.
     #[error(
         "name, data and token take {0} bytes, over the limit of 800: shorten them, or use base64"
     )]
     TooMuch(usize),
-    /// There is no certificate authority to trust, or a URL that needs none.
+    /// No usable certificate authority was found, or one was given for a URL without TLS.
     #[error("{0}")]
     Trust(String),
 }
 
-/// Why a message was not taken.
+/// An error from sending a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendFailed {
     /// This side has no neighbour now. Wait for [`Event::Up`], or send reliably.
     #[error("there is no neighbour on this side")]
     NoNeighbour,
-    /// The service has refused the node ([`Event::Refused`]), or the runtime in which it lived has
-    /// ended.
+    /// The node has stopped: it was closed or refused ([`Event::Refused`]), or its runtime shut
+    /// down.
     #[error("the node has ended")]
     Ended,
-    /// Split the message.
+    /// The message exceeds 1,200 bytes; holds its size.
     #[error("the message has {0} bytes, over the limit of {LINK_MESSAGE_BYTES_MAX}")]
     TooLarge(usize),
 }
 
 impl Chain {
-    /// Joins the chain of a service ([`ServiceUrl`] says how to write it), as its newest node.
+    /// Joins a chain as its newest node. See [`ServiceUrl`] for the URL syntax.
     ///
-    /// It returns as soon as the sockets are open. [`Event::Up`] tells of each neighbour.
+    /// Returns as soon as the sockets are open. [`Event::Up`] then reports each neighbour.
     ///
     /// # Errors
-    /// If the URL is wrong, its host unknown, or cannot open UDP sockets or obtain random numbers or, for `emnets://`,
-    /// no certificate authorities.
+    /// If the URL is invalid, its host does not exist, no sockets can be opened or, for
+    /// `emnets://`, the system has no certificate authorities.
     ///
     /// # Panics
-    /// Outside a tokio runtime with time and IO.
+    /// Outside a tokio runtime with time and IO enabled.
     pub async fn join(url: &str) -> Result<Self, JoinFailed> {
         Self::join_with(url, &NodeOptions::default()).await
     }
 
-    /// Joins as [`Self::join`] does, with a name for the neighbours, or at the place that this
-    /// program had before.
+    /// Like [`Self::join`], with options such as a name, a token or a persistent identity.
     ///
     /// # Errors
-    /// As [`Self::join`], or if the options cannot be used.
+    /// As [`Self::join`], or if the options are invalid.
     ///
     /// # Panics
-    /// Outside a tokio runtime with time and IO.
+    /// Outside a tokio runtime with time and IO enabled.
     pub async fn join_with(url: &str, options: &NodeOptions) -> Result<Self, JoinFailed> {
         let service: Arc<ServiceUrl> = Arc::new(url.parse()?);
-        let card = options.card(&service.name)?;
-        let trust = match (service.scheme, &options.ca) {
-            (Scheme::Secure, ca) => Some(Trust::new(ca.as_deref())?),
+        let identity = options.identity(&service.name)?;
+        let tls = match (service.scheme, &options.ca) {
+            (Scheme::Secure, ca) => Some(TlsClient::new(ca.as_deref())?),
             (Scheme::Legacy | Scheme::Plain, None) => None,
             (Scheme::Legacy | Scheme::Plain, Some(_)) => {
                 let text =
@@ -268,15 +270,15 @@ impl Chain {
         let ports = [tail.port(), head.port()];
 
         getrandom::u64().map_err(std::io::Error::from)?;
-        let chance = || {
+        let rng = || {
             let mut bytes = [0; 16];
             getrandom::fill(&mut bytes).expect("getrandom has already succeeded once");
             u128::from_be_bytes(bytes)
         };
-        let own = (card, clock::unix_milliseconds());
-        let core = Core::new(ports, (*service).clone(), own, clock::now(), Box::new(chance));
-        let (commands, taken) = mpsc::channel(COMMANDS_MAX);
-        let (told, events) = broadcast::channel(EVENTS_MAX);
+        let own = (identity, clock::unix_milliseconds());
+        let core = Core::new(ports, (*service).clone(), own, clock::now(), Box::new(rng));
+        let (commands, command_queue) = mpsc::channel(COMMANDS_MAX);
+        let (emitter, events) = broadcast::channel(EVENTS_MAX);
         let (changed, status) = watch::channel(Status::default());
         let (close, closed) = oneshot::channel();
         let finished = watch::Sender::new(false);
@@ -289,11 +291,11 @@ impl Chain {
         let task = NodeTask {
             core,
             service,
-            trust,
+            tls,
             tail,
             head,
-            commands: taken,
-            events: told,
+            commands: command_queue,
+            events: emitter,
             status: changed,
             resolver,
             close: closed,
@@ -304,8 +306,8 @@ impl Chain {
         Ok(Self { sender: ChainSender { commands, shared }, events, status, close: Some(close) })
     }
 
-    /// Waits for the next event; `None` once the node has ended. A future that is dropped loses no
-    /// event.
+    /// Waits for the next event. Returns `None` once the node has stopped. This method is cancel
+    /// safe.
     pub async fn next(&mut self) -> Option<Event> {
         let event = self.events.recv().await;
         self.sender.shared.event_read.notify_one();
@@ -328,16 +330,16 @@ impl Chain {
         self.sender.clone()
     }
 
-    /// Returns both neighbours and the state of the service as they are now.
+    /// Returns the current state of both links and of the connection to the service.
     pub fn status(&self) -> Status {
         self.status.borrow().clone()
     }
 
-    /// Sends a message to the neighbour on one side. It may be lost on its way, and is as good as
-    /// lost if the neighbour has had more than it can take.
+    /// Sends an unreliable message to the neighbour on one side. It may be lost in transit, and is
+    /// dropped if the link is congested.
     ///
     /// # Errors
-    /// If it is too large, or there is no neighbour.
+    /// If the message is too large, that side has no neighbour, or the node has stopped.
     pub async fn send(&self, part: Part, message: impl Into<Vec<u8>>) -> Result<(), SendFailed> {
         let status = self.status();
         let neighbour = if part == Part::Head { status.head } else { status.tail };
@@ -345,15 +347,15 @@ impl Chain {
             return Err(SendFailed::NoNeighbour);
         }
         self.sender
-            .submit(message.into(), |bytes| Errand::Send { part, bytes, reliable: false })
+            .submit(message.into(), |bytes| NodeCommand::Send { part, bytes, reliable: false })
             .await
     }
 
-    /// Sends a message to the neighbour on one side, where it arrives once and in order. While 128
-    /// wait there, it waits for its turn.
+    /// Sends a message to the neighbour on one side, to be delivered once and in order. A full
+    /// queue has the same effect as for [`Self::broadcast`].
     ///
     /// # Errors
-    /// If it is too large.
+    /// If the message is too large, or the node has stopped.
     pub async fn send_reliable(
         &self,
         part: Part,
@@ -362,11 +364,16 @@ impl Chain {
         self.sender.send_reliable(part, message).await
     }
 
-    /// Sends a message to all other nodes of the chain. While 128 wait on one side, it waits for
-    /// its turn.
+    /// Sends a message to every other node of the chain.
+    ///
+    /// Each side queues up to 128 messages. If a queue is full and that side has or expects a
+    /// neighbour, this waits for space. Otherwise, for example in a node that the service has
+    /// reported to be alone in its chain, it returns at once and the oldest queued message is
+    /// dropped. See [Messages](self#messages) for the time limits, and use [`Self::flush`] to
+    /// confirm delivery.
     ///
     /// # Errors
-    /// If it is too large.
+    /// If the message is too large, or the node has stopped.
     pub async fn broadcast(&self, message: impl Into<Vec<u8>>) -> Result<(), SendFailed> {
         self.sender.broadcast(message).await
     }
@@ -381,15 +388,16 @@ impl Chain {
         self.sender.flush().await
     }
 
-    /// Flushes for at most 15 seconds, leaves the chain, and returns when both neighbours have been
-    /// told. They are linked with each other at once, and the service forgets this node.
+    /// Flushes for at most 15 seconds, leaves the chain, and returns once both neighbours have been
+    /// notified. The service links them to each other at once, and forgets this node.
     pub async fn leave(self) {
         self.end(CloseMode::Leave).await;
     }
 
     /// Flushes for at most 15 seconds, and disconnects without leaving: a program that joins with
-    /// the same [`NodeOptions::secret_file`] is this node again. The neighbours close the gap after
-    /// about two seconds. A node that never had a neighbour has no place to keep, and is forgotten.
+    /// the same [`NodeOptions::secret_file`] resumes as this node. The neighbours close the gap
+    /// after about two seconds. A node that never had a neighbour has no position to keep, and is
+    /// forgotten.
     pub async fn detach(self) {
         self.end(CloseMode::Detach).await;
     }

@@ -1,4 +1,5 @@
-//! The node as its neighbours and the service are to know it.
+//! The options for joining a chain, and the node identity (secret and key pair) that is built from
+//! them.
 
 use std::{
     fmt,
@@ -9,34 +10,34 @@ use std::{
 
 use super::{
     JoinFailed,
-    core::{Card, link::auth::NodeKey},
+    core::{NodeIdentity, link::auth::NodeKey},
 };
 use crate::{platform::private::for_owner_only, wire::v2::client::Credentials};
 
-/// The fields of a CONNECT that stay the same, in bytes: with the others, the original reads 1024.
-const CARD_BYTES_MAX: usize = 800;
+/// Maximum encoded size of the credentials. The original implementation reads 1,024 bytes once,
+/// which must hold the whole CONNECT.
+const CREDENTIALS_BYTES_MAX: usize = 800;
 
-/// The texts by which others know a node, and what it proves itself by. All of it may be left out,
-/// and only a service that speaks protocol 2 takes notice of it.
+/// Options for [`Chain::join_with`](super::Chain::join_with). All are optional, and take effect
+/// only with protocol 2.
 #[derive(Clone, Default)]
 pub struct NodeOptions {
-    /// A name for people, of at most 32 bytes.
+    /// A display name of at most 32 bytes.
     pub name: String,
-    /// Any text for the neighbours, of at most 256 bytes.
+    /// Application data of at most 256 bytes, which the service passes to the neighbours.
     pub data: String,
-    /// The token that the operator of a chain gives to its clients, of at most 128 bytes. Over
-    /// `emnet://` all that are on the way can read it; `emnets://` keeps it secret.
+    /// The chain's access token, of at most 128 bytes. `emnet://` sends it in plaintext;
+    /// `emnets://` encrypts it.
     pub token: String,
-    /// A file with the certificates (PEM) of the authorities that may vouch for the service, in the
-    /// place of those that the system trusts. It is for `emnets://` only.
+    /// A PEM file of CA certificates to trust instead of the system's. Only valid with `emnets://`.
     pub ca: Option<PathBuf>,
-    /// A file for the secret by which the service knows the node; it is made if it is not there.
-    /// With it a program that starts again takes its place again. Of two programs with one file,
-    /// the later one takes the place of the other.
+    /// A file that stores the secret which identifies the node; it is created if missing. With it,
+    /// a restarted program resumes its position in the chain. If two programs share a file, the
+    /// later one takes over.
     pub secret_file: Option<PathBuf>,
 }
 
-/// A log must not have the token.
+/// Omits the token, so that it cannot end up in a log.
 impl fmt::Debug for NodeOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NodeOptions").field("name", &self.name).finish_non_exhaustive()
@@ -44,10 +45,10 @@ impl fmt::Debug for NodeOptions {
 }
 
 impl NodeOptions {
-    /// Returns the card of a node that begins.
-    pub(super) fn card(&self, chain: &str) -> Result<Card, JoinFailed> {
+    /// Builds the identity of a new node, with a fresh key pair.
+    pub(super) fn identity(&self, chain: &str) -> Result<NodeIdentity, JoinFailed> {
         let secret = match &self.secret_file {
-            Some(path) => secret_in(path)
+            Some(path) => load_or_create_secret(path)
                 .map_err(|source| JoinFailed::Secret { path: path.clone(), source })?,
             None => new_secret()?,
         };
@@ -61,10 +62,10 @@ impl NodeOptions {
             data: self.data.clone(),
         };
         let length = credentials.encoded_len();
-        if length > CARD_BYTES_MAX {
+        if length > CREDENTIALS_BYTES_MAX {
             return Err(JoinFailed::TooMuch(length));
         }
-        Ok(Card { credentials, key })
+        Ok(NodeIdentity { credentials, key })
     }
 }
 
@@ -84,8 +85,9 @@ fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
     Ok(bytes)
 }
 
-/// Reads the secret in a file. An empty one is what a power cut leaves of a new one.
-fn secret_in(path: &Path) -> io::Result<String> {
+/// Reads the secret, or creates one. An empty file counts as missing, because a power cut can leave
+/// a new file empty.
+fn load_or_create_secret(path: &Path) -> io::Result<String> {
     match fs::read_to_string(path) {
         Ok(text) if !trim(&text).is_empty() => return Ok(trim(&text).to_owned()),
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -109,7 +111,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("secret");
         let options = NodeOptions { secret_file: Some(path.clone()), ..NodeOptions::default() };
-        let secret = |options: &NodeOptions| options.card("").unwrap().credentials.secret;
+        let secret = |options: &NodeOptions| options.identity("").unwrap().credentials.secret;
         let first = secret(&options);
         assert_eq!(secret(&options), first);
         assert_ne!(secret(&NodeOptions::default()), first);
@@ -119,23 +121,23 @@ mod tests {
         assert_ne!(secret(&options), first);
         let options =
             NodeOptions { secret_file: Some(dir.path().into()), ..NodeOptions::default() };
-        assert!(matches!(options.card(""), Err(JoinFailed::Secret { .. })));
+        assert!(matches!(options.identity(""), Err(JoinFailed::Secret { .. })));
     }
 
     #[test]
     fn what_the_original_would_not_read_whole_is_refused() {
-        let card = |data: &str| {
+        let identity = |data: &str| {
             let options = NodeOptions { data: data.repeat(256), ..NodeOptions::default() };
-            options.card(&"x".repeat(64))
+            options.identity(&"x".repeat(64))
         };
-        assert!(card("x").is_ok());
-        assert!(matches!(card("{"), Err(JoinFailed::TooMuch(_))));
+        assert!(identity("x").is_ok());
+        assert!(matches!(identity("{"), Err(JoinFailed::TooMuch(_))));
     }
 
     #[test]
     fn the_longest_connect_fits_the_single_read_of_the_original() {
         let socket = "[1111:2222:3333:4444:5555:6666:7777:8888]:65535".parse().unwrap();
-        let data = "x".repeat(CARD_BYTES_MAX - r#","data":"""#.len());
+        let data = "x".repeat(CREDENTIALS_BYTES_MAX - r#","data":"""#.len());
         let credentials = Credentials { data, ..Credentials::default() };
         let connect = ClientRequest::connect([socket; 2], 1 << 53, &credentials).encode();
         assert!(connect.len() <= 1000, "{}", connect.len());
@@ -145,7 +147,7 @@ mod tests {
     fn a_token_goes_to_the_service_and_to_no_log() {
         let options =
             NodeOptions { token: "\u{feff}open sesame\r\n".into(), ..NodeOptions::default() };
-        assert_eq!(options.card("").unwrap().credentials.token, "open sesame");
+        assert_eq!(options.identity("").unwrap().credentials.token, "open sesame");
         assert!(!format!("{options:?}").contains("sesame"));
     }
 }

@@ -1,4 +1,4 @@
-//! The sending half of a node, which other tasks can hold while one reads the events.
+//! [`ChainSender`], a cloneable handle for sending while another task reads the events.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -6,14 +6,14 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{
     SendFailed,
-    io::task::{Errand, NodeShared},
+    io::task::{NodeCommand, NodeShared},
 };
 use crate::base::{ids::Part, limits::LINK_MESSAGE_BYTES_MAX};
 
 /// Sends reliable messages for a [`Chain`](super::Chain). It does not keep the node alive.
 #[derive(Clone, Debug)]
 pub struct ChainSender {
-    pub(super) commands: mpsc::Sender<Errand>,
+    pub(super) commands: mpsc::Sender<NodeCommand>,
     pub(super) shared: Arc<NodeShared>,
 }
 
@@ -46,7 +46,7 @@ impl ChainSender {
         part: Part,
         message: impl Into<Vec<u8>>,
     ) -> Result<(), SendFailed> {
-        self.submit(message.into(), |bytes| Errand::Send { part, bytes, reliable: true }).await
+        self.submit(message.into(), |bytes| NodeCommand::Send { part, bytes, reliable: true }).await
     }
 
     /// See [`Chain::broadcast`](super::Chain::broadcast).
@@ -54,7 +54,7 @@ impl ChainSender {
     /// # Errors
     /// If the message is too large, or the node has ended.
     pub async fn broadcast(&self, message: impl Into<Vec<u8>>) -> Result<(), SendFailed> {
-        self.submit(message.into(), Errand::Broadcast).await
+        self.submit(message.into(), NodeCommand::Broadcast).await
     }
 
     /// See [`Chain::flush`](super::Chain::flush).
@@ -63,7 +63,7 @@ impl ChainSender {
     /// If messages were dropped since the node's last flush, by whichever sender.
     pub async fn flush(&self) -> Result<(), FlushError> {
         let (done, flushed) = oneshot::channel();
-        if self.commands.send(Errand::Flush(done)).await.is_err() || flushed.await.is_err() {
+        if self.commands.send(NodeCommand::Flush(done)).await.is_err() || flushed.await.is_err() {
             // The node is ending, and counts what is left.
             let mut finished = self.shared.finished.clone();
             finished.wait_for(|finished| *finished).await.map_err(|_| FlushError::Aborted)?;
@@ -77,7 +77,7 @@ impl ChainSender {
     pub(super) async fn submit(
         &self,
         bytes: Vec<u8>,
-        command: impl FnOnce(Vec<u8>) -> Errand,
+        command: impl FnOnce(Vec<u8>) -> NodeCommand,
     ) -> Result<(), SendFailed> {
         if bytes.len() > LINK_MESSAGE_BYTES_MAX {
             return Err(SendFailed::TooLarge(bytes.len()));

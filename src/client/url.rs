@@ -1,4 +1,4 @@
-//! Where a service is, as a user writes it: `emnet://chain.example/blue`.
+//! Parses service URLs such as `emnet://chain.example/blue`.
 
 use std::{
     fmt,
@@ -11,34 +11,34 @@ use crate::base::{
     limits::CHAIN_NAME_BYTES_MAX,
 };
 
-/// The usual ports, as in the first examples of the README.
+/// Default ports.
 const CHAIN_PORT: u16 = 8081;
 const REFLECTOR_PORT: u16 = 3478;
 
 /// The addresses of a service.
 ///
-/// | written | means |
+/// | URL | meaning |
 /// |---|---|
 /// | `emnet://chain.example` | chain server at port 8081, repair server 8080, reflector 3478 |
 /// | `emnet://chain.example:9001` | chain server at 9001, repair server at the port below, 9000 |
 /// | `emnet://chain.example/blue` | the chain with the name `blue` |
-/// | `…?dis=repair.example:8080&udp=stun.example:3478` | the other two are elsewhere |
-/// | `emnets://chain.example` | protocol 2 over TLS, or nothing |
+/// | `…?dis=repair.example:8080&udp=stun.example:3478` | repair server and reflector elsewhere |
+/// | `emnets://chain.example` | protocol 2 over TLS, without fallback |
 /// | `emnet+seed://chain.example` | the legacy protocol only |
 ///
-/// `emnet://` may be left out, `dis=:8080` is another port of the same host, and IPv6 addresses
-/// stand in brackets. A name with several addresses is a service with several instances: any of
-/// them does. Only the legacy protocol needs the repair server.
+/// `emnet://` is optional, `dis=:8080` means another port on the same host, and IPv6 addresses need
+/// brackets. A name may resolve to several instances, of which the node uses any one. Only the
+/// legacy protocol needs the repair server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceUrl {
     /// The chain server (`-chain-addr` of the service).
     pub chain: HostPort,
     /// The repair server (`-dis-addr`).
     pub dis: HostPort,
-    /// A server that tells public addresses: the service's own (`--udp-addr`), the original's
-    /// EMUDP, or any STUN server. None has to be there.
+    /// A server for discovering the node's public address: the service's own (`--udp-addr`), the
+    /// original implementation's EMUDP, or any STUN server. It need not exist.
     pub udp: HostPort,
-    /// The chain; the one without a name is that of the legacy clients.
+    /// The chain's name. Legacy clients use the unnamed chain.
     pub name: String,
     /// The protocol.
     pub scheme: Scheme,
@@ -47,9 +47,9 @@ pub struct ServiceUrl {
 /// The protocol that a URL asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scheme {
-    /// `emnet+seed`: the legacy protocol; not even the first message asks for protocol 2.
+    /// `emnet+seed`: the legacy protocol, without trying protocol 2 first.
     Legacy,
-    /// `emnet`: protocol 2, or the legacy one if the service speaks no other.
+    /// `emnet`: protocol 2 in plaintext, falling back to the legacy protocol.
     Plain,
     /// `emnets`: protocol 2 over TLS.
     Secure,
@@ -64,18 +64,18 @@ pub struct HostPort {
     pub port: u16,
 }
 
-/// A text that names no service. The message says how to write it.
+/// An invalid service URL. The message includes a valid example.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{text:?} {fault}; write it like emnet://chain.example or emnet://127.0.0.1:8081?dis=:8080"
 )]
 pub struct UrlError {
     text: String,
-    fault: UrlFault,
+    fault: UrlErrorKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum UrlFault {
+pub(super) enum UrlErrorKind {
     #[error("does not begin with emnet://")]
     Scheme,
     #[error("names a chain with an invalid name (letters, digits, `-`, `.` and `_` only)")]
@@ -109,45 +109,45 @@ impl FromStr for ServiceUrl {
 }
 
 impl ServiceUrl {
-    fn parse(url: &str) -> Result<Self, UrlFault> {
+    fn parse(url: &str) -> Result<Self, UrlErrorKind> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("emnet", url));
         // Empty user info and an empty fragment carry no information.
         let rest = rest.strip_prefix('@').unwrap_or(rest);
         let rest = rest.strip_suffix('#').unwrap_or(rest);
         if rest.contains('@') {
-            return Err(UrlFault::UserInfo);
+            return Err(UrlErrorKind::UserInfo);
         }
         if rest.contains('#') {
-            return Err(UrlFault::Fragment);
+            return Err(UrlErrorKind::Fragment);
         }
         let scheme = match scheme.to_ascii_lowercase().as_str() {
             "emnet" => Scheme::Plain,
             "emnet+seed" => Scheme::Legacy,
             "emnets" => Scheme::Secure,
-            _ => return Err(UrlFault::Scheme),
+            _ => return Err(UrlErrorKind::Scheme),
         };
         let (address, options) = rest.split_once('?').unwrap_or((rest, ""));
         let (address, name) = address.split_once('/').unwrap_or((address, ""));
         let is_named = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
         if !name.chars().all(is_named) || name.len() > CHAIN_NAME_BYTES_MAX {
-            return Err(UrlFault::ChainName);
+            return Err(UrlErrorKind::ChainName);
         }
         if scheme == Scheme::Legacy && !name.is_empty() {
-            return Err(UrlFault::LegacyChain);
+            return Err(UrlErrorKind::LegacyChain);
         }
         let chain = HostPort::parse(address, "", CHAIN_PORT)?;
-        let below = chain.port.checked_sub(1).ok_or(UrlFault::PortZero)?;
+        let below = chain.port.checked_sub(1).ok_or(UrlErrorKind::PortZero)?;
         let (mut dis, mut udp) = (None, None);
         for option in options.split('&').filter(|option| !option.is_empty()) {
             let (slot, value, port) = match option.split_once('=') {
                 Some(("dis", value)) => (&mut dis, value, below),
                 Some(("udp", value)) => (&mut udp, value, REFLECTOR_PORT),
-                Some(_) | None => return Err(UrlFault::UnknownOption),
+                Some(_) | None => return Err(UrlErrorKind::UnknownOption),
             };
             let value = percent_decode(value);
             let at = HostPort::parse(value.strip_suffix('/').unwrap_or(&value), &chain.host, port)?;
             if *slot.get_or_insert_with(|| at.clone()) != at {
-                return Err(UrlFault::RepeatedOption);
+                return Err(UrlErrorKind::RepeatedOption);
             }
         }
         let [dis, udp] = [(dis, below), (udp, REFLECTOR_PORT)]
@@ -193,12 +193,12 @@ impl HostPort {
         text: &str,
         default_host: &str,
         default_port: u16,
-    ) -> Result<Self, UrlFault> {
+    ) -> Result<Self, UrlErrorKind> {
         let (host, port) =
             host_port::parse(text, default_host, default_port).map_err(|error| match error {
-                HostPortError::Brackets => UrlFault::Brackets,
-                HostPortError::Host => UrlFault::Host,
-                HostPortError::Port => UrlFault::Port,
+                HostPortError::Brackets => UrlErrorKind::Brackets,
+                HostPortError::Host => UrlErrorKind::Host,
+                HostPortError::Port => UrlErrorKind::Port,
             })?;
         Ok(Self { host: host.to_owned(), port })
     }

@@ -1,17 +1,14 @@
-//! The sockets that a client may announce.
+//! The address policy: which sockets a client may announce.
 //!
-//! An announced socket will be told to strangers, which will send packets there. So a client out
-//! on the internet must not be able to point a chain at the machine of another, nor at the machines
-//! behind the service. Two classes matter:
+//! Other nodes send packets to an announced socket. A client on the internet must therefore be
+//! unable to direct them at a third party, or at hosts behind the service. Two classes matter:
 //!
-//! - *inside* addresses have a meaning only near their speaker: loopback, private, shared
-//!   (100.64.0.0/10), unique local, link-local, and what a local NAT64 translates. Only an inside
-//!   source may announce them.
-//! - *no* source may announce what cannot be a host's socket: port 0, unspecified, multicast,
-//!   broadcast.
+//! - *Inside* addresses are only meaningful locally: loopback, private, shared (100.64.0.0/10),
+//!   unique local, link-local and local-use NAT64. Only an inside source may announce them.
+//! - No source may announce port 0, or an unspecified, multicast or broadcast address.
 //!
-//! An IPv6 address that carries an IPv4 one (mapped, compatible, NAT64, 6to4) is judged as the
-//! latter.
+//! An IPv6 address that embeds an IPv4 address (mapped, compatible, NAT64, 6to4) is classified as
+//! the latter.
 
 use std::{
     fmt,
@@ -24,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::Ignored;
 use crate::base::ids::{Endpoint, Socket};
 
-/// The operator's choice.
+/// Which addresses clients may announce.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AddressPolicy {
@@ -105,9 +102,9 @@ pub(super) fn announced(
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Scope {
-    /// Has a meaning only near its speaker.
+    /// Only meaningful within a host or private network.
     Inside,
-    /// The same host in every spelling.
+    /// Globally routable.
     Public,
 }
 
@@ -167,7 +164,7 @@ fn carried_v4(ip: Ipv6Addr) -> Option<Ipv4Addr> {
     Some(Ipv4Addr::new(a, b, c, d))
 }
 
-/// A word that names no address policy.
+/// The error for an unknown policy name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected auto, any or source-ip")]
 pub struct UnknownPolicy;
@@ -184,7 +181,7 @@ impl FromStr for AddressPolicy {
 }
 
 impl AddressPolicy {
-    /// Returns the word in the configuration.
+    /// Returns the name used in the configuration.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Auto => "auto",

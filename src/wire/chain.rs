@@ -1,4 +1,5 @@
-//! The chain server: a client announces its two sockets and gets those of its neighbours.
+//! The legacy join protocol: a client announces its two sockets to the chain server, and receives
+//! those of its neighbours.
 //!
 //! - request: `{"msg":"CONNECT","head":"ip:port","tail":"ip:port"}`
 //! - replies: `{"msg":"CONNECT","part":"head","ip":"ip:port"}` and the same for `tail`
@@ -12,12 +13,12 @@ use serde::Serialize;
 use super::{AddressPolicy, Ignored, Object, address::announced};
 use crate::base::ids::{HeadAddr, Part, Socket, TailAddr};
 
-/// A client asks to be joined to the chain.
+/// A request to join the chain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectRequest {
-    /// Its socket for the later neighbour.
+    /// The socket that faces the later neighbour.
     pub head: HeadAddr,
-    /// Its socket for the earlier neighbour.
+    /// The socket that faces the earlier neighbour.
     pub tail: TailAddr,
 }
 
@@ -38,7 +39,7 @@ impl ConnectRequest {
     }
 }
 
-/// Returns the bytes that tell a client to connect its `part` to `ip`.
+/// Encodes the reply that introduces `ip` as the neighbour of `part`.
 pub fn reply(part: Part, ip: &Socket) -> Vec<u8> {
     #[derive(Serialize)]
     struct Reply<'a> {

@@ -1,8 +1,8 @@
-//! Splits a connection's bytes into messages, however the network cut them.
+//! An incremental decoder that splits a TCP stream into messages.
 //!
-//! The decoder is told every byte once and gives each message as soon as its last byte is there.
-//! The results depend on the bytes alone, never on how they were split into packets. It keeps
-//! at most one message, and nothing at all between messages.
+//! Each message is returned as soon as its last byte arrives. The result depends only on the bytes,
+//! never on how they were segmented. The decoder buffers at most one message, and nothing between
+//! messages.
 
 use super::{
     Dialect, Object, WireError,
@@ -11,7 +11,7 @@ use super::{
 };
 use crate::base::limits::MESSAGE_BYTES_MAX;
 
-/// The messages in the bytes of one connection.
+/// Decodes the messages of one connection.
 ///
 /// ```
 /// use emnetchain::wire::{Decoder, Dialect};
@@ -22,7 +22,7 @@ use crate::base::limits::MESSAGE_BYTES_MAX;
 /// let mut packet: &[u8] = br#"NECT"} and more"#;
 /// let object = decoder.next(&mut packet).expect("complete").expect("well-formed");
 /// assert_eq!(object.text("msg"), Some("CONNECT"));
-/// assert_eq!(packet, b" and more", "what is behind the message is still to be read");
+/// assert_eq!(packet, b" and more", "later input is not consumed");
 /// ```
 #[derive(Debug)]
 pub struct Decoder {
@@ -42,14 +42,14 @@ pub(crate) enum WireEvent {
 
 #[derive(Clone, Copy, Debug)]
 enum State {
-    /// Within a message that is too large: it is followed to its end and not kept. The probe is
-    /// gone once it has reported.
-    Beyond(Scanner, Option<VersionProbe>),
-    /// Between messages; `junk` once something else than white space was seen, or a fault was
-    /// reported to which what follows belongs.
+    /// Skipping an oversized message without buffering it. The probe is cleared once it has
+    /// reported.
+    Oversized(Scanner, Option<VersionProbe>),
+    /// Between messages. `junk` is set once an error has been reported, and suppresses further ones
+    /// until the next message.
     Between { junk: bool },
-    /// The peer speaks HTTP: its bytes are not for us.
-    Deaf,
+    /// The peer speaks HTTP, so all input is discarded.
+    Discarding,
     /// At the beginning of the connection, with this much of an HTTP request line seen.
     Opening(Http),
     /// Within a message.
@@ -63,23 +63,23 @@ enum Http {
     Method,
     /// No byte yet.
     Nothing,
-    /// A method and the space behind it.
+    /// A method and the following space.
     Space,
 }
 
 impl Decoder {
-    /// For a connection that has not sent anything yet. Allocates nothing.
+    /// Creates a decoder for a new connection. Does not allocate.
     pub fn new(dialect: Dialect) -> Self {
         Self { dialect, state: State::Opening(Http::Nothing), text: Vec::new() }
     }
 
-    /// From the next message on, only JSON is understood.
+    /// Accepts only JSON from the next message on.
     pub fn expect_json(&mut self) {
         self.dialect = Dialect::Json;
     }
 
-    /// Reads on in `input`, up to the end of the next message or fault, and leaves the rest there.
-    /// `None` once all of it is read. After a fault the decoder looks for the next message.
+    /// Consumes `input` up to the end of the next message or error. Returns `None` once `input` is
+    /// exhausted. After an error, decoding resumes at the next message.
     pub fn next(&mut self, input: &mut &[u8]) -> Option<Result<Object, WireError>> {
         loop {
             if let WireEvent::Message(found) = self.next_event(input)? {
@@ -92,9 +92,9 @@ impl Decoder {
     pub(crate) fn next_event(&mut self, input: &mut &[u8]) -> Option<WireEvent> {
         while !input.is_empty() {
             let found = match self.state {
-                State::Beyond(scanner, probe) => self.follow(scanner, probe, input),
+                State::Oversized(scanner, probe) => self.follow(scanner, probe, input),
                 State::Between { junk } => self.seek(junk, input).map(WireEvent::Message),
-                State::Deaf => {
+                State::Discarding => {
                     *input = &[];
                     None
                 }
@@ -114,14 +114,13 @@ impl Decoder {
         self.text.capacity()
     }
 
-    /// Tells an HTTP request line from everything else. Where the bytes part from it, the byte is
-    /// left for [`Self::seek`].
+    /// Detects an HTTP request line. The first byte that does not match is left for [`Self::seek`].
     fn begin(&mut self, seen: Http, input: &mut &[u8]) -> Option<WireError> {
         let seen = match (seen, input[0]) {
             (Http::Nothing | Http::Method, b'A'..=b'Z') => Http::Method,
             (Http::Method, b' ') => Http::Space,
             (Http::Space, b'/' | b'*') => {
-                self.state = State::Deaf;
+                self.state = State::Discarding;
                 return Some(WireError::Http);
             }
             (Http::Nothing, _) => {
@@ -138,7 +137,7 @@ impl Decoder {
         None
     }
 
-    /// Passes over what is between messages. Of one run of junk only the first byte is reported.
+    /// Skips to the next message. A run of junk is reported once.
     fn seek(&mut self, junk: bool, input: &mut &[u8]) -> Option<Result<Object, WireError>> {
         let wanted = |byte: &u8| *byte == b'{' || !(junk || byte.is_ascii_whitespace());
         let Some(at) = input.iter().position(wanted) else {
@@ -154,8 +153,9 @@ impl Decoder {
         Some(Err(WireError::Junk))
     }
 
-    /// Collects a message up to its end, its limit or the end of `input`, of which the scanner has
-    /// seen this much. A message that lies in `input` as a whole is read there.
+    /// Buffers a message up to its end, the size limit or the end of `input`, of which the scanner
+    /// has already consumed `seen` bytes. A message that is wholly in `input` is parsed without
+    /// copying.
     fn collect(
         &mut self,
         mut scanner: Scanner,
@@ -166,7 +166,7 @@ impl Decoder {
         for (at, byte) in input.iter().enumerate().skip(seen) {
             if self.text.len() + at == MESSAGE_BYTES_MAX {
                 let probe = VersionProbe::after(self.text.iter().chain(&input[..at]));
-                (self.text, self.state) = (Vec::new(), State::Beyond(scanner, Some(probe)));
+                (self.text, self.state) = (Vec::new(), State::Oversized(scanner, Some(probe)));
                 *input = &input[at..];
                 return fault(WireError::TooLarge);
             }
@@ -199,7 +199,8 @@ impl Decoder {
         None
     }
 
-    /// Keeps a part of a message. Its memory grows to powers of two, of which the limit is one.
+    /// Buffers part of a message. The capacity grows in powers of two, so it never exceeds the
+    /// limit, which is one.
     fn keep(&mut self, part: &[u8]) {
         let needed = self.text.len() + part.len();
         if needed > self.text.capacity() {
@@ -208,7 +209,7 @@ impl Decoder {
         self.text.extend_from_slice(part);
     }
 
-    /// Follows a message that was already reported as too large.
+    /// Skips a message that was already reported as too large.
     fn follow(
         &mut self,
         mut scanner: Scanner,
@@ -227,11 +228,11 @@ impl Decoder {
                 return is_v2.then_some(WireEvent::OversizedV2);
             }
             if is_v2 {
-                self.state = State::Beyond(scanner, None);
+                self.state = State::Oversized(scanner, None);
                 return Some(WireEvent::OversizedV2);
             }
         }
-        self.state = State::Beyond(scanner, probe);
+        self.state = State::Oversized(scanner, probe);
         None
     }
 }

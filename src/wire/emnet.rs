@@ -1,10 +1,10 @@
-//! EMNet: swaps an address for a short number that people can pass on.
+//! The legacy EMNet protocol: stores an address under a short id that users can share.
 //!
 //! - `{"msg":"ADD_PEER","IP_Peer":"any text"}` → `{"id":123456,"msg":"SUCCESS"}`
 //! - `{"msg":"ASK_IP","id":123456}` → `{"IP":"any text","msg":"SUCCESS"}`, once
 //! - any other object → `{"msg":"FAILED"}`
 //!
-//! Each reply ends with a newline and the connection stays open. What is not JSON gets no reply.
+//! Each reply ends with a newline and the connection stays open. Invalid JSON gets no reply.
 //! Keys are sorted and strings escaped as Go's encoder does, because the original is a Go program.
 
 use super::Object;
@@ -13,12 +13,12 @@ use crate::base::{ids::PeerId, limits::PEER_TEXT_BYTES_MAX};
 // A path of version 0.2.0.
 pub use self::PeerRequest as Request;
 
-/// A request of a client of EMNet.
+/// An EMNet request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerRequest {
-    /// Keep this text and name a number for it.
+    /// Store this text, and return an id for it.
     AddPeer(String),
-    /// Give back the text kept under this number, and forget it.
+    /// Return the text stored under this id, and delete it.
     AskIp(PeerId),
 }
 
@@ -49,14 +49,14 @@ impl PeerRequest {
     }
 }
 
-/// An answer of EMNet.
+/// An EMNet reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reply<'a> {
-    /// The address is kept under this number.
+    /// The text was stored under this id.
     Added(PeerId),
-    /// No such number, no room, or no such request.
+    /// The id is unknown, the table is full, or the request is invalid.
     Failed,
-    /// The text that was kept.
+    /// The stored text.
     Found(&'a str),
 }
 

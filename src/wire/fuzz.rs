@@ -1,4 +1,4 @@
-//! Hostile bytes for the ports of clients.
+//! Fuzz targets for the decoders of the client-facing ports.
 
 use std::net::IpAddr;
 

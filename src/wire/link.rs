@@ -1,114 +1,121 @@
-//! The datagrams between two neighbours, byte for byte (`proto-docs/clients/README.md` has the
-//! table for other languages).
+//! The format of the UDP datagrams between neighbours, as specified in
+//! `proto-docs/protocol/link.md`.
 //!
-//! Each side of a link draws a random [`Tag`] and names it in its hellos; from then on every
-//! datagram to it must begin with that tag, as in SCTP (RFC 9260, 8.5). A program that cannot
-//! read the link's datagrams can therefore neither end the link nor speak on it, even if it forges
-//! its source address. To keep out one that can read them as well, nodes that have keys put a proof
-//! in the place of the tag (see [`crate::client::core::link::auth`]). Nothing is encrypted.
+//! Each end of a link picks a random [`Tag`] and announces it in its hellos. Every later datagram
+//! to that end must carry the tag, like SCTP's verification tag (RFC 9260, 8.5). An off-path
+//! attacker can therefore neither close the link nor inject messages, even with a spoofed source
+//! address. Against on-path attackers, nodes that have keys replace the tag with a MAC (see
+//! `client::core::link::auth`). Nothing is encrypted.
 
 use std::fmt;
 
 use crate::base::limits::LINK_MESSAGE_BYTES_MAX;
 
-/// The number by which one side of a link knows that a datagram is meant for this link.
+/// The verification tag of one end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tag(pub(crate) u64);
 
 impl Tag {
-    /// Stands for the tag of a neighbour that has not told it yet.
+    /// Used until the neighbour has announced its tag.
     pub(crate) const UNKNOWN: Self = Self(0);
 }
 
-/// The repair id that both neighbours of a node use when it is gone. Each node tells its own in
-/// every hello, so even the neighbours of one that crashed ask for each other by one id.
+/// The repair id that both neighbours of a node use when it is gone. Every hello carries the
+/// sender's, so that the neighbours share an id even after a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeaveId(pub(crate) u128);
 
-/// The text in a RECONNECT.
+/// The form used in RECONNECT.
 impl fmt::Display for LeaveId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)
     }
 }
 
-/// One datagram: the tag of the side that it is for, and what it says.
+/// A datagram: the receiver's tag, and the payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Datagram<'a> {
     pub(crate) to: Tag,
-    pub(crate) content: Content<'a>,
+    pub(crate) payload: LinkPayload<'a>,
 }
 
-/// The meaning of a datagram.
+/// The kinds of datagram, each with its first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Content<'a> {
-    /// `!`: the answer to a hello, with the hello's time.
-    Alive(Greeting),
-    /// `?`: a question that every neighbour answers.
-    Hello(Greeting),
-    /// `x`: this link is over; the id is for the RECONNECTs of both sides.
-    Left(LeaveId),
-    /// `m` to the neighbour alone, `b` to the whole chain: a message that is acknowledged.
-    Numbered { number: u32, cast: Option<Cast>, bytes: &'a [u8] },
-    /// `d`: a message that may be lost. The number keeps it from being taken twice.
-    Plain { number: u64, bytes: &'a [u8] },
+pub(crate) enum LinkPayload<'a> {
+    /// `!`: acknowledges a hello, echoing its timestamp.
+    HelloAck(HelloBody),
+    /// `?`: a heartbeat, which is always acknowledged.
+    Hello(HelloBody),
+    /// `x`: closes the link. Both ends use the id in their RECONNECTs.
+    Leave(LeaveId),
+    /// `m` for the neighbour only, `b` for a broadcast: a message that is acknowledged.
+    Reliable { number: u32, broadcast: Option<BroadcastId>, bytes: &'a [u8] },
+    /// `d`: a message that may be lost. The number detects duplicates.
+    Unreliable { number: u64, bytes: &'a [u8] },
     /// `a`: all messages below this number have arrived.
-    Taken(u32),
+    Ack(u32),
 }
 
-/// The part that a hello and its answer have in common.
+/// The fields of a hello and of its acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Greeting {
+pub(crate) struct HelloBody {
     /// The sender's tag of this link.
     pub(crate) from: Tag,
     /// The id to use when the sender is gone.
     pub(crate) leave_id: LeaveId,
-    /// Microseconds on the clock of the side that said hello; the answer repeats them.
+    /// Microseconds on the clock of the hello's sender, which the acknowledgement echoes.
     pub(crate) time: u64,
 }
 
-/// Marks a message for the whole chain, so that no node takes it twice.
+/// Identifies a broadcast, for deduplication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Cast {
-    /// The random number of the node that sent it first.
+pub(crate) struct BroadcastId {
+    /// The random id of the originating node.
     pub(crate) origin: u64,
-    /// Counts that node's messages to the chain, from 1.
+    /// The origin's sequence number, from 1.
     pub(crate) count: u64,
 }
 
 impl<'a> Datagram<'a> {
-    /// Reads a datagram; `None` if it is none of ours.
+    /// Decodes a datagram. Returns `None` if it is malformed.
     pub(crate) fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (kind, rest) = bytes.split_first()?;
         let (to, rest) = take_u64(rest)?;
-        let content = match kind {
-            b'!' => Content::Alive(Greeting::parse(rest)?),
-            b'?' => Content::Hello(Greeting::parse(rest)?),
-            b'a' => Content::Taken(u32::from_be_bytes(rest.try_into().ok()?)),
+        let payload = match kind {
+            b'!' => LinkPayload::HelloAck(HelloBody::parse(rest)?),
+            b'?' => LinkPayload::Hello(HelloBody::parse(rest)?),
+            b'a' => LinkPayload::Ack(u32::from_be_bytes(rest.try_into().ok()?)),
             b'b' => {
                 let (number, rest) = take_u32(rest)?;
                 let (origin, rest) = take_u64(rest)?;
                 let (count, bytes) = take_u64(rest)?;
-                Content::Numbered { number, cast: Some(Cast { origin, count }), bytes }
+                LinkPayload::Reliable {
+                    number,
+                    broadcast: Some(BroadcastId { origin, count }),
+                    bytes,
+                }
             }
             b'd' => {
                 let (number, bytes) = take_u64(rest)?;
-                Content::Plain { number, bytes }
+                LinkPayload::Unreliable { number, bytes }
             }
             b'm' => {
                 let (number, bytes) = take_u32(rest)?;
-                Content::Numbered { number, cast: None, bytes }
+                LinkPayload::Reliable { number, broadcast: None, bytes }
             }
-            b'x' => Content::Left(LeaveId(u128::from_be_bytes(rest.try_into().ok()?))),
+            b'x' => LinkPayload::Leave(LeaveId(u128::from_be_bytes(rest.try_into().ok()?))),
             _ => return None,
         };
-        let fits = match content {
-            Content::Numbered { bytes, .. } | Content::Plain { bytes, .. } => {
+        let fits = match payload {
+            LinkPayload::Reliable { bytes, .. } | LinkPayload::Unreliable { bytes, .. } => {
                 bytes.len() <= LINK_MESSAGE_BYTES_MAX
             }
-            Content::Alive(_) | Content::Hello(_) | Content::Left(_) | Content::Taken(_) => true,
+            LinkPayload::HelloAck(_)
+            | LinkPayload::Hello(_)
+            | LinkPayload::Leave(_)
+            | LinkPayload::Ack(_) => true,
         };
-        fits.then_some(Self { to: Tag(to), content })
+        fits.then_some(Self { to: Tag(to), payload })
     }
 
     /// Returns the bytes to send.
@@ -119,24 +126,30 @@ impl<'a> Datagram<'a> {
             parts.iter().for_each(|part| bytes.extend(*part));
             bytes
         };
-        match self.content {
-            Content::Alive(greeting) => with(b'!', &[&greeting.to_bytes()]),
-            Content::Hello(greeting) => with(b'?', &[&greeting.to_bytes()]),
-            Content::Left(id) => with(b'x', &[&id.0.to_be_bytes()]),
-            Content::Numbered { number, cast: None, bytes } => {
+        match self.payload {
+            LinkPayload::HelloAck(body) => with(b'!', &[&body.to_bytes()]),
+            LinkPayload::Hello(body) => with(b'?', &[&body.to_bytes()]),
+            LinkPayload::Leave(id) => with(b'x', &[&id.0.to_be_bytes()]),
+            LinkPayload::Reliable { number, broadcast: None, bytes } => {
                 with(b'm', &[&number.to_be_bytes(), bytes])
             }
-            Content::Numbered { number, cast: Some(Cast { origin, count }), bytes } => with(
+            LinkPayload::Reliable {
+                number,
+                broadcast: Some(BroadcastId { origin, count }),
+                bytes,
+            } => with(
                 b'b',
                 &[&number.to_be_bytes(), &origin.to_be_bytes(), &count.to_be_bytes(), bytes],
             ),
-            Content::Plain { number, bytes } => with(b'd', &[&number.to_be_bytes(), bytes]),
-            Content::Taken(next) => with(b'a', &[&next.to_be_bytes()]),
+            LinkPayload::Unreliable { number, bytes } => {
+                with(b'd', &[&number.to_be_bytes(), bytes])
+            }
+            LinkPayload::Ack(next) => with(b'a', &[&next.to_be_bytes()]),
         }
     }
 }
 
-impl Greeting {
+impl HelloBody {
     fn parse(bytes: &[u8]) -> Option<Self> {
         let (from, rest) = take_u64(bytes)?;
         let (id, time) = rest.split_first_chunk()?;
@@ -167,25 +180,31 @@ mod tests {
 
     use super::*;
 
-    /// The table of `proto-docs/clients/README.md`, which clients in other languages follow.
+    /// The table in `proto-docs/protocol/link.md`, which clients in other languages follow.
     #[test]
     fn the_bytes_are_those_of_the_table() {
-        let greeting = Greeting { from: Tag(2), leave_id: LeaveId(3), time: 4 };
-        let cast = Some(Cast { origin: 6, count: 7 });
+        let body = HelloBody { from: Tag(2), leave_id: LeaveId(3), time: 4 };
+        let broadcast = Some(BroadcastId { origin: 6, count: 7 });
         let id = "00000000000000000000000000000003";
-        for (content, expected) in [
-            (Content::Hello(greeting), format!("3f 1 0000000000000002{id}0000000000000004")),
-            (Content::Alive(greeting), format!("21 1 0000000000000002{id}0000000000000004")),
-            (Content::Left(LeaveId(3)), format!("78 1 {id}")),
-            (Content::Plain { number: 5, bytes: b"hi" }, "64 1 00000000000000056869".to_owned()),
-            (Content::Numbered { number: 5, cast: None, bytes: b"hi" }, "6d 1 000000056869".into()),
+        for (payload, expected) in [
+            (LinkPayload::Hello(body), format!("3f 1 0000000000000002{id}0000000000000004")),
+            (LinkPayload::HelloAck(body), format!("21 1 0000000000000002{id}0000000000000004")),
+            (LinkPayload::Leave(LeaveId(3)), format!("78 1 {id}")),
             (
-                Content::Numbered { number: 5, cast, bytes: b"hi" },
+                LinkPayload::Unreliable { number: 5, bytes: b"hi" },
+                "64 1 00000000000000056869".to_owned(),
+            ),
+            (
+                LinkPayload::Reliable { number: 5, broadcast: None, bytes: b"hi" },
+                "6d 1 000000056869".into(),
+            ),
+            (
+                LinkPayload::Reliable { number: 5, broadcast, bytes: b"hi" },
                 "62 1 00000005000000000000000600000000000000076869".into(),
             ),
-            (Content::Taken(5), "61 1 00000005".into()),
+            (LinkPayload::Ack(5), "61 1 00000005".into()),
         ] {
-            let datagram = Datagram { to: Tag(1), content };
+            let datagram = Datagram { to: Tag(1), payload };
             let bytes = datagram.to_bytes();
             let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
             assert_eq!(hex, expected.replace(" 1 ", "0000000000000001"));
@@ -196,12 +215,12 @@ mod tests {
     #[test]
     fn a_message_fits_into_any_ipv6_packet() {
         let bytes = &[0; LINK_MESSAGE_BYTES_MAX + 1];
-        let cast = Some(Cast { origin: 1, count: 1 });
-        let content = |bytes| Content::Numbered { number: 0, cast, bytes };
-        let largest = Datagram { to: Tag(1), content: content(&bytes[1..]) }.to_bytes();
+        let broadcast = Some(BroadcastId { origin: 1, count: 1 });
+        let payload = |bytes| LinkPayload::Reliable { number: 0, broadcast, bytes };
+        let largest = Datagram { to: Tag(1), payload: payload(&bytes[1..]) }.to_bytes();
         assert!(largest.len() <= 1280 - 40 - 8, "RFC 8200: every link carries 1,280 bytes");
         assert!(Datagram::parse(&largest).is_some());
-        let larger = Datagram { to: Tag(1), content: content(bytes) }.to_bytes();
+        let larger = Datagram { to: Tag(1), payload: payload(bytes) }.to_bytes();
         assert_eq!(Datagram::parse(&larger), None);
     }
 

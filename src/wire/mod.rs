@@ -1,37 +1,45 @@
-//! The clients' bytes and messages. Pure: no IO, no clock, nothing that waits.
+//! Codecs for the client-facing protocols, in both directions. This module does no IO and reads no
+//! clock.
+//!
+//! | module | protocol |
+//! |---|---|
+//! | [`v2`] | protocol 2 |
+//! | [`chain`], [`repair`], [`emnet`] | the legacy protocol's three TCP servers |
+//! | [`stun`], [`reflector`] | address discovery over UDP |
+//! | `link` | datagrams between neighbours |
 //!
 //! # Framing
 //!
-//! A message is a bare JSON object: no length before it, no newline behind it, and any number of
-//! them in one packet or any number of packets for one. A [`Decoder`] finds where each begins and
-//! ends; the seed took the bytes of one `read` for a message. White space between messages is
-//! nothing. Other bytes there are *junk*: they are passed over up to the next `{`, because a
-//! correct message must not suffer from what a careless program sent before it.
+//! A TCP message is a bare JSON object, without a length prefix or a required delimiter. A
+//! [`Decoder`] finds the boundaries however the stream is segmented; the original implementation
+//! treated each `read` as one message. Whitespace between messages is ignored. Other bytes there
+//! are *junk*, and are skipped up to the next `{`, so that they do not affect a valid message that
+//! follows.
 //!
-//! One kind of junk is not forgiven: a connection that begins with an HTTP request line is deaf
-//! from then on. Any web page can make a browser send a POST with a body of its choosing, and the
-//! body must not be taken for a message of the browser's owner.
+//! The exception is a connection that starts with an HTTP request line, which is ignored from then
+//! on. Any web page can make a browser POST a body of its choice, and that body must not be
+//! accepted as a request from the browser's user.
 //!
 //! # Dialect
 //!
-//! JSON comes first: what is JSON means what JSON says. What is not is read as the seed's
-//! chain and repair servers read it ([`Dialect::Seed`]): keys and values without quotes, trailing
-//! commas, raw control characters in strings. Two rules hold for both: the last of equal keys
-//! counts, and invalid UTF-8 becomes U+FFFD. EMNet was written with a real JSON parser and gets
-//! JSON only ([`Dialect::Json`]).
+//! Valid JSON is always parsed as JSON. Other input is parsed as leniently as by the original chain
+//! and repair servers ([`Dialect::Seed`]), which accept unquoted keys and values, trailing commas,
+//! and raw control characters in strings. In both cases the last duplicate key wins, and invalid
+//! UTF-8 becomes U+FFFD. The original EMNet used a real JSON parser, so its port accepts only JSON
+//! ([`Dialect::Json`]).
 //!
 //! # Limits
 //!
-//! A message has at most [`MESSAGE_BYTES_MAX`](crate::base::limits::MESSAGE_BYTES_MAX) bytes and
-//! [`MESSAGE_DEPTH_MAX`](crate::base::limits::MESSAGE_DEPTH_MAX) open brackets. One that has more is
-//! reported once and never kept; its bytes are followed to its end if they can be, so that what
-//! lies inside is not taken for messages, and the message behind it is heard.
+//! A message has at most [`MESSAGE_BYTES_MAX`](crate::base::limits::MESSAGE_BYTES_MAX) bytes, and a
+//! nesting depth of at most [`MESSAGE_DEPTH_MAX`](crate::base::limits::MESSAGE_DEPTH_MAX). One that
+//! exceeds a limit is reported once and not buffered. Where possible it is skipped to its end, so
+//! that nested objects are not mistaken for messages and the next message is still decoded.
 //!
-//! # Faults
+//! # Errors
 //!
-//! A legacy client sees silence and an open connection after every mistake. So nothing here
-//! makes an error reply; a [`WireError`] or an [`Ignored`] is for the metrics and the log. The page
-//! for authors of clients is `proto-docs/protocol/messages.md`.
+//! The legacy protocol has no error replies: an invalid request is ignored, and the connection
+//! stays open. [`WireError`] and [`Ignored`] go to metrics and logs.
+//! `proto-docs/protocol/messages.md` describes this for client authors.
 
 mod address;
 pub mod chain;
@@ -61,16 +69,16 @@ pub use address::{AddressPolicy, Forbidden, UnknownPolicy, allow};
 pub use decoder::Decoder;
 pub use object::{Dialect, Object, Value};
 
-/// Bytes that are no message.
+/// A framing or syntax error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum WireError {
-    /// The connection began with an HTTP request line; nothing on it is listened to any more.
+    /// The connection started with an HTTP request line; all further input is ignored.
     #[error("the peer speaks HTTP")]
     Http,
-    /// Something else than white space between messages.
+    /// Bytes other than whitespace between messages.
     #[error("junk between messages")]
     Junk,
-    /// A message that is not JSON where only JSON is understood, or one that has no end.
+    /// A truncated message, or invalid JSON where JSON is required.
     #[error("malformed message")]
     Malformed,
     /// A message that nests deeper than [`crate::base::limits::MESSAGE_DEPTH_MAX`].
@@ -94,7 +102,7 @@ impl WireError {
     }
 }
 
-/// Why a complete message is not a request to this server.
+/// Why a well-formed message is not a valid legacy request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Ignored {
     /// The client may not announce this socket.
@@ -106,13 +114,13 @@ pub enum Ignored {
     /// The repair id is longer than [`crate::base::limits::REPAIR_ID_BYTES_MAX`].
     #[error("id too long")]
     IdTooLong,
-    /// A field that must be there is not, or is not a string.
+    /// A required field is missing or is not a string.
     #[error("missing field")]
     MissingField,
     /// A field that must be an `ip:port` is not.
     #[error("not a socket")]
     NotASocket,
-    /// `msg` is missing or not the word that this server listens to.
+    /// `msg` is missing, or names a request that this server does not handle.
     #[error("unknown message")]
     UnknownMessage,
 }

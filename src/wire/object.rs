@@ -1,4 +1,4 @@
-//! A message as named fields, read from its complete text.
+//! Parses the text of one message into its fields, as JSON or in the lenient legacy dialect.
 
 use std::{borrow::Cow, fmt};
 
@@ -10,29 +10,29 @@ use super::{
 };
 use crate::base::ids::Part;
 
-/// The way in which a message that is not JSON is read.
+/// How to treat a message that is not valid JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
-    /// Not at all, as EMNet does.
+    /// Reject it, as EMNet does.
     Json,
-    /// With the leniency of the seed's chain and repair servers.
+    /// Parse it as leniently as the original chain and repair servers.
     Seed,
 }
 
-/// The fields of one message, as they came. Of a key that comes twice the last value counts.
+/// The fields of one message, in order. The last duplicate key wins.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Object {
     fields: Vec<(String, Value)>,
-    /// Whether it took the seed's leniency to read it.
+    /// Whether it needed the lenient parser.
     is_lenient: bool,
 }
 
-/// The value of a field, as far as the protocols care.
+/// A field value, limited to the types that the protocols use.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
-    /// A number, as JavaScript and the seed would hold it.
+    /// A number, as JavaScript and the original implementation represent it.
     Number(f64),
-    /// Null, an object, or an array of other things than strings: no message has a use for them.
+    /// Null, an object, or an array with non-string items. No message uses these.
     Other,
     /// A string.
     Text(String),
@@ -42,7 +42,7 @@ pub enum Value {
     Truth(bool),
 }
 
-/// The strings that are kept of an array: the first ones.
+/// Maximum strings kept from an array; the rest are dropped.
 pub(super) const TEXTS_MAX: usize = 32;
 
 /// The largest integer that every JSON parser reads exactly (RFC 8259, 6).
@@ -59,7 +59,7 @@ impl Object {
         }
     }
 
-    /// Returns whether it is JSON, and not only what the seed would take for it.
+    /// Returns whether the message was valid JSON.
     pub fn is_json(&self) -> bool {
         !self.is_lenient
     }
@@ -114,8 +114,8 @@ impl Object {
         }
     }
 
-    /// Parses in the seed's way: fields lie between commas, keys before colons, quotes are
-    /// optional.
+    /// Parses like the original implementation: commas separate fields, a colon ends the key, and
+    /// quotes are optional.
     fn parse_leniently(text: &str) -> Self {
         let mut fields = Vec::new();
         let mut scanner = Scanner::new();

@@ -1,8 +1,9 @@
-//! EMUDP: tells the sender of a datagram its `ip:port`.
+//! The reflector (the original implementation's EMUDP), which replies to a datagram with its source
+//! `ip:port`.
 //!
-//! STUN requests get a STUN answer. Everything else, even nothing, gets the address as text: the
-//! seed's protocol. Since a datagram's source can be forged, an answer must never be worth a
-//! further answer: two such servers would keep each other busy for ever with one forged packet.
+//! A STUN request gets a STUN response. Any other datagram, even an empty one, gets the address as
+//! text, which is the legacy protocol. Source addresses can be spoofed, so a reply must never
+//! trigger another reply: one forged packet would keep two reflectors in an endless loop.
 
 use std::net::IpAddr;
 
@@ -51,10 +52,10 @@ impl AsRef<[u8]> for Reflection {
 /// Why a datagram is not answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Silence {
-    /// It is itself the answer of such a server.
+    /// It is another reflector's reply.
     #[error("an answer of a reflector")]
     Reflection,
-    /// It claims to come from where no client can be.
+    /// Its source address cannot be a client's.
     #[error("not a client's socket")]
     Source,
     /// It is STUN that must not be answered.
@@ -73,8 +74,8 @@ impl Silence {
     }
 }
 
-/// Returns the answer to a datagram from `source`. The server's own sockets must be kept out
-/// before.
+/// Returns the reply to a datagram from `source`. The caller must filter out the server's own
+/// sockets.
 pub fn answer(payload: &[u8], source: Endpoint) -> Result<Reflection, Silence> {
     if !may_be_client(source) {
         return Err(Silence::Source);
@@ -89,8 +90,8 @@ pub fn answer(payload: &[u8], source: Endpoint) -> Result<Reflection, Silence> {
     Ok(Reflection::Text(source.to_string()))
 }
 
-/// Returns whether a payload is what a reflector answers: an `ip:port`, in our spelling or in that
-/// of the seed, which prints IPv6 without brackets; or STUN that is not a request.
+/// Returns whether a payload looks like a reflector's reply: an `ip:port`, or STUN other than a
+/// request. IPv6 may lack brackets, as in the original implementation.
 pub fn is_reflection(payload: &[u8]) -> bool {
     if stun::is_stun(payload) {
         return stun::BindingRequest::parse(payload).is_err();
@@ -120,7 +121,7 @@ pub(crate) fn parse_text(datagram: &[u8]) -> Option<std::net::SocketAddr> {
     Some((ip.to_canonical(), port.parse().ok()?).into())
 }
 
-/// Returns whether a client can be at this socket: a single host's address, and no service's port.
+/// Returns whether a source is plausible for a client: a unicast address and an unprivileged port.
 fn may_be_client(source: Endpoint) -> bool {
     let broadcast = matches!(source.ip, IpAddr::V4(ip) if ip.is_broadcast());
     source.port >= CLIENT_PORT_MIN

@@ -1,7 +1,8 @@
-//! The repair server (the seed's EMDisi): a client whose neighbour left gets another one.
+//! The legacy repair protocol (the original implementation's EMDisi): a client whose neighbour has
+//! left requests a new one.
 //!
 //! - request: `{"msg":"RECONNECT","id":"any text","ip":"ip:port"}`, where `ip` is the client's own
-//!   socket that lost its partner
+//!   socket that lost its neighbour
 //! - reply: `{"msg":"CONNECT","ip":"ip:port"}`
 
 #[cfg(feature = "client")]
@@ -16,12 +17,13 @@ use crate::base::{
     limits::REPAIR_ID_BYTES_MAX,
 };
 
-/// A client asks for a new partner for one of its sockets.
+/// A request for a new neighbour for one socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReconnectRequest {
-    /// The id that both callers share: any text, even none, as in the seed.
+    /// The id that both clients share. As in the original implementation, any string is valid, even
+    /// an empty one.
     pub id: RepairId,
-    /// The socket that lost its partner.
+    /// The socket that lost its neighbour.
     pub orphan: OrphanAddr,
 }
 
@@ -41,7 +43,7 @@ impl ReconnectRequest {
     }
 }
 
-/// Returns the bytes that tell a client to connect its orphaned socket to `ip`.
+/// Encodes the reply that introduces `ip` as the new neighbour.
 pub fn reply(ip: &Socket) -> Vec<u8> {
     #[derive(Serialize)]
     struct Reply<'a> {

@@ -1,24 +1,24 @@
-//! Finds the end of a message byte by byte, and never looks at a byte twice.
+//! A single-pass tokeniser that finds where a message ends, one byte at a time.
 //!
-//! A string begins only where a key or a value may begin; anywhere else a quote is mere text.
-//! For well-formed JSON this is JSON's own rule. It also bounds what broken text can do: a
-//! message that lost its end does not swallow the next one if it was cut outside a string, because
-//! an opening brace where no value may begin is taken as the start of a new message.
+//! A quote starts a string only where a key or value may start; elsewhere it is ordinary text. For
+//! valid JSON this matches JSON's grammar. It also limits the damage from malformed input: an
+//! opening brace where no value may start begins a new message, so a message truncated outside a
+//! string does not swallow the next one.
 
 use crate::base::limits::MESSAGE_DEPTH_MAX;
 
 /// The meaning of one byte of a message for its structure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Behind a key of the outermost object.
+    /// The colon after a key of the outermost object.
     Colon,
-    /// Behind a field of the outermost object.
+    /// The comma after a field of the outermost object.
     Comma,
     /// The brace that closes the message.
     End,
-    /// A brace that opens a new message, because the one so far has lost its end.
+    /// A brace that opens a new message, because the current one was truncated.
     Restart,
-    /// A bracket that opens one level more than may be. The scanner cannot follow any further.
+    /// A bracket that exceeds the depth limit. The scanner cannot continue.
     TooDeep,
     /// Anything else.
     Within,
@@ -27,17 +27,17 @@ pub(super) enum Step {
 /// Where in a message the next byte lies.
 #[derive(Clone, Copy, Debug)]
 enum Position {
-    /// In a string, behind a backslash.
+    /// In a string, after a backslash.
     Escape,
     /// Where a key or a value may begin.
     Start,
     /// In a string.
     String,
-    /// In an unquoted key or value, or behind a complete one.
+    /// In an unquoted key or value, or after a complete one.
     Text,
 }
 
-/// The state between two bytes of a message. It stands behind the opening brace at first.
+/// The scanner's state within one message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Scanner {
     place: Position,
@@ -52,7 +52,7 @@ pub(super) struct Scanner {
 const _: () = assert!(MESSAGE_DEPTH_MAX <= u32::BITS as usize, "each open bracket has its bit");
 
 impl Scanner {
-    /// Returns the state behind the brace that opens a message.
+    /// Returns the state after a message's opening brace.
     pub(super) fn new() -> Self {
         Self { place: Position::Start, in_key: true, open: 1, depth: 1 }
     }
@@ -98,7 +98,7 @@ impl Scanner {
         Step::Within
     }
 
-    /// Closes the innermost bracket; what follows stands behind a value.
+    /// Closes the innermost bracket, which completes a value.
     fn close(&mut self) {
         self.depth -= 1;
         self.open >>= 1;

@@ -27,7 +27,7 @@ impl Core {
             return false;
         }
         for (part, end) in PARTS.into_iter().zip(mark.0) {
-            self.half(part).outgoing.abandon(end);
+            self.side(part).outgoing.abandon(end);
         }
         self.count_dropped();
         true
@@ -36,29 +36,29 @@ impl Core {
     /// Counts all that is still queued when the node has ended.
     pub(crate) fn abandon_queues(&mut self) {
         let now = self.now;
-        for half in [&mut self.tail, &mut self.head] {
-            let end = half.outgoing.end();
-            let was_flushing = half.is_flushing(end, now);
-            half.outgoing.restart();
-            half.outgoing.abandon(end);
-            half.count_dropped(was_flushing);
+        for side in [&mut self.tail, &mut self.head] {
+            let end = side.outgoing.end();
+            let was_flushing = side.is_flushing(end, now);
+            side.outgoing.restart();
+            side.outgoing.abandon(end);
+            side.count_dropped(was_flushing);
         }
         self.count_dropped();
     }
 
     /// Returns the undelivered messages of tail and head since the last call.
     pub(crate) fn take_undelivered(&mut self) -> [u64; 2] {
-        PARTS.map(|part| std::mem::take(&mut self.half(part).undelivered))
+        PARTS.map(|part| std::mem::take(&mut self.side(part).undelivered))
     }
 
     fn count_dropped(&mut self) {
         for part in PARTS {
-            let is_in_chain = self.half(part.opposite()).is_up();
-            let half = self.half(part);
+            let is_in_chain = self.side(part.opposite()).is_up();
+            let side = self.side(part);
             // When the outermost node crashes, its gap never closes. So broadcasts into a gap only
             // count once a node turns out to be behind it.
-            let may_be_end = half.beyond == Beyond::Gap && half.unreachable.is_none();
-            half.count_dropped(!(may_be_end && is_in_chain));
+            let may_be_end = side.beyond == Beyond::Gap && side.unreachable.is_none();
+            side.count_dropped(!(may_be_end && is_in_chain));
         }
     }
 
@@ -67,12 +67,12 @@ impl Core {
         self.count_dropped();
         let now = self.now;
         for part in PARTS {
-            let half = self.half(part);
-            if half.unreported == 0 || half.report_at.is_some_and(|at| now < at) {
+            let side = self.side(part);
+            if side.unreported == 0 || side.report_at.is_some_and(|at| now < at) {
                 continue;
             }
-            half.report_at = Some(now + REPORT_INTERVAL);
-            let count = std::mem::take(&mut half.unreported);
+            side.report_at = Some(now + REPORT_INTERVAL);
+            let count = std::mem::take(&mut side.unreported);
             let text = format!("no {part} neighbour answered in time; messages dropped: {count}");
             self.report(Arc::new(Trouble::of_side(Trouble::UNDELIVERED, part, text)));
         }
@@ -80,9 +80,9 @@ impl Core {
 
     /// Records what the service knows about the chain beyond a side.
     pub(super) fn set_beyond(&mut self, part: Part, beyond: Beyond) {
-        self.half(part).beyond = beyond;
+        self.side(part).beyond = beyond;
         if beyond == Beyond::End {
-            self.half(part).outgoing.release_broadcasts();
+            self.side(part).outgoing.release_broadcasts();
             self.clear_unreachable(part);
         }
     }

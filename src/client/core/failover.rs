@@ -12,7 +12,7 @@ use super::connector::{ADDRESSES_MAX, Alternatives};
 /// HELLO takes one round trip, two with TLS.
 const HELLO_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// The silence after which a server may be an original, which never sends HELLO.
+/// The silence after which a server is presumed to be a legacy one, which never sends HELLO.
 const LEGACY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// WELCOME takes a commit.
@@ -21,7 +21,7 @@ const WELCOME_TIMEOUT: Duration = Duration::from_secs(1);
 /// An instance without a leader sends NOT_READY after half of this.
 const TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
-/// First and longest wait at a presumed original before the other addresses are tried again.
+/// Initial and maximum wait at a presumed legacy server before the other addresses are retried.
 const RECHECK_AFTER: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(60)];
 
 /// The connection attempts since the last WELCOME.

@@ -1,8 +1,11 @@
-//! From the TCP connection to WELCOME: HELLO, timeouts, and the errors that are worth a retry.
+//! The protocol 2 handshake, from the TCP connection through HELLO to WELCOME, with its timeouts
+//! and retryable errors.
 
 use std::{net::SocketAddr, time::Duration};
 
-use super::{Action, Core, PARTS, connector::Alternatives, session::CallStage, stun::Mirror};
+use super::{
+    Action, Core, PARTS, connector::Alternatives, session::SessionPhase, stun::StunClient,
+};
 use crate::{
     base::ids::{Endpoint, Part},
     client::{
@@ -21,52 +24,51 @@ const SEQ_RETRIES_MAX: u32 = 3;
 /// Keeps the raised `seq` ahead of the reconnects of an earlier program that is still running.
 const SEQ_MARGIN: u64 = 1000;
 
-/// Least wait before a rejected address is announced again.
+/// Minimum backoff before a rejected address is announced again.
 const BAD_ADDRESS_BACKOFF: Duration = Duration::from_secs(1);
 
 impl Core {
-    pub(super) fn handle_connected(&mut self, at: SocketAddr, alternatives: Alternatives) {
+    pub(super) fn start_handshake(&mut self, at: SocketAddr, alternatives: Alternatives) {
         self.failover.connected(at, alternatives);
         if self.service.scheme == Scheme::Legacy {
-            return self.service_is(None);
+            return self.set_service_trouble(None);
         }
         let hello_by = self.now + self.failover.hello_timeout(self.may_be_legacy());
-        self.talk.stage = CallStage::Reached { hello_by };
+        self.session.phase = SessionPhase::AwaitingHello { hello_by };
     }
 
     fn may_be_legacy(&self) -> bool {
-        !self.talk.is_spoken
-            && self.service.scheme != Scheme::Secure
-            && self.service.name.is_empty()
+        !self.session.is_v2 && self.service.scheme != Scheme::Secure && self.service.name.is_empty()
     }
 
     pub(super) fn handle_hello(&mut self, servers: Vec<HostPort>, reflectors: Vec<HostPort>) {
         self.learn_servers(servers);
         self.learn_reflectors(reflectors);
         let welcome_by = self.now + self.failover.welcome_timeout();
-        (self.talk.is_spoken, self.talk.stage) = (true, CallStage::Greeted { welcome_by });
+        (self.session.is_v2, self.session.phase) =
+            (true, SessionPhase::AwaitingWelcome { welcome_by });
         let (now, is_isolated) = (self.now, self.is_isolated());
         for part in PARTS {
             if is_isolated {
-                self.half(part).mirror.retry_now(now);
+                self.side(part).stun.retry_now(now);
             }
-            let asked = self.half(part).inquiry.reset();
-            self.actions.extend(asked.map(Action::HangUp));
+            let pending = self.side(part).connector.reset();
+            self.actions.extend(pending.map(Action::Disconnect));
         }
     }
 
     pub(super) fn learn_servers(&mut self, mut servers: Vec<HostPort>) {
         let Some(current) = self.failover.current() else { return };
         servers.retain(|server| !is_foreign_loopback(server, current));
-        if servers.is_empty() || servers == self.talk.servers {
+        if servers.is_empty() || servers == self.session.servers {
             return;
         }
         let is_other =
             |server: &HostPort| *server != self.service.chain && *server != HostPort::of(current);
-        if self.talk.servers.is_empty() && servers.iter().any(is_other) {
+        if self.session.servers.is_empty() && servers.iter().any(is_other) {
             self.failover.learn_of_others();
         }
-        self.talk.servers = servers;
+        self.session.servers = servers;
     }
 
     fn learn_reflectors(&mut self, mut reflectors: Vec<HostPort>) {
@@ -81,45 +83,47 @@ impl Core {
                 && !is_foreign_loopback(at, current)
         });
         reflectors.extend(same_host);
-        if reflectors != self.talk.reflectors && !self.is_address_confirmed() {
-            self.look_at = self.now;
+        if reflectors != self.session.reflectors && !self.is_address_confirmed() {
+            self.discover_at = self.now;
         }
-        self.talk.reflectors = reflectors;
+        self.session.reflectors = reflectors;
     }
 
     pub(super) fn handle_rebound(&mut self, part: Part, port: u16) {
-        self.half(part).mirror = Mirror::new(port);
-        self.look_at = self.now;
+        self.side(part).stun = StunClient::new(port);
+        self.discover_at = self.now;
     }
 
     /// Returns whether STUN has confirmed the addresses of both sockets.
     pub(super) fn is_address_confirmed(&self) -> bool {
-        self.tail.mirror.is_confirmed() && self.head.mirror.is_confirmed()
+        self.tail.stun.is_confirmed() && self.head.stun.is_confirmed()
     }
 
     pub(super) fn handle_handshake_timeout(&mut self) {
         let Some(at) = self.failover.current() else { return };
-        match self.talk.stage {
-            CallStage::Reached { hello_by } if hello_by <= self.now => self.handle_no_hello(at),
-            CallStage::Greeted { welcome_by } if welcome_by <= self.now => {
+        match self.session.phase {
+            SessionPhase::AwaitingHello { hello_by } if hello_by <= self.now => {
+                self.handle_no_hello(at)
+            }
+            SessionPhase::AwaitingWelcome { welcome_by } if welcome_by <= self.now => {
                 self.failover.welcome_timeouts += 1;
                 let text = format!("{at} sent no WELCOME in time: it may have no quorum; retrying");
                 self.fail_over(Trouble::new(text));
             }
-            CallStage::PresumedLegacy { recheck_at } if recheck_at <= self.now => {
+            SessionPhase::PresumedLegacy { recheck_at } if recheck_at <= self.now => {
                 self.fail_over(Trouble::new(format!("{at} is silent; trying another address")));
             }
-            CallStage::Greeted { .. }
-            | CallStage::PresumedLegacy { .. }
-            | CallStage::Reached { .. }
-            | CallStage::Silent
-            | CallStage::Welcome => {}
+            SessionPhase::AwaitingWelcome { .. }
+            | SessionPhase::PresumedLegacy { .. }
+            | SessionPhase::AwaitingHello { .. }
+            | SessionPhase::Idle
+            | SessionPhase::Established => {}
         }
     }
 
     fn handle_no_hello(&mut self, address: SocketAddr) {
         let (at, name) = (&self.service.chain, &self.service.name);
-        let text = if self.talk.is_spoken || self.failover.has_untried() {
+        let text = if self.session.is_v2 || self.failover.has_untried() {
             format!("{address} does not answer; trying another instance")
         } else if self.service.scheme == Scheme::Secure {
             format!(
@@ -132,11 +136,11 @@ impl Core {
                  leave /{name} out of the URL"
             )
         } else {
-            self.talk.stage = match self.failover.schedule_recheck() {
-                Some(after) => CallStage::PresumedLegacy { recheck_at: self.now + after },
-                None => CallStage::Silent,
+            self.session.phase = match self.failover.schedule_recheck() {
+                Some(after) => SessionPhase::PresumedLegacy { recheck_at: self.now + after },
+                None => SessionPhase::Idle,
             };
-            return self.service_is(None);
+            return self.set_service_trouble(None);
         };
         self.failover.hello_timeouts += 1;
         self.fail_over(Trouble::new(text));
@@ -144,33 +148,33 @@ impl Core {
 
     /// Abandons the current instance. Backoff only begins when all have been tried.
     fn fail_over(&mut self, trouble: Trouble) {
-        self.give_up(trouble);
+        self.abort_connection(trouble);
         if self.failover.has_untried() {
-            self.inquiry.skip_backoff();
+            self.connector.skip_backoff();
         }
     }
 
     /// Handles an ERROR. `retry_after` is set if the service considers it temporary.
     pub(super) fn handle_error(&mut self, mut trouble: Trouble, mut retry_after: Option<Duration>) {
-        let talk = &mut self.talk;
+        let session = &mut self.session;
         match Code::parse(&trouble.code) {
             Some(Code::NotReady) if self.failover.has_untried() => return self.fail_over(trouble),
             // STUN may still answer, or the address has changed since it did.
-            Some(Code::BadAddress) if !talk.announced_confirmed || talk.was_welcome => {
-                if !talk.announced_confirmed {
+            Some(Code::BadAddress) if !session.announced_confirmed || session.was_established => {
+                if !session.announced_confirmed {
                     trouble.text += "; no STUN server has answered yet: UDP may be blocked \
                                      (usually port 3478), or the service has STUN off (then name a \
                                      server with ?udp=)";
                 }
-                talk.awaits_address = true;
-                (self.look_at, retry_after) = (self.now, Some(BAD_ADDRESS_BACKOFF));
+                session.awaits_address = true;
+                (self.discover_at, retry_after) = (self.now, Some(BAD_ADDRESS_BACKOFF));
             }
             // A NAT may give two sockets the same public port toward different reflectors. Both
             // keep their mappings alive, so only another socket ends the conflict.
             Some(Code::AddressTaken) => {
                 if let Some(part) = PARTS.into_iter().find(|part| part.as_str() == trouble.field)
-                    && self.half(part).partner().is_none()
-                    && self.half(part).mirror.is_confirmed()
+                    && self.side(part).link().is_none()
+                    && self.side(part).stun.is_confirmed()
                 {
                     self.actions.push(Action::Rebind(part));
                     retry_after = Some(BAD_ADDRESS_BACKOFF);
@@ -178,19 +182,21 @@ impl Core {
             }
             // The clock went back since the last run. After a WELCOME the error is final, or two
             // programs with one secret would take turns.
-            Some(Code::TakenOver) if !talk.was_welcome && talk.seq_retries < SEQ_RETRIES_MAX => {
+            Some(Code::TakenOver)
+                if !session.was_established && session.seq_retries < SEQ_RETRIES_MAX =>
+            {
                 if let Some(highest) = highest_seq(&trouble.text) {
-                    talk.seq = talk.seq.max(highest + SEQ_MARGIN);
-                    talk.seq_retries += 1;
+                    session.seq = session.seq.max(highest + SEQ_MARGIN);
+                    session.seq_retries += 1;
                     retry_after = Some(Duration::ZERO);
                 }
             }
             Some(_) | None => {}
         }
         let Some(after) = retry_after else { return self.refuse(trouble) };
-        self.give_up(trouble);
-        let until = self.now + after.mul_f64(1.0 + self.draw());
-        self.inquiry.hold(until);
+        self.abort_connection(trouble);
+        let until = self.now + after.mul_f64(1.0 + self.jitter());
+        self.connector.defer_until(until);
     }
 }
 

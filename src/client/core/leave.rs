@@ -1,27 +1,27 @@
-//! The end of a node, step by step: its neighbours get what was sent before, the service links them
-//! with each other, and they are told.
+//! Graceful shutdown: the node flushes its queues, sends LEAVE so that the service links its
+//! neighbours to each other, and then notifies the neighbours.
 
 use std::{
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use super::{Action, Core, PARTS, session::CallStage, side::ALONE_LINGER};
+use super::{Action, Core, PARTS, session::SessionPhase, side::ALONE_LINGER};
 use crate::{
     base::ids::Part,
     client::event::{Event, Trouble},
     wire::{
-        link::Content,
+        link::LinkPayload,
         v2::client::{Beyond, ClientRequest},
     },
 };
 
-/// Longest wait for the service's BYE, which comes when the leave is on its disks.
-const BYE_MAX: Duration = Duration::from_secs(1);
+/// Timeout for BYE, which the service sends once the leave is durable.
+const BYE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A neighbour hears that we leave as often as this, since a datagram may be lost.
-const FAREWELLS: u32 = 3;
-const BETWEEN_FAREWELLS: Duration = Duration::from_millis(40);
+/// The leave datagram is sent this many times, because it may be lost.
+const LEAVE_COPIES: u32 = 3;
+const LEAVE_INTERVAL: Duration = Duration::from_millis(40);
 
 /// The fate of a node's identity when the node ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,42 +33,42 @@ pub enum CloseMode {
     Detach,
 }
 
-/// The way out.
+/// The progress of a shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Departure {
-    /// The node stays.
-    Staying,
-    /// The neighbours acknowledge the last messages.
-    Sending { mode: CloseMode, by: Option<Instant>, alone_by: Instant },
-    /// The service has been told.
-    Leaving { by: Instant },
-    /// The neighbours are told; they have heard it this often.
-    Parting { said: u32, next_at: Instant },
-    /// Nothing is left to do.
-    Gone,
+pub(super) enum ShutdownState {
+    /// No shutdown was requested.
+    Running,
+    /// Waiting for the neighbours to acknowledge the last messages.
+    Flushing { mode: CloseMode, by: Option<Instant>, alone_by: Instant },
+    /// LEAVE was sent.
+    AwaitingBye { by: Instant },
+    /// Sending leave datagrams; `sent` counts them.
+    Notifying { sent: u32, next_at: Instant },
+    /// The node has stopped.
+    Closed,
 }
 
-impl Departure {
-    /// Returns whether the node still has its place, and passes on what comes.
+impl ShutdownState {
+    /// Returns whether the node is still in the chain, and forwards messages.
     pub(super) fn is_open(self) -> bool {
-        matches!(self, Self::Staying | Self::Sending { .. })
+        matches!(self, Self::Running | Self::Flushing { .. })
     }
 
     /// Returns when the next step is due.
     pub(super) fn deadlines(self) -> [Option<Instant>; 2] {
         match self {
-            Self::Staying | Self::Gone => [None, None],
-            Self::Sending { by, alone_by, .. } => [by, Some(alone_by)],
-            Self::Leaving { by: at } | Self::Parting { next_at: at, .. } => [Some(at), None],
+            Self::Running | Self::Closed => [None, None],
+            Self::Flushing { by, alone_by, .. } => [by, Some(alone_by)],
+            Self::AwaitingBye { by: at } | Self::Notifying { next_at: at, .. } => [Some(at), None],
         }
     }
 }
 
 impl Core {
     pub(super) fn close(&mut self, mode: CloseMode, linger: Duration) {
-        if self.departure == Departure::Staying {
+        if self.shutdown == ShutdownState::Running {
             let (by, alone_by) = (self.now.checked_add(linger), self.now + ALONE_LINGER);
-            self.departure = Departure::Sending { mode, by, alone_by };
+            self.shutdown = ShutdownState::Flushing { mode, by, alone_by };
         }
     }
 
@@ -78,73 +78,75 @@ impl Core {
         let onward = if part == Part::Tail { &self.head } else { &self.tail };
         // Two closing neighbours would wait for each other, so the later one yields.
         let yields = part == Part::Tail && !self.tail.outgoing.is_empty();
-        self.is_staying() || onward.beyond == Beyond::End || yields
+        self.is_running() || onward.beyond == Beyond::End || yields
     }
 
     fn is_drained(&self, alone_by: Instant) -> bool {
-        let halves = [&self.tail, &self.head];
+        let sides = [&self.tail, &self.head];
         let awaits_newcomer = self.now < alone_by
-            && halves.iter().all(|half| !half.is_up())
-            && halves.iter().any(|half| !half.outgoing.is_empty());
-        !awaits_newcomer && !halves.iter().any(|it| it.is_flushing(it.outgoing.end(), self.now))
+            && sides.iter().all(|side| !side.is_up())
+            && sides.iter().any(|side| !side.outgoing.is_empty());
+        !awaits_newcomer && !sides.iter().any(|it| it.is_flushing(it.outgoing.end(), self.now))
     }
 
-    /// Ends a node that the service refuses for good.
+    /// Stops a node that the service has rejected permanently.
     pub(super) fn refuse(&mut self, trouble: Trouble) {
-        self.actions.push(Action::Tell(Event::Refused(Arc::new(trouble))));
-        self.say_farewell();
+        self.actions.push(Action::Emit(Event::Refused(Arc::new(trouble))));
+        self.notify_neighbours();
     }
 
-    pub(super) fn say_farewell(&mut self) {
-        self.departure = Departure::Parting { said: 0, next_at: self.now };
+    pub(super) fn notify_neighbours(&mut self) {
+        self.shutdown = ShutdownState::Notifying { sent: 0, next_at: self.now };
     }
 
-    /// Goes on as far as is possible now.
-    pub(super) fn depart(&mut self) {
+    /// Advances the shutdown as far as possible.
+    pub(super) fn drive_shutdown(&mut self) {
         let now = self.now;
-        match self.departure {
-            Departure::Sending { mode, by, alone_by }
+        match self.shutdown {
+            ShutdownState::Flushing { mode, by, alone_by }
                 if by.is_some_and(|by| now >= by) || self.is_drained(alone_by) =>
             {
                 if mode == CloseMode::Detach {
-                    // A farewell would have the neighbours close the gap before a restart.
-                    self.departure = Departure::Gone;
-                } else if self.talk.stage == CallStage::Welcome {
-                    self.tell_service(ClientRequest::Leave.encode());
-                    self.departure = Departure::Leaving { by: now + BYE_MAX };
+                    // A leave datagram would make the neighbours close the gap before a restart.
+                    self.shutdown = ShutdownState::Closed;
+                } else if self.session.phase == SessionPhase::Established {
+                    self.send_request(ClientRequest::Leave.encode());
+                    self.shutdown = ShutdownState::AwaitingBye { by: now + BYE_TIMEOUT };
                 } else {
-                    self.say_farewell();
+                    self.notify_neighbours();
                 }
             }
-            Departure::Leaving { by } if now >= by || self.talk.stage != CallStage::Welcome => {
-                self.say_farewell();
+            ShutdownState::AwaitingBye { by }
+                if now >= by || self.session.phase != SessionPhase::Established =>
+            {
+                self.notify_neighbours();
             }
-            Departure::Parting { said: FAREWELLS, next_at } if now >= next_at => {
-                self.departure = Departure::Gone;
+            ShutdownState::Notifying { sent: LEAVE_COPIES, next_at } if now >= next_at => {
+                self.shutdown = ShutdownState::Closed;
             }
-            Departure::Parting { said, next_at } if now >= next_at => {
+            ShutdownState::Notifying { sent, next_at } if now >= next_at => {
                 for part in PARTS {
-                    self.say(part, Content::Left(self.leave_id));
+                    self.transmit(part, LinkPayload::Leave(self.leave_id));
                 }
-                let next_at = now + BETWEEN_FAREWELLS;
-                self.departure = Departure::Parting { said: said + 1, next_at };
+                let next_at = now + LEAVE_INTERVAL;
+                self.shutdown = ShutdownState::Notifying { sent: sent + 1, next_at };
             }
-            Departure::Staying
-            | Departure::Sending { .. }
-            | Departure::Leaving { .. }
-            | Departure::Parting { .. }
-            | Departure::Gone => return,
+            ShutdownState::Running
+            | ShutdownState::Flushing { .. }
+            | ShutdownState::AwaitingBye { .. }
+            | ShutdownState::Notifying { .. }
+            | ShutdownState::Closed => return,
         }
-        self.depart();
+        self.drive_shutdown();
     }
 
     /// Returns whether the application may still send.
-    pub(crate) fn is_staying(&self) -> bool {
-        self.departure == Departure::Staying
+    pub(crate) fn is_running(&self) -> bool {
+        self.shutdown == ShutdownState::Running
     }
 
     /// Returns whether the node has ended.
-    pub(crate) fn is_gone(&self) -> bool {
-        self.departure == Departure::Gone
+    pub(crate) fn is_closed(&self) -> bool {
+        self.shutdown == ShutdownState::Closed
     }
 }

@@ -1,9 +1,10 @@
-//! The questions of the legacy protocol: CONNECT for both sides, and RECONNECT for a side that has
-//! lost its neighbour. Each is a call of its own, which is over when it is answered.
+//! The client side of the legacy protocol: CONNECT joins with both sides, and RECONNECT repairs a
+//! side that has lost its neighbour. Each request has its own connection, which closes after the
+//! reply.
 
 use std::net::SocketAddr;
 
-use super::{Action, Core, HalfState, JOIN_AGAIN_AFTER, PARTS, session::CallStage};
+use super::{Action, Core, NodeSideState, PARTS, REJOIN_TIMEOUT, session::SessionPhase};
 use crate::{
     base::ids::Part,
     client::{
@@ -14,38 +15,39 @@ use crate::{
 };
 
 impl Core {
-    /// Asks what has to be asked and is not.
-    pub(super) fn ask_as_legacy(&mut self, sockets: [SocketAddr; 2]) {
+    /// Sends any request that is needed and not yet pending.
+    pub(super) fn drive_legacy(&mut self, sockets: [SocketAddr; 2]) {
         let now = self.now;
         let is_waiting = !self.tail.is_linked() || !self.head.is_linked();
         let is_moved = self.announced.is_some_and(|announced| announced != sockets);
-        let asked_at = self.tail.inquiry.asked_at().zip(self.head.inquiry.asked_at());
-        let is_alone = asked_at.is_some_and(|(one, two)| now >= one.max(two) + JOIN_AGAIN_AFTER);
+        let connected_at =
+            self.tail.connector.connected_at().zip(self.head.connector.connected_at());
+        let is_alone = connected_at.is_some_and(|(one, two)| now >= one.max(two) + REJOIN_TIMEOUT);
         if (is_moved && is_waiting) || is_alone {
-            self.join_again();
+            self.rejoin();
         }
         let is_joining =
-            [&self.tail, &self.head].map(|half| matches!(half.state, HalfState::Joining));
-        if is_joining != [false; 2] && self.inquiry.is_free(now) {
+            [&self.tail, &self.head].map(|side| matches!(side.state, NodeSideState::Joining));
+        if is_joining != [false; 2] && self.connector.is_ready(now) {
             self.connect(sockets);
         }
         for (part, socket) in PARTS.into_iter().zip(sockets) {
-            let half = self.half(part);
-            let HalfState::Lost(id) = half.state else { continue };
-            if half.inquiry.is_free(now) {
-                let (call, chance) = (self.next_call(), self.draw());
-                self.half(part).inquiry.begin(call, now, chance);
-                let (to, words) = (vec![self.service.dis.clone()], repair::request(id, socket));
+            let side = self.side(part);
+            let NodeSideState::Lost(id) = side.state else { continue };
+            if side.connector.is_ready(now) {
+                let (connection, jitter) = (self.next_connection_id(), self.jitter());
+                self.side(part).connector.begin(connection, now, jitter);
+                let (to, request) = (vec![self.service.dis.clone()], repair::request(id, socket));
                 let (tried, is_v4) = (Vec::new(), self.is_v4);
-                self.actions.push(Action::Call { call, to, tried, is_v4, words });
+                self.actions.push(Action::Connect { connection, to, tried, is_v4, request });
             }
         }
     }
 
-    /// Takes an answer to CONNECT. It has no number, so the service speaks the legacy protocol.
-    pub(super) fn told_by_connect(&mut self, answer: &Object) {
-        let Some((part, socket)) = chain::parse_reply(answer) else {
-            return self.hear_stranger();
+    /// Handles a reply to CONNECT without a preceding HELLO, which identifies a legacy server.
+    pub(super) fn handle_connect_reply(&mut self, reply: &Object) {
+        let Some((part, socket)) = chain::parse_reply(reply) else {
+            return self.handle_invalid_reply();
         };
         let (at, name) = (&self.service.chain, &self.service.name);
         let is_secure = self.service.scheme == Scheme::Secure;
@@ -56,57 +58,58 @@ impl Core {
             };
             return self.refuse(Trouble::new(text));
         }
-        (self.talk.is_spoken, self.talk.stage, self.id) = (false, CallStage::Silent, None);
-        self.service_is(None);
+        (self.session.is_v2, self.session.phase, self.id) = (false, SessionPhase::Idle, None);
+        self.set_service_trouble(None);
         self.failover.succeeded();
         // This protocol has no message for an end of the chain: the side just gets no answer.
-        if matches!(self.half(part.opposite()).state, HalfState::Joining) {
+        if matches!(self.side(part.opposite()).state, NodeSideState::Joining) {
             self.set_beyond(part.opposite(), Beyond::End);
         }
-        let is_fit = self.meet(part, socket.into());
-        self.is_head_told |= is_fit && part == Part::Head;
-        if is_fit {
-            let asked = self.half(part).inquiry.reset();
-            self.actions.extend(asked.map(Action::HangUp));
+        let is_usable = self.start_link(part, socket.into());
+        self.is_head_introduced |= is_usable && part == Part::Head;
+        if is_usable {
+            let pending = self.side(part).connector.reset();
+            self.actions.extend(pending.map(Action::Disconnect));
         }
-        self.answers += 1;
-        if let Some(call) = self.inquiry.call().filter(|_| self.answers == 2) {
-            self.actions.push(Action::HangUp(call));
-            self.call_ended(call, None);
+        self.legacy_replies += 1;
+        if let Some(connection) = self.connector.connection().filter(|_| self.legacy_replies == 2) {
+            self.actions.push(Action::Disconnect(connection));
+            self.handle_disconnected(connection, None);
         }
     }
 
-    /// Takes the answer to RECONNECT.
-    pub(super) fn told_by_reconnect(&mut self, part: Part, answer: &Object) {
-        let Some(socket) = repair::parse_reply(answer) else { return };
-        self.meet(part, socket.into());
-        let (now, chance) = (self.now, self.draw());
-        let inquiry = &mut self.half(part).inquiry;
-        let asked = inquiry.call();
-        inquiry.end(now, chance);
-        self.actions.extend(asked.map(Action::HangUp));
+    /// Handles the reply to RECONNECT.
+    pub(super) fn handle_reconnect_reply(&mut self, part: Part, reply: &Object) {
+        let Some(socket) = repair::parse_reply(reply) else { return };
+        self.start_link(part, socket.into());
+        let (now, jitter) = (self.now, self.jitter());
+        let connector = &mut self.side(part).connector;
+        let pending = connector.connection();
+        connector.end(now, jitter);
+        self.actions.extend(pending.map(Action::Disconnect));
     }
 
-    /// The service closes a CONNECT behind the head's neighbour when it has none to name for the
-    /// tail: this is the first of its chain. A CONNECT would not ask for its tail again.
-    pub(super) fn connect_ended(&mut self) {
-        let is_first = self.is_head_told && matches!(self.tail.state, HalfState::Joining);
-        if is_first && !self.talk.is_spoken {
+    /// If the server closes the connection after introducing only a head neighbour, this node is
+    /// the first of its chain. Its tail then needs RECONNECT, because another CONNECT would not
+    /// request one.
+    pub(super) fn handle_legacy_close(&mut self) {
+        let is_first = self.is_head_introduced && matches!(self.tail.state, NodeSideState::Joining);
+        if is_first && !self.session.is_v2 {
             self.mark_lost(Part::Tail);
         }
     }
 
-    /// Joins as a new node does.
-    fn join_again(&mut self) {
+    /// Closes both links and joins as a new node.
+    fn rejoin(&mut self) {
         for part in PARTS {
-            self.lose(part, Loss::Moved, None);
-            let half = self.half(part);
-            half.state = HalfState::Joining;
-            let asked = half.inquiry.reset();
-            self.actions.extend(asked.map(Action::HangUp));
+            self.close_link(part, Loss::Moved, None);
+            let side = self.side(part);
+            side.state = NodeSideState::Joining;
+            let pending = side.connector.reset();
+            self.actions.extend(pending.map(Action::Disconnect));
         }
-        let asked = self.inquiry.reset();
-        self.actions.extend(asked.map(Action::HangUp));
+        let pending = self.connector.reset();
+        self.actions.extend(pending.map(Action::Disconnect));
         self.announced = None;
     }
 }

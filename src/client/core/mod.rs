@@ -1,24 +1,25 @@
-//! The whole behaviour of a node, without sockets, clock or chance: [`Core::handle`] takes what
-//! happened and the time, and returns what is to be done.
+//! The node's protocol logic, as a sans-IO state machine. [`Core::handle_input`] takes an event and
+//! the current time, and returns the actions to perform; [`Core::poll_timeout`] returns the next
+//! deadline. Sockets, the clock and randomness are the caller's.
 //!
-//! Each side of a node is in one of three states, whichever protocol the service speaks:
+//! Each side of a node is in one of three states, in either protocol:
 //!
-//! - *Joining*: it waits for the service to name a partner.
-//! - *Linked*: it has a partner. A service that is gone changes nothing about that.
-//! - *Lost*: its partner is gone, and the service has yet to hear it.
+//! - *Joining*: waiting for the service to introduce a neighbour.
+//! - *Linked*: it has a neighbour, whether or not the service is reachable.
+//! - *Lost*: the neighbour is gone, and the service has not been informed yet.
 //!
-//! `asks` has the calls to the service. Until it says HELLO, it may be an original. What the states
-//! mean for the service is said in one of two ways:
+//! `service` manages the connections to the service, which may be a legacy server until it sends
+//! HELLO. The two protocols map the states to requests differently:
 //!
-//! | | `legacy` | `talk`, protocol 2 |
+//! | | `legacy` | `session` (protocol 2) |
 //! |---|---|---|
-//! | a call | is a question, and is over with its answer | stays, and is made again when it ends |
-//! | Joining | CONNECT, one call for both sides | nothing: the service knows it |
-//! | Lost | RECONNECT, a call of its own | LOST |
+//! | connection | one per request, closed after the reply | persistent, re-established when it ends |
+//! | Joining | CONNECT, one connection for both sides | nothing: the service already knows |
+//! | Lost | RECONNECT, on its own connection | LOST |
 //!
-//! `handshake` and `failover` find an instance that serves, and `outage` hastens that after a
-//! network outage. `links` has the datagrams between neighbours, `delivery` accounts for their
-//! messages, and `leave` is the end.
+//! `stun` discovers the public addresses. `connector`, `handshake` and `failover` find a working
+//! instance, and `outage` speeds that up after a network outage. `link` is the UDP protocol between
+//! neighbours, `delivery` accounts for their messages, and `leave` shuts the node down.
 
 pub(super) mod connector;
 mod delivery;
@@ -46,17 +47,17 @@ use std::{
 pub(super) use self::delivery::FlushMark;
 pub use self::leave::CloseMode;
 use self::{
-    connector::{Alternatives, CallId, Inquiry},
+    connector::{Alternatives, ConnectionId, Connector},
     failover::Failover,
-    leave::Departure,
+    leave::ShutdownState,
     link::{
         auth::NodeKey,
-        state::Partner,
-        window::{DeliveryReceipt, Parcel},
+        state::PeerLink,
+        window::{DeliveryReceipt, ReliableMessage},
     },
-    session::Conversation,
-    side::{Half, HalfState},
-    stun::Surroundings,
+    session::ClientSession,
+    side::{NodeSide, NodeSideState},
+    stun::ServiceRoute,
 };
 use super::{
     event::{Event, Status, Trouble},
@@ -66,140 +67,146 @@ use crate::{
     base::ids::Part,
     wire::{
         Object, WireError,
-        link::{Cast, Content, Datagram, LeaveId},
+        link::{BroadcastId, Datagram, LeaveId, LinkPayload},
         v2::client::Credentials,
     },
 };
 
 const PARTS: [Part; 2] = [Part::Tail, Part::Head];
 
-/// Between two looks at the own addresses, while a side waits: it also keeps the routers on the way
-/// from forgetting its socket, which some do after 30 s.
-const LOOK_EVERY: Duration = Duration::from_secs(15);
+/// Interval between address discoveries while a side has no neighbour. It also refreshes the NAT
+/// mapping, which some NATs expire after 30 s.
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(15);
 
-/// When the service has had a RECONNECT of both sides for this long, the node joins as if it were
-/// new: the service may have forgotten it. A service takes half of this time to close a gap.
-const JOIN_AGAIN_AFTER: Duration = Duration::from_secs(10);
+/// If RECONNECTs for both sides stay unanswered for this long, the service may have forgotten the
+/// node, so it joins as a new one. A service closes a gap in half this time.
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Something that happened.
+/// An event for the state machine.
 #[derive(Debug)]
 pub(super) enum Input<'a> {
-    /// The application has a message for the whole chain.
+    /// The application sends a broadcast.
     Broadcast(&'a [u8]),
-    /// A datagram came to one of the two sockets.
+    /// A datagram arrived on one of the two sockets.
     Datagram { part: Part, from: SocketAddr, bytes: &'a [u8] },
-    /// The instance that a call has reached proves nothing to us, or speaks no TLS.
-    Distrusted { call: CallId, why: String },
-    /// A call is over; `why` if the service was not reached at all.
-    Ended { call: CallId, why: Option<String> },
-    /// The application ends the node, which may flush for this long.
+    /// The TLS handshake failed.
+    TlsFailed { connection: ConnectionId, why: String },
+    /// A connection has ended. `why` is set if it was never established.
+    Disconnected { connection: ConnectionId, why: Option<String> },
+    /// The application closes the node, which may flush for `linger`.
     Close { mode: CloseMode, linger: Duration },
     /// The service accepts connections in this address family only.
     OnlyFamily { is_v4: bool },
-    /// The service was reached by a call, at this address.
-    Reached { call: CallId, at: SocketAddr, alternatives: Alternatives },
-    /// The answer to [`Action::Rebind`].
+    /// A connection to the service is established.
+    Connected { connection: ConnectionId, at: SocketAddr, alternatives: Alternatives },
+    /// The result of [`Action::Rebind`].
     Rebound { part: Part, port: u16 },
-    /// The service said something, or something else than a message.
-    Said { call: CallId, said: Result<Object, WireError> },
-    /// The application has a message for a neighbour, which may be lost unless `reliable`.
+    /// A message, or a decoding error, arrived on a connection.
+    Received { connection: ConnectionId, decoded: Result<Object, WireError> },
+    /// The application sends a message to a neighbour.
     Send { part: Part, bytes: &'a [u8], reliable: bool },
-    /// The answer to [`Action::Look`].
-    Surroundings(io::Result<Surroundings>),
-    /// Only time has passed.
-    Time,
+    /// The result of [`Action::Discover`].
+    Discovered(io::Result<ServiceRoute>),
+    /// The deadline from [`Core::poll_timeout`] has passed. Spurious timeouts are harmless.
+    Timeout,
 }
 
-/// Something to be done.
+/// An effect for the caller to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    /// Connect to any instance behind these names, and to an address that was `tried` only if
-    /// no other answers. Say `words` in one write, and report [`Input::Reached`], [`Input::Said`]
-    /// and [`Input::Ended`].
-    Call { call: CallId, to: Vec<HostPort>, tried: Vec<SocketAddr>, is_v4: bool, words: String },
-    /// End a call.
-    HangUp(CallId),
-    /// Find out the [`Surroundings`], with the reflectors that the service advertised.
-    Look { reflectors: Vec<HostPort>, prefers_v4: bool },
+    /// Connect to any instance behind `to`, preferring addresses that were not `tried`. Send
+    /// `request` in one write, and report [`Input::Connected`], [`Input::Received`] and
+    /// [`Input::Disconnected`].
+    Connect {
+        connection: ConnectionId,
+        to: Vec<HostPort>,
+        tried: Vec<SocketAddr>,
+        is_v4: bool,
+        request: String,
+    },
+    /// Close a connection.
+    Disconnect(ConnectionId),
+    /// Find the [`ServiceRoute`], including the reflectors that the service advertised.
+    Discover { reflectors: Vec<HostPort>, prefers_v4: bool },
     /// Replace a socket by one with another port.
     Rebind(Part),
-    /// Say something more over an open call.
-    Say { call: CallId, words: String },
+    /// Write a further request to an open connection.
+    Write { connection: ConnectionId, request: String },
     /// Send a datagram from one of the two sockets.
-    Send { part: Part, to: SocketAddr, bytes: Vec<u8> },
-    /// Tell the application.
-    Tell(Event),
+    Transmit { part: Part, to: SocketAddr, bytes: Vec<u8> },
+    /// Deliver an event to the application.
+    Emit(Event),
 }
 
 /// The parts of a node's identity that are fixed for its lifetime.
-pub(super) struct Card {
+pub(super) struct NodeIdentity {
     pub(super) credentials: Credentials,
     /// The key pair whose public half is in `credentials`.
     pub(super) key: NodeKey,
 }
 
-/// A node of a chain.
+/// The state of one node.
 pub(super) struct Core {
-    tail: Half,
-    head: Half,
+    tail: NodeSide,
+    head: NodeSide,
     service: ServiceUrl,
     key: NodeKey,
-    /// For calls to the chain server, with the sockets that the last CONNECT announced.
-    inquiry: Inquiry,
+    /// The connection to the chain server, and the sockets that the last CONNECT announced.
+    connector: Connector,
     announced: Option<[SocketAddr; 2]>,
     failover: Failover,
     /// The address family in use, and the one to use if it has a route. Neighbours need the same
     /// family, so all prefer IPv4, which most have.
     is_v4: bool,
     prefers_v4: bool,
-    /// When a pending [`Action::Look`] is reported as slow.
+    /// When a pending [`Action::Discover`] is reported as slow.
     slow_lookup_at: Option<Instant>,
     /// Until then, a node without a link presumes that its own network is down.
     isolated_until: Option<Instant>,
     /// While set, no messages are accepted from neighbours.
     pub(super) is_reader_behind: bool,
-    /// The answers to a legacy CONNECT, and whether the head got a neighbour by one.
-    answers: u32,
-    is_head_told: bool,
-    talk: Conversation,
-    departure: Departure,
-    /// The id that the neighbours use when this node is gone; another after each of its changes,
-    /// because an id joins two sockets once.
+    /// The number of replies to a legacy CONNECT, and whether one introduced a head neighbour.
+    legacy_replies: u32,
+    is_head_introduced: bool,
+    session: ClientSession,
+    shutdown: ShutdownState,
+    /// The repair id that the neighbours use when this node is gone. It is renewed whenever a link
+    /// changes, because an id pairs two sockets only once.
     leave_id: LeaveId,
-    look_at: Instant,
+    discover_at: Instant,
     id: Option<Arc<str>>,
     trouble: Option<Arc<Trouble>>,
-    /// The last message to the chain that came from each node, the latest node last.
-    seen: Vec<Cast>,
-    cast: Cast,
-    calls: u64,
-    began: Instant,
-    /// The time of the last input: all that was due then is done.
+    /// The latest broadcast from each origin, least recently seen first.
+    seen: Vec<BroadcastId>,
+    broadcast: BroadcastId,
+    connections: u64,
+    started_at: Instant,
+    /// The time of the last input. All earlier deadlines have been handled.
     now: Instant,
-    chance: Chance,
+    rng: RandomSource,
     actions: Vec<Action>,
 }
 
-/// A source of random numbers that no neighbour can foresee.
-pub(super) type Chance = Box<dyn FnMut() -> u128 + Send + Sync>;
+/// A cryptographically secure random number generator.
+pub(super) type RandomSource = Box<dyn FnMut() -> u128 + Send + Sync>;
 
 impl Core {
-    /// Returns a node that is about to join, with the ports of its two sockets. `seq` is the number
-    /// before its first CONNECT.
+    /// Creates a node that is about to join, given the ports of its two sockets. Its first CONNECT
+    /// uses `seq + 1`.
     pub(super) fn new(
         [tail, head]: [u16; 2],
         service: ServiceUrl,
-        (card, seq): (Card, u64),
+        (identity, seq): (NodeIdentity, u64),
         now: Instant,
-        mut chance: Chance,
+        mut rng: RandomSource,
     ) -> Self {
-        let origin = chance() as u64;
+        let origin = rng() as u64;
         Self {
-            tail: Half::new(tail, now),
-            head: Half::new(head, now),
+            tail: NodeSide::new(tail, now),
+            head: NodeSide::new(head, now),
             service,
-            key: card.key,
-            inquiry: Inquiry::default(),
+            key: identity.key,
+            connector: Connector::default(),
             announced: None,
             failover: Failover::default(),
             is_v4: true,
@@ -207,73 +214,76 @@ impl Core {
             slow_lookup_at: None,
             isolated_until: None,
             is_reader_behind: false,
-            answers: 0,
-            is_head_told: false,
-            talk: Conversation::new(card.credentials, seq, now),
-            departure: Departure::Staying,
-            leave_id: LeaveId(chance()),
-            look_at: now,
+            legacy_replies: 0,
+            is_head_introduced: false,
+            session: ClientSession::new(identity.credentials, seq, now),
+            shutdown: ShutdownState::Running,
+            leave_id: LeaveId(rng()),
+            discover_at: now,
             id: None,
             trouble: None,
             seen: Vec::new(),
-            cast: Cast { origin, count: 0 },
-            calls: 0,
-            began: now,
+            broadcast: BroadcastId { origin, count: 0 },
+            connections: 0,
+            started_at: now,
             now,
-            chance,
+            rng,
             actions: Vec::new(),
         }
     }
 
-    /// Takes something that happened at a time, and returns what is to be done, in order.
-    pub(super) fn handle(&mut self, input: Input<'_>, now: Instant) -> Vec<Action> {
+    /// Processes an input, and returns the actions to perform, in order.
+    pub(super) fn handle_input(&mut self, input: Input<'_>, now: Instant) -> Vec<Action> {
         self.now = now;
         match input {
             Input::Broadcast(bytes) => {
-                self.cast.count += 1;
-                let parcel = Parcel { cast: Some(self.cast), bytes: bytes.into() };
+                self.broadcast.count += 1;
+                let message =
+                    ReliableMessage { broadcast: Some(self.broadcast), bytes: bytes.into() };
                 let receipt = Some(DeliveryReceipt::default());
-                self.tail.enqueue(parcel.clone(), receipt.clone(), now);
-                self.head.enqueue(parcel, receipt, now);
+                self.tail.enqueue(message.clone(), receipt.clone(), now);
+                self.head.enqueue(message, receipt, now);
             }
-            Input::Datagram { part, from, bytes } => self.hear(part, from, bytes),
-            Input::Distrusted { call, why } => {
-                if self.inquiry.call() == Some(call) {
-                    self.give_up(Trouble::new(why));
+            Input::Datagram { part, from, bytes } => self.handle_datagram(part, from, bytes),
+            Input::TlsFailed { connection, why } => {
+                if self.connector.connection() == Some(connection) {
+                    self.abort_connection(Trouble::new(why));
                 }
             }
-            Input::Ended { call, why } => self.call_ended(call, why),
+            Input::Disconnected { connection, why } => self.handle_disconnected(connection, why),
             Input::Close { mode, linger } => self.close(mode, linger),
             Input::OnlyFamily { is_v4 } => self.prefer_family(is_v4),
-            Input::Reached { call, at, alternatives } => self.reached(call, at, alternatives),
+            Input::Connected { connection, at, alternatives } => {
+                self.handle_connected(connection, at, alternatives)
+            }
             Input::Rebound { part, port } => self.handle_rebound(part, port),
-            Input::Said { call, said } => self.said(call, said),
+            Input::Received { connection, decoded } => self.handle_received(connection, decoded),
             Input::Send { part, bytes, reliable: true } => {
-                let parcel = Parcel { cast: None, bytes: bytes.into() };
-                self.half(part).enqueue(parcel, None, now);
+                let message = ReliableMessage { broadcast: None, bytes: bytes.into() };
+                self.side(part).enqueue(message, None, now);
             }
             Input::Send { part, bytes, reliable: false } => {
-                let partner = self.half(part).partner().filter(|partner| !partner.is_pressed());
-                if let Some(number) = partner.map(Partner::number) {
-                    self.say(part, Content::Plain { number, bytes });
+                let link = self.side(part).link().filter(|link| !link.is_congested());
+                if let Some(number) = link.map(PeerLink::next_unreliable_number) {
+                    self.transmit(part, LinkPayload::Unreliable { number, bytes });
                 }
             }
-            Input::Surroundings(around) => self.look_around(around),
-            Input::Time => {}
+            Input::Discovered(route) => self.handle_discovered(route),
+            Input::Timeout => {}
         }
-        if self.departure.is_open() {
+        if self.shutdown.is_open() {
             PARTS.into_iter().for_each(|part| self.deliver(part, false));
-            PARTS.into_iter().for_each(|part| self.tend(part));
-            self.ask();
+            PARTS.into_iter().for_each(|part| self.drive_link(part));
+            self.drive_service();
             self.report_dropped();
         }
-        self.depart();
+        self.drive_shutdown();
         std::mem::take(&mut self.actions)
     }
 
     /// Returns whether the application may send one more message.
-    pub(super) fn has_room(&self) -> bool {
-        self.tail.has_room(self.now) && self.head.has_room(self.now)
+    pub(super) fn has_capacity(&self) -> bool {
+        self.tail.has_capacity(self.now) && self.head.has_capacity(self.now)
     }
 
     pub(super) fn status(&self) -> Status {
@@ -287,61 +297,63 @@ impl Core {
     fn report(&mut self, trouble: Arc<Trouble>) {
         let (status, trouble) = (self.status(), Some(trouble));
         if status.trouble != trouble {
-            self.actions.push(Action::Tell(Event::Status(Status { trouble, ..status.clone() })));
+            self.actions.push(Action::Emit(Event::Status(Status { trouble, ..status.clone() })));
         }
-        self.actions.push(Action::Tell(Event::Status(status)));
+        self.actions.push(Action::Emit(Event::Status(status)));
     }
 
-    /// Returns when [`Input::Time`] is due if nothing else happens.
-    pub(super) fn wake_at(&self) -> Instant {
-        let mut times = vec![self.inquiry.wake_at(), self.slow_lookup_at];
-        times.extend(self.departure.deadlines());
-        times.extend(self.talk.times());
-        for half in [&self.tail, &self.head] {
-            times.push(half.mirror.wake_at());
-            times.extend(half.deadlines());
-            match &half.state {
-                HalfState::Linked(partner) => {
-                    times.extend([Some(partner.wake_at()), half.outgoing.wake_at()]);
+    /// Returns when [`Input::Timeout`] is next due.
+    pub(super) fn poll_timeout(&self) -> Instant {
+        let mut times = vec![self.connector.poll_timeout(), self.slow_lookup_at];
+        times.extend(self.shutdown.deadlines());
+        times.extend(self.session.deadlines());
+        for side in [&self.tail, &self.head] {
+            times.push(side.stun.poll_timeout());
+            times.extend(side.deadlines());
+            match &side.state {
+                NodeSideState::Linked(link) => {
+                    times.extend([Some(link.poll_timeout()), side.outgoing.poll_timeout()]);
                 }
-                HalfState::Joining => times.push(Some(self.look_at)),
-                HalfState::Lost(_) => {
-                    let again = half.inquiry.asked_at().map(|since| since + JOIN_AGAIN_AFTER);
-                    times.extend([half.inquiry.wake_at(), again, Some(self.look_at)]);
-                    times.push(half.lost_again_at);
+                NodeSideState::Joining => times.push(Some(self.discover_at)),
+                NodeSideState::Lost(_) => {
+                    let again = side.connector.connected_at().map(|since| since + REJOIN_TIMEOUT);
+                    times.extend([side.connector.poll_timeout(), again, Some(self.discover_at)]);
+                    times.push(side.next_lost_at);
                 }
             }
         }
-        // What was due by now is done, or waits for something else than time.
+        // A past deadline was either handled or is waiting for another input.
         let ahead = times.into_iter().flatten().filter(|at| *at > self.now);
-        ahead.min().unwrap_or(self.now + LOOK_EVERY)
+        ahead.min().unwrap_or(self.now + DISCOVERY_INTERVAL)
     }
 
-    fn half(&mut self, part: Part) -> &mut Half {
+    fn side(&mut self, part: Part) -> &mut NodeSide {
         match part {
             Part::Tail => &mut self.tail,
             Part::Head => &mut self.head,
         }
     }
 
-    /// Draws a number from 0 to 1.
-    fn draw(&mut self) -> f64 {
-        f64::from((self.chance)() as u32) / f64::from(u32::MAX)
+    /// Returns a random factor from 0 to 1.
+    fn jitter(&mut self) -> f64 {
+        f64::from((self.rng)() as u32) / f64::from(u32::MAX)
     }
 
-    /// Sends a datagram to the neighbour, if there is one that answers or has yet to.
-    fn say(&mut self, part: Part, content: Content<'_>) {
-        let Some(partner) = self.half(part).partner() else { return };
-        // What is not a greeting means nothing to a neighbour whose tag is not known.
-        if partner.known.is_some() || matches!(content, Content::Alive(_) | Content::Hello(_)) {
-            let bytes = partner.close(Datagram { to: partner.tag(), content });
-            let to = partner.peer.socket;
-            self.actions.push(Action::Send { part, to, bytes });
+    /// Sends a datagram to this side's neighbour, if there is one.
+    fn transmit(&mut self, part: Part, payload: LinkPayload<'_>) {
+        let Some(link) = self.side(part).link() else { return };
+        // Until the neighbour's tag is known, it would accept only hellos and their replies.
+        if link.remote.is_some()
+            || matches!(payload, LinkPayload::HelloAck(_) | LinkPayload::Hello(_))
+        {
+            let bytes = link.sign(Datagram { to: link.tag(), payload });
+            let to = link.peer.socket;
+            self.actions.push(Action::Transmit { part, to, bytes });
         }
     }
 
-    /// Returns the microseconds of this node's own clock.
+    /// Returns the microseconds since the node started.
     fn micros(&self) -> u64 {
-        u64::try_from(self.now.duration_since(self.began).as_micros()).unwrap_or(u64::MAX)
+        u64::try_from(self.now.duration_since(self.started_at).as_micros()).unwrap_or(u64::MAX)
     }
 }

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{Action, Core, HalfState};
+use super::{Action, Core, NodeSideState};
 use crate::{
     base::ids::{Endpoint, Part},
     client::event::{Event, PeerInfo, Trouble},
@@ -17,9 +17,9 @@ impl Core {
     pub(super) fn report_unreachable(&mut self, part: Part, peer: &PeerInfo, cause: &str) {
         let text = format!("the {part} neighbour {peer} is unreachable: {cause}");
         let trouble = Trouble::of_side(Trouble::UNREACHABLE, part, text);
-        if self.half(part).unreachable.as_deref() != Some(&trouble) {
+        if self.side(part).unreachable.as_deref() != Some(&trouble) {
             let trouble = Arc::new(trouble);
-            self.half(part).unreachable = Some(Arc::clone(&trouble));
+            self.side(part).unreachable = Some(Arc::clone(&trouble));
             self.report(trouble);
         }
     }
@@ -32,20 +32,20 @@ impl Core {
     /// Handles NONE for a side that is not up. A neighbour that may not send to our address rejects
     /// the link before our own timeout, so this is the only chance to report it.
     pub(super) fn withdraw_introduction(&mut self, part: Part, beyond: Beyond) {
-        let half = self.half(part);
-        let state = std::mem::replace(&mut half.state, HalfState::Joining);
-        let (HalfState::Linked(partner), Some(own)) = (state, half.mirror.address()) else {
+        let side = self.side(part);
+        let state = std::mem::replace(&mut side.state, NodeSideState::Joining);
+        let (NodeSideState::Linked(link), Some(own)) = (state, side.stun.address()) else {
             return;
         };
-        let (own, peer) = (own.ip(), partner.peer.socket.ip());
+        let (own, peer) = (own.ip(), link.peer.socket.ip());
         if beyond == Beyond::Nodes || (is_private(own) && !is_private(peer)) {
-            self.report_unreachable(part, &partner.peer, likely_cause(own, peer));
+            self.report_unreachable(part, &link.peer, likely_cause(own, peer));
         }
     }
 
     pub(super) fn clear_unreachable(&mut self, part: Part) {
-        if self.half(part).unreachable.take().is_some() {
-            self.actions.push(Action::Tell(Event::Status(self.status())));
+        if self.side(part).unreachable.take().is_some() {
+            self.actions.push(Action::Emit(Event::Status(self.status())));
         }
     }
 }

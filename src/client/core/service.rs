@@ -1,15 +1,15 @@
-//! The calls to the service, as far as both protocols have them in common: the own addresses, when
-//! a call is made, what its end means, and the partner that comes of it.
+//! Service handling that both protocols share: address discovery, opening and closing connections,
+//! and starting a link to the neighbour that the service introduces.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use super::{
-    Action, Core, HalfState, LOOK_EVERY, PARTS,
-    connector::{Alternatives, CallId},
-    link::state::Partner,
+    Action, Core, DISCOVERY_INTERVAL, NodeSideState, PARTS,
+    connector::{Alternatives, ConnectionId},
+    link::state::PeerLink,
     reachability::likely_cause,
-    session::CallStage,
-    stun::Surroundings,
+    session::SessionPhase,
+    stun::ServiceRoute,
 };
 use crate::{
     base::ids::{Endpoint, Part},
@@ -24,45 +24,45 @@ use crate::{
     },
 };
 
-/// Between two looks at the own addresses while not even the service's name is understood.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// Retry interval while the service's name does not resolve, or has no route.
+const DISCOVERY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A name lookup is reported after this time, and still awaited.
 const SLOW_LOOKUP: Duration = Duration::from_secs(2);
 
 impl Core {
-    pub(super) fn service_is(&mut self, trouble: Option<Trouble>) {
+    pub(super) fn set_service_trouble(&mut self, trouble: Option<Trouble>) {
         if self.trouble.as_deref() != trouble.as_ref() {
             self.trouble = trouble.map(Arc::new);
-            self.actions.push(Action::Tell(Event::Status(self.status())));
+            self.actions.push(Action::Emit(Event::Status(self.status())));
         }
     }
 
-    pub(super) fn look_around(&mut self, around: io::Result<Surroundings>) {
+    pub(super) fn handle_discovered(&mut self, route: io::Result<ServiceRoute>) {
         self.slow_lookup_at = None;
-        let around = match around {
-            Ok(around) => around,
+        let route = match route {
+            Ok(route) => route,
             Err(error) => {
-                self.look_at = self.now + LOOK_AGAIN_AFTER;
+                self.discover_at = self.now + DISCOVERY_RETRY_INTERVAL;
                 let text = format!("{}: {error}", self.service.chain);
-                return self.service_is(Some(Trouble::new(text)));
+                return self.set_service_trouble(Some(Trouble::new(text)));
             }
         };
-        if !self.try_use_family(around.local.is_ipv4()) {
+        if !self.try_use_family(route.local.is_ipv4()) {
             return;
         }
         for part in PARTS {
-            let (now, chance) = (self.now, (self.chance)());
-            let half = self.half(part);
-            if !half.is_up() {
-                half.mirror.look(&around, chance, now);
+            let (now, random) = (self.now, (self.rng)());
+            let side = self.side(part);
+            if !side.is_up() {
+                side.stun.start(&route, random, now);
             }
         }
     }
 
     pub(super) fn prefer_family(&mut self, is_v4: bool) {
         if self.try_use_family(is_v4) {
-            (self.prefers_v4, self.look_at) = (is_v4, self.now);
+            (self.prefers_v4, self.discover_at) = (is_v4, self.now);
         }
     }
 
@@ -70,7 +70,7 @@ impl Core {
     fn try_use_family(&mut self, is_v4: bool) -> bool {
         if self.is_v4 != is_v4 && !self.has_link() {
             self.is_v4 = is_v4;
-            PARTS.into_iter().for_each(|part| self.half(part).mirror.reset());
+            PARTS.into_iter().for_each(|part| self.side(part).stun.reset());
         }
         self.is_v4 == is_v4
     }
@@ -79,170 +79,180 @@ impl Core {
         self.tail.is_up() || self.head.is_up()
     }
 
-    /// Does what is due with the service.
-    pub(super) fn ask(&mut self) {
+    /// Runs address discovery and the protocol in use.
+    pub(super) fn drive_service(&mut self) {
         let now = self.now;
         let is_waiting = !self.tail.is_linked() || !self.head.is_linked();
-        if is_waiting && self.look_at <= now {
-            // A third more or less, so that many nodes do not ask at one time.
-            self.look_at = now + LOOK_EVERY.mul_f64(1.0 + self.draw() / 3.0);
+        if is_waiting && self.discover_at <= now {
+            // Jitter of up to a third keeps nodes from querying in step.
+            self.discover_at = now + DISCOVERY_INTERVAL.mul_f64(1.0 + self.jitter() / 3.0);
             let prefers_v4 = if self.has_link() { self.is_v4 } else { self.prefers_v4 };
             self.actions
-                .push(Action::Look { reflectors: self.talk.reflectors.clone(), prefers_v4 });
+                .push(Action::Discover { reflectors: self.session.reflectors.clone(), prefers_v4 });
             self.slow_lookup_at = self.announced.is_none().then_some(now + SLOW_LOOKUP);
         }
         if self.slow_lookup_at.take_if(|at| *at <= now).is_some() && self.trouble.is_none() {
             let text = format!("{}: the name lookup is slow; still waiting", self.service.chain);
-            self.service_is(Some(Trouble::new(text)));
+            self.set_service_trouble(Some(Trouble::new(text)));
         }
         self.handle_handshake_timeout();
-        let sockets = [&self.tail, &self.head].map(|half| half.mirror.address());
+        let sockets = [&self.tail, &self.head].map(|side| side.stun.address());
         let [Some(tail), Some(head)] = sockets else { return };
-        if self.talk.is_spoken {
-            self.converse([tail, head]);
+        if self.session.is_v2 {
+            self.drive_session([tail, head]);
         } else {
-            self.ask_as_legacy([tail, head]);
+            self.drive_legacy([tail, head]);
         }
     }
 
-    /// Calls the chain server, which learns both sockets.
+    /// Connects to the chain server, announcing both sockets.
     pub(super) fn connect(&mut self, sockets: [SocketAddr; 2]) {
-        (self.announced, self.answers, self.is_head_told) = (Some(sockets), 0, false);
-        let (call, chance) = (self.next_call(), self.draw());
-        self.inquiry.begin(call, self.now, chance);
-        self.talk.restart();
-        let words = match self.service.scheme {
+        (self.announced, self.legacy_replies, self.is_head_introduced) = (Some(sockets), 0, false);
+        let (connection, jitter) = (self.next_connection_id(), self.jitter());
+        self.connector.begin(connection, self.now, jitter);
+        self.session.restart();
+        let request = match self.service.scheme {
             Scheme::Legacy => chain::request(sockets),
             Scheme::Plain | Scheme::Secure => {
-                self.talk.connect(sockets, self.is_address_confirmed())
+                self.session.connect(sockets, self.is_address_confirmed())
             }
         };
         let mut to = vec![self.service.chain.clone()];
-        to.extend(self.talk.servers.iter().cloned());
+        to.extend(self.session.servers.iter().cloned());
         let (tried, is_v4) = (self.failover.tried.clone(), self.is_v4);
-        self.actions.push(Action::Call { call, to, tried, is_v4, words });
+        self.actions.push(Action::Connect { connection, to, tried, is_v4, request });
     }
 
-    pub(super) fn next_call(&mut self) -> CallId {
-        self.calls += 1;
-        CallId(self.calls)
+    pub(super) fn next_connection_id(&mut self) -> ConnectionId {
+        self.connections += 1;
+        ConnectionId(self.connections)
     }
 
-    pub(super) fn reached(&mut self, call: CallId, at: SocketAddr, alternatives: Alternatives) {
+    pub(super) fn handle_connected(
+        &mut self,
+        connection: ConnectionId,
+        at: SocketAddr,
+        alternatives: Alternatives,
+    ) {
         let now = self.now;
-        let all = [&mut self.inquiry, &mut self.tail.inquiry, &mut self.head.inquiry];
-        all.into_iter().for_each(|inquiry| inquiry.reach(call, now));
-        if self.inquiry.call() == Some(call) {
-            return self.handle_connected(at, alternatives);
+        let all = [&mut self.connector, &mut self.tail.connector, &mut self.head.connector];
+        all.into_iter().for_each(|connector| connector.handle_connected(connection, now));
+        if self.connector.connection() == Some(connection) {
+            return self.start_handshake(at, alternatives);
         }
         for part in PARTS {
-            let half = self.half(part);
-            if half.inquiry.call() == Some(call) {
-                if half.beyond == Beyond::Nodes {
-                    half.beyond = Beyond::Gap;
+            let side = self.side(part);
+            if side.connector.connection() == Some(connection) {
+                if side.beyond == Beyond::Nodes {
+                    side.beyond = Beyond::Gap;
                 }
-                self.service_is(None);
+                self.set_service_trouble(None);
             }
         }
     }
 
-    /// Takes a message of the service, or bytes that are none.
-    pub(super) fn said(&mut self, call: CallId, said: Result<Object, WireError>) {
-        if self.inquiry.call() == Some(call) {
-            return self.hear_service(said);
+    /// Dispatches a message or decoding error by the connection that it arrived on.
+    pub(super) fn handle_received(
+        &mut self,
+        connection: ConnectionId,
+        decoded: Result<Object, WireError>,
+    ) {
+        if self.connector.connection() == Some(connection) {
+            return self.handle_server_message(decoded);
         }
         for part in PARTS {
-            if let (Some(asked), Ok(answer)) = (self.half(part).inquiry.call(), &said)
-                && asked == call
+            if let (Some(pending), Ok(reply)) = (self.side(part).connector.connection(), &decoded)
+                && pending == connection
             {
-                self.told_by_reconnect(part, answer);
+                self.handle_reconnect_reply(part, reply);
             }
         }
     }
 
-    /// Hears that a call is over; `why` if the service was not reached by it.
-    pub(super) fn call_ended(&mut self, call: CallId, why: Option<String>) {
-        let (now, chance) = (self.now, self.draw());
-        if self.inquiry.call() == Some(call) {
-            self.inquiry.end(now, chance);
-            let stage = std::mem::replace(&mut self.talk.stage, CallStage::Silent);
+    /// Handles the end of a connection. `why` is set if it was never established.
+    pub(super) fn handle_disconnected(&mut self, connection: ConnectionId, why: Option<String>) {
+        let (now, jitter) = (self.now, self.jitter());
+        if self.connector.connection() == Some(connection) {
+            self.connector.end(now, jitter);
+            let phase = std::mem::replace(&mut self.session.phase, SessionPhase::Idle);
             let port = "the URL names the port of -chain-addr, usually 8081";
             if let Some(why) = why {
                 let text = format!("{why}; see that the service runs there: {port}");
-                self.service_is(Some(Trouble::new(text)));
-            } else if matches!(stage, CallStage::Reached { .. }) {
+                self.set_service_trouble(Some(Trouble::new(text)));
+            } else if matches!(phase, SessionPhase::AwaitingHello { .. }) {
                 let text =
                     format!("{} closed the connection without a reply: {port}", self.service.chain);
-                self.service_is(Some(Trouble::new(text)));
+                self.set_service_trouble(Some(Trouble::new(text)));
             }
-            return self.connect_ended();
+            return self.handle_legacy_close();
         }
         for part in PARTS {
-            let inquiry = &mut self.half(part).inquiry;
-            if inquiry.call() != Some(call) {
+            let connector = &mut self.side(part).connector;
+            if connector.connection() != Some(connection) {
                 continue;
             }
-            inquiry.end(now, chance);
+            connector.end(now, jitter);
             if let Some(why) = &why {
                 let text = format!("{why}; set the repair server in the URL with ?dis=HOST:PORT");
-                self.service_is(Some(Trouble::new(text)));
+                self.set_service_trouble(Some(Trouble::new(text)));
             }
         }
     }
 
-    /// Ends the call to the chain server, which is good for nothing.
-    pub(super) fn give_up(&mut self, trouble: Trouble) {
-        let chance = self.draw();
-        self.actions.extend(self.inquiry.call().map(Action::HangUp));
-        self.inquiry.end(self.now, chance);
-        self.talk.stage = CallStage::Silent;
-        self.service_is(Some(trouble));
+    /// Closes the connection to the chain server, and reports why.
+    pub(super) fn abort_connection(&mut self, trouble: Trouble) {
+        let jitter = self.jitter();
+        self.actions.extend(self.connector.connection().map(Action::Disconnect));
+        self.connector.end(self.now, jitter);
+        self.session.phase = SessionPhase::Idle;
+        self.set_service_trouble(Some(trouble));
     }
 
-    /// Links a side with the partner that the service named. Returns false if datagrams must not go
-    /// there.
-    pub(super) fn meet(&mut self, part: Part, peer: PeerInfo) -> bool {
+    /// Starts a link to the neighbour that the service introduced. Returns false if it is unsafe to
+    /// send to that neighbour.
+    pub(super) fn start_link(&mut self, part: Part, peer: PeerInfo) -> bool {
         let Some([tail, head]) = self.announced else { return false };
         let socket = peer.socket;
         let named = Endpoint { ip: socket.ip(), port: socket.port() };
-        // The original may name our own sockets, or any text that another client announced.
-        let is_fit = allow(AddressPolicy::Any, head.ip(), &named).is_ok();
+        // A legacy server may name this node's own sockets, or any address that another client
+        // announced.
+        let is_usable = allow(AddressPolicy::Any, head.ip(), &named).is_ok();
         if socket == tail || socket == head {
             return false;
         }
         self.set_beyond(part, Beyond::Nodes);
-        let obstacle = if is_fit {
+        let obstacle = if is_usable {
             self.key.is_weak_with(&peer.key.0).then_some("its X25519 key gives an all-zero secret")
         } else {
             Some(likely_cause(head.ip(), socket.ip()))
         };
         if let Some(cause) = obstacle {
-            if !self.half(part).is_up() {
+            if !self.side(part).is_up() {
                 self.report_unreachable(part, &peer, cause);
             }
             return false;
         }
         let peer = Arc::new(peer);
-        if let Some(partner) = self.half(part).partner()
-            && partner.peer.socket == socket
-            && (partner.peer.key == peer.key || partner.link_key.is_none() || peer.key.0.is_empty())
+        if let Some(link) = self.side(part).link()
+            && link.peer.socket == socket
+            && (link.peer.key == peer.key || link.link_key.is_none() || peer.key.0.is_empty())
         {
-            // The service repeats itself, or knows more of it. A link keeps its key.
-            partner.peer = peer;
+            // A repeated introduction, perhaps with more details. An existing link keeps its key.
+            link.peer = peer;
             return true;
         }
-        // The service knows best: another neighbour was told of us, and waits.
-        self.lose(part, Loss::Replaced, None);
+        // The service is authoritative: the new neighbour was introduced too, and is waiting.
+        self.close_link(part, Loss::Replaced, None);
         // 0 stands for an unknown tag.
-        let (now, mine) = (self.now, Tag((self.chance)() as u64 | 1));
-        let partner = Partner::new(peer, mine, &self.key, now);
-        self.half(part).state = HalfState::Linked(Box::new(partner));
+        let (now, local_tag) = (self.now, Tag((self.rng)() as u64 | 1));
+        let link = PeerLink::new(peer, local_tag, &self.key, now);
+        self.side(part).state = NodeSideState::Linked(Box::new(link));
         true
     }
 
-    /// Has a side tell the service that its partner is gone, by an id that no other node knows.
+    /// Marks a side as lost, under a random repair id that no other node knows.
     pub(super) fn mark_lost(&mut self, part: Part) {
-        let id = LeaveId((self.chance)());
-        self.half(part).state = HalfState::Lost(id);
+        let id = LeaveId((self.rng)());
+        self.side(part).state = NodeSideState::Lost(id);
     }
 }

@@ -1,12 +1,15 @@
-//! The session of protocol 2: one call that stays. The service says what each side *is*, and says
-//! it again on every call; the node says which partner does not answer.
+//! The client's protocol 2 session, over one persistent connection. The service sends the current
+//! neighbour of each side, and repeats it on every new connection. The node sends keepalives, and
+//! reports neighbours that do not respond.
 
 use std::{
     net::SocketAddr,
     time::{Duration, Instant},
 };
 
-use super::{Action, Core, HalfState, PARTS, connector::CallId, outage::ISOLATED_PONG_TIMEOUT};
+use super::{
+    Action, Core, NodeSideState, PARTS, connector::ConnectionId, outage::ISOLATED_PONG_TIMEOUT,
+};
 use crate::{
     base::{ids::Part, sanitise::plain},
     client::{
@@ -22,25 +25,25 @@ use crate::{
     },
 };
 
-/// Longest wait for the answer to a PING, which is the instance's own.
-const PONG_MAX: Duration = Duration::from_secs(5);
+/// Timeout for PONG, which the instance sends without consulting the cluster.
+const PONG_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Shortest time between two pings.
-const PING_EVERY_MIN: Duration = Duration::from_secs(1);
+/// Lower bound on the ping interval that the service sets.
+const PING_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// Between two reports that a partner of one side does not answer.
-const LOST_EVERY: Duration = Duration::from_secs(2);
+/// Minimum interval between LOST requests for one side.
+const LOST_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Maximum entries taken from a list of addresses that the service advertises.
 const ADVERTISED_MAX: usize = 32;
 
-/// The session, and what stays of it from call to call.
-pub(super) struct Conversation {
-    /// Whether the service speaks protocol 2, as far as is known. A HELLO says so, and an answer of
-    /// the legacy protocol says that it does not.
-    pub(super) is_spoken: bool,
-    pub(super) stage: CallStage,
-    /// Further addresses of the service, as it says.
+/// Session state, most of which outlives a single connection.
+pub(super) struct ClientSession {
+    /// Whether the service is known to speak protocol 2. HELLO sets it, and a legacy reply clears
+    /// it.
+    pub(super) is_v2: bool,
+    pub(super) phase: SessionPhase,
+    /// The instance addresses that the service has advertised.
     pub(super) servers: Vec<HostPort>,
     /// The STUN servers that it has advertised.
     pub(super) reflectors: Vec<HostPort>,
@@ -48,45 +51,45 @@ pub(super) struct Conversation {
     pub(super) announced_confirmed: bool,
     /// Whether the service has rejected those sockets, so that new ones are worth a retry at once.
     pub(super) awaits_address: bool,
-    /// The fields of a CONNECT that stay the same.
+    /// Sent in every CONNECT.
     credentials: Credentials,
-    /// The number of the last CONNECT. Those of a program's next run are higher, because it begins
-    /// with the milliseconds since 1970.
+    /// The sequence number of the last CONNECT. It starts at the Unix time in milliseconds, so a
+    /// restarted program uses higher ones.
     pub(super) seq: u64,
     pub(super) seq_retries: u32,
-    /// Whether the service has ever taken the node in.
-    pub(super) was_welcome: bool,
-    ping_every: Duration,
+    /// Whether the node has ever received WELCOME.
+    pub(super) was_established: bool,
+    ping_interval: Duration,
     ping_at: Instant,
-    /// When the service should have said something, because it was asked.
+    /// The deadline for any message after a PING.
     pong_by: Option<Instant>,
-    /// When to go to another instance, because this one stops.
+    /// When to move to another instance, because this one is shutting down.
     move_at: Option<Instant>,
-    /// The call to the one that stops. It stays open until another one has taken the node in: a
-    /// session that ends makes the neighbours look after us.
-    before: Option<CallId>,
+    /// The connection to the instance that is shutting down. It stays open until another one sends
+    /// WELCOME, because closing it would make the neighbours suspect this node.
+    previous: Option<ConnectionId>,
 }
 
-/// The state of the present call to the chain server.
+/// The handshake state of the connection to the chain server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CallStage {
-    /// Nothing is known of it, or it is a legacy one.
-    Silent,
-    /// The service was reached, and has not said which protocol it speaks.
-    Reached { hello_by: Instant },
-    /// No address has sent HELLO: the service is an original, or all its instances hang.
+pub(super) enum SessionPhase {
+    /// No connection is established, or it uses the legacy protocol.
+    Idle,
+    /// Connected; the server's protocol is not known yet.
+    AwaitingHello { hello_by: Instant },
+    /// No address has sent HELLO: the service is a legacy server, or all its instances hang.
     PresumedLegacy { recheck_at: Instant },
-    /// It has said HELLO.
-    Greeted { welcome_by: Instant },
-    /// The node is in its chain.
-    Welcome,
+    /// HELLO has arrived.
+    AwaitingWelcome { welcome_by: Instant },
+    /// WELCOME has arrived: the node is in its chain.
+    Established,
 }
 
-impl Conversation {
+impl ClientSession {
     pub(super) fn new(credentials: Credentials, seq: u64, now: Instant) -> Self {
         Self {
-            is_spoken: false,
-            stage: CallStage::Silent,
+            is_v2: false,
+            phase: SessionPhase::Idle,
             servers: Vec::new(),
             reflectors: Vec::new(),
             announced_confirmed: false,
@@ -94,12 +97,12 @@ impl Conversation {
             seq_retries: 0,
             credentials,
             seq,
-            was_welcome: false,
-            ping_every: PING_EVERY_MIN,
+            was_established: false,
+            ping_interval: PING_INTERVAL_MIN,
             ping_at: now,
             pong_by: None,
             move_at: None,
-            before: None,
+            previous: None,
         }
     }
 
@@ -112,69 +115,72 @@ impl Conversation {
 
     /// Cancels the timers of the previous connection.
     pub(super) fn restart(&mut self) {
-        (self.stage, self.pong_by, self.move_at) = (CallStage::Silent, None, None);
+        (self.phase, self.pong_by, self.move_at) = (SessionPhase::Idle, None, None);
     }
 
-    /// Returns the times at which something may be due.
-    pub(super) fn times(&self) -> [Option<Instant>; 3] {
-        let of_stage = match self.stage {
-            CallStage::Reached { hello_by: at }
-            | CallStage::PresumedLegacy { recheck_at: at }
-            | CallStage::Greeted { welcome_by: at } => Some(at),
-            CallStage::Welcome => Some(self.ping_at),
-            CallStage::Silent => None,
+    /// Returns the session's pending deadlines.
+    pub(super) fn deadlines(&self) -> [Option<Instant>; 3] {
+        let of_phase = match self.phase {
+            SessionPhase::AwaitingHello { hello_by: at }
+            | SessionPhase::PresumedLegacy { recheck_at: at }
+            | SessionPhase::AwaitingWelcome { welcome_by: at } => Some(at),
+            SessionPhase::Established => Some(self.ping_at),
+            SessionPhase::Idle => None,
         };
-        [of_stage, self.pong_by, self.move_at]
+        [of_phase, self.pong_by, self.move_at]
     }
 }
 
 impl Core {
-    /// Hears the service on the call that began with CONNECT.
-    pub(super) fn hear_service(&mut self, said: Result<Object, WireError>) {
-        let is_greeted = matches!(self.talk.stage, CallStage::Greeted { .. } | CallStage::Welcome);
-        let object = match said {
+    /// Handles a message from the chain server.
+    pub(super) fn handle_server_message(&mut self, decoded: Result<Object, WireError>) {
+        let has_hello = matches!(
+            self.session.phase,
+            SessionPhase::AwaitingWelcome { .. } | SessionPhase::Established
+        );
+        let object = match decoded {
             Ok(object) => object,
-            Err(_) if is_greeted => return,
-            Err(_) => return self.hear_stranger(),
+            Err(_) if has_hello => return,
+            Err(_) => return self.handle_invalid_reply(),
         };
-        self.talk.pong_by = None;
+        self.session.pong_by = None;
         match ServerUpdate::parse(&object) {
             Some(ServerUpdate::Hello { ping, servers, reflectors })
                 if self.service.scheme != Scheme::Legacy =>
             {
-                self.talk.ping_every = Duration::from_secs_f64(ping).max(PING_EVERY_MIN);
+                self.session.ping_interval = Duration::from_secs_f64(ping).max(PING_INTERVAL_MIN);
                 self.handle_hello(parse_advertised(servers), parse_advertised(reflectors));
             }
-            Some(word) if is_greeted => self.obey(word),
-            None if is_greeted => {}
-            Some(_) | None => self.told_by_connect(&object),
+            Some(update) if has_hello => self.handle_update(update),
+            None if has_hello => {}
+            Some(_) | None => self.handle_connect_reply(&object),
         }
     }
 
-    /// Hears something that no chain server says.
-    pub(super) fn hear_stranger(&mut self) {
+    /// Handles a reply that no chain server would send.
+    pub(super) fn handle_invalid_reply(&mut self) {
         let text = format!(
             "{} answers, and is no chain server: the URL names the port of -chain-addr, usually \
              8081",
             self.service.chain
         );
-        self.give_up(Trouble::new(text));
+        self.abort_connection(Trouble::new(text));
     }
 
-    fn obey(&mut self, word: ServerUpdate<'_>) {
+    fn handle_update(&mut self, update: ServerUpdate<'_>) {
         let now = self.now;
-        match word {
+        match update {
             ServerUpdate::Bye(id) => {
                 self.leave_id = id.unwrap_or(self.leave_id);
-                self.say_farewell();
+                self.notify_neighbours();
             }
             ServerUpdate::Hello { .. } => {}
             ServerUpdate::Move { servers, within } => {
                 self.learn_servers(parse_advertised(servers));
                 let within = Duration::from_secs_f64(within);
-                self.talk.move_at = Some(now + within.mul_f64(self.draw()));
+                self.session.move_at = Some(now + within.mul_f64(self.jitter()));
             }
-            ServerUpdate::Probe => self.talk.ping_at = now,
+            ServerUpdate::Probe => self.session.ping_at = now,
             ServerUpdate::Error { code, field, text, retry_after } => {
                 let [code, field, text] = [code, field, text].map(plain);
                 self.handle_error(
@@ -183,122 +189,133 @@ impl Core {
                 );
             }
             ServerUpdate::Link { part, link, peer, beyond } => {
-                self.side_is(part, link, peer.map(peer_info), beyond);
+                self.handle_link_update(part, link, peer.map(peer_info), beyond);
             }
             ServerUpdate::Suspect { part, link } => {
-                let half = self.half(part);
-                if half.link == link {
-                    half.partner().into_iter().for_each(|partner| partner.hurry(now));
+                let side = self.side(part);
+                if side.link_number == link {
+                    side.link().into_iter().for_each(|link| link.send_hello_now(now));
                 }
             }
-            ServerUpdate::Welcome { id } => self.welcome(&plain(id)),
+            ServerUpdate::Welcome { id } => self.handle_welcome(&plain(id)),
         }
     }
 
-    fn welcome(&mut self, id: &str) {
+    fn handle_welcome(&mut self, id: &str) {
         self.failover.succeeded();
-        (self.talk.stage, self.talk.was_welcome) = (CallStage::Welcome, true);
-        (self.talk.ping_at, self.talk.pong_by) = (self.now + self.talk.ping_every, None);
-        self.actions.extend(self.talk.before.take().map(Action::HangUp));
+        (self.session.phase, self.session.was_established) = (SessionPhase::Established, true);
+        (self.session.ping_at, self.session.pong_by) =
+            (self.now + self.session.ping_interval, None);
+        self.actions.extend(self.session.previous.take().map(Action::Disconnect));
         let is_new = self.id.as_deref() != Some(id);
-        for half in [&mut self.tail, &mut self.head] {
-            half.awaits_word = true;
-            // A service that did not know us counts from its own beginning.
-            half.link = if is_new { 0 } else { half.link };
+        for side in [&mut self.tail, &mut self.head] {
+            side.awaits_update = true;
+            // A service that assigned a new id has its own link numbers.
+            side.link_number = if is_new { 0 } else { side.link_number };
         }
         if is_new {
             (self.id, self.trouble) = (Some(id.into()), None);
-            self.actions.push(Action::Tell(Event::Status(self.status())));
+            self.actions.push(Action::Emit(Event::Status(self.status())));
         }
-        self.service_is(None);
+        self.set_service_trouble(None);
     }
 
-    /// Hears that a side has a partner, or none.
-    fn side_is(&mut self, part: Part, link: u64, peer: Option<PeerInfo>, beyond: Beyond) {
+    /// Handles CONNECT or NONE for one side.
+    fn handle_link_update(
+        &mut self,
+        part: Part,
+        link: u64,
+        peer: Option<PeerInfo>,
+        beyond: Beyond,
+    ) {
         let now = self.now;
-        let half = self.half(part);
-        // The first word of a call counts with any number: a service that was restored from a
-        // backup counts from there. Behind it, a lower number is late.
-        let is_first = std::mem::take(&mut half.awaits_word);
-        if link < half.link && !is_first {
+        let side = self.side(part);
+        // Accept the first update on a connection whatever its number, because a service restored
+        // from a backup restarts from an older one. After that, a lower number is stale.
+        let is_first = std::mem::take(&mut side.awaits_update);
+        if link < side.link_number && !is_first {
             return;
         }
-        let is_known = std::mem::replace(&mut half.link, link) == link;
+        let is_known = std::mem::replace(&mut side.link_number, link) == link;
         match peer {
-            // The service does not know yet that this partner is lost.
-            Some(_) if is_known && !half.is_linked() => self.mark_lost(part),
+            // The service does not know yet that this neighbour is lost.
+            Some(_) if is_known && !side.is_linked() => self.mark_lost(part),
             Some(peer) => {
-                if !self.meet(part, peer) && !self.half(part).is_up() {
+                if !self.start_link(part, peer) && !self.side(part).is_up() {
                     self.mark_lost(part);
                 }
                 if !is_known {
-                    self.half(part).partner().into_iter().for_each(|it| it.reset_timeout(now));
+                    self.side(part).link().into_iter().for_each(|it| it.reset_timeout(now));
                 }
             }
-            // A link that works is not torn: the next partner takes its place.
-            None if half.is_up() => half.partner().into_iter().for_each(|it| it.hurry(now)),
+            // Keep a working link until a new neighbour replaces it.
+            None if side.is_up() => side.link().into_iter().for_each(|it| it.send_hello_now(now)),
             None => self.withdraw_introduction(part, beyond),
         }
         self.set_beyond(part, beyond);
     }
 
-    /// Keeps the session up, and says what the service has to know.
-    pub(super) fn converse(&mut self, sockets: [SocketAddr; 2]) {
+    /// Reconnects, and sends address changes, LOST and PING when they are due.
+    pub(super) fn drive_session(&mut self, sockets: [SocketAddr; 2]) {
         let now = self.now;
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
-        if is_due(self.talk.move_at) {
-            (self.talk.move_at, self.talk.stage) = (None, CallStage::Silent);
-            let before = std::mem::replace(&mut self.talk.before, self.inquiry.reset());
-            self.actions.extend(before.map(Action::HangUp));
+        if is_due(self.session.move_at) {
+            (self.session.move_at, self.session.phase) = (None, SessionPhase::Idle);
+            let previous = std::mem::replace(&mut self.session.previous, self.connector.reset());
+            self.actions.extend(previous.map(Action::Disconnect));
         }
-        if is_due(self.talk.pong_by) {
-            self.talk.pong_by = None;
+        if is_due(self.session.pong_by) {
+            self.session.pong_by = None;
             let text = format!("{} has stopped responding", self.service.chain);
-            self.give_up(Trouble::new(text));
+            self.abort_connection(Trouble::new(text));
         }
         let is_confirmed = self.is_address_confirmed();
-        if self.talk.awaits_address && is_confirmed && self.announced != Some(sockets) {
-            self.inquiry.skip_backoff();
+        if self.session.awaits_address && is_confirmed && self.announced != Some(sockets) {
+            self.connector.skip_backoff();
         }
         if self.is_isolated() {
-            self.inquiry.limit_backoff();
+            self.connector.limit_backoff();
         }
-        if self.inquiry.is_free(now) {
+        if self.connector.is_ready(now) {
             return self.connect(sockets);
         }
-        if self.talk.stage != CallStage::Welcome {
+        if self.session.phase != SessionPhase::Established {
             return;
         }
         if self.announced != Some(sockets) {
             self.announced = Some(sockets);
-            let words = self.talk.connect(sockets, is_confirmed);
-            self.tell_service(words);
+            let request = self.session.connect(sockets, is_confirmed);
+            self.send_request(request);
         }
         for part in PARTS {
-            let half = self.half(part);
-            let may_say = half.lost_again_at.is_none_or(|at| at <= now);
-            if matches!(half.state, HalfState::Lost(_)) && may_say {
-                (half.state, half.lost_again_at) = (HalfState::Joining, Some(now + LOST_EVERY));
-                let words = ClientRequest::Lost { part: part.as_str(), link: half.link }.encode();
-                self.tell_service(words);
-                // It matters now whether the instance still hears us.
-                self.talk.ping_at = now;
+            let side = self.side(part);
+            let may_report = side.next_lost_at.is_none_or(|at| at <= now);
+            if matches!(side.state, NodeSideState::Lost(_)) && may_report {
+                (side.state, side.next_lost_at) =
+                    (NodeSideState::Joining, Some(now + LOST_INTERVAL));
+                let request =
+                    ClientRequest::Lost { part: part.as_str(), link: side.link_number }.encode();
+                self.send_request(request);
+                // The repair depends on this connection, so check it now.
+                self.session.ping_at = now;
                 if self.is_isolated() {
                     let by = now + ISOLATED_PONG_TIMEOUT;
-                    self.talk.pong_by = Some(self.talk.pong_by.map_or(by, |at| at.min(by)));
+                    self.session.pong_by = Some(self.session.pong_by.map_or(by, |at| at.min(by)));
                 }
             }
         }
-        if self.talk.ping_at <= now {
-            self.talk.ping_at = now + self.talk.ping_every;
-            self.talk.pong_by.get_or_insert(now + PONG_MAX);
-            self.tell_service(ClientRequest::Ping.encode());
+        if self.session.ping_at <= now {
+            self.session.ping_at = now + self.session.ping_interval;
+            self.session.pong_by.get_or_insert(now + PONG_TIMEOUT);
+            self.send_request(ClientRequest::Ping.encode());
         }
     }
 
-    /// Says something over the open call.
-    pub(super) fn tell_service(&mut self, words: String) {
-        self.actions.extend(self.inquiry.call().map(|call| Action::Say { call, words }));
+    /// Writes a request to the open connection.
+    pub(super) fn send_request(&mut self, request: String) {
+        self.actions.extend(
+            self.connector.connection().map(|connection| Action::Write { connection, request }),
+        );
     }
 }
 

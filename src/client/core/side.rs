@@ -1,5 +1,5 @@
-//! One side of a node: its socket's address, its neighbour or how it asks for one, and what waits
-//! for the neighbour.
+//! The state of a node's head or tail: its public address, its link or pending repair, and its send
+//! queue.
 
 use std::{
     sync::Arc,
@@ -7,12 +7,12 @@ use std::{
 };
 
 use super::{
-    connector::Inquiry,
+    connector::Connector,
     link::{
-        state::Partner,
-        window::{DeliveryReceipt, Parcel, SendWindow},
+        state::PeerLink,
+        window::{DeliveryReceipt, ReliableMessage, SendWindow},
     },
-    stun::Mirror,
+    stun::StunClient,
 };
 use crate::{
     base::limits::LINK_DELIVERY_TIMEOUT,
@@ -20,17 +20,17 @@ use crate::{
     wire::{link::LeaveId, v2::client::Beyond},
 };
 
-/// The time in which most repairs bring the next neighbour. No message is given up meanwhile: the
-/// application waits instead.
-const REPAIR_TIME: Duration = Duration::from_secs(5);
+/// Most repairs finish within this time, so until then a full queue blocks the sender instead of
+/// dropping messages.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The time for which a node that is alone keeps its last messages for a newcomer.
 pub(super) const ALONE_LINGER: Duration = Duration::from_secs(2);
 
 /// One side of the node.
 #[derive(Debug)]
-pub(super) struct Half {
-    pub(super) state: HalfState,
+pub(super) struct NodeSide {
+    pub(super) state: NodeSideState,
     pub(super) outgoing: SendWindow,
     pub(super) beyond: Beyond,
     /// The end of the wait for the first or next neighbour: for senders, and for a flush.
@@ -42,29 +42,29 @@ pub(super) struct Half {
     pub(super) undelivered: u64,
     pub(super) unreported: u64,
     pub(super) report_at: Option<Instant>,
-    pub(super) mirror: Mirror,
-    /// For its RECONNECTs.
-    pub(super) inquiry: Inquiry,
-    /// The number of the last word on this side by protocol 2.
-    pub(super) link: u64,
-    /// Whether the service has yet to say what this side is, by the present call.
-    pub(super) awaits_word: bool,
-    /// Before that, no further partner is reported as lost.
-    pub(super) lost_again_at: Option<Instant>,
+    pub(super) stun: StunClient,
+    /// The connection for legacy RECONNECT requests.
+    pub(super) connector: Connector,
+    /// The `link` number of the latest protocol 2 update for this side.
+    pub(super) link_number: u64,
+    /// Whether the current connection has yet to deliver an update for this side.
+    pub(super) awaits_update: bool,
+    /// The earliest time for the next LOST.
+    pub(super) next_lost_at: Option<Instant>,
 }
 
-/// The state of a side, from which its questions to the service follow; see [`super`].
+/// The state of a side, which determines its requests to the service; see [`super`].
 #[derive(Debug)]
-pub(super) enum HalfState {
+pub(super) enum NodeSideState {
     Joining,
-    Linked(Box<Partner>),
+    Linked(Box<PeerLink>),
     Lost(LeaveId),
 }
 
-impl Half {
+impl NodeSide {
     pub(super) fn new(port: u16, now: Instant) -> Self {
-        let (mirror, inquiry) = (Mirror::new(port), Inquiry::default());
-        let (state, outgoing) = (HalfState::Joining, SendWindow::default());
+        let (stun, connector) = (StunClient::new(port), Connector::default());
+        let (state, outgoing) = (NodeSideState::Joining, SendWindow::default());
         Self {
             state,
             outgoing,
@@ -75,38 +75,38 @@ impl Half {
             undelivered: 0,
             unreported: 0,
             report_at: None,
-            mirror,
-            inquiry,
-            link: 0,
-            awaits_word: false,
-            lost_again_at: None,
+            stun,
+            connector,
+            link_number: 0,
+            awaits_update: false,
+            next_lost_at: None,
         }
     }
 
-    pub(super) fn partner(&mut self) -> Option<&mut Partner> {
+    pub(super) fn link(&mut self) -> Option<&mut PeerLink> {
         match &mut self.state {
-            HalfState::Linked(partner) => Some(partner),
-            HalfState::Joining | HalfState::Lost(_) => None,
+            NodeSideState::Linked(link) => Some(link),
+            NodeSideState::Joining | NodeSideState::Lost(_) => None,
         }
     }
 
     pub(super) fn is_linked(&self) -> bool {
-        matches!(self.state, HalfState::Linked(_))
+        matches!(self.state, NodeSideState::Linked(_))
     }
 
     pub(super) fn neighbour(&self) -> Neighbour {
-        let HalfState::Linked(partner) = &self.state else { return Neighbour::Missing };
-        let peer = Arc::clone(&partner.peer);
-        match partner.known {
-            Some(known) => Neighbour::Up { peer, round_trip: known.round_trip },
+        let NodeSideState::Linked(link) = &self.state else { return Neighbour::Missing };
+        let peer = Arc::clone(&link.peer);
+        match link.remote {
+            Some(remote) => Neighbour::Up { peer, round_trip: remote.round_trip },
             None => Neighbour::Greeted { peer },
         }
     }
 
-    /// Returns the time of the neighbour's last answer, if it answers.
+    /// Returns the latest round-trip time, if the link is up.
     pub(super) fn round_trip(&self) -> Option<Duration> {
-        let HalfState::Linked(partner) = &self.state else { return None };
-        Some(partner.known?.round_trip)
+        let NodeSideState::Linked(link) = &self.state else { return None };
+        Some(link.remote?.round_trip)
     }
 
     pub(super) fn is_up(&self) -> bool {
@@ -116,10 +116,10 @@ impl Half {
     /// Ends the link. If it was up, senders and flushes now wait for the repair.
     pub(super) fn handle_link_lost(&mut self, id: LeaveId, now: Instant) {
         if self.is_up() {
-            self.send_deadline = now + REPAIR_TIME;
+            self.send_deadline = now + REPAIR_TIMEOUT;
             self.flush_deadline = now + LINK_DELIVERY_TIMEOUT;
         }
-        self.state = HalfState::Lost(id);
+        self.state = NodeSideState::Lost(id);
         self.outgoing.restart();
     }
 
@@ -130,20 +130,20 @@ impl Half {
             || (self.beyond != Beyond::End && now < deadline)
     }
 
-    /// Returns whether a message can wait here. While no neighbour is to be expected it always can:
-    /// the oldest goes.
-    pub(super) fn has_room(&self, now: Instant) -> bool {
-        self.outgoing.has_room() || !self.expects_neighbour(self.send_deadline, now)
+    /// Returns whether a message can be queued. That is always so while no neighbour is expected,
+    /// because the oldest is then dropped.
+    pub(super) fn has_capacity(&self, now: Instant) -> bool {
+        self.outgoing.has_capacity() || !self.expects_neighbour(self.send_deadline, now)
     }
 
     pub(super) fn enqueue(
         &mut self,
-        parcel: Parcel,
+        message: ReliableMessage,
         receipt: Option<DeliveryReceipt>,
         now: Instant,
     ) {
-        let has_addressee = parcel.cast.is_none() || self.beyond != Beyond::End;
-        self.outgoing.push(parcel, receipt, has_addressee, now);
+        let has_addressee = message.broadcast.is_none() || self.beyond != Beyond::End;
+        self.outgoing.push(message, receipt, has_addressee, now);
         if !self.expects_neighbour(self.send_deadline, now) {
             self.outgoing.trim();
         }

@@ -1,4 +1,5 @@
-//! TCP connections to the service: one task for each, which races the addresses of its instances.
+//! Dials the service over TCP or TLS. Each connection has a task, which races the instances'
+//! addresses and then relays messages to and from the core.
 
 use std::{
     io,
@@ -15,94 +16,97 @@ use tokio::{
     time::timeout,
 };
 
-use super::{resolver::Resolver, tls::Trust};
+use super::{resolver::Resolver, tls::TlsClient};
 use crate::{
     base::limits::JUNK_BYTES_MAX,
     client::{
         core::{
             Input,
-            connector::{ADDRESSES_MAX, Alternatives, CallId},
+            connector::{ADDRESSES_MAX, Alternatives, ConnectionId},
         },
         url::HostPort,
     },
     wire::{Decoder, Dialect},
 };
 
-/// The longest wait for one instance to accept.
-const CONNECT_MAX: Duration = Duration::from_secs(2);
+/// Timeout for one TCP handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// All addresses are dialled within this time, however many of them are unreachable.
 const STAGGER_TOTAL: Duration = Duration::from_secs(1);
 
-/// When the next instance is tried beside one that has not accepted yet.
-const NEXT_AFTER: Duration = Duration::from_millis(250);
+/// Delay before the next address is dialled in parallel (RFC 8305, 5).
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// A call may be silent for days, so the kernel finds out whether its far end is there, and keeps
-/// it open in the routers on the way.
+/// TCP keepalive idle time and interval. A connection may be idle for days; keepalive detects a
+/// dead peer and refreshes NAT mappings.
 const KEEPALIVE: [Duration; 2] = [Duration::from_secs(20), Duration::from_secs(5)];
 
-/// The names of a service, and how to choose among its instances.
+/// The service's host names, and the preferences for choosing an instance.
 pub(super) struct Destination {
     pub(super) to: Vec<HostPort>,
-    /// Addresses that have failed us. They come last, in this order.
+    /// Addresses that have already failed. They are tried last, in this order.
     pub(super) tried: Vec<SocketAddr>,
     pub(super) resolver: Resolver,
-    /// The family of the node's own sockets. The service compares them with the address that the
-    /// call comes from.
+    /// The address family of the node's UDP sockets. The service compares them with the
+    /// connection's source address.
     pub(super) is_v4: bool,
-    /// Whether the call is to be secure, and by whose word.
-    pub(super) trust: Option<Trust>,
+    /// Set if the connection uses TLS.
+    pub(super) tls: Option<TlsClient>,
 }
 
-/// An instance that was reached.
-struct Reached {
+/// An established TCP connection.
+struct Dialled {
     stream: TcpStream,
     at: SocketAddr,
-    /// The name that its certificate has to be for.
+    /// The name that the instance's certificate must match.
     host: String,
     alternatives: Alternatives,
     /// Whether the addresses of the node's own family have all failed.
     is_fallback: bool,
 }
 
-/// Calls the service, and reports what it says until it hangs up.
-pub(super) async fn call(
-    way: Destination,
-    call: CallId,
-    words: String,
-    more: mpsc::Receiver<String>,
+/// Connects, sends `request`, and reports incoming messages until the connection ends.
+pub(super) async fn run_connection(
+    destination: Destination,
+    connection: ConnectionId,
+    request: String,
+    requests: mpsc::Receiver<String>,
     reports: mpsc::Sender<Input<'static>>,
 ) {
-    let why = match way.reach().await {
-        Ok(Reached { at, is_fallback: true, .. }) => {
+    let why = match destination.connect().await {
+        Ok(Dialled { at, is_fallback: true, .. }) => {
             // The request names sockets of the wrong family, so it is not sent.
             let _ = reports.send(Input::OnlyFamily { is_v4: at.is_ipv4() }).await;
-            Some(format!("{} only answers over IPv{}", way.to[0], if way.is_v4 { 6 } else { 4 }))
+            let version = if destination.is_v4 { 6 } else { 4 };
+            Some(format!("{} only answers over IPv{version}", destination.to[0]))
         }
-        Ok(Reached { stream, at, host, alternatives, .. }) => {
-            // Without a receiver the node is gone, and this task with it.
-            let _ = reports.send(Input::Reached { call, at, alternatives }).await;
-            // A call that breaks is made again, as one that ends by itself.
-            match way.trust {
-                None => _ = converse(stream, call, words, more, &reports).await,
-                Some(trust) => match trust.secure(stream, &host).await {
-                    Ok(stream) => _ = converse(stream, call, words, more, &reports).await,
-                    Err(fault) => {
-                        let why = format!("{host}: {fault}");
-                        let _ = reports.send(Input::Distrusted { call, why }).await;
+        Ok(Dialled { stream, at, host, alternatives, .. }) => {
+            // Sending only fails if the node has stopped, which also aborts this task.
+            let _ = reports.send(Input::Connected { connection, at, alternatives }).await;
+            // An IO error is handled like a normal close: the core reconnects.
+            match destination.tls {
+                None => _ = exchange(stream, connection, request, requests, &reports).await,
+                Some(tls) => match tls.connect(stream, &host).await {
+                    Ok(stream) => {
+                        _ = exchange(stream, connection, request, requests, &reports).await
+                    }
+                    Err(error) => {
+                        let why = format!("{host}: {error}");
+                        let _ = reports.send(Input::TlsFailed { connection, why }).await;
                     }
                 },
             }
             None
         }
-        Err(error) => Some(format!("{}: {error}", way.to[0])),
+        Err(error) => Some(format!("{}: {error}", destination.to[0])),
     };
-    let _ = reports.send(Input::Ended { call, why }).await;
+    let _ = reports.send(Input::Disconnected { connection, why }).await;
 }
 
 impl Destination {
     /// Connects to any instance, in the node's own address family if possible.
-    async fn reach(&self) -> io::Result<Reached> {
+    async fn connect(&self) -> io::Result<Dialled> {
         let mut all = self.resolver.resolve_all(&self.to).await?;
         all.sort();
         all.dedup_by_key(|(at, _)| *at);
@@ -115,32 +119,32 @@ impl Destination {
             return self.race(&other).await;
         }
         let error = match self.race(&own).await {
-            Ok(reached) => return Ok(reached),
+            Ok(dialled) => return Ok(dialled),
             Err(error) => error,
         };
         let fallback = self.race(&other).await.map_err(|_| error)?;
         // Nodes of different families cannot link, so rule out that an outage has just ended.
-        Ok(self.race(&own).await.unwrap_or(Reached { is_fallback: true, ..fallback }))
+        Ok(self.race(&own).await.unwrap_or(Dialled { is_fallback: true, ..fallback }))
     }
 
     /// Returns the first of staggered connections (RFC 8305), or the last error.
-    async fn race(&self, addresses: &[(SocketAddr, usize)]) -> io::Result<Reached> {
+    async fn race(&self, addresses: &[(SocketAddr, usize)]) -> io::Result<Dialled> {
         let mut addresses = addresses[..addresses.len().min(ADDRESSES_MAX)].to_vec();
         addresses.sort_by_key(|(at, _)| self.tried.iter().position(|tried| tried == at));
-        let stagger = NEXT_AFTER.min(STAGGER_TOTAL / addresses.len().max(1) as u32);
+        let stagger = ATTEMPT_DELAY.min(STAGGER_TOTAL / addresses.len().max(1) as u32);
         let mut waiting = addresses.iter().copied().enumerate();
         let (mut attempts, mut error) = (JoinSet::new(), io::ErrorKind::NotFound.into());
         let (index, stream) = loop {
             if let Some((index, (at, _))) = waiting.next() {
                 attempts.spawn(async move {
-                    Ok((index, timeout(CONNECT_MAX, TcpStream::connect(at)).await??))
+                    Ok((index, timeout(CONNECT_TIMEOUT, TcpStream::connect(at)).await??))
                 });
             }
             match timeout(stagger, attempts.join_next()).await {
                 Ok(None) => return Err(error),
                 Ok(Some(Ok(Ok(connected)))) => break connected,
                 Ok(Some(Ok(Err(failed)))) => error = failed,
-                // It takes long: the next one is tried beside it.
+                // Still pending: dial the next address in parallel.
                 Ok(Some(Err(_))) | Err(_) => {}
             }
         };
@@ -153,11 +157,11 @@ impl Destination {
             Some(_) | None => Alternatives::Tried,
         };
         let (at, host) = addresses[index];
-        Ok(Reached { stream, at, host: self.host(host), alternatives, is_fallback: false })
+        Ok(Dialled { stream, at, host: self.host(host), alternatives, is_fallback: false })
     }
 
-    /// Returns the name that the certificate of an instance has to be for: the one that led to it.
-    /// Where the service told a bare address, it is that of the service.
+    /// Returns the name to verify the certificate against: the one that was resolved or, for an
+    /// advertised IP address, the host in the URL.
     fn host(&self, number: usize) -> String {
         let is_bare = |host: &str| host.parse::<IpAddr>().is_ok();
         let [service, host] = [0, number].map(|number| &self.to[number].host);
@@ -165,21 +169,21 @@ impl Destination {
     }
 }
 
-/// Talks over a stream of any kind, until its end.
-async fn converse(
+/// Writes requests and decodes replies until the stream ends or sends too much junk.
+async fn exchange(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    call: CallId,
-    words: String,
-    mut more: mpsc::Receiver<String>,
+    connection: ConnectionId,
+    request: String,
+    mut requests: mpsc::Receiver<String>,
     reports: &mpsc::Sender<Input<'static>>,
 ) -> io::Result<()> {
-    send(&mut stream, &words).await?;
+    send(&mut stream, &request).await?;
     let mut decoder = Decoder::new(Dialect::Seed);
     let (mut buffer, mut junk_bytes) = ([0; 1024], 0);
     while junk_bytes < JUNK_BYTES_MAX {
         let count = tokio::select! {
-            Some(words) = more.recv() => {
-                send(&mut stream, &words).await?;
+            Some(request) = requests.recv() => {
+                send(&mut stream, &request).await?;
                 continue;
             }
             count = stream.read(&mut buffer) => count?,
@@ -189,9 +193,9 @@ async fn converse(
         }
         junk_bytes += count;
         let mut input = &buffer[..count];
-        while let Some(said) = decoder.next(&mut input) {
-            junk_bytes = if said.is_ok() { 0 } else { junk_bytes };
-            let _ = reports.send(Input::Said { call, said }).await;
+        while let Some(decoded) = decoder.next(&mut input) {
+            junk_bytes = if decoded.is_ok() { 0 } else { junk_bytes };
+            let _ = reports.send(Input::Received { connection, decoded }).await;
         }
     }
     Ok(())
@@ -212,20 +216,20 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn writes_to_a_buffering_stream_are_flushed() {
         let (near, mut far) = duplex(64);
-        let ((more, later), (reports, _reports)) = (mpsc::channel(1), mpsc::channel(1));
+        let ((requests, later), (reports, _reports)) = (mpsc::channel(1), mpsc::channel(1));
         tokio::spawn(async move {
-            converse(BufWriter::new(near), CallId(1), "a".into(), later, &reports).await
+            exchange(BufWriter::new(near), ConnectionId(1), "a".into(), later, &reports).await
         });
-        assert_eq!(timeout(CONNECT_MAX, far.read_u8()).await.unwrap().unwrap(), b'a');
-        more.send("b".into()).await.unwrap();
-        assert_eq!(timeout(CONNECT_MAX, far.read_u8()).await.unwrap().unwrap(), b'b');
+        assert_eq!(timeout(CONNECT_TIMEOUT, far.read_u8()).await.unwrap().unwrap(), b'a');
+        requests.send("b".into()).await.unwrap();
+        assert_eq!(timeout(CONNECT_TIMEOUT, far.read_u8()).await.unwrap().unwrap(), b'b');
     }
 
     #[test]
     fn an_advertised_ip_is_verified_against_the_name_in_the_url() {
         let to = ["a.test", "192.0.2.1", "b.test"].map(|it| HostPort { host: it.into(), port: 1 });
         let (to, resolver) = (to.to_vec(), Resolver::default());
-        let way = Destination { to, tried: Vec::new(), resolver, is_v4: true, trust: None };
-        assert_eq!([0, 1, 2].map(|index| way.host(index)), ["a.test", "a.test", "b.test"]);
+        let destination = Destination { to, tried: Vec::new(), resolver, is_v4: true, tls: None };
+        assert_eq!([0, 1, 2].map(|index| destination.host(index)), ["a.test", "a.test", "b.test"]);
     }
 }

@@ -13,10 +13,10 @@ use tokio::{net::lookup_host, sync::watch, task::JoinSet, time::timeout};
 
 use crate::client::url::HostPort;
 
-/// Wait for a fresh result when an older one is at hand.
+/// How long to wait for a fresh result when a cached one exists.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// Wait for the next name of a list when one has resolved.
+/// How long to wait for the next name of a list once one has resolved.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Cached names. The service chooses most of them, so they need a bound.

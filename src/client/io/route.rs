@@ -1,4 +1,5 @@
-//! Finds the local address that leads to the service, and the reflectors of its address family.
+//! Finds the local address that routes to the service, and the STUN servers (*reflectors*) of the
+//! same address family.
 
 use std::{
     io,
@@ -10,11 +11,11 @@ use tokio::time::timeout;
 
 use super::resolver::Resolver;
 use crate::client::{
-    core::stun::Surroundings,
+    core::stun::ServiceRoute,
     url::{HostPort, ServiceUrl},
 };
 
-/// Wait for the name of the URL's reflector. A node without a NAT can join without it.
+/// Timeout for resolving the URL's reflector. A node that is not behind a NAT can join without it.
 const REFLECTOR_NAME_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Addresses taken from the URL's reflector, and as many from those that the service advertised.
@@ -26,7 +27,7 @@ pub(super) async fn discover(
     service: &ServiceUrl,
     advertised: &[HostPort],
     prefers_v4: bool,
-) -> io::Result<Surroundings> {
+) -> io::Result<ServiceRoute> {
     let (servers, configured, advertised) = tokio::join!(
         resolver.resolve(&service.chain),
         timeout(REFLECTOR_NAME_TIMEOUT, resolver.resolve(&service.udp)),
@@ -52,7 +53,7 @@ pub(super) async fn discover(
         group.sort_by_cached_key(|_| getrandom::u64().ok());
         reflectors.extend(group.into_iter().take(REFLECTORS_MAX));
     }
-    Ok(Surroundings { local, reflectors })
+    Ok(ServiceRoute { local, reflectors })
 }
 
 /// Returns the source address that the kernel picks for a destination. Nothing is sent.

@@ -1,5 +1,5 @@
-//! The task of one node: it moves datagrams, reports and time into the [`Core`], and does what the
-//! core says. Nothing is decided here.
+//! The node's event loop. It feeds datagrams, connection events, commands and timeouts into the
+//! [`Core`], and executes the actions that the core returns. It contains no protocol logic.
 
 use std::{
     collections::BTreeMap,
@@ -20,35 +20,35 @@ use super::{
     dial::{self, Destination},
     resolver::Resolver,
     route,
-    tls::Trust,
+    tls::TlsClient,
     udp::LinkSocket,
 };
 use crate::{
     base::{clock, ids::Part, limits::LINK_DELIVERY_TIMEOUT},
     client::{
-        core::{Action, CloseMode, Core, FlushMark, Input, connector::CallId},
+        core::{Action, CloseMode, Core, FlushMark, Input, connector::ConnectionId},
         event::{Event, Status},
         url::ServiceUrl,
     },
 };
 
-/// Events that wait for the application; beyond them the oldest are dropped.
+/// Capacity of the event queue. Beyond it, the oldest events are dropped.
 pub(crate) const EVENTS_MAX: usize = 1024;
 
 /// Unread events at which backpressure begins. The rest of the queue takes the receive windows, and
 /// the events that cannot be held back.
 const EVENTS_HIGH_WATER: usize = EVENTS_MAX / 2;
 
-/// A datagram of ours is smaller; of a larger one the rest is dropped, and it is refused.
+/// Receive buffer size. Valid datagrams are smaller; a larger one is truncated and then rejected.
 const DATAGRAM_BYTES_MAX: usize = 2048;
 
-/// Words that wait for an open call. More are dropped: the service does not answer them, which ends
-/// the call.
-const WORDS_MAX: usize = 16;
+/// Requests queued per connection. Further ones are dropped; the missing reply then times the
+/// connection out.
+const REQUESTS_MAX: usize = 16;
 
-/// A message of the application.
+/// A command from the application.
 #[derive(Debug)]
-pub(crate) enum Errand {
+pub(crate) enum NodeCommand {
     Broadcast(Vec<u8>),
     Flush(oneshot::Sender<()>),
     Send { part: Part, bytes: Vec<u8>, reliable: bool },
@@ -65,15 +65,15 @@ pub(crate) struct NodeShared {
     pub(crate) event_read: Notify,
 }
 
-/// All that a node owns.
+/// The state and sockets of a running node.
 pub(crate) struct NodeTask {
     pub(crate) core: Core,
     pub(crate) service: Arc<ServiceUrl>,
-    /// The authorities that vouch for the service, if calls are secure.
-    pub(crate) trust: Option<Trust>,
+    /// Set for `emnets://`.
+    pub(crate) tls: Option<TlsClient>,
     pub(crate) tail: LinkSocket,
     pub(crate) head: LinkSocket,
-    pub(crate) commands: mpsc::Receiver<Errand>,
+    pub(crate) commands: mpsc::Receiver<NodeCommand>,
     pub(crate) events: broadcast::Sender<Event>,
     pub(crate) status: watch::Sender<Status>,
     pub(crate) resolver: Resolver,
@@ -83,7 +83,7 @@ pub(crate) struct NodeTask {
     pub(crate) shared: Arc<NodeShared>,
 }
 
-/// A task that ends with its handle.
+/// Aborts a task when dropped.
 struct AbortOnDrop(AbortHandle);
 
 impl Drop for AbortOnDrop {
@@ -92,16 +92,16 @@ impl Drop for AbortOnDrop {
     }
 }
 
-/// A call to the service, with the way to say more over it.
-struct OpenCall {
-    words: mpsc::Sender<String>,
+/// A connection's task, and the channel for writing to it.
+struct ConnectionHandle {
+    requests: mpsc::Sender<String>,
     _task: AbortOnDrop,
 }
 
 /// The operations that a running node has started.
 struct NodeOperations {
     reporter: mpsc::Sender<Input<'static>>,
-    calls: BTreeMap<CallId, OpenCall>,
+    connections: BTreeMap<ConnectionId, ConnectionHandle>,
     discovery: Option<AbortOnDrop>,
     flushes: Vec<(FlushMark, oneshot::Sender<()>)>,
 }
@@ -110,19 +110,19 @@ impl NodeTask {
     /// Runs the node until the application has left, or the service refuses it.
     pub(crate) async fn run(mut self) {
         let (reporter, mut reports) = mpsc::channel(16);
-        let (calls, flushes) = (BTreeMap::new(), Vec::new());
-        let open = &mut NodeOperations { reporter, calls, discovery: None, flushes };
+        let (connections, flushes) = (BTreeMap::new(), Vec::new());
+        let operations = &mut NodeOperations { reporter, connections, discovery: None, flushes };
         let (mut from_tail, mut from_head) = ([0; DATAGRAM_BYTES_MAX], [0; DATAGRAM_BYTES_MAX]);
-        self.handle(Input::Time, open).await;
-        while !self.core.is_gone() {
-            let is_staying = self.core.is_staying();
+        self.handle(Input::Timeout, operations).await;
+        while !self.core.is_closed() {
+            let is_running = self.core.is_running();
             let input = tokio::select! {
-                Some(command) = self.commands.recv(), if is_staying && self.core.has_room() => {
-                    self.handle_command(command, open).await;
+                Some(command) = self.commands.recv(), if is_running && self.core.has_capacity() => {
+                    self.handle_command(command, operations).await;
                     continue;
                 }
-                close = &mut self.close, if is_staying => {
-                    self.drain_commands(open).await;
+                close = &mut self.close, if is_running => {
+                    self.drain_commands(operations).await;
                     let (mode, linger) = close.unwrap_or((CloseMode::Leave, LINK_DELIVERY_TIMEOUT));
                     Input::Close { mode, linger }
                 }
@@ -134,57 +134,59 @@ impl NodeTask {
                     Input::Datagram { part: Part::Head, from, bytes }
                 }
                 () = self.shared.event_read.notified(), if self.core.is_reader_behind => {
-                    Input::Time
+                    Input::Timeout
                 }
-                () = sleep_until(Instant::from_std(self.core.wake_at())) => Input::Time,
+                () = sleep_until(Instant::from_std(self.core.poll_timeout())) => Input::Timeout,
             };
-            self.handle(input, open).await;
+            self.handle(input, operations).await;
         }
-        self.drain_commands(open).await;
+        self.drain_commands(operations).await;
         self.core.abandon_queues();
-        self.complete_flushes(open);
+        self.complete_flushes(operations);
         self.finished.send_replace(true);
     }
 
     /// Accepts no more commands, and queues the messages that have been accepted.
-    async fn drain_commands(&mut self, open: &mut NodeOperations) {
+    async fn drain_commands(&mut self, operations: &mut NodeOperations) {
         self.commands.close();
         while let Ok(command) = self.commands.try_recv() {
-            self.handle_command(command, open).await;
+            self.handle_command(command, operations).await;
         }
     }
 
-    async fn handle_command(&mut self, command: Errand, open: &mut NodeOperations) {
+    async fn handle_command(&mut self, command: NodeCommand, operations: &mut NodeOperations) {
         match command {
-            Errand::Broadcast(bytes) => self.handle(Input::Broadcast(&bytes), open).await,
-            Errand::Flush(done) => {
-                open.flushes.push((self.core.flush_mark(), done));
-                self.handle(Input::Time, open).await;
+            NodeCommand::Broadcast(bytes) => {
+                self.handle(Input::Broadcast(&bytes), operations).await
             }
-            Errand::Send { part, bytes, reliable } => {
-                self.handle(Input::Send { part, bytes: &bytes, reliable }, open).await;
+            NodeCommand::Flush(done) => {
+                operations.flushes.push((self.core.flush_mark(), done));
+                self.handle(Input::Timeout, operations).await;
+            }
+            NodeCommand::Send { part, bytes, reliable } => {
+                self.handle(Input::Send { part, bytes: &bytes, reliable }, operations).await;
             }
         }
     }
 
-    async fn handle(&mut self, input: Input<'_>, open: &mut NodeOperations) {
-        if let Input::Ended { call, .. } = &input {
-            open.calls.remove(call);
+    async fn handle(&mut self, input: Input<'_>, operations: &mut NodeOperations) {
+        if let Input::Disconnected { connection, .. } = &input {
+            operations.connections.remove(connection);
         }
         self.core.is_reader_behind = self.shared.backpressure.load(Ordering::Relaxed)
             && self.events.len() >= EVENTS_HIGH_WATER;
-        let actions = self.core.handle(input, clock::now());
-        // Before the events: an application that hears of a neighbour may write to it at once.
+        let actions = self.core.handle_input(input, clock::now());
+        // Publish the status first: an application may send as soon as it sees `Event::Up`.
         let status = self.core.status();
         self.status.send_if_modified(|old| std::mem::replace(old, status.clone()) != status);
         for action in actions {
-            self.execute(action, open).await;
+            self.execute(action, operations).await;
         }
-        self.complete_flushes(open);
+        self.complete_flushes(operations);
     }
 
-    fn complete_flushes(&mut self, open: &mut NodeOperations) {
-        let complete = open
+    fn complete_flushes(&mut self, operations: &mut NodeOperations) {
+        let complete = operations
             .flushes
             .extract_if(.., |(mark, done)| done.is_closed() || self.core.try_flush(*mark));
         let complete: Vec<_> = complete.collect();
@@ -196,45 +198,53 @@ impl NodeTask {
         }
     }
 
-    async fn execute(&mut self, action: Action, open: &mut NodeOperations) {
+    async fn execute(&mut self, action: Action, operations: &mut NodeOperations) {
         match action {
-            Action::Call { call, to, tried, is_v4, words } => {
-                let (sender, more) = mpsc::channel(WORDS_MAX);
-                let (trust, resolver) = (self.trust.clone(), self.resolver.clone());
-                let way = Destination { to, tried, is_v4, trust, resolver };
-                let called = dial::call(way, call, words, more, open.reporter.clone());
-                let task = AbortOnDrop(tokio::spawn(called).abort_handle());
-                open.calls.insert(call, OpenCall { words: sender, _task: task });
+            Action::Connect { connection, to, tried, is_v4, request } => {
+                let (sender, requests) = mpsc::channel(REQUESTS_MAX);
+                let (tls, resolver) = (self.tls.clone(), self.resolver.clone());
+                let destination = Destination { to, tried, is_v4, tls, resolver };
+                let future = dial::run_connection(
+                    destination,
+                    connection,
+                    request,
+                    requests,
+                    operations.reporter.clone(),
+                );
+                let task = AbortOnDrop(tokio::spawn(future).abort_handle());
+                operations
+                    .connections
+                    .insert(connection, ConnectionHandle { requests: sender, _task: task });
             }
-            Action::HangUp(call) => _ = open.calls.remove(&call),
-            Action::Look { reflectors, prefers_v4 } => {
+            Action::Disconnect(connection) => _ = operations.connections.remove(&connection),
+            Action::Discover { reflectors, prefers_v4 } => {
                 let (service, resolver) = (self.service.clone(), self.resolver.clone());
-                let reporter = open.reporter.clone();
+                let reporter = operations.reporter.clone();
                 let task = tokio::spawn(async move {
                     let found = route::discover(&resolver, &service, &reflectors, prefers_v4).await;
-                    let _ = reporter.send(Input::Surroundings(found)).await;
+                    let _ = reporter.send(Input::Discovered(found)).await;
                 });
-                open.discovery = Some(AbortOnDrop(task.abort_handle()));
+                operations.discovery = Some(AbortOnDrop(task.abort_handle()));
             }
             // If no socket can be opened, the node retries with the old one.
             Action::Rebind(part) => {
                 let Ok(socket) = LinkSocket::bind() else { return };
-                let Ok(report) = open.reporter.try_reserve() else { return };
+                let Ok(report) = operations.reporter.try_reserve() else { return };
                 report.send(Input::Rebound { part, port: socket.port() });
                 match part {
                     Part::Tail => self.tail = socket,
                     Part::Head => self.head = socket,
                 }
             }
-            Action::Say { call, words } => {
-                if let Some(call) = open.calls.get(&call) {
-                    let _ = call.words.try_send(words);
+            Action::Write { connection, request } => {
+                if let Some(connection) = operations.connections.get(&connection) {
+                    let _ = connection.requests.try_send(request);
                 }
             }
-            Action::Send { part: Part::Tail, to, bytes } => self.tail.send(to, &bytes).await,
-            Action::Send { part: Part::Head, to, bytes } => self.head.send(to, &bytes).await,
+            Action::Transmit { part: Part::Tail, to, bytes } => self.tail.send(to, &bytes).await,
+            Action::Transmit { part: Part::Head, to, bytes } => self.head.send(to, &bytes).await,
             // An application that only sends has no receiver.
-            Action::Tell(event) => _ = self.events.send(event),
+            Action::Emit(event) => _ = self.events.send(event),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! TLS on the way to the service: the authorities that a node trusts, and plain words for an
-//! instance that proves nothing to them.
+//! TLS for `emnets://`: loads the trusted certificate authorities, performs the handshake, and adds
+//! hints to its errors.
 
 use std::{fmt, fs, io, path::Path, sync::Arc};
 
@@ -17,38 +17,38 @@ use tokio_rustls::{
 
 use crate::client::{JoinFailed, options::trim};
 
-/// The way out of a failed handshake, by a name in its error.
-const WAYS_OUT: [(&str, &str); 5] = [
-    ("BadSignature", OTHER_AUTHORITY),
+/// Hints for failed handshakes, keyed by the name of the rustls error.
+const HINTS: [(&str, &str); 5] = [
+    ("BadSignature", PRIVATE_CA_HINT),
     ("CaUsedAsEndEntity", "; the server needs an end-entity certificate (CA:FALSE)"),
     ("InvalidMessage", "; not a TLS port: see that the URL names the port of -chain-addr"),
     ("NotValidForName", "; write the URL with a name that the certificate is for"),
-    ("UnknownIssuer", OTHER_AUTHORITY),
+    ("UnknownIssuer", PRIVATE_CA_HINT),
 ];
 
-const OTHER_AUTHORITY: &str = "; if the service uses a private CA, give its certificate as `ca`";
+const PRIVATE_CA_HINT: &str = "; if the service uses a private CA, give its certificate as `ca`";
 
-/// Why an instance proves nothing to a node, with the way out.
+/// A failure to establish TLS with an instance.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Distrust {
+pub(crate) enum TlsConnectError {
     #[error("{host:?} is not a valid TLS server name")]
     Name { host: String },
-    #[error("{source}{}", way_out(source))]
+    #[error("{source}{}", hint(source))]
     Handshake { source: io::Error },
 }
 
-/// The certificate authorities that may vouch for a service.
+/// A TLS 1.3 client with its trusted certificate authorities.
 #[derive(Clone)]
-pub(crate) struct Trust(TlsConnector);
+pub(crate) struct TlsClient(TlsConnector);
 
-impl fmt::Debug for Trust {
+impl fmt::Debug for TlsClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Trust").finish_non_exhaustive()
     }
 }
 
-impl Trust {
-    /// Reads the authorities in a file; without one, those of the system.
+impl TlsClient {
+    /// Trusts the certificates in the file `ca`, or else the system's.
     pub(crate) fn new(ca: Option<&Path>) -> Result<Self, JoinFailed> {
         let mut roots = RootCertStore::empty();
         match ca {
@@ -86,21 +86,21 @@ impl Trust {
         Ok(Self(TlsConnector::from(Arc::new(config))))
     }
 
-    /// Begins TLS with an instance that has to prove a name.
-    pub(crate) async fn secure(
+    /// Performs the handshake, verifying the certificate against `host`.
+    pub(crate) async fn connect(
         &self,
         stream: TcpStream,
         host: &str,
-    ) -> Result<TlsStream<TcpStream>, Distrust> {
+    ) -> Result<TlsStream<TcpStream>, TlsConnectError> {
         let name = ServerName::try_from(host.to_owned());
-        let name = name.map_err(|_| Distrust::Name { host: host.to_owned() })?;
-        self.0.connect(name, stream).await.map_err(|source| Distrust::Handshake { source })
+        let name = name.map_err(|_| TlsConnectError::Name { host: host.to_owned() })?;
+        self.0.connect(name, stream).await.map_err(|source| TlsConnectError::Handshake { source })
     }
 }
 
-/// Returns the way out of a failed handshake, as the end of a sentence; nothing if none is known.
-fn way_out(error: &io::Error) -> &'static str {
+/// Returns the hint to append to a handshake error, or an empty string.
+fn hint(error: &io::Error) -> &'static str {
     let named = format!("{error:?}");
-    let known = WAYS_OUT.iter().find(|(name, _)| named.contains(name));
-    known.map_or("", |(_, way_out)| way_out)
+    let known = HINTS.iter().find(|(name, _)| named.contains(name));
+    known.map_or("", |(_, hint)| hint)
 }

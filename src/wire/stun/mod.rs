@@ -1,14 +1,13 @@
-//! The part of STUN (RFC 8489) that tells a client its address: Binding requests over UDP.
+//! STUN Binding over UDP (RFC 8489). This file is the server's half; `client` is the other.
 //!
-//! Only well-formed Binding requests are answered. Responses and indications never are, nor is
-//! anything broken, so no two servers can be made to talk to each other. There is no
-//! authentication, which section 12 advises against for such a server, and no SOFTWARE in the
-//! answer, which would only make it a better amplifier.
+//! Only well-formed Binding requests are answered. Responses, indications and malformed messages
+//! never are, so two servers cannot be tricked into a loop. There is no authentication, which
+//! section 12 advises against for such a server, and no SOFTWARE attribute, which would only
+//! increase amplification.
 //!
-//! Clients of the first STUN (RFC 3489) know no cookie: what stands there is part of their
-//! transaction id, of 16 bytes. They are answered as RFC 5389, 12.2, has it: by MAPPED-ADDRESS,
-//! which is not hidden. This server has no second address, so a request to be answered from one
-//! (CHANGE-REQUEST) gets error 420.
+//! Classic STUN clients (RFC 3489) send no magic cookie: that field is part of their 16-byte
+//! transaction id. They receive a plain MAPPED-ADDRESS, as RFC 5389, 12.2 specifies. This server
+//! has no second address, so a CHANGE-REQUEST for one gets error 420.
 
 #[cfg(feature = "client")]
 pub(crate) mod client;
@@ -33,8 +32,8 @@ const MESSAGE_INTEGRITY_SHA256: u16 = 0x001c;
 const XOR_MAPPED_ADDRESS: u16 = 0x0020;
 const FINGERPRINT: u16 = 0x8028;
 
-/// The attributes that must be understood and are, if only as "of no use here":
-/// the attributes of RFC 8489 itself (MAPPED-ADDRESS, USERNAME, and so on).
+/// The comprehension-required attributes that RFC 8489 itself defines (MAPPED-ADDRESS, USERNAME and
+/// so on). They are recognised, and mostly ignored.
 const KNOWN: [u16; 11] = [
     MAPPED_ADDRESS,
     0x0006,
@@ -49,28 +48,28 @@ const KNOWN: [u16; 11] = [
     XOR_MAPPED_ADDRESS,
 ];
 
-/// The attributes of RFC 3489 that must be understood and are of no use here. RESPONSE-ADDRESS is
-/// none of them: it would have the answer sent to a stranger.
-const KNOWN_OF_OLD: [u16; 9] =
+/// The same for RFC 3489. RESPONSE-ADDRESS is excluded, because it would direct the response at a
+/// third party.
+const KNOWN_CLASSIC: [u16; 9] =
     [MAPPED_ADDRESS, 0x0004, 0x0005, 0x0006, 0x0007, MESSAGE_INTEGRITY, 0x0009, 0x000a, 0x000b];
 
 /// The flags of CHANGE-REQUEST (RFC 3489, 11.2.4): another address, another port.
 const CHANGES: u8 = 0x06;
 
-/// A client asks for its address.
+/// A parsed Binding request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BindingRequest {
-    /// The cookie and what the client chose, or 16 bytes of its choice; repeated in the answer.
+    /// The cookie and transaction id, or a classic 16-byte id. The response echoes it.
     transaction: [u8; 16],
     /// Whether it is a request of RFC 3489, without the cookie.
-    is_old: bool,
+    is_classic: bool,
     /// Whether the request has a FINGERPRINT, and so the answer as well.
     fingerprint: bool,
-    /// Attributes that the client wants understood and that are not.
+    /// Unknown comprehension-required attributes.
     unknown: Vec<u16>,
 }
 
-/// STUN that must not be answered: not a request, not for Binding, or broken.
+/// A STUN message that must not be answered: not a Binding request, or malformed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("STUN, but not a well-formed Binding request")]
 pub struct Unanswerable;
@@ -78,14 +77,14 @@ pub struct Unanswerable;
 /// Returns whether a datagram is STUN at all, well-formed or not (section 5: two zero bits, the
 /// cookie), or a message of RFC 3489: one of its six types, and the length of the datagram.
 pub fn is_stun(datagram: &[u8]) -> bool {
-    has_cookie(datagram) || is_old(datagram)
+    has_cookie(datagram) || is_classic(datagram)
 }
 
 fn has_cookie(datagram: &[u8]) -> bool {
     datagram.len() >= HEADER_BYTES && datagram[0] < 0x40 && datagram[4..8] == MAGIC_COOKIE
 }
 
-fn is_old(datagram: &[u8]) -> bool {
+fn is_classic(datagram: &[u8]) -> bool {
     let types = [0x0001, 0x0101, 0x0111, 0x0002, 0x0102, 0x0112];
     datagram.len() >= HEADER_BYTES
         && !has_cookie(datagram)
@@ -104,15 +103,15 @@ impl BindingRequest {
             return Err(Unanswerable);
         }
         let transaction = header[4..].try_into().expect("20 bytes less 4 are 16");
-        let is_old = !has_cookie(datagram);
-        let known = if is_old { &KNOWN_OF_OLD[..] } else { &KNOWN };
-        let mut request = Self { transaction, is_old, fingerprint: false, unknown: Vec::new() };
+        let is_classic = !has_cookie(datagram);
+        let known = if is_classic { &KNOWN_CLASSIC[..] } else { &KNOWN };
+        let mut request = Self { transaction, is_classic, fingerprint: false, unknown: Vec::new() };
         let mut signed = false;
         while !rest.is_empty() {
             let before = &datagram[..datagram.len() - rest.len()];
             let (kind, value) = next_attribute(&mut rest)?;
             match kind {
-                FINGERPRINT if !is_old => {
+                FINGERPRINT if !is_classic => {
                     let right = rest.is_empty() && value == fingerprint(before);
                     request.fingerprint = right;
                     if !right {
@@ -120,7 +119,7 @@ impl BindingRequest {
                     }
                 }
                 MESSAGE_INTEGRITY | MESSAGE_INTEGRITY_SHA256 => signed = true,
-                _ if signed => {} // section 14.5: what follows the signature is ignored
+                _ if signed => {} // section 14.5: what follows the integrity attribute is ignored
                 0x8000.. => {}
                 kind if known.contains(&kind) => {}
                 CHANGE_REQUEST if value.len() == 4 && value[3] & CHANGES == 0 => {}
@@ -130,24 +129,24 @@ impl BindingRequest {
         Ok(request)
     }
 
-    /// Returns the answer to a request from `source`: its address, or error 420 if there is
-    /// something in the request that must be understood and is not.
+    /// Returns the response for `source`: its address, or error 420 if the request has unknown
+    /// comprehension-required attributes.
     pub fn reply(&self, source: Endpoint) -> Vec<u8> {
         let mut reply = Vec::with_capacity(64);
         let kind = if self.unknown.is_empty() { BINDING_SUCCESS } else { BINDING_ERROR };
         reply.extend(kind.to_be_bytes());
         reply.extend([0, 0]); // the length, see below
         reply.extend(self.transaction);
-        if self.unknown.is_empty() && self.is_old {
+        if self.unknown.is_empty() && self.is_classic {
             put_attribute(&mut reply, MAPPED_ADDRESS, &address_value(source, [0; 16]));
         } else if self.unknown.is_empty() {
-            // Hidden from NATs that rewrite addresses (section 14.2).
+            // XOR protects against NATs that rewrite payloads (section 14.2).
             let address = address_value(source, self.transaction);
             put_attribute(&mut reply, XOR_MAPPED_ADDRESS, &address);
         } else {
             put_attribute(&mut reply, ERROR_CODE, &[0, 0, 4, 20]); // the reason phrase may be empty
             // RFC 3489, 11.2.10, knows no padding: an odd list repeats one of its attributes.
-            let odd = self.is_old && !self.unknown.len().is_multiple_of(2);
+            let odd = self.is_classic && !self.unknown.len().is_multiple_of(2);
             let again = self.unknown.last().filter(|_| odd);
             let listed = self.unknown.iter().chain(again);
             let unknown: Vec<u8> = listed.flat_map(|kind| kind.to_be_bytes()).collect();
@@ -163,7 +162,7 @@ impl BindingRequest {
     }
 }
 
-/// Returns the value of an address attribute, hidden by a mask that begins with the port's.
+/// Encodes an address attribute, XORed with `mask`. The port uses its first two bytes.
 fn address_value(source: Endpoint, mask: [u8; 16]) -> Vec<u8> {
     let (family, address): (u8, &[u8]) = match source.ip {
         IpAddr::V4(ip) => (1, &ip.octets()),

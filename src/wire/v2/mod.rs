@@ -1,8 +1,8 @@
-//! Protocol 2: the messages of clients that ask for it, and those to them.
-//! `proto-docs/protocol/protocol-2.md` is the page for authors of clients.
+//! Protocol 2 messages, as specified in `proto-docs/protocol/protocol-2.md`. This file decodes
+//! requests and encodes the server's messages; `client` does the reverse.
 //!
-//! Each message is one JSON object in a line of its own, with `msg` first. Both sides ignore fields
-//! and messages that they do not know.
+//! Each message is one JSON object on its own line, with `msg` first. Both sides ignore unknown
+//! fields and messages.
 
 #[cfg(feature = "client")]
 pub(crate) mod client;
@@ -20,27 +20,27 @@ use crate::base::{
     },
 };
 
-/// A message of a client.
+/// A decoded client request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientMessage {
-    /// Join, come back or move.
+    /// Join, resume or change sockets.
     Connect(Box<Connect>),
-    /// Make up a repair id.
+    /// Generate a repair id.
     Id,
-    /// Go for good.
+    /// Leave the chain permanently.
     Leave,
-    /// The partner does not answer.
+    /// The neighbour does not respond.
     Lost {
-        /// The socket whose partner it is.
+        /// The side that lost its neighbour.
         part: Part,
         /// The number of the link.
         link: u64,
     },
-    /// Nothing: the client is there.
+    /// A keepalive.
     Ping,
-    /// Tell the chain in numbers.
+    /// Request the chain's counters.
     Status,
-    /// A message of a later version.
+    /// An unknown message, perhaps from a newer version.
     Unknown,
 }
 
@@ -51,19 +51,19 @@ pub struct Connect {
     pub head: HeadAddr,
     /// The socket for the earlier neighbour.
     pub tail: TailAddr,
-    /// The chain; `None` for that of the port.
+    /// The chain, or `None` for the port's default.
     pub chain: Option<ChainName>,
     /// The token for the chain.
     pub token: Option<Secret>,
-    /// Proves that its owner asks.
+    /// Identifies and authenticates the node.
     pub secret: Secret,
-    /// Rises with each CONNECT of this secret.
+    /// Increases with each CONNECT that uses this secret.
     pub seq: u64,
-    /// A name for people.
+    /// A display name.
     pub name: String,
     /// A public key.
     pub key: String,
-    /// Anything for the neighbours.
+    /// Application data for the neighbours.
     pub data: String,
     /// Further sockets of the head, in the client's own network.
     pub head_alt: Vec<Socket>,
@@ -71,7 +71,7 @@ pub struct Connect {
     pub tail_alt: Vec<Socket>,
 }
 
-/// A text that nothing prints.
+/// A string that is redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(pub String);
 
@@ -94,10 +94,10 @@ pub fn is_asked_for(object: &Object) -> bool {
 }
 
 impl ClientMessage {
-    /// Reads a message of a client that connects from `source`.
+    /// Parses a request from a client at `source`.
     ///
     /// # Errors
-    /// What is wrong with it, for the client to read.
+    /// The reply to send if the request is invalid.
     pub fn parse(
         object: &Object,
         policy: AddressPolicy,
@@ -158,7 +158,7 @@ fn chain(object: &Object) -> Result<Option<ChainName>, ErrorReply> {
     Ok((!name.is_empty()).then_some(chain))
 }
 
-/// Reads a text that may be left out.
+/// Reads an optional string field.
 fn text(object: &Object, field: &'static str, bytes_max: usize) -> Result<String, ErrorReply> {
     match object.get(field) {
         None => Ok(String::new()),
@@ -176,8 +176,8 @@ fn required_integer(object: &Object, field: &'static str) -> Result<u64, ErrorRe
         .ok_or_else(|| bad(field, "must be a whole number from 0 to 9007199254740991"))
 }
 
-/// Reads sockets in a client's own network. A neighbour behind the same NAT may reach them; for any
-/// other one they lead nowhere, so they must not be a stranger's.
+/// Reads a client's LAN addresses, which a neighbour behind the same NAT may reach. Only private
+/// addresses are allowed, so that traffic cannot be directed at a third party.
 fn alternatives(object: &Object, field: &'static str) -> Result<Vec<Socket>, ErrorReply> {
     let texts = match object.get(field) {
         None => return Ok(Vec::new()),
@@ -200,18 +200,18 @@ fn alternatives(object: &Object, field: &'static str) -> Result<Vec<Socket>, Err
     })
 }
 
-/// The reason why a message is refused, for the client.
+/// The contents of an ERROR message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ErrorReply {
-    /// For the program.
+    /// The machine-readable code.
     pub code: Code,
-    /// The field at fault, if it is one.
+    /// The invalid field, if any.
     pub field: Option<&'static str>,
-    /// For people, with the way out.
+    /// A human-readable description, with a suggested fix.
     pub text: String,
 }
 
-/// The kinds of errors.
+/// Error codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Code {
@@ -219,17 +219,17 @@ pub enum Code {
     AddressTaken,
     /// The client may not announce this socket.
     BadAddress,
-    /// The message is not understood.
+    /// The message is malformed.
     BadMessage,
-    /// No leader has taken the request in time.
+    /// No leader accepted the request in time.
     NotReady,
     /// The client has connected again, over another connection.
     TakenOver,
-    /// The client asks too much, or its place was needed.
+    /// The client exceeded a limit, or was evicted.
     TooMany,
-    /// The chain takes clients with another token.
+    /// The token does not match the chain's.
     BadToken,
-    /// The chain has as many clients as it may.
+    /// The chain has reached its size limit.
     ChainFull,
     /// The message is too long.
     TooLarge,
@@ -241,7 +241,7 @@ impl Code {
         match self {
             Self::AddressTaken | Self::ChainFull => Some(10),
             Self::NotReady => Some(1),
-            // One that came back at once would push out the next one, and so on for ever.
+            // An evicted client that returned at once would evict another, endlessly.
             Self::TooMany => Some(60),
             Self::BadAddress
             | Self::BadMessage
@@ -286,14 +286,14 @@ impl From<WireError> for ErrorReply {
     }
 }
 
-/// A message to a client. The fields that an old parser looks for come first.
+/// A message to a client. The fields that a legacy parser looks for come first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "msg", rename_all = "UPPERCASE")]
 #[expect(missing_docs, reason = "the page for authors of clients explains the fields")]
 pub enum ServerMessage<'a> {
-    /// All is said.
+    /// Confirms a LEAVE.
     Bye { id: String },
-    /// A socket has a partner.
+    /// Introduces a side's neighbour.
     Connect {
         part: &'a str,
         ip: String,
@@ -324,15 +324,15 @@ pub enum ServerMessage<'a> {
     Hello { v: u8, ping: u64, seen: IpAddr, servers: &'a [String], udp: &'a [String] },
     /// A repair id.
     Id { id: String },
-    /// This instance stops.
+    /// This instance is shutting down.
     Move { servers: &'a [String], within: u64 },
-    /// A socket has no partner.
+    /// A side has no neighbour.
     None { part: &'a str, link: u64, why: &'a str },
     /// The answer to PING.
     Pong,
-    /// The chain in numbers.
+    /// The chain's counters.
     Status { clients: u64, waiting: u64, broken: u64, cut_off: u64 },
-    /// The partner's session is gone.
+    /// The neighbour's session has ended.
     Suspect { part: &'a str, link: u64 },
     /// The client is in its chain.
     Welcome { node: String, chain: &'a str, resumed: bool },
@@ -346,7 +346,7 @@ impl<'a> From<&'a ErrorReply> for ServerMessage<'a> {
 }
 
 impl ServerMessage<'_> {
-    /// Returns its line, with the newline.
+    /// Encodes the message as one line, newline included.
     pub fn encode(&self) -> Vec<u8> {
         let mut line = serde_json::to_vec(self).expect("strings and numbers encode");
         line.push(b'\n');

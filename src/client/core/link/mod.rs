@@ -1,4 +1,11 @@
-//! The links to the two neighbours, and the messages on them.
+//! The link protocol, which neighbours speak over UDP. This file handles a node's datagrams and
+//! link timers, and forwards broadcasts.
+//!
+//! - [`state`]: hole punching, heartbeats and failure detection for one link.
+//! - [`window`]: reliable, ordered delivery, and replay protection.
+//! - [`auth`]: key agreement and datagram authentication.
+//!
+//! [`crate::wire::link`] has the datagram format.
 
 pub(crate) mod auth;
 pub(super) mod state;
@@ -6,47 +13,49 @@ pub(super) mod window;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use self::{state::Due, window::Parcel};
-use super::{Action, Core, connector::GOOD_AFTER};
+use self::{state::LinkTimer, window::ReliableMessage};
+use super::{Action, Core, connector::STABLE_AFTER};
 use crate::{
     base::ids::Part,
     client::event::{Event, Loss},
-    wire::link::{Cast, Content, Datagram, Greeting, LeaveId},
+    wire::link::{BroadcastId, Datagram, HelloBody, LeaveId, LinkPayload},
 };
 
-/// Origins whose messages to the chain are told apart from those seen before.
+/// The number of origins tracked for deduplicating broadcasts.
 const ORIGINS_MAX: usize = 256;
 
 impl Core {
-    pub(super) fn hear(&mut self, part: Part, from: SocketAddr, bytes: &[u8]) {
-        if self.half(part).mirror.hear(from, bytes) {
+    pub(super) fn handle_datagram(&mut self, part: Part, from: SocketAddr, bytes: &[u8]) {
+        if self.side(part).stun.handle_datagram(from, bytes) {
             return;
         }
         let (now, micros, leave_id) = (self.now, self.micros(), self.leave_id);
-        let own = self.half(part).mirror.address().map(|own| own.ip());
-        let Some(partner) = self.half(part).partner().filter(|it| it.is_source(from, own)) else {
+        let own = self.side(part).stun.address().map(|own| own.ip());
+        let Some(link) = self.side(part).link().filter(|it| it.is_source(from, own)) else {
             return;
         };
-        let Some(bytes) = partner.open(bytes) else { return };
-        let Some(Datagram { to, content }) = Datagram::parse(&bytes) else { return };
-        let is_ours = to == partner.mine && partner.is_new(content, now);
-        if let Content::Hello(greeting) = content {
-            if greeting.from == partner.mine {
-                return; // a stranger returns it to its sender
+        let Some(bytes) = link.verify(bytes) else { return };
+        let Some(Datagram { to, payload }) = Datagram::parse(&bytes) else { return };
+        let is_ours = to == link.local_tag && link.is_new(payload, now);
+        if let LinkPayload::Hello(body) = payload {
+            if body.from == link.local_tag {
+                return; // our own hello, reflected by an attacker
             }
-            // A hello without our tag is answered as well: the answer is how the neighbour learns
-            // it. It is as long as the question, and goes to the neighbour alone.
-            let own = Greeting { from: partner.mine, leave_id, ..greeting };
-            let mut words = Vec::new();
-            if partner.known.is_some_and(|known| known.tag != greeting.from) {
-                // It has begun another link, or this is an old hello. Its answer will tell, and has
-                // to be here before the first message, which may follow as soon as it is answered.
-                words.push(Content::Hello(Greeting { time: partner.stamp(micros), ..own }));
+            // Answer even a hello without our tag, because that is how the neighbour learns it.
+            // This cannot amplify: the reply is as long as the hello, and goes only to the
+            // neighbour.
+            let own = HelloBody { from: link.local_tag, leave_id, ..body };
+            let mut replies = Vec::new();
+            if link.remote.is_some_and(|remote| remote.tag != body.from) {
+                // Either the neighbour restarted the link or this hello is stale. Its reply to ours
+                // decides, and must arrive before its first message, which may follow our ack at
+                // once.
+                replies.push(LinkPayload::Hello(HelloBody { time: link.stamp(micros), ..own }));
             }
-            words.push(Content::Alive(own));
-            let datagrams = words.into_iter().map(|content| {
-                let bytes = partner.close(Datagram { to: greeting.from, content });
-                Action::Send { part, to: from, bytes }
+            replies.push(LinkPayload::HelloAck(own));
+            let datagrams = replies.into_iter().map(|payload| {
+                let bytes = link.sign(Datagram { to: body.from, payload });
+                Action::Transmit { part, to: from, bytes }
             });
             let datagrams: Vec<_> = datagrams.collect();
             self.actions.extend(datagrams);
@@ -54,178 +63,181 @@ impl Core {
         if !is_ours {
             return;
         }
-        match content {
-            Content::Hello(greeting) => self.learn(part, greeting, None),
-            Content::Alive(greeting) => {
-                let round_trip = self.micros().saturating_sub(greeting.time);
-                self.learn(part, greeting, Some(Duration::from_micros(round_trip)));
+        match payload {
+            LinkPayload::Hello(body) => self.confirm_link(part, body, None),
+            LinkPayload::HelloAck(body) => {
+                let round_trip = self.micros().saturating_sub(body.time);
+                self.confirm_link(part, body, Some(Duration::from_micros(round_trip)));
             }
-            Content::Left(id) => self.lose(part, Loss::Left, Some(id)),
-            Content::Numbered { number, cast, bytes } => {
-                self.receive(part, number, Parcel { cast, bytes: bytes.into() });
+            LinkPayload::Leave(id) => self.close_link(part, Loss::Left, Some(id)),
+            LinkPayload::Reliable { number, broadcast, bytes } => {
+                self.receive(part, number, ReliableMessage { broadcast, bytes: bytes.into() });
             }
-            Content::Plain { .. } if self.is_reader_behind => {}
-            Content::Plain { bytes, .. } => {
+            LinkPayload::Unreliable { .. } if self.is_reader_behind => {}
+            LinkPayload::Unreliable { bytes, .. } => {
                 let event = Event::Message { part, bytes: bytes.to_vec() };
-                self.actions.push(Action::Tell(event));
+                self.actions.push(Action::Emit(event));
             }
-            Content::Taken(next) => {
+            LinkPayload::Ack(next) => {
                 let now = self.now;
-                let half = self.half(part);
-                if let Some(round_trip) = half.round_trip() {
-                    half.outgoing.acknowledge(next, now, round_trip);
+                let side = self.side(part);
+                if let Some(round_trip) = side.round_trip() {
+                    side.outgoing.acknowledge(next, now, round_trip);
                 }
             }
         }
     }
 
-    /// Takes a greeting that proves that the neighbour reads what we send: now the link is up.
-    fn learn(&mut self, part: Part, greeting: Greeting, round_trip: Option<Duration>) {
+    /// Handles a hello or ack with our tag. It proves that the neighbour receives our datagrams, so
+    /// the link is up.
+    fn confirm_link(&mut self, part: Part, body: HelloBody, round_trip: Option<Duration>) {
         let now = self.now;
-        let half = self.half(part);
-        let was_up = half.is_up();
-        let Some(partner) = half.partner() else { return };
-        let peer = Arc::clone(&partner.peer);
-        if !partner.learn(greeting, round_trip, now) {
+        let side = self.side(part);
+        let was_up = side.is_up();
+        let Some(link) = side.link() else { return };
+        let peer = Arc::clone(&link.peer);
+        if !link.confirm(body, round_trip, now) {
             return;
         }
-        half.outgoing.restart();
-        half.mirror.stop();
+        side.outgoing.restart();
+        side.stun.stop();
         self.renew_leave_id();
         if was_up {
             let event = Event::Down { part, why: Loss::Restarted };
-            self.actions.push(Action::Tell(event));
+            self.actions.push(Action::Emit(event));
         }
-        self.actions.push(Action::Tell(Event::Up { part, peer }));
+        self.actions.push(Action::Emit(Event::Up { part, peer }));
         self.clear_unreachable(part);
     }
 
-    /// Takes a numbered message, and all that waited for it.
-    fn receive(&mut self, part: Part, number: u32, parcel: Parcel) {
+    /// Buffers a reliable message, and delivers all that are now in order.
+    fn receive(&mut self, part: Part, number: u32, message: ReliableMessage) {
         let now = self.now;
-        // What comes when this node has left is for the next one.
-        let takes = self.half(part).is_up() && self.departure.is_open();
-        let Some(partner) = self.half(part).partner().filter(|_| takes) else { return };
-        if partner.received.put(number, parcel) {
-            partner.hear(now);
+        // After leaving, acknowledge nothing, so that the sender keeps it for its next neighbour.
+        let is_accepting = self.side(part).is_up() && self.shutdown.is_open();
+        let Some(link) = self.side(part).link().filter(|_| is_accepting) else { return };
+        if link.received.put(number, message) {
+            link.mark_alive(now);
         }
         self.deliver(part, true);
     }
 
-    /// Delivers and forwards the received messages that there is room for, and acknowledges them.
+    /// Delivers, forwards and acknowledges received messages as far as the queues allow.
     pub(super) fn deliver(&mut self, part: Part, must_acknowledge: bool) {
         let (now, forwards, reads) = (self.now, self.forwards_from(part), !self.is_reader_behind);
-        let (half, other) = match part {
+        let (side, other) = match part {
             Part::Tail => (&mut self.tail, &mut self.head),
             Part::Head => (&mut self.head, &mut self.tail),
         };
-        let Some(partner) = half.partner() else { return };
-        let before = partner.received.next();
-        // A message for the chain is taken only if it can be passed on; else the neighbour repeats
-        // it, and so a slow link slows down all before it instead of losing anything.
-        while let Some(parcel) = partner
-            .received
-            .take(|parcel| reads && (parcel.cast.is_none() || (forwards && other.has_room(now))))
-        {
-            let Some(cast) = parcel.cast else {
-                let event = Event::Message { part, bytes: parcel.bytes.to_vec() };
-                self.actions.push(Action::Tell(event));
+        let Some(link) = side.link() else { return };
+        let before = link.received.next();
+        // Accept a broadcast only if it can be forwarded; otherwise the neighbour retransmits it. A
+        // slow link thus applies backpressure upstream instead of losing messages.
+        while let Some(message) = link.received.take(|message| {
+            reads && (message.broadcast.is_none() || (forwards && other.has_capacity(now)))
+        }) {
+            let Some(broadcast) = message.broadcast else {
+                let event = Event::Message { part, bytes: message.bytes.to_vec() };
+                self.actions.push(Action::Emit(event));
                 continue;
             };
-            if cast.origin != self.cast.origin && is_new(&mut self.seen, cast) {
-                let event = Event::Broadcast { part, bytes: parcel.bytes.to_vec() };
-                self.actions.push(Action::Tell(event));
-                other.enqueue(parcel, None, now);
+            if broadcast.origin != self.broadcast.origin && is_new(&mut self.seen, broadcast) {
+                let event = Event::Broadcast { part, bytes: message.bytes.to_vec() };
+                self.actions.push(Action::Emit(event));
+                other.enqueue(message, None, now);
             }
         }
-        let next = partner.received.next();
+        let next = link.received.next();
         if must_acknowledge || next != before {
-            self.say(part, Content::Taken(next));
+            self.transmit(part, LinkPayload::Ack(next));
         }
     }
 
-    /// Gives the neighbour up, and says so, in case it lives: then it asks for us by the same id.
-    pub(super) fn lose(&mut self, part: Part, why: Loss, id: Option<LeaveId>) {
+    /// Closes the link. The neighbour is notified in case it is alive, so that both request a
+    /// repair under the same id.
+    pub(super) fn close_link(&mut self, part: Part, why: Loss, id: Option<LeaveId>) {
         let now = self.now;
-        let by_chance = LeaveId((self.chance)());
-        let half = self.half(part);
-        let Some(partner) = half.partner() else { return };
-        let (known, is_proven) = (partner.known, now >= partner.since + GOOD_AFTER);
-        let id = id.or(known.map(|known| known.leave_id)).unwrap_or(by_chance);
+        let random_id = LeaveId((self.rng)());
+        let side = self.side(part);
+        let Some(link) = side.link() else { return };
+        let (remote, was_stable) = (link.remote, now >= link.since + STABLE_AFTER);
+        let id = id.or(remote.map(|remote| remote.leave_id)).unwrap_or(random_id);
         if why != Loss::Left {
-            self.say(part, Content::Left(id));
+            self.transmit(part, LinkPayload::Leave(id));
         }
-        let half = self.half(part);
-        half.handle_link_lost(id, now);
-        // One that leaves as soon as it came may be one hand that wants to keep us busy: then the
-        // next question waits, longer each time.
-        if is_proven {
-            half.inquiry.reset();
+        let side = self.side(part);
+        side.handle_link_lost(id, now);
+        // A neighbour that leaves right after joining may be an attacker causing churn, so only a
+        // stable link resets the backoff.
+        if was_stable {
+            side.connector.reset();
         }
         self.renew_leave_id();
-        self.look_at = now;
-        if known.is_some() {
+        self.discover_at = now;
+        if remote.is_some() {
             self.note_link_loss();
-            self.actions.push(Action::Tell(Event::Down { part, why }));
+            self.actions.push(Action::Emit(Event::Down { part, why }));
         }
     }
 
-    /// Draws another id for the time when this node is gone, and tells it at once: an id joins two
-    /// sockets once, and both neighbours must have the same.
+    /// Renews the leave id and announces it at once: an id pairs two sockets only once, and both
+    /// neighbours must hold the same one.
     fn renew_leave_id(&mut self) {
-        self.leave_id = LeaveId((self.chance)());
-        for half in [&mut self.tail, &mut self.head] {
-            half.partner().into_iter().for_each(|partner| partner.hurry(self.now));
+        self.leave_id = LeaveId((self.rng)());
+        for side in [&mut self.tail, &mut self.head] {
+            side.link().into_iter().for_each(|link| link.send_hello_now(self.now));
         }
     }
 
-    /// Does what is due on one side.
-    pub(super) fn tend(&mut self, part: Part) {
+    /// Sends one side's due STUN requests, hellos and reliable messages, and handles its timeouts.
+    pub(super) fn drive_link(&mut self, part: Part) {
         let (now, micros, leave_id) = (self.now, self.micros(), self.leave_id);
-        let half = self.half(part);
-        let question = half.mirror.due(now);
-        let round_trip = half.round_trip();
-        let own = half.mirror.address();
-        if let Some(partner) = half.partner() {
-            let (due, from) = (partner.due(now), partner.mine);
+        let side = self.side(part);
+        let stun_request = side.stun.poll_transmit(now);
+        let round_trip = side.round_trip();
+        let own = side.stun.address();
+        if let Some(link) = side.link() {
+            let (due, from) = (link.handle_timeout(now), link.local_tag);
             match due {
-                Due::Hello => {
-                    let time = partner.stamp(micros);
-                    let silent = partner.seems_unreachable().then(|| Arc::clone(&partner.peer));
-                    self.say(part, Content::Hello(Greeting { from, leave_id, time }));
+                LinkTimer::SendHello => {
+                    let time = link.stamp(micros);
+                    let silent = link.seems_unreachable().then(|| Arc::clone(&link.peer));
+                    self.transmit(part, LinkPayload::Hello(HelloBody { from, leave_id, time }));
                     if let Some((peer, own)) = silent.zip(own) {
                         self.report_no_response(part, &peer, own.ip());
                     }
                 }
-                Due::Nothing => {}
-                Due::Silent => return self.lose(part, Loss::Silent, None),
+                LinkTimer::Pending => {}
+                LinkTimer::Expired => return self.close_link(part, Loss::Silent, None),
             }
         }
-        if let Some((to, bytes)) = question {
-            self.actions.push(Action::Send { part, to, bytes });
+        if let Some((to, bytes)) = stun_request {
+            self.actions.push(Action::Transmit { part, to, bytes });
         }
-        let half = self.half(part);
+        let side = self.side(part);
         let Some(round_trip) = round_trip else {
-            return half.outgoing.expire(now);
+            return side.outgoing.expire(now);
         };
-        if half.outgoing.is_stuck(now) {
-            return self.lose(part, Loss::Silent, None);
+        if side.outgoing.is_stalled(now) {
+            return self.close_link(part, Loss::Silent, None);
         }
-        for (number, Parcel { cast, bytes }) in half.outgoing.due(now, round_trip) {
-            self.say(part, Content::Numbered { number, cast, bytes: &bytes });
+        for (number, ReliableMessage { broadcast, bytes }) in
+            side.outgoing.poll_transmit(now, round_trip)
+        {
+            self.transmit(part, LinkPayload::Reliable { number, broadcast, bytes: &bytes });
         }
     }
 }
 
-/// Returns whether a message to the chain was not seen before, and remembers it.
-fn is_new(seen: &mut Vec<Cast>, cast: Cast) -> bool {
-    let known = seen.iter().position(|known| known.origin == cast.origin);
-    if known.is_some_and(|at| seen[at].count >= cast.count) {
+/// Records a broadcast, and returns whether it is new.
+fn is_new(seen: &mut Vec<BroadcastId>, broadcast: BroadcastId) -> bool {
+    let known = seen.iter().position(|known| known.origin == broadcast.origin);
+    if known.is_some_and(|at| seen[at].count >= broadcast.count) {
         return false;
     }
     if let Some(at) = known.or((seen.len() == ORIGINS_MAX).then_some(0)) {
         seen.remove(at);
     }
-    seen.push(cast);
+    seen.push(broadcast);
     true
 }

@@ -1,5 +1,5 @@
-//! The link between one side of this node and its neighbour, from the service's word on: hellos
-//! open the routers in between, find out whether the neighbour lives, and measure the way.
+//! The state of the link to one neighbour. Hello datagrams punch holes through NATs, detect a
+//! failed neighbour, and measure the round-trip time.
 
 use std::{
     borrow::Cow,
@@ -14,104 +14,104 @@ use super::{
 };
 use crate::{
     client::event::PeerInfo,
-    wire::link::{Content, Datagram, Greeting, LeaveId, Tag},
+    wire::link::{Datagram, HelloBody, LeaveId, LinkPayload, Tag},
 };
 
-/// Between two hellos to a neighbour that answers.
-const HELLO_EVERY: Duration = Duration::from_millis(750);
+/// Heartbeat interval while the neighbour responds.
+const HELLO_INTERVAL: Duration = Duration::from_millis(750);
 
-/// Between two hellos to one that has not answered the last, and how many of them it may leave
-/// unanswered. Hellos are counted, not seconds: a machine that slept has asked nothing meanwhile.
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(250);
+/// Retry interval after an unanswered hello, and the number that may go unanswered. Counting hellos
+/// instead of seconds avoids a false timeout after the machine has slept.
+const HELLO_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const UNANSWERED_MAX: u32 = 5;
 
-/// The same for a neighbour that the service has just named. Routers on both sides drop the first
-/// datagrams, until each has let one out; and the neighbour may hear of us a little later.
-const GREET_AGAIN_AFTER: Duration = Duration::from_millis(100);
-const UNGREETED_MAX: u32 = 40;
+/// The same for a newly introduced neighbour. Each NAT drops incoming datagrams until it has seen
+/// an outgoing one, and the neighbour may be introduced slightly later.
+const PUNCH_INTERVAL: Duration = Duration::from_millis(100);
+const PUNCH_ATTEMPTS_MAX: u32 = 40;
 
 /// Unanswered hellos after which a new neighbour is reported. It is below the limit above, so that
 /// both ends report before either has the service end the link.
 const UNREACHABLE_AFTER: u32 = 30;
 
-/// Behind more hellos in a row without an answer, messages that may be lost are held back until one
-/// comes. If they are more than the neighbour can take, they take the room of the next hello, too.
-const VAIN_MAX: u32 = 3;
+/// After more consecutive unanswered hellos than this, unreliable messages are dropped until an ack
+/// arrives. On an overloaded link they would crowd out the next hello too.
+const CONGESTED_AFTER: u32 = 3;
 
-/// The time for which the answer to a hello vouches for all that comes. What is on the way may hold
-/// the words of a neighbour back, and let them go one by one when it is dead.
-const ALIVE_FOR: Duration = Duration::from_secs(10);
+/// How long after an acknowledged hello other datagrams count as signs of life. Without this limit,
+/// an on-path attacker could delay datagrams and release them after the neighbour has died.
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The socket that the service named, and what is known of the neighbour behind it.
+/// A link to the neighbour that the service introduced.
 #[derive(Debug)]
-pub(crate) struct Partner {
+pub(crate) struct PeerLink {
     pub(crate) peer: Arc<PeerInfo>,
-    /// The tag that datagrams to us must have.
-    pub(crate) mine: Tag,
-    /// Its last greeting; `None` until it has proved that it reads what we send.
-    pub(crate) known: Option<Introduction>,
-    /// Proves the datagrams of this link, if both nodes have keys.
+    /// The tag that incoming datagrams must carry.
+    pub(crate) local_tag: Tag,
+    /// `None` until the neighbour has proved that it receives our datagrams.
+    pub(crate) remote: Option<RemoteEnd>,
+    /// Authenticates datagrams, if both nodes have keys.
     pub(crate) link_key: Option<LinkKey>,
     pub(crate) received: ReceiveWindow,
-    /// Messages that may be lost: those that it has sent, and how many we have.
+    /// Unreliable messages: the numbers received, and the count sent.
     pub(crate) seen: ReplayWindow,
     sent: u64,
-    /// The time in our last hello, in the latest one that it has answered, and in its last hello.
+    /// Timestamps of our last hello, our latest acknowledged hello, and the neighbour's last hello.
     stamp: u64,
-    answered: Option<u64>,
-    greeted: Option<u64>,
+    acked_time: Option<u64>,
+    peer_hello_time: Option<u64>,
     pub(crate) since: Instant,
-    /// When no word counts as a sign of life any more, unless it answers a later hello.
+    /// After this, only the ack of a newer hello counts as a sign of life.
     alive_until: Instant,
     /// Hellos since the last one that was answered.
-    in_vain: u32,
+    hellos_since_ack: u32,
     unanswered: u32,
-    /// When the last of these was said.
+    /// When the last counted hello was sent.
     counted_at: Option<Instant>,
-    said_at: Instant,
-    hello_at: Instant,
+    last_hello_at: Instant,
+    next_hello_at: Instant,
 }
 
-/// The words of a neighbour about itself.
+/// What the neighbour's hellos and acks have established.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Introduction {
-    /// The tag that datagrams to it must have.
+pub(crate) struct RemoteEnd {
+    /// The tag that outgoing datagrams must carry.
     pub(crate) tag: Tag,
-    /// The id to ask with when it is gone.
+    /// The repair id to use when the neighbour is gone.
     pub(crate) leave_id: LeaveId,
     pub(crate) round_trip: Duration,
 }
 
-/// The next thing to do for a link.
+/// The outcome of [`PeerLink::handle_timeout`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Due {
-    Hello,
-    Nothing,
-    /// It does not answer.
-    Silent,
+pub(crate) enum LinkTimer {
+    SendHello,
+    Pending,
+    /// The neighbour has timed out.
+    Expired,
 }
 
-impl Partner {
-    /// Begins a link. `key` is our own.
-    pub(crate) fn new(peer: Arc<PeerInfo>, mine: Tag, key: &NodeKey, now: Instant) -> Self {
+impl PeerLink {
+    /// Creates a link. `key` is this node's.
+    pub(crate) fn new(peer: Arc<PeerInfo>, local_tag: Tag, key: &NodeKey, now: Instant) -> Self {
         Self {
             link_key: LinkKey::new(key, &peer.key.0),
             peer,
-            mine,
-            known: None,
+            local_tag,
+            remote: None,
             received: ReceiveWindow::new(),
             seen: ReplayWindow::default(),
             sent: 0,
             stamp: 0,
-            answered: None,
-            greeted: None,
+            acked_time: None,
+            peer_hello_time: None,
             since: now,
-            alive_until: now + ALIVE_FOR,
-            in_vain: 0,
+            alive_until: now + LIVENESS_TIMEOUT,
+            hellos_since_ack: 0,
             unanswered: 0,
             counted_at: None,
-            said_at: now,
-            hello_at: now,
+            last_hello_at: now,
+            next_hello_at: now,
         }
     }
 
@@ -126,149 +126,151 @@ impl Partner {
     }
 
     pub(crate) fn seems_unreachable(&self) -> bool {
-        self.known.is_none() && self.unanswered >= UNREACHABLE_AFTER
+        self.remote.is_none() && self.unanswered >= UNREACHABLE_AFTER
     }
 
-    /// Returns a datagram as the neighbour wrote it; `None` if it is not the neighbour's.
-    pub(crate) fn open<'a>(&self, bytes: &'a [u8]) -> Option<Cow<'a, [u8]>> {
+    /// Authenticates a datagram and restores its tag. Without keys, it passes unchanged.
+    pub(crate) fn verify<'a>(&self, bytes: &'a [u8]) -> Option<Cow<'a, [u8]>> {
         match &self.link_key {
-            Some(key) => key.open(bytes, self.tag(), [self.mine, Tag::UNKNOWN]).map(Cow::Owned),
+            Some(key) => {
+                key.verify(bytes, self.tag(), [self.local_tag, Tag::UNKNOWN]).map(Cow::Owned)
+            }
             None => Some(Cow::Borrowed(bytes)),
         }
     }
 
-    /// Returns the bytes to send it.
-    pub(crate) fn close(&self, datagram: Datagram<'_>) -> Vec<u8> {
+    /// Encodes a datagram, and signs it if the link has keys.
+    pub(crate) fn sign(&self, datagram: Datagram<'_>) -> Vec<u8> {
         let mut bytes = datagram.to_bytes();
-        self.link_key.iter().for_each(|key| key.close(&mut bytes, self.mine));
+        self.link_key.iter().for_each(|key| key.sign(&mut bytes, self.local_tag));
         bytes
     }
 
-    /// Returns the tag to write to it with.
+    /// Returns the tag for outgoing datagrams.
     pub(crate) fn tag(&self) -> Tag {
-        self.known.map_or(Tag::UNKNOWN, |known| known.tag)
+        self.remote.map_or(Tag::UNKNOWN, |remote| remote.tag)
     }
 
-    /// Returns the number of the next message that may be lost.
-    pub(crate) fn number(&mut self) -> u64 {
+    /// Allocates the sequence number of an unreliable message.
+    pub(crate) fn next_unreliable_number(&mut self) -> u64 {
         self.sent += 1;
         self.sent
     }
 
-    /// Returns the time for a hello, which rises from one to the next.
+    /// Returns a strictly increasing timestamp for a hello.
     pub(crate) fn stamp(&mut self, micros: u64) -> u64 {
         self.stamp = micros.max(self.stamp + 1);
         self.stamp
     }
 
-    /// Returns whether a datagram with our tag says something new; one that was repeated on the way
-    /// does not. Numbered messages are told apart by their window.
-    pub(crate) fn is_new(&mut self, content: Content<'_>, now: Instant) -> bool {
-        match content {
-            // It has our own clock, so not even one of an older link can be late.
-            Content::Alive(greeting) => {
-                let is_new = Some(greeting.time) > self.answered && greeting.time <= self.stamp;
+    /// Returns whether a datagram with our tag is fresh, and not a duplicate or replay. The receive
+    /// window deduplicates reliable messages.
+    pub(crate) fn is_new(&mut self, payload: LinkPayload<'_>, now: Instant) -> bool {
+        match payload {
+            // An ack echoes our own clock, so even one from an older link is recognised as stale.
+            LinkPayload::HelloAck(body) => {
+                let is_new = Some(body.time) > self.acked_time && body.time <= self.stamp;
                 if is_new {
-                    (self.answered, self.in_vain) = (Some(greeting.time), 0);
+                    (self.acked_time, self.hellos_since_ack) = (Some(body.time), 0);
                 }
                 is_new
             }
-            // One with another tag may be from an older link.
-            Content::Hello(greeting) => {
-                let is_new = self.known.is_none_or(|known| known.tag == greeting.from)
-                    && Some(greeting.time) > self.greeted;
-                self.greeted = if is_new { Some(greeting.time) } else { self.greeted };
+            // A hello with a different tag may be from an older link.
+            LinkPayload::Hello(body) => {
+                let is_new = self.remote.is_none_or(|remote| remote.tag == body.from)
+                    && Some(body.time) > self.peer_hello_time;
+                self.peer_hello_time = if is_new { Some(body.time) } else { self.peer_hello_time };
                 is_new
             }
-            Content::Plain { number, .. } => {
-                let is_new = self.known.is_some() && self.seen.take(number);
+            LinkPayload::Unreliable { number, .. } => {
+                let is_new = self.remote.is_some() && self.seen.take(number);
                 if is_new {
-                    self.hear(now);
+                    self.mark_alive(now);
                 }
                 is_new
             }
-            Content::Left(_) | Content::Numbered { .. } | Content::Taken(_) => true,
+            LinkPayload::Leave(_) | LinkPayload::Reliable { .. } | LinkPayload::Ack(_) => true,
         }
     }
 
-    /// Hears a new greeting with our tag, which nothing else can know; `round_trip` if it is an
-    /// answer. Returns whether the link is new to the neighbour.
-    pub(crate) fn learn(
+    /// Handles a fresh hello or ack with our tag, which only the neighbour knows. `round_trip` is
+    /// set for an ack. Returns whether the neighbour has started a new link.
+    pub(crate) fn confirm(
         &mut self,
-        greeting: Greeting,
+        body: HelloBody,
         round_trip: Option<Duration>,
         now: Instant,
     ) -> bool {
-        let Greeting { from: tag, leave_id, .. } = greeting;
-        let before = self.known;
+        let HelloBody { from: tag, leave_id, .. } = body;
+        let before = self.remote;
         if let Some(round_trip) = round_trip {
-            self.alive_until = (now + ALIVE_FOR).checked_sub(round_trip).unwrap_or(now);
+            self.alive_until = (now + LIVENESS_TIMEOUT).checked_sub(round_trip).unwrap_or(now);
         }
-        let round_trip = round_trip.or(before.map(|known| known.round_trip)).unwrap_or_default();
-        self.known = Some(Introduction { tag, leave_id, round_trip });
-        self.hear(now);
-        let is_new = before.is_none_or(|known| known.tag != tag);
+        let round_trip = round_trip.or(before.map(|remote| remote.round_trip)).unwrap_or_default();
+        self.remote = Some(RemoteEnd { tag, leave_id, round_trip });
+        self.mark_alive(now);
+        let is_new = before.is_none_or(|remote| remote.tag != tag);
         if is_new {
             (self.received, self.seen) = (ReceiveWindow::new(), ReplayWindow::default());
-            // It may have another clock now, and could not answer before it knew of us.
-            (self.greeted, self.in_vain) = (None, 0);
+            // Its clock may have restarted, and it could not reply before it was introduced.
+            (self.peer_hello_time, self.hellos_since_ack) = (None, 0);
         }
         is_new
     }
 
-    /// Hears anything new with our tag.
-    pub(crate) fn hear(&mut self, now: Instant) {
+    /// Records a fresh datagram with our tag as a sign of life.
+    pub(crate) fn mark_alive(&mut self, now: Instant) {
         if now < self.alive_until {
             self.unanswered = 0;
-            if self.in_vain == 0 {
-                self.hello_at = self.said_at + HELLO_EVERY;
+            if self.hellos_since_ack == 0 {
+                self.next_hello_at = self.last_hello_at + HELLO_INTERVAL;
             }
         }
     }
 
-    /// Returns whether the neighbour seems to get more than it can take.
-    pub(crate) fn is_pressed(&self) -> bool {
-        self.in_vain > VAIN_MAX
+    /// Returns whether the link appears to be overloaded.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.hellos_since_ack > CONGESTED_AFTER
     }
 
-    /// Has the next hello said now.
-    pub(crate) fn hurry(&mut self, now: Instant) {
-        self.hello_at = now;
+    /// Makes the next hello due immediately.
+    pub(crate) fn send_hello_now(&mut self, now: Instant) {
+        self.next_hello_at = now;
     }
 
     /// Starts the timeout anew, because the service has linked the two again. Hellos that went
     /// unanswered before that say nothing about the new link.
     pub(crate) fn reset_timeout(&mut self, now: Instant) {
-        if self.known.is_some() {
-            (self.unanswered, self.hello_at) = (0, now);
+        if self.remote.is_some() {
+            (self.unanswered, self.next_hello_at) = (0, now);
         }
     }
 
-    /// Returns what is due; a hello counts as said.
-    pub(crate) fn due(&mut self, now: Instant) -> Due {
-        if now < self.hello_at {
-            return Due::Nothing;
+    /// Advances the hello timer. The caller must send the hello if one is due.
+    pub(crate) fn handle_timeout(&mut self, now: Instant) -> LinkTimer {
+        if now < self.next_hello_at {
+            return LinkTimer::Pending;
         }
-        let (most, pause) = match self.known {
-            Some(_) => (UNANSWERED_MAX, ASK_AGAIN_AFTER),
-            None => (UNGREETED_MAX, GREET_AGAIN_AFTER),
+        let (limit, interval) = match self.remote {
+            Some(_) => (UNANSWERED_MAX, HELLO_RETRY_INTERVAL),
+            None => (PUNCH_ATTEMPTS_MAX, PUNCH_INTERVAL),
         };
-        // One that was hurried leaves the neighbour no time to answer, so it does not count.
-        if self.counted_at.is_none_or(|at| now >= at + pause) {
-            if self.unanswered == most {
-                return Due::Silent;
+        // An early hello does not count, because the neighbour has had no time to reply.
+        if self.counted_at.is_none_or(|at| now >= at + interval) {
+            if self.unanswered == limit {
+                return LinkTimer::Expired;
             }
             self.unanswered += 1;
-            self.in_vain += 1;
+            self.hellos_since_ack += 1;
             self.counted_at = Some(now);
         }
-        (self.said_at, self.hello_at) = (now, now + pause);
-        Due::Hello
+        (self.last_hello_at, self.next_hello_at) = (now, now + interval);
+        LinkTimer::SendHello
     }
 
-    /// Returns when something will be due.
-    pub(crate) fn wake_at(&self) -> Instant {
-        self.hello_at
+    /// Returns when [`Self::handle_timeout`] is next due.
+    pub(crate) fn poll_timeout(&self) -> Instant {
+        self.next_hello_at
     }
 }
 
@@ -277,18 +279,18 @@ mod tests {
     use super::*;
     use crate::base::clock;
 
-    /// The first hellos are in vain, because the neighbour has not heard of us.
+    /// The first hellos go unanswered, because the neighbour has not been introduced yet.
     #[test]
     fn a_neighbour_that_was_long_in_coming_is_told_the_first_message() {
         let mut now = clock::now();
         let peer = Arc::new(PeerInfo::from(SocketAddr::from(([127, 0, 0, 1], 2000))));
-        let mut partner = Partner::new(peer, Tag(1), &NodeKey::new([1; 32]), now);
+        let mut link = PeerLink::new(peer, Tag(1), &NodeKey::new([1; 32]), now);
         for _ in 0..10 {
-            assert_eq!(partner.due(now), Due::Hello);
-            now += GREET_AGAIN_AFTER;
+            assert_eq!(link.handle_timeout(now), LinkTimer::SendHello);
+            now += PUNCH_INTERVAL;
         }
-        let greeting = Greeting { from: Tag(2), leave_id: LeaveId(3), time: 4 };
-        assert!(partner.is_pressed() && partner.learn(greeting, None, now));
-        assert!(!partner.is_pressed());
+        let body = HelloBody { from: Tag(2), leave_id: LeaveId(3), time: 4 };
+        assert!(link.is_congested() && link.confirm(body, None, now));
+        assert!(!link.is_congested());
     }
 }

@@ -1,6 +1,8 @@
-//! Messages that arrive once and in order, over a link that loses, doubles and reorders: each has
-//! a number, the receiver acknowledges the first number that it still misses, and the sender
-//! repeats the oldest message that is not acknowledged. Both ends hold a bounded number.
+//! Sliding windows for reliable, ordered delivery over a link that loses, duplicates and reorders
+//! datagrams, and a replay window for unreliable messages.
+//!
+//! The receiver acknowledges cumulatively, with the first sequence number that it lacks. The sender
+//! retransmits the oldest unacknowledged message. Both buffers are bounded.
 
 use std::{
     collections::VecDeque,
@@ -11,24 +13,25 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{base::limits::LINK_DELIVERY_TIMEOUT, wire::link::Cast};
+use crate::{base::limits::LINK_DELIVERY_TIMEOUT, wire::link::BroadcastId};
 
-/// Messages on their way at one time; what the receiver may have to hold while one is missing.
-const ON_THE_WAY_MAX: usize = 32;
+/// Maximum messages in flight, and so the size of the receiver's reorder buffer.
+const IN_FLIGHT_MAX: usize = 32;
 
-/// Messages that wait on one side; more are not taken from the application.
-const WAITING_MAX: usize = 128;
+/// Capacity of one side's send queue.
+const QUEUED_MAX: usize = 128;
 
-/// A neighbour that says hello and acknowledges nothing for this long holds up the chain.
-const STUCK_AFTER: Duration = Duration::from_secs(10);
+/// A neighbour that sends hellos but acknowledges nothing for this long is dropped, because it
+/// blocks the chain.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Shortest and longest time before a message is repeated.
-const REPEAT: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2)];
+/// Minimum and maximum retransmission timeout.
+const RETRANSMIT_TIMEOUT: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2)];
 
-/// A message and, if it is for the whole chain, its mark.
+/// A reliable message, with its id if it is a broadcast.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Parcel {
-    pub(crate) cast: Option<Cast>,
+pub(crate) struct ReliableMessage {
+    pub(crate) broadcast: Option<BroadcastId>,
     pub(crate) bytes: Arc<[u8]>,
 }
 
@@ -36,8 +39,8 @@ pub(crate) struct Parcel {
 pub(crate) type DeliveryReceipt = Arc<AtomicBool>;
 
 #[derive(Debug)]
-struct QueuedParcel {
-    parcel: Parcel,
+struct QueuedMessage {
+    message: ReliableMessage,
     since: Instant,
     /// Counts all messages of this side, across neighbours.
     position: u64,
@@ -46,7 +49,7 @@ struct QueuedParcel {
     receipt: Option<DeliveryReceipt>,
 }
 
-impl QueuedParcel {
+impl QueuedMessage {
     fn has_reached_nobody(&self) -> bool {
         self.receipt.as_ref().is_some_and(|receipt| !receipt.load(Ordering::Relaxed))
     }
@@ -62,9 +65,9 @@ pub(crate) struct DropCounts {
 }
 
 impl DropCounts {
-    fn add(&mut self, queued: &QueuedParcel) {
+    fn add(&mut self, queued: &QueuedMessage) {
         let is_last_copy = queued.receipt.as_ref().is_some_and(|it| Arc::strong_count(it) == 1);
-        if queued.parcel.cast.is_none() || is_last_copy && queued.has_reached_nobody() {
+        if queued.message.broadcast.is_none() || is_last_copy && queued.has_reached_nobody() {
             self.certain += 1;
         } else {
             self.broadcasts += u64::from(queued.has_addressee);
@@ -72,45 +75,44 @@ impl DropCounts {
     }
 }
 
-/// The messages for one neighbour that it has not acknowledged yet. When it is lost they wait for
-/// the next one on this side.
+/// One side's unacknowledged messages. If the neighbour is lost, they are kept for the next one.
 #[derive(Debug, Default)]
 pub(crate) struct SendWindow {
-    waiting: VecDeque<QueuedParcel>,
+    queue: VecDeque<QueuedMessage>,
     /// The position of the next message.
     end: u64,
     pub(crate) dropped: DropCounts,
-    /// The number of the front.
+    /// The sequence number of the first queued message.
     first: u32,
-    /// The length of the part that was sent to the present neighbour.
+    /// The number of messages in flight to the current neighbour.
     sent: usize,
-    /// When the front is sent again, while it is on its way.
-    repeat_at: Option<Instant>,
-    repeats: u32,
+    /// When the oldest message in flight is retransmitted.
+    retransmit_at: Option<Instant>,
+    retransmits: u32,
     /// When the neighbour last acknowledged something new, or had nothing to acknowledge.
-    moved_at: Option<Instant>,
+    progress_at: Option<Instant>,
 }
 
 impl SendWindow {
     /// Returns whether one more message may wait.
-    pub(crate) fn has_room(&self) -> bool {
-        self.waiting.len() < WAITING_MAX
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.queue.len() < QUEUED_MAX
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.queue.is_empty()
     }
 
-    /// Queues a message. The caller bounds the queue, by [`Self::has_room`] or [`Self::trim`].
+    /// Queues a message. The caller bounds the queue, by [`Self::has_capacity`] or [`Self::trim`].
     pub(crate) fn push(
         &mut self,
-        parcel: Parcel,
+        message: ReliableMessage,
         receipt: Option<DeliveryReceipt>,
         has_addressee: bool,
         since: Instant,
     ) {
         let position = self.end;
-        self.waiting.push_back(QueuedParcel { parcel, since, position, has_addressee, receipt });
+        self.queue.push_back(QueuedMessage { message, since, position, has_addressee, receipt });
         self.end += 1;
     }
 
@@ -120,39 +122,39 @@ impl SendWindow {
 
     /// Returns whether a message before this position has yet to reach its addressee.
     pub(crate) fn is_pending(&self, end: u64) -> bool {
-        self.waiting.iter().take_while(|it| it.position < end).any(|it| it.has_addressee)
+        self.queue.iter().take_while(|it| it.position < end).any(|it| it.has_addressee)
     }
 
     /// Returns when the newest own broadcast before this position that has reached no node was
     /// queued.
     pub(crate) fn unreceived_since(&self, end: u64) -> Option<Instant> {
-        let newest = self.waiting.iter().rfind(|it| it.position < end && it.has_reached_nobody());
+        let newest = self.queue.iter().rfind(|it| it.position < end && it.has_reached_nobody());
         newest.map(|it| it.since)
     }
 
     /// Returns whether any message before this position is unacknowledged.
     pub(crate) fn holds(&self, end: u64) -> bool {
-        self.waiting.front().is_some_and(|front| front.position < end)
+        self.queue.front().is_some_and(|front| front.position < end)
     }
 
     /// Notes that the chain ends here, so no node misses the broadcasts.
     pub(crate) fn release_broadcasts(&mut self) {
-        self.waiting.iter_mut().for_each(|it| it.has_addressee = it.parcel.cast.is_none());
+        self.queue.iter_mut().for_each(|it| it.has_addressee = it.message.broadcast.is_none());
         self.dropped.broadcasts = 0;
     }
 
-    /// Begins with a new neighbour, or with none: nothing is on its way.
+    /// Resets the sequence numbers for a new link. Queued messages are kept.
     pub(crate) fn restart(&mut self) {
-        let Self { waiting, end, dropped, .. } = std::mem::take(self);
-        *self = Self { waiting, end, dropped, ..Self::default() };
+        let Self { queue, end, dropped, .. } = std::mem::take(self);
+        *self = Self { queue, end, dropped, ..Self::default() };
     }
 
     /// Returns when the oldest message has waited too long for a neighbour.
     pub(crate) fn expires_at(&self) -> Option<Instant> {
-        self.waiting.front().map(|front| front.since + LINK_DELIVERY_TIMEOUT)
+        self.queue.front().map(|front| front.since + LINK_DELIVERY_TIMEOUT)
     }
 
-    /// Gives up messages that have waited too long for a neighbour.
+    /// Drops messages that have waited too long for a neighbour.
     pub(crate) fn expire(&mut self, now: Instant) {
         while self.expires_at().is_some_and(|at| at <= now) {
             self.drop_oldest();
@@ -161,7 +163,7 @@ impl SendWindow {
 
     /// Drops the oldest messages of an overfull queue.
     pub(crate) fn trim(&mut self) {
-        while self.waiting.len() > WAITING_MAX {
+        while self.queue.len() > QUEUED_MAX {
             self.drop_oldest();
         }
     }
@@ -175,74 +177,79 @@ impl SendWindow {
 
     fn drop_oldest(&mut self) {
         assert!(self.sent == 0, "a message in flight has a number, which must not be reused");
-        if let Some(oldest) = self.waiting.pop_front() {
+        if let Some(oldest) = self.queue.pop_front() {
             self.dropped.add(&oldest);
         }
     }
 
-    /// Hears that all messages below `next` have arrived.
+    /// Handles an acknowledgement of all messages below `next`.
     pub(crate) fn acknowledge(&mut self, next: u32, now: Instant, round_trip: Duration) {
-        // Numbers begin again after 2³² messages, so the distance counts, not the size.
+        // Sequence numbers wrap at 2³², so compare by distance.
         let count = next.wrapping_sub(self.first) as usize;
         if count == 0 || count > self.sent {
             return;
         }
-        for receipt in self.waiting.drain(..count).filter_map(|it| it.receipt) {
+        for receipt in self.queue.drain(..count).filter_map(|it| it.receipt) {
             receipt.store(true, Ordering::Relaxed);
         }
-        (self.first, self.sent, self.repeats) = (next, self.sent - count, 0);
-        self.moved_at = Some(now);
-        self.repeat_at = (self.sent > 0).then(|| now + pause(round_trip, 0));
+        (self.first, self.sent, self.retransmits) = (next, self.sent - count, 0);
+        self.progress_at = Some(now);
+        self.retransmit_at = (self.sent > 0).then(|| now + retransmit_timeout(round_trip, 0));
     }
 
     /// Returns the messages that are to be sent now, with their numbers.
-    pub(crate) fn due(&mut self, now: Instant, round_trip: Duration) -> Vec<(u32, Parcel)> {
+    pub(crate) fn poll_transmit(
+        &mut self,
+        now: Instant,
+        round_trip: Duration,
+    ) -> Vec<(u32, ReliableMessage)> {
         let mut due = Vec::new();
-        if self.repeat_at.is_some_and(|at| at <= now) {
-            due.extend(self.waiting.front().map(|front| (self.first, front.parcel.clone())));
-            self.repeats += 1;
-            self.repeat_at = Some(now + pause(round_trip, self.repeats));
+        if self.retransmit_at.is_some_and(|at| at <= now) {
+            due.extend(self.queue.front().map(|front| (self.first, front.message.clone())));
+            self.retransmits += 1;
+            self.retransmit_at = Some(now + retransmit_timeout(round_trip, self.retransmits));
         }
-        while self.sent < self.waiting.len().min(ON_THE_WAY_MAX) {
+        while self.sent < self.queue.len().min(IN_FLIGHT_MAX) {
             if self.sent == 0 {
-                (self.moved_at, self.repeat_at) = (Some(now), Some(now + pause(round_trip, 0)));
+                (self.progress_at, self.retransmit_at) =
+                    (Some(now), Some(now + retransmit_timeout(round_trip, 0)));
             }
             let number = self.first.wrapping_add(self.sent as u32);
-            due.push((number, self.waiting[self.sent].parcel.clone()));
+            due.push((number, self.queue[self.sent].message.clone()));
             self.sent += 1;
         }
         due
     }
 
     /// Returns whether the neighbour has acknowledged nothing for too long.
-    pub(crate) fn is_stuck(&self, now: Instant) -> bool {
-        let waits = self.moved_at.filter(|_| self.sent > 0);
-        waits.is_some_and(|since| now.duration_since(since) >= STUCK_AFTER)
+    pub(crate) fn is_stalled(&self, now: Instant) -> bool {
+        let waits = self.progress_at.filter(|_| self.sent > 0);
+        waits.is_some_and(|since| now.duration_since(since) >= STALL_TIMEOUT)
     }
 
-    /// Returns when there will be something to repeat.
-    pub(crate) fn wake_at(&self) -> Option<Instant> {
-        self.repeat_at
+    /// Returns the retransmission deadline.
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        self.retransmit_at
     }
 }
 
-/// Returns the wait before a message is repeated: it doubles, so that a full line recovers.
-fn pause(round_trip: Duration, repeats: u32) -> Duration {
-    let [least, most] = REPEAT;
-    (round_trip * 2).max(least).saturating_mul(1 << repeats.min(8)).min(most)
+/// Returns the retransmission timeout, which backs off so that a congested path can recover.
+fn retransmit_timeout(round_trip: Duration, retransmits: u32) -> Duration {
+    let [min, max] = RETRANSMIT_TIMEOUT;
+    (round_trip * 2).max(min).saturating_mul(1 << retransmits.min(8)).min(max)
 }
 
-/// The messages of one neighbour that came before an earlier one did.
+/// The reorder buffer for a neighbour's reliable messages.
 #[derive(Debug)]
 pub(crate) struct ReceiveWindow {
-    /// The number of the first place, which is the next message in order.
+    /// The sequence number of the first slot, which is the next to deliver.
     next: u32,
-    places: VecDeque<Option<Parcel>>,
+    slots: VecDeque<Option<ReliableMessage>>,
 }
 
 impl ReceiveWindow {
     pub(crate) fn new() -> Self {
-        Self { next: 0, places: VecDeque::from(vec![None; ON_THE_WAY_MAX]) }
+        Self { next: 0, slots: VecDeque::from(vec![None; IN_FLIGHT_MAX]) }
     }
 
     /// Returns the number that an acknowledgement names.
@@ -250,24 +257,28 @@ impl ReceiveWindow {
         self.next
     }
 
-    /// Keeps a message, unless it came before or is not to be sent yet. Returns whether it is new.
-    pub(crate) fn put(&mut self, number: u32, parcel: Parcel) -> bool {
-        let place = number.wrapping_sub(self.next) as usize;
-        let place = self.places.get_mut(place).filter(|place| place.is_none());
-        place.map(|place| *place = Some(parcel)).is_some()
+    /// Buffers a message, unless it is a duplicate or outside the window. Returns whether it is
+    /// new.
+    pub(crate) fn put(&mut self, number: u32, message: ReliableMessage) -> bool {
+        let slot = number.wrapping_sub(self.next) as usize;
+        let slot = self.slots.get_mut(slot).filter(|slot| slot.is_none());
+        slot.map(|slot| *slot = Some(message)).is_some()
     }
 
     /// Takes the next message in order if it is there and `may_pass`.
-    pub(crate) fn take(&mut self, may_pass: impl FnOnce(&Parcel) -> bool) -> Option<Parcel> {
-        let parcel = self.places.front_mut()?.take_if(|parcel| may_pass(parcel))?;
-        self.places.rotate_left(1);
+    pub(crate) fn take(
+        &mut self,
+        may_pass: impl FnOnce(&ReliableMessage) -> bool,
+    ) -> Option<ReliableMessage> {
+        let message = self.slots.front_mut()?.take_if(|message| may_pass(message))?;
+        self.slots.rotate_left(1);
         self.next = self.next.wrapping_add(1);
-        Some(parcel)
+        Some(message)
     }
 }
 
-/// The numbers of a neighbour's messages that may be lost: each counts once, and none that is 64 or
-/// more behind the highest (RFC 4303, 3.4.3).
+/// Replay protection for unreliable messages: accepts each number once, and none that is 64 or more
+/// behind the highest (RFC 4303, 3.4.3).
 #[derive(Debug, Default)]
 pub(crate) struct ReplayWindow {
     /// The number above the highest.
@@ -300,8 +311,8 @@ mod tests {
     use super::*;
     use crate::base::clock;
 
-    fn parcel(number: u32) -> Parcel {
-        Parcel { cast: None, bytes: Arc::from(&number.to_be_bytes()[..]) }
+    fn message(number: u32) -> ReliableMessage {
+        ReliableMessage { broadcast: None, bytes: Arc::from(&number.to_be_bytes()[..]) }
     }
 
     proptest! {
@@ -313,14 +324,14 @@ mod tests {
             let mut now = clock::now();
             let (mut from, mut to) = (SendWindow::default(), ReceiveWindow::new());
             (from.first, to.next) = (u32::MAX - 40, u32::MAX - 40);
-            (0..100).for_each(|number| from.push(parcel(number), None, true, now));
+            (0..100).for_each(|number| from.push(message(number), None, true, now));
             let (mut flying, mut arrived) = (Vec::new(), Vec::new());
             let mut choices = choices.into_iter();
             while arrived.len() < 100 {
                 // When the choices are used up, the line is good: all must arrive.
                 let choice = choices.next().unwrap_or(5);
                 now += Duration::from_millis(30);
-                flying.extend(from.due(now, round_trip));
+                flying.extend(from.poll_transmit(now, round_trip));
                 match choice {
                     0 => _ = flying.pop(),
                     1 => flying.reverse(),
@@ -328,15 +339,15 @@ mod tests {
                     _ => {}
                 }
                 let count = flying.len().div_ceil(2);
-                for (number, parcel) in flying.drain(..count) {
-                    to.put(number, parcel);
+                for (number, message) in flying.drain(..count) {
+                    to.put(number, message);
                     arrived.extend(std::iter::from_fn(|| to.take(|_| true)));
                     if choice > 2 {
                         from.acknowledge(to.next(), now, round_trip);
                     }
                 }
             }
-            prop_assert_eq!(arrived, (0..100).map(parcel).collect::<Vec<_>>());
+            prop_assert_eq!(arrived, (0..100).map(message).collect::<Vec<_>>());
         }
     }
 
@@ -358,38 +369,38 @@ mod tests {
     fn what_a_lost_neighbour_did_not_take_waits_for_the_next_for_a_while() {
         let (now, round_trip) = (clock::now(), Duration::ZERO);
         let mut window = SendWindow::default();
-        (0..3).for_each(|number| window.push(parcel(number), None, true, now));
-        assert_eq!(window.due(now, round_trip).len(), 3);
+        (0..3).for_each(|number| window.push(message(number), None, true, now));
+        assert_eq!(window.poll_transmit(now, round_trip).len(), 3);
         window.acknowledge(1, now, round_trip);
         window.restart();
         window.expire(now + LINK_DELIVERY_TIMEOUT / 2);
-        let again = window.due(now, round_trip);
-        assert_eq!(again, [(0, parcel(1)), (1, parcel(2))]);
-        assert!(window.is_stuck(now + STUCK_AFTER));
+        let again = window.poll_transmit(now, round_trip);
+        assert_eq!(again, [(0, message(1)), (1, message(2))]);
+        assert!(window.is_stalled(now + STALL_TIMEOUT));
         window.restart();
         window.expire(now + LINK_DELIVERY_TIMEOUT);
-        assert!(window.due(now, round_trip).is_empty());
+        assert!(window.poll_transmit(now, round_trip).is_empty());
     }
 
     #[test]
     fn both_windows_are_bounded() {
         let now = clock::now();
         let mut window = SendWindow::default();
-        for number in 0..2 * WAITING_MAX as u32 {
-            assert_eq!(window.has_room(), number < WAITING_MAX as u32);
-            window.push(parcel(number), None, true, now);
+        for number in 0..2 * QUEUED_MAX as u32 {
+            assert_eq!(window.has_capacity(), number < QUEUED_MAX as u32);
+            window.push(message(number), None, true, now);
         }
         window.trim();
-        assert_eq!(window.dropped.certain, WAITING_MAX as u64);
-        let sent = window.due(now, Duration::ZERO);
-        assert_eq!(sent.len(), ON_THE_WAY_MAX);
-        assert_eq!(sent[0].1, parcel(WAITING_MAX as u32), "the oldest are given up");
+        assert_eq!(window.dropped.certain, QUEUED_MAX as u64);
+        let sent = window.poll_transmit(now, Duration::ZERO);
+        assert_eq!(sent.len(), IN_FLIGHT_MAX);
+        assert_eq!(sent[0].1, message(QUEUED_MAX as u32), "the oldest are given up");
         // A neighbour acknowledges what was never sent.
-        window.acknowledge(ON_THE_WAY_MAX as u32 + 1, now, Duration::ZERO);
-        assert_eq!(window.sent, ON_THE_WAY_MAX);
+        window.acknowledge(IN_FLIGHT_MAX as u32 + 1, now, Duration::ZERO);
+        assert_eq!(window.sent, IN_FLIGHT_MAX);
         let mut window = ReceiveWindow::new();
-        window.put(ON_THE_WAY_MAX as u32, parcel(9));
-        window.put(u32::MAX, parcel(9));
-        assert!(window.places.iter().all(Option::is_none));
+        window.put(IN_FLIGHT_MAX as u32, message(9));
+        window.put(u32::MAX, message(9));
+        assert!(window.slots.iter().all(Option::is_none));
     }
 }

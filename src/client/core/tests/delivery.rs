@@ -12,7 +12,9 @@ impl World {
     fn pipe(&mut self, nodes: &[usize], numbers: std::ops::Range<u16>) {
         for number in numbers {
             for &node in nodes {
-                self.until("there is room", |world| world.nodes[node].as_ref().unwrap().has_room());
+                self.until("there is room", |world| {
+                    world.nodes[node].as_ref().unwrap().has_capacity()
+                });
                 self.give(node, Input::Broadcast(&number.to_be_bytes()));
             }
         }

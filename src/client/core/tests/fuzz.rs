@@ -1,4 +1,4 @@
-//! Hostile bytes from a service, or from the network on the way to it.
+//! Fuzzes a node with hostile bytes from the service or from an attacker on the path to it.
 
 use super::*;
 use crate::fuzz::{Target, pieces};
@@ -9,51 +9,51 @@ fn service() {
     Target::new("service", 1 << 20).run(2000, |input, chance| {
         let mut now = clock::now();
         let mut draw = chance.fork();
-        let own = (card("s", NodeKey::new([1; 32])), 0);
+        let own = (identity("s", NodeKey::new([1; 32])), 0);
         let draws = Box::new(move || u128::from(draw.next()) << 64 | u128::from(draw.next()));
         let mut node = Core::new([1001, 1000], "127.0.0.1".parse().unwrap(), own, now, draws);
-        let (mut decoder, mut call) = (Decoder::new(Dialect::Seed), CallId(0));
-        let mut inputs = VecDeque::from([Input::Time]);
-        let mut said = VecDeque::new();
+        let (mut decoder, mut connection) = (Decoder::new(Dialect::Seed), ConnectionId(0));
+        let mut inputs = VecDeque::from([Input::Timeout]);
+        let mut decoded = VecDeque::new();
         for mut piece in pieces(input, chance) {
-            said.extend(std::iter::from_fn(|| decoder.next(&mut piece)));
+            decoded.extend(std::iter::from_fn(|| decoder.next(&mut piece)));
         }
         let mut is_taken = false;
         for _ in 0..200 {
             let next = inputs.pop_front().or_else(|| {
-                let said = said.pop_front()?;
-                Some(Input::Said { call, said })
+                let decoded = decoded.pop_front()?;
+                Some(Input::Received { connection, decoded })
             });
             let next = next.unwrap_or_else(|| {
-                assert!(node.wake_at() > now, "it spins");
-                now = node.wake_at();
-                Input::Time
+                assert!(node.poll_timeout() > now, "it spins");
+                now = node.poll_timeout();
+                Input::Timeout
             });
-            for action in node.handle(next, now) {
+            for action in node.handle_input(next, now) {
                 match action {
-                    Action::Call { call: new, .. } => {
+                    Action::Connect { connection: new, .. } => {
                         let at = SocketAddr::from(([127, 0, 0, 1], 8081));
-                        call = new;
-                        inputs.push_back(Input::Reached {
-                            call,
+                        connection = new;
+                        inputs.push_back(Input::Connected {
+                            connection,
                             at,
                             alternatives: Alternatives::None,
                         });
                     }
                     Action::Rebind(_) => {}
-                    Action::Look { .. } => {
+                    Action::Discover { .. } => {
                         let local = [127, 0, 0, 1].into();
-                        let around = Surroundings { local, reflectors: Vec::new() };
-                        inputs.push_back(Input::Surroundings(Ok(around)));
+                        let route = ServiceRoute { local, reflectors: Vec::new() };
+                        inputs.push_back(Input::Discovered(Ok(route)));
                     }
-                    Action::Send { to, .. } => {
+                    Action::Transmit { to, .. } => {
                         assert!(!to.ip().is_multicast() && !to.ip().is_unspecified(), "{to}");
                         is_taken = true;
                     }
-                    Action::HangUp(_) | Action::Say { .. } | Action::Tell(_) => {}
+                    Action::Disconnect(_) | Action::Write { .. } | Action::Emit(_) => {}
                 }
             }
-            if node.is_gone() {
+            if node.is_closed() {
                 break;
             }
         }

@@ -1,9 +1,9 @@
-//! An instance of the service: its registry, and its words for what that says, without connections.
-//! It keeps the registry when it is killed.
+//! A simulated instance: the real registry and message encoding, without sockets. The registry
+//! survives a kill.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{Answer, Open, Service, object, said};
+use super::{Answer, Open, Service, object, received};
 use crate::{
     base::ids::{ChainName, Incarnation, InstanceId, SessionId, Source, Timestamp},
     client::core::Input,
@@ -44,7 +44,7 @@ impl Instance {
             let Some(open) = self.open.get(&effect.session()).copied() else { continue };
             match effect {
                 Effect::Tell { session, message, then } => {
-                    answers.push(said(open, &encode(message)));
+                    answers.push(received(open, &encode(message)));
                     if *then == Then::Close {
                         self.open.remove(session);
                         answers.push(ended(open));
@@ -55,14 +55,14 @@ impl Instance {
                     let last = match why {
                         Why::Left => ServerMessage::Bye { id: "7".to_owned() }.encode(),
                         Why::Answered | Why::Expired | Why::Superseded | Why::TakenOut => {
-                            last_word(&released(*why))
+                            encode_error(&released(*why))
                         }
                     };
-                    answers.extend([said(open, &last), ended(open)]);
+                    answers.extend([received(open, &last), ended(open)]);
                 }
                 Effect::Refuse { session, why } => {
                     self.open.remove(session);
-                    answers.extend([said(open, &last_word(&refused(*why))), ended(open)]);
+                    answers.extend([received(open, &encode_error(&refused(*why))), ended(open)]);
                 }
             }
         }
@@ -92,17 +92,17 @@ fn legacy(session: SessionId, object: &Object) -> Command {
     Command::Reconnect { session, source, id, orphan }
 }
 
-fn last_word(error: &ErrorReply) -> Vec<u8> {
+fn encode_error(error: &ErrorReply) -> Vec<u8> {
     ServerMessage::from(error).encode()
 }
 
-fn ended((node, call): Open) -> Answer {
-    (node, Input::Ended { call, why: None })
+fn ended((node, connection): Open) -> Answer {
+    (node, Input::Disconnected { connection, why: None })
 }
 
 impl Service for Instance {
-    fn hear(&mut self, from: Open, words: &str) -> Vec<Answer> {
-        let (local, object) = ([127, 0, 0, 1].into(), object(words.as_bytes()));
+    fn handle_request(&mut self, from: Open, request: &str) -> Vec<Answer> {
+        let (local, object) = ([127, 0, 0, 1].into(), object(request.as_bytes()));
         let session = self.session(from);
         if matches!(object.text("msg"), Some("CONNECT" | "RECONNECT")) && !is_asked_for(&object) {
             return self.apply(legacy(session, &object));
@@ -111,7 +111,7 @@ impl Service for Instance {
             ClientMessage::Connect(connect) => {
                 let hello =
                     ServerMessage::Hello { v: 2, ping: 20, seen: local, servers: &[], udp: &[] };
-                let mut answers = vec![said(from, &hello.encode())];
+                let mut answers = vec![received(from, &hello.encode())];
                 let own = (&ChainName::default(), false);
                 answers.extend(self.apply(sign_in(*connect, session, Source::of(local), own)));
                 answers
@@ -120,12 +120,12 @@ impl Service for Instance {
             ClientMessage::Lost { part, link } => {
                 self.apply(Command::Lose { session, part, link: crate::registry::Serial(link) })
             }
-            ClientMessage::Ping => vec![said(from, &ServerMessage::Pong.encode())],
+            ClientMessage::Ping => vec![received(from, &ServerMessage::Pong.encode())],
             ClientMessage::Id | ClientMessage::Status | ClientMessage::Unknown => Vec::new(),
         }
     }
 
-    fn lose(&mut self, open: Open) -> Vec<Answer> {
+    fn handle_disconnect(&mut self, open: Open) -> Vec<Answer> {
         let session = self.session(open);
         self.open.remove(&session);
         self.apply(Command::Disconnect { session })

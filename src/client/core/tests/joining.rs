@@ -1,7 +1,7 @@
 //! Joining when instances or reflectors fail: one node behind a NAT, against scripted replies.
 
 use super::*;
-use crate::{base::ids::Endpoint, client::core::session::CallStage, wire::reflector::answer};
+use crate::{base::ids::Endpoint, client::core::session::SessionPhase, wire::reflector::answer};
 
 pub(super) const HELLO: &str = r#"{"msg":"HELLO","v":2,"ping":3600}"#;
 pub(super) const WELCOME: &str = r#"{"msg":"WELCOME","node":"n1"}"#;
@@ -14,7 +14,7 @@ pub(super) struct Newcomer {
     /// The only reflector that answers.
     pub(super) reflector: SocketAddr,
     /// Each connection, with its CONNECT and the addresses that it avoids.
-    pub(super) calls: Vec<(CallId, String, Vec<SocketAddr>)>,
+    pub(super) connections: Vec<(ConnectionId, String, Vec<SocketAddr>)>,
     troubles: Vec<String>,
     /// The public port of each socket.
     pub(super) ports: [u16; 2],
@@ -26,12 +26,17 @@ pub(super) fn instance(number: u8, port: u16) -> SocketAddr {
 
 impl Newcomer {
     fn start(reflector: SocketAddr) -> Self {
-        let own = (card("", NodeKey::new([1; 32])), 0);
+        let own = (identity("", NodeKey::new([1; 32])), 0);
         let url = "a.test".parse().unwrap();
         let core = Core::new([1, 2], url, own, clock::now(), Box::new(|| 1 << 31));
-        let mut node =
-            Self { core, reflector, calls: Vec::new(), troubles: Vec::new(), ports: [4000, 4001] };
-        node.input(Input::Time);
+        let mut node = Self {
+            core,
+            reflector,
+            connections: Vec::new(),
+            troubles: Vec::new(),
+            ports: [4000, 4001],
+        };
+        node.input(Input::Timeout);
         node.wait(1000);
         node
     }
@@ -41,16 +46,18 @@ impl Newcomer {
     }
 
     pub(super) fn input(&mut self, input: Input<'_>) {
-        for action in self.core.handle(input, self.core.now) {
+        for action in self.core.handle_input(input, self.core.now) {
             match action {
-                Action::Call { call, words, tried, .. } => self.calls.push((call, words, tried)),
-                Action::Look { reflectors, .. } => {
+                Action::Connect { connection, request, tried, .. } => {
+                    self.connections.push((connection, request, tried))
+                }
+                Action::Discover { reflectors, .. } => {
                     let advertised = reflectors.iter().map(|at| (at.ip().unwrap(), at.port).into());
                     let reflectors = (1..=3).map(|n| instance(n, 3478)).chain(advertised).collect();
                     let local = [10, 0, 0, 2].into();
-                    self.input(Input::Surroundings(Ok(Surroundings { local, reflectors })));
+                    self.input(Input::Discovered(Ok(ServiceRoute { local, reflectors })));
                 }
-                Action::Send { part, to, bytes } if to == self.reflector => {
+                Action::Transmit { part, to, bytes } if to == self.reflector => {
                     let source =
                         Endpoint { ip: [203, 0, 113, 5].into(), port: self.ports[part as usize] };
                     let reply = answer(&bytes, source).unwrap();
@@ -60,10 +67,13 @@ impl Newcomer {
                     self.ports[part as usize] = 5000;
                     self.input(Input::Rebound { part, port: 3 });
                 }
-                Action::Tell(Event::Status(Status { trouble: Some(trouble), .. })) => {
+                Action::Emit(Event::Status(Status { trouble: Some(trouble), .. })) => {
                     self.troubles.push(trouble.to_string());
                 }
-                Action::HangUp(_) | Action::Say { .. } | Action::Send { .. } | Action::Tell(_) => {}
+                Action::Disconnect(_)
+                | Action::Write { .. }
+                | Action::Transmit { .. }
+                | Action::Emit(_) => {}
             }
         }
     }
@@ -71,43 +81,43 @@ impl Newcomer {
     /// Lets milliseconds pass, and returns the number of connections so far.
     pub(super) fn wait(&mut self, millis: u64) -> usize {
         let end = self.core.now + Duration::from_millis(millis);
-        while self.core.wake_at() <= end {
-            self.core.now = self.core.wake_at();
-            self.input(Input::Time);
+        while self.core.poll_timeout() <= end {
+            self.core.now = self.core.poll_timeout();
+            self.input(Input::Timeout);
         }
         self.core.now = end;
-        self.calls.len()
+        self.connections.len()
     }
 
     pub(super) fn accept(&mut self, number: u8, alternatives: Alternatives, replies: &[&str]) {
-        let call = self.calls.last().unwrap().0;
-        self.input(Input::Reached { call, at: instance(number, 8081), alternatives });
+        let connection = self.connections.last().unwrap().0;
+        self.input(Input::Connected { connection, at: instance(number, 8081), alternatives });
         replies.iter().for_each(|reply| self.reply(reply));
     }
 
     pub(super) fn reply(&mut self, text: &str) {
-        self.input(said((0, self.calls.last().unwrap().0), text.as_bytes()).1);
+        self.input(received((0, self.connections.last().unwrap().0), text.as_bytes()).1);
     }
 }
 
 #[test]
 fn frozen_partitioned_and_unready_instances_are_skipped() {
     let mut node = Newcomer::new();
-    assert!(node.calls[0].1.contains("203.0.113.5"), "the last reflector has answered");
+    assert!(node.connections[0].1.contains("203.0.113.5"), "the last reflector has answered");
     node.accept(1, Alternatives::Untried, &[]);
     assert_eq!(node.wait(400), 2);
     node.accept(2, Alternatives::Untried, &[HELLO]);
     assert_eq!(node.wait(1000), 3);
     let not_ready = r#"{"msg":"ERROR","code":"NOT_READY","retry":true,"after":1}"#;
     node.accept(3, Alternatives::Untried, &[HELLO, not_ready]);
-    assert_eq!(node.calls[3].2, [1, 2, 3].map(|number| instance(number, 8081)));
+    assert_eq!(node.connections[3].2, [1, 2, 3].map(|number| instance(number, 8081)));
     assert_eq!(node.troubles.len(), 3, "{:?}", node.troubles);
     node.accept(4, Alternatives::Tried, &[HELLO, not_ready]);
     assert_eq!((node.wait(999), node.wait(1001)), (4, 5), "backoff after the last one");
 
     node.accept(1, Alternatives::Tried, &[HELLO, WELCOME]);
-    node.input(said((0, node.calls[1].0), STALE_SEQ.as_bytes()).1);
-    assert!(node.core.is_staying() && node.core.status().trouble.is_none());
+    node.input(received((0, node.connections[1].0), STALE_SEQ.as_bytes()).1);
+    assert!(node.core.is_running() && node.core.status().trouble.is_none());
 }
 
 #[test]
@@ -116,7 +126,7 @@ fn a_socket_whose_public_port_is_taken_is_replaced() {
     let taken = r#"{"msg":"ERROR","code":"ADDRESS_TAKEN","field":"head","retry":true,"after":10}"#;
     node.accept(1, Alternatives::None, &[HELLO, taken]);
     assert_eq!(node.wait(2000), 2);
-    let connect = &node.calls[1].1;
+    let connect = &node.connections[1].1;
     assert!(connect.contains(r#""head":"203.0.113.5:5000""#), "{connect}");
     assert!(connect.contains(r#""tail":"203.0.113.5:400"#), "{connect}");
 }
@@ -134,10 +144,11 @@ fn an_election_does_not_lengthen_the_wait_at_the_next_instance() {
 fn timeouts_grow_until_a_slow_path_succeeds() {
     let mut node = Newcomer::new();
     let succeeded = (0..8).any(|attempt| {
-        let calls = node.wait(10_000);
+        let connections = node.wait(10_000);
         node.accept(attempt % 3, Alternatives::Tried, &[]);
         [(1500, HELLO), (3000, WELCOME)].into_iter().all(|(delay, reply)| {
-            let is_open = node.wait(delay) == calls && node.core.inquiry.call().is_some();
+            let is_open =
+                node.wait(delay) == connections && node.core.connector.connection().is_some();
             is_open.then(|| node.reply(reply)).is_some()
         })
     });
@@ -155,19 +166,19 @@ fn silence_everywhere_is_rechecked_until_a_protocol_is_proven() {
         assert_eq!((node.wait(3000), node.wait(1000)), (2, 3));
         node.accept(1, Alternatives::Tried, proof);
         assert_eq!(node.wait(3500), 3);
-        assert!(matches!(node.core.talk.stage, CallStage::Welcome | CallStage::Silent));
+        assert!(matches!(node.core.session.phase, SessionPhase::Established | SessionPhase::Idle));
     }
 }
 
 #[test]
 fn the_stun_port_in_hello_is_tried_at_the_connected_address() {
     let mut node = Newcomer::start(instance(1, 5000));
-    assert!(node.calls[0].1.contains("10.0.0.2"));
+    assert!(node.connections[0].1.contains("10.0.0.2"));
     let hello = r#"{"msg":"HELLO","servers":["127.0.0.1:8081"],"udp":["172.16.0.1:5000"]}"#;
     node.accept(1, Alternatives::None, &[hello, BAD_ADDRESS]);
-    assert!(node.calls[1].1.contains("203.0.113.5"), "without backoff");
-    assert_eq!(node.core.talk.reflectors, [HostPort::of(instance(1, 5000))]);
-    assert!(node.core.talk.servers.is_empty());
+    assert!(node.connections[1].1.contains("203.0.113.5"), "without backoff");
+    assert_eq!(node.core.session.reflectors, [HostPort::of(instance(1, 5000))]);
+    assert!(node.core.session.servers.is_empty());
 }
 
 #[test]
@@ -180,21 +191,21 @@ fn bad_address_is_final_only_for_a_confirmed_address() {
     assert!(matches!(&node.troubles[..], [only] if only.contains("UDP may be blocked")));
     let mut node = Newcomer::new();
     node.accept(1, Alternatives::None, &[HELLO, BAD_ADDRESS]);
-    assert!(!node.core.is_staying());
+    assert!(!node.core.is_running());
 }
 
 #[test]
 fn a_stale_seq_is_raised_a_few_times_and_never_after_welcome() {
     let mut node = Newcomer::new();
     for _ in 0..4 {
-        assert!(node.core.is_staying());
+        assert!(node.core.is_running());
         node.accept(1, Alternatives::None, &[HELLO, STALE_SEQ]);
         node.wait(2000);
     }
-    assert!(node.calls[1].1.contains(r#""seq":6001"#) && node.core.is_gone());
+    assert!(node.connections[1].1.contains(r#""seq":6001"#) && node.core.is_closed());
     let mut node = Newcomer::new();
     node.accept(1, Alternatives::None, &[HELLO, WELCOME, STALE_SEQ]);
-    assert!(!node.core.is_staying());
+    assert!(!node.core.is_running());
 }
 
 #[test]

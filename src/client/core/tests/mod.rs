@@ -1,6 +1,6 @@
-//! Nodes against a service, in a network of their own: datagrams take their time, get lost, come
-//! twice and overtake each other. Time is counted, not waited for. All of it holds with the
-//! original and with a service that speaks protocol 2; the nodes find out which one it is.
+//! Simulates nodes and a service in virtual time, over a network that delays, loses, duplicates and
+//! reorders datagrams. The tests run against both a legacy server and a protocol 2 one, and the
+//! nodes detect which it is.
 
 mod delivery;
 mod fuzz;
@@ -23,21 +23,21 @@ use crate::{
     fuzz::Chance as Seeded,
     wire::{
         Decoder, Dialect,
-        link::{Greeting, Tag},
+        link::{HelloBody, Tag},
     },
 };
 
-/// A call: of which node, and which of its calls.
-type Open = (usize, CallId);
+/// A connection: the node's index, and its id for the connection.
+type Open = (usize, ConnectionId);
 
 /// Something that the service does: to which node, and what it notices.
 type Answer = (usize, Input<'static>);
 
 trait Service {
-    /// Takes words that came over a call.
-    fn hear(&mut self, from: Open, words: &str) -> Vec<Answer>;
+    /// Handles a request.
+    fn handle_request(&mut self, from: Open, request: &str) -> Vec<Answer>;
     /// Notices that a client has hung up.
-    fn lose(&mut self, open: Open) -> Vec<Answer>;
+    fn handle_disconnect(&mut self, open: Open) -> Vec<Answer>;
     /// Is killed: returns its open calls, and forgets what is not on its disk.
     fn end(&mut self) -> Vec<Open>;
     /// Notices that time has passed.
@@ -51,8 +51,11 @@ const SERVICES: [fn() -> Box<dyn Service>; 2] =
     [|| Box::new(Original::default()), || Box::new(Instance::default())];
 
 /// Returns an identity that does not announce its key.
-fn card(secret: &str, key: NodeKey) -> Card {
-    Card { credentials: Credentials { secret: secret.to_owned(), ..Credentials::default() }, key }
+fn identity(secret: &str, key: NodeKey) -> NodeIdentity {
+    NodeIdentity {
+        credentials: Credentials { secret: secret.to_owned(), ..Credentials::default() },
+        key,
+    }
 }
 
 fn close(mode: CloseMode) -> Input<'static> {
@@ -63,8 +66,8 @@ fn object(bytes: &[u8]) -> Object {
     Decoder::new(Dialect::Seed).next(&mut &bytes[..]).unwrap().unwrap()
 }
 
-fn said((node, call): Open, words: &[u8]) -> Answer {
-    (node, Input::Said { call, said: Ok(object(words)) })
+fn received((node, connection): Open, request: &[u8]) -> Answer {
+    (node, Input::Received { connection, decoded: Ok(object(request)) })
 }
 
 /// A datagram on its way: its time, whose socket it is for, from where, and the bytes.
@@ -81,7 +84,7 @@ struct World {
     sent: [BTreeMap<SocketAddr, u64>; 2],
     service: Box<dyn Service>,
     is_down: bool,
-    calls: Vec<Open>,
+    connections: Vec<Open>,
     nodes: Vec<Option<Core>>,
     flying: Vec<Flying>,
     events: Vec<(usize, Event)>,
@@ -101,7 +104,7 @@ impl World {
             sent: Default::default(),
             service,
             is_down: false,
-            calls: Vec::new(),
+            connections: Vec::new(),
             nodes: Vec::new(),
             flying: Vec::new(),
             events: Vec::new(),
@@ -119,20 +122,20 @@ impl World {
         let chance = Box::new(move || u128::from(chance.next()) << 64 | u128::from(chance.next()));
         let ports = [Part::Tail, Part::Head].map(|part| socket(node, part).port());
         let key = NodeKey::new([node as u8; 32]);
-        let mut card = card(&format!("{owner:022}"), key);
-        card.credentials.key = card.key.public.clone();
+        let mut identity = identity(&format!("{owner:022}"), key);
+        identity.credentials.key = identity.key.public.clone();
         // One speaks the legacy protocol with each service.
         let url = if node == 3 { "emnet+seed://127.0.0.1" } else { "127.0.0.1" };
         let (url, seq) = (url.parse().unwrap(), 1000 * node as u64);
-        self.nodes.push(Some(Core::new(ports, url, (card, seq), self.now, chance)));
-        self.give(node, Input::Time);
+        self.nodes.push(Some(Core::new(ports, url, (identity, seq), self.now, chance)));
+        self.give(node, Input::Timeout);
     }
 
     /// Ends the service, and with it all calls.
     fn kill_service(&mut self) {
         self.is_down = true;
-        for (node, call) in self.service.end() {
-            self.give(node, Input::Ended { call, why: None });
+        for (node, connection) in self.service.end() {
+            self.give(node, Input::Disconnected { connection, why: None });
         }
     }
 
@@ -140,11 +143,13 @@ impl World {
     fn kill(&mut self, node: usize) {
         self.nodes[node] = None;
         let (its, others) =
-            std::mem::take(&mut self.calls).into_iter().partition(|it| it.0 == node);
-        self.calls = others;
+            std::mem::take(&mut self.connections).into_iter().partition(|it| it.0 == node);
+        self.connections = others;
         let its: Vec<Open> = its;
-        for (node, input) in
-            its.into_iter().flat_map(|open| self.service.lose(open)).collect::<Vec<_>>()
+        for (node, input) in its
+            .into_iter()
+            .flat_map(|open| self.service.handle_disconnect(open))
+            .collect::<Vec<_>>()
         {
             self.give(node, input);
         }
@@ -161,44 +166,47 @@ impl World {
 
     fn hand(&mut self, node: usize, input: Input<'_>, answers: &mut VecDeque<Answer>) {
         let Some(core) = &mut self.nodes[node] else { return };
-        let actions = core.handle(input, self.now);
-        let is_gone = core.is_gone();
+        let actions = core.handle_input(input, self.now);
+        let is_closed = core.is_closed();
         for action in actions {
-            self.carry_out(node, action, answers);
+            self.execute(node, action, answers);
         }
-        if is_gone {
+        if is_closed {
             self.nodes[node] = None;
         }
     }
 
-    fn carry_out(&mut self, node: usize, action: Action, inputs: &mut VecDeque<Answer>) {
+    fn execute(&mut self, node: usize, action: Action, inputs: &mut VecDeque<Answer>) {
         match action {
-            Action::Call { call, .. } if self.is_down => {
-                inputs.push_back((node, Input::Ended { call, why: Some("gone".into()) }));
+            Action::Connect { connection, .. } if self.is_down => {
+                inputs.push_back((
+                    node,
+                    Input::Disconnected { connection, why: Some("gone".into()) },
+                ));
             }
-            Action::Call { call, words, .. } => {
-                self.calls.push((node, call));
+            Action::Connect { connection, request, .. } => {
+                self.connections.push((node, connection));
                 let at = SocketAddr::from(([127, 0, 0, 1], 8081));
                 inputs.push_back((
                     node,
-                    Input::Reached { call, at, alternatives: Alternatives::None },
+                    Input::Connected { connection, at, alternatives: Alternatives::None },
                 ));
-                inputs.extend(self.service.hear((node, call), &words));
+                inputs.extend(self.service.handle_request((node, connection), &request));
             }
-            Action::HangUp(call) => {
-                self.calls.retain(|open| *open != (node, call));
-                inputs.extend(self.service.lose((node, call)));
+            Action::Disconnect(connection) => {
+                self.connections.retain(|open| *open != (node, connection));
+                inputs.extend(self.service.handle_disconnect((node, connection)));
             }
-            Action::Say { call, words } => {
-                inputs.extend(self.service.hear((node, call), &words));
+            Action::Write { connection, request } => {
+                inputs.extend(self.service.handle_request((node, connection), &request));
             }
             Action::Rebind(part) => panic!("no other node has the {part}'s address"),
-            Action::Look { .. } => {
+            Action::Discover { .. } => {
                 let local = [127, 0, 0, 1].into();
-                let around = Surroundings { local, reflectors: Vec::new() };
-                inputs.push_back((node, Input::Surroundings(Ok(around))));
+                let route = ServiceRoute { local, reflectors: Vec::new() };
+                inputs.push_back((node, Input::Discovered(Ok(route))));
             }
-            Action::Send { part, to, bytes } => {
+            Action::Transmit { part, to, bytes } => {
                 let copies = match self.chance.next() % 100 {
                     percent if percent < self.loss => 0,
                     percent if percent < 2 * self.loss => 2,
@@ -212,18 +220,21 @@ impl World {
                     self.flying.push((at, to, socket(node, part), bytes.clone()));
                 }
             }
-            Action::Tell(event) => self.events.push((node, event)),
+            Action::Emit(event) => self.events.push((node, event)),
         }
     }
 
     /// Lets time pass until something is so; panics after a minute of it.
     fn until(&mut self, what: &str, is_so: impl Fn(&Self) -> bool) -> Duration {
-        let began = self.now;
+        let started_at = self.now;
         while !is_so(self) {
-            assert!(self.now < began + Duration::from_secs(60), "it never came true that {what}");
+            assert!(
+                self.now < started_at + Duration::from_secs(60),
+                "it never came true that {what}"
+            );
             self.step();
         }
-        self.now - began
+        self.now - started_at
     }
 
     fn pass(&mut self, time: Duration) {
@@ -253,8 +264,8 @@ impl World {
             }
         }
         for node in 0..self.nodes.len() {
-            if self.nodes[node].as_ref().is_some_and(|core| core.wake_at() <= now) {
-                self.give(node, Input::Time);
+            if self.nodes[node].as_ref().is_some_and(|core| core.poll_timeout() <= now) {
+                self.give(node, Input::Timeout);
             }
         }
     }
@@ -354,7 +365,7 @@ fn no_message_is_given_up_while_a_repair_is_under_way() {
         let mut send_for = |world: &mut World, seconds| {
             let end = world.now + Duration::from_secs(seconds);
             while world.now < end {
-                if world.nodes[1].as_ref().unwrap().has_room() {
+                if world.nodes[1].as_ref().unwrap().has_capacity() {
                     let message = sent.len().to_be_bytes();
                     world.give(1, Input::Broadcast(&message));
                     sent.push(message.to_vec());
@@ -454,22 +465,22 @@ fn forged_datagrams_change_nothing() {
     let mut chance = Seeded::from_seed(3);
     let before = world.events.len();
     for round in 0..2000 {
-        let greeting =
-            Greeting { from: Tag(chance.next() | 1), leave_id: LeaveId(7), time: chance.next() };
-        let content = match round % 7 {
-            0 => Content::Hello(greeting),
-            1 => Content::Alive(greeting),
-            2 => Content::Left(LeaveId(7)),
-            3 => Content::Plain { number: round, bytes: b"forged" },
-            4 => Content::Numbered { number: 0, cast: None, bytes: b"forged" },
-            5 => Content::Taken(1),
+        let body =
+            HelloBody { from: Tag(chance.next() | 1), leave_id: LeaveId(7), time: chance.next() };
+        let payload = match round % 7 {
+            0 => LinkPayload::Hello(body),
+            1 => LinkPayload::HelloAck(body),
+            2 => LinkPayload::Leave(LeaveId(7)),
+            3 => LinkPayload::Unreliable { number: round, bytes: b"forged" },
+            4 => LinkPayload::Reliable { number: 0, broadcast: None, bytes: b"forged" },
+            5 => LinkPayload::Ack(1),
             _ => {
-                let cast = Some(Cast { origin: 1, count: 1 });
-                Content::Numbered { number: 0, cast, bytes: b"forged" }
+                let broadcast = Some(BroadcastId { origin: 1, count: 1 });
+                LinkPayload::Reliable { number: 0, broadcast, bytes: b"forged" }
             }
         };
         let to = Tag(if chance.percent(50) { 0 } else { chance.next() });
-        let bytes = Datagram { to, content }.to_bytes();
+        let bytes = Datagram { to, payload }.to_bytes();
         let from = socket(3, Part::Tail);
         world.give(2, Input::Datagram { part: Part::Head, from, bytes: &bytes });
         world.step();
@@ -500,10 +511,10 @@ fn misuse(
         7 => bytes.truncate(at),
         8 => bytes.push(0),
         9 => bytes[1..9].copy_from_slice(&[0; 8]),
-        10 => key.close(&mut bytes, Tag(1)),
+        10 => key.sign(&mut bytes, Tag(1)),
         _ => {
-            let greeting = Greeting { from: Tag(7), leave_id: LeaveId(7), time: u64::MAX };
-            bytes = Datagram { to: Tag::UNKNOWN, content: Content::Hello(greeting) }.to_bytes();
+            let body = HelloBody { from: Tag(7), leave_id: LeaveId(7), time: u64::MAX };
+            bytes = Datagram { to: Tag::UNKNOWN, payload: LinkPayload::Hello(body) }.to_bytes();
         }
     }
     (to, from, bytes)
@@ -524,8 +535,8 @@ fn a_program_on_the_way_between_nodes_can_say_nothing() {
             world.kill(1);
         }
         let bytes = &number.to_be_bytes();
-        let has_room = |world: &World| world.nodes[0].as_ref().is_some_and(Core::has_room);
-        world.until("there is room", has_room);
+        let has_capacity = |world: &World| world.nodes[0].as_ref().is_some_and(Core::has_capacity);
+        world.until("there is room", has_capacity);
         world.give(0, Input::Broadcast(bytes));
         world.give(0, Input::Send { part: Part::Head, bytes, reliable: false });
         read.extend(world.flying.iter().filter(is_proven).cloned());
@@ -539,12 +550,12 @@ fn a_program_on_the_way_between_nodes_can_say_nothing() {
         world.pass(Duration::from_millis(20));
     }
     world.pass(Duration::from_secs(5));
-    let (mut direct, mut cast) = (vec![0; 600], vec![0; 600]);
+    let (mut direct, mut broadcast) = (vec![0; 600], vec![0; 600]);
     for (node, event) in world.events.drain(before..) {
         let number = |bytes: &[u8]| u32::from_be_bytes(bytes.try_into().unwrap()) as usize;
         match event {
             Event::Message { bytes, .. } => direct[number(&bytes)] += 1,
-            Event::Broadcast { bytes, .. } if node == 2 => cast[number(&bytes)] += 1,
+            Event::Broadcast { bytes, .. } if node == 2 => broadcast[number(&bytes)] += 1,
             Event::Down { why, .. } => assert_eq!(why, Loss::Silent, "of the node that was killed"),
             Event::Broadcast { .. }
             | Event::Missed { .. }
@@ -558,7 +569,7 @@ fn a_program_on_the_way_between_nodes_can_say_nothing() {
         direct.iter().sum::<u32>() > 450,
         "the others were lost, or sent to the node that died"
     );
-    assert!(cast.iter().all(|count| *count == 1), "{cast:?}");
+    assert!(broadcast.iter().all(|count| *count == 1), "{broadcast:?}");
     assert!(world.is_whole());
 }
 
@@ -634,12 +645,13 @@ fn a_neighbour_that_never_stops_beginning_hurts_no_other_link() {
     let mut world = five(SERVICES[1], 3, 0);
     let keys = [0, 1].map(|byte| NodeKey::new([byte; 32]));
     let (key, before) = (LinkKey::new(&keys[0], &keys[1].public).unwrap(), world.events.len());
-    let to = world.nodes[0].as_mut().unwrap().half(Part::Head).partner().unwrap().tag();
+    let to = world.nodes[0].as_mut().unwrap().side(Part::Head).link().unwrap().tag();
     for number in 1..2000 {
         let (from, leave_id) = (Tag(number), LeaveId(number.into()));
-        let content = Content::Hello(Greeting { from, leave_id, time: u64::MAX - 2000 + number });
-        let mut bytes = Datagram { to, content }.to_bytes();
-        key.close(&mut bytes, from);
+        let payload =
+            LinkPayload::Hello(HelloBody { from, leave_id, time: u64::MAX - 2000 + number });
+        let mut bytes = Datagram { to, payload }.to_bytes();
+        key.sign(&mut bytes, from);
         let from = socket(0, Part::Head);
         world.give(1, Input::Datagram { part: Part::Tail, from, bytes: &bytes });
         if number % 4 == 0 {

@@ -1,9 +1,10 @@
-//! The original's two servers: a newcomer gets the one before it, and two that ask by one id get
-//! each other. They know nothing of crashes, and nothing of protocol 2.
+//! A model of the original implementation's two servers. A new client is paired with the previous
+//! one, and two RECONNECTs with the same id with each other. It detects no crashes and lacks
+//! protocol 2.
 
 use std::collections::BTreeMap;
 
-use super::{Answer, Open, Service, object, said};
+use super::{Answer, Open, Service, object, received};
 use crate::{
     base::ids::{Part, Socket},
     client::core::Input,
@@ -20,32 +21,33 @@ fn socket(object: &Object, key: &str) -> Socket {
     Socket::parse(object.text(key).unwrap()).unwrap()
 }
 
-fn ended((node, call): Open) -> Answer {
-    (node, Input::Ended { call, why: None })
+fn ended((node, connection): Open) -> Answer {
+    (node, Input::Disconnected { connection, why: None })
 }
 
 impl Service for Original {
-    fn hear(&mut self, from: Open, words: &str) -> Vec<Answer> {
-        let words = object(words.as_bytes());
-        if words.text("msg") == Some("CONNECT") {
-            assert_eq!(repair::parse_reply(&words), None, "it is a question");
-            let Some((first, its)) = self.waiting.replace((from, words.clone())) else {
+    fn handle_request(&mut self, from: Open, request: &str) -> Vec<Answer> {
+        let request = object(request.as_bytes());
+        if request.text("msg") == Some("CONNECT") {
+            assert_eq!(repair::parse_reply(&request), None, "it is a question");
+            let Some((first, its)) = self.waiting.replace((from, request.clone())) else {
                 return Vec::new();
             };
-            let of_first = chain::reply(Part::Head, &socket(&words, "tail"));
+            let of_first = chain::reply(Part::Head, &socket(&request, "tail"));
             let of_second = chain::reply(Part::Tail, &socket(&its, "head"));
-            return vec![said(first, &of_first), ended(first), said(from, &of_second)];
+            return vec![received(first, &of_first), ended(first), received(from, &of_second)];
         }
-        let id = words.text("id").unwrap().to_owned();
+        let id = request.text("id").unwrap().to_owned();
         let Some((first, its)) = self.repairs.remove(&id) else {
-            self.repairs.insert(id, (from, words));
+            self.repairs.insert(id, (from, request));
             return Vec::new();
         };
-        let [of_first, of_second] = [&words, &its].map(|other| repair::reply(&socket(other, "ip")));
-        vec![said(from, &of_second), ended(from), said(first, &of_first), ended(first)]
+        let [of_first, of_second] =
+            [&request, &its].map(|other| repair::reply(&socket(other, "ip")));
+        vec![received(from, &of_second), ended(from), received(first, &of_first), ended(first)]
     }
 
-    fn lose(&mut self, _: Open) -> Vec<Answer> {
+    fn handle_disconnect(&mut self, _: Open) -> Vec<Answer> {
         Vec::new()
     }
 

@@ -10,11 +10,11 @@ fn link(node: &mut Newcomer, part: Part) {
     let from = SocketAddr::from(([198, 51, 100, 1], 1 + part as u16));
     node.reply(&format!(r#"{{"msg":"CONNECT","part":"{part}","ip":"{from}","link":5}}"#));
     let micros = node.core.micros();
-    let partner = node.core.half(part).partner().unwrap();
-    let (to, time) = (partner.mine, partner.stamp(micros));
-    let content = Content::Alive(Greeting { from: Tag(7), leave_id: LeaveId(9), time });
-    node.input(Input::Datagram { part, from, bytes: &Datagram { to, content }.to_bytes() });
-    assert!(node.core.half(part).is_up());
+    let link = node.core.side(part).link().unwrap();
+    let (to, time) = (link.local_tag, link.stamp(micros));
+    let payload = LinkPayload::HelloAck(HelloBody { from: Tag(7), leave_id: LeaveId(9), time });
+    node.input(Input::Datagram { part, from, bytes: &Datagram { to, payload }.to_bytes() });
+    assert!(node.core.side(part).is_up());
 }
 
 fn joined() -> Newcomer {
@@ -35,14 +35,14 @@ fn isolated() -> Newcomer {
 
 /// Fails every connection at once for some seconds, and returns how many there were.
 fn count_retries(node: &mut Newcomer, seconds: u64) -> usize {
-    let before = node.calls.len();
+    let before = node.connections.len();
     for _ in 0..seconds * 100 {
-        if let Some(call) = node.core.inquiry.call() {
-            node.input(Input::Ended { call, why: Some("no route".into()) });
+        if let Some(connection) = node.core.connector.connection() {
+            node.input(Input::Disconnected { connection, why: Some("no route".into()) });
         }
         node.wait(10);
     }
-    node.calls.len() - before
+    node.connections.len() - before
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn a_node_with_a_link_waits_longer_for_its_instance() {
     for _ in 0..55 {
         node.wait(100);
         let now = node.core.now;
-        node.core.head.partner().unwrap().hear(now);
+        node.core.head.link().unwrap().mark_alive(now);
     }
     assert!(!node.core.tail.is_up() && node.core.status().trouble.is_none());
 }
@@ -87,6 +87,6 @@ fn a_changed_address_is_found_as_soon_as_the_network_is_back() {
     node.wait(12_000);
     (node.reflector, node.ports) = (instance(3, 3478), [6000, 6001]);
     node.accept(1, Alternatives::None, &[HELLO]);
-    let ports = PARTS.map(|part| node.core.half(part).mirror.address().unwrap().port());
+    let ports = PARTS.map(|part| node.core.side(part).stun.address().unwrap().port());
     assert_eq!(ports, [6000, 6001]);
 }

@@ -15,7 +15,7 @@ use std::{error::Error, fmt::Write as _};
 use goldenscript::{Command, Context};
 
 use super::*;
-use crate::wire::link::{Greeting, Tag};
+use crate::wire::link::{HelloBody, Tag};
 
 #[test]
 fn every_script_holds() {
@@ -35,7 +35,7 @@ struct Script {
     node: Option<Core>,
     now: Option<Instant>,
     /// The latest call.
-    call: u64,
+    connection: u64,
     /// The tag that the node has told the neighbour on each side.
     tags: [u64; 2],
 }
@@ -45,68 +45,62 @@ impl goldenscript::Runner for Script {
 
     fn run(&mut self, command: &Command, _: &Context) -> Result<String, Box<dyn Error>> {
         let mut args = command.consume_args();
-        let call = args.take_key("call").map_or(Ok(self.call), |call| call.parse())?;
-        let call = CallId(call);
+        let connection =
+            args.take_key("call").map_or(Ok(self.connection), |connection| connection.parse())?;
+        let connection = ConnectionId(connection);
         let mut next = || args.next_pos().map(str::to_owned).ok_or("something is missing");
         let at = SocketAddr::from(([127, 0, 0, 1], 8081));
         let mut output = String::new();
         match command.name.as_str() {
             "join" => {
                 let now = clock::now();
-                let own = (card("s", NodeKey::new([1; 32])), 0);
+                let own = (identity("s", NodeKey::new([1; 32])), 0);
                 let node =
                     Core::new([1001, 1000], next()?.parse()?, own, now, Box::new(|| 1 << 31));
                 (self.node, self.now) = (Some(node), Some(now));
-                self.give(Input::Time, &mut output);
+                self.give(Input::Timeout, &mut output);
             }
-            "reached" => self
-                .give(Input::Reached { call, at, alternatives: Alternatives::None }, &mut output),
+            "reached" => self.give(
+                Input::Connected { connection, at, alternatives: Alternatives::None },
+                &mut output,
+            ),
             "said" => {
                 let text = next()?;
                 let mut decoder = Decoder::new(Dialect::Seed);
                 let mut text = text.as_bytes();
-                while let Some(said) = decoder.next(&mut text) {
-                    self.give(Input::Said { call, said }, &mut output);
+                while let Some(decoded) = decoder.next(&mut text) {
+                    self.give(Input::Received { connection, decoded }, &mut output);
                 }
             }
             "distrusted" => {
-                self.give(Input::Distrusted { call, why: next()? }, &mut output);
+                self.give(Input::TlsFailed { connection, why: next()? }, &mut output);
             }
-            "closed" => self.give(Input::Ended { call, why: None }, &mut output),
-            "failed" => self.give(Input::Ended { call, why: Some(next()?) }, &mut output),
+            "closed" => self.give(Input::Disconnected { connection, why: None }, &mut output),
+            "failed" => {
+                self.give(Input::Disconnected { connection, why: Some(next()?) }, &mut output)
+            }
             "leave" => self.give(close(CloseMode::Leave), &mut output),
             "wait" => {
                 let end = self.now() + Duration::from_secs_f64(next()?.parse()?);
-                while let Some(node) = self.node.as_ref().filter(|node| node.wake_at() <= end) {
-                    self.now = Some(node.wake_at());
-                    self.give(Input::Time, &mut output);
+                while let Some(node) = self.node.as_ref().filter(|node| node.poll_timeout() <= end)
+                {
+                    self.now = Some(node.poll_timeout());
+                    self.give(Input::Timeout, &mut output);
                 }
                 self.now = Some(end);
             }
             "up" => {
                 let part = if next()? == "head" { Part::Head } else { Part::Tail };
                 let from = next()?.parse()?;
-                let greeting = Greeting { from: Tag(7), leave_id: LeaveId(9), time: 0 };
+                let body = HelloBody { from: Tag(7), leave_id: LeaveId(9), time: 0 };
                 let to = Tag(self.tags[usize::from(part == Part::Head)]);
-                let bytes = Datagram { to, content: Content::Alive(greeting) }.to_bytes();
+                let bytes = Datagram { to, payload: LinkPayload::HelloAck(body) }.to_bytes();
                 self.give(Input::Datagram { part, from, bytes: &bytes }, &mut output);
             }
             "hello" => {
                 let part = if next()? == "head" { Part::Head } else { Part::Tail };
                 let from = next()?.parse()?;
-                let greeting =
-                    Greeting { from: Tag(next()?.parse()?), leave_id: LeaveId(9), time: 0 };
-                let bytes = Datagram { to: Tag(0), content: Content::Hello(greeting) }.to_bytes();
-                let input = Input::Datagram { part, from, bytes: &bytes };
-                let now = self.now();
-                for action in self.node.as_mut().expect("a node has joined").handle(input, now) {
-                    let Action::Send { bytes, .. } = action else { continue };
-                    output.push_str(match Datagram::parse(&bytes).map(|it| it.content) {
-                        Some(Content::Hello(_)) => "asks whether it is there\n",
-                        Some(Content::Alive(_)) => "answers\n",
-                        Some(_) | None => "says something else\n",
-                    });
-                }
+                output = self.begin_link(part, from, Tag(next()?.parse()?));
             }
             name => return Err(format!("unknown command {name}").into()),
         }
@@ -116,6 +110,24 @@ impl goldenscript::Runner for Script {
 }
 
 impl Script {
+    /// Delivers a hello with a new tag, and describes the datagrams that the node sends back.
+    fn begin_link(&mut self, part: Part, from: SocketAddr, tag: Tag) -> String {
+        let mut output = String::new();
+        let body = HelloBody { from: tag, leave_id: LeaveId(9), time: 0 };
+        let bytes = Datagram { to: Tag(0), payload: LinkPayload::Hello(body) }.to_bytes();
+        let input = Input::Datagram { part, from, bytes: &bytes };
+        let now = self.now();
+        for action in self.node.as_mut().expect("a node has joined").handle_input(input, now) {
+            let Action::Transmit { bytes, .. } = action else { continue };
+            output.push_str(match Datagram::parse(&bytes).map(|it| it.payload) {
+                Some(LinkPayload::Hello(_)) => "asks whether it is there\n",
+                Some(LinkPayload::HelloAck(_)) => "answers\n",
+                Some(_) | None => "says something else\n",
+            });
+        }
+        output
+    }
+
     fn now(&self) -> Instant {
         self.now.expect("a node has joined")
     }
@@ -123,34 +135,39 @@ impl Script {
     fn give(&mut self, input: Input<'_>, output: &mut String) {
         let now = self.now();
         let node = self.node.as_mut().expect("a node has joined");
-        let actions = node.handle(input, now);
-        if node.is_gone() {
+        let actions = node.handle_input(input, now);
+        if node.is_closed() {
             self.node = None;
         }
         for action in actions {
             match action {
-                Action::Call { call, to, words, .. } => {
-                    self.call = call.0;
+                Action::Connect { connection, to, request, .. } => {
+                    self.connection = connection.0;
                     let to: Vec<_> = to.iter().map(ToString::to_string).collect();
-                    let _ = write!(output, "calls {} ({}): {words}", to.join(" or "), call.0);
-                    output.push_str(if words.ends_with('\n') { "" } else { "\n" });
+                    let _ =
+                        write!(output, "calls {} ({}): {request}", to.join(" or "), connection.0);
+                    output.push_str(if request.ends_with('\n') { "" } else { "\n" });
                 }
-                Action::Say { call, words } => _ = write!(output, "says ({}): {words}", call.0),
-                Action::HangUp(call) => _ = writeln!(output, "hangs up ({})", call.0),
+                Action::Write { connection, request } => {
+                    _ = write!(output, "says ({}): {request}", connection.0)
+                }
+                Action::Disconnect(connection) => {
+                    _ = writeln!(output, "hangs up ({})", connection.0)
+                }
                 Action::Rebind(part) => panic!("no other node has the {part}'s address"),
-                Action::Look { .. } => {
+                Action::Discover { .. } => {
                     let local = [127, 0, 0, 1].into();
-                    let around = Surroundings { local, reflectors: Vec::new() };
-                    self.give(Input::Surroundings(Ok(around)), output);
+                    let route = ServiceRoute { local, reflectors: Vec::new() };
+                    self.give(Input::Discovered(Ok(route)), output);
                 }
-                Action::Send { part, bytes, .. } => {
-                    if let Some(Datagram { content: Content::Hello(hello), .. }) =
+                Action::Transmit { part, bytes, .. } => {
+                    if let Some(Datagram { payload: LinkPayload::Hello(hello), .. }) =
                         Datagram::parse(&bytes)
                     {
                         self.tags[usize::from(part == Part::Head)] = hello.from.0;
                     }
                 }
-                Action::Tell(event) => _ = writeln!(output, "tells {}", describe(&event)),
+                Action::Emit(event) => _ = writeln!(output, "tells {}", describe(&event)),
             }
         }
         if self.node.is_none() {
