@@ -104,7 +104,7 @@ fn load_or_create_secret(path: &Path) -> io::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::v2::client::ClientRequest;
+    use crate::wire::v2::client::NodeRequest;
 
     #[test]
     fn a_secret_is_made_once_and_kept() {
@@ -139,7 +139,7 @@ mod tests {
         let socket = "[1111:2222:3333:4444:5555:6666:7777:8888]:65535".parse().unwrap();
         let data = "x".repeat(CREDENTIALS_BYTES_MAX - r#","data":"""#.len());
         let credentials = Credentials { data, ..Credentials::default() };
-        let connect = ClientRequest::connect([socket; 2], 1 << 53, &credentials).encode();
+        let connect = NodeRequest::connect([socket; 2], 1 << 53, &credentials).encode();
         assert!(connect.len() <= 1000, "{}", connect.len());
     }
 

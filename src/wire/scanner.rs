@@ -26,7 +26,7 @@ pub(super) enum Step {
 
 /// Where in a message the next byte lies.
 #[derive(Clone, Copy, Debug)]
-enum Position {
+enum ScanState {
     /// In a string, after a backslash.
     Escape,
     /// Where a key or a value may begin.
@@ -40,7 +40,7 @@ enum Position {
 /// The scanner's state within one message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Scanner {
-    place: Position,
+    place: ScanState,
     /// Whether the key of a field is still to come or to end.
     in_key: bool,
     /// One bit for each open bracket, the innermost lowest: 1 for an object, 0 for an array.
@@ -54,32 +54,32 @@ const _: () = assert!(MESSAGE_DEPTH_MAX <= u32::BITS as usize, "each open bracke
 impl Scanner {
     /// Returns the state after a message's opening brace.
     pub(super) fn new() -> Self {
-        Self { place: Position::Start, in_key: true, open: 1, depth: 1 }
+        Self { place: ScanState::Start, in_key: true, open: 1, depth: 1 }
     }
 
     /// Takes the next byte.
     pub(super) fn step(&mut self, byte: u8) -> Step {
         let outermost = self.depth == 1;
         match (self.place, byte) {
-            (Position::Escape, _) => self.place = Position::String,
-            (Position::String, b'\\') => self.place = Position::Escape,
-            (Position::String, b'"') => self.place = Position::Text,
-            (Position::String, _) | (Position::Start, b' ' | b'\t' | b'\n' | b'\r') => {}
-            (Position::Start, b'"') => self.place = Position::String,
-            (Position::Start, b'{') if !self.in_key => return self.open(true),
-            (Position::Start, b'[') if !self.in_key => return self.open(false),
-            (Position::Start | Position::Text, b'{') => return Step::Restart,
-            (Position::Start | Position::Text, b'}') => return self.close_object(),
-            (Position::Start | Position::Text, b']') if !self.in_object() => self.close(),
-            (Position::Start | Position::Text, b':') if self.in_key => {
-                (self.place, self.in_key) = (Position::Start, false);
+            (ScanState::Escape, _) => self.place = ScanState::String,
+            (ScanState::String, b'\\') => self.place = ScanState::Escape,
+            (ScanState::String, b'"') => self.place = ScanState::Text,
+            (ScanState::String, _) | (ScanState::Start, b' ' | b'\t' | b'\n' | b'\r') => {}
+            (ScanState::Start, b'"') => self.place = ScanState::String,
+            (ScanState::Start, b'{') if !self.in_key => return self.open(true),
+            (ScanState::Start, b'[') if !self.in_key => return self.open(false),
+            (ScanState::Start | ScanState::Text, b'{') => return Step::Restart,
+            (ScanState::Start | ScanState::Text, b'}') => return self.close_object(),
+            (ScanState::Start | ScanState::Text, b']') if !self.in_object() => self.close(),
+            (ScanState::Start | ScanState::Text, b':') if self.in_key => {
+                (self.place, self.in_key) = (ScanState::Start, false);
                 return if outermost { Step::Colon } else { Step::Within };
             }
-            (Position::Start | Position::Text, b',') => {
-                (self.place, self.in_key) = (Position::Start, self.in_object());
+            (ScanState::Start | ScanState::Text, b',') => {
+                (self.place, self.in_key) = (ScanState::Start, self.in_object());
                 return if outermost { Step::Comma } else { Step::Within };
             }
-            (Position::Start | Position::Text, _) => self.place = Position::Text,
+            (ScanState::Start | ScanState::Text, _) => self.place = ScanState::Text,
         }
         Step::Within
     }
@@ -94,7 +94,7 @@ impl Scanner {
         }
         self.depth += 1;
         self.open = self.open << 1 | u32::from(object);
-        (self.place, self.in_key) = (Position::Start, object);
+        (self.place, self.in_key) = (ScanState::Start, object);
         Step::Within
     }
 
@@ -102,7 +102,7 @@ impl Scanner {
     fn close(&mut self) {
         self.depth -= 1;
         self.open >>= 1;
-        (self.place, self.in_key) = (Position::Text, false);
+        (self.place, self.in_key) = (ScanState::Text, false);
     }
 
     /// Closes the innermost object, and with it the arrays that were left open inside.

@@ -12,7 +12,7 @@ use crate::{
     client::event::{Event, Trouble},
     wire::{
         link::LinkPayload,
-        v2::client::{Beyond, ClientRequest},
+        v2::client::{Beyond, NodeRequest},
     },
 };
 
@@ -110,7 +110,7 @@ impl Core {
                     // A leave datagram would make the neighbours close the gap before a restart.
                     self.shutdown = ShutdownState::Closed;
                 } else if self.session.phase == SessionPhase::Established {
-                    self.send_request(ClientRequest::Leave.encode());
+                    self.send_request(NodeRequest::Leave.encode());
                     self.shutdown = ShutdownState::AwaitingBye { by: now + BYE_TIMEOUT };
                 } else {
                     self.notify_neighbours();

@@ -13,7 +13,7 @@
 //!
 //! | | `legacy` | `session` (protocol 2) |
 //! |---|---|---|
-//! | connection | one per request, closed after the reply | persistent, re-established when it ends |
+//! | connection | one per request, closed after the reply | persistent, reopened when it ends |
 //! | Joining | CONNECT, one connection for both sides | nothing: the service already knows |
 //! | Lost | RECONNECT, on its own connection | LOST |
 //!

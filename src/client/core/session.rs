@@ -20,7 +20,7 @@ use crate::{
         Object, WireError,
         v2::{
             Secret,
-            client::{Beyond, ClientRequest, Credentials, IntroducedPeer, ServerUpdate},
+            client::{Beyond, Credentials, IntroducedPeer, NodeRequest, ServerUpdate},
         },
     },
 };
@@ -110,7 +110,7 @@ impl ClientSession {
     pub(super) fn connect(&mut self, sockets: [SocketAddr; 2], is_confirmed: bool) -> String {
         (self.announced_confirmed, self.awaits_address) = (is_confirmed, false);
         self.seq += 1;
-        ClientRequest::connect(sockets, self.seq, &self.credentials).encode()
+        NodeRequest::connect(sockets, self.seq, &self.credentials).encode()
     }
 
     /// Cancels the timers of the previous connection.
@@ -294,7 +294,7 @@ impl Core {
                 (side.state, side.next_lost_at) =
                     (NodeSideState::Joining, Some(now + LOST_INTERVAL));
                 let request =
-                    ClientRequest::Lost { part: part.as_str(), link: side.link_number }.encode();
+                    NodeRequest::Lost { part: part.as_str(), link: side.link_number }.encode();
                 self.send_request(request);
                 // The repair depends on this connection, so check it now.
                 self.session.ping_at = now;
@@ -307,7 +307,7 @@ impl Core {
         if self.session.ping_at <= now {
             self.session.ping_at = now + self.session.ping_interval;
             self.session.pong_by.get_or_insert(now + PONG_TIMEOUT);
-            self.send_request(ClientRequest::Ping.encode());
+            self.send_request(NodeRequest::Ping.encode());
         }
     }
 

@@ -40,7 +40,7 @@ pub(super) struct StunClient {
     port: u16,
     address: Option<SocketAddr>,
     origin: AddressOrigin,
-    pending: Option<PendingRequest>,
+    pending: Option<StunTransaction>,
     /// The reflector that responded last, and is queried first. Behind a NAT with
     /// endpoint-dependent mapping, another one would see a different address.
     last_reflector: Option<SocketAddr>,
@@ -55,7 +55,7 @@ enum AddressOrigin {
 }
 
 #[derive(Debug)]
-struct PendingRequest {
+struct StunTransaction {
     reflectors: Vec<SocketAddr>,
     /// Random, so that an off-path attacker cannot forge the response.
     transaction: [u8; 12],
@@ -115,7 +115,7 @@ impl StunClient {
             return;
         }
         // A running probe keeps its transaction and its backoff.
-        let pending = self.pending.insert(running.unwrap_or(PendingRequest {
+        let pending = self.pending.insert(running.unwrap_or(StunTransaction {
             reflectors: Vec::new(),
             transaction: *random.to_be_bytes().first_chunk().expect("16 bytes"),
             text: None,

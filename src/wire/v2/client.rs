@@ -46,7 +46,7 @@ impl Credentials {
 /// A message to the server, as [`super::ClientMessage::parse`] reads it.
 #[derive(Serialize)]
 #[serde(tag = "msg", rename_all = "UPPERCASE")]
-pub(crate) enum ClientRequest<'a> {
+pub(crate) enum NodeRequest<'a> {
     /// See [`Self::connect`].
     Connect {
         head: SocketAddr,
@@ -67,7 +67,7 @@ pub(crate) enum ClientRequest<'a> {
     Ping,
 }
 
-impl<'a> ClientRequest<'a> {
+impl<'a> NodeRequest<'a> {
     /// Returns the CONNECT that joins, resumes or changes sockets. The original implementation
     /// accepts it as a legacy CONNECT, so it must be sent in one write, and nothing may follow it
     /// before HELLO.
@@ -241,7 +241,7 @@ mod tests {
         Decoder::new(Dialect::Seed).next(&mut &bytes[..]).unwrap().unwrap()
     }
 
-    fn as_received(request: &ClientRequest<'_>) -> ClientMessage {
+    fn as_received(request: &NodeRequest<'_>) -> ClientMessage {
         let object = object(request.encode().as_bytes());
         ClientMessage::parse(&object, AddressPolicy::Auto, [10, 0, 0, 1].into()).unwrap()
     }
@@ -258,14 +258,14 @@ mod tests {
         );
         let start = r#"{"msg":"CONNECT","head":"[fe80::1%3]:6","tail":"10.0.0.1:5","v":2,"seq":7"#;
         assert_eq!(
-            ClientRequest::connect(sockets, 7, &credentials).encode(),
+            NodeRequest::connect(sockets, 7, &credentials).encode(),
             format!("{start},\"caps\":[\"probe\"]{fields}}}\n")
         );
         assert_eq!(credentials.encoded_len(), fields.len());
-        assert_eq!(ClientRequest::Leave.encode(), "{\"msg\":\"LEAVE\"}\n");
-        assert_eq!(ClientRequest::Ping.encode(), "{\"msg\":\"PING\"}\n");
+        assert_eq!(NodeRequest::Leave.encode(), "{\"msg\":\"LEAVE\"}\n");
+        assert_eq!(NodeRequest::Ping.encode(), "{\"msg\":\"PING\"}\n");
         assert_eq!(
-            ClientRequest::Lost { part: "head", link: 9 }.encode(),
+            NodeRequest::Lost { part: "head", link: 9 }.encode(),
             "{\"msg\":\"LOST\",\"part\":\"head\",\"link\":9}\n"
         );
     }
@@ -281,7 +281,7 @@ mod tests {
             data: data.into(),
             ..Credentials::default()
         };
-        let connect = ClientRequest::connect(sockets, 7, &credentials);
+        let connect = NodeRequest::connect(sockets, 7, &credentials);
         let text = connect.encode();
         assert!(is_asked_for(&object(text.as_bytes())));
         assert_eq!(text.find('}'), Some(text.len() - 2), "{text}");
@@ -297,10 +297,10 @@ mod tests {
         );
         assert_eq!((&sent.name[..], &sent.key[..], &sent.data[..]), ("ada", "", data));
 
-        assert_eq!(as_received(&ClientRequest::Leave), ClientMessage::Leave);
-        assert_eq!(as_received(&ClientRequest::Ping), ClientMessage::Ping);
+        assert_eq!(as_received(&NodeRequest::Leave), ClientMessage::Leave);
+        assert_eq!(as_received(&NodeRequest::Ping), ClientMessage::Ping);
         assert_eq!(
-            as_received(&ClientRequest::Lost { part: "head", link: 9 }),
+            as_received(&NodeRequest::Lost { part: "head", link: 9 }),
             ClientMessage::Lost { part: Part::Head, link: 9 }
         );
     }
