@@ -1,8 +1,9 @@
-//! The cluster in the configuration: its first members, and whether the keys fit together.
+//! The cluster settings: parses the initial members, derives how an instance bootstraps, and checks
+//! that the raft and TLS keys are consistent.
 
 use std::{collections::BTreeMap, fmt, net::SocketAddr};
 
-use super::{Config, ConfigError, Origin, Setting, ValueError, raw::Given};
+use super::{Config, ConfigError, Origin, Setting, ValueError, raw::RawConfig};
 use crate::{
     base::ids::InstanceId,
     cluster::{
@@ -17,7 +18,7 @@ use crate::{
     },
 };
 
-/// The first members of a cluster, by their numbers, and how the others reach them.
+/// The initial members of a cluster: their ids and advertised raft addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct InitialCluster(pub BTreeMap<InstanceId, Member>);
 
@@ -45,7 +46,7 @@ impl Setting for InitialCluster {
             if let Some((other, _)) = others.find(|(_, other): &(_, &Member)| **other == member) {
                 let InstanceId(other) = other;
                 return Err(ValueError(format!(
-                    "instances {other} and {} are both listed at {}; each has its own address",
+                    "instances {other} and {} are both listed at {}; each needs its own address",
                     id.0, member.raft_addr
                 )));
             }
@@ -57,10 +58,10 @@ impl Setting for InitialCluster {
     }
 }
 
-/// Reads `ID=HOST:PORT`.
+/// Parses `ID=HOST:PORT`.
 ///
 /// # Errors
-/// Says what is wrong with the text, and the form to write instead.
+/// If the text is invalid. The message gives the expected form.
 pub fn parse_member(text: &str) -> Result<(InstanceId, Member), ValueError> {
     let form = "write ID=HOST:PORT, such as 1=10.0.0.1:7000";
     let wrong = || ValueError(format!("{text:?} is not a member; {form}"));
@@ -81,8 +82,8 @@ pub fn parse_member(text: &str) -> Result<(InstanceId, Member), ValueError> {
 const IDENTITY_KEYS: [&str; 3] = ["node_id", "initial_cluster", "cluster_id"];
 
 impl Config {
-    /// Returns the members that an instance with an empty data directory looks for. `raft_addr` is
-    /// where it listens for others.
+    /// Returns how an instance with an empty data directory bootstraps. `raft_addr` is the address
+    /// of its raft listener.
     pub fn founding(&self, raft_addr: Option<SocketAddr>) -> Bootstrap {
         let InitialCluster(members) = &self.initial_cluster;
         if self.lists_others() || (members.is_empty() && self.cluster_id.is_some()) {
@@ -99,15 +100,15 @@ impl Config {
         Bootstrap::Alone(listed.unwrap_or_else(|| Member::at(listening())))
     }
 
-    /// Returns the cluster that an empty data directory is founded for; `None` for one of its own.
-    /// A list of one names a cluster as a list of three does: `cluster certs` derives the same.
+    /// Returns the cluster id for an empty data directory; `None` if the instance picks its own.
+    /// Even a list of one member determines the id, because `cluster certs` derives it that way.
     pub fn founded_cluster(&self) -> Option<ClusterId> {
         let derived = || ClusterId::derived_from(&self.initial_cluster.to_string());
         let is_listed = !self.initial_cluster.0.is_empty();
         self.cluster_id.or_else(|| is_listed.then(derived))
     }
 
-    /// Returns whether the first members are more than this instance.
+    /// Returns whether the initial members include another instance.
     fn lists_others(&self) -> bool {
         self.initial_cluster.0.keys().any(|id| *id != self.node_id)
     }
@@ -121,15 +122,15 @@ impl Config {
         })
     }
 
-    /// Adds a fault for files for TLS that are there, and cannot be used.
-    pub(super) fn check_certificates(&self, given: &mut Given) {
+    /// Records an error for TLS files that exist but cannot be used.
+    pub(super) fn check_certificates(&self, raw: &mut RawConfig) {
         let files = self.tls_files().filter(|TlsFiles { ca, certificate, key }| {
             [ca, certificate, key].iter().all(|path| path.exists())
         });
         let me = self.founded_cluster().map(|cluster| NodeName { cluster, node: self.node_id });
-        let me = me.filter(|_| given.are_valid(&IDENTITY_KEYS));
+        let me = me.filter(|_| raw.are_valid(&IDENTITY_KEYS));
         if let Some(Err(why)) = files.map(|files| check_files(&files, me)) {
-            let place = self.place_of(&why, "raft_tls_cert", given);
+            let place = self.origin_of(&why, "raft_tls_cert", raw);
             let why = match why {
                 CertificateFileError::Foreign { .. } => {
                     format!("{why}; node_id and initial_cluster must be as for `cluster certs`")
@@ -138,21 +139,26 @@ impl Config {
                     why.to_string()
                 }
             };
-            given.faults.push(ConfigError::BadValue { place, why: why.into() });
+            raw.errors.push(ConfigError::BadValue { place, why: why.into() });
         }
         let are_there = [&self.client_tls_cert, &self.client_tls_key]
             .iter()
             .all(|path| path.as_ref().is_none_or(|path| path.exists()));
         if let Some(Err(why)) = are_there.then(|| self.client_tls()) {
-            let place = self.place_of(&why, "client_tls_cert", given);
-            given.faults.push(ConfigError::BadValue { place, why: why.into() });
+            let place = self.origin_of(&why, "client_tls_cert", raw);
+            raw.errors.push(ConfigError::BadValue { place, why: why.into() });
         }
     }
 
     /// Returns the setting that names the faulty file, or else that of the certificate.
-    fn place_of(&self, fault: &CertificateFileError, certificate: &str, given: &Given) -> Origin {
-        let CertificateFileError::Unusable { path, .. } = fault else {
-            return given.place(certificate);
+    fn origin_of(
+        &self,
+        error: &CertificateFileError,
+        certificate: &str,
+        raw: &RawConfig,
+    ) -> Origin {
+        let CertificateFileError::Unusable { path, .. } = error else {
+            return raw.origin(certificate);
         };
         let files = [
             ("raft_tls_ca", &self.raft_tls_ca),
@@ -160,46 +166,46 @@ impl Config {
             ("client_tls_key", &self.client_tls_key),
         ];
         let named = files.into_iter().find(|(_, file)| file.as_ref() == Some(path));
-        given.place(named.map_or(certificate, |(key, _)| key))
+        raw.origin(named.map_or(certificate, |(key, _)| key))
     }
 
-    /// Adds a fault for each key of the cluster that another one needs or forbids.
-    pub(super) fn check_cluster(&self, given: &mut Given) {
+    /// Records an error for each cluster key that another key requires or forbids.
+    pub(super) fn check_cluster(&self, raw: &mut RawConfig) {
         // A rule is not checked against the preset that stands in for an invalid value.
-        let knows_members = given.are_valid(&IDENTITY_KEYS) && given.are_valid(&["raft_addr"]);
+        let knows_members = raw.are_valid(&IDENTITY_KEYS) && raw.are_valid(&["raft_addr"]);
         let knows_tls =
-            given.are_valid(&["raft_tls_cert", "raft_tls_key", "raft_tls_ca", "insecure_cluster"]);
-        let mut fault = |key: &str, why: String| {
-            let place = given.place(key);
-            given.faults.push(ConfigError::BadValue { place, why: why.into() });
+            raw.are_valid(&["raft_tls_cert", "raft_tls_key", "raft_tls_ca", "insecure_cluster"]);
+        let mut error = |key: &str, why: String| {
+            let place = raw.origin(key);
+            raw.errors.push(ConfigError::BadValue { place, why: why.into() });
         };
         let tls = [
             ("raft_tls_cert", self.raft_tls_cert.is_some()),
             ("raft_tls_key", self.raft_tls_key.is_some()),
             ("raft_tls_ca", self.raft_tls_ca.is_some()),
         ];
-        if let Some((given, _)) = tls.iter().find(|(_, is_given)| knows_tls && *is_given) {
+        if let Some((present, _)) = tls.iter().find(|(_, is_given)| knows_tls && *is_given) {
             for (missing, _) in tls.iter().filter(|(_, is_given)| !is_given) {
-                fault(
+                error(
                     missing,
-                    format!("it is missing, though {given} is given; TLS needs all three"),
+                    format!("it is missing, though {present} is set; TLS needs all three"),
                 );
             }
         }
         let founding = self.founding(self.raft_addr);
         match (self.raft_addr, founding) {
             _ if !knows_members => {}
-            (None, Bootstrap::With(_)) => fault(
+            (None, Bootstrap::With(_)) => error(
                 "raft_addr",
-                "it is missing, and without it no other instance reaches this one; give where to \
-                 listen, such as 127.0.0.1:7000"
+                "it is missing, so other instances cannot connect to this one; give a listen \
+                 address, such as 127.0.0.1:7000"
                     .to_owned(),
             ),
             (Some(address), Bootstrap::Alone(member))
                 if address.ip().is_unspecified() && member.raft_addr == address.to_string() =>
             {
                 let (id, port) = (self.node_id.0, address.port());
-                fault(
+                error(
                     "initial_cluster",
                     format!(
                         "no instance can connect to {address}; say how others reach this instance: \
@@ -215,7 +221,7 @@ impl Config {
             && !self.insecure_cluster
             && tls.iter().all(|(_, is_given)| !is_given)
         {
-            fault("raft_addr", Unprotected(address).to_string());
+            error("raft_addr", Unprotected(address).to_string());
         }
     }
 }
@@ -292,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_together_is_told_with_the_way_out() {
+    fn inconsistent_keys_are_reported_with_a_remedy() {
         let cases: [(&[(&str, &str)], &str); 5] = [
             (&[("initial_cluster", "1=a:1,2=b:1")], "--raft-addr: it is missing"),
             (&[("raft_addr", "10.0.0.1:7000")], "--insecure-cluster"),
@@ -301,11 +307,11 @@ mod tests {
                 "--raft-tls-key: it is missing",
             ),
             (&[("raft_addr", "0.0.0.0:7000"), ("insecure_cluster", "true")], "1=HOST:7000"),
-            (&[("cluster_id", "12")], "32 digits"),
+            (&[("cluster_id", "12")], "32 hexadecimal digits"),
         ];
         for (flags, expected) in cases {
-            let told = read(flags).unwrap_err().to_string();
-            assert!(told.contains(expected), "{flags:?}: {told}");
+            let message = read(flags).unwrap_err().to_string();
+            assert!(message.contains(expected), "{flags:?}: {message}");
         }
     }
 }

@@ -1,44 +1,44 @@
-//! The faults of a configuration, each with what to do.
+//! Configuration errors. Each message is one line that says where the error is and how to fix it.
 
 use std::{fmt, io, net::SocketAddr, path::PathBuf};
 
 use super::{Key, Origin, Preset};
 use crate::storage::ErrorSource;
 
-/// The fault of a text that is no value, and the form to write instead.
+/// A value that cannot be parsed. The message gives the expected form.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ValueError(pub String);
 
-/// One fault. Its text is one line and begins with the place to mend.
+/// One configuration error. Its message is one line, and begins with the location.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The value is not one that the key can have.
+    /// The value is invalid for its key.
     #[error("{place}: {why}")]
     BadValue {
-        /// Where the value stands.
+        /// Where the value is set.
         place: Origin,
-        /// The fault, and what the value must be.
+        /// What is wrong, and the expected form.
         #[source]
         why: ErrorSource,
     },
-    /// A key without a default was given nowhere.
+    /// A required key is not set.
     #[error(
         "--{} is missing; give --{} {}, {} or {} in the configuration file",
         key.flag(), key.flag(), example(key), key.env(), key.name
     )]
     Missing {
-        /// Which one.
+        /// The key.
         key: &'static Key,
     },
     /// A file that the value names cannot be read.
     #[error("{place}: {} cannot be read: {source}", path.display())]
     NoFile {
-        /// Where the value stands.
+        /// Where the value is set.
         place: Origin,
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
     /// The configuration file is not TOML.
@@ -54,17 +54,17 @@ pub enum ConfigError {
     /// Two listeners cannot have the same address.
     #[error("{}", same_address(place, *address, other, *taken))]
     SameAddress {
-        /// The later one.
+        /// The second listener.
         place: Origin,
         /// Its address.
         address: SocketAddr,
-        /// The earlier one.
+        /// The first listener.
         other: Origin,
-        /// The address of that one: the same, or one of the two is all addresses of the host.
+        /// The first listener's address. It is the same, or one of the two is a wildcard.
         taken: SocketAddr,
     },
     /// The configuration file has a key that does not exist.
-    #[error("{}:{line}: there is no key {name}{hint}", path.display())]
+    #[error("{}:{line}: unknown key {name}{hint}", path.display())]
     UnknownKey {
         /// The file.
         path: PathBuf,
@@ -72,15 +72,15 @@ pub enum ConfigError {
         line: usize,
         /// The key.
         name: String,
-        /// The key that was perhaps meant.
+        /// A similar key, if any.
         hint: Hint,
     },
-    /// A variable of the environment looks like a key and is none.
-    #[error("{name}: there is no such variable{hint}")]
+    /// An `EMNETCHAIN_` environment variable matches no key.
+    #[error("{name}: unknown variable{hint}")]
     UnknownVariable {
         /// Its name.
         name: String,
-        /// The one that was perhaps meant.
+        /// A similar variable, if any.
         hint: Hint,
     },
     /// The configuration file cannot be read.
@@ -88,7 +88,7 @@ pub enum ConfigError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
 }
@@ -115,7 +115,7 @@ fn example(key: &Key) -> &'static str {
     }
 }
 
-/// All faults of a configuration, one line each.
+/// All errors of a configuration, one line each.
 #[derive(Debug, thiserror::Error)]
 pub struct ConfigErrors(pub Vec<ConfigError>);
 
@@ -126,7 +126,7 @@ impl fmt::Display for ConfigErrors {
     }
 }
 
-/// The name that was perhaps meant, as the end of a sentence.
+/// A "did you mean" suffix for an error message; possibly empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hint(Option<String>);
 
@@ -139,13 +139,13 @@ impl fmt::Display for Hint {
     }
 }
 
-/// Looks for the name that is most like `word`, and like enough to be worth a question.
+/// Suggests the name most similar to `word`, if any is similar enough.
 pub fn near<'a>(word: &str, names: impl IntoIterator<Item = &'a str>) -> Hint {
     let best = names
         .into_iter()
         .map(|name| (strsim::jaro_winkler(word, name), name))
         .max_by(|a, b| a.0.total_cmp(&b.0))
-        .filter(|(likeness, _)| *likeness > 0.85);
+        .filter(|(similarity, _)| *similarity > 0.85);
     Hint(best.map(|(_, name)| name.to_owned()))
 }
 
@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slip_is_recognised_and_a_stranger_is_not() {
+    fn only_a_similar_name_is_suggested() {
         let names = ["chain_addr", "data_dir"];
         assert_eq!(near("chian_addr", names).to_string(), "; did you mean chain_addr?");
         assert_eq!(near("data-dir", names).to_string(), "; did you mean data_dir?");

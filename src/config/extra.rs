@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{
     Config, Key, Preset, Setting,
-    raw::{Given, key},
+    raw::{RawConfig, key},
     value::{days, within},
 };
 use crate::{base::limits::ABANDONED_RETENTION, registry::Policy};
@@ -13,9 +13,9 @@ use crate::{base::limits::ABANDONED_RETENTION, registry::Policy};
 pub(super) const ABANDONED_RETENTION_KEY: Key = Key {
     name: "abandoned_retention",
     section: "Registry",
-    help: "Time that a protocol 2 client is kept while it has neither a session nor a live\n\
-           neighbour; 0 for no limit but client_retention. `auto` is 1h, or client_retention if\n\
-           that is set. Needs rules version 3.\n",
+    help: "How long a protocol 2 client is kept while it has neither a session nor a live\n\
+           neighbour. With 0, only client_retention applies. `auto` is 1h, or client_retention\n\
+           if that is set. Requires rules version 3.\n",
     placeholder: Duration::PLACEHOLDER,
     is_switch: false,
     is_list: false,
@@ -25,16 +25,16 @@ pub(super) const ABANDONED_RETENTION_KEY: Key = Key {
 
 /// The values of these keys.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Extra {
+pub(super) struct ExtraSettings {
     /// `None` for `auto`.
     abandoned_retention: Option<Duration>,
     is_client_retention_set: bool,
 }
 
-impl Extra {
-    /// Reads them; `given` keeps the faults.
-    pub(super) fn read(given: &mut Given) -> Option<Self> {
-        let abandoned_retention = given.read(ABANDONED_RETENTION_KEY.name, |text| {
+impl ExtraSettings {
+    /// Parses the keys, and records the errors in `raw`.
+    pub(super) fn read(raw: &mut RawConfig) -> Option<Self> {
+        let abandoned_retention = raw.read(ABANDONED_RETENTION_KEY.name, |text| {
             if text == "auto" {
                 return Ok(None);
             }
@@ -42,7 +42,7 @@ impl Extra {
             within(&time, &(Duration::ZERO..=days(3650)))?;
             Ok(Some(time))
         })?;
-        let is_client_retention_set = given.text(key("client_retention")).is_some();
+        let is_client_retention_set = raw.text(key("client_retention")).is_some();
         Some(Self { abandoned_retention, is_client_retention_set })
     }
 
@@ -77,7 +77,7 @@ mod tests {
         assert_eq!(retention(&[("client_retention", "0")]).unwrap(), Duration::ZERO);
         let both = [("client_retention", "30d"), ("abandoned_retention", "2h")];
         assert_eq!(retention(&both).unwrap(), hours(2));
-        let fault = retention(&[("abandoned_retention", "soon")]).unwrap_err().to_string();
-        assert!(fault.starts_with("--abandoned-retention") && fault.contains("a time"), "{fault}");
+        let error = retention(&[("abandoned_retention", "soon")]).unwrap_err().to_string();
+        assert!(error.starts_with("--abandoned-retention") && error.contains("a time"), "{error}");
     }
 }

@@ -1,11 +1,11 @@
-//! The configuration. Each key is declared once, on this page: its doc comment is also the text of
-//! `--help` and the comment in the configuration file, and its default is written the way an
-//! operator would write it.
+//! The configuration of an instance. Each key is declared once, in this file. Its doc comment is
+//! also its `--help` text and its comment in the generated TOML file, and its default is written as
+//! an operator would write it.
 //!
-//! A key `shutdown_deadline` is the flag `--shutdown-deadline`, the environment variable
-//! `EMNETCHAIN_SHUTDOWN_DEADLINE` and the TOML key `shutdown_deadline`, and the first of them that
-//! is given wins. Every value is text of the same form in all three places, so one parser
-//! serves them all, and every fault is found before anything starts ([`ConfigErrors`]).
+//! The key `shutdown_deadline` is set by the flag `--shutdown-deadline`, the environment variable
+//! `EMNETCHAIN_SHUTDOWN_DEADLINE` or the TOML key `shutdown_deadline`, in that order of precedence.
+//! A value has the same syntax in all three, so one parser serves them. All errors are collected
+//! before anything starts ([`ConfigErrors`]).
 
 mod cluster;
 mod compat;
@@ -29,6 +29,7 @@ pub use cluster::{InitialCluster, parse_member};
 pub use compat::*;
 pub use error::{ConfigError, ConfigErrors, ValueError, near};
 pub use origin::Origin;
+pub(crate) use raw::key;
 pub(crate) use sources::Automatic;
 pub use sources::Sources;
 pub use value::{ChainAddrs, ChainsOpen, HostPorts, Setting, UdpAddrs};
@@ -43,34 +44,35 @@ use crate::{
     telemetry::logging::{LogFormat, LogLevel, OtlpEndpoint},
     wire::AddressPolicy,
 };
-use raw::Given;
+use extra::ExtraSettings;
+use raw::RawConfig;
 use value::{days, hours, seconds, within};
 
 /// The value of a key that is not set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Preset {
-    /// This value.
+    /// A default value.
     Default(&'static str),
-    /// Nothing: the key must be given. The text is an example.
+    /// No default: the key is required. The text is an example.
     Required(&'static str),
 }
 
-/// A key of the configuration, as an operator sees it.
+/// The description of a configuration key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Key {
     /// The name in the configuration file.
     pub name: &'static str,
     /// Its heading in `--help` and in the configuration file.
     pub section: &'static str,
-    /// Its meaning in whole sentences, one line per line of its declaration.
+    /// Its help text, with the line breaks of its declaration.
     pub help: &'static str,
-    /// The form of a value, in one word.
+    /// The name of its value in `--help`, such as `ADDR`.
     pub placeholder: &'static str,
     /// Whether the flag without a value means `true`.
     pub is_switch: bool,
-    /// Whether the flag may be repeated, for another value.
+    /// Whether the flag may be repeated to give several values.
     pub is_list: bool,
-    /// Whether SIGHUP makes a running instance take a new value.
+    /// Whether a running instance reloads it on SIGHUP.
     pub is_live: bool,
     /// Its value when it is not given.
     pub preset: Preset,
@@ -86,9 +88,9 @@ pub struct Changes {
 }
 
 impl Key {
-    /// Returns its meaning, line by line.
+    /// Returns its help text, line by line.
     pub fn meaning(&self) -> impl Iterator<Item = &'static str> {
-        let live = self.is_live.then_some("SIGHUP reloads it.");
+        let live = self.is_live.then_some("Reloaded on SIGHUP.");
         self.help.lines().map(str::trim).chain(live)
     }
 
@@ -103,15 +105,14 @@ impl Key {
     }
 }
 
-/// Declares the configuration, the table of its keys and how it is read, from one list:
-/// `name: type = preset, the values allowed;`, with `@live` before it if a running instance can
-/// take a new value.
+/// Generates [`Config`], the table of its keys and its parser from entries of the form
+/// `name: type = preset, allowed range;`. `@live` marks a key that is reloaded on SIGHUP.
 macro_rules! settings {
     ($($section:literal {
         $($(#[doc = $help:literal])+
         $(@$live:ident)? $name:ident: $type:ty = $preset:expr $(, $range:expr)?;)+
     })+) => {
-        /// The whole configuration of one instance, valid.
+        /// The validated configuration of one instance.
         #[derive(Clone, Debug)]
         pub struct Config {
             $($($(#[doc = $help])+ pub $name: $type,)+)+
@@ -130,18 +131,18 @@ macro_rules! settings {
                 preset: $preset,
             },)+)+ extra::ABANDONED_RETENTION_KEY];
 
-            /// Reads every key, so that all faults are found at once; `given` keeps the faults.
-            fn read(given: &mut Given) -> Option<Self> {
-                $($(let $name: Option<$type> = given.read(stringify!($name), |text| {
+            /// Parses every key, even after an error, and records the errors in `raw`.
+            fn read(raw: &mut RawConfig) -> Option<(Self, ExtraSettings)> {
+                $($(let $name: Option<$type> = raw.read(stringify!($name), |text| {
                     let value = <$type as Setting>::parse(text)?;
                     $(within(&value, &$range)?;)?
                     Ok(value)
                 });)+)+
-                extra::Extra::read(given)?;
-                Some(Self { $($($name: $name?,)+)+ })
+                let extra = ExtraSettings::read(raw)?;
+                Some((Self { $($($name: $name?,)+)+ }, extra))
             }
 
-            /// Takes over the keys that may change while running; returns the keys that differ.
+            /// Applies the reloadable keys of `new`, and returns all keys that differ.
             pub fn adopt(&mut self, new: Self) -> Changes {
                 let mut changes = Changes::default();
                 $($(if self.$name != new.$name {
@@ -163,157 +164,162 @@ use Preset::{Default, Required};
 
 settings! {
     "Listeners" {
-        /// Address of the chain server. Clients connect to it and send CONNECT.
-        /// An address is `ip:port` or `[ip]:port`; port 0 picks a free port.
-        /// For several addresses, separate them by commas or repeat the flag. `ip:port=NAME` is for
-        /// clients of chain NAME, as legacy clients cannot name one.
+        /// Listen address of the chain server, where clients join (CONNECT): `ip:port` or
+        /// `[ip]:port`. Port 0 picks a free port. For several addresses, separate them with commas
+        /// or repeat the flag. `ip:port=NAME` puts legacy clients, which cannot name a chain, into
+        /// chain NAME.
         chain_addr: ChainAddrs = Required("127.0.0.1:8081");
-        /// Address of the repair server (EMDisi). Clients connect to it and send RECONNECT.
+        /// Listen address of the repair server (EMDisi), where legacy clients report a lost
+        /// neighbour (RECONNECT).
         dis_addr: SocketAddr = Required("127.0.0.1:8080");
-        /// UDP address of EMUDP and STUN, which tell a client its public address; `off` for none.
-        /// Clients behind a NAT need it. `auto` is port 3478 at the IP of the chain server, or a
-        /// free port if that is taken.
-        /// For several addresses, separate them by commas or repeat the flag.
+        /// UDP listen address for STUN and EMUDP, from which clients behind a NAT learn their
+        /// public address. `auto` is port 3478 on the chain server's IP, or a free port if that is
+        /// taken; `off` disables it. For several addresses, separate them with commas or repeat the
+        /// flag.
         udp_addr: UdpAddrs = Default("auto");
-        /// Address of EMNet (ADD_PEER, ASK_IP); `off` for none.
+        /// Listen address of the legacy EMNet server (ADD_PEER, ASK_IP), or `off`.
         emnet_addr: Option<SocketAddr> = Default("off");
-        /// HTTP address for operators: the status page, /metrics, /livez, /readyz, /status and
-        /// /api; `off` for none. `auto` is 127.0.0.1:9180, or another free port if that is taken.
+        /// HTTP listen address for the status page, /metrics, /livez, /readyz, /status and /api.
+        /// `auto` is 127.0.0.1:9180, or a free port if that is taken; `off` disables it.
         http_addr: HttpAddr = Default("auto");
-        /// HTTP pages that any machine may read without a token: a list of livez, readyz, metrics
-        /// and views (the status page, /status and /api), or `none`.
+        /// HTTP endpoints that any machine may read without the admin token. A list of livez,
+        /// readyz, metrics and views (the status page, /status and /api), or `none`.
         http_open: Open = Default("livez,readyz,metrics");
-        /// File with the admin token, readable by its owner only. HTTP requests that change the
-        /// cluster or download a backup must present it, and so must requests from other machines
-        /// or through proxies for pages that http_open does not name. `none`: only direct requests
-        /// from this machine may do these things.
+        /// File with the admin token, readable only by its owner. The token is required to change
+        /// the cluster or download a backup, and for remote or proxied requests to endpoints that
+        /// http_open does not list. With `none`, only direct requests from this machine may do
+        /// these things.
         @live admin_token_file: Option<PathBuf> = Default("none");
     }
     "Data" {
-        /// Directory for the raft log, the registry and the identity of this instance. It is
-        /// created if it does not exist. One running instance uses it at a time.
+        /// Directory for the raft log, the registry and this instance's identity. It is created if
+        /// missing, and locked while the instance runs.
         data_dir: PathBuf = Default("./emnetchain-data");
-        /// Number of this instance in its cluster. The data directory records it. It stays the same
+        /// Id of this instance in its cluster, recorded in the data directory. Keep it unchanged
         /// after `cluster replace`, which gives the instance a new raft id.
         node_id: InstanceId = Default("1");
     }
     "Cluster" {
-        /// Raft address, on which other instances connect to this one; `off` for a cluster of one.
-        /// An address other than loopback needs the three raft_tls keys, or insecure_cluster.
+        /// Listen address for raft traffic from other instances; `off` for a single instance. A
+        /// non-loopback address requires the three raft_tls keys, or insecure_cluster.
         raft_addr: Option<SocketAddr> = Default("off");
-        /// Numbers and raft addresses of the first members: `1=HOST:PORT,2=HOST:PORT`. All members
-        /// need the same list. It matters only while the data directory is empty: the members on
-        /// the list found the cluster, and any other instance asks them to join and waits for
-        /// `cluster add`.
+        /// Ids and raft addresses of the initial members: `1=HOST:PORT,2=HOST:PORT`. All members
+        /// need the same list. It is used only while the data directory is empty: listed instances
+        /// bootstrap the cluster; any other instance contacts them and waits for `cluster add`.
         initial_cluster: InitialCluster = Default("none");
         /// Id of the cluster to join, as `EMNetChain cluster status` shows it. `auto` derives it
-        /// from initial_cluster. The data directory records it.
+        /// from initial_cluster. It is recorded in the data directory.
         cluster_id: Option<ClusterId> = Default("auto");
-        /// Certificate of this instance (PEM). `EMNetChain cluster certs` creates the three files.
+        /// TLS certificate of this instance for raft traffic (PEM). `EMNetChain cluster certs`
+        /// creates all three raft_tls files.
         raft_tls_cert: Option<PathBuf> = Default("none");
-        /// Private key of that certificate (PEM), readable by its owner only.
+        /// Private key for raft_tls_cert (PEM), readable only by its owner.
         raft_tls_key: Option<PathBuf> = Default("none");
-        /// Certificate authority of the cluster (PEM). Instances need a certificate from it.
+        /// CA certificate of the cluster (PEM). Instances authenticate each other against it.
         raft_tls_ca: Option<PathBuf> = Default("none");
-        /// Allows raft connections to other machines without TLS, on a network that is safe.
+        /// Allow raft traffic between machines without TLS. Use it only on a trusted network.
         insecure_cluster: bool = Default("false");
     }
-    "Running" {
-        /// Log level of the service: error, warn, info, debug or trace.
-        /// Modules can have their own: `info,emnetchain::cluster=debug`.
+    "Logging and shutdown" {
+        /// Log level: error, warn, info, debug or trace. It can be set per module:
+        /// `info,emnetchain::cluster=debug`.
         @live log_level: LogLevel = Default("info");
-        /// Format of the log on standard error: `text` for people, `json` for machines.
+        /// Format of the log on standard error: `text` or `json`.
         log_format: LogFormat = Default("text");
-        /// Collector for traces, by OTLP over HTTP: `http://HOST:PORT`. Needs a build with the
-        /// feature `otlp`, and costs some work per request.
+        /// OTLP/HTTP collector for traces: `http://HOST:PORT`. Requires a build with the `otlp`
+        /// feature, and adds some overhead to each request.
         otlp_endpoint: Option<OtlpEndpoint> = Default("none");
-        /// Longest time for a stop after SIGTERM or SIGINT. Connections that are still open then
-        /// are closed. A second signal stops at once.
+        /// Time limit for a graceful shutdown after SIGTERM or SIGINT. Connections still open after
+        /// it are closed. A second signal exits immediately.
         shutdown_deadline: Duration = Default("10s"), Duration::ZERO..=hours(1);
     }
     "Clients" {
-        /// Chain servers that clients of protocol 2 fail over to: `HOST:PORT`, separated by commas,
-        /// or `none`. `auto` is the listeners of all members; set it if clients reach them at other
-        /// addresses, as through a NAT or published ports.
+        /// Chain servers advertised to protocol 2 clients for failover. A comma-separated list of
+        /// `HOST:PORT`, or `none`. `auto` lists the listeners of all members; set it if clients use
+        /// other addresses, as behind a NAT or with published container ports.
         @live client_servers: HostPorts = Default("auto");
-        /// STUN servers advertised to clients of protocol 2: `HOST:PORT`, separated by commas, or
-        /// `none`. `auto` is those of all members.
+        /// STUN servers advertised to protocol 2 clients. A comma-separated list of `HOST:PORT`, or
+        /// `none`. `auto` lists those of all members.
         @live client_reflectors: HostPorts = Default("auto");
-        /// Chains that clients of protocol 2 may join: `open` for any name, `listed` for those that
-        /// `EMNetChain chain create` has made, and the one without a name.
+        /// Chains that protocol 2 clients may join. `open` allows any name; `listed` allows only
+        /// the unnamed chain and those created with `EMNetChain chain create`.
         @live chains: ChainsOpen = Default("open");
-        /// Certificate for clients (PEM), with those that lead from it to its authority. With it,
-        /// the ports of clients take TLS 1.3 as well; clients without TLS go on as before.
+        /// TLS certificate chain presented to clients (PEM). With it, the client ports accept TLS
+        /// 1.3 as well as plaintext.
         @live client_tls_cert: Option<PathBuf> = Default("none");
-        /// Private key of that certificate (PEM), readable by its owner only.
+        /// Private key for client_tls_cert (PEM), readable only by its owner.
         @live client_tls_key: Option<PathBuf> = Default("none");
-        /// IP addresses that a client may announce. `auto`: a public client only its own, a client
-        /// on loopback or a private network any. `source-ip`: each client only its own.
-        /// `any`: each client any, so that one client can point others at a stranger.
+        /// IP addresses that a client may announce for its sockets. `source-ip`: only the one it
+        /// connects from. `any`: any address, which lets a client direct its neighbours' traffic at
+        /// a third party. `auto`: `any` for loopback and private clients, `source-ip` for the rest.
         @live address_policy: AddressPolicy = Default("auto");
-        /// Most client connections at one time, over all listeners. `auto` is the least of
-        /// 100,000, four fifths of the files that the process may open, and what the disk, raft
-        /// and operators leave of them (they have at most 264). Beyond it, the address (or /48)
-        /// with the most connections loses its oldest one: one without a request in hand, or, for
-        /// a new request, one with a request. With more than four addresses for clients, `auto` is
-        /// two less for each further one.
+        /// Maximum client connections, over all listeners. At the limit, the address (or /48) with
+        /// the most connections loses its oldest idle one. Only a new request can displace a
+        /// pending one.
+        /// `auto` is the smallest of 100,000, four fifths of the open-file limit, and what remains
+        /// of that limit after storage, raft and HTTP (at most 264), less two for each client
+        /// listener beyond four.
         @live connections_max: Option<usize> = Default("auto");
-        /// Most client connections from one public address (IPv6: from one /64; a /48 may have
-        /// sixteen times as many, and at most a quarter of all) while more than half of
-        /// `connections_max` are open. Beyond it, the address loses its oldest one for each new
-        /// one: one without a request in hand, or, for a new request, one with a request.
+        /// Maximum client connections from one public address (IPv6: one /64). A /48 may have
+        /// sixteen times as many, up to a quarter of connections_max. Applies while more than half
+        /// of connections_max are open. At the limit, each new connection evicts the oldest idle
+        /// one of that address. Only a new request can displace a pending one.
         @live connections_per_address_max: usize = Default("256"), 1..=10_000_000;
-        /// Most connections at one time without a request in hand. Beyond it, the source (or /48)
-        /// with the most of them loses its oldest one.
+        /// Maximum idle connections, that is, those without a pending request. At the limit, the
+        /// address (or /48) with the most of them loses its oldest one.
         @live silent_connections_max: usize = Default("4096"), 1..=10_000_000;
-        /// Longest time until the first request of a new connection is complete.
+        /// Timeout for a new connection to send its first complete request.
         @live first_message_deadline: Duration =
             Default("60s"), Duration::from_millis(100)..=hours(1);
-        /// Longest time that an EMNet connection may be idle between two requests.
+        /// Idle timeout between two requests on an EMNet connection.
         @live idle_deadline: Duration = Default("10min"), seconds(1)..=days(1);
-        /// Longest time that a client may take to read an answer; then its connection is closed.
-        /// The answer is kept: a client that comes back gets it again.
+        /// Timeout for a client to read a response. The connection is then closed, but the response
+        /// is kept and sent again when the client retries.
         @live write_deadline: Duration = Default("5s"), Duration::from_millis(100)..=hours(1);
     }
-    "Datagrams" {
-        /// Most datagrams answered per second, over all senders; the rest are dropped.
+    "UDP rate limits" {
+        /// Maximum UDP responses per second, over all senders. Excess requests are dropped.
         @live udp_answers_max: u32 = Default("20000"), 1..=10_000_000;
-        /// Most datagrams answered per second to one sender (IPv6: to one /64; a /48 gets sixteen
-        /// times as many). Loopback and private senders get twenty times this rate and burst.
+        /// Maximum UDP responses per second to one sender (IPv6: one /64). A /48 gets sixteen times
+        /// as many. Loopback and private senders get twenty times this rate and burst.
         @live udp_answers_per_address_max: u32 = Default("50"), 1..=10_000_000;
-        /// Most datagrams answered at once to a sender that was quiet before. A node needs two to
-        /// join, and all nodes behind one NAT count as one sender.
+        /// Maximum burst of UDP responses to one sender. A node needs two to join, and all nodes
+        /// behind one NAT count as one sender.
         @live udp_burst_per_address_max: u32 = Default("500"), 1..=10_000_000;
     }
     "Registry" {
-        /// Time that clients of a dead instance have to return to their places in the chain.
+        /// How long the clients of a failed instance have to reconnect and keep their positions in
+        /// the chain.
         @live resume_grace: Duration = Default("10s"), Duration::ZERO..=hours(24);
-        /// Time that silent clients between two that ask for each other have to ask too.
+        /// How long a repair waits for unresponsive clients inside a gap before bypassing them.
         @live gather: Duration = Default("5s"), Duration::ZERO..=hours(24);
-        /// Longest time that a client may wait for a neighbour.
+        /// How long a request for a neighbour may stay pending.
         @live ask_max: Duration = Default("24h"), seconds(1)..=days(3650);
-        /// Time that finished repair ids and EMNet entries are kept. A lost client, one that was
-        /// reported and has no partner, is kept for the longer of this and ask_max, but no longer
-        /// than client_retention.
+        /// How long completed repair ids and EMNet entries are kept. A client that was reported
+        /// lost and has no neighbour is kept for the longer of this and ask_max, but no longer than
+        /// client_retention.
         @live retention: Duration = Default("10min"), seconds(1)..=days(3650);
-        /// Time that a client is kept after its last request; 0 keeps it for ever. If it is set,
-        /// it is also the default of abandoned_retention.
+        /// How long a client is kept after its last request; 0 means forever. If set, it is also
+        /// the default for abandoned_retention.
         @live client_retention: Duration = Default("30d"), Duration::ZERO..=days(3650);
-        /// Most clients kept, over all chains. At this number, each new client replaces one.
+        /// Maximum clients in the registry, over all chains. At the limit, each new client evicts
+        /// one.
         @live clients_max: u64 = Default("2000000"), 1..=1_000_000_000;
-        /// Most clients kept of one public source address (IPv6: of one /64; four times as many of
-        /// one /48), while the table is more than half full. Its newest client makes room. At
-        /// most an eighth of clients_max.
+        /// Maximum clients from one public address (IPv6: one /64; four times as many per /48).
+        /// Applies while the table is more than half full, and evicts the newest client of that
+        /// address. Capped at an eighth of clients_max.
         @live clients_per_source_max: u64 = Default("4096"), 1..=1_000_000_000;
-        /// Most repair ids that wait, of sockets that no chain knows; as many finished are kept.
+        /// Maximum pending repair ids of sockets that are in no chain. The same number of completed
+        /// repair ids is kept.
         @live repairs_max: u64 = Default("200000"), 1..=1_000_000_000;
-        /// Most repair ids that wait of one public source address, while the table is more than
-        /// half full. Its oldest makes room. At most an eighth of repairs_max.
+        /// Maximum pending repair ids from one public address. Applies while the table is more than
+        /// half full, and evicts the oldest of that address. Capped at an eighth of repairs_max.
         @live repairs_per_source_max: u64 = Default("256"), 1..=1_000_000_000;
-        /// Most EMNet entries kept. There are a million ids, and a free one must be found quickly.
+        /// Maximum EMNet entries. It must stay below the million possible ids, so that a free id is
+        /// found quickly.
         @live peers_max: u64 = Default("200000"), 1..=900_000;
-        /// Most EMNet entries of one public source address, while the table is more than half
-        /// full. Its oldest makes room. At most an eighth of peers_max.
+        /// Maximum EMNet entries from one public address. Applies while the table is more than half
+        /// full, and evicts the oldest of that address. Capped at an eighth of peers_max.
         @live peers_per_source_max: u64 = Default("2048"), 1..=900_000;
     }
 }
@@ -324,25 +330,25 @@ impl Config {
         Self::KEYS.iter().find(|key| key.name == name)
     }
 
-    /// Reads the certificate for clients, if there is one.
+    /// Loads the TLS certificate presented to clients, if one is configured.
     ///
     /// # Errors
-    /// If it or its key is missing or of no use.
+    /// If it or its key is missing or invalid.
     pub fn client_tls(&self) -> Result<Option<ClientTls>, CertificateFileError> {
         match (&self.client_tls_cert, &self.client_tls_key) {
             (None, None) => Ok(None),
             (Some(certificate), Some(key)) => ClientTls::read(certificate, key).map(Some),
-            (Some(path), None) => Err(alone(path, "client_tls_key")),
-            (None, Some(path)) => Err(alone(path, "client_tls_cert")),
+            (Some(path), None) => Err(missing_counterpart(path, "client_tls_key")),
+            (None, Some(path)) => Err(missing_counterpart(path, "client_tls_cert")),
         }
     }
 
-    /// Returns the settings that replicas must agree on; they go through the log.
+    /// Returns the settings that replicas must agree on; they are replicated through the log.
     pub fn policy(&self) -> Policy {
         let ms = |time: Duration| {
             u64::try_from(time.as_millis()).expect("no key allows more than ten years")
         };
-        // A small table is shared as well: the four sources' worth of one /48 is half of it.
+        // Capping each quota at an eighth keeps one /48, which gets four, to half the table.
         let share = |each: u64, whole: u64| each.min((whole / 8).max(1));
         Policy {
             resume_grace_ms: ms(self.resume_grace),
@@ -360,7 +366,7 @@ impl Config {
     }
 }
 
-fn alone(path: &Path, missing: &str) -> CertificateFileError {
+fn missing_counterpart(path: &Path, missing: &str) -> CertificateFileError {
     let why = format!("{missing} is missing; TLS needs a certificate and its key");
     CertificateFileError::unusable(path, why)
 }
@@ -399,25 +405,25 @@ mod tests {
     }
 
     #[test]
-    fn every_fault_is_told_at_once() {
-        let ConfigErrors(faults) = from_flags(&[
+    fn all_errors_are_reported_at_once() {
+        let ConfigErrors(errors) = from_flags(&[
             ("chain_addr", "localhost:8081"),
             ("silent_connections_max", "0"),
             ("peers_max", "900001"),
             ("gather", "5 weeks"),
         ])
         .unwrap_err();
-        let told: Vec<String> = faults.iter().map(ToString::to_string).collect();
-        assert_eq!(told.len(), 5, "{told:#?}");
+        let message: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        assert_eq!(message.len(), 5, "{message:#?}");
         for name in
             ["--chain-addr", "--dis-addr", "--silent-connections-max", "--peers-max", "--gather"]
         {
-            assert!(told.iter().any(|line| line.starts_with(name)), "{name} in {told:#?}");
+            assert!(message.iter().any(|line| line.starts_with(name)), "{name} in {message:#?}");
         }
     }
 
     #[test]
-    fn a_running_instance_takes_over_what_it_can() {
+    fn a_reload_applies_only_live_keys() {
         let with = |more: &[(&str, &str)]| from_flags(&[&ADDRS, more].concat()).unwrap();
         let mut config = with(&[]);
         let new = with(&[("gather", "9s"), ("connections_max", "77"), ("node_id", "3")]);
@@ -433,8 +439,8 @@ mod tests {
     fn two_listeners_cannot_share_an_address() {
         let mut flags = vec![("emnet_addr", "127.0.0.1:8081")];
         flags.extend(ADDRS);
-        let fault = from_flags(&flags).unwrap_err().to_string();
-        assert!(fault.contains("--emnet-addr") && fault.contains("--chain-addr"), "{fault}");
+        let error = from_flags(&flags).unwrap_err().to_string();
+        assert!(error.contains("--emnet-addr") && error.contains("--chain-addr"), "{error}");
         // Port 0 is another one each time, and datagrams do not meet connections.
         let apart = [
             ("chain_addr", "127.0.0.1:0"),
@@ -452,7 +458,7 @@ mod tests {
             if let Default(text) = key.preset {
                 let mut flags = vec![(key.name, text)];
                 flags.extend(ADDRS);
-                from_flags(&flags).unwrap_or_else(|fault| panic!("{}: {fault}", key.name));
+                from_flags(&flags).unwrap_or_else(|error| panic!("{}: {error}", key.name));
             }
         }
     }

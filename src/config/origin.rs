@@ -1,13 +1,13 @@
-//! Where values stand, for complaints about them.
+//! Where a configuration value came from, so that an error can name its flag, variable or line.
 
 use std::{fmt, path::PathBuf};
 
 use super::Key;
 
-/// Where a value stands.
+/// The source of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// Nowhere: it is the default.
+    /// The key is not set and has its default.
     Default(&'static Key),
     /// In the environment.
     Environment(&'static Key),
@@ -20,7 +20,7 @@ pub enum Origin {
         /// The key.
         key: &'static Key,
     },
-    /// On the command line, or typed when asked.
+    /// On the command line, or typed at a prompt.
     Flag(&'static Key),
 }
 

@@ -1,5 +1,5 @@
-//! The values from the sources, key by key, each with its place, and every fault that is found in
-//! it.
+//! The configuration before parsing: the text and origin of each value, and the errors found so
+//! far. Also reads the TOML file, and checks listen addresses and referenced files.
 
 use std::{
     collections::BTreeMap,
@@ -15,14 +15,14 @@ use toml::de::{DeTable, DeValue};
 use super::{Config, ConfigError, Key, Origin, Preset, Setting, ValueError, near};
 use crate::platform::secrets::read_token;
 
-/// A configuration file, in bytes: a hundred times what all keys with their comments take.
+/// The largest configuration file: a hundred times the size of the generated one.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// The keys whose listeners accept connections.
+/// The keys of TCP listeners.
 const CONNECTION_LISTENERS: [&str; 5] =
     ["chain_addr", "dis_addr", "emnet_addr", "http_addr", "raft_addr"];
 
-/// The keys that name files which must be there.
+/// The keys that name files which must exist.
 const FILES: [&str; 6] = [
     "admin_token_file",
     "client_tls_cert",
@@ -32,8 +32,8 @@ const FILES: [&str; 6] = [
     "raft_tls_key",
 ];
 
-/// Returns whether two listeners would be in each other's way: all addresses of a host are all,
-/// those of IPv4 among those of IPv6.
+/// Returns whether two listen addresses conflict. A wildcard covers every address of its family,
+/// and the IPv6 wildcard covers IPv4 too.
 fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
     let [first, second] = [a, b].map(|address| address.ip().to_canonical());
     let holds = |all: IpAddr, one: IpAddr| all.is_unspecified() && (all.is_ipv6() || one.is_ipv4());
@@ -42,26 +42,26 @@ fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
         && (first == second || holds(first, second) || holds(second, first))
 }
 
-/// The value given for each key, and the faults found on the way.
+/// The unparsed value of each key that is set, and the errors found so far.
 #[derive(Debug, Default)]
-pub(super) struct Given {
+pub(super) struct RawConfig {
     values: BTreeMap<&'static str, (Origin, String)>,
-    pub(super) faults: Vec<ConfigError>,
+    pub(super) errors: Vec<ConfigError>,
 }
 
-impl Given {
-    /// Returns the text given for a key; `None` if its default holds.
+impl RawConfig {
+    /// Returns the text given for a key; `None` if it is not set.
     pub(super) fn text(&self, key: &Key) -> Option<&str> {
         self.values.get(key.name).map(|(_, text)| text.as_str())
     }
 
-    /// Returns where a key stands.
-    pub(super) fn place(&self, name: &str) -> Origin {
-        let given = self.values.get(name).map(|(place, _)| place.clone());
-        given.unwrap_or_else(|| Origin::Default(key(name)))
+    /// Returns the origin of a key's value.
+    pub(super) fn origin(&self, name: &str) -> Origin {
+        let raw = self.values.get(name).map(|(place, _)| place.clone());
+        raw.unwrap_or_else(|| Origin::Default(key(name)))
     }
 
-    /// Reads one key by itself; adds a fault and returns `None` if its value is not good.
+    /// Parses one key. If its value is invalid, records an error and returns `None`.
     pub(super) fn read<T>(
         &mut self,
         name: &str,
@@ -72,23 +72,23 @@ impl Given {
             (Some((place, text)), _) => (place.clone(), text.as_str()),
             (None, Preset::Default(text)) => (Origin::Default(key), text),
             (None, Preset::Required(_)) => {
-                self.faults.push(ConfigError::Missing { key });
+                self.errors.push(ConfigError::Missing { key });
                 return None;
             }
         };
         match parse(text.trim()) {
             Ok(value) => Some(value),
             Err(why) => {
-                self.faults.push(ConfigError::BadValue { place, why: why.into() });
+                self.errors.push(ConfigError::BadValue { place, why: why.into() });
                 None
             }
         }
     }
 
-    /// Returns whether none of these keys has a fault so far.
+    /// Returns whether none of these keys has an error so far.
     pub(super) fn are_valid(&self, names: &[&str]) -> bool {
-        !self.faults.iter().any(|fault| {
-            let ConfigError::BadValue { place, .. } = fault else { return false };
+        !self.errors.iter().any(|error| {
+            let ConfigError::BadValue { place, .. } = error else { return false };
             names.contains(&place.key().name)
         })
     }
@@ -98,21 +98,21 @@ impl Given {
         let values = Config::KEYS.iter().map(|key| {
             let (Preset::Default(preset) | Preset::Required(preset)) = key.preset;
             let text = self.text(key).filter(|_| self.are_valid(&[key.name])).unwrap_or(preset);
-            (key.name, (self.place(key.name), text.to_owned()))
+            (key.name, (self.origin(key.name), text.to_owned()))
         });
-        Self { values: values.collect(), faults: Vec::new() }
+        Self { values: values.collect(), errors: Vec::new() }
     }
 
-    /// Adds a fault for each listener whose address is already taken by another.
+    /// Records an error for each listener whose address is already taken by another.
     pub(super) fn check_addresses(&mut self) {
-        // TCP and UDP have each their own ports.
+        // TCP and UDP ports do not conflict.
         let connections = CONNECTION_LISTENERS.iter().flat_map(|name| self.addresses(name));
         let connections: Vec<_> = connections.collect();
         for listeners in [connections, self.addresses("udp_addr").collect()] {
             let mut seen: Vec<(SocketAddr, Origin)> = Vec::new();
             for (address, place) in listeners {
                 match seen.iter().find(|(other, _)| overlap(*other, address)) {
-                    Some((taken, other)) => self.faults.push(ConfigError::SameAddress {
+                    Some((taken, other)) => self.errors.push(ConfigError::SameAddress {
                         place,
                         address,
                         other: other.clone(),
@@ -124,23 +124,23 @@ impl Given {
         }
     }
 
-    /// Returns the addresses that are given for a listener, and where they stand.
+    /// Returns the addresses of a listener, with their origin.
     fn addresses(&self, name: &str) -> impl Iterator<Item = (SocketAddr, Origin)> {
         self.values.get(name).into_iter().flat_map(|(place, text)| {
-            // The chain of an address stands behind it.
+            // An address may be followed by `=CHAIN`.
             let addresses = text.split(',').filter_map(|text| text.split('=').next());
             let addresses = addresses.filter_map(|text| SocketAddr::parse(text.trim()).ok());
             addresses.map(|address| (address, place.clone()))
         })
     }
 
-    /// Adds a fault for each file with a secret or a certificate that cannot be read.
+    /// Records an error for each file with a secret or a certificate that cannot be read.
     pub(super) fn check_files(&mut self) {
         if let Some((place, path)) = self.values.get("data_dir")
             && fs::metadata(path.trim()).is_ok_and(|there| !there.is_dir())
         {
             let why = format!("{} is not a directory", path.trim()).into();
-            self.faults.push(ConfigError::BadValue { place: place.clone(), why });
+            self.errors.push(ConfigError::BadValue { place: place.clone(), why });
         }
         for name in FILES {
             let Some((place, path)) = self.values.get(name) else { continue };
@@ -151,9 +151,9 @@ impl Given {
             let (path, place) = (Path::new(path), place.clone());
             if name == "admin_token_file" {
                 let why = read_token(path).err();
-                self.faults.extend(why.map(|it| ConfigError::BadValue { place, why: it.into() }));
+                self.errors.extend(why.map(|it| ConfigError::BadValue { place, why: it.into() }));
             } else if let Err(source) = fs::read(path) {
-                self.faults.push(ConfigError::NoFile { place, path: path.to_owned(), source });
+                self.errors.push(ConfigError::NoFile { place, path: path.to_owned(), source });
             }
         }
     }
@@ -162,7 +162,7 @@ impl Given {
         match value.into_string() {
             Ok(text) => drop(self.values.insert(place.key().name, (place, text))),
             Err(_) => self
-                .faults
+                .errors
                 .push(ConfigError::BadValue { place, why: "the value is not UTF-8 text".into() }),
         }
     }
@@ -171,13 +171,13 @@ impl Given {
         let text = match read_text(path) {
             Ok(text) => text,
             Err(source) => {
-                return self.faults.push(ConfigError::Unreadable { path: path.to_owned(), source });
+                return self.errors.push(ConfigError::Unreadable { path: path.to_owned(), source });
             }
         };
         self.add_text(path, &text);
     }
 
-    /// Adds what the text of the file at `path` gives.
+    /// Adds the values in `text`, the contents of the file at `path`.
     pub(super) fn add_text(&mut self, path: &Path, text: &str) {
         let line_at = |offset: usize| 1 + text[..offset].matches('\n').count();
         let (table, errors) = DeTable::parse_recoverable(text);
@@ -187,14 +187,14 @@ impl Given {
                 Some(found) => format!("{}; the line has {found}", error.message()),
                 None => error.message().to_owned(),
             };
-            self.faults.push(ConfigError::NotToml { path: path.to_owned(), line, why });
+            self.errors.push(ConfigError::NotToml { path: path.to_owned(), line, why });
         }
         for (name, value) in table.get_ref() {
             let line = line_at(name.span().start);
             let Some(key) = Config::key(name.get_ref()) else {
                 let hint = near(name.get_ref(), Config::KEYS.iter().map(|key| key.name));
                 let (path, name) = (path.to_owned(), name.get_ref().to_string());
-                self.faults.push(ConfigError::UnknownKey { path, line, name, hint });
+                self.errors.push(ConfigError::UnknownKey { path, line, name, hint });
                 continue;
             };
             let place = Origin::File { path: path.to_owned(), line, key };
@@ -205,14 +205,14 @@ impl Given {
                     let why = format!(
                         "a value of type {kind}; write a string, a whole number, true or false"
                     );
-                    self.faults.push(ConfigError::BadValue { place, why: why.into() });
+                    self.errors.push(ConfigError::BadValue { place, why: why.into() });
                 }
             }
         }
     }
 }
 
-/// Names a character that looks like TOML syntax or like nothing, as text from a web page has them.
+/// Names a character that is invisible or resembles TOML syntax, as in text pasted from the web.
 fn lookalike(line: &str) -> Option<String> {
     line.chars().find_map(|c| {
         let name = match c {
@@ -226,9 +226,9 @@ fn lookalike(line: &str) -> Option<String> {
     })
 }
 
-/// Returns the key of that name, which exists.
-pub(super) fn key(name: &str) -> &'static Key {
-    Config::key(name).expect("only names of keys are asked for")
+/// Returns the key of that name. Panics if there is none.
+pub(crate) fn key(name: &str) -> &'static Key {
+    Config::key(name).expect("the key exists")
 }
 
 /// Reads the file, or standard input for `-`, up to the limit.

@@ -1,5 +1,5 @@
-//! The sources of values: flags, then the environment, then the configuration file. The first that
-//! gives a key wins; the others are not even read for it.
+//! Merges the sources of the configuration: flags, then the environment, then the TOML file. Only
+//! the value with the highest precedence is parsed.
 
 use std::{
     collections::BTreeMap,
@@ -11,25 +11,25 @@ use std::{
 
 use super::{
     Config, ConfigError, ConfigErrors, Key, Origin, Setting,
-    extra::Extra,
+    extra::ExtraSettings,
     near,
-    raw::{Given, key},
-    template::page,
+    raw::{RawConfig, key},
+    template,
 };
 
-/// Everything that can give values. It can be read again while the process runs, and then tells
-/// what the file says by now.
+/// The flags, environment variables and file that configure an instance. Each read opens the file
+/// again, which is how a running instance reloads it.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
     flags: BTreeMap<&'static str, OsString>,
     environment: BTreeMap<&'static str, OsString>,
     file: Option<PathBuf>,
-    /// Kept from the last reading, because a pipe cannot be read a second time.
+    /// Cached from the last read, because a pipe cannot be read twice.
     automatic: Arc<Mutex<Automatic>>,
-    extra: Arc<Mutex<Extra>>,
+    extra: Arc<Mutex<ExtraSettings>>,
 }
 
-/// Which lists of addresses the instance works out itself. [`Config`] has an empty list both for
+/// Which address lists are set to `auto`. [`Config`] has an empty list both for
 /// `auto` and for `off`, and cannot gain a field without breaking programs that build one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Automatic {
@@ -39,8 +39,8 @@ pub(crate) struct Automatic {
 }
 
 impl Automatic {
-    fn of(given: &Given) -> Self {
-        let is_auto = |name| given.text(key(name)).is_none_or(|text| text.trim() == "auto");
+    fn of(raw: &RawConfig) -> Self {
+        let is_auto = |name| raw.text(key(name)).is_none_or(|text| text.trim() == "auto");
         Self {
             udp_addr: is_auto("udp_addr"),
             client_servers: is_auto("client_servers"),
@@ -55,8 +55,8 @@ impl Sources {
         self.flags.insert(key.name, value);
     }
 
-    /// Adds the variables that are keys. An empty one counts as not given, because that is how
-    /// service managers and containers leave one out.
+    /// Adds the environment variables of all keys. An empty one counts as unset, because that is
+    /// how service managers and containers omit one.
     pub fn give_environment(&mut self, variable: impl Fn(&str) -> Option<OsString>) {
         for key in Config::KEYS {
             if let Some(value) = variable(&key.env()).filter(|value| !value.is_empty()) {
@@ -70,21 +70,20 @@ impl Sources {
         self.file = Some(path);
     }
 
-    /// Reads everything into a configuration.
+    /// Parses and validates the configuration.
     ///
     /// # Errors
-    /// All faults at once.
+    /// Every error in the configuration.
     pub fn read(&self) -> Result<Config, ConfigErrors> {
-        let mut given = self.collect();
-        match read(&mut given) {
-            Some(config) if given.faults.is_empty() => {
+        let mut raw = self.collect();
+        match read(&mut raw) {
+            Some((config, extra)) if raw.errors.is_empty() => {
                 *self.automatic.lock().unwrap_or_else(PoisonError::into_inner) =
-                    Automatic::of(&given);
-                *self.extra.lock().unwrap_or_else(PoisonError::into_inner) =
-                    Extra::read(&mut given).unwrap_or_default();
+                    Automatic::of(&raw);
+                *self.extra.lock().unwrap_or_else(PoisonError::into_inner) = extra;
                 Ok(config)
             }
-            Some(_) | None => Err(ConfigErrors(given.faults)),
+            Some(_) | None => Err(ConfigErrors(raw.errors)),
         }
     }
 
@@ -98,96 +97,99 @@ impl Sources {
         self.extra.lock().unwrap_or_else(PoisonError::into_inner).abandoned_retention(config)
     }
 
-    /// Reads everything as [`Self::read`] does, opens the files that it names, and looks for slips
-    /// among the names of the environment's variables.
+    /// Validates as [`Self::read`] does. Also opens the files that the configuration names, and
+    /// checks `variables` for misspelt names.
     ///
     /// # Errors
-    /// All faults at once.
+    /// Every error in the configuration.
     pub fn check<'a>(&self, variables: impl Iterator<Item = &'a str>) -> Result<(), ConfigErrors> {
-        let mut given = self.collect();
-        let config = read(&mut given);
-        given.check_files();
-        config.as_ref().inspect(|config| config.check_certificates(&mut given));
-        let mut faults = given.faults;
+        let mut raw = self.collect();
+        let config = read(&mut raw);
+        raw.check_files();
+        config.as_ref().inspect(|(config, _)| config.check_certificates(&mut raw));
+        let mut errors = raw.errors;
         let known: Vec<String> = Config::KEYS.iter().map(Key::env).collect();
         for name in variables.filter(|name| name.starts_with("EMNETCHAIN_")) {
             if name != "EMNETCHAIN_CONFIG" && !known.iter().any(|known| known == name) {
                 let hint = near(name, known.iter().map(String::as_str));
-                faults.push(ConfigError::UnknownVariable { name: name.to_owned(), hint });
+                errors.push(ConfigError::UnknownVariable { name: name.to_owned(), hint });
             }
         }
-        if faults.is_empty() { Ok(()) } else { Err(ConfigErrors(faults)) }
+        if errors.is_empty() { Ok(()) } else { Err(ConfigErrors(errors)) }
     }
 
-    /// Reads one key alone, for commands that need nothing else. The file is read if neither a flag
+    /// Parses a single key, for commands that need nothing else. The file is read if neither a flag
     /// nor the environment gives the key.
     ///
     /// # Errors
-    /// If its value is not good, or the file is at fault.
+    /// If its value or the file is invalid.
     pub fn read_key<T: Setting>(&self, name: &str) -> Result<T, ConfigErrors> {
         let is_given = self.flags.contains_key(name) || self.environment.contains_key(name);
-        let mut given = if is_given { self.collect_from(None) } else { self.collect() };
-        // What is wrong with another key is no matter here.
-        given.faults.retain(|fault| {
-            let ConfigError::BadValue { place, .. } = fault else { return true };
+        let mut raw = if is_given { self.collect_from(None) } else { self.collect() };
+        // Invalid values of other keys do not matter here.
+        raw.errors.retain(|error| {
+            let ConfigError::BadValue { place, .. } = error else { return true };
             place.key().name == name
         });
-        match given.read(name, T::parse) {
-            Some(value) if given.faults.is_empty() => Ok(value),
-            Some(_) | None => Err(ConfigErrors(given.faults)),
+        match raw.read(name, T::parse) {
+            Some(value) if raw.errors.is_empty() => Ok(value),
+            Some(_) | None => Err(ConfigErrors(raw.errors)),
         }
     }
 
-    /// Writes the configuration file that says what these sources say; keys that must be given
-    /// may be missing.
+    /// Returns a commented TOML file equivalent to these sources. Required keys may be missing.
     ///
     /// # Errors
-    /// All other faults at once.
+    /// Every other error in the configuration.
     pub fn page(&self) -> Result<String, ConfigErrors> {
-        let mut given = self.collect();
-        Config::read(&mut given);
-        given.check_addresses();
-        given.faults.retain(|fault| !matches!(fault, ConfigError::Missing { .. }));
-        if given.faults.is_empty() { Ok(page(&given)) } else { Err(ConfigErrors(given.faults)) }
+        let mut raw = self.collect();
+        Config::read(&mut raw);
+        raw.check_addresses();
+        raw.errors.retain(|error| !matches!(error, ConfigError::Missing { .. }));
+        if raw.errors.is_empty() {
+            Ok(template::render(&raw))
+        } else {
+            Err(ConfigErrors(raw.errors))
+        }
     }
 
-    /// Returns whether the command line gives the key.
+    /// Returns whether a flag sets the key.
     pub fn is_flag(&self, key: &Key) -> bool {
         self.flags.contains_key(key.name)
     }
 
-    /// Returns whether some source gives the key.
+    /// Returns whether any source sets the key.
     pub fn gives(&self, key: &Key) -> bool {
         self.collect().text(key).is_some()
     }
 
-    /// Collects what is given, each key from the source that decides it.
-    pub(super) fn collect(&self) -> Given {
+    /// Returns the unparsed value of each key, from the source with the highest precedence.
+    pub(super) fn collect(&self) -> RawConfig {
         self.collect_from(self.file.as_deref())
     }
 
-    fn collect_from(&self, file: Option<&Path>) -> Given {
-        let mut given = Given::default();
+    fn collect_from(&self, file: Option<&Path>) -> RawConfig {
+        let mut raw = RawConfig::default();
         if let Some(path) = file {
-            given.add_file(path);
+            raw.add_file(path);
         }
         for (name, value) in &self.environment {
-            given.add(Origin::Environment(key(name)), value.clone());
+            raw.add(Origin::Environment(key(name)), value.clone());
         }
         for (name, value) in &self.flags {
-            given.add(Origin::Flag(key(name)), value.clone());
+            raw.add(Origin::Flag(key(name)), value.clone());
         }
-        given
+        raw
     }
 }
 
-/// Reads a configuration, and leaves all faults in `given`. Invalid keys get their presets, so that
-/// the rules between the other keys are still checked.
-fn read(given: &mut Given) -> Option<Config> {
-    let config = Config::read(given).or_else(|| Config::read(&mut given.without_invalid()));
-    given.check_addresses();
-    if let Some(config) = &config {
-        config.check_cluster(given);
+/// Parses a configuration, and records all errors in `raw`. Invalid keys get their presets, so
+/// that the constraints between the other keys are still checked.
+fn read(raw: &mut RawConfig) -> Option<(Config, ExtraSettings)> {
+    let config = Config::read(raw).or_else(|| Config::read(&mut raw.without_invalid()));
+    raw.check_addresses();
+    if let Some((config, _)) = &config {
+        config.check_cluster(raw);
     }
     config
 }
@@ -235,28 +237,28 @@ mod tests {
     }
 
     #[test]
-    fn faults_of_the_file_name_their_lines() {
+    fn errors_in_the_file_name_their_lines() {
         let (sources, _file) =
             from_file(&format!("{ADDRS}shutdown_dedline = '5s'\nnode_id = []\ngather = 'x'\n"));
-        let told = sources.read().unwrap_err().to_string();
-        assert!(told.contains(":3: there is no key shutdown_dedline; did you mean shutdown_deadl"));
-        assert!(told.contains(":4: node_id: a value of type array"), "{told}");
-        assert!(told.contains(":5: gather: \"x\" is not a time"), "{told}");
+        let message = sources.read().unwrap_err().to_string();
+        assert!(message.contains(":3: unknown key shutdown_dedline; did you mean shutdown_deadl"));
+        assert!(message.contains(":4: node_id: a value of type array"), "{message}");
+        assert!(message.contains(":5: gather: \"x\" is not a time"), "{message}");
     }
 
     #[test]
-    fn what_is_not_toml_is_said_with_its_line() {
+    fn a_syntax_error_names_its_line() {
         for (text, line) in [("a = 1\nb = = 2\n", ":2:"), ("node_id = 1\nnode_id = 2\n", ":2:")] {
             let (sources, _file) = from_file(text);
-            let told = sources.read().unwrap_err().to_string();
-            assert!(told.contains(line), "{told}");
+            let message = sources.read().unwrap_err().to_string();
+            assert!(message.contains(line), "{message}");
         }
     }
 
     #[test]
-    fn an_invalid_key_neither_hides_nor_invents_other_faults() {
-        let faults = |text: &str| from_file(text).0.read().unwrap_err().0;
-        let found = faults("gather = 'xx'\nraft_addr = '10.0.0.1:7000'\n");
+    fn an_invalid_key_neither_hides_nor_invents_other_errors() {
+        let errors = |text: &str| from_file(text).0.read().unwrap_err().0;
+        let found = errors("gather = 'xx'\nraft_addr = '10.0.0.1:7000'\n");
         assert_eq!(found.len(), 4, "two missing addresses, the time, and TLS: {found:?}");
         assert!(found[3].to_string().contains("raft_addr"), "{found:?}");
         for text in [
@@ -264,7 +266,7 @@ mod tests {
             "raft_addr = '10.0.0.1:7000'\ninsecure_cluster = 'maybe'",
             "raft_addr = '0.0.0.0:7000'\ninsecure_cluster = true\ninitial_cluster = []",
         ] {
-            assert_eq!(faults(&format!("{ADDRS}{text}")).len(), 1, "{text}");
+            assert_eq!(errors(&format!("{ADDRS}{text}")).len(), 1, "{text}");
         }
     }
 
@@ -283,16 +285,19 @@ mod tests {
             ("\u{200b}node_id = 2", "invisible character (U+200B)"),
             ("gather = \u{201c}5s\u{201d}", "typographic quote (U+201C)"),
         ] {
-            let fault = from_file(&format!("{ADDRS}{line}")).0.read().unwrap_err().to_string();
-            assert!(fault.contains(":3:") && fault.contains(name), "{fault}");
+            let error = from_file(&format!("{ADDRS}{line}")).0.read().unwrap_err().to_string();
+            assert!(error.contains(":3:") && error.contains(name), "{error}");
         }
     }
 
     #[test]
-    fn a_file_that_is_not_there_is_told() {
+    fn a_missing_file_is_reported() {
         let mut sources = Sources::default();
         sources.give_file("/nonexistent/emnetchain.toml".into());
-        let told = sources.read().unwrap_err().to_string();
-        assert!(told.starts_with("/nonexistent/emnetchain.toml: the configuration file"), "{told}");
+        let message = sources.read().unwrap_err().to_string();
+        assert!(
+            message.starts_with("/nonexistent/emnetchain.toml: the configuration file"),
+            "{message}"
+        );
     }
 }

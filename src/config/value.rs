@@ -1,4 +1,4 @@
-//! The kinds of values, and the text that an operator writes for each.
+//! Parsers for the types of configuration values: addresses, durations, paths, numbers and choices.
 
 use std::{net::SocketAddr, num::NonZeroUsize, ops::RangeInclusive, path::PathBuf, time::Duration};
 
@@ -11,40 +11,39 @@ use crate::{
     wire::AddressPolicy,
 };
 
-/// Something that a key can hold.
+/// A type that a configuration key can have.
 pub trait Setting: Sized {
-    /// The form of the text, in one word for `--help`.
+    /// The name of the value in `--help`, such as `ADDR`.
     const PLACEHOLDER: &'static str;
 
-    /// Whether a flag of this kind may stand without a value, which says `true`.
+    /// Whether the flag may be given without a value, meaning `true`.
     const IS_SWITCH: bool = false;
 
     /// Whether a value is a list, separated by commas.
     const IS_LIST: bool = false;
 
-    /// Reads the text, without white space around it.
+    /// Parses a value. The text has been trimmed.
     ///
     /// # Errors
-    /// The fault of the text, and the form to write instead.
+    /// If the text is invalid. The message gives the expected form.
     fn parse(text: &str) -> Result<Self, ValueError>;
 }
 
-/// Returns whether the value lies in the range; if not, says so.
+/// Checks that a value is within a range.
 pub(super) fn within<T>(value: &T, range: &RangeInclusive<T>) -> Result<(), ValueError>
 where
-    T: PartialOrd + Shown,
+    T: PartialOrd + FormatSetting,
 {
     if range.contains(value) {
         return Ok(());
     }
-    let (value, least, most) = (value.shown(), range.start().shown(), range.end().shown());
+    let (value, least, most) = (value.format(), range.start().format(), range.end().format());
     Err(ValueError(format!("{value} is out of range; write {least} to {most}")))
 }
 
-/// The form of a value in a message about its range.
-pub(super) trait Shown {
-    /// Returns the text, as an operator would write it.
-    fn shown(&self) -> String;
+/// Formats a value in the syntax that [`Setting::parse`] accepts, for range errors.
+pub(super) trait FormatSetting {
+    fn format(&self) -> String;
 }
 
 impl Setting for SocketAddr {
@@ -68,7 +67,7 @@ impl Setting for Option<SocketAddr> {
     }
 }
 
-/// Where the chain server listens, each with the chain of the clients that name none.
+/// The listen addresses of the chain server, each with the chain for clients that name none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChainAddrs(pub Vec<(SocketAddr, ChainName)>);
 
@@ -91,9 +90,9 @@ impl Setting for ChainAddrs {
 /// Which chains clients of protocol 2 may join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChainsOpen {
-    /// Any.
+    /// Any chain.
     Open,
-    /// Those that an operator has made.
+    /// The unnamed chain, and chains that an operator has created.
     Listed,
 }
 
@@ -105,7 +104,7 @@ impl Setting for ChainsOpen {
     }
 }
 
-/// Where EMUDP and STUN answer; empty for `off` and for `auto`.
+/// The listen addresses for STUN and EMUDP; empty for `off` and for `auto`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UdpAddrs(pub Vec<SocketAddr>);
 
@@ -122,7 +121,7 @@ impl Setting for UdpAddrs {
     }
 }
 
-/// Addresses as others know them; names are theirs to look up. Empty for `none` and for `auto`.
+/// Advertised addresses; clients resolve the host names. Empty for `none` and for `auto`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HostPorts(pub Vec<String>);
 
@@ -162,7 +161,7 @@ impl Setting for Open {
     fn parse(text: &str) -> Result<Self, ValueError> {
         Self::parse(text).map_err(|name| {
             let names = Self::NAMES.join(", ");
-            ValueError(format!("{name:?} cannot be open; write some of {names}, or none"))
+            ValueError(format!("{name:?} is not an endpoint; write a list of {names}, or none"))
         })
     }
 }
@@ -188,7 +187,7 @@ fn choose<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T, ValueError> {
         return Ok(*value);
     }
     let names: Vec<&str> = choices.iter().map(|(name, _)| *name).collect();
-    Err(ValueError(format!("{text:?} is not known; write one of {}", names.join(", "))))
+    Err(ValueError(format!("{text:?} is not valid; write one of {}", names.join(", "))))
 }
 
 impl Setting for LogLevel {
@@ -197,7 +196,7 @@ impl Setting for LogLevel {
     fn parse(text: &str) -> Result<Self, ValueError> {
         Self::parse(text).ok_or_else(|| {
             ValueError(format!(
-                "{text:?} is not a level; write one of {}, or levels of parts such as \
+                "{text:?} is not a level; write one of {}, or per-module levels such as \
                  info,emnetchain::cluster=debug",
                 Self::NAMES.join(", ")
             ))
@@ -213,13 +212,13 @@ impl Setting for Option<OtlpEndpoint> {
             return Ok(None);
         }
         if !cfg!(feature = "otlp") {
-            let way_out = "make one with `cargo build --release --features otlp`";
-            return Err(ValueError(format!("this build sends no traces; {way_out}")));
+            let remedy = "rebuild with `cargo build --release --features otlp`";
+            return Err(ValueError(format!("this build cannot export traces; {remedy}")));
         }
         OtlpEndpoint::parse(text).map(Some).ok_or_else(|| {
             ValueError(format!(
-                "{text:?} is not the address of a collector; write http://HOST:PORT, of one on \
-                 the same host if traces go further by TLS"
+                "{text:?} is not the address of a collector; write http://HOST:PORT (for TLS, \
+                 forward through a collector on this host)"
             ))
         })
     }
@@ -230,7 +229,7 @@ impl Setting for PathBuf {
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         if text.is_empty() {
-            return Err(ValueError("the name of a directory is empty".to_owned()));
+            return Err(ValueError("the path is empty".to_owned()));
         }
         Ok(Self::from(text))
     }
@@ -241,7 +240,7 @@ impl Setting for Option<PathBuf> {
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         match text {
-            "" => Err(ValueError("the name of a file is empty".to_owned())),
+            "" => Err(ValueError("the path is empty".to_owned())),
             "none" => Ok(None),
             path => Ok(Some(PathBuf::from(path))),
         }
@@ -265,7 +264,7 @@ impl Setting for Option<ClusterId> {
             return Ok(None);
         }
         let id = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
-        let wrong = || format!("{text:?} is not a cluster id; it has 32 digits of 0-9, a-f");
+        let wrong = || format!("{text:?} is not a cluster id; write 32 hexadecimal digits");
         id.map(|id| Some(ClusterId(id))).ok_or_else(|| ValueError(wrong()))
     }
 }
@@ -281,8 +280,8 @@ macro_rules! whole_numbers {
             }
         }
 
-        impl Shown for $type {
-            fn shown(&self) -> String {
+        impl FormatSetting for $type {
+            fn format(&self) -> String {
                 self.to_string()
             }
         }
@@ -343,8 +342,8 @@ impl Setting for Duration {
     }
 }
 
-impl Shown for Duration {
-    fn shown(&self) -> String {
+impl FormatSetting for Duration {
+    fn format(&self) -> String {
         let ms = u64::try_from(self.as_millis()).unwrap_or(u64::MAX);
         let unit = UNITS.iter().find(|(_, unit)| ms >= *unit && ms % unit == 0);
         unit.map_or_else(|| "0".to_owned(), |(name, unit)| format!("{}{name}", ms / unit))
@@ -404,10 +403,10 @@ mod tests {
     fn times_are_shown_as_they_are_read() {
         for text in ["10s", "1500ms", "5min", "24h", "30d"] {
             let time = Duration::parse(text).unwrap();
-            assert_eq!(Duration::parse(&time.shown()), Ok(time), "{text}");
+            assert_eq!(Duration::parse(&time.format()), Ok(time), "{text}");
         }
-        assert_eq!(hours(24).shown(), "1d");
-        assert_eq!(Duration::ZERO.shown(), "0");
+        assert_eq!(hours(24).format(), "1d");
+        assert_eq!(Duration::ZERO.format(), "0");
     }
 
     #[test]
@@ -447,8 +446,8 @@ mod tests {
 
     #[test]
     fn a_range_says_its_ends() {
-        let ValueError(told) = within(&seconds(0), &(seconds(1)..=hours(1))).unwrap_err();
-        assert_eq!(told, "0 is out of range; write 1s to 1h");
+        let ValueError(message) = within(&seconds(0), &(seconds(1)..=hours(1))).unwrap_err();
+        assert_eq!(message, "0 is out of range; write 1s to 1h");
         assert_eq!(within(&5, &(1..=5_u64)), Ok(()));
     }
 }
