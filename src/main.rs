@@ -1,4 +1,4 @@
-//! The process: reads the command line, starts the logs, runs one instance.
+//! The `EMNetChain` binary: parses the command line, starts logging and runs one instance.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -11,8 +11,8 @@ use emnetchain::{
     runtime::serving_threads,
 };
 
-/// Longest time in which a failed instance drops what it holds; a thread of it may hang.
-const DROP_MAX: Duration = Duration::from_millis(500);
+/// How long a failed instance may take to drop its resources; one of its threads may be stuck.
+const DROP_TIMEOUT: Duration = Duration::from_millis(500);
 
 fn main() -> ExitCode {
     let exit = match cli::start() {
@@ -25,19 +25,19 @@ fn main() -> ExitCode {
     exit.into()
 }
 
-/// Runs an instance to its end. A panic in it is an internal error like any other.
+/// Runs an instance until it exits. A panic becomes an internal error.
 fn serve(config: Config, sources: Sources) -> Exit {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = match runtime.worker_threads(serving_threads()).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            console::complain(&format!("the process cannot have threads: {error}"));
+            console::complain(&format!("cannot start the async runtime: {error}"));
             return Exit::Internal;
         }
     };
     let traces = config.otlp_endpoint.as_ref().map(|to| (to, config.node_id));
     let logs = {
-        let _within = runtime.enter();
+        let _context = runtime.enter();
         logging::start(&config.log_level, config.log_format, traces)
     };
     let logs = match logs {
@@ -50,12 +50,12 @@ fn serve(config: Config, sources: Sources) -> Exit {
     let instance = instance::run(config, sources, logs.clone());
     let exit = runtime.block_on(async { tokio::spawn(instance).await }).unwrap_or(Exit::Internal);
     logs.finish();
-    // What the instance wanted to finish is finished; nothing else may hold up the end. One that
-    // failed drops what it holds first: connections, of which the kernel may not soon dispose.
+    // After a clean stop, no remaining task may delay the exit. After a failure, drop the tasks
+    // first: they hold connections, which the kernel might otherwise be slow to close.
     if exit == Exit::Clean {
         runtime.shutdown_background();
     } else {
-        runtime.shutdown_timeout(DROP_MAX);
+        runtime.shutdown_timeout(DROP_TIMEOUT);
     }
     exit
 }

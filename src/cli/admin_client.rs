@@ -1,4 +1,4 @@
-//! One HTTP request to a running instance.
+//! A blocking client for an instance's HTTP admin API. Each request uses a new connection.
 
 use std::{
     fmt::Display,
@@ -24,37 +24,37 @@ use crate::{
     base::sanitise::plain,
     config::{Setting, Sources, ValueError},
     ops::{
-        api::Sentence,
+        api::{Sentence, Status},
         http::{DEFAULT_ADDR, gate::COMMAND},
     },
     platform::secrets::read_text,
 };
 
-/// Longest wait for an answer: longer than the service lets a change of the cluster take.
-const ANSWER_MAX: Duration = Duration::from_secs(20);
+/// Longer than the server's own timeout for a membership change.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Longest pause of a download.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// How long a download may stall.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The longest answer, in bytes.
-const ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The largest response that is buffered.
+const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// An instance's HTTP, and what opens it.
+/// The HTTP address of an instance, and the admin token for it.
 #[derive(Debug)]
-pub(super) struct Remote {
-    /// `HOST:PORT`, looked up at each call.
+pub(super) struct AdminClient {
+    /// `HOST:PORT`, resolved for each request.
     address: String,
     token: Option<String>,
 }
 
-/// The meaning of `--http-addr`.
-enum Where {
+/// `--http-addr` as a client reads it: unlike a listener, it may name a host.
+enum InstanceAddr {
     At(String),
     Auto,
     Off,
 }
 
-impl Setting for Where {
+impl Setting for InstanceAddr {
     const PLACEHOLDER: &'static str = "HOST:PORT";
 
     fn parse(text: &str) -> Result<Self, ValueError> {
@@ -75,8 +75,8 @@ impl Setting for Where {
     }
 }
 
-/// Returns the `Host` of the request. A receiver on this machine is called by its address: it knows
-/// its own operators by that.
+/// Returns the `Host` header. On loopback it is the IP address, by which the instance recognises a
+/// local request.
 fn host(given: &str, reached: Option<SocketAddr>) -> String {
     match reached {
         Some(reached) if reached.ip().to_canonical().is_loopback() => reached.to_string(),
@@ -84,8 +84,8 @@ fn host(given: &str, reached: Option<SocketAddr>) -> String {
     }
 }
 
-/// Connects to an instance. Its own configuration may name a wildcard, which stands for loopback
-/// here. `[::]` takes both families, and a container often has no `::1`.
+/// Connects to an instance. A wildcard address, as in the server's own configuration, means IPv4
+/// loopback: `[::]` is dual-stack, and containers often have no `::1`.
 async fn connect(address: &str) -> io::Result<TcpStream> {
     match address.parse::<SocketAddr>() {
         Ok(wildcard) if wildcard.ip().is_unspecified() => {
@@ -95,14 +95,14 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
     }
 }
 
-impl Remote {
-    /// Returns the instance that the settings name.
-    pub(super) fn of(sources: &Sources) -> Result<Self, Failure> {
+impl AdminClient {
+    /// Returns a client for the configured instance.
+    pub(super) fn new(sources: &Sources) -> Result<Self, Failure> {
         let address = match sources.read_key("http_addr")? {
-            Where::At(address) => address,
-            Where::Auto => DEFAULT_ADDR.to_string(),
-            Where::Off => {
-                return Err(Failure::usage("--http-addr is off; name that of an instance"));
+            InstanceAddr::At(address) => address,
+            InstanceAddr::Auto => DEFAULT_ADDR.to_string(),
+            InstanceAddr::Off => {
+                return Err(Failure::usage("--http-addr is off; give an instance's address"));
             }
         };
         let token_file: Option<PathBuf> = sources.read_key("admin_token_file")?;
@@ -115,82 +115,93 @@ impl Remote {
         Ok(Self { address, token: token.map(|text| text.trim().to_owned()) })
     }
 
-    /// Returns the answer to GET.
-    pub(super) fn get(&self, path: &str) -> Result<InstanceAnswer, Failure> {
+    /// Sends a GET request.
+    pub(super) fn get(&self, path: &str) -> Result<JsonResponse, Failure> {
         let json = self.call(Method::GET, path, Body::empty())?;
-        Ok(InstanceAnswer { address: self.address.clone(), json })
+        Ok(JsonResponse { address: self.address.clone(), json })
     }
 
-    /// Returns the sentence that answers POST.
+    /// Returns `/status`, parsed and as received.
+    pub(super) fn status(&self) -> Result<(Status, JsonResponse), Failure> {
+        let response = self.get("/status")?;
+        Ok((response.read()?, response))
+    }
+
+    /// Sends a POST request, and returns the instance's description of the outcome.
     pub(super) fn post(&self, path: &str, body: &impl Serialize) -> Result<String, Failure> {
         let body = serde_json::to_vec(body).map_err(Failure::usage)?;
         let json = self.call(Method::POST, path, Body::from(body))?;
-        match (InstanceAnswer { address: self.address.clone(), json }).read()? {
+        match (JsonResponse { address: self.address.clone(), json }).read()? {
             Sentence::Done(done) => Ok(done),
-            Sentence::Error(why) => Err(Failure::instance(why)),
+            Sentence::Error(why) => Err(Failure::unavailable(why)),
         }
     }
 
     /// Fails, with the instance's reason, unless it can serve clients now.
     pub(super) fn check_ready(&self) -> Result<(), Failure> {
         let request = self.request(Method::GET, "/readyz", Body::empty())?;
-        let read = async |answer: Response<Body>| {
-            let status = answer.status();
+        let read = async |response: Response<Body>| {
+            let status = response.status();
             if ![StatusCode::OK, StatusCode::SERVICE_UNAVAILABLE].contains(&status) {
-                return self.read(answer).await.map(drop);
+                return self.read(response).await.map(drop);
             }
-            match (status, String::from_utf8_lossy(&self.body(answer).await?).trim()) {
+            match (status, String::from_utf8_lossy(&self.body(response).await?).trim()) {
                 (StatusCode::OK, "ready") => Ok(()),
-                (StatusCode::OK, _) => Err(stranger(&self.address)),
-                (_, why) => Err(Failure::instance(format!("not ready: {}", plain(why)))),
+                (StatusCode::OK, _) => Err(unexpected_response(&self.address)),
+                (_, why) => Err(Failure::unavailable(format!("not ready: {}", plain(why)))),
             }
         };
-        runtime()?.block_on(self.ask(request, ANSWER_MAX, read))
+        runtime()?.block_on(self.send(request, RESPONSE_TIMEOUT, read))
     }
 
     fn call(&self, method: Method, path: &str, body: Body) -> Result<Json, Failure> {
         let request = self.request(method, path, body)?;
-        let asking = self.ask(request, ANSWER_MAX, async |answer| self.read(answer).await);
-        runtime()?.block_on(asking)
+        let exchange =
+            self.send(request, RESPONSE_TIMEOUT, async |response| self.read(response).await);
+        runtime()?.block_on(exchange)
     }
 
-    /// Has what it sends to GET taken piece by piece, however much it is. It may take
-    /// `answer_max` to begin; when `stop` ends, so does this.
+    /// Streams the body of a GET response, of any size, to `write`. The response must begin within
+    /// `response_timeout`. Fails with the output of `stop` if that resolves first.
     pub(super) fn download(
         &self,
         path: &str,
-        answer_max: Duration,
+        response_timeout: Duration,
         stop: impl Future<Output = Failure>,
-        mut take: impl FnMut(&[u8]) -> Result<(), Failure>,
+        mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let request = self.request(Method::GET, path, Body::empty())?;
-        let read = async |answer: Response<Body>| {
-            if answer.status() != StatusCode::OK {
-                return self.read(answer).await.map(drop);
+        let read = async |response: Response<Body>| {
+            if response.status() != StatusCode::OK {
+                return self.read(response).await.map(drop);
             }
-            let all = answer.body().size_hint().exact().unwrap_or(0);
-            let (mut body, mut taken) = (answer.into_body().into_data_stream(), 0);
-            let broken = |taken: u64, why: &dyn Display| {
+            let total = response.body().size_hint().exact().unwrap_or(0);
+            let (mut body, mut received) = (response.into_body().into_data_stream(), 0);
+            let broken = |received: u64, why: &dyn Display| {
                 let address = &self.address;
-                let why = format!("{address} broke off after {taken} of {all} bytes: {why}");
-                Failure::instance(why)
+                let why = format!(
+                    "the download from {address} failed after {received} of {total} bytes: {why}"
+                );
+                Failure::unavailable(why)
             };
             loop {
-                let piece = timeout(PAUSE_MAX, body.next()).await;
-                match piece.map_err(|_| broken(taken, &"nothing comes any more"))? {
-                    Some(piece) => {
-                        let piece = piece.map_err(|error| broken(taken, &error))?;
-                        take(&piece)?;
-                        taken += piece.len() as u64;
+                let chunk = timeout(STALL_TIMEOUT, body.next()).await;
+                match chunk.map_err(|_| broken(received, &"timed out"))? {
+                    Some(chunk) => {
+                        let chunk = chunk.map_err(|error| broken(received, &error))?;
+                        write(&chunk)?;
+                        received += chunk.len() as u64;
                     }
-                    None if taken < all => return Err(broken(taken, &"the connection was closed")),
+                    None if received < total => {
+                        return Err(broken(received, &"the connection was closed"));
+                    }
                     None => return Ok(()),
                 }
             }
         };
         runtime()?.block_on(async {
             tokio::select! {
-                done = self.ask(request, answer_max, read) => done,
+                done = self.send(request, response_timeout, read) => done,
                 why = stop => Err(why),
             }
         })
@@ -208,87 +219,91 @@ impl Remote {
         request.body(body).map_err(Failure::usage)
     }
 
-    /// Sends a request, and has the answer read by `read`.
-    async fn ask<T>(
+    /// Sends a request and passes the response to `read`.
+    async fn send<T>(
         &self,
         mut request: Request<Body>,
-        answer_max: Duration,
+        response_timeout: Duration,
         read: impl AsyncFnOnce(Response<Body>) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let unreachable = |error: io::Error| {
-            Failure::instance(format!(
-                "no instance answers at {}: {error}; start it, or name another by --http-addr",
+            Failure::unavailable(format!(
+                "cannot connect to {}: {error}; start the instance, or set --http-addr",
                 self.address
             ))
         };
-        let late = |_| self.late();
-        let stream = timeout(answer_max, connect(&self.address)).await.map_err(late)?;
+        let timed_out = |_| self.timed_out();
+        let stream = timeout(response_timeout, connect(&self.address)).await.map_err(timed_out)?;
         let stream = stream.map_err(unreachable)?;
         let host = host(&self.address, stream.peer_addr().ok());
-        let wrong = |_| Failure::usage(format!("{host:?} is not the name of a host"));
+        let wrong = |_| Failure::usage(format!("{host:?} is not a valid host name"));
         let host = host.parse().map_err(wrong)?;
         request.headers_mut().insert(header::HOST, host);
         let stream = TokioIo::new(stream);
-        let broken = |error: hyper::Error| Failure::instance(format!("{}: {error}", self.address));
+        let broken =
+            |error: hyper::Error| Failure::unavailable(format!("{}: {error}", self.address));
         let (mut sender, connection) = http1::handshake(stream).await.map_err(broken)?;
-        let asking = async {
-            let answer = timeout(answer_max, sender.send_request(request)).await.map_err(late)?;
-            read(answer.map_err(broken)?.map(Body::new)).await
+        let exchange = async {
+            let response =
+                timeout(response_timeout, sender.send_request(request)).await.map_err(timed_out)?;
+            read(response.map_err(broken)?.map(Body::new)).await
         };
-        tokio::pin!(asking);
+        tokio::pin!(exchange);
         tokio::select! {
-            answer = &mut asking => answer,
-            // The caller that waits for its bytes is told why there are no more.
-            _ = connection => asking.await,
+            response = &mut exchange => response,
+            // Keep polling after the connection ends, to get the buffered body or the error.
+            _ = connection => exchange.await,
         }
     }
 
-    /// Reads an answer in JSON.
-    async fn read(&self, answer: Response<Body>) -> Result<Json, Failure> {
-        let status = answer.status();
-        let body = self.body(answer).await?;
-        let value: Json = serde_json::from_slice(&body).map_err(|_| stranger(&self.address))?;
+    /// Parses a JSON response. One with an `error` key is a failure.
+    async fn read(&self, response: Response<Body>) -> Result<Json, Failure> {
+        let status = response.status();
+        let body = self.body(response).await?;
+        let value: Json =
+            serde_json::from_slice(&body).map_err(|_| unexpected_response(&self.address))?;
         match value.get("error").and_then(Json::as_str) {
-            Some(error) => Err(Failure::instance(error)),
+            Some(error) => Err(Failure::unavailable(error)),
             None if status == StatusCode::OK => Ok(value),
-            None => Err(Failure::instance(format!("{} answers {status}", self.address))),
+            None => Err(Failure::unavailable(format!("{} responded with {status}", self.address))),
         }
     }
 
-    async fn body(&self, answer: Response<Body>) -> Result<Bytes, Failure> {
-        let body = timeout(ANSWER_MAX, to_bytes(answer.into_body(), ANSWER_BYTES_MAX)).await;
-        body.map_err(|_| self.late())?.map_err(Failure::instance)
+    async fn body(&self, response: Response<Body>) -> Result<Bytes, Failure> {
+        let body =
+            timeout(RESPONSE_TIMEOUT, to_bytes(response.into_body(), RESPONSE_BYTES_MAX)).await;
+        body.map_err(|_| self.timed_out())?.map_err(Failure::unavailable)
     }
 
-    fn late(&self) -> Failure {
-        Failure::instance(format!("the instance at {} does not answer in time", self.address))
+    fn timed_out(&self) -> Failure {
+        Failure::unavailable(format!("the request to {} timed out", self.address))
     }
 }
 
-/// The answer of an instance in JSON.
-pub(super) struct InstanceAnswer {
+/// A JSON response of an instance.
+pub(super) struct JsonResponse {
     address: String,
     json: Json,
 }
 
-impl InstanceAnswer {
-    /// The answer as it came, for scripts.
+impl JsonResponse {
+    /// Returns the response as received, for `--json`.
     pub(super) fn json(&self) -> &Json {
         &self.json
     }
 
-    /// Reads it; refuses what is no answer of an instance, for scripts as well.
+    /// Deserialises the response. Call this for `--json` too, to reject another program's output.
     pub(super) fn read<T: DeserializeOwned>(&self) -> Result<T, Failure> {
-        T::deserialize(&self.json).map_err(|_| stranger(&self.address))
+        T::deserialize(&self.json).map_err(|_| unexpected_response(&self.address))
     }
 }
 
-fn stranger(address: &str) -> Failure {
-    let why = format!("{address} answers, but it is no EMNetChain instance of this version");
-    Failure::instance(why)
+fn unexpected_response(address: &str) -> Failure {
+    let why = format!("{address} is not an EMNetChain instance of this version");
+    Failure::unavailable(why)
 }
 
 pub(super) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(|error| Failure::system(format!("the process cannot wait: {error}")))
+    runtime.map_err(|error| Failure::internal(format!("cannot start the async runtime: {error}")))
 }

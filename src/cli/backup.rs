@@ -1,8 +1,8 @@
-//! `EMNetChain backup FILE`: asks a running instance for its registry, and keeps it in a file.
+//! `EMNetChain backup FILE`: downloads the registry of a running instance to a new file.
 
 use std::path::Path;
 
-use super::{admin_client::Remote, failure::Failure};
+use super::{admin_client::AdminClient, failure::Failure};
 use crate::{
     config::Sources,
     ops::{api::Nothing, http::backup::PREPARATION_MAX},
@@ -13,27 +13,27 @@ use crate::{
     storage::BackupDraft,
 };
 
-/// Has the instance make a backup, and writes it into a new file.
 pub(super) fn run(file: &Path, sources: &Sources) -> Result<(), Failure> {
-    let line = receive(file, sources).map_err(|failure| failure.so("no backup was made"))?;
+    let line =
+        download(file, sources).map_err(|failure| failure.with_outcome("no backup was made"))?;
     Ok(try_say(&line)?)
 }
 
-fn receive(file: &Path, sources: &Sources) -> Result<String, Failure> {
-    let instance = Remote::of(sources)?;
+fn download(file: &Path, sources: &Sources) -> Result<String, Failure> {
+    let client = AdminClient::new(sources)?;
     let mut draft = BackupDraft::create(file)?;
-    instance
-        .download("/api/v1/backup", PREPARATION_MAX, stopped(), |piece| Ok(draft.write(piece)?))?;
+    client
+        .download("/api/v1/backup", PREPARATION_MAX, stopped(), |chunk| Ok(draft.write(chunk)?))?;
     let backup = draft.finish()?;
-    // The file is whole, whether the instance learns of it or not.
-    if let Err(why) = instance.post("/api/v1/backup/kept", &Nothing {}) {
-        complain(&format!("the metric of the last backup stays as it was: {why}"));
+    // The file is complete even if this confirmation is lost.
+    if let Err(why) = client.post("/api/v1/backup/kept", &Nothing {}) {
+        complain(&format!("the last-backup metric was not updated: {why}"));
     }
     Ok(format!("{}: {backup}\n", file.display()))
 }
 
-/// Waits until the process is told to stop, so that it leaves no draft behind.
+/// Resolves on a stop signal. Returning an error, instead of dying, removes the temporary file.
 async fn stopped() -> Failure {
     platform::signals::stopped().await;
-    Failure::instance("it was told to stop")
+    Failure::unavailable("interrupted by a signal")
 }

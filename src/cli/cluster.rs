@@ -1,91 +1,79 @@
-//! `EMNetChain cluster ...`: looks at a running cluster and changes it, by the HTTP of one of its
-//! instances; and makes certificates for a new one.
+//! `EMNetChain cluster ...`: inspects and changes a running cluster through the admin API of one
+//! instance, and creates the certificates for a new cluster.
 
 use std::{fmt::Write as _, net::SocketAddr, path::Path};
 
 use serde::Serialize;
 
 use super::{
-    admin_client::Remote,
+    admin_client::AdminClient,
+    args::ClusterCommand,
     failure::Failure,
+    replace,
     table::{OrDash as _, table},
 };
 use crate::{
     base::ids::InstanceId,
     cluster::{membership::change::START_EMPTY, state::lease::LOST_AFTER, tcp::certs::make_certs},
-    config::{InitialCluster, Sources, parse_member},
+    config::{InitialCluster, Sources},
     ops::api::{AnyMember, NewMember, Nothing, OneMember, Status},
     platform::console::try_say,
     storage::ClusterId,
 };
 
-/// Carries out one command.
-pub(super) fn run(
-    command: &str,
-    operand: Option<&str>,
-    json: bool,
-    sources: &Sources,
-) -> Result<(), Failure> {
-    let operand_text = operand.unwrap_or_default();
-    if command == "certs" {
-        return Ok(try_say(&certs(operand_text, sources)?)?);
-    }
-    let instance = Remote::of(sources)?;
-    let status = || {
-        let answer = instance.get("/status")?;
-        Ok::<_, Failure>((answer.read::<Status>()?, answer))
-    };
-    let number = || match operand_text.parse::<u64>() {
-        Ok(id) if id > 0 => Ok(InstanceId(id)),
-        Ok(_) | Err(_) => {
-            Err(Failure::usage(format!("{operand_text:?} is not the number of an instance")))
-        }
-    };
+pub(super) fn run(command: ClusterCommand, sources: &Sources) -> Result<(), Failure> {
+    let client = || AdminClient::new(sources);
     match command {
-        "status" | "members" => {
-            let (status, answer) = status()?;
-            let shows_all = command == "status";
-            let page = match (json, shows_all) {
-                (true, true) => format!("{}\n", answer.json()),
-                (true, false) => format!("{}\n", answer.json()["members"]),
-                (false, _) => page(&status, shows_all),
-            };
-            Ok(try_say(&page)?)
+        ClusterCommand::Status(format) => {
+            let (status, response) = client()?.status()?;
+            let json = || format!("{}\n", response.json());
+            try_say(&if format.json { json() } else { format_status(&status, true) })?;
         }
-        "add" => {
-            let (id, member) = parse_member(operand_text)?;
-            let address = member.raft_addr;
-            let done = post(&instance, "add", &NewMember { id, address: address.clone() })?;
-            // A member that moved has data, and is started as it was.
-            if done.contains(START_EMPTY) {
-                try_say(&start_line(&status()?.0, id, &address))?;
-            }
-            Ok(())
+        ClusterCommand::Members(format) => {
+            let (status, response) = client()?.status()?;
+            let json = || format!("{}\n", response.json()["members"]);
+            try_say(&if format.json { json() } else { format_status(&status, false) })?;
         }
-        "transfer-leader" => {
-            let id = operand.is_some().then(number).transpose()?;
-            post(&instance, command, &AnyMember { id }).map(drop)
+        ClusterCommand::Add { member: (id, member) } => add(&client()?, id, &member.raft_addr)?,
+        ClusterCommand::Promote { id } => change(&client()?, "promote", &OneMember { id })?,
+        ClusterCommand::Remove { id } => change(&client()?, "remove", &OneMember { id })?,
+        ClusterCommand::Replace(args) => replace::run(args, sources)?,
+        ClusterCommand::TransferLeader { id } => {
+            change(&client()?, "transfer-leader", &AnyMember { id })?;
         }
-        "drain" | "upgrade" => post(&instance, command, &Nothing {}).map(drop),
-        promote_or_remove => {
-            post(&instance, promote_or_remove, &OneMember { id: number()? }).map(drop)
+        ClusterCommand::Drain => change(&client()?, "drain", &Nothing {})?,
+        ClusterCommand::Upgrade => change(&client()?, "upgrade", &Nothing {})?,
+        ClusterCommand::Certs { dir } => {
+            let dir = dir.to_str().map_or(dir.as_path(), |text| Path::new(text.trim()));
+            try_say(&certs(dir, sources)?)?;
         }
     }
+    Ok(())
 }
 
-/// Has an instance change its cluster, and says what it did.
-fn post(instance: &Remote, action: &str, body: &impl Serialize) -> Result<String, Failure> {
-    let done = instance.post(&format!("/api/v1/cluster/{action}"), body)?;
-    try_say(&format!("{done}\n"))?;
-    Ok(done)
+/// Requests a change and prints the outcome.
+fn change(client: &AdminClient, action: &str, body: &impl Serialize) -> Result<(), Failure> {
+    let outcome = client.post(&format!("/api/v1/cluster/{action}"), body)?;
+    Ok(try_say(&format!("{outcome}\n"))?)
 }
 
-/// Returns the status for people.
-fn page(status: &Status, with_cluster: bool) -> String {
-    let mut page = String::new();
+fn add(client: &AdminClient, id: InstanceId, address: &str) -> Result<(), Failure> {
+    let member = NewMember { id, address: address.to_owned() };
+    let outcome = client.post("/api/v1/cluster/add", &member)?;
+    try_say(&format!("{outcome}\n"))?;
+    // A member that only moved keeps its data and its flags.
+    if outcome.contains(START_EMPTY) {
+        try_say(&join_flags(&client.status()?.0, id, address))?;
+    }
+    Ok(())
+}
+
+/// Formats the member table, preceded by the summary if `with_cluster`.
+fn format_status(status: &Status, with_cluster: bool) -> String {
+    let mut text = String::new();
     if with_cluster {
-        page.push_str(&head(status));
-        page.push('\n');
+        text.push_str(&summary(status));
+        text.push('\n');
     }
     let rows = status.members.iter().map(|member| {
         let role = match member.voter {
@@ -102,27 +90,26 @@ fn page(status: &Status, with_cluster: bool) -> String {
             member.newest_rules.or_dash(),
         ]
     });
-    page.push_str(&table(["NODE", "ROLE", "ADDRESS", "LAG", "HEARD", "RULES"], rows.collect()));
+    text.push_str(&table(["NODE", "ROLE", "ADDRESS", "LAG", "HEARD", "RULES"], rows.collect()));
     for member in status.members.iter().filter(|_| with_cluster) {
         if member.silent_ms.is_some_and(|ms| u128::from(ms) > LOST_AFTER.as_millis()) {
-            let _ = writeln!(page, "\nInstance {} does not respond.", member.node.0);
+            let _ = writeln!(text, "\nInstance {} does not respond.", member.node.0);
         }
     }
     if let Some(why) = &status.trouble {
         let _ = writeln!(
-            page,
-            "\nThis instance answers no client now: {why}.\nNothing that was answered is lost."
+            text,
+            "\nThis instance is not serving clients: {why}.\nNo acknowledged data is lost."
         );
     } else if let Some(InstanceId(leader)) =
         status.leader.filter(|leader| with_cluster && *leader != status.node)
     {
-        let _ = writeln!(page, "\nLag is known to the leader; ask instance {leader}.");
+        let _ = writeln!(text, "\nOnly the leader knows the lag; query instance {leader}.");
     }
-    page
+    text
 }
 
-/// The cluster in a few lines.
-fn head(status: &Status) -> String {
+fn summary(status: &Status) -> String {
     let chains = &status.chains;
     let lines = [
         ("cluster", status.cluster.clone()),
@@ -157,40 +144,39 @@ fn head(status: &Status) -> String {
             ),
         ),
     ];
-    let mut page = String::new();
+    let mut text = String::new();
     for (name, value) in lines {
-        let _ = writeln!(page, "{name:9} {value}");
+        let _ = writeln!(text, "{name:9} {value}");
     }
-    page
+    text
 }
 
-/// Returns the flags of an instance that was taken in.
-fn start_line(status: &Status, id: InstanceId, address: &str) -> String {
+/// Returns the flags with which a newly added instance joins the cluster.
+fn join_flags(status: &Status, id: InstanceId, address: &str) -> String {
     let others = status.members.iter().filter(|member| member.node != id);
     let others = others.map(|member| format!("{}={}", member.node.0, member.address));
     format!(
         "the flags:\n  --node-id {} --raft-addr {} --cluster-id {} --initial-cluster {}\n",
         id.0,
-        listened_at(address),
+        listen_address(address),
         status.cluster,
         others.collect::<Vec<_>>().join(",")
     )
 }
 
-/// Returns where an instance listens that others reach at this address: a name is not an address to
-/// bind.
-fn listened_at(address: &str) -> String {
+/// Returns the listen address for an advertised one. A host name cannot be bound.
+fn listen_address(address: &str) -> String {
     let port = address.rsplit_once(':').map_or("", |(_, port)| port);
     address.parse::<SocketAddr>().map_or(format!("[::]:{port}"), |address| address.to_string())
 }
 
-/// Makes certificates for the instances of a cluster.
-fn certs(dir: &str, sources: &Sources) -> Result<String, Failure> {
+/// Writes the certificates of a cluster, and returns the instructions to print.
+fn certs(dir: &Path, sources: &Sources) -> Result<String, Failure> {
     let members: InitialCluster = sources.read_key("initial_cluster")?;
     let given: Option<ClusterId> = sources.read_key("cluster_id")?;
     if members.0.is_empty() {
         return Err(Failure::usage(
-            "--initial-cluster is missing: say for which instances, as in \
+            "--initial-cluster is missing: list the instances, as in \
              --initial-cluster 1=a.example:7000,2=b.example:7000,3=c.example:7000",
         ));
     }
@@ -201,32 +187,30 @@ fn certs(dir: &str, sources: &Sources) -> Result<String, Failure> {
     };
     let nodes: Vec<_> =
         members.0.iter().map(|(id, member)| (*id, vec![host(&member.raft_addr)])).collect();
-    let written = make_certs(Path::new(dir), cluster, &nodes).map_err(Failure::usage)?;
-    let mut page: String = written.iter().map(|path| format!("{}\n", path.display())).collect();
-    // A certificate of a later instance must not found a second cluster under the same id.
-    let place = match given {
+    let written = make_certs(dir, cluster, &nodes).map_err(Failure::usage)?;
+    let mut text: String = written.iter().map(|path| format!("{}\n", path.display())).collect();
+    // An instance that is added later must not bootstrap a second cluster with the same id.
+    let cluster_flag = match given {
         Some(cluster) => format!("--cluster-id {cluster}"),
         None => format!("--initial-cluster {members}"),
     };
     let _ = writeln!(
-        page,
-        "They are for cluster {cluster}. Give each instance its own two and ca.pem, and start it \
-         with"
+        text,
+        "Certificates for cluster {cluster}. Give each instance its certificate, its key and \
+         ca.pem, and start it with"
     );
     for (InstanceId(node), member) in &members.0 {
-        let at = |name: String| Path::new(dir).join(name).display().to_string();
+        let at = |name: String| dir.join(name).display().to_string();
         let _ = writeln!(
-            page,
-            "  --node-id {node} --raft-addr {} {place} --raft-tls-cert {} --raft-tls-key {} \
+            text,
+            "  --node-id {node} --raft-addr {} {cluster_flag} --raft-tls-cert {} --raft-tls-key {} \
              --raft-tls-ca {}",
-            listened_at(&member.raft_addr),
+            listen_address(&member.raft_addr),
             at(format!("node-{node}.pem")),
             at(format!("node-{node}.key")),
             at("ca.pem".to_owned()),
         );
     }
-    page.push_str(
-        "Keep ca.key where no instance runs: it makes the certificates of later instances.\n",
-    );
-    Ok(page)
+    text.push_str("Keep ca.key off the instances; you need it to certify instances added later.\n");
+    Ok(text)
 }

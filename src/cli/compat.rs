@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 pub use crate::platform::console::{Exit, complain};
 
-/// Writes the line on standard output that tells where a server listens.
+/// Prints the banner that says where a server listens.
 pub fn announce(server: &str, address: SocketAddr) {
     crate::platform::console::say(&format!("{server} Server listening on {address}\n"));
 }

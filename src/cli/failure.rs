@@ -1,4 +1,4 @@
-//! Why a command failed, and the exit code that says so.
+//! The error type of commands: a message for stderr, and an exit code.
 
 use std::fmt::Display;
 
@@ -8,73 +8,72 @@ use crate::{
     storage::StorageError,
 };
 
-/// Why a command was not carried out: what its caller reads, a sentence a line, each with the way
-/// out; and how the process ends.
+/// A failed command.
 #[derive(Debug)]
 pub(super) struct Failure {
-    /// Empty if the caller has read it already.
-    why: String,
+    /// One line per error. Empty if it has been printed already.
+    message: String,
     exit: Exit,
 }
 
 impl Failure {
-    /// The command cannot be meant like this.
-    pub(super) fn usage(why: impl Display) -> Self {
-        Self { why: why.to_string(), exit: Exit::Usage }
+    /// The command line or the configuration is invalid.
+    pub(super) fn usage(message: impl Display) -> Self {
+        Self { message: message.to_string(), exit: Exit::Usage }
     }
 
-    /// No instance answers, or it refuses.
-    pub(super) fn instance(why: impl Display) -> Self {
-        Self { why: why.to_string(), exit: Exit::Unavailable }
+    /// The instance is unreachable, or refused the request.
+    pub(super) fn unavailable(message: impl Display) -> Self {
+        Self { message: message.to_string(), exit: Exit::Unavailable }
     }
 
-    /// The system does not give what the command needs.
-    pub(super) fn system(why: impl Display) -> Self {
-        Self { why: why.to_string(), exit: Exit::Internal }
+    /// The operating system denied a resource.
+    pub(super) fn internal(message: impl Display) -> Self {
+        Self { message: message.to_string(), exit: Exit::Internal }
     }
 
-    /// Adds what the command left undone.
-    pub(super) fn so(mut self, outcome: &str) -> Self {
-        if !self.why.is_empty() {
-            self.why.push_str("; ");
-            self.why.push_str(outcome);
+    /// Appends the consequence of the failure to the message.
+    pub(super) fn with_outcome(mut self, outcome: &str) -> Self {
+        if !self.message.is_empty() {
+            self.message.push_str("; ");
+            self.message.push_str(outcome);
         }
         self
     }
 
-    /// Tells the caller, and returns how the process ends.
-    pub(super) fn tell(self) -> Exit {
-        self.why.lines().for_each(complain);
+    /// Prints the message and returns the exit code.
+    pub(super) fn report(self) -> Exit {
+        self.message.lines().for_each(complain);
         self.exit
     }
 }
 
 impl Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.why)
+        f.write_str(&self.message)
     }
 }
 
 impl From<ConfigErrors> for Failure {
-    fn from(faults: ConfigErrors) -> Self {
-        Self::usage(faults)
+    fn from(errors: ConfigErrors) -> Self {
+        Self::usage(errors)
     }
 }
 
 impl From<ValueError> for Failure {
-    fn from(fault: ValueError) -> Self {
-        Self::usage(fault)
+    fn from(error: ValueError) -> Self {
+        Self::usage(error)
     }
 }
 
 impl From<StorageError> for Failure {
     fn from(error: StorageError) -> Self {
-        Self { why: error.to_string(), exit: Exit::of(error.exit_code()) }
+        Self { message: error.to_string(), exit: Exit::of(error.exit_code()) }
     }
 }
 
 impl From<OutputError> for Failure {
     fn from(OutputError: OutputError) -> Self {
-        Self { why: String::new(), exit: Exit::Disk }
+        Self { message: String::new(), exit: Exit::Disk }
     }
 }

@@ -1,96 +1,72 @@
-//! `EMNetChain chain show`, `chain list` and `explain`: what a socket is linked to, since when,
-//! why, and what it waits for. What an instance says is shown as it is, names and ids of strangers
-//! without their control characters.
+//! `EMNetChain chain list`, `chain show` and `explain`: query an instance, and print the response
+//! as tables or JSON. Names and ids come from untrusted clients, so control characters are
+//! sanitised.
 
 use std::fmt::Write as _;
 
-use clap::ArgMatches;
+use serde::de::DeserializeOwned;
 
 use super::{
-    admin_client::{InstanceAnswer, Remote},
-    args,
+    admin_client::AdminClient,
+    args::{ChainListArgs, ChainShowArgs, FormatArgs},
     failure::Failure,
     table::{OrDash as _, table},
 };
 use crate::{
     base::{
-        ids::{Age, ChainName, Socket},
-        limits::VIEW_ITEMS_MAX,
+        ids::{Age, ChainName},
         sanitise::{escaped, plain},
     },
-    config::Sources,
     ops::api::{Client, Explanation, LastSent, List, Side, Window},
     platform::console::try_say,
 };
 
-/// Reads an answer, and shows it to people.
-type Page = fn(&InstanceAnswer) -> Result<String, Failure>;
+pub(super) fn list_chains(client: &AdminClient, args: &ChainListArgs) -> Result<(), Failure> {
+    let order = if args.broken { "broken" } else { "size" };
+    let query = [("order", Some(order.to_owned())), ("limit", args.limit.map(|n| n.to_string()))];
+    query_and_print(client, "chains", &query, &args.format, format_list)
+}
 
-/// Carries out one of the commands.
-pub(super) fn run(command: &str, matches: &ArgMatches, sources: &Sources) -> Result<(), Failure> {
-    let instance = Remote::of(sources)?;
-    let operand = args::operand(matches);
-    let operand = operand.as_ref().and_then(|text| text.to_str()).unwrap_or_default();
-    let option = |name: &'static str| Some((name, args::option(matches, name)?));
-    if command == "explain" {
-        socket(operand, "")?;
-    }
-    if let Some((_, at)) = option("at") {
-        socket(&at, "--at ")?;
-    }
-    for name in ["from", "limit"] {
-        if let Some((name, text)) = option(name) {
-            number(name, &text)?;
-        }
-    }
-    let (path, query, page): (_, Vec<_>, Page) = match command {
-        "chain list" => {
-            let order = if args::is_set(matches, "broken") { "broken" } else { "size" };
-            let order = ("order", order.to_owned());
-            ("chains", [order].into_iter().chain(option("limit")).collect(), |answer| {
-                Ok(list(&answer.read()?))
-            })
-        }
-        "chain show" => {
-            let options = ["at", "from", "limit"].into_iter().filter_map(option);
-            (
-                "chain",
-                [("name", args::chain_name(matches)?)].into_iter().chain(options).collect(),
-                |answer| Ok(chain(&answer.read()?)),
-            )
-        }
-        _ => ("explain", vec![("address", operand.trim().to_owned())], |answer| {
-            Ok(explanation(&answer.read()?))
-        }),
-    };
+pub(super) fn show_chain(client: &AdminClient, args: ChainShowArgs) -> Result<(), Failure> {
+    let query = [
+        ("name", Some(args.name.unwrap_or_default())),
+        ("at", args.at),
+        ("from", args.from.map(|n| n.to_string())),
+        ("limit", args.limit.map(|n| n.to_string())),
+    ];
+    query_and_print(client, "chain", &query, &args.format, format_chain)
+}
+
+pub(super) fn explain(
+    client: &AdminClient,
+    socket: &str,
+    format: &FormatArgs,
+) -> Result<(), Failure> {
+    let query = [("address", Some(socket.to_owned()))];
+    query_and_print(client, "explain", &query, format, format_explanation)
+}
+
+/// Query parameters without a value are omitted.
+fn query_and_print<T: DeserializeOwned>(
+    client: &AdminClient,
+    route: &str,
+    query: &[(&str, Option<String>)],
+    format: &FormatArgs,
+    to_text: fn(&T) -> String,
+) -> Result<(), Failure> {
     let query = serde_urlencoded::to_string(query).map_err(Failure::usage)?;
-    let answer = instance.get(&format!("/api/v1/{path}?{query}"))?;
-    let page = page(&answer)?;
-    let page =
-        if args::wants_json(matches) { format!("{}\n", escaped(answer.json())) } else { page };
-    Ok(try_say(&page)?)
+    let response = client.get(&format!("/api/v1/{route}?{query}"))?;
+    let value = response.read()?;
+    let text =
+        if format.json { format!("{}\n", escaped(response.json())) } else { to_text(&value) };
+    Ok(try_say(&text)?)
 }
 
-/// Refuses what no instance can take for a socket.
-fn socket(text: &str, place: &str) -> Result<(), Failure> {
-    let is_one = Socket::parse(text.trim()).is_some();
-    let why = || Failure::usage(format!("{place}{text:?} is not an IP:PORT or [IP]:PORT"));
-    is_one.then_some(()).ok_or_else(why)
-}
-
-/// Refuses what is no serial, or no count that an instance shows at one time.
-fn number(name: &str, text: &str) -> Result<(), Failure> {
-    let most = if name == "limit" { VIEW_ITEMS_MAX as u64 } else { u64::MAX };
-    let is_good = text.parse::<u64>().is_ok_and(|number| (1..=most).contains(&number));
-    let why = || Failure::usage(format!("--{name} {text:?} is no whole number from 1 to {most}"));
-    is_good.then_some(()).ok_or_else(why)
-}
-
-fn list(list: &List) -> String {
+fn format_list(list: &List) -> String {
     let rows = list.chains.iter().map(|chain| {
         let totals = &chain.totals;
         [
-            called(&chain.name),
+            display_name(&chain.name),
             totals.clients.to_string(),
             totals.cut_off.to_string(),
             totals.links.to_string(),
@@ -98,15 +74,15 @@ fn list(list: &List) -> String {
             totals.asks.to_string(),
         ]
     });
-    let mut page =
+    let mut text =
         table(["CHAIN", "CLIENTS", "CUT OFF", "LINKS", "BROKEN", "WAITING"], rows.collect());
     if list.more {
-        let _ = writeln!(page, "\n{} chains in all; --limit N shows more", list.total);
+        let _ = writeln!(text, "\n{} chains in all; --limit N shows more", list.total);
     }
     let rows = list.terms.iter().map(|terms| {
         let yes_or_no = |is_so: bool| if is_so { "yes" } else { "no" }.to_owned();
         [
-            called(&terms.name),
+            display_name(&terms.name),
             yes_or_no(terms.token),
             yes_or_no(terms.legacy),
             terms.connected.to_string(),
@@ -115,18 +91,17 @@ fn list(list: &List) -> String {
     });
     let rows: Vec<_> = rows.collect();
     if !rows.is_empty() {
-        page.push('\n');
-        page.push_str(&table(["MADE", "TOKEN", "LEGACY", "CONNECTED", "AT MOST"], rows));
+        text.push('\n');
+        text.push_str(&table(["MADE", "TOKEN", "LEGACY", "CONNECTED", "AT MOST"], rows));
     }
-    page
+    text
 }
 
-fn chain(shown: &Window) -> String {
+fn format_chain(shown: &Window) -> String {
     let totals = &shown.totals;
-    let mut page = format!(
-        "chain {}: {} clients, {} links, {} broken, {} waiting, {} cut off; the first comes \
-         first\n\n",
-        called(&shown.name),
+    let mut text = format!(
+        "chain {}: {} clients, {} links, {} broken, {} waiting, {} cut off; oldest first\n\n",
+        display_name(&shown.name),
         totals.clients,
         totals.links,
         totals.broken_links,
@@ -135,7 +110,7 @@ fn chain(shown: &Window) -> String {
     );
     let clients = &shown.window;
     if clients.is_empty() {
-        return page;
+        return text;
     }
     let rows = clients.iter().enumerate().map(|(n, client)| {
         let found = if Some(client.serial) == shown.found { "*" } else { "" };
@@ -146,25 +121,25 @@ fn chain(shown: &Window) -> String {
             plain(&client.head),
             Age(client.joined_ms).to_string(),
             client.instance.0.to_string(),
-            next(client, clients.get(n + 1), is_newest),
+            describe_link(client, clients.get(n + 1), is_newest),
         ]
     });
     let head = ["SERIAL", "TAIL", "HEAD", "AGE", "INSTANCE", "NEXT"];
-    page.push_str(&table(head, rows.collect()));
-    page.push_str(&accounts(clients));
+    text.push_str(&table(head, rows.collect()));
+    text.push_str(&accounts(clients));
     if shown.later {
         let last = clients.last().map(|client| client.serial).or_dash();
         let _ =
-            writeln!(page, "\nmore: --from {last}; one client and its neighbours: --at IP:PORT");
+            writeln!(text, "\nmore: --from {last}; one client and its neighbours: --at IP:PORT");
     }
     let gaps: Vec<String> = shown.gaps.iter().map(ToString::to_string).collect();
     if !gaps.is_empty() {
         let more = if shown.more_gaps { ", ..." } else { "" };
-        let _ = writeln!(page, "\nbroken after: {}{more}", gaps.join(", "));
+        let _ = writeln!(text, "\nbroken after: {}{more}", gaps.join(", "));
     }
     for run in &shown.runs_cut_off {
         let _ = writeln!(
-            page,
+            text,
             "\ncut off for {}: {} clients, from {} to {}: {}; show them: --from {}",
             Age(run.since_ms),
             run.clients,
@@ -174,10 +149,10 @@ fn chain(shown: &Window) -> String {
             run.first
         );
     }
-    page
+    text
 }
 
-/// Shows what only clients of protocol 2 have, if some of these are such.
+/// Returns the table of protocol 2 clients; empty if there are none.
 fn accounts(clients: &[Client]) -> String {
     let known = clients.iter().filter_map(|client| Some((client.serial, client.account.as_ref()?)));
     let link = |LastSent { link, why }: &LastSent| match why {
@@ -190,7 +165,7 @@ fn accounts(clients: &[Client]) -> String {
             account.session.map_or("away".to_owned(), |at| format!("at instance {}", at.0)),
             link(&account.tail),
             link(&account.head),
-            // A stranger's text comes last: it can look like no other cell.
+            // Untrusted text goes last, where it cannot imitate another cell.
             plain(&account.name),
         ]
     });
@@ -199,8 +174,8 @@ fn accounts(clients: &[Client]) -> String {
     if rows.is_empty() { String::new() } else { format!("\n{}", table(head, rows)) }
 }
 
-/// Says how a client stands to the next one.
-fn next(client: &Client, next: Option<&Client>, is_newest: bool) -> String {
+/// Describes the link between a client and its successor.
+fn describe_link(client: &Client, next: Option<&Client>, is_newest: bool) -> String {
     let head = &client.head_side;
     let asks = |side: &Side| match side {
         Side::Asking(ask) => format!(
@@ -235,10 +210,10 @@ fn next(client: &Client, next: Option<&Client>, is_newest: bool) -> String {
     }
 }
 
-fn explanation(explanation: &Explanation) -> String {
-    let mut page = String::new();
+fn format_explanation(explanation: &Explanation) -> String {
+    let mut text = String::new();
     for sentence in &explanation.says {
-        let _ = writeln!(page, "{}", plain(sentence));
+        let _ = writeln!(text, "{}", plain(sentence));
     }
     let events = explanation.events.iter().map(|event| {
         [
@@ -250,18 +225,18 @@ fn explanation(explanation: &Explanation) -> String {
     });
     let events: Vec<_> = events.collect();
     if !events.is_empty() {
-        page.push('\n');
-        page.push_str(&table(["WHEN", "ENTRY", "REQUEST", "WHAT"], events));
+        text.push('\n');
+        text.push_str(&table(["WHEN", "ENTRY", "REQUEST", "WHAT"], events));
     }
     let _ = match explanation.history.since_ms {
-        None => writeln!(page, "\nThis instance remembers nothing that happened yet."),
+        None => writeln!(text, "\nThis instance has recorded no events yet."),
         Some(ms) => {
-            writeln!(page, "\nThis instance remembers what happened in the last {}.", Age(ms))
+            writeln!(text, "\nThis instance's event history covers the last {}.", Age(ms))
         }
     };
-    page
+    text
 }
 
-fn called(name: &str) -> String {
+fn display_name(name: &str) -> String {
     plain(if name.is_empty() { ChainName::DEFAULT } else { name })
 }

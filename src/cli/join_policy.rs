@@ -1,43 +1,41 @@
-//! `EMNetChain chain create`, `chain change`, `chain delete` and `chain drop`: the terms on which
-//! clients join a chain, and the removal of its clients.
+//! `EMNetChain chain create`, `change`, `delete` and `drop`: manage who may join a chain, and
+//! remove its clients.
 
 use std::path::Path;
 
-use clap::ArgMatches;
-
-use super::{admin_client::Remote, args, failure::Failure};
+use super::{
+    admin_client::AdminClient,
+    args::{ChainNameArgs, JoinPolicyArgs},
+    failure::Failure,
+};
 use crate::{
-    config::Sources,
     ops::api::{NewTerms, OneChain},
-    platform::console::try_say,
+    platform::{console::try_say, secrets::read_token},
 };
 
-/// Carries out one of the commands.
-pub(super) fn run(command: &str, matches: &ArgMatches, sources: &Sources) -> Result<(), Failure> {
-    let instance = Remote::of(sources)?;
-    let name = args::chain_name(matches)?;
-    let path = format!("/api/v1/{}", command.replace(' ', "/"));
-    let done = match command {
-        "chain delete" | "chain drop" => instance.post(&path, &OneChain { name })?,
-        _ => instance.post(&path, &terms(name, matches)?)?,
+/// Posts a join policy to the route of `chain create` or `chain change`.
+pub(super) fn set(client: &AdminClient, route: &str, args: JoinPolicyArgs) -> Result<(), Failure> {
+    let JoinPolicyArgs { chain: ChainNameArgs { name }, token_file, max, legacy } = args;
+    let token = match token_file {
+        None => None,
+        Some(file) if file.as_os_str() == "none" => Some(String::new()),
+        Some(file) => Some(read_token_file(&file)?),
     };
-    Ok(try_say(&format!("{done}\n"))?)
+    let outcome = client.post(route, &NewTerms { name, token, max, legacy })?;
+    Ok(try_say(&format!("{outcome}\n"))?)
 }
 
-fn terms(name: String, matches: &ArgMatches) -> Result<NewTerms, Failure> {
-    let token = match args::option(matches, "token-file").as_deref() {
-        None => None,
-        Some("none") => Some(String::new()),
-        Some(file) => Some(args::token(Path::new(file))?),
-    };
-    let max = args::option(matches, "max").map(|text| {
-        let wrong = |_| format!("--max {text:?} is no whole number; 0 is for any number");
-        text.parse().map_err(wrong).map_err(Failure::usage)
-    });
-    let legacy = args::option(matches, "legacy").map(|text| match text.as_str() {
-        "yes" => Ok(true),
-        "no" => Ok(false),
-        _ => Err(Failure::usage(format!("--legacy {text:?} is not known; write yes or no"))),
-    });
-    Ok(NewTerms { name, token, max: max.transpose()?, legacy: legacy.transpose()? })
+/// Posts a chain's name to the route of `chain delete` or `chain drop`.
+pub(super) fn remove(
+    client: &AdminClient,
+    route: &str,
+    args: ChainNameArgs,
+) -> Result<(), Failure> {
+    let outcome = client.post(route, &OneChain { name: args.name })?;
+    Ok(try_say(&format!("{outcome}\n"))?)
+}
+
+/// Reads the file of `--token-file`.
+pub(super) fn read_token_file(file: &Path) -> Result<String, Failure> {
+    read_token(file).map_err(|error| Failure::usage(format!("--token-file {error}")))
 }

@@ -1,18 +1,18 @@
-//! `EMNetChain migrate export | import`: moves the stopped members of a cluster of version 0.2.0 to
-//! the current format.
+//! `EMNetChain migrate export` and `import`: convert the data directories of a stopped 0.2.0
+//! cluster to the current format.
 
 use std::path::{Path, PathBuf};
 
 use super::failure::Failure;
 use crate::{config::Sources, platform::console::try_say, storage};
 
-/// Writes what the cluster begins with into a new file.
+/// Writes the state that the migrated cluster starts from to a new file.
 pub(super) fn export(file: &Path, directories: &[PathBuf]) -> Result<(), Failure> {
     let (backup, from) = storage::export_legacy(directories, file)?;
     Ok(try_say(&format!("{}: from {}, {backup}\n", file.display(), from.display()))?)
 }
 
-/// Replaces the files in one member's data directory by an export.
+/// Replaces the files in one member's data directory with an export.
 pub(super) fn import(file: &Path, sources: &Sources) -> Result<(), Failure> {
     let dir: PathBuf = sources.read_key("data_dir")?;
     let storage::Identity { cluster, node, .. } =

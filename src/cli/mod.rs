@@ -1,9 +1,9 @@
-//! The command line: what the operator asked for, and how the process answers with its exit code.
+//! The command line: parses the arguments, runs the short commands, and returns the rest to `main`
+//! as a [`Task`].
 //!
-//! The seed's own line, `EMNetChain -dis-addr A -chain-addr B`, and its two prompts are served as
-//! ever. Each fault is said in one line for each fault on standard error, and nothing
-//! has started then. Arguments that the seed would have ignored are refused, because they are
-//! slips.
+//! The invocation of the original implementation, `EMNetChain -dis-addr A -chain-addr B`, still
+//! works, and so do its two prompts. Arguments that it ignored are rejected as likely typos. Each
+//! usage or configuration error is reported as one line on stderr, before anything starts.
 
 mod admin_client;
 mod args;
@@ -11,220 +11,190 @@ mod backup;
 mod cluster;
 mod compat;
 mod failure;
+mod flags;
+mod help;
 mod inspect;
 mod join_policy;
+mod manual;
 mod migrate;
 mod node;
+mod parse;
 mod replace;
 mod table;
+mod usage;
 
 use std::{
-    ffi::{OsStr, OsString},
+    ffi::OsString,
     io::{self, BufRead as _, Read as _},
     path::PathBuf,
 };
 
-use clap::ArgMatches;
+use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
 
 pub use self::compat::{Exit, announce, complain};
-use self::failure::Failure;
+use self::{
+    admin_client::AdminClient,
+    args::{ChainCommand, Cli, CliCommand, ConfigCommand, MigrateCommand},
+    failure::Failure,
+};
 use crate::{
     base::ids::InstanceId,
-    config::{Config, Sources},
+    config::{Config, Sources, key},
     platform::console::{say, try_say},
 };
 
-/// The task that is left when the command line is read.
+/// The work that remains for `main` once the command line has been handled.
 #[derive(Debug)]
 pub enum Task {
-    /// Write the registry of a stopped instance into a new file.
+    /// Write the registry of a stopped instance to a new file.
     Backup {
-        /// Its data directory.
+        /// The instance's data directory.
         data_dir: PathBuf,
-        /// The file.
+        /// The file to create.
         file: PathBuf,
     },
-    /// Check the data directory.
+    /// Verify a data directory.
     Check {
-        /// Which one.
+        /// The directory.
         data_dir: PathBuf,
     },
-    /// Nothing: it is done.
+    /// The command has finished; exit with this code.
     Nothing(Exit),
-    /// Found a new cluster with the registry of a backup.
+    /// Bootstrap a new cluster from a backup.
     Restore {
         /// The backup.
         file: PathBuf,
-        /// The new data directory.
+        /// The data directory to create.
         data_dir: PathBuf,
-        /// The number of the instance in it.
+        /// The id of the restored instance.
         node: InstanceId,
     },
-    /// Serve.
+    /// Run an instance.
     Serve {
-        /// The configuration.
+        /// The validated configuration.
         config: Box<Config>,
-        /// Where it came from, to read it again.
+        /// Its sources, for reloading.
         sources: Sources,
     },
 }
 
-/// Reads the command line of this process and does what can be done at once.
+/// Parses the command line of this process, and runs the command unless it is another [`Task`].
 pub fn start() -> Task {
-    let arguments: Vec<OsString> = std::env::args_os().collect();
-    let is_bare = arguments.len() <= 1;
-    match args::command().try_get_matches_from(args::with_two_dashes(arguments)) {
-        Ok(matches) => match carry_out(&matches, is_bare) {
-            Ok(task) => task,
-            Err(failure) => Task::Nothing(failure.tell()),
-        },
+    match parse_arguments(std::env::args_os()) {
+        Ok((cli, matches)) => {
+            run(cli, &matches).unwrap_or_else(|failure| Task::Nothing(failure.report()))
+        }
+        // Help and version.
         Err(error) if !error.use_stderr() => Task::Nothing(say(&error.render().to_string())),
-        Err(error) => Task::Nothing(Failure::usage(args::fault(&error)).tell()),
+        Err(error) => Task::Nothing(Failure::usage(usage::describe(&error)).report()),
     }
 }
 
-fn carry_out(matches: &ArgMatches, is_bare: bool) -> Result<Task, Failure> {
-    // A node is no instance, and has nothing of an instance's configuration.
-    if matches.subcommand_name() == Some("node") {
-        return Ok(Task::Nothing(node::run(matches)));
+/// Returns the command, and the matches that hold the settings.
+fn parse_arguments(
+    arguments: impl IntoIterator<Item = OsString>,
+) -> Result<(Cli, ArgMatches), clap::Error> {
+    let arguments = flags::normalise(arguments);
+    let mut definition = Cli::command();
+    // An override would replace `--help` too, so it is set only for `-h`.
+    if arguments.iter().any(|argument| argument == "-h") {
+        definition = definition.override_help(help::SUMMARY);
     }
+    let matches = definition.try_get_matches_from(arguments)?;
+    Ok((Cli::from_arg_matches(&matches)?, matches))
+}
+
+fn run(cli: Cli, matches: &ArgMatches) -> Result<Task, Failure> {
+    let command = cli.command.unwrap_or(CliCommand::Serve);
+    let mut sources = sources(&command, matches)?;
+    match command {
+        CliCommand::Serve => {
+            if std::env::args_os().len() <= 1 {
+                prompt_for_addresses(&mut sources)?;
+            }
+            return Ok(Task::Serve { config: Box::new(sources.read()?), sources });
+        }
+        CliCommand::Node(args) => return Ok(Task::Nothing(node::run(&args))),
+        CliCommand::Backup { file } if sources.is_flag(key("data_dir")) => {
+            return Ok(Task::Backup { data_dir: sources.read_key("data_dir")?, file });
+        }
+        CliCommand::Backup { file } => backup::run(&file, &sources)?,
+        CliCommand::Restore { file } => {
+            let data_dir = sources.read_key("data_dir")?;
+            return Ok(Task::Restore { file, data_dir, node: sources.read_key("node_id")? });
+        }
+        CliCommand::Check => return Ok(Task::Check { data_dir: sources.read_key("data_dir")? }),
+        CliCommand::Chain(command) => run_chain(command, &AdminClient::new(&sources)?)?,
+        CliCommand::Explain { socket, format } => {
+            inspect::explain(&AdminClient::new(&sources)?, &socket, &format)?;
+        }
+        CliCommand::Cluster(command) => cluster::run(command, &sources)?,
+        CliCommand::Health => {
+            AdminClient::new(&sources)?.check_ready()?;
+            try_say("ready\n")?;
+        }
+        CliCommand::Migrate(MigrateCommand::Export { file, directories }) => {
+            migrate::export(&file, &directories)?;
+        }
+        CliCommand::Migrate(MigrateCommand::Import { file }) => migrate::import(&file, &sources)?,
+        CliCommand::Config(ConfigCommand::Check) => check_config(&sources)?,
+        CliCommand::Config(ConfigCommand::Print) => try_say(&sources.page()?)?,
+        CliCommand::Id => try_say(&format!("{:032x}\n", random_id()?))?,
+        CliCommand::Completions { shell } => try_say(&manual::completions(shell))?,
+        CliCommand::Man => try_say(&manual::man_page())?,
+    }
+    Ok(Task::Nothing(Exit::Clean))
+}
+
+fn run_chain(command: ChainCommand, client: &AdminClient) -> Result<(), Failure> {
+    match command {
+        ChainCommand::List(args) => inspect::list_chains(client, &args),
+        ChainCommand::Show(args) => inspect::show_chain(client, args),
+        ChainCommand::Create(args) => join_policy::set(client, "/api/v1/chain/create", args),
+        ChainCommand::Change(args) => join_policy::set(client, "/api/v1/chain/change", args),
+        ChainCommand::Delete(args) => join_policy::remove(client, "/api/v1/chain/delete", args),
+        ChainCommand::Drop(args) => join_policy::remove(client, "/api/v1/chain/drop", args),
+    }
+}
+
+/// Gathers flags, environment and configuration file. No value is parsed yet.
+fn sources(command: &CliCommand, matches: &ArgMatches) -> Result<Sources, Failure> {
     let mut sources = Sources::default();
     sources.give_environment(|name| std::env::var_os(name));
-    let mut file = std::env::var_os("EMNETCHAIN_CONFIG").filter(|path| !path.is_empty());
-    let by_environment = file.clone();
-    let words = collect_flags(matches, &mut sources, &mut file)?;
-    // A command that is told which instance to ask needs no file. The service's own, which the
-    // environment names to all, may be one that its caller cannot read.
-    let is_told = sources.gives(Config::key("http_addr").expect("it is a key"));
-    let is_asking = words.first().is_some_and(|word| ASKING.contains(&word.as_str()));
-    let is_dispensable = is_told && is_asking && file == by_environment;
-    let is_there = |file: &OsString| std::fs::File::open(file).is_ok();
-    if let Some(file) = file.filter(|file| !is_dispensable || is_there(file)) {
+    let from_environment = std::env::var_os("EMNETCHAIN_CONFIG").filter(|path| !path.is_empty());
+    let file = flags::collect(matches, &mut sources)?.or_else(|| from_environment.clone());
+    // EMNETCHAIN_CONFIG may be set system-wide to a file that only the server can read. A command
+    // that has been given the instance's address can do without it.
+    let is_optional =
+        command.uses_admin_api() && file == from_environment && sources.gives(key("http_addr"));
+    if let Some(file) = file.filter(|file| !is_optional || std::fs::File::open(file).is_ok()) {
         sources.give_file(file.into());
     }
-    let operand = args::operand(matches);
-    let command = words.join(" ");
-    if WRITING.contains(&command.as_str()) && operand.as_deref() == Some(OsStr::new("-")) {
-        return Err(Failure::usage(format!(
-            "{command} writes files, reads them back and syncs them, which `-` cannot do; name one"
-        )));
-    }
-    let file = || operand.clone().map(PathBuf::from).expect("it is refused without");
-    match command.as_str() {
-        "backup" if !sources.is_flag(Config::key("data_dir").expect("it is a key")) => {
-            Ok(ended(backup::run(&file(), &sources)))
-        }
-        "backup" => {
-            let data_dir = sources.read_key("data_dir")?;
-            Ok(Task::Backup { data_dir, file: file() })
-        }
-        "check" => Ok(Task::Check { data_dir: sources.read_key("data_dir")? }),
-        "config check" => check_config(&sources),
-        "config print" => Ok(Task::Nothing(say(&sources.page()?))),
-        "restore" => {
-            let data_dir = sources.read_key("data_dir")?;
-            let node = sources.read_key("node_id")?;
-            Ok(Task::Restore { file: file(), data_dir, node })
-        }
-        "migrate export" => Ok(ended(migrate::export(&file(), &args::directories(matches)))),
-        "migrate import" => Ok(ended(migrate::import(&file(), &sources))),
-        "id" => Ok(Task::Nothing(say(&format!("{:032x}\n", random_id()?)))),
-        "health" => {
-            admin_client::Remote::of(&sources)?.check_ready()?;
-            Ok(Task::Nothing(say("ready\n")))
-        }
-        "cluster replace" => Ok(ended(replace::run(matches, &sources))),
-        command if command.starts_with("cluster ") => {
-            let command = command.trim_start_matches("cluster ");
-            let operand = operand.as_ref().and_then(|text| text.to_str()).map(str::trim);
-            Ok(ended(cluster::run(command, operand, args::wants_json(matches), &sources)))
-        }
-        command @ ("chain list" | "chain show" | "explain") => {
-            Ok(ended(inspect::run(command, matches, &sources)))
-        }
-        command if command.starts_with("chain ") => {
-            Ok(ended(join_policy::run(command, matches, &sources)))
-        }
-        _ => {
-            if is_bare {
-                ask_for_addresses(&mut sources)?;
-            }
-            let config = Box::new(sources.read()?);
-            Ok(Task::Serve { config, sources })
-        }
-    }
+    Ok(sources)
 }
 
-fn check_config(sources: &Sources) -> Result<Task, Failure> {
+fn check_config(sources: &Sources) -> Result<(), Failure> {
     let names: Vec<OsString> = std::env::vars_os().map(|(name, _)| name).collect();
     sources.check(names.iter().filter_map(|name| name.to_str()))?;
-    Ok(Task::Nothing(say("the configuration is good\n")))
+    Ok(try_say("the configuration is good\n")?)
 }
 
-/// The commands whose operand is written.
-const WRITING: [&str; 3] = ["backup", "cluster certs", "migrate export"];
-
-/// The commands that ask a running instance, by their first words.
-const ASKING: [&str; 5] = ["backup", "chain", "cluster", "explain", "health"];
-
-/// Ends a command that was carried out here.
-fn ended(answer: Result<(), Failure>) -> Task {
-    Task::Nothing(answer.map_or_else(Failure::tell, |()| Exit::Clean))
-}
-
-/// Moves the flags into the sources, from the outermost word to the innermost, and returns the
-/// words of the command.
-fn collect_flags(
-    matches: &ArgMatches,
-    sources: &mut Sources,
-    file: &mut Option<OsString>,
-) -> Result<Vec<String>, Failure> {
-    let mut words = Vec::new();
-    let mut given = Vec::new();
-    let mut level = Some(matches);
-    while let Some(matches) = level {
-        for id in matches.ids().map(clap::Id::as_str) {
-            if args::OWN.contains(&id) {
-                continue;
-            }
-            let Some(values) = matches.get_many::<OsString>(id) else { continue };
-            // A list is given by one flag, or by several.
-            let values: Vec<_> = values.map(OsString::as_os_str).collect();
-            let value = values.join(OsStr::new(","));
-            if given.contains(&id) {
-                let flag = id.replace('_', "-");
-                return Err(Failure::usage(format!("--{flag} is given twice")));
-            }
-            given.push(id);
-            match Config::key(id) {
-                Some(key) => sources.give_flag(key, value),
-                None => *file = Some(value),
-            }
-        }
-        level = matches.subcommand().map(|(word, matches)| {
-            words.push(word.to_owned());
-            matches
-        });
-    }
-    Ok(words)
-}
-
-/// Asks the seed's two questions, for what neither the environment nor a file answers.
-fn ask_for_addresses(sources: &mut Sources) -> Result<(), Failure> {
-    let questions = [
-        ("dis_addr", "insert ipv4:port for emdisi server :"),
-        ("chain_addr", "insert ipv4:port for emnetchain server "),
+/// Shows the two prompts of the original implementation, for the addresses that neither the
+/// environment nor the file sets.
+fn prompt_for_addresses(sources: &mut Sources) -> Result<(), Failure> {
+    let prompts = [
+        (key("dis_addr"), "insert ipv4:port for emdisi server :"),
+        (key("chain_addr"), "insert ipv4:port for emnetchain server "),
     ];
-    for (name, question) in questions {
-        let key = Config::key(name).expect("the seed's addresses are keys");
+    for (key, prompt) in prompts {
         if sources.gives(key) {
             continue;
         }
-        // An answer can be typed without the question.
-        drop(try_say(&format!("{question}\n")));
+        // Input can still be read if stdout is closed.
+        drop(try_say(&format!("{prompt}\n")));
         let mut line = Vec::new();
-        let answer = io::stdin().lock().take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
-        if answer.is_err() || line.is_empty() {
+        let result = io::stdin().lock().take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
+        if result.is_err() || line.is_empty() {
             let (flag, value) = (key.flag(), key.placeholder);
             return Err(Failure::usage(format!(
                 "--{flag} is missing: the input ended before an address was typed; type one, or \
@@ -237,13 +207,13 @@ fn ask_for_addresses(sources: &mut Sources) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A typed address, in bytes: many times the longest one.
+/// Bounds the input read at a prompt; many times the longest address.
 const LINE_BYTES_MAX: u64 = 1024;
 
-/// 128 random bits: unique without asking an instance.
+/// Returns 128 random bits, which are unique without contacting an instance.
 fn random_id() -> Result<u128, Failure> {
     let mut id = [0; 16];
-    let none = |error| Failure::system(format!("the system has no random bits: {error}"));
-    getrandom::fill(&mut id).map_err(none)?;
+    getrandom::fill(&mut id)
+        .map_err(|error| Failure::internal(format!("cannot generate random bytes: {error}")))?;
     Ok(u128::from_ne_bytes(id))
 }

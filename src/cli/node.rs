@@ -1,20 +1,18 @@
-//! `EMNetChain node`: a node of a chain for people. It shows its links, chats along the chain, and
-//! sends a token round that measures it. It uses nothing but [`crate::client`], as any program can.
+//! `EMNetChain node`: a command-line client. It joins a chain, shows its links, broadcasts stdin
+//! and measures round trips. It uses only the public API of [`crate::client`].
 
 use std::{
     cell::Cell,
     io::{self, BufRead, IsTerminal as _, Read as _},
     net::IpAddr,
-    path::PathBuf,
     pin::pin,
     time::{Duration, Instant},
 };
 
-use clap::ArgMatches;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use super::{args, failure::Failure};
+use super::{args::NodeArgs, failure::Failure, join_policy::read_token_file};
 use crate::{
     base::{
         clock,
@@ -31,95 +29,94 @@ use crate::{
     },
 };
 
-/// Between two rounds of the token, and how long one is waited for: a repair takes less.
-const ROUND_EVERY: Duration = Duration::from_secs(1);
-const ROUND_MAX: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Links that a token passes at most: the node that waits for it may be gone.
+/// After this a probe counts as lost. A repair takes less.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The hop limit of a probe, whose origin may have left the chain.
 const HOPS_MAX: u32 = 10_000;
 
 /// The time to flush after a signal.
 const STOP_LINGER: Duration = Duration::from_secs(2);
 
-/// Clears the living line and returns to its begin.
+/// Moves the cursor to the start of the status line and clears it.
 const CLEAR: &str = "\r\x1b[K";
 
 /// Runs a node until a signal stops it, or its standard input ends.
-pub(super) fn run(matches: &ArgMatches) -> Exit {
-    let url = args::operand(matches).expect("it is refused without");
+pub(super) fn run(args: &NodeArgs) -> Exit {
     // The node gets a thread of its own, so that its links survive while standard output blocks.
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
-        Err(error) => return Failure::system(format!("the node cannot start: {error}")).tell(),
+        Err(error) => return Failure::internal(format!("the node cannot start: {error}")).report(),
     };
     let exit = runtime.block_on(async {
-        let options = match options(matches) {
+        let options = match options(args) {
             Ok(options) => options,
-            Err(failure) => return failure.tell(),
+            Err(failure) => return failure.report(),
         };
-        let url = url.to_string_lossy();
-        if !options.token.is_empty() && is_open(&url) {
+        let url = args.url.to_string_lossy();
+        if !options.token.is_empty() && is_plaintext_remote(&url) {
             complain(&format!(
-                "all that are on the way to {url} can read the token; emnets:// keeps it secret"
+                "the token is sent to {url} in plaintext; use emnets:// to protect it"
             ));
         }
         let mut chain = match Chain::join_with(&url, &options).await {
             Ok(chain) => chain,
-            Err(error) => return refused(&error),
+            Err(error) => return report_join_error(&error),
         };
         chain.set_backpressure(true);
         let on_stop =
             if options.secret_file.is_some() { CloseMode::Detach } else { CloseMode::Leave };
-        let screen = Screen {
+        let printer = Printer {
             name: options.name,
-            is_json: args::wants_json(matches),
-            is_living: io::stdout().is_terminal() && !args::is_set(matches, "stdin"),
+            is_json: args.json,
+            has_status_line: io::stdout().is_terminal() && !args.stdin,
         };
-        let lines = args::is_set(matches, "stdin").then(typed);
-        // In containers, many processes have one id.
-        let home = getrandom::u32().unwrap_or_else(|_| std::process::id());
-        let rounds = args::is_set(matches, "pass").then(|| Rounds::new(home));
-        let exit = match attend(&mut chain, &screen, lines, rounds, on_stop).await {
+        let lines = args.stdin.then(stdin_lines);
+        // Process ids are not unique across containers.
+        let origin = getrandom::u32().unwrap_or_else(|_| std::process::id());
+        let meter = args.pass.then(|| RoundTripMeter::new(origin));
+        let exit = match event_loop(&mut chain, &printer, lines, meter, on_stop).await {
             Ok(exit) => exit,
-            Err(Mute::Unheard) => Exit::Clean,
-            Err(Mute::Unsaid) => Exit::Disk,
-            Err(Mute::Refused) => Exit::Unavailable,
+            Err(EarlyExit::BrokenPipe) => Exit::Clean,
+            Err(EarlyExit::WriteFailed) => Exit::Disk,
+            Err(EarlyExit::Refused) => Exit::Unavailable,
         };
         // After a failed write the node is still running.
         chain.close(on_stop, STOP_LINGER);
         while chain.next().await.is_some() {}
         exit
     });
-    // The thread that reads standard input may wait there for ever.
+    // The thread that reads standard input may block forever.
     runtime.shutdown_background();
     exit
 }
 
-/// Returns whether what is said to a service crosses a network without TLS.
-fn is_open(url: &str) -> bool {
+/// Returns whether traffic to the service crosses a network without TLS.
+fn is_plaintext_remote(url: &str) -> bool {
     url.parse::<ServiceUrl>().is_ok_and(|url| {
         let host = &url.chain.host;
-        let is_here = host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());
-        url.scheme != Scheme::Secure && !is_here
+        let is_local = host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());
+        url.scheme != Scheme::Secure && !is_local
     })
 }
 
-fn options(matches: &ArgMatches) -> Result<NodeOptions, Failure> {
-    let file = |name| args::option(matches, name).map(PathBuf::from);
-    let token = file("token-file").map(|path| args::token(&path)).transpose()?;
-    let name = args::option(matches, "name");
+fn options(args: &NodeArgs) -> Result<NodeOptions, Failure> {
+    let token = args.token_file.as_deref().map(read_token_file).transpose()?;
+    let name = args.name.as_ref().map(|name| name.to_string_lossy().into_owned());
     Ok(NodeOptions {
         name: name.unwrap_or_else(|| format!("node-{}", std::process::id())),
         data: String::new(),
         token: token.unwrap_or_default(),
-        ca: file("ca"),
-        secret_file: file("secret-file"),
+        ca: args.ca.clone(),
+        secret_file: args.secret_file.clone(),
     })
 }
 
-fn refused(error: &JoinFailed) -> Exit {
+fn report_join_error(error: &JoinFailed) -> Exit {
     let source = std::error::Error::source(error).map(|source| format!(": {source}"));
     complain(&format!("{error}{}", source.unwrap_or_default()));
     match error {
@@ -130,8 +127,8 @@ fn refused(error: &JoinFailed) -> Exit {
     }
 }
 
-/// Returns the lines of standard input, as they are typed.
-fn typed() -> mpsc::Receiver<String> {
+/// Reads standard input line by line, on a thread of its own.
+fn stdin_lines() -> mpsc::Receiver<String> {
     let (sender, lines) = mpsc::channel(1);
     std::thread::spawn(move || {
         let mut input = io::stdin().lock();
@@ -145,8 +142,8 @@ fn typed() -> mpsc::Receiver<String> {
     lines
 }
 
-/// Reads a line; `None` at the end. Of one that is longer than any message only the beginning is
-/// kept, so that input without an end fills no memory.
+/// Reads a line; `None` at EOF. A line that is too long for a message is truncated to one byte over
+/// the limit, so that input without newlines cannot exhaust memory.
 fn read_line(input: &mut impl BufRead) -> Option<Vec<u8>> {
     let (mut line, most) = (Vec::new(), LINK_MESSAGE_BYTES_MAX + 1);
     input.take(most as u64).read_until(b'\n', &mut line).ok()?;
@@ -156,18 +153,18 @@ fn read_line(input: &mut impl BufRead) -> Option<Vec<u8>> {
     (!line.is_empty()).then_some(line)
 }
 
-/// Prints events and sends lines, both at once, until the node has ended.
-async fn attend(
+/// Prints events and sends lines, concurrently, until the node has ended.
+async fn event_loop(
     chain: &mut Chain,
-    screen: &Screen,
+    printer: &Printer,
     lines: Option<mpsc::Receiver<String>>,
-    mut rounds: Option<Rounds>,
+    mut meter: Option<RoundTripMeter>,
     on_stop: CloseMode,
-) -> Result<Exit, Mute> {
+) -> Result<Exit, EarlyExit> {
     let (reads_input, unsent) = (lines.is_some(), Cell::new(0));
-    let mut input = pin!(send_lines(lines, chain.sender(), &screen.name, &unsent));
+    let mut input = pin!(send_lines(lines, chain.sender(), &printer.name, &unsent));
     let mut stop = pin!(signals::stopped());
-    let mut second = tokio::time::interval(ROUND_EVERY);
+    let mut ticker = tokio::time::interval(PROBE_INTERVAL);
     let (mut flushed, mut is_stopped) = (None, false);
     loop {
         tokio::select! {
@@ -177,26 +174,26 @@ async fn attend(
             }
             event = chain.next() => {
                 let Some(event) = event else { break };
-                match RoundToken::of(&event) {
-                    Some((part, token)) => {
-                        welcome(token, part, chain, screen, rounds.as_mut()).await?;
+                match RoundTripProbe::from_event(&event) {
+                    Some((part, probe)) => {
+                        handle_probe(probe, part, chain, printer, meter.as_mut()).await?;
                     }
-                    None => screen.tell(&event)?,
+                    None => printer.print_event(&event)?,
                 }
             }
             result = &mut input, if flushed.is_none() => {
                 flushed = Some(result);
                 chain.close(CloseMode::Leave, LINK_DELIVERY_TIMEOUT);
             }
-            _ = second.tick() => {
-                if let Some(rounds) = &mut rounds {
-                    rounds.begin(chain).await;
+            _ = ticker.tick() => {
+                if let Some(meter) = &mut meter {
+                    meter.send(chain).await;
                 }
             }
         }
-        screen.live(&chain.status())?;
+        printer.redraw_status(&chain.status())?;
     }
-    if screen.is_living {
+    if printer.has_status_line {
         write("\n")?;
     }
     let flushed = flushed.unwrap_or(Ok(())).and(chain.flush().await);
@@ -242,56 +239,56 @@ fn describe_loss(error: FlushError, deadline: Duration, status: &Status) -> Stri
     }
 }
 
-/// Returns whether a trouble concerns a neighbour, and not the service.
+/// Returns whether an error concerns a neighbour rather than the service.
 fn is_about_link(trouble: &Trouble) -> bool {
     [Trouble::UNREACHABLE, Trouble::UNDELIVERED].contains(&trouble.code.as_str())
 }
 
-/// Takes a token that came by one side: it is home, or goes on.
-async fn welcome(
-    token: RoundToken,
-    came_by: Part,
+/// Reports a probe that has completed its round trip, or forwards it.
+async fn handle_probe(
+    probe: RoundTripProbe,
+    ingress: Part,
     chain: &Chain,
-    screen: &Screen,
-    rounds: Option<&mut Rounds>,
-) -> Result<(), Mute> {
-    let own = rounds.filter(|rounds| rounds.home == token.home);
-    match own.map(|rounds| rounds.take(chain, came_by, token)) {
-        Some(Visit::Home(time)) => screen.tell_round(token, time)?,
-        Some(Visit::Late) => {}
-        Some(Visit::Onward) | None => token.pass(chain, came_by).await,
+    printer: &Printer,
+    meter: Option<&mut RoundTripMeter>,
+) -> Result<(), EarlyExit> {
+    let own = meter.filter(|meter| meter.origin == probe.origin);
+    match own.map(|meter| meter.receive(chain, ingress, probe)) {
+        Some(ProbeProgress::Complete(time)) => printer.print_round(probe, time)?,
+        Some(ProbeProgress::Stale) => {}
+        Some(ProbeProgress::Halfway) | None => probe.forward(chain, ingress).await,
     }
     Ok(())
 }
 
-/// The reason why a node ends before its user ends it.
-enum Mute {
-    /// The service has refused it, which has been complained of.
+/// Why a node exits before it is asked to.
+enum EarlyExit {
+    /// The service refused the node. Already reported on stderr.
     Refused,
-    /// Its reader is gone.
-    Unheard,
-    /// It cannot be written, which has been complained of.
-    Unsaid,
+    /// The reader of standard output closed the pipe.
+    BrokenPipe,
+    /// Writing to standard output failed. Already reported on stderr.
+    WriteFailed,
 }
 
-fn write(text: &str) -> Result<(), Mute> {
+fn write(text: &str) -> Result<(), EarlyExit> {
     match say_on(text) {
         Ok(true) => Ok(()),
-        Ok(false) => Err(Mute::Unheard),
-        Err(OutputError) => Err(Mute::Unsaid),
+        Ok(false) => Err(EarlyExit::BrokenPipe),
+        Err(OutputError) => Err(EarlyExit::WriteFailed),
     }
 }
 
-/// Standard output: one living line in a terminal, else a line for each event.
-struct Screen {
+/// Prints one line per event and, on a terminal, a status line that is redrawn in place.
+struct Printer {
     name: String,
     is_json: bool,
-    is_living: bool,
+    has_status_line: bool,
 }
 
-impl Screen {
-    fn say(&self, text: &str, json: &Value) -> Result<(), Mute> {
-        let clear = if self.is_living { CLEAR } else { "" };
+impl Printer {
+    fn print(&self, text: &str, json: &Value) -> Result<(), EarlyExit> {
+        let clear = if self.has_status_line { CLEAR } else { "" };
         if self.is_json {
             write(&format!("{}\n", escaped(json)))
         } else {
@@ -299,9 +296,9 @@ impl Screen {
         }
     }
 
-    fn tell(&self, event: &Event) -> Result<(), Mute> {
+    fn print_event(&self, event: &Event) -> Result<(), EarlyExit> {
         match event {
-            Event::Up { part, peer } => self.say(
+            Event::Up { part, peer } => self.print(
                 &format!("* {part} linked with {peer}"),
                 &json!({
                     "event": "up",
@@ -311,17 +308,17 @@ impl Screen {
                     "name": peer.name,
                 }),
             ),
-            Event::Down { part, why } => self.say(
+            Event::Down { part, why } => self.print(
                 &format!("* {part} lost its neighbour: {why}"),
                 &json!({"event": "down", "part": part.as_str(), "why": why.to_string()}),
             ),
             Event::Broadcast { bytes, .. } => {
                 let text = plain(&String::from_utf8_lossy(bytes));
-                self.say(&text, &json!({"event": "message", "text": text}))
+                self.print(&text, &json!({"event": "message", "text": text}))
             }
             Event::Refused(trouble) => {
                 complain(&format!("the service refuses this node: {trouble}"));
-                Err(Mute::Refused)
+                Err(EarlyExit::Refused)
             }
             Event::Status(Status { id, trouble, .. }) => {
                 let text = match (id, trouble) {
@@ -331,35 +328,34 @@ impl Screen {
                     (None, None) => "* the service is reached".to_owned(),
                 };
                 let trouble = trouble.as_ref().map(ToString::to_string);
-                self.say(&text, &json!({"event": "service", "id": id, "trouble": trouble}))
+                self.print(&text, &json!({"event": "service", "id": id, "trouble": trouble}))
             }
-            Event::Missed { count } => self.say(
+            Event::Missed { count } => self.print(
                 &format!("* missed {count} events"),
                 &json!({"event": "missed", "count": count}),
             ),
-            // A neighbour that is another program may say anything to us.
+            // Direct messages of other applications are not for us.
             Event::Message { .. } => Ok(()),
         }
     }
 
-    fn tell_round(&self, token: RoundToken, time: Duration) -> Result<(), Mute> {
-        let (nodes, ms) = (token.hops / 2 + 1, time.as_secs_f64() * 1000.0);
-        self.say(
-            &format!("round {}: {nodes} nodes there and back in {ms:.1} ms", token.round),
-            &json!({"event": "round", "round": token.round, "nodes": nodes, "ms": ms}),
+    fn print_round(&self, probe: RoundTripProbe, time: Duration) -> Result<(), EarlyExit> {
+        let (nodes, ms) = (probe.hops / 2 + 1, time.as_secs_f64() * 1000.0);
+        self.print(
+            &format!("round {}: {nodes} nodes there and back in {ms:.1} ms", probe.round),
+            &json!({"event": "round", "round": probe.round, "nodes": nodes, "ms": ms}),
         )
     }
 
-    /// Writes the living line again.
-    fn live(&self, status: &Status) -> Result<(), Mute> {
-        if !self.is_living || self.is_json {
+    fn redraw_status(&self, status: &Status) -> Result<(), EarlyExit> {
+        if !self.has_status_line || self.is_json {
             return Ok(());
         }
         let side = |neighbour: &Neighbour| match neighbour {
             Neighbour::Up { peer, round_trip } => {
                 format!("↔ {peer}, {:.1} ms", round_trip.as_secs_f64() * 1000.0)
             }
-            Neighbour::Greeted { peer } => format!("greets {peer}"),
+            Neighbour::Greeted { peer } => format!("connecting to {peer}"),
             Neighbour::Missing => "no neighbour yet".to_owned(),
         };
         let trouble = status.trouble.as_ref().filter(|trouble| !is_about_link(trouble));
@@ -374,95 +370,98 @@ impl Screen {
     }
 }
 
-/// A message that every node passes on, to the newest node, back to the first, and home.
+/// A message that every node forwards: to the newest node, back to the oldest, and to its origin.
+/// On the wire it is `token ORIGIN ROUND HOPS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct RoundToken {
-    /// The process that sent it.
-    home: u32,
+struct RoundTripProbe {
+    /// The random id of the node that sent it.
+    origin: u32,
     round: u32,
-    /// Links that it has passed.
+    /// The number of links crossed.
     hops: u32,
 }
 
-impl RoundToken {
-    /// Reads a token that a neighbour sent, and the side that it came by.
-    fn of(event: &Event) -> Option<(Part, Self)> {
+impl RoundTripProbe {
+    /// Returns the probe in an event, and the side on which it arrived.
+    fn from_event(event: &Event) -> Option<(Part, Self)> {
         let Event::Message { part, bytes } = event else { return None };
         let text = str::from_utf8(bytes).ok()?.strip_prefix("token ")?;
         let mut numbers = text.split(' ').map(|number| number.parse().ok());
         let mut next = || numbers.next().flatten();
-        let (home, round) = (next()?, next()?);
+        let (origin, round) = (next()?, next()?);
         let hops = next().filter(|hops| *hops <= HOPS_MAX)?;
-        Some((*part, Self { home, round, hops }))
+        Some((*part, Self { origin, round, hops }))
     }
 
-    /// Sends it on, away from the side that it came by; at an end of the chain it turns.
-    async fn pass(mut self, chain: &Chain, came_by: Part) {
-        let onward = came_by.opposite();
-        let to = if has(chain, onward) { onward } else { came_by };
+    /// Sends the probe out of the other side, or back at an end of the chain.
+    async fn forward(mut self, chain: &Chain, ingress: Part) {
+        let onward = ingress.opposite();
+        let to = if is_linked(chain, onward) { onward } else { ingress };
         self.hops += 1;
         if self.hops > HOPS_MAX {
             return;
         }
-        let Self { home, round, hops } = self;
-        // The node is ending; so does the token.
-        let _ = chain.send_reliable(to, format!("token {home} {round} {hops}")).await;
+        let Self { origin, round, hops } = self;
+        // This fails only when the node is shutting down.
+        let _ = chain.send_reliable(to, format!("token {origin} {round} {hops}")).await;
     }
 }
 
-fn has(chain: &Chain, part: Part) -> bool {
+fn is_linked(chain: &Chain, part: Part) -> bool {
     let status = chain.status();
     let neighbour = if part == Part::Head { status.head } else { status.tail };
     matches!(neighbour, Neighbour::Up { .. })
 }
 
-/// The rounds of this node's own token.
-struct Rounds {
-    home: u32,
+/// Sends this node's probes, one at a time, and times them.
+struct RoundTripMeter {
+    origin: u32,
     round: u32,
-    /// When the present round began, until it ends.
-    since: Option<Instant>,
+    /// When the probe in flight was sent.
+    sent_at: Option<Instant>,
 }
 
-impl Rounds {
-    fn new(home: u32) -> Self {
-        Self { home, round: 0, since: None }
+impl RoundTripMeter {
+    fn new(origin: u32) -> Self {
+        Self { origin, round: 0, sent_at: None }
     }
 
-    /// Sends the token off, unless it is still on its way.
-    async fn begin(&mut self, chain: &Chain) {
+    /// Sends a probe, unless one is in flight.
+    async fn send(&mut self, chain: &Chain) {
         let now = clock::now();
-        let is_on_its_way = self.since.is_some_and(|since| now < since + ROUND_MAX);
-        if is_on_its_way || !(has(chain, Part::Head) || has(chain, Part::Tail)) {
+        let is_in_flight = self.sent_at.is_some_and(|sent_at| now < sent_at + PROBE_TIMEOUT);
+        if is_in_flight || !(is_linked(chain, Part::Head) || is_linked(chain, Part::Tail)) {
             return;
         }
         self.round += 1;
-        self.since = Some(now);
-        RoundToken { home: self.home, round: self.round, hops: 0 }.pass(chain, Part::Tail).await;
+        self.sent_at = Some(now);
+        RoundTripProbe { origin: self.origin, round: self.round, hops: 0 }
+            .forward(chain, Part::Tail)
+            .await;
     }
 
-    /// Takes the node's own token.
-    fn take(&mut self, chain: &Chain, came_by: Part, token: RoundToken) -> Visit {
-        let Some(since) = self.since.filter(|_| token.round == self.round) else {
-            return Visit::Late;
+    /// Handles a probe that this node sent.
+    fn receive(&mut self, chain: &Chain, ingress: Part, probe: RoundTripProbe) -> ProbeProgress {
+        let Some(sent_at) = self.sent_at.filter(|_| probe.round == self.round) else {
+            return ProbeProgress::Stale;
         };
-        // It leaves by the head first, so by the tail it comes home from both ends.
-        if came_by == Part::Head && has(chain, Part::Tail) {
-            return Visit::Onward;
+        // A probe leaves by the head, so it has visited both ends once it arrives at the tail.
+        if ingress == Part::Head && is_linked(chain, Part::Tail) {
+            return ProbeProgress::Halfway;
         }
-        self.since = None;
-        Visit::Home(clock::now() - since)
+        self.sent_at = None;
+        ProbeProgress::Complete(clock::now() - sent_at)
     }
 }
 
-/// The end of a token's visit to its own node.
-enum Visit {
-    /// It has been at both ends, in this time.
-    Home(Duration),
-    /// It was given up, and another one sent.
-    Late,
-    /// It has one more end to see.
-    Onward,
+/// The state of a probe that has arrived at its origin.
+enum ProbeProgress {
+    /// It has visited both ends, in this time.
+    Complete(Duration),
+    /// It timed out, and a newer one has been sent.
+    Stale,
+    /// It has yet to visit the other end.
+    Halfway,
 }
 
 #[cfg(test)]
@@ -472,10 +471,10 @@ mod tests {
     #[test]
     fn a_token_is_safe_with_tls_and_on_this_machine() {
         for url in ["emnet://chain.example", "chain.example/blue", "emnet://192.0.2.7:1"] {
-            assert!(is_open(url), "{url}");
+            assert!(is_plaintext_remote(url), "{url}");
         }
         for url in ["emnets://chain.example", "127.0.0.1", "emnet://localhost", "emnet://[::1]:9"] {
-            assert!(!is_open(url), "{url}");
+            assert!(!is_plaintext_remote(url), "{url}");
         }
     }
 

@@ -1,10 +1,10 @@
-//! Columns of text for a terminal.
+//! Formats rows as aligned columns for a terminal.
 
 use std::fmt::Write as _;
 
-/// Rows below a head, each column as wide as its widest cell.
-pub(super) fn table<const N: usize>(head: [&str; N], rows: Vec<[String; N]>) -> String {
-    let rows: Vec<[String; N]> = [head.map(str::to_owned)].into_iter().chain(rows).collect();
+/// Returns the header and the rows, each column as wide as its widest cell.
+pub(super) fn table<const N: usize>(header: [&str; N], rows: Vec<[String; N]>) -> String {
+    let rows: Vec<[String; N]> = [header.map(str::to_owned)].into_iter().chain(rows).collect();
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
     let mut text = String::new();
     for row in &rows {

@@ -1,0 +1,221 @@
+//! Flags generated from the configuration keys: which ones each command accepts, and how their
+//! values reach [`Sources`].
+//!
+//! clap treats the values as opaque text. `config` parses them together with the environment and
+//! the file, so that all errors are reported at once.
+
+use std::ffi::{OsStr, OsString};
+
+use clap::{Arg, ArgAction, ArgMatches, ValueHint, value_parser};
+
+use super::{failure::Failure, help};
+use crate::config::{Config, Key, Preset, Sources, key};
+
+/// The id of `--config`, which is not a key.
+const CONFIG: &str = "config";
+
+/// The settings that `serve -h` lists, with their one-line help.
+const COMMON: [(&str, &str); 4] = [
+    ("chain_addr", "Address of the chain server (required)"),
+    ("dis_addr", "Address of the repair server (required)"),
+    ("http_addr", "Status page and admin API [default: 127.0.0.1:9180]"),
+    ("data_dir", "Data directory [default: ./emnetchain-data]"),
+];
+
+/// Every setting, documented by its key.
+pub(super) fn server() -> Vec<Arg> {
+    let settings = Config::KEYS.iter().map(|key| {
+        let meaning: Vec<&str> = key.meaning().collect();
+        let preset = match key.preset {
+            Preset::Default(text) => format!("[default: {text}]"),
+            Preset::Required(text) => format!("Required. [example: {text}]"),
+        };
+        let long_help = format!("{}\n{preset}", meaning.join("\n"));
+        let arg = flag(key).long_help(long_help).help_heading(key.section);
+        match COMMON.iter().find(|(name, _)| *name == key.name) {
+            Some((_, summary)) => arg.help(*summary),
+            // Shell completions show this line.
+            None => arg.help(first_sentence(&meaning.join(" "))).hide_short_help(true),
+        }
+    });
+    std::iter::once(config_file()).chain(settings).collect()
+}
+
+fn first_sentence(text: &str) -> String {
+    text.split(". ").next().unwrap_or(text).trim_end_matches('.').to_owned()
+}
+
+/// The flags of a command that calls the admin API of a running instance.
+pub(super) fn client() -> Vec<Arg> {
+    vec![
+        described("http_addr", "Instance to contact [default: 127.0.0.1:9180]")
+            .value_name("HOST:PORT")
+            .long_help(help::HTTP_ADDR),
+        described("admin_token_file", "File with the admin token to send")
+            .long_help(help::ADMIN_TOKEN_FILE),
+        config_file(),
+    ]
+}
+
+pub(super) fn backup() -> Vec<Arg> {
+    let mut own = client();
+    own.push(described("data_dir", "Read this stopped instance's directory instead"));
+    with_legacy_flags(own)
+}
+
+pub(super) fn restore() -> Vec<Arg> {
+    with_legacy_flags(vec![
+        described("data_dir", "New or empty directory [default: ./emnetchain-data]"),
+        described("node_id", "Node id of the restored instance [default: 1]"),
+        config_file(),
+    ])
+}
+
+pub(super) fn check() -> Vec<Arg> {
+    with_legacy_flags(vec![
+        described("data_dir", "Directory to verify [default: ./emnetchain-data]"),
+        config_file(),
+    ])
+}
+
+pub(super) fn import() -> Vec<Arg> {
+    vec![described("data_dir", "Directory to migrate [default: ./emnetchain-data]"), config_file()]
+}
+
+pub(super) fn certs() -> Vec<Arg> {
+    vec![
+        described("initial_cluster", "Instances to certify: 1=HOST:PORT,2=HOST:PORT"),
+        described("cluster_id", "Id of an existing cluster [default: derived]")
+            .long_help(help::CERTS_CLUSTER_ID),
+        config_file(),
+    ]
+}
+
+/// Adds all other settings as hidden flags, which are ignored. In 0.2.0 the offline commands
+/// accepted every setting, and scripts pass them the flags of the server.
+fn with_legacy_flags(mut own: Vec<Arg>) -> Vec<Arg> {
+    for key in Config::KEYS {
+        if own.iter().all(|arg| arg.get_id() != key.name) {
+            own.push(flag(key).hide(true));
+        }
+    }
+    own
+}
+
+fn config_file() -> Arg {
+    Arg::new(CONFIG)
+        .long(CONFIG)
+        .value_name("FILE")
+        .value_hint(ValueHint::FilePath)
+        .value_parser(value_parser!(OsString))
+        .help("Configuration file (TOML); `-` reads stdin")
+}
+
+/// Returns the flag of a key, with help that says what it means to one command.
+fn described(name: &str, help: &'static str) -> Arg {
+    flag(key(name)).help(help)
+}
+
+fn flag(key: &'static Key) -> Arg {
+    let hint = match key.placeholder {
+        "FILE" => ValueHint::FilePath,
+        "DIR" => ValueHint::DirPath,
+        _ => ValueHint::Other,
+    };
+    let arg = Arg::new(key.name)
+        .long(key.flag())
+        .value_name(key.placeholder)
+        .value_hint(hint)
+        .value_parser(value_parser!(OsString))
+        .action(if key.is_list { ArgAction::Append } else { ArgAction::Set });
+    if key.is_switch {
+        arg.num_args(0..=1).require_equals(true).default_missing_value("true")
+    } else {
+        arg
+    }
+}
+
+/// Rewrites the command line into the form that clap parses.
+///
+/// `-chain-addr`, the spelling of the original implementation, becomes `--chain-addr`; `-h` stays.
+/// A negative value is attached to its numeric setting, so that it is reported as an invalid value
+/// and not as an unknown flag.
+pub(super) fn normalise(arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+    let mut result: Vec<OsString> = Vec::new();
+    for argument in arguments {
+        match (argument.to_str().map(str::as_bytes), result.last_mut()) {
+            (Some([b'-', first, _, ..]), _) if first.is_ascii_alphabetic() => {
+                let mut long = OsString::from("-");
+                long.push(argument);
+                result.push(long);
+            }
+            (Some([b'-', b'0'..=b'9', ..]), Some(flag)) if is_numeric_setting(flag) => {
+                flag.push("=");
+                flag.push(argument);
+            }
+            _ => result.push(argument),
+        }
+    }
+    result
+}
+
+fn is_numeric_setting(flag: &OsStr) -> bool {
+    let name = flag.to_str().and_then(|flag| flag.strip_prefix("--"));
+    let mut numeric = Config::KEYS.iter().filter(|key| ["N", "TIME"].contains(&key.placeholder));
+    name.is_some_and(|name| numeric.any(|key| key.flag() == name))
+}
+
+/// Adds the settings on the command line to `sources`, whether they stand before or after a
+/// subcommand. Returns the value of `--config`.
+pub(super) fn collect(
+    matches: &ArgMatches,
+    sources: &mut Sources,
+) -> Result<Option<OsString>, Failure> {
+    let (mut seen, mut file) = (Vec::new(), None);
+    let levels = std::iter::successors(Some(matches), |level| Some(level.subcommand()?.1));
+    for level in levels {
+        for id in level.ids().map(clap::Id::as_str) {
+            let key = Config::key(id);
+            if key.is_none() && id != CONFIG {
+                continue;
+            }
+            if seen.contains(&id) {
+                return Err(Failure::usage(format!("--{} is given twice", id.replace('_', "-"))));
+            }
+            seen.push(id);
+            // Repeating the flag of a list is the same as separating its values by commas.
+            let values = level.get_many::<OsString>(id).into_iter().flatten();
+            let value = values.map(OsString::as_os_str).collect::<Vec<_>>().join(OsStr::new(","));
+            match key {
+                Some(key) => sources.give_flag(key, value),
+                None => file = Some(value),
+            }
+        }
+    }
+    Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn normalised(line: &str) -> OsString {
+        normalise(line.split(' ').map(OsString::from)).join(OsStr::new(" "))
+    }
+
+    #[test]
+    fn long_flags_may_have_one_dash() {
+        assert_eq!(
+            normalised("EMNetChain -chain-addr=a --dis-addr -h - -5 x-y"),
+            "EMNetChain --chain-addr=a --dis-addr -h - -5 x-y"
+        );
+    }
+
+    #[test]
+    fn a_negative_value_belongs_to_its_numeric_setting() {
+        assert_eq!(
+            normalised("--abandoned-retention -5 -gather -5s --node-id -1 -2 --data-dir -5"),
+            "--abandoned-retention=-5 --gather=-5s --node-id=-1 -2 --data-dir -5"
+        );
+    }
+}

@@ -1,0 +1,90 @@
+//! Parsers for the arguments of commands. An invalid argument is a usage error, reported before
+//! any instance is contacted.
+
+use std::path::PathBuf;
+
+use clap::builder::{OsStringValueParser, TypedValueParser};
+
+use crate::{
+    base::{
+        ids::{ChainName, InstanceId, Socket},
+        limits::VIEW_ITEMS_MAX,
+    },
+    config::{Setting as _, ValueError, parse_member},
+    storage::raft_types::Member,
+};
+
+/// Accepts any path. Unlike clap's parser this includes the empty one, which then fails with the
+/// exit code of a file error.
+pub(super) fn path() -> impl TypedValueParser<Value = PathBuf> {
+    OsStringValueParser::new().map(PathBuf::from)
+}
+
+/// Accepts any path but `-`.
+pub(super) fn output_path() -> impl TypedValueParser<Value = PathBuf> {
+    path().try_map(|path| {
+        if path.as_os_str() != "-" {
+            return Ok(path);
+        }
+        let why = "the output is synced and read back, so it cannot be `-`; give a path";
+        Err(ValueError(why.to_owned()))
+    })
+}
+
+/// Rejects the empty name, so that an unset shell variable cannot select the default chain.
+pub(super) fn chain_name(text: &str) -> Result<String, ValueError> {
+    if text.is_empty() || ChainName::parse(text).is_none() {
+        return Err(ValueError(format!(
+            "{text:?} is not a chain name; use 1 to 64 letters, digits, dots, dashes and \
+             underscores, or `default` for the unnamed chain"
+        )));
+    }
+    Ok(text.to_owned())
+}
+
+pub(super) fn socket(text: &str) -> Result<String, ValueError> {
+    match Socket::parse(text.trim()) {
+        Some(_) => Ok(text.trim().to_owned()),
+        None => Err(ValueError(format!("{text:?} is not an IP:PORT or [IP]:PORT"))),
+    }
+}
+
+pub(super) fn limit(text: &str) -> Result<u64, ValueError> {
+    positive(text, VIEW_ITEMS_MAX as u64)
+}
+
+pub(super) fn serial(text: &str) -> Result<u64, ValueError> {
+    positive(text, u64::MAX)
+}
+
+fn positive(text: &str, max: u64) -> Result<u64, ValueError> {
+    let number = text.parse().ok().filter(|number| (1..=max).contains(number));
+    number.ok_or_else(|| ValueError(format!("{text:?} is not an integer from 1 to {max}")))
+}
+
+pub(super) fn yes_or_no(text: &str) -> Result<bool, ValueError> {
+    match text {
+        "yes" => Ok(true),
+        "no" => Ok(false),
+        _ => Err(ValueError(format!("{text:?} is not valid; write yes or no"))),
+    }
+}
+
+pub(super) fn instance_id(text: &str) -> Result<InstanceId, ValueError> {
+    InstanceId::parse(text.trim())
+        .map_err(|_| ValueError(format!("{text:?} is not a node id; ids are integers from 1")))
+}
+
+/// Parses `ID=HOST:PORT`.
+pub(super) fn member(text: &str) -> Result<(InstanceId, Member), ValueError> {
+    parse_member(text.trim())
+}
+
+/// Parses `ID` or `ID=HOST:PORT`.
+pub(super) fn id_and_address(text: &str) -> Result<(InstanceId, Option<String>), ValueError> {
+    if text.contains('=') {
+        member(text).map(|(id, member)| (id, Some(member.raft_addr)))
+    } else {
+        instance_id(text).map(|id| (id, None))
+    }
+}
