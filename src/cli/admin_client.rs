@@ -24,8 +24,8 @@ use crate::{
     base::sanitise::plain,
     config::{Setting, Sources, ValueError},
     ops::{
-        api::{Sentence, Status},
-        http::{DEFAULT_ADDR, gate::COMMAND},
+        api::{ApiMessage, Status},
+        http::{DEFAULT_ADDR, access::CLI_USER_AGENT},
     },
     platform::secrets::read_text,
 };
@@ -132,8 +132,8 @@ impl AdminClient {
         let body = serde_json::to_vec(body).map_err(Failure::usage)?;
         let json = self.call(Method::POST, path, Body::from(body))?;
         match (JsonResponse { address: self.address.clone(), json }).read()? {
-            Sentence::Done(done) => Ok(done),
-            Sentence::Error(why) => Err(Failure::unavailable(why)),
+            ApiMessage::Done(done) => Ok(done),
+            ApiMessage::Error(why) => Err(Failure::unavailable(why)),
         }
     }
 
@@ -212,7 +212,7 @@ impl AdminClient {
             .method(method)
             .uri(path)
             .header(header::CONTENT_TYPE, "application/json")
-            .header(header::USER_AGENT, format!("{COMMAND}{}", env!("CARGO_PKG_VERSION")));
+            .header(header::USER_AGENT, format!("{CLI_USER_AGENT}{}", env!("CARGO_PKG_VERSION")));
         if let Some(token) = &self.token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::{admin_client::AdminClient, failure::Failure};
 use crate::{
     config::Sources,
-    ops::{api::Nothing, http::backup::PREPARATION_MAX},
+    ops::{api::Nothing, http::backup::PREPARATION_TIMEOUT},
     platform::{
         self,
         console::{complain, try_say},
@@ -22,8 +22,9 @@ pub(super) fn run(file: &Path, sources: &Sources) -> Result<(), Failure> {
 fn download(file: &Path, sources: &Sources) -> Result<String, Failure> {
     let client = AdminClient::new(sources)?;
     let mut draft = BackupDraft::create(file)?;
-    client
-        .download("/api/v1/backup", PREPARATION_MAX, stopped(), |chunk| Ok(draft.write(chunk)?))?;
+    client.download("/api/v1/backup", PREPARATION_TIMEOUT, stopped(), |chunk| {
+        Ok(draft.write(chunk)?)
+    })?;
     let backup = draft.finish()?;
     // The file is complete even if this confirmation is lost.
     if let Err(why) = client.post("/api/v1/backup/kept", &Nothing {}) {

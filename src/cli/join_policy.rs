@@ -9,7 +9,7 @@ use super::{
     failure::Failure,
 };
 use crate::{
-    ops::api::{NewTerms, OneChain},
+    ops::api::{NewJoinPolicy, OneChain},
     platform::{console::try_say, secrets::read_token},
 };
 
@@ -21,7 +21,7 @@ pub(super) fn set(client: &AdminClient, route: &str, args: JoinPolicyArgs) -> Re
         Some(file) if file.as_os_str() == "none" => Some(String::new()),
         Some(file) => Some(read_token_file(&file)?),
     };
-    let outcome = client.post(route, &NewTerms { name, token, max, legacy })?;
+    let outcome = client.post(route, &NewJoinPolicy { name, token, max, legacy })?;
     Ok(try_say(&format!("{outcome}\n"))?)
 }
 

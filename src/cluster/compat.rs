@@ -1,23 +1,30 @@
 //! Paths of earlier releases whose items have moved or were renamed.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{io, net::SocketAddr, time::Duration};
 
 use tokio::sync::watch;
 
 use super::{
     Cluster, ClusterError,
+    handshake::handshaker::{HandshakeError, Handshaker, VerifiedPeer},
     membership::change::{Change, ChangeError},
     node::{bootstrap::Bootstrap, incarnation::ActiveIncarnation},
     replication::{network::MemberNetwork, proposer::WriteError},
-    rpc::CallError,
+    rpc::{
+        CallError, PeerRefusal,
+        hello::PeerFacts,
+        transport::{Lane, NodeName, Stream},
+    },
+    service::{ServeError, Service},
     state::{
         divergence::Divergence,
         fenced::{FenceReason, FenceState},
+        lease::LeaderLease,
         ticker::Ticker,
     },
 };
 use crate::{
-    base::ids::InstanceId,
+    base::ids::{InstanceId, StoreId},
     registry::{Command, Policy},
     storage::raft_types::Member,
 };
@@ -25,7 +32,7 @@ use crate::{
 pub use super::{
     membership::{change, upgrade},
     node::{admin, backup, consistency as compare, election, watchdog},
-    replication::{housekeeping as keeper, network, proposer, writer},
+    replication::{network, proposer, writer},
     rpc::transport,
     state::{gate, log_clock as clock, progress},
 };
@@ -201,5 +208,100 @@ impl Cluster {
     /// The former name of [`Self::set_listen_addr`].
     pub fn listens_at(&self, address: SocketAddr) {
         self.set_listen_addr(address);
+    }
+}
+
+/// The items of `cluster::replication::housekeeping`, and the former names of some.
+pub mod keeper {
+    pub use crate::cluster::replication::housekeeping::{
+        compact_log as keep_log_short, propose_ticks as keep_time, *,
+    };
+}
+
+impl MemberNetwork {
+    /// The former name of [`Self::probe_store`].
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn look_for(
+        &self,
+        target: InstanceId,
+        member: &Member,
+        within: Duration,
+    ) -> io::Result<Option<StoreId>> {
+        self.probe_store(target, member, within).await
+    }
+}
+
+impl Handshaker {
+    /// The former name of [`Self::initiate`].
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn greet(
+        &self,
+        stream: &mut Box<dyn Stream>,
+        to: InstanceId,
+        lane: Lane,
+    ) -> io::Result<()> {
+        self.initiate(stream, to, lane).await
+    }
+
+    /// The former name of [`Self::respond`].
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn hear(
+        &self,
+        stream: &mut Box<dyn Stream>,
+        proven: impl Fn(NodeName) -> bool,
+    ) -> Result<VerifiedPeer, HandshakeError> {
+        self.respond(stream, proven).await
+    }
+
+    /// The former name of [`Self::update_peer`].
+    ///
+    /// # Errors
+    /// The same.
+    pub fn meet_again(&self, peer: InstanceId, facts: &PeerFacts) -> Result<(), PeerRefusal> {
+        self.update_peer(peer, facts)
+    }
+}
+
+impl Service {
+    /// The former name of [`Self::handshake`].
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn greet(
+        &self,
+        stream: &mut Box<dyn Stream>,
+        proven: impl Fn(NodeName) -> bool,
+    ) -> Result<VerifiedPeer, ServeError> {
+        self.handshake(stream, proven).await
+    }
+
+    /// The former name of [`Self::serve_peer`].
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn attend(
+        &self,
+        stream: Box<dyn Stream>,
+        guest: VerifiedPeer,
+    ) -> Result<(), ServeError> {
+        self.serve_peer(stream, guest).await
+    }
+}
+
+impl LeaderLease {
+    /// The former name of [`Self::record_leader`].
+    pub fn heard_now(&self) {
+        self.record_leader();
+    }
+
+    /// The former name of [`Self::record_candidate`].
+    pub fn candidate_now(&self) {
+        self.record_candidate();
     }
 }

@@ -1,21 +1,19 @@
-//! Replication by raft: the one place that runs openraft.
+//! Replication by raft, on top of openraft. A [`Cluster`] is this instance's handle to it.
 //!
-//! A [`Cluster`] is this instance's part of it. Commands of its clients go through the
-//! [`proposer`], which batches what arrives while earlier batches are on their way to the disks,
-//! and the [`writer`], which finds the leader; the [`keeper`] makes deadlines happen and keeps the
-//! log short. What commands bring about comes out of the state machine, on every instance, as
-//! [`crate::registry::Applied`].
+//! From the bottom up:
 //!
-//! [`found`] is how an instance gets into a cluster; [`greeter`] makes sure of every peer before
-//! raft hears it, and [`gate`] decides whether this instance may take part. [`change`] is how the
-//! cluster is changed, [`lives`] how the clients of an instance that died are set free, [`backup`]
-//! how the registry is taken out of it while it serves, and [`compare`] how a replica finds out
-//! that it is not one. [`election`] decides when an instance stands for leader, [`watchdog`]
-//! sees that nothing hangs, and [`upgrade`] raises the rules.
+//! - `state`: small shared state, such as the vote gate, the leader lease and the log clock.
+//! - [`rpc`]: framing, messages and the client of the RPC between instances.
+//! - `handshake`: verifies each peer before raft exchanges messages with it.
+//! - `replication`: batches commands, routes them to the leader, and sends entries to followers.
+//! - `membership`: adds, promotes and removes members, and upgrades the rules version.
+//! - [`service`]: the RPC server.
+//! - [`tcp`]: the production transport, with mutual TLS.
+//! - `node`: [`Cluster`] itself and its background tasks: bootstrap, elections, incarnations,
+//!   consistency checks and the watchdog.
 //!
-//! Other instances are reached through a [`rpc::transport::Transport`], which opens connections; [`tcp`]
-//! is the service's own, with TLS. [`rpc`] asks and answers over a connection, and [`network`] puts
-//! openraft's requests into that form.
+//! The effects of committed commands leave the state machine on every instance as
+//! [`crate::registry::Applied`]. The other public modules here are the paths of earlier releases.
 
 pub mod rpc;
 pub mod service;

@@ -37,7 +37,7 @@ pub use value::{ChainAddrs, ChainsOpen, HostPorts, Setting, UdpAddrs};
 use crate::{
     base::ids::InstanceId,
     net::certificates::CertificateFileError,
-    ops::http::{HttpAddr, gate::Open},
+    ops::http::{HttpAddr, access::Open},
     registry::Policy,
     server::ClientTls,
     storage::ClusterId,

@@ -11,7 +11,7 @@ use crate::{
     cluster::{Cluster, node::bootstrap::Bootstrap, tcp::Security},
     config::{Automatic, Changes, Config, ConfigErrors, Sources},
     net::certificates::CertificateFileError,
-    ops::http::gate::AdminToken,
+    ops::http::access::AdminToken,
     platform::secrets::TokenError,
     registry::Policy,
     server::{LiveOptions, ServerOptions},
@@ -127,7 +127,7 @@ impl Reload {
                         if has_changed { "they have changed" } else { "they are the same" };
                     tracing::info!("the certificates were reloaded; {outcome} (raft)");
                     metrics.raft_certificate.set(tls.good_until());
-                    tls.tell_dates();
+                    tls.log_validity();
                 }
                 Err(error) => tracing::error!("the certificates were not reloaded: {error}"),
             }

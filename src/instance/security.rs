@@ -6,7 +6,7 @@ use tokio::task::JoinSet;
 
 use super::exit;
 use crate::{
-    cluster::tcp::{NodeName, Security, Tls, look_into},
+    cluster::tcp::{NodeName, Security, Tls, check_readable},
     config::Config,
     net::certificates::Reminder,
     platform::console::Exit,
@@ -18,7 +18,9 @@ use crate::{
 /// identity which they must have.
 pub(super) fn check_certificates(config: &Config) -> Result<(), Exit> {
     let files = config.tls_files().filter(|_| config.raft_addr.is_some());
-    files.map_or(Ok(()), |files| look_into(&files)).map_err(|error| exit::on_usage_error(&error))
+    files
+        .map_or(Ok(()), |files| check_readable(&files))
+        .map_err(|error| exit::on_usage_error(&error))
 }
 
 /// Returns how connections between instances are secured, if there is a Raft listener, and spawns a
@@ -35,7 +37,7 @@ pub(super) fn load(
     let tls = tls.map_err(|error| exit::on_usage_error(&error))?;
     if let Some(tls) = &tls {
         metrics.raft_certificate.set(tls.good_until());
-        tls.tell_dates();
+        tls.log_validity();
     }
     let chosen = Security::choose(address, tls, config.insecure_cluster);
     let chosen = chosen.map_err(|error| exit::on_usage_error(&error))?;

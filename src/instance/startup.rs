@@ -28,7 +28,7 @@ use crate::{
         tcp::{NodeName, RpcServer, Security, TcpTransport},
     },
     config::Config,
-    ops::{Running, events, http::HttpSources, readiness::Watching},
+    ops::{Running, counters, http::HttpSources, readiness::ReadinessMonitor},
     platform::console::Exit,
     registry::{Applied, Rules},
     server::{Outbox, Phase},
@@ -43,7 +43,7 @@ impl Instance {
     #[allow(clippy::too_many_lines, reason = "wiring in start order, without branches")]
     pub(super) async fn start(config: &Config, live: LiveSettings) -> Result<Self, Exit> {
         let metrics = Metrics::new();
-        events::tell_build(&metrics);
+        counters::set_build_info(&metrics);
         let automatic = *live.automatic.borrow();
         let listeners = listeners::bind(config, &live.options, automatic).await?;
         let (reporter, faults) = fault::channel();
@@ -89,7 +89,7 @@ impl Instance {
         let assigned = replacement::subscribe(me, raft.as_mut().filter(|_| started_empty));
         tasks::run_cluster(&mut background, &cluster, raft, service);
         background.spawn(Advertiser::new(&servers, &cluster, resolver, live.automatic).run());
-        let watching = Watching::new(&cluster, &watch_phase, watch_progress);
+        let watching = ReadinessMonitor::new(&cluster, &watch_phase, watch_progress);
         let readiness = watching.begin(&metrics, &mut background);
         let running = Arc::new(Running::new(&cluster, &image, &metrics, &phase));
         let sources = HttpSources::new(running, &metrics, &readiness, live.token);

@@ -16,7 +16,7 @@ use crate::{
     cluster::{Cluster, service::Service, tcp::RpcServer},
     config::Config,
     ops::{
-        Readiness, events, gauges,
+        Readiness, counters, gauges,
         http::{HttpServer, HttpSources},
     },
     registry::Applied,
@@ -106,7 +106,7 @@ pub(super) async fn dispatch(
     metrics: Metrics,
 ) -> String {
     while let Some(applied) = effects.recv().await {
-        events::count(&applied.notes, &metrics);
+        counters::count(&applied.notes, &metrics);
         outbox.dispatch(&applied.effects);
     }
     "the state machine stopped unexpectedly".to_owned()

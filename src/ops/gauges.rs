@@ -44,7 +44,7 @@ pub fn refresh(cluster: &Cluster, image: &ImageProgress, metrics: &Metrics) {
     metrics.peers_max.set(signed(policy.peers_max));
     let durable = image.durable().map_or(0, |entry| entry.index);
     metrics.image_lag.set((metrics.raft_applied_index.get() - signed(durable)).max(0));
-    metrics.raft_has_leader.set(i64::from(cluster.trouble().is_none()));
+    metrics.raft_has_leader.set(i64::from(cluster.unready_reason().is_none()));
     let lines = logging::lines_dropped();
     metrics.log_lines_dropped.inc_by(lines.saturating_sub(metrics.log_lines_dropped.get()));
     set_chains(&census, metrics);

@@ -60,7 +60,7 @@ impl Backend for Running {
     }
 
     fn order(&self, command: Command) -> BoxFuture<'_, Result<(), ChangeError>> {
-        self.cluster.order(command).boxed()
+        self.cluster.execute(command).boxed()
     }
 
     fn drain(&self) -> BoxFuture<'_, String> {

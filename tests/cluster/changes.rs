@@ -33,7 +33,7 @@ fn the_leadership_goes_to_a_member_that_is_heard() {
     let is_told_at_once = (0..5).any(|_| {
         let begun = clock::now();
         let words = ["transfer-leader", &dead.to_string()];
-        refused(cluster.at(living), &words, &["is not heard", &leads]);
+        refused(cluster.at(living), &words, &["does not respond", &leads]);
         clock::now() - begun < Duration::from_millis(2_500)
     });
     assert!(is_told_at_once);

@@ -84,8 +84,8 @@ fn without_a_majority_none_answers_until_there_is_one() {
     cluster.take(absent).stop();
     damage(&mut cluster, wrong, [192, 0, 2, 1]);
     cluster.start_these(&[wrong]);
-    expect_out_of_service(&cluster, wrong, "no majority of the voters has the same");
-    expect_out_of_service(&cluster, right, "no majority of the voters has the same");
+    expect_out_of_service(&cluster, wrong, "no quorum has the same");
+    expect_out_of_service(&cluster, right, "no quorum has the same");
     let mut client = Client::say(cluster.at(right).chain(), members[1].connect());
     client.expect_end();
 

@@ -43,12 +43,12 @@ fn two_of_three_do_not_found_a_cluster_and_name_the_third() {
     let mut cluster = Cluster::new(&[]);
     cluster.start_these(&[1, 2]);
     let third = cluster.raft(3).to_string();
-    wait_until_it_says(cluster.at(1), &["founding", &format!("3 ({third})"), "cluster add"]);
-    wait_until_it_says(cluster.at(2), &["founding", &third]);
+    wait_until_it_says(cluster.at(1), &["bootstrapping", &format!("3 ({third})"), "cluster add"]);
+    wait_until_it_says(cluster.at(2), &["bootstrapping", &third]);
     cluster.kill(2);
     cluster.start_these(&[3]);
     let second = cluster.raft(2).to_string();
-    wait_until_it_says(cluster.at(1), &["founding", &format!("2 ({second})")]);
+    wait_until_it_says(cluster.at(1), &["bootstrapping", &format!("2 ({second})")]);
     assert!(!cluster.is_ready(1) && !cluster.is_ready(3));
     cluster.start_these(&[2]);
     cluster.wait_ready();
@@ -92,7 +92,7 @@ fn a_lost_disk_that_founds_alone_does_not_keep_a_majority_from_starting() {
     empty(&cluster, 3);
     let all = member_list(&[1, 2, 3].map(|id| cluster.raft(id)));
     let waiting = start_with(&cluster, 3, &all);
-    wait_until_it_says(&waiting, &["founding"]);
+    wait_until_it_says(&waiting, &["bootstrapping"]);
     drop(waiting);
     let alone = start_with(&cluster, 3, &format!("3={}", cluster.raft(3)));
     eventually("it serves alone", || (alone.get("/readyz").0 == 200).then_some(()));
@@ -123,7 +123,7 @@ fn correct_a_list(killed: impl Fn(&Path)) {
     let port = cluster.raft(1).port();
     let [two, three] = [2, 3].map(|id| cluster.raft(id));
     let wrong = start_with(&cluster, 3, &format!("1=localhost:{port},2={two},3={three}"));
-    wait_until_it_says(&wrong, &["founding"]);
+    wait_until_it_says(&wrong, &["bootstrapping"]);
     drop(wrong);
     killed(&cluster.data_dir(3).join("registry"));
     cluster.start_these(&[1, 2, 3]);
@@ -302,12 +302,12 @@ fn a_raft_log_of_another_instance_is_refused_and_checked() {
         let check = check.args(["check", "--data-dir"]).arg(data).env_clear().output().unwrap();
         let found = String::from_utf8_lossy(&check.stdout).into_owned();
         let under = |heading: &str| found.lines().find(|line| line.starts_with(heading)).unwrap();
-        assert!(under("store:").contains("`raft` is of another data directory"), "{check:?}");
+        assert!(under("store:").contains("`raft` belongs to another data directory"), "{check:?}");
         assert!(under("image:").contains("whole"), "{check:?}");
         assert_eq!(check.status.code(), Some(78), "{check:?}");
         let (code, log) = start_and_end(&cluster, id);
         assert_eq!(code, Some(78), "{log}");
-        assert!(log.contains("`raft` is of another data directory"), "{log}");
+        assert!(log.contains("`raft` belongs to another data directory"), "{log}");
     }
 }
 
@@ -341,6 +341,6 @@ fn a_list_that_names_what_the_history_never_knew_is_refused() {
             Err((status, log)) => (status.code(), log),
         };
         assert_eq!(code, Some(78), "{id}: {log}");
-        assert!(log.contains("which this history never knew"), "{log}");
+        assert!(log.contains("which was never a member of this cluster"), "{log}");
     }
 }

@@ -75,9 +75,9 @@ fn one_grows_to_three_and_five_and_loses_its_first_with_all_its_data() {
     }
 
     // The first one is taken out and stopped; its number is gone for good.
-    assert!(done(&second, &["remove", "1"]).contains("never use its number again"));
+    assert!(done(&second, &["remove", "1"]).contains("never reuse its node id"));
     drop(alone);
-    refused(&second, &["add", &format!("1={}", free_address())], &["a number is never used twice"]);
+    refused(&second, &["add", &format!("1={}", free_address())], &["a node id is never reused"]);
     eventually("another one leads", || is_ready(&fifth));
     let mut again = Client::say(fifth.chain(), members[2].connect());
     assert_eq!(again.rest(), partners);
@@ -103,7 +103,7 @@ fn what_an_operator_cannot_mean_is_refused_with_the_way_out() {
     eventually("it serves", || is_ready(&alone));
     refused(&alone, &["promote", "7"], &["7 is not a member; members are 1"]);
     refused(&alone, &["remove", "1"], &["is the only voter; promote another one first"]);
-    refused(&alone, &["transfer-leader"], &["no other voter is there"]);
+    refused(&alone, &["transfer-leader"], &["no other voter is reachable"]);
     let newest = emnetchain::registry::Rules::NEWEST.0;
     let current = format!("rules version {newest} is in force, and no instance knows a newer one");
     let raised = done(&alone, &["upgrade"]);
@@ -154,7 +154,7 @@ fn a_drained_instance_takes_no_clients_and_keeps_the_data() {
     promote(&first, 3);
     let members = [Member(0), Member(1)];
     let tip = chain(&first, &members);
-    assert!(done(&first, &["drain"]).contains("takes no new clients"));
+    assert!(done(&first, &["drain"]).contains("accepts no new clients"));
     let (code, why) = first.get("/readyz");
     assert!(code == 503 && why.contains("drained"), "{code} {why}");
     eventually("it is closed", || TcpStream::connect(first.chain()).is_err().then_some(()));

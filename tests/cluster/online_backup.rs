@@ -209,7 +209,7 @@ fn what_does_not_arrive_whole_leaves_nothing() {
         let taken = format!("broke off after {at} of ");
         refused(&output, 69, &[&taken, "no backup was made"]);
         let output = backup(spoil(http(&service), Way::Flipped(at)), &file, &[]).finish();
-        refused(&output, 78, &["it.backup", "is not kept; repeat", "no backup was made"]);
+        refused(&output, 78, &["it.backup", "was discarded; repeat", "no backup was made"]);
     }
     assert_eq!(names(&files), Vec::<PathBuf>::new());
     // A backup that is told to stop takes its draft along.
@@ -250,7 +250,7 @@ fn what_cannot_be_had_is_said_with_the_way_out() {
     refused(
         &ask(&["--admin-token-file", &wrong]),
         69,
-        &["not the operators' token; give --admin-token-file FILE"],
+        &["invalid admin token; pass --admin-token-file FILE"],
     );
     assert!(!file.exists());
     done(&ask(&["--admin-token-file", &right]));

@@ -104,7 +104,8 @@ fn operators_are_told_that_no_majority_is_reached_and_no_leader_that_is_gone() {
     let is_leader = |line: &str| line.split_whitespace().nth(1) == Some("leader");
     assert!(!page.lines().any(is_leader), "{page}");
     let away = [leader, down].map(|id| format!("{id} ({})", cluster.raft(id)));
-    let expected = ["no majority of its 3 voters is reached", &away[0], &away[1], "start what is"];
+    let expected =
+        ["no majority of its 3 voters is reachable", &away[0], &away[1], "start what is"];
     refused(at, &["add", "9=127.0.0.1:9"], &expected);
     let (code, said) = operate(at, &["upgrade"]);
     assert!(code == 69 && expected.iter().all(|part| said.contains(part)), "{said}");

@@ -43,7 +43,10 @@ fn a_member_at_another_address_says_so_does_not_lead_and_serves_once_the_cluster
     wait_until_it_says(cluster.at(moved), &[&looked_for, &way_out]);
     let log = cluster.at(moved).log();
     assert!(log.contains("no member has called this instance yet"), "{log}");
-    assert!(!log.contains("is reached and sends nothing"), "nor does another sentence: {log}");
+    assert!(
+        !log.contains("is reachable but sends no heartbeats"),
+        "nor does another sentence: {log}"
+    );
 
     // It reaches the other voter that is left, and could win its vote.
     cluster.kill(leader);

@@ -84,12 +84,12 @@ fn an_instance_without_clients_that_never_served_stops_at_once() {
     };
     let mut cluster = Cluster::new(&flags);
     cluster.start_these(&[1]);
-    stops_at_once(&mut cluster, 1, "founding the cluster: waiting for");
+    stops_at_once(&mut cluster, 1, "bootstrapping the cluster: waiting for");
     cluster.start_these(&[1, 2, 3]);
     cluster.wait_ready();
     cluster.ids().for_each(|id| cluster.kill(id));
     cluster.start_these(&[2]);
-    stops_at_once(&mut cluster, 2, "no majority of its 3 voters is reached");
+    stops_at_once(&mut cluster, 2, "no majority of its 3 voters is reachable");
 }
 
 #[test]
@@ -105,13 +105,13 @@ fn an_instance_that_was_drained_says_so_and_what_is_missing_besides() {
             (code == 503 && words.iter().all(|word| why.contains(word))).then_some(())
         });
     };
-    let way_out = "restart it to have it serve again";
+    let way_out = "restart it to return it to service";
     says(&cluster, &["an operator drained this instance", way_out]);
     for other in cluster.ids().filter(|id| *id != drained) {
         cluster.kill(other);
     }
     let away = format!("{leader} ({})", cluster.raft(leader));
-    says(&cluster, &[way_out, "no majority of its 3 voters is reached", &away]);
+    says(&cluster, &[way_out, "no majority of its 3 voters is reachable", &away]);
 }
 
 #[test]
@@ -120,5 +120,5 @@ fn a_leader_that_is_drained_and_cannot_hand_over_says_that_it_still_leads() {
     let (leader, others) = (cluster.leader(), cluster.followers());
     others.iter().for_each(|id| cluster.kill(*id));
     let said = done(cluster.at(leader), &["drain"]);
-    assert!(said.contains("it still leads: no other voter is there"), "{said}");
+    assert!(said.contains("it is still the leader: no other voter is reachable"), "{said}");
 }

@@ -179,7 +179,7 @@ fn an_interrupted_command_leaves_no_copy_behind() {
         for by in ["-TERM", "-INT"] {
             let command = hanging(words, &one, &scratch);
             signal(&command, by);
-            refused(&support::output_of(command), 69, &["told to stop", undone]);
+            refused(&support::output_of(command), 69, &["interrupted", undone]);
             assert_eq!(names(&scratch), Vec::<PathBuf>::new(), "{words:?} {by}");
             assert_eq!(names(room.path()).len(), whole, "{words:?} {by}");
         }

@@ -75,7 +75,7 @@ fn a_gap_is_seen_from_any_instance_and_its_cause_and_its_end() {
         let lost = ask(service, &["explain", &members[2].tail()]);
         assert_says(
             &lost,
-            &["Its tail has no partner: the partner said", "that this client is gone"],
+            &["Its tail has no partner: its last partner", "reported this client lost"],
         );
         let third = members[2].tail();
         let waiting = ask(service, &["explain", &members[1].head()]);
@@ -83,13 +83,13 @@ fn a_gap_is_seen_from_any_instance_and_its_cause_and_its_end() {
             &waiting,
             &[
                 "is the head of a client in chain \"default\"",
-                "by RECONNECT with an id that is shown with the operators' token (request 1-",
-                &format!("Its neighbour {third} does not ask: they are linked as soon as it does"),
-                "a new partner was asked for its head by RECONNECT with an id",
+                "on a RECONNECT with an id that only the admin token reveals (request 1-",
+                &format!("Its neighbour {third} has no pending request: they are linked"),
+                "a new partner was requested for its head by RECONNECT with an id",
             ],
         );
         let silent = ask(service, &["explain", &third]);
-        assert_says(&silent, &["its tail has lost its partner"]);
+        assert_says(&silent, &["its tail lost its partner"]);
     });
 
     let mut right = Client::say(places[2].repair(), reconnect("right", &members[3].tail()));
@@ -98,16 +98,16 @@ fn a_gap_is_seen_from_any_instance_and_its_cause_and_its_end() {
     everywhere(&|service| {
         let healed = || {
             let page = ask(service, &["explain", &members[3].tail()]);
-            page.contains("a repair brought them together").then_some(page)
+            page.contains("a repair linked them").then_some(page)
         };
         let page = eventually("the repair is known", healed);
         let linked = format!("its tail was linked with {} by a repair", members[1].head());
         assert_says(&page, &[&linked, "by RECONNECT with an id"]);
         let lost = ask(service, &["explain", &members[2].tail()]);
-        let why = "its neighbours have lost it";
+        let why = "its neighbours reported it lost";
         assert_says(
             &lost,
-            &["It has been cut off from the path of its chain", why, "forgotten in"],
+            &["It has been cut off from the path of its chain", why, "it expires in"],
         );
         let page = ask(service, &["chain", "show"]);
         assert_says(
@@ -161,8 +161,8 @@ fn clients_of_protocol_2_are_shown_with_what_they_say_and_know() {
     let shown = rows(&page, "PROTOCOL 2").into_iter().map(|row| row.join(" "));
     assert_eq!(shown.collect::<Vec<_>>(), expected, "{page}");
     let page = ask(&service, &["explain", &members[1].tail()]);
-    let known = format!("Its client knows this as link {link}.");
-    assert_says(&page, &["under the name \"\\u{1b}[2J\\u{202e}<b>x", "not connected", &known]);
+    let known = format!("The client knows this state as link {link}.");
+    assert_says(&page, &["with the name \"\\u{1b}[2J\\u{202e}<b>x", "not connected", &known]);
     assert!(!page.contains(['\u{1b}', '\u{202e}']), "{page}");
 }
 
@@ -181,7 +181,10 @@ fn a_wait_whose_instance_died_says_so() {
     };
     let page = eventually("the instance is given up", given_up);
     let request = format!("(request {dying}-1-1 at instance {dying})");
-    assert_says(&page, &[&request, "it has the resume grace", "It is the newest of its chain"]);
+    assert_says(
+        &page,
+        &[&request, "the grace period for resuming", "It is the newest of its chain"],
+    );
 }
 
 #[test]

@@ -367,7 +367,7 @@ impl Handshaker {
     ///
     /// # Errors
     /// If it is refused from now on.
-    pub fn meet_again(&self, peer: InstanceId, facts: &PeerFacts) -> Result<(), PeerRefusal> {
+    pub fn update_peer(&self, peer: InstanceId, facts: &PeerFacts) -> Result<(), PeerRefusal> {
         self.learn(peer, facts);
         let judged = self.evaluate(peer, facts);
         match judged {
@@ -387,7 +387,7 @@ impl Handshaker {
     ///
     /// # Errors
     /// If the connection fails, or one of the two refuses the other.
-    pub async fn greet(
+    pub async fn initiate(
         &self,
         stream: &mut Box<dyn Stream>,
         to: InstanceId,
@@ -436,7 +436,7 @@ impl Handshaker {
     ///
     /// # Errors
     /// If one of the two refuses the other, or it takes too long.
-    pub async fn hear(
+    pub async fn respond(
         &self,
         stream: &mut Box<dyn Stream>,
         proven: impl Fn(NodeName) -> bool,

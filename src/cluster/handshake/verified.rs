@@ -57,7 +57,8 @@ impl Transport for VerifiedTransport {
             let late = || io::Error::new(io::ErrorKind::TimedOut, "no response to the handshake");
             let opening = async {
                 let mut stream = connecting.await?;
-                let greeted = timeout(HANDSHAKE_TIMEOUT, greeter.greet(&mut stream, target, lane));
+                let greeted =
+                    timeout(HANDSHAKE_TIMEOUT, greeter.initiate(&mut stream, target, lane));
                 greeted.await.unwrap_or_else(|_| Err(late()))?;
                 Ok(stream)
             };

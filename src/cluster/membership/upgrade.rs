@@ -252,7 +252,7 @@ impl Upgrades {
             let known = if id == me {
                 Some(self.0.greeter.newest_rules())
             } else {
-                self.hear(id, &member).await
+                self.respond(id, &member).await
             };
             (id, member, known)
         });
@@ -261,10 +261,10 @@ impl Upgrades {
 
     /// Returns the newest rules that a member can apply; `None` if it does not answer, or is
     /// refused.
-    async fn hear(&self, id: InstanceId, member: &Member) -> Option<Rules> {
+    async fn respond(&self, id: InstanceId, member: &Member) -> Option<Rules> {
         let Inner { network, greeter, .. } = &*self.0;
         let facts = network.ask(id, member, greeter.facts_for(id), POLL_TIMEOUT).await.ok()?;
-        greeter.meet_again(id, &facts).ok()?;
+        greeter.update_peer(id, &facts).ok()?;
         greeter.peers().newest_rules(id)
     }
 

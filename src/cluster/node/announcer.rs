@@ -56,7 +56,7 @@ impl<'a> Announcer<'a> {
         self.handshaker.peers().expect_response(id);
         match self.network.ask(id, member, facts, timeout).await {
             Ok(facts) => {
-                if let Err(refusal) = self.handshaker.meet_again(id, &facts) {
+                if let Err(refusal) = self.handshaker.update_peer(id, &facts) {
                     self.metrics.raft_refused.with_label_values(&[refusal.as_str()]).inc();
                     self.network.forget(id);
                 }

@@ -51,7 +51,7 @@ impl<'a> LeaderProbe<'a> {
                 && self.peers.reach(id) != Reachability::Reached
             {
                 let vote = self.raft.metrics().borrow_watched().vote;
-                let probed = self.network.look_for(id, &member, PROBE_TIMEOUT).await;
+                let probed = self.network.probe_store(id, &member, PROBE_TIMEOUT).await;
                 let is_gone =
                     probed.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused);
                 // There may be a new leader by now, whose lease holds.

@@ -49,7 +49,7 @@ impl<'a> RaftObserver<'a> {
                 if now.current_leader != leader && now.current_leader.is_some() {
                     self.metrics.raft_leader_changes.inc();
                     if now.current_leader == Some(self.instance.0) {
-                        self.lease.heard_now();
+                        self.lease.record_leader();
                     }
                     tracing::info!(leader = now.current_leader, term = now.current_term, "leader");
                 }

@@ -22,8 +22,8 @@ impl Cluster {
         // The order of polling decides what a simulated seed does.
         tokio::try_join!(
             housekeeping::count_time(self.local.clone(), self.ticker),
-            housekeeping::keep_time(self.local.clone(), self.view.next_deadline()),
-            housekeeping::keep_log_short(self.raft.clone(), self.log_bounds, self.metrics.clone()),
+            housekeeping::propose_ticks(self.local.clone(), self.view.next_deadline()),
+            housekeeping::compact_log(self.raft.clone(), self.log_bounds, self.metrics.clone()),
             FailureDetector::new(&self).run(),
             Election::new(&self).run(),
             HeartbeatSender::new(&self).run(),

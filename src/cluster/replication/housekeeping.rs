@@ -68,7 +68,7 @@ pub async fn count_time(writer: LocalWriter, looks: Ticker) -> Result<(), WriteE
 ///
 /// # Errors
 /// If raft has stopped.
-pub async fn keep_time(
+pub async fn propose_ticks(
     writer: LocalWriter,
     mut deadlines: watch::Receiver<Option<Timestamp>>,
 ) -> Result<(), WriteError> {
@@ -111,7 +111,7 @@ pub async fn keep_time(
 ///
 /// # Errors
 /// If raft has stopped.
-pub async fn keep_log_short(
+pub async fn compact_log(
     raft: Raft<TypeConfig, StateMachine>,
     bounds: LogBounds,
     metrics: Metrics,

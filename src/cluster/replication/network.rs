@@ -145,7 +145,7 @@ impl MemberNetwork {
     /// # Errors
     /// If none answers as `target` there: [`io::ErrorKind::ConnectionAborted`] if another instance
     /// or another store does.
-    pub async fn look_for(
+    pub async fn probe_store(
         &self,
         target: InstanceId,
         member: &Member,

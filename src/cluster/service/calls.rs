@@ -87,13 +87,13 @@ impl Service {
         let (raft, vote) = (&self.0.raft, rpc.vote);
         self.record_vote(&vote);
         if vote >= raft.metrics().borrow_watched().vote {
-            self.0.contact.candidate_now();
+            self.0.contact.record_candidate();
         }
         match raft.vote(rpc).await {
             Ok(answer) => {
                 if answer.vote_granted {
                     self.0.greeter.acknowledged().note(Progress::of_vote(vote));
-                    self.0.contact.candidate_now();
+                    self.0.contact.record_candidate();
                 }
                 Response::Vote(answer)
             }
@@ -117,7 +117,7 @@ impl Service {
         match request {
             RpcRequest::Introduce => self.introduce(peer).await,
             RpcRequest::Announce(facts) => {
-                if let Err(refusal) = self.0.greeter.meet_again(peer, &facts) {
+                if let Err(refusal) = self.0.greeter.update_peer(peer, &facts) {
                     self.0.metrics.raft_refused.with_label_values(&[refusal.as_str()]).inc();
                     // The next connection is refused with the reason.
                     self.1.close_all(peer);

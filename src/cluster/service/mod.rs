@@ -133,27 +133,27 @@ impl Service {
         mut stream: Box<dyn Stream>,
         proven: impl Fn(NodeName) -> bool,
     ) -> Result<(), ServeError> {
-        let guest = self.greet(&mut stream, proven).await?;
-        self.attend(stream, guest).await
+        let guest = self.handshake(&mut stream, proven).await?;
+        self.serve_peer(stream, guest).await
     }
 
     /// The first half of [`Self::serve`]: the handshake.
     ///
     /// # Errors
     /// If the connection fails, or one of the two refuses the other.
-    pub async fn greet(
+    pub async fn handshake(
         &self,
         stream: &mut Box<dyn Stream>,
         proven: impl Fn(NodeName) -> bool,
     ) -> Result<VerifiedPeer, ServeError> {
-        self.0.greeter.hear(stream, proven).await.map_err(ServeError::Unwelcome)
+        self.0.greeter.respond(stream, proven).await.map_err(ServeError::Unwelcome)
     }
 
     /// The second half of [`Self::serve`]: serves requests.
     ///
     /// # Errors
     /// If the connection fails, or what it carries is refused.
-    pub async fn attend(
+    pub async fn serve_peer(
         &self,
         stream: Box<dyn Stream>,
         guest: VerifiedPeer,
@@ -207,7 +207,7 @@ impl Service {
     fn observe_leader(&self, rpc: &AppendEntriesRequest<TypeConfig>) {
         self.record_vote(&rpc.vote);
         if rpc.vote >= self.0.raft.metrics().borrow_watched().vote {
-            self.0.contact.heard_now();
+            self.0.contact.record_leader();
         }
     }
 

@@ -52,7 +52,7 @@ struct ContactTimes {
 
 impl LeaderLease {
     /// Records a message from the leader, or that this instance has become the leader.
-    pub fn heard_now(&self) {
+    pub fn record_leader(&self) {
         let mut heard = self.heard();
         (heard.leader, heard.gone) = (Some(clock::now()), None);
         drop(heard);
@@ -79,7 +79,7 @@ impl LeaderLease {
     }
 
     /// Records that a candidate requested, or was granted, this instance's vote.
-    pub fn candidate_now(&self) {
+    pub fn record_candidate(&self) {
         self.heard().candidate = Some(clock::now());
     }
 
@@ -135,10 +135,10 @@ mod tests {
         assert_eq!((contact.leader_heard(), contact.candidate_heard()), (None, None));
         assert_eq!(contact.silence(), None);
         tokio::time::advance(Duration::from_secs(1)).await;
-        contact.candidate_now();
+        contact.record_candidate();
         assert_eq!(contact.silence(), None, "it leads nothing yet");
         tokio::time::advance(Duration::from_secs(2)).await;
-        contact.heard_now();
+        contact.record_leader();
         tokio::time::advance(Duration::from_secs(4)).await;
         let after = |seconds| Some(start + Duration::from_secs(seconds));
         assert_eq!((contact.leader_heard(), contact.candidate_heard()), (after(3), after(1)));
@@ -148,14 +148,14 @@ mod tests {
         let next = tokio::spawn(async move { later.heard_within(Duration::from_secs(3)).await });
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert!(!next.is_finished(), "it was not heard");
-        contact.heard_now();
+        contact.record_leader();
         next.await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_leader_is_gone_from_the_first_word_of_it_until_one_is_heard() {
         let contact = LeaderLease::default();
-        contact.heard_now();
+        contact.record_leader();
         assert_eq!(contact.leader_gone(), None);
         let since = clock::now();
         contact.leader_is_gone();
@@ -166,7 +166,7 @@ mod tests {
         let waiting = contact.heard_within(Duration::from_secs(9));
         let waited = tokio::time::timeout(Duration::from_secs(1), waiting).await;
         assert!(waited.is_err(), "nothing can be written through it");
-        contact.heard_now();
+        contact.record_leader();
         assert_eq!(contact.leader_gone(), None);
         contact.heard_within(Duration::from_secs(9)).await;
     }

@@ -193,7 +193,7 @@ impl AcceptChecks {
             if !place.introduce() {
                 return Err(Some(PeerRefusal::Crowded.as_str()));
             }
-            let served = service.attend(stream, guest).await;
+            let served = service.serve_peer(stream, guest).await;
             served.map_err(|error| Self::ended(address, &error))
         };
         tokio::select! {
@@ -240,7 +240,7 @@ impl AcceptChecks {
             }
             stream = Box::new(buffered);
         }
-        let greeted = service.greet(&mut stream, proven).await;
+        let greeted = service.handshake(&mut stream, proven).await;
         let guest = greeted.map_err(|error| Self::ended(address, &error))?;
         Ok((stream, guest))
     }

@@ -27,10 +27,10 @@ use tokio::net::TcpStream;
 use crate::platform::sockets::{give_up_after, keep_alive};
 
 pub use super::rpc::transport::NodeName;
-pub use compat::{Refusal, TlsError};
+pub use compat::*;
 pub use dial::TcpTransport;
 pub use listen::{RpcServer, RpcServerError};
-pub use tls::{Tls, TlsFiles, check_files, look_into};
+pub use tls::{Tls, TlsFiles, check_files, check_readable};
 
 /// Longest time for the TLS handshake of a connection, on either side.
 const TLS_TIMEOUT: Duration = Duration::from_secs(2);

@@ -123,7 +123,7 @@ impl Tls {
     }
 
     /// Says in the log until when the certificates are good, or why they are not.
-    pub fn tell_dates(&self) {
+    pub fn log_validity(&self) {
         match check_dates(&self.files) {
             Ok(()) => self.reminder.begin(self.current().dates),
             Err(error) => tracing::error!("this instance cannot connect to others: {error}"),
@@ -187,7 +187,7 @@ impl Tls {
 ///
 /// # Errors
 /// If one of them is of no use, or the key is exposed.
-pub fn look_into(files: &TlsFiles) -> Result<(), CertificateFileError> {
+pub fn check_readable(files: &TlsFiles) -> Result<(), CertificateFileError> {
     read_certificates(&files.certificate)?;
     read_certificates(&files.ca)?;
     read_key(&files.key).map(drop)
@@ -201,7 +201,7 @@ pub fn look_into(files: &TlsFiles) -> Result<(), CertificateFileError> {
 pub fn check_files(files: &TlsFiles, me: Option<NodeName>) -> Result<(), CertificateFileError> {
     match me {
         Some(me) => drop(read(files, me)?),
-        None => look_into(files)?,
+        None => check_readable(files)?,
     }
     check_dates(files)
 }

@@ -145,7 +145,7 @@ async fn data_that_cannot_be_one_with_the_others_end_an_instance() {
     for (given, words) in [
         (Given::with(3, &[1, 2, 3]), "the disk was lost or replaced"),
         (Given::with(3, &[1, 2, 3]).on(older), "the data directory is an older copy"),
-        (Given::with(4, &[1, 2, 3]).on(foreign), "founded apart and must not mix"),
+        (Given::with(4, &[1, 2, 3]).on(foreign), "bootstrapped separately and must not merge"),
     ] {
         let it = Instance::start(&wires, given).await;
         until(words, || it.why_ended().is_some()).await;

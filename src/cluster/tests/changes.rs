@@ -127,7 +127,7 @@ async fn the_leadership_goes_to_one_that_is_there_and_has_caught_up() {
     let leads = leader(&three).await;
     let gone = three.remove(leads);
     let asked = &three[0];
-    expect(asked, add(0, "host:7000"), false, &["0 is not the number of an instance"]).await;
+    expect(asked, add(0, "host:7000"), false, &["0 is not a valid node id"]).await;
     expect(asked, remove(gone.id.0), true, &["is no longer a member; stop it"]).await;
     let now = leader(&three).await;
     assert_eq!(members(&three[now]).len(), 2);
@@ -142,7 +142,7 @@ async fn the_leadership_goes_to_one_that_is_there_and_has_caught_up() {
     assert_says(
         &why,
         &[
-            "no other voter is there and has caught up",
+            "no other voter is reachable and caught up",
             &format!("instance {} keeps the leadership", only.id.0),
         ],
     );
@@ -151,7 +151,7 @@ async fn the_leadership_goes_to_one_that_is_there_and_has_caught_up() {
         &only,
         transfer(id),
         false,
-        &[&format!("instance {id} is not heard ("), "keeps the leadership"],
+        &[&format!("instance {id} does not respond ("), "keeps the leadership"],
     )
     .await;
     expect(

@@ -69,7 +69,7 @@ async fn where_no_majority_tells_which_is_right_none_answers_until_one_does() {
     assert!(three.iter().all(|it| it.was_over() == UNFIT));
     assert_says(
         &accord(&three[0]).trouble().unwrap(),
-        &["no majority of the voters has the same registry: start the voters that are down"],
+        &["no quorum has the same registry: start the voters that are down"],
     );
     assert!(matches!(three[0].backup().await, Err(BackupError::Unfit(_))));
     let third = Instance::start(&wires, Given::with(1, &[1, 2, 3]).on(disk)).await;

@@ -182,7 +182,7 @@ async fn one_that_the_living_leader_refuses_says_why() {
 
     wires.distrust(2, 1);
     let refuses = "requests do not reach the leader, instance 1 (host-1:7000): it refuses this \
-                   instance: its certificate is not that of its number";
+                   instance: its certificate is for another node id";
     until("it knows", || three[1].write_delay_reason(Duration::ZERO).as_deref() == Some(refuses))
         .await;
     assert_eq!(three[1].proposal_stall(), None, "its clients have asked for nothing");

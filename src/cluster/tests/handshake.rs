@@ -43,8 +43,8 @@ async fn a_peer_is_judged_by_its_history_its_store_and_what_it_has_forgotten() {
     let (second, other) = (three[(by + 1) % 3].id, StoreId(99));
     let said = three[(by + 1) % 3].handshaker.facts_for(three[by].id);
     assert_eq!(said.known, Known::Named { store: Some(me.store()), lived: true });
-    assert_eq!(me.meet_again(second, &said), Ok(()));
-    let judged = |peer: InstanceId, facts: PeerFacts| me.meet_again(peer, &facts);
+    assert_eq!(me.update_peer(second, &said), Ok(()));
+    let judged = |peer: InstanceId, facts: PeerFacts| me.update_peer(peer, &facts);
     let strange = PeerFacts { history: Some(HistoryId(1)), ..said };
     for (facts, expected) in [
         (PeerFacts { history: None, ..said }, Ok(())),
@@ -120,7 +120,7 @@ async fn an_instance_that_has_forgotten_learns_it_from_any_other_and_never_votes
         (strange, progress(3, 7), Some("history"), false),
     ] {
         let greeter = greets(&one, mine, held);
-        let _ = greeter.meet_again(by, &facts);
+        let _ = greeter.update_peer(by, &facts);
         let learnt = greeter.learnt().borrow().clone();
         let turned = learnt.turned.map(|turned| match turned {
             FenceReason::Lost { .. } => "lost",
@@ -136,10 +136,10 @@ async fn an_instance_that_has_forgotten_learns_it_from_any_other_and_never_votes
     // One that serves already is not ended by a stranger; and removal is learnt once.
     let greeter = greets(&one, mine, progress(3, 7));
     greeter.settled();
-    assert_eq!(greeter.meet_again(by, &strange), Err(PeerRefusal::History));
+    assert_eq!(greeter.update_peer(by, &strange), Err(PeerRefusal::History));
     for (entry, from) in [(17, by), (18, InstanceId(3))] {
         let facts = PeerFacts { known: Known::Removed(entry), ..told };
-        let _ = greeter.meet_again(from, &facts);
+        let _ = greeter.update_peer(from, &facts);
     }
     let learnt = greeter.learnt().borrow().clone();
     assert_eq!((learnt.turned, learnt.removed), (None, Some((17, by))));
@@ -161,8 +161,8 @@ async fn both_ends_of_a_connection_know_whether_it_is_open_and_why_not() {
     let name = |node| NodeName { cluster: CLUSTER, node: InstanceId(node) };
     let shake = |from: Handshaker, to: Handshaker, proven: bool| async move {
         let [mut near, mut far] = ends();
-        let greeting = from.greet(&mut near, to.me(), Lane::Calls);
-        let (greeted, heard) = tokio::join!(greeting, to.hear(&mut far, |_| proven));
+        let greeting = from.initiate(&mut near, to.me(), Lane::Calls);
+        let (greeted, heard) = tokio::join!(greeting, to.respond(&mut far, |_| proven));
         (greeted.map_err(|error| error.to_string()), heard)
     };
     let (greeted, heard) = shake(mine.clone(), yours.clone(), true).await;
@@ -233,7 +233,7 @@ async fn one_that_does_not_introduce_itself_in_time_or_at_all_is_let_go() {
     let greeter = two[0].handshaker.clone();
     let [mut near, mut far] = ends();
     let begun = clock::now();
-    let heard = greeter.hear(&mut far, |_| true).await;
+    let heard = greeter.respond(&mut far, |_| true).await;
     assert_eq!(heard, Err(HandshakeError::Refused(PeerRefusal::Timeout)));
     assert_eq!((clock::now() - begun).as_secs(), 2);
     drop(far);
@@ -249,7 +249,7 @@ async fn one_that_does_not_introduce_itself_in_time_or_at_all_is_let_go() {
     {
         let [mut near, mut far] = ends();
         tokio::io::AsyncWriteExt::write_all(&mut near, &bytes).await.unwrap();
-        let heard = greeter.hear(&mut far, |_| true).await;
+        let heard = greeter.respond(&mut far, |_| true).await;
         assert_eq!(heard, Err(HandshakeError::Refused(refusal)));
         drop(far);
         let mut answer = Vec::new();
@@ -262,11 +262,11 @@ async fn one_that_does_not_introduce_itself_in_time_or_at_all_is_let_go() {
     let greeted = VerifiedTransport::new(Arc::new(silent), greeter.clone());
     let begun = clock::now();
     let opened = greeted.connect(InstanceId(3), &Member::default(), Lane::Calls).await;
-    assert_says(&opened.err().unwrap().to_string(), &["no answer to the greeting"]);
+    assert_says(&opened.err().unwrap().to_string(), &["no response to the handshake"]);
     assert_eq!((clock::now() - begun).as_secs(), 2);
     assert_eq!(
         greeter.peers().reach(InstanceId(3)),
-        Reachability::Lost("no answer to the greeting".to_owned())
+        Reachability::Lost("no response to the handshake".to_owned())
     );
 }
 

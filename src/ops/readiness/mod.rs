@@ -79,7 +79,7 @@ impl ReadinessMonitor {
                 changed = self.phase.changed() => if changed.is_err() {
                     return "the instance has stopped".to_owned();
                 },
-                () = self.cluster.looks().next() => {}
+                () = self.cluster.ticker().next() => {}
             }
         }
     }
@@ -87,14 +87,17 @@ impl ReadinessMonitor {
     /// Returns what startup is waiting for.
     fn starting(&mut self) -> String {
         let progress = self.progress.borrow().clone();
-        let trouble = if progress.is_empty() { self.cluster.trouble() } else { Some(progress) };
+        let trouble =
+            if progress.is_empty() { self.cluster.unready_reason() } else { Some(progress) };
         if let Some(why) = trouble {
             self.led_since = None;
             return why;
         }
         let now = clock::now();
         let waited = now.saturating_duration_since(*self.led_since.get_or_insert(now));
-        self.cluster.unwritten(waited).unwrap_or_else(|| "startup is almost complete".to_owned())
+        self.cluster
+            .write_delay_reason(waited)
+            .unwrap_or_else(|| "startup is almost complete".to_owned())
     }
 
     fn evaluate(&mut self) -> Readiness {
@@ -113,17 +116,17 @@ impl ReadinessMonitor {
 
     /// Returns why this instance cannot serve clients, regardless of draining.
     fn cause(&mut self, phase: Phase) -> Option<String> {
-        let divergence = self.cluster.accord().borrow().trouble();
+        let divergence = self.cluster.divergence().borrow().trouble();
         if divergence.is_some() {
             return divergence;
         }
-        let hang = self.cluster.hang();
+        let hang = self.cluster.disk_stall();
         if phase == Phase::Starting {
             return Some(hang.unwrap_or_else(|| self.starting()));
         }
         let between = || Some(self.progress.borrow().clone()).filter(|why| !why.is_empty());
-        let trouble = hang.or_else(|| self.cluster.trouble());
-        trouble.or_else(|| self.cluster.stall()).or_else(between)
+        let trouble = hang.or_else(|| self.cluster.unready_reason());
+        trouble.or_else(|| self.cluster.proposal_stall()).or_else(between)
     }
 }
 

@@ -5,21 +5,24 @@ use std::{fs, path::Path};
 
 /// The files that make such sentences.
 const SOURCES: [&str; 10] = [
-    "src/cluster/accord.rs",
-    "src/cluster/compare.rs",
-    "src/cluster/found.rs",
-    "src/cluster/node.rs",
-    "src/cluster/peers.rs",
-    "src/cluster/trouble.rs",
-    "src/cluster/turned.rs",
-    "src/cluster/waiting.rs",
-    "src/cluster/watchdog.rs",
-    "src/ops/readiness.rs",
+    "src/cluster/state/divergence.rs",
+    "src/cluster/node/consistency.rs",
+    "src/cluster/node/bootstrap.rs",
+    "src/cluster/node/error.rs",
+    "src/cluster/handshake/peers.rs",
+    "src/cluster/node/diagnosis.rs",
+    "src/cluster/state/fenced.rs",
+    "src/cluster/node/bootstrap_status.rs",
+    "src/cluster/node/watchdog.rs",
+    "src/ops/readiness/mod.rs",
 ];
 
 /// The sources of which every sentence is one of these; the others say more.
-const WHOLE: [&str; 3] =
-    ["src/cluster/trouble.rs", "src/cluster/turned.rs", "src/cluster/waiting.rs"];
+const WHOLE: [&str; 3] = [
+    "src/cluster/node/diagnosis.rs",
+    "src/cluster/state/fenced.rs",
+    "src/cluster/node/bootstrap_status.rs",
+];
 
 /// Shorter texts are parts of sentences.
 const SENTENCE: usize = 30;

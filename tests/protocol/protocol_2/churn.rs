@@ -113,7 +113,7 @@ fn explain_gives_the_shorter_of_two_retentions() {
     room(&service, "red", 0);
     wait_for_metric(&service, "abandoned_clients", 2.0);
     let (_, page) = service.get(&format!("/api/v1/explain?address={}", Member(0).head()));
-    assert!(page.contains("forgotten in 9 min") || page.contains("forgotten in 10 min"), "{page}");
+    assert!(page.contains("expires in 9 min") || page.contains("expires in 10 min"), "{page}");
 }
 
 #[test]

@@ -237,7 +237,7 @@ fn an_operator_says_which_clients_a_chain_takes() {
         cluster.at(2),
         &["chain", "create", "blue", "--token-file", token.to_str().unwrap(), "--max", "1"],
     );
-    assert!(told.contains("with the token only, 1 of them at one time, and no legacy"), "{told}");
+    assert!(told.contains("only with the token, at most 1 at a time, and no legacy"), "{told}");
     let sign_in = |id: usize, chain: &str, token: &str, seq: u16| {
         let mut client = Client::connect(cluster.at(id).chain());
         let connect = json!({

@@ -51,13 +51,7 @@ fn privileged_a_chain_is_drawn_while_it_grows_breaks_and_heals() {
     browser.until(KINDS, &json!(["link", "link", "tip"]));
     browser.until_text(
         "#path",
-        &[
-            "linked for",
-            "as a newcomer",
-            "instance 1",
-            "ago",
-            "The newest: it waits for a newcomer",
-        ],
+        &["linked for", "by join", "instance 1", "ago", "The newest: waiting for the next client"],
     );
     browser.until_text("#begin", &["The oldest"]);
     browser.assert_readable_everywhere("three");
@@ -73,11 +67,11 @@ fn privileged_a_chain_is_drawn_while_it_grows_breaks_and_heals() {
     browser.until(HEADS, &heads(&members));
     browser.until(KINDS, &json!(["link", "gap", "link", "link", "tip"]));
     let gap = ".client[data-kind=gap] .join";
-    let words = ["under repair", "waits for", "left", "RECONNECT through instance 1", HOSTILE];
+    let words = ["under repair", "waiting for", "left", "RECONNECT via instance 1", HOSTILE];
     browser.until_text(gap, &words);
     browser.until_text(gap, &["Tail is silent"]);
     before.half_close();
-    browser.until_text(gap, &["its connection is half closed"]);
+    browser.until_text(gap, &["connection half-closed"]);
     browser.until_text("#figures .warn", &["1", "gaps"]);
     browser.assert_readable_everywhere("broken");
     let injected = "return document.querySelectorAll('#path img, #path script').length";

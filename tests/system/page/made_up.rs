@@ -36,9 +36,9 @@ fn privileged_names_of_strangers_stay_text() {
         browser.until_text(place, &[&plain(HOSTILE)]);
     }
     let known =
-        ["signed in at instance 3 · tail link 7, no partner: it is the first · head link 9"];
+        ["connected to instance 3 · tail link 7, no partner: first in the chain · head link 9"];
     browser.until_text(".account", &known);
-    let terms = ["needs a token · no legacy clients · 3 of 9 connected"];
+    let terms = ["token required · no legacy clients · 3 of 9 connected"];
     browser.until_text("#list", &terms);
     let injected = "return document.body.querySelectorAll('main :is(img, svg[onload])').length";
     assert_eq!(browser.run(injected), json!(0));
@@ -87,13 +87,18 @@ fn privileged_each_state_of_a_gap_has_its_words() {
     stage.play("api/v1/chain", 200, chain_of(window));
     let browser = Browser::open(&stage.url());
     let words: [&[&str]; 7] = [
-        &["both sides wait", "its partner is offered", "its connection is half closed"],
-        &["both sides wait", "its connection or instance is gone", "Tail waits", "connected"],
-        &["no client asks for a repair", "Head is silent", "Tail is silent"],
-        &["Head is paired with 10.9.9.9:9, no neighbour, for 1 min 1 s"],
-        &["no client asks for a repair"],
-        &["linked for 7 s, by gathering: those between were silent"],
-        &["The newest; it does not wait for a newcomer now"],
+        &["both sides are waiting", "partner offered", "connection half-closed"],
+        &[
+            "both sides are waiting",
+            "connection or instance lost",
+            "Tail has been waiting",
+            "connected",
+        ],
+        &["no client has requested a repair", "Head is silent", "Tail is silent"],
+        &["Head is paired with 10.9.9.9:9 (not a neighbour) for 1 min 1 s"],
+        &["no client has requested a repair"],
+        &["linked for 7 s, bypassing unresponsive clients"],
+        &["The newest: not waiting for a client"],
     ];
     for (number, words) in (1..).zip(words) {
         browser.until_text(&format!(".client:nth-child({number}) .join"), words);
@@ -115,26 +120,28 @@ fn privileged_each_state_of_a_cluster_has_its_words() {
     ];
     stage.play("status", 200, status("leader", json!(2), Value::Null, &members));
     let browser = Browser::open(&stage.url());
-    browser
-        .until_text("#state", &["▲", "Serving · leader is this instance · 3 of 4 members heard"]);
-    browser.until_text("#members", &["leader", "this one", "77", "1 min 5 s ago", "learner"]);
+    browser.until_text(
+        "#state",
+        &["▲", "Serving · leader is this instance · 3 of 4 members reachable"],
+    );
+    browser.until_text("#members", &["leader", "this instance", "77", "1 min 5 s ago", "learner"]);
     browser.assert_readable_everywhere("silent-member");
 
     let unknown = [1, 2, 3].map(|node| member(node, true, None, None));
     let why = json!("the cluster has no leader");
     stage.play("status", 200, status("candidate", Value::Null, why, &unknown));
     browser.until_text("#state", &["✕", "Not serving · the cluster has no leader"]);
-    browser.until_text("#trouble", &["No client", "may be old", "since"]);
+    browser.until_text("#trouble", &["cannot serve clients", "may be stale", "since"]);
     browser.until_text("#members", &["voter", "candidate", "?"]);
     browser.assert_readable_everywhere("election");
 
     let learner = [member(1, true, None, Some(80)), member(2, false, None, None)];
     stage.play("status", 200, status("learner", json!(1), Value::Null, &learner));
-    browser.until_text("#state", &["●", "Serving · leader is instance 1, and is heard"]);
+    browser.until_text("#state", &["●", "Serving · leader is instance 1"]);
     browser.until_text("#lag-note", &["see the page of instance 1"]);
     browser.until("return document.getElementById('trouble').hidden", &json!(true));
     stage.play("status", 503, json!({ "error": "too much to do" }));
-    browser.until_text("#stale", &["No answer since"]);
+    browser.until_text("#stale", &["No response since"]);
 }
 
 fn member(node: u64, voter: bool, lag: Option<u64>, silent_ms: Option<u64>) -> Value {

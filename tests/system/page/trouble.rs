@@ -25,7 +25,8 @@ fn privileged_a_cluster_without_a_leader_is_told() {
     let tip = chain_through(&members, || cluster.at(turn.next().unwrap()));
 
     let of_leader = look_at(cluster.at(leader));
-    of_leader.until_text("#state", &["Serving", "leader is this instance", "3 of 3 members heard"]);
+    of_leader
+        .until_text("#state", &["Serving", "leader is this instance", "3 of 3 members reachable"]);
     let rows = "return document.querySelectorAll('#members tr').length";
     of_leader.until(rows, &json!(3));
     drop(of_leader);
@@ -44,7 +45,7 @@ fn privileged_a_cluster_without_a_leader_is_told() {
     browser.assert_readable_everywhere("follower-with-a-dead-member");
     cluster.kill(leader);
     browser.until_text("#state", &["Not serving", "the cluster has no leader"]);
-    browser.until_text("#trouble", &["No client that asks", "may be old", "since"]);
+    browser.until_text("#trouble", &["cannot serve clients", "may be stale", "since"]);
     browser.until_text("#members", &["follower", "voter", "ago"]);
     browser.until("return document.title.startsWith('⚠')", &json!(true));
     // What it knew is still there, and the instance itself answers.
@@ -87,8 +88,8 @@ fn start_at(dir: &TempDir, http: SocketAddr) -> Service {
 }
 
 fn expect_stale(browser: &Browser) {
-    browser.until_text("#state", &["This instance does not answer"]);
-    browser.until_text("#stale", &["No answer since", "What is shown is from then"]);
+    browser.until_text("#state", &["This instance is not responding"]);
+    browser.until_text("#stale", &["No response since", "Showing the last known state"]);
     let opacity = "return getComputedStyle(document.querySelector('main')).opacity < 1";
     browser.until(opacity, &json!(true));
 }

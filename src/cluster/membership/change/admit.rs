@@ -128,14 +128,14 @@ impl Leading<'_> {
         store: Option<StoreId>,
     ) -> Result<bool, ChangeError> {
         let id = instance.0;
-        let why = match self.network.look_for(instance, moved, PROBE_TIMEOUT).await {
+        let why = match self.network.probe_store(instance, moved, PROBE_TIMEOUT).await {
             Ok(found) if found == store => return Ok(true),
             Ok(_) => "another store answers there".to_owned(),
             Err(error) => error.to_string(),
         };
         // Only a refused connection proves that it is gone; one that does not respond may be slow.
         let gone = [io::ErrorKind::ConnectionRefused, io::ErrorKind::ConnectionAborted];
-        let still = self.network.look_for(instance, known, PROBE_TIMEOUT).await;
+        let still = self.network.probe_store(instance, known, PROBE_TIMEOUT).await;
         if still.is_err_and(|error| gone.contains(&error.kind())) {
             return Ok(false);
         }

@@ -136,13 +136,13 @@ async fn a_removed_one_with_an_older_copy_learns_that_it_was_removed() {
     };
     let back = Handshaker::new(name(2), StoreId(2), Progress::default(), Rules::NEWEST, node.view);
     back.gate().open();
-    assert_eq!(back.meet_again(InstanceId(1), &facts), Ok(()));
+    assert_eq!(back.update_peer(InstanceId(1), &facts), Ok(()));
     let learnt = back.learnt().borrow().clone();
     assert_eq!((learnt.turned, learnt.removed), (None, Some((9, InstanceId(1)))));
     assert!(!back.gate().is_open(), "it votes no more");
     // One that was not removed learns that its copy is older.
     let named = Known::Named { store: Some(StoreId(2)), lived: false };
-    assert_eq!(back.meet_again(InstanceId(1), &PeerFacts { known: named, ..facts }), Ok(()));
+    assert_eq!(back.update_peer(InstanceId(1), &PeerFacts { known: named, ..facts }), Ok(()));
     assert!(back.learnt().borrow().turned.is_some());
 }
 
@@ -192,7 +192,7 @@ async fn a_founder_hears_no_leader_before_it_holds_the_founding_entry() {
         let newcomer = Handshaker::new(name(2), StoreId(2), held, rules, node.view.clone());
         let known = Known::Named { store, lived: false };
         let facts = PeerFacts { known, ..node.greeter.facts_for(InstanceId(2)) };
-        newcomer.meet_again(InstanceId(1), &facts).unwrap();
+        newcomer.update_peer(InstanceId(1), &facts).unwrap();
         assert_eq!(newcomer.gate().is_open(), opens, "{store:?}");
     }
 }
