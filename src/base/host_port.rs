@@ -33,7 +33,7 @@ pub(crate) fn parse<'a>(
 
 /// Splits `host:port`, requiring a host and a non-zero port. The host is returned as written,
 /// brackets included, for the caller to validate.
-#[allow(dead_code, reason = "only the server's settings call it")]
+#[cfg(any(feature = "server", test))]
 pub(crate) fn split(text: &str) -> Option<(&str, u16)> {
     let (host, port) = split_optional(text).ok()?;
     Some((host, port?)).filter(|(host, port)| !host.is_empty() && *port != 0)

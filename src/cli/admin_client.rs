@@ -63,9 +63,8 @@ impl Setting for InstanceAddr {
             "off" => return Ok(Self::Off),
             _ => {}
         }
-        let (host, port) = text.rsplit_once(':').unwrap_or((text, ""));
-        let is_host = !host.is_empty() && (!host.contains(':') || host.starts_with('['));
-        match is_host && port.parse::<u16>().is_ok_and(|port| port > 0) {
+        let is_host = |host: &str| !host.contains(':') || host.starts_with('[');
+        match crate::base::host_port::split(text).is_some_and(|(host, _)| is_host(host)) {
             true => Ok(Self::At(text.to_owned())),
             false => Err(ValueError(format!(
                 "{text:?} is not the address of an instance; write HOST:PORT, such as \

@@ -134,8 +134,7 @@ impl Setting for HostPorts {
             return Ok(Self::default());
         }
         let address = |text: &str| {
-            let port = text.rsplit_once(':').filter(|(host, _)| !host.is_empty());
-            let is_good = port.is_some_and(|(_, port)| port.parse::<u16>().is_ok_and(|it| it > 0));
+            let is_good = crate::base::host_port::split(text).is_some();
             let wrong = || ValueError(format!("{text:?} is not an address; write HOST:PORT"));
             is_good.then(|| text.to_owned()).ok_or_else(wrong)
         };

@@ -110,8 +110,7 @@ impl FromStr for Member {
 
     fn from_str(text: &str) -> Result<Self, MemberError> {
         let wrong = || MemberError::NoAddress(text.to_owned());
-        let (host, port) = text.rsplit_once(':').ok_or_else(wrong)?;
-        let port = port.parse::<u16>().ok().filter(|port| *port > 0).ok_or_else(wrong)?;
+        let (host, port) = crate::base::host_port::split(text).ok_or_else(wrong)?;
         match text.parse::<SocketAddr>() {
             Ok(address) if address.ip().is_unspecified() => Err(MemberError::Unspecified(address)),
             Ok(address) => Ok(Self::at(address.to_string())),
