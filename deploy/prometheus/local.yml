@@ -1,4 +1,4 @@
-# The three instances of the README on this machine, looked at each second.
+# The local cluster of proto-docs/guide.md, scraped every second.
 
 global:
   scrape_interval: 1s

@@ -61,8 +61,8 @@ pub(super) fn peak_of<T>(run: impl FnOnce() -> T) -> (T, usize) {
     (result, usize::try_from(TAKEN.get().1).unwrap_or(0))
 }
 
-/// Returns the bytes that this thread has allocated and not freed. `benches/rooms.rs` and
-/// `tests/memory` include this file for it.
+/// Returns the bytes that this thread has allocated and not freed. The benchmark `rooms` and
+/// `tests/model/memory` include this file for it.
 pub(super) fn allocated() -> isize {
     TAKEN.get().0
 }

@@ -140,7 +140,7 @@ fn what_an_operator_cannot_mean_is_refused_with_the_way_out() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
     let output = command.args(["cluster", "status", "--http-addr", &address]).finish();
     assert_eq!(output.status.code(), Some(69));
-    assert!(String::from_utf8(output.stderr).unwrap().contains("no instance answers at"));
+    assert!(String::from_utf8(output.stderr).unwrap().contains("cannot connect to"));
 }
 
 #[test]

@@ -206,7 +206,7 @@ fn what_does_not_arrive_whole_leaves_nothing() {
     let _tip = chain(&service, &[Member(0), Member(1), Member(2)]);
     for at in [0, 1, 100] {
         let output = backup(spoil(http(&service), Way::Cut(at)), &file, &[]).finish();
-        let taken = format!("broke off after {at} of ");
+        let taken = format!("failed after {at} of ");
         refused(&output, 69, &[&taken, "no backup was made"]);
         let output = backup(spoil(http(&service), Way::Flipped(at)), &file, &[]).finish();
         refused(&output, 78, &["it.backup", "was discarded; repeat", "no backup was made"]);
@@ -227,7 +227,11 @@ fn what_does_not_arrive_whole_leaves_nothing() {
     let pid = waiting.id().to_string();
     assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
     eventually("it ends", || waiting.try_wait().unwrap());
-    refused(&waiting.wait_with_output().unwrap(), 69, &["told to stop", "no backup was made"]);
+    refused(
+        &waiting.wait_with_output().unwrap(),
+        69,
+        &["interrupted by a signal", "no backup was made"],
+    );
     assert_eq!(names(&files), Vec::<PathBuf>::new());
     assert_eq!(service.metric(KEPT), 0.0, "no operator has a backup");
     done(&backup(http(&service), &file, &[]).finish());
@@ -262,7 +266,7 @@ fn what_cannot_be_had_is_said_with_the_way_out() {
     refused(&backup(http(&service), &nowhere, &[]).finish(), 74, &["no/such/dir"]);
     let nowhere = "127.0.0.1:1".parse().unwrap();
     let output = backup(nowhere, &path("other"), &[]).finish();
-    refused(&output, 69, &["no instance answers at", "no backup was made"]);
+    refused(&output, 69, &["cannot connect to", "no backup was made"]);
     assert!(!path("other").exists());
 
     // Only the flag itself means a stopped instance.

@@ -1,4 +1,4 @@
-//! Three instances, set up by the commands of "Host a service" and nothing else.
+//! Three instances, set up by the commands of the hosting guide and nothing else.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,4 @@
-//! The README, followed from top to bottom.
+//! The README and the application guide, followed from top to bottom.
 
 use tempfile::TempDir;
 
@@ -14,10 +14,7 @@ use crate::{
     terminal::{Language, Terminal, python},
 };
 
-/// Replaces the README's build by the program under test.
-fn without_cargo(run: &str) -> String {
-    format!("EMNetChain {}", run.strip_prefix("cargo run --release -- ").expect("it runs cargo"))
-}
+const GUIDE: &str = "proto-docs/guide.md";
 
 fn wait_for_clients(host: &Host, count: u32) {
     eventually(&format!("the service has {count} clients"), || {
@@ -34,11 +31,12 @@ fn the_readme_works_from_top_to_bottom() {
     let host = net.add(1, Access::Server);
     let open = |typed: &str| Terminal::shell(host, dir.path(), typed);
     let readme = page("README.md");
-    let [run, install, chat, by_hand @ .., cluster, at_first, failover, test] =
-        blocks::<12>(&readme, "shell");
+    let [install, run, chat, test] = blocks(&readme, "shell");
+    // The first two blocks install the clients, which this test takes from the checkout.
+    let [_, _, by_hand @ .., cluster, at_first, failover] = blocks::<10>(&page(GUIDE), "shell");
     // CI runs the second; the first would only build the program under test again.
     assert_eq!([install, test], ["cargo install --locked --path .\n", "cargo test\n"]);
-    let service = open(&without_cargo(&run));
+    let service = open(&run);
     service.expect("HTTP Server listening on 127.0.0.1:9180");
 
     follow_chat(host, open, &readme, &chat);
@@ -77,7 +75,7 @@ fn follow_chat(host: &Host, open: impl Fn(&str) -> Terminal, readme: &str, chat:
     program.signal("INT");
     program.close();
 
-    let pass = open(readme.lines().find_map(|line| line.strip_prefix("$ ")).unwrap());
+    let pass = open(page(GUIDE).lines().find_map(|line| line.strip_prefix("$ ")).unwrap());
     pass.expect("3 nodes there and back");
     for mut terminal in [first, last, pass] {
         terminal.signal("INT");
@@ -105,8 +103,8 @@ fn follow_by_hand(host: &Host, open: impl Fn(&str) -> Terminal, blocks: &[String
 #[test]
 #[ignore = "needs root, nft, dnsmasq, python3"]
 fn the_first_command_serves_nodes_behind_nats_even_if_the_stun_port_is_taken() {
-    let [run, ..] = blocks::<12>(&page("README.md"), "shell");
-    let run = without_cargo(&run).replace("127.0.0.1", "0.0.0.0");
+    let [_, run, ..] = blocks::<4>(&page("README.md"), "shell");
+    let run = run.replace("127.0.0.1", "0.0.0.0");
     for taken in [0, 3478] {
         let (_exclusive, mut net, dir) = (exclusive(), Net::new(), TempDir::new().unwrap());
         let host = net.add(1, Access::Server);

@@ -238,12 +238,12 @@ fn a_bad_command_line_is_refused_with_one_line() {
         assert_refused(
             &[&chain[..], &["-dis-addr", "1.1.1.1:1", "--otlp-endpoint", "http://127.0.0.1:4318"]]
                 .concat(),
-            "--otlp-endpoint: this build sends no traces; make one with `cargo build --release \
+            "--otlp-endpoint: this build cannot export traces; rebuild with `cargo build --release \
              --features otlp`",
         );
     }
     assert_refused(&["frobnicate"], "unknown command frobnicate; see EMNetChain --help");
-    assert_refused(&["config"], "config needs a command: `config check` or `config print`");
+    assert_refused(&["config"], "config needs a subcommand: check, print");
     assert_refused(&["id", "extra"], "unknown argument extra; see EMNetChain --help");
     assert_refused(
         &["-chain-addr", "127.0.0.1:7", "-dis-addr", "127.0.0.1:7"],
@@ -437,7 +437,7 @@ fn config_check_tells_all_faults_at_once() {
     let place = |line: u32| format!("EMNetChain: {}:{line}: ", path.display());
     for expected in [
         format!("{}chain_addr: \"nowhere\" is not an address", place(1)),
-        format!("{}there is no key shutdown_dedline; did you mean shutdown_deadline?", place(2)),
+        format!("{}unknown key shutdown_dedline; did you mean shutdown_deadline?", place(2)),
         format!("{}log_level: \"loud\" is not a level", place(3)),
         format!("{}gather: a value of type float", place(4)),
         "EMNetChain: --dis-addr is missing;".to_owned(),
@@ -468,7 +468,10 @@ fn help_names_every_flag_its_default_and_the_exit_codes() {
     }
     assert!(help.contains("EMNetChain -dis-addr 127.0.0.1:8080 -chain-addr 127.0.0.1:8081\n"));
     assert!(help.lines().all(|line| line.chars().count() <= 100));
-    for same in ["-h", "-help", "help"] {
+    let short = run(&["-h"]);
+    assert_eq!(short.status.code(), Some(0));
+    assert!(text(&short.stdout).lines().count() <= 24 && text(&short.stdout).contains("--help"));
+    for same in ["-help", "help"] {
         assert_eq!(text(&run(&[same]).stdout), help, "{same}");
     }
 }

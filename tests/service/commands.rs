@@ -46,8 +46,11 @@ fn output_that_fails_is_a_failure() {
         &["explain", "127.0.0.1:9"],
         &["backup", &backup],
     ];
-    let alone: [&[&str]; 6] = [
+    let alone: [&[&str]; 9] = [
         &["id"],
+        &["completions", "bash"],
+        &["man"],
+        &["-h"],
         &["--help"],
         &["--version"],
         &["config", "print"],
@@ -117,7 +120,7 @@ fn an_answer_of_another_kind_is_a_failure_in_both_forms() {
         for words in asked {
             for form in [&[][..], &["--json"]] {
                 let output = command(&[words, form, &["--http-addr", &at]].concat()).finish();
-                ends(&output, 69, &["no EMNetChain instance"]);
+                ends(&output, 69, &["is not an EMNetChain instance"]);
                 assert!(output.stdout.is_empty());
             }
         }
@@ -138,11 +141,11 @@ fn questions_that_mean_nothing_are_not_asked() {
         (&["chain", "show", "--limit", "0"], "--limit"),
         (&["chain", "list", "--limit", "1001"], "--limit"),
         (&["chain", "show", "--at", "1.2.3.4:5", "--from", "3"], "--at and --from cannot both"),
-        (&["backup", "-"], "name one"),
+        (&["backup", "-"], "give a path"),
         // An unset variable must not open the chain of all legacy clients.
-        (&["chain", "delete", ""], "`default` is the chain without a name"),
-        (&["chain", "create", "café"], "is no name of a chain"),
-        (&["chain", "show", "a b"], "is no name of a chain"),
+        (&["chain", "delete", ""], "`default` for the unnamed chain"),
+        (&["chain", "create", "café"], "is not a chain name"),
+        (&["chain", "show", "a b"], "is not a chain name"),
     ];
     for (words, named) in slips {
         for at in [http.as_str(), "127.0.0.1:1"] {
@@ -232,7 +235,7 @@ fn a_configuration_is_told_all_its_faults_at_once() {
         "0.0.0.0:8081 of --chain-addr; give one of the two another address or port",
         "--udp-addr: 0.0.0.0:8081 and 127.0.0.1:8081 of the same list overlap; leave one of them \
          out, or give it another port",
-        "EMNETCHAIN_CHIAN_ADDR: there is no such variable; did you mean EMNETCHAIN_CHAIN_ADDR?",
+        "EMNETCHAIN_CHIAN_ADDR: unknown variable; did you mean EMNETCHAIN_CHAIN_ADDR?",
     ];
     ends(&check.finish(), 2, &told);
     for (text, told) in [("secret".to_owned(), "8 at least"), ("x".repeat(100_000), "4096")] {

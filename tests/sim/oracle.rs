@@ -3,7 +3,7 @@
 //!
 //! The first instance that applies an entry shows what is committed; the oracle applies it to a
 //! registry of its own, and from then on all must agree. What sessions are told is compared
-//! with what that registry says, and that is held to the invariants of `tests/registry_model/told`.
+//! with what that registry says, and that is held to the invariants of `tests/model/told`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -17,7 +17,9 @@ fn the_page_names_every_planted_mistake() {
     let planted: Vec<[String; 3]> = TABLE
         .iter()
         .map(|(planted, search, promise)| {
-            [format!("{planted:?}"), promise.trim().to_owned(), search.to_string()]
+            let names: Vec<_> =
+                promise.split(" or ").filter_map(|it| it.split(':').next()).collect();
+            [format!("{planted:?}"), names.join(" or "), search.to_string()]
         })
         .collect();
     assert_eq!(named, planted);

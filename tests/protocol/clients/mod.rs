@@ -29,7 +29,7 @@ use crate::support::{
     python::{PAGES, python},
 };
 
-/// The first program of `proto-docs/clients/README.md`.
+/// The Rust program of `proto-docs/guide.md`.
 #[allow(clippy::print_stdout, clippy::wildcard_enum_match_arm, reason = "it is a user's program")]
 mod hello {
     include!("../../../proto-docs/clients/examples/hello.rs");
@@ -470,7 +470,7 @@ fn a_token_goes_to_both_ends_and_comes_home() {
 
 #[test]
 fn the_programs_of_the_page_are_whole() {
-    let page = std::fs::read_to_string(format!("{PAGES}/README.md")).unwrap();
+    let page = std::fs::read_to_string(format!("{PAGES}/../guide.md")).unwrap();
     for (language, program) in [("rust", "hello.rs"), ("python", "hello.py")] {
         let text = std::fs::read_to_string(format!("{PAGES}/examples/{program}")).unwrap();
         assert!(page.contains(&format!("```{language}\n{text}```\n")), "{program} is another one");

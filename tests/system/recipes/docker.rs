@@ -33,7 +33,7 @@ fn the_image_builds_serves_checks_and_backs_up() {
     let run = |line: &str| succeed(container.entrypoint().args(line.split(' ')));
     assert!(run("backup /data/online.backup").contains("3 clients"));
     server.stop();
-    assert!(container.wait_for_health(false).contains("no instance answers"));
+    assert!(container.wait_for_health(false).contains("cannot connect to"));
     assert!(run("check").contains("raft log: whole"));
     assert!(run("backup /data/chain.backup --data-dir /data/emnetchain").contains("3 clients"));
 
