@@ -109,7 +109,7 @@ pub(crate) async fn play(world: &mut World, case: &Case) {
     if !holders.is_empty() {
         for id in &case.lost {
             world.instances.get_mut(id).expect("it is there").may_end =
-                Some("cannot be used again");
+                Some("cannot be reused");
         }
     }
     for are_down in [false, true] {
