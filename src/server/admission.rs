@@ -21,7 +21,7 @@ use tokio::sync::{self, Notify};
 
 use super::{
     LiveOptions, Rejection,
-    line::{Line, Order},
+    connection::{Line, Order},
 };
 use crate::{
     base::{

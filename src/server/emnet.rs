@@ -12,10 +12,10 @@ use tokio::{
 
 use super::{
     Protocol, Rejection,
+    connection::Order,
     counters::SessionProtocol,
     encode,
-    guesses::GuessTurn,
-    line::Order,
+    lookup_limit::GuessTurn,
     reader::RequestReader,
     requests::Heard,
     session::{Next, Session},

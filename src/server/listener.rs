@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::{
-    Phase, Protocol, ServerError, ServerOptions, doors::SessionFactory, runners::Runners,
+    Phase, Protocol, ServerError, ServerOptions, factory::SessionFactory, runners::Runners,
     stream::ClientStream, tls::MaybeSecure,
 };
 use crate::{

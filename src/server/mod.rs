@@ -15,15 +15,14 @@
 
 mod admission;
 mod compat;
+mod connection;
 mod counters;
-mod doors;
 mod emnet;
-mod guesses;
-mod line;
+mod factory;
 mod listener;
+mod lookup_limit;
 mod options;
 mod outbox;
-mod probe;
 mod proxy;
 mod reader;
 mod reflector;
@@ -44,7 +43,7 @@ use tokio::{
 };
 
 pub use compat::*;
-pub use doors::SessionFactory;
+pub use factory::SessionFactory;
 pub use options::{Addresses, LiveOptions, ServerOptions};
 pub use outbox::Outbox;
 pub use requests::hash_of;

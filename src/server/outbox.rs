@@ -14,9 +14,9 @@ use tokio::sync::Notify;
 
 use super::{
     Rejection,
+    connection::{Line, Order},
     counters::count_news,
     encode,
-    line::{Line, Order},
 };
 use crate::{
     base::ids::{Incarnation, InstanceId, SessionId},

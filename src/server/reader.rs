@@ -2,7 +2,7 @@
 
 use std::{future::poll_fn, io};
 
-use super::{Protocol, line::Line, stream::ClientStream};
+use super::{Protocol, connection::Line, stream::ClientStream};
 use crate::wire::{Decoder, Object, WireError, decoder::WireEvent};
 
 /// The state of a session that hears: the message so far, and bytes behind it.

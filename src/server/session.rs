@@ -29,9 +29,9 @@ use tokio::{
 use super::{
     LiveOptions, Phase, Protocol, Rejection,
     admission::Permit,
+    connection::{Line, Order},
     counters::{SessionCounters, SessionLabels, SessionProtocol},
-    guesses::IdGuesses,
-    line::{Line, Order},
+    lookup_limit::IdGuesses,
     outbox::Seat,
     reader::{Read, RequestReader, readable, receive},
     requests::Heard,

@@ -1,7 +1,7 @@
 //! Metrics of sessions and of protocol 2.
 
 use super::{
-    talks::{SIGN_IN, Talker, signed_in},
+    protocol_2::{SIGN_IN, Talker, signed_in},
     *,
 };
 use crate::registry::{CloseReason, Notification, Serial};

@@ -6,10 +6,10 @@
 mod counters;
 mod limits;
 mod processes;
+mod protocol_2;
 mod reflection;
 mod secure;
 mod sessions;
-mod talks;
 
 use std::time::Duration;
 

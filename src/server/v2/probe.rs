@@ -9,20 +9,20 @@ use crate::{
 
 /// The probe state of one protocol 2 session.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Prober {
+pub(in crate::server) struct Prober {
     /// The client answers probes, and the registry does not know yet.
     is_unannounced: bool,
     is_outstanding: bool,
 }
 
 impl Prober {
-    pub(super) fn handle_connect(&mut self, capabilities: Option<Capabilities>) {
+    pub(in crate::server) fn handle_connect(&mut self, capabilities: Option<Capabilities>) {
         self.is_unannounced = capabilities.is_some_and(|it| it.probe);
     }
 
     /// Returns the announcement once the rules in force allow it. A session that is older than
     /// those rules makes it with its first message after the upgrade.
-    pub(super) fn poll_announcement(
+    pub(in crate::server) fn poll_announcement(
         &mut self,
         session: SessionId,
         rules: Rules,
@@ -32,12 +32,12 @@ impl Prober {
     }
 
     /// Returns whether a PROBE is to be sent: at most one is outstanding.
-    pub(super) fn begin(&mut self) -> bool {
+    pub(in crate::server) fn begin(&mut self) -> bool {
         !std::mem::replace(&mut self.is_outstanding, true)
     }
 
     /// Returns the report for the registry, if the PING answers a probe.
-    pub(super) fn handle_ping(&mut self, session: SessionId) -> Option<Command> {
+    pub(in crate::server) fn handle_ping(&mut self, session: SessionId) -> Option<Command> {
         std::mem::take(&mut self.is_outstanding).then_some(Command::Delivered { session })
     }
 }

@@ -4,6 +4,8 @@
 //! Errors are explained here, and nowhere else: the first message has asked for it. An error is the
 //! last word; the connection is closed behind it.
 
+pub(super) mod probe;
+
 use std::{
     collections::VecDeque,
     time::{Duration, Instant},
@@ -16,13 +18,13 @@ use tokio::{
 
 use super::{
     Phase, Protocol, Rejection,
+    connection::Order,
     counters::{SessionProtocol, count_error},
-    line::Order,
     listener::reached,
-    probe::Prober,
     reader::{Read, RequestReader, readable, receive},
     requests::sign_in,
     session::{Next, Opening, Session},
+    v2::probe::Prober,
 };
 use crate::{
     base::{

@@ -12,9 +12,9 @@ use tracing::Instrument as _;
 use super::{
     LiveOptions, Outbox, Phase, Protocol,
     admission::Admission,
+    connection::Line,
     counters::SessionCounters,
-    guesses::IdGuesses,
-    line::Line,
+    lookup_limit::IdGuesses,
     session::{Edge, Session},
     stream::ClientStream,
 };
