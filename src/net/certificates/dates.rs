@@ -1,53 +1,38 @@
-//! The dates in certificates.
+//! The validity period of X.509 certificates, and how close it is to expiry.
 
 use tokio_rustls::rustls::pki_types::CertificateDer;
+use x509_parser::{certificate::X509CertificateParser, nom::Parser as _};
 
 use crate::base::clock;
 
-const SEQUENCE: u8 = 0x30;
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
-/// The version of a certificate, which the first version lacks.
-const VERSION: u8 = 0xa0;
+const SECONDS_PER_DAY: i64 = 86_400;
 
-const SECONDS_OF_A_DAY: i64 = 86_400;
-
-/// When certificates are good, in seconds since 1970, both ends included.
+/// A validity period in Unix seconds, including both ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Dates {
-    /// From here.
+    /// The start (`notBefore`).
     pub from: i64,
-    /// Until here.
+    /// The end (`notAfter`).
     pub until: i64,
 }
 
 impl Dates {
-    /// Returns the dates in a certificate (RFC 5280, 4.1.2.5); `None` if it is not of that form.
+    /// Returns a certificate's validity period (RFC 5280, 4.1.2.5), or `None` if it does not parse.
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
-        let (_, certificate, _) = take(certificate, Some(SEQUENCE))?;
-        let (_, mut rest, _) = take(certificate, Some(SEQUENCE))?;
-        if let Some((_, _, behind)) = take(rest, Some(VERSION)) {
-            rest = behind;
-        }
-        // The serial number, the algorithm and the issuer stand before.
-        for _ in 0..3 {
-            rest = take(rest, None)?.2;
-        }
-        let (_, dates, _) = take(rest, Some(SEQUENCE))?;
-        let (kind, from, behind) = take(dates, None)?;
-        let from = moment(kind, from)?;
-        let (kind, until, _) = take(behind, None)?;
-        Some(Self { from, until: moment(kind, until)? })
+        let mut parser = X509CertificateParser::new().with_deep_parse_extensions(false);
+        let (_, certificate) = parser.parse(certificate.as_ref()).ok()?;
+        let validity = certificate.validity();
+        Some(Self { from: validity.not_before.timestamp(), until: validity.not_after.timestamp() })
     }
 
-    /// Returns the time in which both are good.
+    /// Returns the intersection of two periods.
     pub fn and(self, other: Self) -> Self {
         Self { from: self.from.max(other.from), until: self.until.min(other.until) }
     }
 
-    /// Returns why they are out of date at a moment; `None` if they are good.
+    /// Returns why a certificate with this period is invalid at `now`, if it is.
     pub fn fault(self, now: i64) -> Option<String> {
-        let days = |seconds: i64| seconds / SECONDS_OF_A_DAY;
+        let days = |seconds: i64| seconds / SECONDS_PER_DAY;
         if now > self.until {
             return Some(format!("it has expired, {} days ago", days(now - self.until)));
         }
@@ -57,7 +42,7 @@ impl Dates {
         })
     }
 
-    /// Returns the news at a moment.
+    /// Returns how close expiry is at `now`.
     pub fn stage(self, now: i64) -> Stage {
         match self.days_left(now) {
             _ if now > self.until => Stage::Expired,
@@ -67,22 +52,22 @@ impl Dates {
         }
     }
 
-    /// Whole days that are left at a moment.
+    /// Returns the whole days left at `now`.
     pub fn days_left(self, now: i64) -> i64 {
-        (self.until - now) / SECONDS_OF_A_DAY
+        (self.until - now) / SECONDS_PER_DAY
     }
 }
 
-/// The news about the time that is left.
+/// How close a certificate is to expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// Nothing.
+    /// At least 30 days are left.
     Good,
     /// Less than a month.
     Month,
     /// Less than a week: this number of whole days.
     Days(i64),
-    /// None.
+    /// It has expired.
     Expired,
 }
 
@@ -91,50 +76,30 @@ pub fn now() -> i64 {
     i64::try_from(clock::unix_seconds()).unwrap_or(i64::MAX)
 }
 
-/// Takes one element of DER off the front: its tag, what is in it and what is behind it.
-fn take(der: &[u8], wanted: Option<u8>) -> Option<(u8, &[u8], &[u8])> {
-    let (&[tag, first], rest) = der.split_first_chunk()?;
-    if wanted.is_some_and(|wanted| wanted != tag) {
-        return None;
-    }
-    // A length of up to 127, or how many bytes it has: at most three here, for 16 MiB.
-    let (length, rest) = match first.checked_sub(0x80) {
-        None => (usize::from(first), rest),
-        Some(bytes @ 1..=3) => {
-            let (bytes, rest) = rest.split_at_checked(usize::from(bytes))?;
-            (bytes.iter().fold(0, |length, byte| length << 8 | usize::from(*byte)), rest)
-        }
-        Some(_) => return None,
-    };
-    let (inside, behind) = rest.split_at_checked(length)?;
-    Some((tag, inside, behind))
-}
-
-/// `YYMMDDhhmmssZ` or `YYYYMMDDhhmmssZ`, the only forms that RFC 5280 allows.
-fn moment(kind: u8, text: &[u8]) -> Option<i64> {
-    let digits = text.strip_suffix(b"Z")?;
-    let number = |at: std::ops::Range<usize>| {
-        let digits = digits.get(at)?;
-        let is_number = digits.iter().all(u8::is_ascii_digit);
-        is_number.then(|| digits.iter().fold(0, |n, digit| n * 10 + i64::from(digit - b'0')))
-    };
-    let (year, rest) = match (kind, digits.len()) {
-        (UTC_TIME, 12) => (number(0..2).map(|year| year + if year < 50 { 2000 } else { 1900 })?, 2),
-        (GENERALIZED_TIME, 14) => (number(0..4)?, 4),
-        _ => return None,
-    };
-    let part = |nth: usize| number(rest + 2 * nth..rest + 2 * nth + 2);
-    let (month, day) = (part(0)?, part(1)?);
-    // Days since 1970 in the calendar of Gregory, with years that begin in March.
-    let march = if month > 2 { month - 3 } else { month + 9 };
-    let year = if month > 2 { year } else { year - 1 };
-    let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * march + 2) / 5 + day - 1;
-    Some((days - 719_468) * SECONDS_OF_A_DAY + part(2)? * 3600 + part(3)? * 60 + part(4)?)
-}
-
 #[cfg(test)]
 mod tests {
+    use x509_parser::{asn1_rs::FromDer as _, time::ASN1Time};
+
     use super::*;
+
+    const UTC_TIME: u8 = 0x17;
+    const GENERALIZED_TIME: u8 = 0x18;
+
+    fn moment(tag: u8, text: &[u8]) -> Option<i64> {
+        let der = [&[tag, u8::try_from(text.len()).unwrap()], text].concat();
+        ASN1Time::from_der(&der).ok().map(|(_, time)| time.timestamp())
+    }
+
+    #[test]
+    fn the_validity_period_is_read_from_a_complete_certificate() {
+        let mut params = rcgen::CertificateParams::default();
+        params.not_before = rcgen::date_time_ymd(1970, 1, 2);
+        params.not_after = rcgen::date_time_ymd(2050, 1, 1);
+        let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+        let der = certificate.der();
+        assert_eq!(Dates::of(der), Some(Dates { from: SECONDS_PER_DAY, until: 2_524_608_000 }));
+        assert_eq!(Dates::of(&CertificateDer::from(&der[..der.len() - 1])), None);
+    }
 
     #[test]
     fn moments_are_those_of_the_calendar() {
@@ -160,10 +125,10 @@ mod tests {
         assert_eq!(dates.fault(1_000_000), None);
         assert_eq!(dates.fault(2_000_000), None);
         assert!(dates.fault(999_999).unwrap().contains("not valid yet"));
-        assert!(dates.fault(2_000_001 + 2 * SECONDS_OF_A_DAY).unwrap().contains("2 days ago"));
+        assert!(dates.fault(2_000_001 + 2 * SECONDS_PER_DAY).unwrap().contains("2 days ago"));
         assert_eq!(dates.days_left(1_000_000), 11);
         let stages: Vec<Stage> = [40, 30, 29, 7, 6, 1, 0]
-            .map(|days| dates.stage(dates.until - days * SECONDS_OF_A_DAY - 1))
+            .map(|days| dates.stage(dates.until - days * SECONDS_PER_DAY - 1))
             .into();
         let expected = [
             Stage::Good,
