@@ -1,5 +1,5 @@
-//! Where clients reach the instances of a cluster. Instances exchange their listeners in the
-//! handshake, and protocol 2 passes them on in HELLO and MOVE. None of it is replicated or stored.
+//! The client addresses of a cluster's instances, which protocol 2 advertises in HELLO and MOVE.
+//! Instances exchange them in the handshake; they are neither replicated nor stored.
 
 use std::net::{IpAddr, SocketAddr};
 

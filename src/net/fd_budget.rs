@@ -1,40 +1,40 @@
-//! The one budget of descriptors: what connections of each listener may take of the files that the
-//! process may open, so that the disk always has its own. A disk that is refused one stops the
-//! instance, so nothing that comes from outside may take the last.
+//! Divides the open file limit between clients, the HTTP API and other instances, and reserves
+//! descriptors for storage. The instance stops if storage cannot open a file, so incoming
+//! connections must never use up the last one.
 
 use crate::{
     base::limits::{RPC_CONNECTIONS_MAX, RPC_STRANGERS_MAX},
     platform::process::descriptors_max,
 };
 
-/// Descriptors that no connection may take: about 20 for listeners, the log and the image, and as
-/// many for what comes and goes, such as snapshots and connections that are being closed.
+/// Reserved descriptors: about 20 for listeners, the log and the image, and as many for temporary
+/// uses such as snapshots and closing connections.
 const OWN: usize = 40;
 
-/// The listeners for clients that [`OWN`] has room for: one of each kind.
+/// The client listeners that [`OWN`] covers: one of each kind.
 const OWN_LISTENERS: usize = 4;
 
 /// The number of descriptors that connections may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FdBudget {
-    /// Those of clients.
+    /// For clients.
     pub(crate) clients: usize,
-    /// Those of the operators' HTTP.
+    /// For the HTTP API.
     pub(crate) operators: usize,
-    /// Those of other instances, both ways, once they have introduced themselves.
+    /// For other instances, inbound and outbound, after the handshake.
     pub(crate) members: usize,
-    /// Those at the raft port that have not introduced themselves yet.
+    /// For connections to the raft port that have not completed the handshake.
     pub(crate) strangers: usize,
 }
 
 impl FdBudget {
-    /// Shares out the descriptors that this process may open.
+    /// Divides the open file limit of this process.
     pub(crate) fn of_this_process() -> Self {
         Self::of(descriptors_max())
     }
 
-    /// Returns the share of clients that have this number of listeners. Each further listener takes
-    /// two descriptors of it: its own, and that of a connection that waits for room.
+    /// Returns the clients' share with this many listeners. Each extra listener takes two
+    /// descriptors from it: its own, and one for an accepted connection that waits for admission.
     pub(crate) fn clients_beside(self, listeners: usize) -> usize {
         self.clients.saturating_sub(2 * listeners.saturating_sub(OWN_LISTENERS)).max(1)
     }

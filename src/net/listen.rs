@@ -1,9 +1,9 @@
-//! The one way to open a listener. Every listener, for clients, operators or other instances,
-//! takes IPv4 on `[::]` as well, with any `net.ipv6.bindv6only`, may bind while
-//! connections of an earlier process end, and has the same backlog.
+//! Opens TCP listeners and UDP sockets with uniform options. Every listener is dual-stack on `[::]`
+//! regardless of `net.ipv6.bindv6only`, can bind while connections of an earlier process linger,
+//! and has the same backlog.
 //!
-//! A datagram is answered from the address that it was sent to ([`Datagrams`]): a host has many,
-//! and a client that asked one of them drops what comes from another (RFC 8489, 6.3.1).
+//! [`Datagrams`] replies from the address that a request was sent to. A host may have several, and
+//! a client drops replies from any other (RFC 8489, 6.3.1).
 
 use std::{
     io::{self, IoSliceMut},
@@ -22,21 +22,21 @@ use crate::platform;
 /// Connections that the kernel completes before they are accepted.
 const BACKLOG: i32 = 4096;
 
-/// The most that the kernel puts into one place of a batch: one datagram, or several of one sender
-/// in a row. Memory that is never written costs none.
-const PLACE_BYTES: usize = 1 << 16;
+/// The size of one receive buffer, which holds a datagram or several coalesced ones from one
+/// sender. Untouched pages cost no memory.
+const BUFFER_BYTES: usize = 1 << 16;
 
 /// Binds a TCP listener. What `prepare` sets on it is inherited by the connections that it accepts.
 /// Must be called within a tokio runtime.
 ///
 /// # Errors
-/// If the address is taken, not ours or forbidden.
+/// If the address is in use, not local or not permitted.
 pub fn listen(
     address: SocketAddr,
     prepare: impl FnOnce(&Socket) -> io::Result<()>,
 ) -> io::Result<TcpListener> {
     let socket = open(address, Type::STREAM, Protocol::TCP)?;
-    // Else the connections of the last process keep the next one out until they are forgotten.
+    // Otherwise connections of the previous process in TIME_WAIT would prevent the bind.
     platform::sockets::reuse_address(&socket)?;
     prepare(&socket)?;
     socket.bind(&address.into())?;
@@ -53,7 +53,7 @@ fn open(address: SocketAddr, kind: Type, protocol: Protocol) -> io::Result<Socke
     Ok(socket)
 }
 
-/// A socket for datagrams that knows to which address of the host each of them was sent.
+/// A UDP socket that reports the local address that each datagram was sent to.
 #[derive(Debug)]
 pub struct Datagrams {
     socket: UdpSocket,
@@ -62,7 +62,7 @@ pub struct Datagrams {
     address: SocketAddr,
 }
 
-/// The two ends of a datagram that came.
+/// The source and destination of a received datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ends {
     /// Where it came from.
@@ -71,29 +71,29 @@ pub struct Ends {
     pub to: Option<IpAddr>,
 }
 
-/// Datagrams that the kernel hands over at once.
+/// Buffers for the datagrams of one receive call.
 #[derive(Debug)]
 pub struct Batch {
-    places: Box<[u8]>,
+    buffers: Box<[u8]>,
     metas: [RecvMeta; BATCH_SIZE],
-    /// The number of places that are filled.
+    /// The number of buffers that are filled.
     filled: usize,
 }
 
 impl Batch {
-    /// Returns room for what may come.
+    /// Allocates an empty batch.
     pub fn new() -> Self {
-        let places = vec![0; BATCH_SIZE * PLACE_BYTES].into();
-        Self { places, metas: [RecvMeta::default(); BATCH_SIZE], filled: 0 }
+        let buffers = vec![0; BATCH_SIZE * BUFFER_BYTES].into();
+        Self { buffers, metas: [RecvMeta::default(); BATCH_SIZE], filled: 0 }
     }
 
     /// Returns the payload and the ends of each datagram; a payload may be empty.
     pub fn datagrams(&self) -> impl Iterator<Item = (&[u8], Ends)> {
-        let filled = self.places.chunks(PLACE_BYTES).zip(&self.metas[..self.filled]);
-        filled.flat_map(|(place, meta)| {
+        let filled = self.buffers.chunks(BUFFER_BYTES).zip(&self.metas[..self.filled]);
+        filled.flat_map(|(buffer, meta)| {
             let ends = Ends { from: meta.addr, to: meta.dst_ip };
             let empty = (meta.len == 0).then_some(&[][..]);
-            let payloads = empty.into_iter().chain(place[..meta.len].chunks(meta.stride.max(1)));
+            let payloads = empty.into_iter().chain(buffer[..meta.len].chunks(meta.stride.max(1)));
             payloads.map(move |payload| (payload, ends))
         })
     }
@@ -109,7 +109,7 @@ impl Datagrams {
     /// Binds a socket. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// If the address is taken, not ours or forbidden.
+    /// If the address is in use, not local or not permitted.
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
         let socket = open(address, Type::DGRAM, Protocol::UDP)?;
         socket.bind(&address.into())?;
@@ -118,12 +118,12 @@ impl Datagrams {
         Ok(Self { address: socket.local_addr()?, state, socket })
     }
 
-    /// Returns where it is bound; port 0 has become the port picked.
+    /// Returns the bound address, with port 0 replaced by the assigned port.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Waits for datagrams. A future that is dropped loses none.
+    /// Waits for datagrams. Cancel safe.
     ///
     /// # Errors
     /// The system's error; the next call may succeed.
@@ -137,28 +137,28 @@ impl Datagrams {
         }
     }
 
-    fn try_receive(&self, Batch { places, metas, filled }: &mut Batch) -> io::Result<()> {
+    fn try_receive(&self, Batch { buffers, metas, filled }: &mut Batch) -> io::Result<()> {
         *filled = 0;
         let Some(state) = &self.state else {
-            let (len, addr) = self.socket.try_recv_from(places)?;
+            let (len, addr) = self.socket.try_recv_from(buffers)?;
             (metas[0].addr, metas[0].len, metas[0].stride) = (addr, len, len);
             *filled = 1;
             return Ok(());
         };
         let received = self.socket.try_io(Interest::READABLE, || {
-            let mut places = places.chunks_mut(PLACE_BYTES).map(IoSliceMut::new);
-            let mut slices = [(); BATCH_SIZE].map(|()| places.next().expect("there are as many"));
+            let mut buffers = buffers.chunks_mut(BUFFER_BYTES).map(IoSliceMut::new);
+            let mut slices = [(); BATCH_SIZE].map(|()| buffers.next().expect("there are as many"));
             *filled = state.recv((&self.socket).into(), &mut slices, metas)?;
-            // These were all: there is no need to ask the kernel again before it tells of more.
+            // A short batch has emptied the socket: clear readiness and save a system call.
             let is_emptied = platform::sockets::SHORT_BATCH_EMPTIES && *filled < BATCH_SIZE;
             if is_emptied { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
         });
         if *filled > 0 { Ok(()) } else { received }
     }
 
-    /// Sends answers back the way that their datagrams came, unless the kernel has no room for
-    /// them, and returns what became of each. The answer to a datagram for many hosts (broadcast,
-    /// multicast) leaves from the address that the kernel chooses.
+    /// Sends each answer from the address that its request arrived at, without blocking, and
+    /// returns one result per answer. The answer to a broadcast or multicast datagram leaves from
+    /// an address that the kernel chooses.
     pub fn answer<A: AsRef<[u8]>>(&self, answers: &[(Ends, A)]) -> Vec<io::Result<()>> {
         let mut results = Vec::with_capacity(answers.len());
         while let Some((ends, first)) = answers.get(results.len()) {
@@ -172,7 +172,7 @@ impl Datagrams {
                 _ => self.socket.try_io(Interest::WRITABLE, send).unwrap_or(0),
             };
             results.extend((0..sent).map(|_| Ok(())));
-            // One that does not leave in a batch holds up the others, unless it is sent alone.
+            // Send it alone, so that a failing answer does not hold up the rest.
             if sent == 0 {
                 results.push(self.answer_alone(*ends, first.as_ref()));
             }
@@ -202,8 +202,7 @@ impl Datagrams {
         }
     }
 
-    /// Returns the address that an answer leaves from. A socket with one address has no choice, and
-    /// is spared it.
+    /// Returns the source address to set. Only a wildcard socket needs one.
     fn source(&self, asked: Option<IpAddr>) -> Option<IpAddr> {
         asked.filter(|_| self.address.ip().is_unspecified())
     }
@@ -217,7 +216,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(10);
+    const TIMEOUT: Duration = Duration::from_secs(10);
 
     fn at(text: &str) -> SocketAddr {
         text.parse().unwrap()
@@ -245,7 +244,7 @@ mod tests {
             let datagrams = Datagrams::bind(at(bound)).unwrap();
             let client = Client::bind(own).unwrap();
             client.connect((asked, datagrams.address().port())).unwrap();
-            client.set_read_timeout(Some(PATIENCE)).unwrap();
+            client.set_read_timeout(Some(TIMEOUT)).unwrap();
             for payload in [&b"x"[..], b""] {
                 client.send(payload).unwrap();
                 let (received, ends) = receive(&datagrams).await;
@@ -272,7 +271,7 @@ mod tests {
         for asked in ["127.255.255.255", "224.0.0.1"] {
             let datagrams = Datagrams::bind(at("0.0.0.0:0")).unwrap();
             let client = Client::bind("127.0.0.1:0").unwrap();
-            client.set_read_timeout(Some(PATIENCE)).unwrap();
+            client.set_read_timeout(Some(TIMEOUT)).unwrap();
             client.send_to(b"x", ("127.0.0.1", datagrams.address().port())).unwrap();
             let (_, ends) = receive(&datagrams).await;
             let ends = Ends { to: asked.parse().ok(), ..ends };
@@ -292,7 +291,7 @@ mod tests {
         let clients = ["127.0.0.2", "127.0.0.3"].map(|asked| {
             let client = Client::bind("127.0.0.1:0").unwrap();
             client.connect((asked, datagrams.address().port())).unwrap();
-            client.set_read_timeout(Some(PATIENCE)).unwrap();
+            client.set_read_timeout(Some(TIMEOUT)).unwrap();
             let to = asked.parse().ok();
             (Ends { from: client.local_addr().unwrap(), to }, client)
         });
@@ -315,7 +314,7 @@ mod tests {
     /// Returns the one datagram that comes.
     async fn receive(datagrams: &Datagrams) -> (Vec<u8>, Ends) {
         let mut batch = Batch::new();
-        timeout(PATIENCE, datagrams.receive(&mut batch)).await.unwrap().unwrap();
+        timeout(TIMEOUT, datagrams.receive(&mut batch)).await.unwrap().unwrap();
         let mut all = batch.datagrams();
         let (payload, ends) = all.next().unwrap();
         assert!(all.next().is_none());
@@ -335,7 +334,7 @@ mod tests {
         }
         let (mut batch, mut received) = (Batch::new(), 0);
         while received < count {
-            timeout(PATIENCE, datagrams.receive(&mut batch)).await.unwrap().unwrap();
+            timeout(TIMEOUT, datagrams.receive(&mut batch)).await.unwrap().unwrap();
             for (payload, ends) in batch.datagrams() {
                 let (expected, client) = &sent[received];
                 assert_eq!((payload, ends.from), (&**expected, client.local_addr().unwrap()));
@@ -349,7 +348,7 @@ mod tests {
     #[test]
     fn what_came_at_once_is_told_apart() {
         let mut batch = Batch::new();
-        batch.places[..5].copy_from_slice(b"aabbc");
+        batch.buffers[..5].copy_from_slice(b"aabbc");
         (batch.metas[0].len, batch.metas[0].stride, batch.filled) = (5, 2, 2);
         let payloads: Vec<_> = batch.datagrams().map(|(payload, _)| payload).collect();
         assert_eq!(payloads, [&b"aa"[..], b"bb", b"c", b""]);

@@ -1,19 +1,19 @@
-//! Limits what a source may do in a second, in a fixed amount of memory.
+//! Rate limiting per source address in a fixed amount of memory, by the generic cell rate algorithm
+//! (GCRA), which is equivalent to a token bucket.
 //!
-//! Each holder that was charged has a virtual clock (GCRA): the time at which one that kept to its
-//! rate would be allowed its next turn. An IPv6 source has its own and that of its site, which runs
-//! sixteen times as fast: both must allow a turn, so a site with its 65,536 sources gets sixteen
-//! sources' worth.
+//! Each key has a virtual clock: the time at which it would get its next token if it kept to its
+//! rate. An IPv6 source is charged on its own clock and on that of its /48, which has sixteen times
+//! the rate. Both must allow a request, so the 65,536 sources of a /48 get sixteen sources' worth.
 //!
-//! The clocks are in a table of sets, by a keyed hash. Where a set is full, the one that lags most
-//! gives its slot to a newcomer, whose clock begins at once: no holder waits for another's turns.
-//! Little is lost with what is forgotten so: mostly a clock that had run out. In a flood from
-//! forged sources, which have one turn each, the clock of a source that has used its turns up is
-//! ahead of theirs and stays. For datagrams, the limit on the whole bounds what such a flood gets.
+//! The clocks are in a set-associative table with a keyed hash. A full set evicts the clock that
+//! lags most, and a new key starts with a full burst, so no key waits for another's tokens.
+//! Eviction loses little, because that clock has usually run out. In a flood from forged sources,
+//! which take one token each, the clock of a source that has exhausted its tokens is ahead of
+//! theirs and stays. For datagrams, the global limit bounds what such a flood gets.
 //!
-//! The operator's own networks have a higher rate, because one address of theirs often stands for
-//! many clients: a proxy, a network of containers. They have one all the same: a service that
-//! answers every datagram, and one forged datagram, would keep us busy with each other for ever.
+//! Local addresses have a higher rate, because one of them often stands for many clients, such as a
+//! proxy or a container network. They are still limited: otherwise one forged datagram could start
+//! an endless exchange with another service that answers every datagram.
 
 use std::{
     hash::{BuildHasher, Hash, RandomState},
@@ -26,44 +26,51 @@ use crate::base::{
     limits::{LOCAL_RATE_FACTOR, NETWORK_SOURCES},
 };
 
-/// Sets of slots, and slots in each: 1 MiB for 65,536 holders that are ahead at one time.
+/// Sets, and slots in each: 1 MiB for 65,536 keys that are ahead of their rate at one time.
 const SETS: usize = 1 << 13;
 const SLOTS: usize = 8;
 
-/// A time in nanoseconds since the clocks began.
+/// A time in nanoseconds since the limiter was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Clock(u64);
 
-/// The clock of a holder.
+impl Clock {
+    fn between(began: Instant, now: Instant) -> Self {
+        let since = now.saturating_duration_since(began);
+        Self(u64::try_from(since.as_nanos()).unwrap_or(u64::MAX / 2))
+    }
+}
+
+/// The virtual clock of one key.
 #[derive(Clone, Copy, Debug, Default)]
 struct ClockSlot {
-    /// A hash of what it is of; two are equal about never.
+    /// The hash of the key; collisions are negligible.
     key: u64,
     clock: Clock,
 }
 
-/// A rate of turns.
+/// A token rate and a burst size.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rate {
-    /// Between two turns at the full rate.
+    /// The time between two tokens.
     interval_ns: u64,
-    /// The lead that a holder may have on its rate.
+    /// How far a key may run ahead of its rate.
     tolerance_ns: u64,
 }
 
 impl Rate {
-    /// This number of turns a second, and `burst` at once after a quiet time.
-    pub(crate) fn per_second(turns: u32, burst: u32) -> Self {
-        Self::every(Duration::from_secs(1) / turns.max(1), burst)
+    /// `tokens` per second, with bursts of up to `burst`.
+    pub(crate) fn per_second(tokens: u32, burst: u32) -> Self {
+        Self::every(Duration::from_secs(1) / tokens.max(1), burst)
     }
 
-    /// One turn in each `interval`, and `burst` at once after a quiet time.
+    /// One token per `interval`, with bursts of up to `burst`.
     pub(crate) fn every(interval: Duration, burst: u32) -> Self {
         let interval_ns = u64::try_from(interval.as_nanos()).unwrap_or(u64::MAX / 2).max(1);
         Self { interval_ns, tolerance_ns: interval_ns * u64::from(burst.saturating_sub(1)) }
     }
 
-    /// That number of times the turns, at once as well.
+    /// Multiplies both the rate and the burst.
     fn times(self, factor: u32) -> Self {
         let factor = u64::from(factor);
         let burst = self.tolerance_ns / self.interval_ns + 1;
@@ -71,15 +78,15 @@ impl Rate {
         Self { interval_ns, tolerance_ns: interval_ns * (burst * factor - 1) }
     }
 
-    /// The rate of a proxy of the operators', which asks for many sources.
+    /// The rate for an operator's proxy, which forwards requests of many sources.
     pub(crate) fn of_proxy(self) -> Self {
         self.times(LOCAL_RATE_FACTOR)
     }
 
-    /// Returns the rate of a holder, of which this is the one of public sources.
-    fn of(self, holder: QuotaKey) -> Self {
-        let rate = if holder.is_local() { self.times(LOCAL_RATE_FACTOR) } else { self };
-        match holder {
+    /// Scales the rate of one public source to a key.
+    fn of(self, quota_key: QuotaKey) -> Self {
+        let rate = if quota_key.is_local() { self.times(LOCAL_RATE_FACTOR) } else { self };
+        match quota_key {
             QuotaKey::Source(_) => rate,
             QuotaKey::Network(_) => rate.times(NETWORK_SOURCES),
         }
@@ -94,8 +101,32 @@ impl Rate {
     }
 }
 
-/// The virtual clocks of all sources and sites. `what` tells several rates of one source apart, and
-/// a rate is that of public sources.
+/// A single rate limit. The caller passes the rate, so that each session need not store it.
+#[derive(Debug)]
+pub(crate) struct TokenBucket {
+    began: Instant,
+    clock: Clock,
+}
+
+impl TokenBucket {
+    /// Creates a full bucket.
+    pub(crate) fn new(began: Instant) -> Self {
+        Self { began, clock: Clock::default() }
+    }
+
+    /// Returns the time until the next token is available.
+    pub(crate) fn wait(&self, rate: Rate, now: Instant) -> Duration {
+        rate.wait(self.clock, Clock::between(self.began, now))
+    }
+
+    /// Takes a token, even if none is available yet.
+    pub(crate) fn charge(&mut self, rate: Rate, now: Instant) {
+        rate.charge(&mut self.clock, Clock::between(self.began, now));
+    }
+}
+
+/// The virtual clocks of all sources and /48s. `what` distinguishes several limits on one source,
+/// and `rate` is always that of one public source.
 #[derive(Debug)]
 pub(crate) struct Clocks {
     began: Instant,
@@ -108,12 +139,7 @@ impl Clocks {
         Self { began, keys: RandomState::new(), sets: vec![Default::default(); SETS].into() }
     }
 
-    fn clock(&self, now: Instant) -> Clock {
-        let since = now.saturating_duration_since(self.began);
-        Clock(u64::try_from(since.as_nanos()).unwrap_or(u64::MAX / 2))
-    }
-
-    /// Returns the slot of a holder; if it has none, one that it can have.
+    /// Returns the slot of a key or, if it has none, the slot to evict.
     fn slot(&mut self, key: u64) -> &mut ClockSlot {
         let set = &mut self.sets[key as usize % SETS];
         let place = set.iter().position(|slot| slot.key == key);
@@ -122,7 +148,7 @@ impl Clocks {
         &mut set[place]
     }
 
-    /// Returns how long a source must wait for its next turn.
+    /// Returns how long a source must wait for its next token.
     pub(crate) fn wait(
         &mut self,
         source: Source,
@@ -130,36 +156,36 @@ impl Clocks {
         rate: Rate,
         now: Instant,
     ) -> Duration {
-        let now = self.clock(now);
-        let wait = |holder: QuotaKey| {
-            let key = self.keys.hash_one((holder, what));
+        let now = Clock::between(self.began, now);
+        let wait = |quota_key: QuotaKey| {
+            let key = self.keys.hash_one((quota_key, what));
             let slot = *self.slot(key);
             let clock = if slot.key == key { slot.clock } else { Clock::default() };
-            rate.of(holder).wait(clock, now)
+            rate.of(quota_key).wait(clock, now)
         };
         source.holders().map(wait).max().unwrap_or_default()
     }
 
-    /// Counts a turn.
+    /// Takes a token.
     pub(crate) fn charge(&mut self, source: Source, what: &impl Hash, rate: Rate, now: Instant) {
-        let now = self.clock(now);
-        for holder in source.holders() {
-            let key = self.keys.hash_one((holder, what));
+        let now = Clock::between(self.began, now);
+        for quota_key in source.holders() {
+            let key = self.keys.hash_one((quota_key, what));
             let slot = self.slot(key);
             if slot.key != key {
                 *slot = ClockSlot { key, clock: Clock::default() };
             }
-            rate.of(holder).charge(&mut slot.clock, now);
+            rate.of(quota_key).charge(&mut slot.clock, now);
         }
     }
 
-    /// Takes back a turn that was counted.
+    /// Returns a token that was taken.
     pub(crate) fn refund(&mut self, source: Source, what: &impl Hash, rate: Rate) {
-        for holder in source.holders() {
-            let key = self.keys.hash_one((holder, what));
+        for quota_key in source.holders() {
+            let key = self.keys.hash_one((quota_key, what));
             let slot = self.slot(key);
             if slot.key == key {
-                slot.clock.0 = slot.clock.0.saturating_sub(rate.of(holder).interval_ns);
+                slot.clock.0 = slot.clock.0.saturating_sub(rate.of(quota_key).interval_ns);
             }
         }
     }
@@ -171,28 +197,28 @@ pub(crate) struct RateLimit {
     per_source: Rate,
     in_all: Rate,
     clocks: Clocks,
-    all: Clock,
+    all: TokenBucket,
 }
 
 impl RateLimit {
-    /// Begins with no turn taken.
+    /// Creates a limiter with all tokens available.
     pub(crate) fn new(per_source: Rate, in_all: u32, began: Instant) -> Self {
         Self {
             per_source,
             in_all: Rate::per_second(in_all, in_all / 10),
             clocks: Clocks::new(began),
-            all: Clock::default(),
+            all: TokenBucket::new(began),
         }
     }
 
     /// Returns whether a datagram from `source` may be answered now; if so, it is charged for.
     pub(crate) fn allow(&mut self, source: IpAddr, now: Instant) -> bool {
-        let (source, time) = (Source::of(source), self.clocks.clock(now));
-        let waits = !self.in_all.wait(self.all, time).is_zero()
+        let source = Source::of(source);
+        let waits = !self.all.wait(self.in_all, now).is_zero()
             || !self.clocks.wait(source, &(), self.per_source, now).is_zero();
         if !waits {
             self.clocks.charge(source, &(), self.per_source, now);
-            self.in_all.charge(&mut self.all, time);
+            self.all.charge(self.in_all, now);
         }
         !waits
     }
@@ -260,7 +286,7 @@ mod tests {
         assert_eq!(allowed(&mut limit, "2001:db8:8::1", later, 100), 50, "another site");
     }
 
-    /// Uses up the turns of `count` sources.
+    /// Exhausts the tokens of `count` sources.
     fn used_up(count: u32) -> (Clocks, impl FnMut(&mut Clocks, u32) -> bool) {
         let (mut clocks, now) = (Clocks::new(clock::now()), clock::now());
         let rate = Rate::every(Duration::from_secs(3600), 5);

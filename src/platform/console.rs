@@ -1,5 +1,5 @@
-//! The output of a process for the person or script that started it: lines on standard output and
-//! standard error, where there are no logs, and the exit code.
+//! Command output on standard output and standard error, outside the logs, and the exit codes of
+//! the process.
 
 use std::{
     io::{self, Write as _},
@@ -11,15 +11,15 @@ use crate::platform::stdout;
 /// The exit code of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// Stopped as asked.
+    /// Success, or a requested shutdown.
     Clean = 0,
-    /// The command line or the configuration is at fault.
+    /// The command line or the configuration is invalid.
     Usage = 2,
     /// No running instance answers a command, or it refuses.
     Unavailable = 69,
-    /// A fault inside.
+    /// An internal error.
     Internal = 70,
-    /// The system does not give what is needed yet: an address, a port.
+    /// A required resource, such as an address or a port, is not available yet.
     Lacking = 71,
     /// The disk failed or is full, or the answer cannot be written.
     Disk = 74,
@@ -34,33 +34,33 @@ impl From<Exit> for ExitCode {
 }
 
 impl Exit {
-    /// Returns the exit for the code of a fault in the data directory.
+    /// Converts the exit code of a data directory error.
     pub fn of(code: u8) -> Self {
         let known = [Self::Usage, Self::Disk].into_iter();
         known.into_iter().find(|exit| *exit as u8 == code).unwrap_or(Self::Data)
     }
 }
 
-/// Writes a line to standard error, where there are no logs.
+/// Writes an error line to standard error, bypassing the logs.
 pub fn complain(line: &str) {
-    // A process that cannot even complain still ends with its exit code.
+    // If this write fails, the exit code still reports the error.
     drop(writeln!(io::stderr().lock(), "EMNetChain: {line}"));
 }
 
-/// The answer was not written, which has been complained of.
+/// Writing to standard output failed; the error has been reported on standard error.
 #[derive(Debug)]
 pub struct OutputError;
 
-/// Writes to standard output; a reader that closed it does not want more, and that is no fault.
+/// Writes to standard output. A broken pipe is not an error.
 ///
 /// # Errors
-/// If it cannot be written: a full disk looks like an answer otherwise.
+/// If the write fails. Otherwise output cut short by a full disk would look complete.
 pub fn try_say(text: &str) -> Result<(), OutputError> {
     say_on(text).map(drop)
 }
 
-/// Writes to standard output, and returns whether its reader is still there: what goes on writing
-/// ends without one.
+/// Writes to standard output and returns false on a broken pipe, so that streaming commands can
+/// stop.
 ///
 /// # Errors
 /// As [`try_say`].
@@ -75,7 +75,7 @@ pub fn say_on(text: &str) -> Result<bool, OutputError> {
     }
 }
 
-/// Writes the whole answer of a command to standard output; returns how the command ends.
+/// Writes a command's complete output and returns its exit code.
 pub fn say(text: &str) -> Exit {
     try_say(text).map_or(Exit::Disk, |()| Exit::Clean)
 }

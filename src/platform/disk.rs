@@ -1,4 +1,4 @@
-//! The size of the disk, alike on every system.
+//! Queries the total and free space of a file system.
 
 use std::{io, path::Path};
 
@@ -11,10 +11,10 @@ pub(crate) struct DiskSize {
     pub(crate) all: u64,
 }
 
-/// Asks the file system that holds `path` for its size. A disk that hangs blocks the caller.
+/// Returns the size of the file system that holds `path`. Blocks if the disk hangs.
 ///
 /// # Errors
-/// If the file system does not tell.
+/// If the query fails.
 pub(crate) fn size(path: &Path) -> io::Result<DiskSize> {
     let told = fs4::statvfs(path)?;
     Ok(DiskSize { free: told.available_space(), all: told.total_space() })

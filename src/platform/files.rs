@@ -1,7 +1,8 @@
-//! Differences between the systems' file systems.
+//! Portable file operations: permissions, directory sync, positioned IO and renaming without
+//! overwriting.
 //!
-//! On Windows the permissions of a new file are those of the directory that it is made in: the
-//! data directory is as private as the place that the operator chose for it.
+//! On Windows a new file inherits the permissions of its directory, so the data directory is only
+//! as private as its parent.
 
 use std::{
     fs::{DirBuilder, File, Metadata},
@@ -13,16 +14,15 @@ use std::{
 /// directory above. A directory that exists is left as it is.
 ///
 /// # Errors
-/// If the system refuses it.
+/// If the system call fails.
 pub(crate) fn create_private_dir(dir: &Path) -> io::Result<()> {
     system::private_dirs(DirBuilder::new().recursive(true)).create(dir)
 }
 
-/// Takes the rights of all other users away, from one file or one directory. On Windows its rights
-/// stay what they are.
+/// Restricts a file or directory to its owner. Does nothing on Windows.
 ///
 /// # Errors
-/// If the system refuses it.
+/// If the system call fails.
 pub(crate) fn make_private(path: &Path) -> io::Result<()> {
     system::make_private(path)
 }
@@ -33,9 +33,9 @@ pub(crate) fn mode_and_owner(about: &Metadata) -> Option<(u32, u32)> {
     system::mode_and_owner(about)
 }
 
-/// Makes the names in a directory durable. NTFS keeps a journal of names, and writes it out for a
-/// directory that is flushed; a Windows file system that flushes no directories is trusted to keep
-/// names in order, so that a power cut may undo the last ones.
+/// Makes a directory's entries durable. NTFS journals them and writes the journal when a directory
+/// is flushed. A Windows file system that cannot flush directories is trusted to keep them in
+/// order, so a power cut may undo the latest ones.
 ///
 /// # Errors
 /// If the disk fails.
@@ -59,8 +59,8 @@ pub(crate) fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result
     system::write_all_at(file, bytes, offset)
 }
 
-/// Returns whether a path leads to this open file, and not to another one or through one that
-/// was moved.
+/// Returns whether a path still refers to this open file, that is, neither it nor a parent was
+/// moved or replaced.
 ///
 /// # Errors
 /// If there is no file at the path, or the system does not tell.
@@ -68,8 +68,8 @@ pub(crate) fn leads_to(path: &Path, file: &File) -> io::Result<bool> {
     system::leads_to(path, file)
 }
 
-/// Renames a file to a name that must be free, in one step. Returns false, and does nothing, if the
-/// file system cannot do both in one, as those of a network.
+/// Renames a file atomically without overwriting. Returns false and does nothing if the file system
+/// cannot do that, as with network file systems.
 ///
 /// # Errors
 /// If the name is taken ([`io::ErrorKind::AlreadyExists`]), or the system refuses it.
@@ -77,8 +77,8 @@ pub(crate) fn rename_new(from: &Path, to: &Path) -> io::Result<bool> {
     system::rename_new(from, to)
 }
 
-/// Returns whether an error says that the disk fails, or the process is out of descriptors,
-/// rather than anything about the bytes in a file.
+/// Returns whether an error is a disk failure or descriptor exhaustion, rather than a problem with
+/// a file's contents.
 pub(crate) fn is_of_the_system(error: &io::Error) -> bool {
     let code = error.raw_os_error();
     code.is_some_and(|code| system::FAILURES.contains(&code))
@@ -192,7 +192,7 @@ mod system {
         let mut options = OpenOptions::new();
         let options = options.read(true).write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS);
         match options.open(dir)?.sync_all() {
-            // FAT, and the directories of some networks, are flushed by nothing.
+            // FAT and some network file systems cannot flush directories.
             Err(error) if flushes_no_directory(&error) => Ok(()),
             synced => synced,
         }
@@ -244,18 +244,18 @@ mod system {
         Ok(Handle::from_path(path)? == Handle::from_file(file.try_clone()?)?)
     }
 
-    /// A second name for the same file is refused if the name is taken; then the first name goes.
+    /// Creating the hard link fails if the name exists; the old name is removed afterwards.
     pub(super) fn rename_new(from: &Path, to: &Path) -> io::Result<bool> {
         match fs::hard_link(from, to) {
             Ok(()) => fs::remove_file(from).map(|()| true),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(error),
-            // FAT has no second names; the rename that follows says what else is wrong.
+            // FAT has no hard links; the fallback rename reports any other error.
             Err(_) => Ok(false),
         }
     }
 }
 
-/// Returns what a failing disk says, for tests.
+/// Returns a disk IO error, for tests.
 #[cfg(test)]
 pub(crate) fn a_failure() -> io::Error {
     io::Error::from_raw_os_error(system::FAILURES[0])

@@ -1,6 +1,6 @@
-//! Everything that is the operating system's, behind one interface for all of them: the rest of
-//! the crate is written for no system. The service is at home on Linux; where another system
-//! offers less, a function says what it does there instead, and which promise is weaker.
+//! All code that is specific to an operating system, behind one portable interface. Linux is the
+//! primary platform. Where another system offers less, the function documents its fallback and the
+//! weaker guarantee.
 //!
 //! | | Linux | macOS | Windows |
 //! |---|---|---|---|
@@ -8,10 +8,10 @@
 //! | [`notify`]: readiness is reported to | systemd | nothing | nothing |
 //! | [`poller`]: the sockets of clients are watched by | an epoll of their own | tokio | tokio |
 //! | [`private`]: only the owner reads a file | modes | modes | rights of the directory |
-//! | [`sockets`]: bytes not acknowledged | `SIOCOUTQ` | `SO_NWRITE` | not told |
-//! | [`sockets`]: a deadline for them | `TCP_USER_TIMEOUT` | the system's | the system's |
-//! | [`sockets`]: the address a datagram was sent to | told | told | told from 10 on |
-//! | [`sockets`]: datagrams that leave in one call | many | one | one |
+//! | [`sockets`]: bytes not acknowledged | `SIOCOUTQ` | `SO_NWRITE` | unknown |
+//! | [`sockets`]: a timeout for them | `TCP_USER_TIMEOUT` | the system's | the system's |
+//! | [`sockets`]: the address a datagram was sent to | known | known | known from 10 on |
+//! | [`sockets`]: datagrams sent per system call | many | one | one |
 //! | [`process`]: the limit of open files | raised | raised | there is none |
 //! | [`process`]: metrics named `process_*` | `/proc` | none | none |
 //! | [`signals`]: reload without a restart | SIGHUP | SIGHUP | none |

@@ -1,4 +1,4 @@
-//! The notification socket of systemd. The protocol, sd_notify(3), is one datagram of text.
+//! Reports readiness and status to systemd by sd_notify(3): one text datagram per message.
 
 use std::{env, ffi::OsString, io};
 

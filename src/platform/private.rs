@@ -1,9 +1,9 @@
-//! Files that only their owner reads. Nothing but the standard library is needed, so a node has
-//! them without the service.
+//! Creates files that only their owner can read. It needs only the standard library, so client-only
+//! builds have it too.
 
 use std::fs::OpenOptions;
 
-/// Has new files made for their owner only. Windows gives them the rights of their directory.
+/// Makes new files private to their owner. On Windows they inherit their directory's permissions.
 pub(crate) fn for_owner_only(options: &mut OpenOptions) -> &mut OpenOptions {
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(options, 0o600);

@@ -1,9 +1,9 @@
-//! The process, as the system sees it.
+//! The open file limit of the process, and its CPU, memory and descriptor metrics.
 
 use std::io;
 
-/// Raises the limit of open files as far as the system lets the process: shells hand out few
-/// descriptors by default, and allow many more to a process that asks. Windows has no such limit.
+/// Raises the soft open file limit, which is low by default, as far as permitted. Windows has no
+/// such limit.
 ///
 /// # Errors
 /// If the limit stays as it is.
@@ -33,7 +33,7 @@ mod system {
 
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-    /// macOS tells a process that it may have any number, and refuses more than this (`OPEN_MAX`).
+    /// macOS reports an unlimited hard limit but rejects values above this (`OPEN_MAX`).
     const APPLE_DESCRIPTORS_MAX: u64 = 10_240;
 
     pub(super) fn raise_descriptor_limit() -> io::Result<()> {

@@ -1,4 +1,4 @@
-//! Files with secrets: whether one is kept from all but its owner, and the operators' token.
+//! Checks the permissions of files that hold secrets, and reads the admin token.
 
 use std::{
     fs::{self, Metadata},
@@ -9,8 +9,8 @@ use std::{
 
 use crate::platform::files::mode_and_owner;
 
-/// A token, in bytes: what the rate of wrong tokens keeps from being guessed at least, and what
-/// fits into a header with room to spare at most.
+/// The length of a token: long enough to resist guessing at the rate limit, and short enough for an
+/// HTTP header.
 const TOKEN_BYTES: RangeInclusive<usize> = 8..=4096;
 
 /// A file with a secret that other users can read.
@@ -21,19 +21,19 @@ pub struct Exposed {
     mode: u32,
 }
 
-/// Why a file gives no token.
+/// Why a token file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenError {
     /// It can be read by others.
     #[error(transparent)]
     Exposed(#[from] Exposed),
-    /// A header cannot carry what is in it.
+    /// It has characters that an HTTP header cannot carry.
     #[error("{}: it must hold one line of visible ASCII characters", path.display())]
     Invisible {
         /// The file.
         path: PathBuf,
     },
-    /// The token could be guessed, or fits into no header.
+    /// The token is too short or too long.
     #[error(
         "{}: a token of {length} characters; it must have {} at least and {} at most: make one \
          with `head -c 32 /dev/urandom | base64`",
@@ -50,7 +50,7 @@ pub enum TokenError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
 }
@@ -58,9 +58,9 @@ pub enum TokenError {
 /// The owner of files that the system hands to a service.
 const ROOT: u32 = 0;
 
-/// Makes sure that a file is private. One of root's may be readable by its group: so Kubernetes and
-/// systemd hand secrets to a service that is not root. On Windows, where a file has no such
-/// permissions, it counts as private.
+/// Checks that a file is private. A file owned by root may be group-readable, which is how
+/// Kubernetes and systemd pass secrets to an unprivileged service. Every file passes on Windows,
+/// which has no such permissions.
 ///
 /// # Errors
 /// If others can read it.
@@ -76,14 +76,14 @@ pub fn exposure(file: &Metadata) -> Option<u32> {
 /// Reads the operators' token from its file.
 ///
 /// # Errors
-/// The fault of the file, and the way out.
+/// If the file is unreadable or readable by others, or the token is invalid.
 pub fn read_token(path: &Path) -> Result<String, TokenError> {
     let path = path.to_owned();
     let unreadable = |source| TokenError::Unreadable { path: path.clone(), source };
     expect_private(&path, &fs::metadata(&path).map_err(unreadable)?)?;
     let text = read_text(&path).map_err(unreadable)?;
     let token = text.trim();
-    // It travels in a header, where nothing else stands for itself (RFC 9110, 5.5).
+    // It is sent in an HTTP header, which preserves only these characters (RFC 9110, 5.5).
     let is_visible = token.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
     if token.is_empty() || !is_visible {
         return Err(TokenError::Invisible { path });

@@ -1,7 +1,7 @@
-//! The signals by which an operator or a supervisor speaks to a process.
+//! Stop and reload signals: SIGTERM, SIGINT and SIGHUP.
 //!
-//! Windows has console events in their place: Ctrl-C, Ctrl-Break, a console that is closed and a
-//! system that shuts down all ask the process to stop. None of them asks for a reload.
+//! On Windows, Ctrl-C, Ctrl-Break, closing the console and system shutdown all request a stop. No
+//! event requests a reload.
 
 use std::io;
 
@@ -14,17 +14,17 @@ pub(crate) enum Signal {
     Stop,
 }
 
-/// The signals that an instance obeys.
+/// The signal handlers of an instance.
 pub(crate) struct Signals {
     stop: system::Stop,
     reload: system::Reload,
 }
 
 impl Signals {
-    /// Takes the signals over; from now on none of them ends the process by itself.
+    /// Installs the handlers; from now on none of these signals terminates the process by itself.
     ///
     /// # Errors
-    /// If the system does not deliver them.
+    /// If a handler cannot be installed.
     pub(crate) fn new() -> io::Result<Self> {
         Ok(Self { stop: system::Stop::new()?, reload: system::Reload::new()? })
     }
@@ -43,8 +43,8 @@ impl Signals {
     }
 }
 
-/// Waits until a command is told to stop. Without signals it never returns, and the command is
-/// ended as any program is.
+/// Waits for a stop signal. If no handler can be installed it never returns, and signals have their
+/// default effect.
 pub(crate) async fn stopped() {
     match system::Stop::new() {
         Ok(mut stop) => stop.recv().await,

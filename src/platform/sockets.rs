@@ -1,4 +1,5 @@
-//! Socket options that one system has and another has not.
+//! Socket options and calls that differ between systems: TCP keepalive and timeouts, the
+//! unacknowledged byte count, batched UDP sends and the classification of accept errors.
 
 use std::{
     io,
@@ -10,8 +11,8 @@ use quinn_udp::UdpSocketState;
 use socket2::{Socket, TcpKeepalive};
 use tokio::net::UdpSocket;
 
-/// Questions to a silent far end before a connection counts as broken.
-const PROBES: u32 = 3;
+/// Unanswered keepalive probes after which a connection is broken.
+const KEEPALIVE_PROBES: u32 = 3;
 
 /// Counts the bytes written to a connection that the far kernel has not acknowledged. Our own FIN
 /// counts as one while it is under way.
@@ -45,8 +46,8 @@ pub(crate) fn time_since_last_data(socket: &Socket) -> Duration {
 /// datagram, however many wait.
 pub(crate) const SHORT_BATCH_EMPTIES: bool = cfg!(target_os = "linux");
 
-/// Sends bytes that may wait for what follows: a FIN right behind them goes in the same packet.
-/// Systems other than Linux send them at once.
+/// Sends with `MSG_MORE`, so that a FIN right after the bytes shares their packet. Systems other
+/// than Linux send immediately.
 ///
 /// # Errors
 /// As send(2).
@@ -57,23 +58,22 @@ pub(crate) fn send_held(socket: &Socket, bytes: &[u8]) -> io::Result<usize> {
     return socket.send(bytes);
 }
 
-/// Gives a connection up once sent bytes stay unacknowledged for this time. Systems other than
-/// Linux go by their own patience, of ten seconds (Windows) or some minutes (macOS).
+/// Sets how long sent bytes may stay unacknowledged (`TCP_USER_TIMEOUT`). Other systems than Linux
+/// keep their own timeout: ten seconds on Windows, some minutes on macOS.
 ///
 /// # Errors
-/// If the system refuses it.
+/// If the option cannot be set.
 pub(crate) fn give_up_after(socket: &Socket, timeout: Duration) -> io::Result<()> {
     system::give_up_after(socket, timeout)
 }
 
-/// Has the system look after a silent connection: after `idle` it asks the far end, thrice, at this
-/// interval. Windows before 10 asks ten times.
+/// Enables TCP keepalive: three probes at `interval`, after `idle`. Windows before 10 sends ten.
 ///
 /// # Errors
-/// If the system refuses it.
+/// If the option cannot be set.
 pub(crate) fn keep_alive(socket: &Socket, idle: Duration, interval: Duration) -> io::Result<()> {
     let keepalive = TcpKeepalive::new().with_time(idle).with_interval(interval);
-    match socket.set_tcp_keepalive(&keepalive.clone().with_retries(PROBES)) {
+    match socket.set_tcp_keepalive(&keepalive.clone().with_retries(KEEPALIVE_PROBES)) {
         Err(_) if cfg!(windows) => socket.set_tcp_keepalive(&keepalive),
         set => set,
     }
@@ -83,17 +83,17 @@ pub(crate) fn keep_alive(socket: &Socket, idle: Duration, interval: Duration) ->
 /// its option of this name would let another program take the port over.
 ///
 /// # Errors
-/// If the system refuses it.
+/// If the option cannot be set.
 pub(crate) fn reuse_address(socket: &Socket) -> io::Result<()> {
     if cfg!(windows) { Ok(()) } else { socket.set_reuse_address(true) }
 }
 
-/// Has the system tell of each datagram to which address of the host it was sent. Returns `None`
-/// on a Windows that does not tell (before 10, and wine): then an answer leaves from the address
-/// that the system chooses, and a host with several may answer from another than it was asked at.
+/// Enables reporting of each datagram's destination address. Returns `None` on Windows before 10
+/// and on Wine. The system then chooses the source address of an answer, which may be the wrong one
+/// on a multi-homed host.
 ///
 /// # Errors
-/// If the system refuses it.
+/// If the option cannot be set.
 pub(crate) fn packet_info(socket: &UdpSocket) -> io::Result<Option<UdpSocketState>> {
     /// `WSAENOPROTOOPT`, `WSAEOPNOTSUPP`.
     const UNKNOWN: [i32; 2] = [10042, 10045];
@@ -103,15 +103,15 @@ pub(crate) fn packet_info(socket: &UdpSocket) -> io::Result<Option<UdpSocketStat
     };
     let state = UdpSocketState::new(socket.into());
     #[cfg(target_os = "linux")]
-    linux::tell_less(socket);
+    linux::disable_extra_cmsgs(socket);
     match state {
         Err(error) if cfg!(windows) && is_unknown(&error) => Ok(None),
         state => state.map(Some),
     }
 }
 
-/// Sends datagrams in one call, all from the host's address `source` if there is one, and returns
-/// how many of them left: the ones in front. Systems other than Linux send none so.
+/// Sends datagrams in one system call, from `source` if given, and returns how many of the first
+/// ones were sent. Sends none on systems other than Linux.
 ///
 /// # Errors
 /// As send(2) of the first datagram.
@@ -140,7 +140,7 @@ pub(crate) enum AcceptFailure {
     Shortage,
 }
 
-/// Tells what a failed accept means.
+/// Classifies an accept error.
 pub(crate) fn accept_failure(error: &io::Error) -> AcceptFailure {
     match error.raw_os_error() {
         Some(code) if system::CONNECTION_FAILURES.contains(&code) => AcceptFailure::Connection,
@@ -287,9 +287,9 @@ mod linux {
         usize::try_from(sent).map_err(|_| io::Error::last_os_error())
     }
 
-    /// Turns off what quinn-udp asks for beside the address. For one socket that wants times of
-    /// arrival, the kernel reads its clock at every packet of the host.
-    pub(super) fn tell_less(socket: &UdpSocket) {
+    /// Disables the control messages that quinn-udp enables besides the address. If one socket
+    /// wants timestamps, the kernel reads its clock for every packet of the host.
+    pub(super) fn disable_extra_cmsgs(socket: &UdpSocket) {
         let off: libc::c_int = 0;
         let (value, length) = ((&raw const off).cast(), size_of_val(&off) as libc::socklen_t);
         for (level, option) in [

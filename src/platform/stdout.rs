@@ -1,10 +1,8 @@
-//! Standard output, with every failure to write to it. Rust hides two of them: its runtime opens
-//! `/dev/null` in the place of a standard stream that is closed, so that no file gets its number,
-//! and its `Stdout` takes a descriptor that cannot be written to for a sink. To a script both look
-//! like an answer.
+//! Writes to standard output and reports the two failures that Rust hides. Its runtime opens
+//! `/dev/null` in place of a closed standard stream, so that no file gets that descriptor, and its
+//! `Stdout` treats an unwritable descriptor as a sink. To a script, both would look like success.
 //!
-//! On Windows a standard output that is closed is not told from one that is there: a full disk is
-//! still an error, and an answer that goes nowhere is none.
+//! On Windows a closed standard output is not detected, but a full disk is still an error.
 
 use std::io;
 

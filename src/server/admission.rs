@@ -1,16 +1,17 @@
-//! Places for connections: caps on all of them, on those of one source address and on those
-//! of one IPv6 site, which has many. A cap keeps no newcomer out: another connection *makes room*.
-//! Those of one address or site hold while more than half of all places are taken, because
-//! thousands of clients may be behind one address of a carrier. One that has more by then gets no
-//! further place.
+//! Admission control: limits on client connections in total, per source address and per IPv6 /48.
+//! At a limit, an older connection is evicted rather than the new one refused.
 //!
-//! - A connection is *silent* while it has no request in hand. Silence never displaces a request:
-//!   where a source or a site has as many connections as it may, its own oldest silent one makes
-//!   room, and elsewhere the oldest silent one of the source or site that has the most of them.
-//! - Requests in hand have seven eighths of each cap, so that a newcomer always has the time to
-//!   ask. Where they have them all, the oldest of that source or site makes room for a new request,
-//!   and elsewhere the oldest of the source or site that has the most. Its ask ends as by a
-//!   disconnect, and its client may ask again.
+//! The limits per source and per /48 apply only while more than half of all slots are in use,
+//! because thousands of clients may share the address of a carrier-grade NAT. A source that is
+//! already above its limit by then gains no further slots.
+//!
+//! - A connection is *silent* while it has no pending request. A silent connection never evicts a
+//!   pending one. If its source or /48 is at its limit, it evicts the oldest silent connection
+//!   there; at the total limit, the oldest silent one of the source or /48 that has the most.
+//! - Pending requests may fill seven eighths of each limit, so a new connection always has time to
+//!   send one. Beyond that, a new request evicts the oldest of its own source or /48, or, at the
+//!   total limit, of the one that has the most. The evicted request ends as on a disconnect, and
+//!   its client may retry.
 
 use std::{
     net::IpAddr,
@@ -21,7 +22,7 @@ use tokio::sync::{self, Notify};
 
 use super::{
     LiveOptions, Rejection,
-    connection::{Line, Order},
+    connection::{Connection, SessionCommand},
 };
 use crate::{
     base::{
@@ -38,29 +39,29 @@ pub(super) struct Admission {
     options: LiveOptions,
     metrics: Metrics,
     state: Mutex<State>,
-    /// Told whenever there may be room for a newcomer again.
-    room: Notify,
-    /// Listeners take turns, so that two of them do not count on the same room.
-    turn: sync::Mutex<()>,
+    /// Notified whenever another connection may be admissible.
+    capacity_freed: Notify,
+    /// Serialises the listeners, so that two of them do not count on the same capacity.
+    accept_lock: sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    silent: EvictionQueue<Arc<Line>>,
-    asking: EvictionQueue<Arc<Line>>,
-    /// Connections that had to make room, and have a descriptor until their tasks have run.
+    silent: EvictionQueue<Arc<Connection>>,
+    pending: EvictionQueue<Arc<Connection>>,
+    /// Evicted connections, which hold a descriptor until their tasks have run.
     closing: usize,
-    /// Connections whose tasks have not run at all.
-    unseen: usize,
+    /// Connections whose sessions have not been polled yet.
+    unpolled: usize,
 }
 
 impl State {
-    fn placed(&self) -> usize {
-        self.silent.len() + self.asking.len()
+    fn total(&self) -> usize {
+        self.silent.len() + self.pending.len()
     }
 
-    fn placed_of(&self, holder: QuotaKey) -> usize {
-        self.silent.len_of(holder) + self.asking.len_of(holder)
+    fn total_of(&self, key: QuotaKey) -> usize {
+        self.silent.len_of(key) + self.pending.len_of(key)
     }
 }
 
@@ -73,21 +74,21 @@ struct Caps {
 }
 
 impl Caps {
-    fn of(&self, holder: QuotaKey) -> usize {
-        match holder {
+    fn of(&self, key: QuotaKey) -> usize {
+        match key {
             QuotaKey::Source(_) => self.source,
             QuotaKey::Network(_) => self.network,
         }
     }
 
-    /// Returns how many of `cap` connections may have a request in hand.
-    fn asking(&self, cap: usize) -> usize {
+    /// Returns how many of `cap` connections may have a pending request.
+    fn pending(&self, cap: usize) -> usize {
         (cap - cap.div_ceil(SILENT_SHARE).min(self.silent)).max(1)
     }
 
-    /// Returns how many of `cap` connections are kept for the silent.
+    /// Returns how many of `cap` slots are reserved for silent connections.
     fn silent_of(&self, cap: usize) -> usize {
-        cap.saturating_sub(self.asking(cap))
+        cap.saturating_sub(self.pending(cap))
     }
 }
 
@@ -97,46 +98,51 @@ impl Admission {
             options,
             metrics,
             state: Mutex::default(),
-            room: Notify::new(),
-            turn: sync::Mutex::new(()),
+            capacity_freed: Notify::new(),
+            accept_lock: sync::Mutex::new(()),
         }
     }
 
-    /// Gives a new connection its place; it begins silent.
-    pub(super) fn admit(self: &Arc<Self>, from: IpAddr, line: &Arc<Line>) -> (Permit, Unseen) {
+    /// Admits a new connection as a silent one.
+    pub(super) fn admit(
+        self: &Arc<Self>,
+        from: IpAddr,
+        connection: &Arc<Connection>,
+    ) -> (Permit, UnpolledGuard) {
         let mut state = self.state();
-        state.unseen += 1;
-        let hold = Hold::Silent(self.fall_silent(&mut state, Source::of(from), line));
-        (Permit { admission: Arc::clone(self), from, hold }, Unseen(Arc::clone(self)))
+        state.unpolled += 1;
+        let position =
+            Position::Silent(self.enter_silent(&mut state, Source::of(from), connection));
+        (Permit { admission: Arc::clone(self), from, position }, UnpolledGuard(Arc::clone(self)))
     }
 
-    /// Waits until the tasks of earlier connections have run. The room stays the caller's for as
-    /// long as it holds the guard.
+    /// Waits until the sessions of earlier connections have run. The capacity is reserved for the
+    /// caller while it holds the guard.
     ///
-    /// Those that had to make room have their descriptors until then, and a quick crowd is to take
-    /// none that are others'. Those that are new may have asked long ago: if they only wait for a
-    /// busy processor, they are not silent, and must not make room as if they were.
-    pub(super) async fn room(&self) -> sync::MutexGuard<'_, ()> {
-        let turn = self.turn.lock().await;
+    /// Evicted connections keep their descriptors until then, and a burst of new ones must not
+    /// exceed the descriptor budget. An unpolled connection may have sent its request long ago: if
+    /// it is only waiting for a busy CPU, it must not be evicted as silent.
+    pub(super) async fn wait_for_capacity(&self) -> sync::MutexGuard<'_, ()> {
+        let guard = self.accept_lock.lock().await;
         loop {
-            let room = self.room.notified();
+            let capacity_freed = self.capacity_freed.notified();
             {
                 let state = self.state();
-                // More than the share of the silent would close each other.
+                // More unpolled connections than silent slots would evict each other.
                 let caps = self.caps(&state, false);
                 let share = caps.silent_of(caps.all.min(caps.source).min(caps.network));
-                if state.closing < CLOSING_MAX && state.unseen < share.clamp(1, UNSEEN_MAX) {
-                    return turn;
+                if state.closing < CLOSING_MAX && state.unpolled < share.clamp(1, UNSEEN_MAX) {
+                    return guard;
                 }
             }
-            room.await;
+            capacity_freed.await;
         }
     }
 
     /// Returns the bounds for a local source, or for a public one.
     fn caps(&self, state: &State, is_local: bool) -> Caps {
         let now = self.options.borrow();
-        let is_scarce = state.placed() >= now.connections_max.div_ceil(2);
+        let is_scarce = state.total() >= now.connections_max.div_ceil(2);
         let is_bound = is_scarce && (now.local_addresses_limited || !is_local);
         let (source, network) = match is_bound {
             true => (now.connections_per_address_max, now.connections_per_network_max()),
@@ -145,62 +151,77 @@ impl Admission {
         Caps { all: now.connections_max, silent: now.silent_max, source, network }
     }
 
-    /// Gives a connection a place among the silent ones, as the latest.
-    fn fall_silent(&self, state: &mut State, source: Source, line: &Arc<Line>) -> Arrival {
+    /// Adds a connection as the newest silent one, evicting others as needed.
+    fn enter_silent(
+        &self,
+        state: &mut State,
+        source: Source,
+        connection: &Arc<Connection>,
+    ) -> Arrival {
         let caps = self.caps(state, source.is_local());
-        // One that is above its cap with requests alone still has the share of the silent: else its
-        // newcomers would close each other before they speak.
-        let has_all = |holder: &QuotaKey| {
-            let cap = caps.of(*holder);
+        // A source that exceeds its limit with pending requests alone keeps its silent slots.
+        // Otherwise its new connections would evict each other before sending anything.
+        let is_full = |key: &QuotaKey| {
+            let cap = caps.of(*key);
             let share = caps.silent_of(cap);
-            state.placed_of(*holder) >= cap && state.silent.len_of(*holder) >= share
+            state.total_of(*key) >= cap && state.silent.len_of(*key) >= share
         };
-        let full = source.holders().find(has_all);
-        let oldest = full.and_then(|holder| state.silent.oldest(holder));
-        self.close_silent(state, oldest);
-        while state.placed() >= caps.all && self.close_one(state) {}
-        while state.silent.len() >= caps.silent && self.close_one(state) {}
-        state.silent.enter(source, Arc::clone(line))
+        let full = source.holders().find(is_full);
+        let oldest = full.and_then(|key| state.silent.oldest(key));
+        self.evict_silent(state, oldest);
+        while state.total() >= caps.all && self.evict_one(state) {}
+        while state.silent.len() >= caps.silent && self.evict_one(state) {}
+        state.silent.enter(source, Arc::clone(connection))
     }
 
-    /// Gives a connection a place among those with a request in hand, as the latest.
-    fn begin_to_ask(&self, state: &mut State, source: Source, line: Arc<Line>) -> Arrival {
+    /// Adds a connection as the newest one with a pending request, evicting others as needed.
+    fn enter_pending(
+        &self,
+        state: &mut State,
+        source: Source,
+        connection: Arc<Connection>,
+    ) -> Arrival {
         let caps = self.caps(state, source.is_local());
-        let has_all =
-            |holder: &QuotaKey| state.asking.len_of(*holder) >= caps.asking(caps.of(*holder));
-        if let Some(holder) = source.holders().find(has_all) {
-            let oldest = state.asking.oldest(holder);
-            self.close_asking(state, oldest);
+        let is_full = |key: &QuotaKey| state.pending.len_of(*key) >= caps.pending(caps.of(*key));
+        if let Some(key) = source.holders().find(is_full) {
+            let oldest = state.pending.oldest(key);
+            self.evict_pending(state, oldest);
         }
-        while state.asking.len() >= caps.asking(caps.all) {
-            let oldest = state.asking.oldest_of_largest();
-            self.close_asking(state, oldest);
+        while state.pending.len() >= caps.pending(caps.all) {
+            let oldest = state.pending.oldest_of_largest();
+            self.evict_pending(state, oldest);
         }
-        state.asking.enter(source, line)
+        state.pending.enter(source, connection)
     }
 
-    /// Closes the oldest silent connection of the source or site that has the most, or else the
-    /// oldest of the one that has the most; whether there is one.
-    fn close_one(&self, state: &mut State) -> bool {
-        let (silent, asking) = (state.silent.oldest_of_largest(), state.asking.oldest_of_largest());
-        self.close_silent(state, silent) || self.close_asking(state, asking)
+    /// Evicts the oldest silent connection of the source or /48 that has the most or, if none is
+    /// silent, a pending one by the same rule. Returns false if there are no connections.
+    fn evict_one(&self, state: &mut State) -> bool {
+        let (silent, pending) =
+            (state.silent.oldest_of_largest(), state.pending.oldest_of_largest());
+        self.evict_silent(state, silent) || self.evict_pending(state, pending)
     }
 
-    fn close_silent(&self, state: &mut State, arrival: Option<Arrival>) -> bool {
+    fn evict_silent(&self, state: &mut State, arrival: Option<Arrival>) -> bool {
         let left = arrival.and_then(|arrival| state.silent.leave(arrival));
-        self.close(state, left, Rejection::Silent)
+        self.evict(state, left, Rejection::Silent)
     }
 
-    fn close_asking(&self, state: &mut State, arrival: Option<Arrival>) -> bool {
-        let left = arrival.and_then(|arrival| state.asking.leave(arrival));
-        self.close(state, left, Rejection::Displaced)
+    fn evict_pending(&self, state: &mut State, arrival: Option<Arrival>) -> bool {
+        let left = arrival.and_then(|arrival| state.pending.leave(arrival));
+        self.evict(state, left, Rejection::Displaced)
     }
 
-    fn close(&self, state: &mut State, left: Option<(Source, Arc<Line>)>, why: Rejection) -> bool {
-        let Some((_, line)) = left else { return false };
+    fn evict(
+        &self,
+        state: &mut State,
+        left: Option<(Source, Arc<Connection>)>,
+        why: Rejection,
+    ) -> bool {
+        let Some((_, connection)) = left else { return false };
         state.closing += 1;
         why.count(&self.metrics);
-        line.order(Order::Yield);
+        connection.send_command(SessionCommand::Evict);
         true
     }
 
@@ -209,48 +230,48 @@ impl Admission {
     }
 }
 
-/// A connection whose session has not yet read what came with it; dropped when it has.
+/// Held until a session's first poll, which reads what arrived with the connection.
 #[derive(Debug)]
-pub(super) struct Unseen(Arc<Admission>);
+pub(super) struct UnpolledGuard(Arc<Admission>);
 
-impl Drop for Unseen {
+impl Drop for UnpolledGuard {
     fn drop(&mut self) {
-        self.0.state().unseen -= 1;
-        self.0.room.notify_waiters();
+        self.0.state().unpolled -= 1;
+        self.0.capacity_freed.notify_waiters();
     }
 }
 
-/// A connection's place; given back when dropped.
+/// A connection's slot, released on drop.
 #[derive(Debug)]
 pub(super) struct Permit {
     admission: Arc<Admission>,
     from: IpAddr,
-    hold: Hold,
+    position: Position,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Hold {
-    /// It has no request in hand.
+enum Position {
+    /// In the queue of silent connections.
     Silent(Arrival),
-    /// It has a request in hand.
-    Asking(Arrival),
+    /// In the queue of connections with a pending request.
+    Pending(Arrival),
 }
 
-impl Hold {
+impl Position {
     fn is_in(self, state: &State) -> bool {
         match self {
             Self::Silent(arrival) => state.silent.has(arrival),
-            Self::Asking(arrival) => state.asking.has(arrival),
+            Self::Pending(arrival) => state.pending.has(arrival),
         }
     }
 
-    /// Gives the place back, if it is still held.
-    fn leave(self, state: &mut State) -> Option<Arc<Line>> {
+    /// Releases the slot, unless the connection was evicted.
+    fn leave(self, state: &mut State) -> Option<Arc<Connection>> {
         let left = match self {
             Self::Silent(arrival) => state.silent.leave(arrival),
-            Self::Asking(arrival) => state.asking.leave(arrival),
+            Self::Pending(arrival) => state.pending.leave(arrival),
         };
-        left.map(|(_, line)| line)
+        left.map(|(_, connection)| connection)
     }
 }
 
@@ -260,40 +281,42 @@ impl Permit {
         self.from
     }
 
-    /// Notes that a request is in hand; false if the place was given away before.
-    pub(super) fn heard(&mut self) -> bool {
+    /// Records that a request is pending. Returns false if the connection was evicted.
+    pub(super) fn mark_pending(&mut self) -> bool {
         let mut state = self.admission.state();
-        if let Hold::Silent(_) = self.hold {
-            let Some(line) = self.hold.leave(&mut state) else { return false };
-            let arrival = self.admission.begin_to_ask(&mut state, Source::of(self.from), line);
-            self.hold = Hold::Asking(arrival);
+        if let Position::Silent(_) = self.position {
+            let Some(connection) = self.position.leave(&mut state) else { return false };
+            let arrival =
+                self.admission.enter_pending(&mut state, Source::of(self.from), connection);
+            self.position = Position::Pending(arrival);
             return true;
         }
-        self.hold.is_in(&state)
+        self.position.is_in(&state)
     }
 
-    /// The request is done with, and another one may follow: back among the silent, as the latest.
-    pub(super) fn silent_again(&mut self) {
+    /// Records that the request has finished, making this the newest silent connection.
+    pub(super) fn mark_silent(&mut self) {
         let mut state = self.admission.state();
-        if let Some(line) = self.hold.leave(&mut state) {
+        if let Some(connection) = self.position.leave(&mut state) {
             let source = Source::of(self.from);
-            self.hold = Hold::Silent(self.admission.fall_silent(&mut state, source, &line));
+            self.position =
+                Position::Silent(self.admission.enter_silent(&mut state, source, &connection));
         }
     }
 
-    /// Returns whether it was not given away.
+    /// Returns whether the connection has not been evicted.
     pub(super) fn is_held(&self) -> bool {
-        self.hold.is_in(&self.admission.state())
+        self.position.is_in(&self.admission.state())
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut state = self.admission.state();
-        if self.hold.leave(&mut state).is_none() {
+        if self.position.leave(&mut state).is_none() {
             state.closing -= 1;
-            // A session drops its line before its permit, so the descriptor is free by now.
-            self.admission.room.notify_waiters();
+            // A session drops its connection before its permit, so the descriptor is free by now.
+            self.admission.capacity_freed.notify_waiters();
         }
     }
 }

@@ -1,7 +1,9 @@
-//! One client's stream, as the dispatcher and the session's task share it. The dispatcher writes
-//! answers on the spot, so that the order of effects is the order of bytes, even across
-//! connections; what the socket does not take at once, and what is to happen next, it leaves to
-//! the task. A task that has nothing to do is not woken.
+//! The write side of a client connection and the command queue of its session, shared by the
+//! dispatcher and the session's task.
+//!
+//! The dispatcher writes answers directly to the socket, so bytes leave in the order of effects,
+//! even across connections. Only buffered bytes and follow-up actions are left to the task, which
+//! is not woken otherwise.
 
 use std::{
     future::poll_fn,
@@ -16,31 +18,31 @@ use crate::{
     registry::{AfterSend, CloseReason, Refusal},
 };
 
-/// The next order for a session.
+/// A command for a session's task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Order {
-    /// A message was written, or waits in the line's queue: send the rest, then go on like this.
-    Told(AfterSend),
+pub(super) enum SessionCommand {
+    /// A message was written or buffered: flush it, then continue as given.
+    Sent(AfterSend),
     /// The same for an answer that the session's task waits for.
     Answered {
         /// Whether EMNet found what was asked for.
         was_found: bool,
     },
-    /// The request changed nothing; wait for another one.
+    /// The request was refused and changed nothing; read another one.
     Refused(Refusal),
-    /// Close: nothing more will come. A legacy client is told no reason.
+    /// Close: the registry has released the session. A legacy client gets no reason.
     Release(CloseReason),
     /// The client cannot be reached: a write failed, or it leaves too much unread.
     Broken,
-    /// Close, though the registry did not say so: the instance stops.
+    /// Close because the instance is stopping; the registry keeps the request.
     Stop,
-    /// Close at once: its place is needed. If it has asked, the registry hears that it is gone.
-    Yield,
+    /// Close immediately because of a connection limit. A pending request ends as on a disconnect.
+    Evict,
 }
 
-/// A stream and what its task must know.
+/// A client's stream with its send buffer and command queue.
 #[derive(Debug)]
-pub(super) struct Line {
+pub(super) struct Connection {
     stream: Box<dyn ClientStream>,
     state: Mutex<State>,
 }
@@ -49,10 +51,10 @@ pub(super) struct Line {
 struct State {
     unsent: Vec<u8>,
     /// The oldest first; there are never more than a few.
-    orders: Vec<Order>,
+    commands: Vec<SessionCommand>,
     /// Whether the FIN was sent.
     is_finished: bool,
-    /// The session's task, while it waits for an order.
+    /// The session's task, while it waits for a command.
     task: Option<Waker>,
 }
 
@@ -60,97 +62,99 @@ struct State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Overflow;
 
-impl Line {
+impl Connection {
     pub(super) fn new(stream: Box<dyn ClientStream>) -> Self {
         Self { stream, state: Mutex::default() }
     }
 
-    /// Returns the stream, for reading and for asking about it.
+    /// Returns the stream, for reading and for its metadata.
     pub(super) fn stream(&self) -> &dyn ClientStream {
         &*self.stream
     }
 
-    /// Writes a message now, or as much of it as the socket takes, and says what comes then.
-    pub(super) fn tell(&self, message: &[u8], then: AfterSend) -> Result<(), Overflow> {
-        self.write(message, Order::Told(then))
+    /// Writes a message, buffering what the socket does not accept, and queues `then`.
+    pub(super) fn send(&self, message: &[u8], then: AfterSend) -> Result<(), Overflow> {
+        self.write(message, SessionCommand::Sent(then))
     }
 
     /// Writes an answer that the session's task waits for.
-    pub(super) fn answer(&self, message: &[u8], was_found: bool) -> Result<(), Overflow> {
-        self.write(message, Order::Answered { was_found })
+    pub(super) fn send_answer(&self, message: &[u8], was_found: bool) -> Result<(), Overflow> {
+        self.write(message, SessionCommand::Answered { was_found })
     }
 
-    /// Writes a message of the session's own task, which has to flush it; false if that is in vain.
-    pub(super) fn say(&self, message: &[u8]) -> bool {
+    /// Writes a message from the session's own task, which must flush it. Returns false if the
+    /// write failed or the buffer is full.
+    pub(super) fn send_local(&self, message: &[u8]) -> bool {
         let outcome = self.state().write(&*self.stream, message, false);
-        matches!(outcome, Outcome::Taken | Outcome::Kept)
+        matches!(outcome, Outcome::Written | Outcome::Buffered)
     }
 
-    fn write(&self, message: &[u8], next: Order) -> Result<(), Overflow> {
+    fn write(&self, message: &[u8], next: SessionCommand) -> Result<(), Overflow> {
         let mut state = self.state();
-        let outcome = state.write(&*self.stream, message, next == Order::Told(AfterSend::Close));
+        let outcome =
+            state.write(&*self.stream, message, next == SessionCommand::Sent(AfterSend::Close));
         let next = match outcome {
             // Nothing is left to do, so the task may sleep on.
-            Outcome::Taken if next == Order::Told(AfterSend::Stay) => return Ok(()),
-            Outcome::Taken | Outcome::Kept => next,
-            Outcome::Failed | Outcome::Overflowed => Order::Broken,
+            Outcome::Written if next == SessionCommand::Sent(AfterSend::Stay) => return Ok(()),
+            Outcome::Written | Outcome::Buffered => next,
+            Outcome::Failed | Outcome::Overflowed => SessionCommand::Broken,
         };
-        give(state, next);
+        push_command(state, next);
         if outcome == Outcome::Overflowed { Err(Overflow) } else { Ok(()) }
     }
 
-    /// Hands the session's task an order.
-    pub(super) fn order(&self, order: Order) {
-        give(self.state(), order);
+    /// Queues a command and wakes the session's task.
+    pub(super) fn send_command(&self, command: SessionCommand) {
+        push_command(self.state(), command);
     }
 
-    /// Waits for the next order; only the session's task does.
-    pub(super) fn poll_order(&self, context: &Context<'_>) -> Poll<Order> {
+    /// Polls for the next command. Only the session's task may call this.
+    pub(super) fn poll_command(&self, context: &Context<'_>) -> Poll<SessionCommand> {
         let mut state = self.state();
-        if state.orders.is_empty() {
+        if state.commands.is_empty() {
             return state.wait(context);
         }
-        let order = state.orders.remove(0);
-        if state.orders.is_empty() {
-            state.orders = Vec::new(); // a waiting session keeps no buffer
+        let command = state.commands.remove(0);
+        if state.commands.is_empty() {
+            state.commands = Vec::new(); // a waiting session keeps no buffer
         }
-        Poll::Ready(order)
+        Poll::Ready(command)
     }
 
-    /// Returns the next order. Nothing is lost if the wait is dropped.
-    pub(super) async fn next_order(&self) -> Order {
-        poll_fn(|context| self.poll_order(context)).await
+    /// Waits for the next command. Cancel safe.
+    pub(super) async fn next_command(&self) -> SessionCommand {
+        poll_fn(|context| self.poll_command(context)).await
     }
 
-    /// Returns whether the session was told to stop, even if it has other orders to see to first.
+    /// Returns whether `Stop` or `Evict` is anywhere in the queue.
     pub(super) fn is_stopping(&self) -> bool {
-        let ends = |order: &Order| matches!(order, Order::Stop | Order::Yield);
-        self.state().orders.iter().any(ends)
+        let ends = |command: &SessionCommand| {
+            matches!(command, SessionCommand::Stop | SessionCommand::Evict)
+        };
+        self.state().commands.iter().any(ends)
     }
 
-    /// Returns whether the registry has released the session, even if it has other orders to see to
-    /// first.
+    /// Returns whether `Release` is anywhere in the queue.
     pub(super) fn is_released(&self) -> bool {
-        self.state().orders.iter().any(|order| matches!(order, Order::Release(_)))
+        self.state().commands.iter().any(|command| matches!(command, SessionCommand::Release(_)))
     }
 
-    /// Waits until the session's place is needed, past all other orders; only the
-    /// session's task waits here.
-    pub(super) async fn needed(&self) {
+    /// Waits until `Evict` is anywhere in the queue. Only the session's task may call this.
+    pub(super) async fn evicted(&self) {
         let poll = |context: &mut Context<'_>| {
             let mut state = self.state();
-            let is_needed = state.orders.contains(&Order::Yield);
-            if is_needed { Poll::Ready(()) } else { state.wait(context) }
+            let is_evicted = state.commands.contains(&SessionCommand::Evict);
+            if is_evicted { Poll::Ready(()) } else { state.wait(context) }
         };
         poll_fn(poll).await;
     }
 
-    /// Sends what the socket takes now; true if nothing is left.
+    /// Writes buffered bytes without blocking. Returns true if none are left.
     pub(super) fn try_flush(&self) -> io::Result<bool> {
         self.state().flush(&*self.stream)
     }
 
-    /// Waits until the socket has taken everything.
+    /// Waits until all buffered bytes are written.
     pub(super) async fn flush(&self) -> io::Result<()> {
         while !self.try_flush()? {
             poll_fn(|context| self.stream.poll_writable(context)).await?;
@@ -173,8 +177,8 @@ impl Line {
     }
 }
 
-fn give(mut state: MutexGuard<'_, State>, order: Order) {
-    state.orders.push(order);
+fn push_command(mut state: MutexGuard<'_, State>, command: SessionCommand) {
+    state.commands.push(command);
     let task = state.task.take();
     drop(state);
     if let Some(task) = task {
@@ -182,13 +186,13 @@ fn give(mut state: MutexGuard<'_, State>, order: Order) {
     }
 }
 
-/// The outcome of a message.
+/// The outcome of writing a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
-    /// The socket took all of it.
-    Taken,
-    /// Some of it waits here.
-    Kept,
+    /// The socket accepted all of it.
+    Written,
+    /// Some of it is buffered.
+    Buffered,
     Failed,
     Overflowed,
 }
@@ -216,18 +220,18 @@ impl State {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(_) => return Outcome::Failed,
             }
-            // The FIN follows by itself, also behind what the stream still keeps.
+            // The stream sends the FIN itself, after any bytes that it still buffers.
             self.is_finished |= is_last && rest.is_empty();
         }
         self.unsent.extend_from_slice(rest);
         match self.flush(stream) {
-            Ok(true) => Outcome::Taken,
-            Ok(false) => Outcome::Kept,
+            Ok(true) => Outcome::Written,
+            Ok(false) => Outcome::Buffered,
             Err(_) => Outcome::Failed,
         }
     }
 
-    /// Sends what the socket takes; true if nothing is left.
+    /// Writes buffered bytes without blocking. Returns true if none are left.
     fn flush(&mut self, stream: &dyn ClientStream) -> io::Result<bool> {
         while !self.unsent.is_empty() {
             match stream.try_write(&self.unsent) {
@@ -252,21 +256,21 @@ mod tests {
 
     use super::*;
 
-    /// A socket with room for some bytes.
+    /// A socket that accepts a limited number of bytes.
     #[derive(Clone, Debug, Default)]
-    struct Tight {
+    struct FakeSocket {
         room: Arc<Mutex<usize>>,
         taken: Arc<Mutex<Vec<u8>>>,
         fins: Arc<Mutex<usize>>,
         is_broken: Arc<AtomicBool>,
     }
 
-    impl Tight {
-        fn line(&self) -> Line {
-            Line::new(Box::new(self.clone()))
+    impl FakeSocket {
+        fn connection(&self) -> Connection {
+            Connection::new(Box::new(self.clone()))
         }
 
-        fn make_room(&self, bytes: usize) {
+        fn set_capacity(&self, bytes: usize) {
             *self.room.lock().unwrap() = bytes;
         }
 
@@ -275,9 +279,9 @@ mod tests {
         }
     }
 
-    impl ClientStream for Tight {
+    impl ClientStream for FakeSocket {
         fn try_read(&self, _: &mut [u8]) -> io::Result<usize> {
-            unreachable!("a line only writes")
+            unreachable!("a connection only writes")
         }
 
         fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
@@ -316,90 +320,104 @@ mod tests {
         }
     }
 
-    /// Returns the next order, if there is one.
-    fn next(line: &Line) -> Option<Order> {
-        line.next_order().now_or_never()
+    /// Returns the next command, if there is one.
+    fn next(connection: &Connection) -> Option<SessionCommand> {
+        connection.next_command().now_or_never()
     }
 
     #[test]
     fn what_the_socket_does_not_take_is_kept_in_order() {
-        let socket = Tight::default();
-        let line = socket.line();
-        socket.make_room(3);
-        assert_eq!(line.tell(b"hello ", AfterSend::Stay), Ok(()));
-        assert_eq!(line.tell(b"world", AfterSend::Stay), Ok(()));
+        let socket = FakeSocket::default();
+        let connection = socket.connection();
+        socket.set_capacity(3);
+        assert_eq!(connection.send(b"hello ", AfterSend::Stay), Ok(()));
+        assert_eq!(connection.send(b"world", AfterSend::Stay), Ok(()));
         assert_eq!(socket.taken(), "hel");
         assert_eq!(
-            [next(&line), next(&line)],
-            [Some(Order::Told(AfterSend::Stay)); 2],
+            [next(&connection), next(&connection)],
+            [Some(SessionCommand::Sent(AfterSend::Stay)); 2],
             "it must flush"
         );
-        assert!(!line.try_flush().unwrap() && line.flush().now_or_never().is_none());
-        socket.make_room(100);
-        line.flush().now_or_never().unwrap().unwrap();
-        assert_eq!((socket.taken(), line.try_flush().unwrap()), ("lo world".to_owned(), true));
+        assert!(!connection.try_flush().unwrap() && connection.flush().now_or_never().is_none());
+        socket.set_capacity(100);
+        connection.flush().now_or_never().unwrap().unwrap();
+        assert_eq!(
+            (socket.taken(), connection.try_flush().unwrap()),
+            ("lo world".to_owned(), true)
+        );
         // What is taken at once leaves its task nothing to do.
-        assert_eq!(line.tell(b"again", AfterSend::Stay), Ok(()));
-        assert_eq!((next(&line), socket.taken()), (None, "again".to_owned()));
-        assert!(line.answer(b"id", true).is_ok() && line.say(b"!"));
-        assert_eq!(next(&line), Some(Order::Answered { was_found: true }));
-        assert_eq!((next(&line), socket.taken()), (None, "id!".to_owned()));
+        assert_eq!(connection.send(b"again", AfterSend::Stay), Ok(()));
+        assert_eq!((next(&connection), socket.taken()), (None, "again".to_owned()));
+        assert!(connection.send_answer(b"id", true).is_ok() && connection.send_local(b"!"));
+        assert_eq!(next(&connection), Some(SessionCommand::Answered { was_found: true }));
+        assert_eq!((next(&connection), socket.taken()), (None, "id!".to_owned()));
     }
 
     #[test]
     fn a_client_may_leave_so_many_bytes_unread_and_no_more() {
-        let socket = Tight::default();
-        let line = socket.line();
+        let socket = FakeSocket::default();
+        let connection = socket.connection();
         let half = [b'x'; UNSENT_BYTES_MAX / 2];
-        assert!(line.say(&half) && line.tell(&half, AfterSend::Stay).is_ok(), "they just fit");
-        assert_eq!(next(&line), Some(Order::Told(AfterSend::Stay)));
-        assert!(!line.say(b"x"));
-        assert_eq!(line.tell(b"x", AfterSend::Stay), Err(Overflow));
-        assert_eq!(next(&line), Some(Order::Broken));
-        socket.make_room(usize::MAX);
-        assert!(line.try_flush().unwrap());
+        assert!(
+            connection.send_local(&half) && connection.send(&half, AfterSend::Stay).is_ok(),
+            "they just fit"
+        );
+        assert_eq!(next(&connection), Some(SessionCommand::Sent(AfterSend::Stay)));
+        assert!(!connection.send_local(b"x"));
+        assert_eq!(connection.send(b"x", AfterSend::Stay), Err(Overflow));
+        assert_eq!(next(&connection), Some(SessionCommand::Broken));
+        socket.set_capacity(usize::MAX);
+        assert!(connection.try_flush().unwrap());
         assert_eq!(socket.taken().len(), UNSENT_BYTES_MAX);
     }
 
     #[test]
     fn the_fin_is_sent_once_behind_the_last_byte() {
-        let fins = |socket: &Tight| *socket.fins.lock().unwrap();
-        let socket = Tight::default();
-        socket.make_room(9);
-        let line = socket.line();
-        line.tell(b"bye", AfterSend::Close).unwrap();
-        assert_eq!((fins(&socket), next(&line)), (1, Some(Order::Told(AfterSend::Close))));
-        line.finish().unwrap();
+        let fins = |socket: &FakeSocket| *socket.fins.lock().unwrap();
+        let socket = FakeSocket::default();
+        socket.set_capacity(9);
+        let connection = socket.connection();
+        connection.send(b"bye", AfterSend::Close).unwrap();
+        assert_eq!(
+            (fins(&socket), next(&connection)),
+            (1, Some(SessionCommand::Sent(AfterSend::Close)))
+        );
+        connection.finish().unwrap();
         assert_eq!(fins(&socket), 1, "it went with the message");
 
-        let socket = Tight::default();
-        socket.make_room(2);
-        let line = socket.line();
-        line.tell(b"bye", AfterSend::Close).unwrap();
+        let socket = FakeSocket::default();
+        socket.set_capacity(2);
+        let connection = socket.connection();
+        connection.send(b"bye", AfterSend::Close).unwrap();
         assert_eq!(fins(&socket), 0, "a byte is left");
-        socket.make_room(9);
-        assert!(line.try_flush().unwrap());
-        line.finish().unwrap();
-        line.finish().unwrap();
+        socket.set_capacity(9);
+        assert!(connection.try_flush().unwrap());
+        connection.finish().unwrap();
+        connection.finish().unwrap();
         assert_eq!((fins(&socket), socket.taken()), (1, "bye".to_owned()));
     }
 
     #[test]
-    fn a_broken_socket_ends_the_session_and_so_do_two_orders() {
-        let socket = Tight::default();
-        let line = socket.line();
+    fn a_broken_socket_ends_the_session_and_so_do_stop_and_evict() {
+        let socket = FakeSocket::default();
+        let connection = socket.connection();
         socket.is_broken.store(true, Ordering::Relaxed);
-        assert_eq!(line.tell(b"x", AfterSend::Stay), Ok(()), "the client does not read too slowly");
-        assert_eq!(next(&line), Some(Order::Broken));
-        assert!(!line.say(b"x") && !line.is_stopping());
-        let refused = Order::Refused(Refusal::NotOwner);
-        for (order, is_needed) in [(Order::Stop, false), (Order::Yield, true)] {
-            line.order(refused);
-            assert!(!line.is_stopping() && line.needed().now_or_never().is_none());
-            line.order(order);
-            assert_eq!(line.needed().now_or_never().is_some(), is_needed);
-            assert!(line.is_stopping(), "before the others are seen to");
-            assert_eq!([next(&line), next(&line)], [Some(refused), Some(order)]);
+        assert_eq!(
+            connection.send(b"x", AfterSend::Stay),
+            Ok(()),
+            "the client does not read too slowly"
+        );
+        assert_eq!(next(&connection), Some(SessionCommand::Broken));
+        assert!(!connection.send_local(b"x") && !connection.is_stopping());
+        let refused = SessionCommand::Refused(Refusal::NotOwner);
+        for (command, is_evicted) in [(SessionCommand::Stop, false), (SessionCommand::Evict, true)]
+        {
+            connection.send_command(refused);
+            assert!(!connection.is_stopping() && connection.evicted().now_or_never().is_none());
+            connection.send_command(command);
+            assert_eq!(connection.evicted().now_or_never().is_some(), is_evicted);
+            assert!(connection.is_stopping(), "before the others are seen to");
+            assert_eq!([next(&connection), next(&connection)], [Some(refused), Some(command)]);
         }
     }
 }

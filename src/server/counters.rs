@@ -1,4 +1,4 @@
-//! Metrics of client sessions.
+//! Updates the metrics of client sessions: open and started sessions, notifications and errors.
 
 use prometheus::{IntCounter, IntGauge};
 
@@ -57,7 +57,7 @@ impl SessionCounters {
 }
 
 /// Counts a message from the registry to a protocol 2 client of this instance.
-pub(super) fn count_news(metrics: &Metrics, news: &Notification) {
+pub(super) fn count_notification(metrics: &Metrics, news: &Notification) {
     match news {
         Notification::Welcome { is_resumed: false, .. } => metrics.v2_joins.inc(),
         Notification::Welcome { is_resumed: true, .. } => metrics.v2_resumes.inc(),

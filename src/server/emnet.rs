@@ -1,6 +1,8 @@
-//! EMNet's conversations: ADD_PEER and ASK_IP. Request and answer take turns on a connection that
-//! stays open; nothing is read while an answer is on its way, so the network makes a hasty client
-//! wait. The registry keeps nothing of such a connection, and hears nothing of its end.
+//! EMNet sessions: ADD_PEER and ASK_IP requests on a persistent connection, one at a time.
+//!
+//! Nothing is read while an answer is outstanding, so TCP flow control holds back a client that
+//! pipelines requests. The registry keeps no state for such a session and is not notified of its
+//! end.
 
 use std::sync::Arc;
 
@@ -12,12 +14,12 @@ use tokio::{
 
 use super::{
     Protocol, Rejection,
-    connection::Order,
+    connection::SessionCommand,
     counters::SessionProtocol,
     encode,
-    lookup_limit::GuessTurn,
+    lookup_limit::LookupToken,
     reader::RequestReader,
-    requests::Heard,
+    requests::ClientRequest,
     session::{Next, Session},
 };
 use crate::{
@@ -26,62 +28,62 @@ use crate::{
 };
 
 impl Session {
-    /// Request and answer take turns, until the client has had enough or says no more.
-    pub(super) async fn run_by_turns(&mut self) {
-        let (edge, mut reader) = (Arc::clone(&self.edge), RequestReader::new(Protocol::Emnet));
-        let mut deadline = edge.options.borrow().first_message_deadline;
-        while let Some(request) = self.hear(&mut reader, deadline).await {
+    /// Serves requests until the client closes, times out or is evicted.
+    pub(super) async fn run_emnet(&mut self) {
+        let (server, mut reader) = (Arc::clone(&self.server), RequestReader::new(Protocol::Emnet));
+        let mut deadline = server.options.borrow().first_message_deadline;
+        while let Some(request) = self.read_request(&mut reader, deadline).await {
             self.count_as(SessionProtocol::Emnet);
-            consume_budget().await; // requests in one packet take turns with other clients'
+            consume_budget().await; // pipelined requests must not starve other clients
             let command = match request {
-                Heard::Command(command) => command,
-                Heard::Talk(_) => return, // only the chain server speaks protocol 2
-                // What asks nothing of the registry is as good as silence.
-                Heard::Answer(_) if !self.permit.is_held() => break,
-                Heard::Answer(message) => {
-                    if self.line.say(&encode(&message)) && self.flushed().await {
+                ClientRequest::Command(command) => command,
+                ClientRequest::V2(_) => return, // only the chain server speaks protocol 2
+                // A request that does not reach the registry leaves the connection silent.
+                ClientRequest::Answer(_) if !self.permit.is_held() => break,
+                ClientRequest::Answer(message) => {
+                    if self.connection.send_local(&encode(&message)) && self.flushed().await {
                         continue;
                     }
                     return;
                 }
             };
-            if !self.permit.heard() {
+            if !self.permit.mark_pending() {
                 break;
             }
-            deadline = edge.options.borrow().idle_deadline;
-            let (mut turn, claim) = (None, Claim::default());
+            deadline = server.options.borrow().idle_deadline;
+            let (mut token, claim) = (None, Claim::default());
             if let Command::AskIp { .. } = command {
-                let mut taken = edge.guesses.reserve(Source::of(self.permit.from()));
-                if !self.waited(&mut taken).await || !taken.ask() {
+                let mut reserved = server.lookups.reserve(Source::of(self.permit.from()));
+                if !self.wait_for_token(&mut reserved).await || !reserved.spend() {
                     break;
                 }
-                turn = Some(taken);
+                token = Some(reserved);
             }
             if !self.submit(claim.on(command)).await {
                 return;
             }
-            match timeout(deadline, self.answered(turn)).await {
-                Ok(Next::Wait) => self.permit.silent_again(),
-                Ok(Next::Lost | Next::Over) => return,
-                Err(_) => break, // no majority, perhaps: another instance may have one
+            match timeout(deadline, self.wait_for_answer(token)).await {
+                Ok(Next::Continue) => self.permit.mark_silent(),
+                Ok(Next::Lost | Next::Close) => return,
+                Err(_) => break, // perhaps no quorum; another instance may have one
             }
         }
-        // It has its answers. Its own close is not waited for where its place is needed.
+        // All answers are sent. An evicted connection does not linger for the client's FIN.
         if self.permit.is_held() {
-            self.finish(&mut |_| {}).await;
+            self.close(&mut |_| {}).await;
         } else {
-            self.part().await;
+            self.close_now().await;
         }
     }
 
-    /// Waits for a turn; whether the session goes on.
-    async fn waited(&self, turn: &mut GuessTurn<'_>) -> bool {
-        let Some(wait) = &mut turn.wait else { return true };
+    /// Waits until a reserved token is due. Returns false if the session must end.
+    async fn wait_for_token(&self, token: &mut LookupToken<'_>) -> bool {
+        let Some(wait) = &mut token.wait else { return true };
         select! {
             biased;
-            _ = self.line.next_order() => false, // it is to end, and nothing was asked
-            () = self.line.stream().broken() => false,
-            _ = &mut wait.needed => {
+            _ = self.connection.next_command() => false, // stop or evict: nothing is pending
+            () = self.connection.stream().broken() => false,
+            _ = &mut wait.evicted => {
                 self.reject(Rejection::Displaced);
                 false
             }
@@ -90,24 +92,24 @@ impl Session {
     }
 
     /// Waits until the request in flight is answered.
-    async fn answered(&self, turn: Option<GuessTurn<'_>>) -> Next {
+    async fn wait_for_answer(&self, token: Option<LookupToken<'_>>) -> Next {
         select! {
             biased;
-            order = self.line.next_order() => match order {
-                Order::Refused(_) => Next::Wait,
-                Order::Answered { was_found } => {
-                    if let Some(mut turn) = turn {
-                        turn.learn(was_found);
+            command = self.connection.next_command() => match command {
+                SessionCommand::Refused(_) => Next::Continue,
+                SessionCommand::Answered { was_found } => {
+                    if let Some(mut token) = token {
+                        token.record(was_found);
                     }
-                    self.obey(order).await
+                    self.handle_command(command).await
                 }
-                Order::Told(_)
-                | Order::Release(_)
-                | Order::Broken
-                | Order::Stop
-                | Order::Yield => self.obey(order).await,
+                SessionCommand::Sent(_)
+                | SessionCommand::Release(_)
+                | SessionCommand::Broken
+                | SessionCommand::Stop
+                | SessionCommand::Evict => self.handle_command(command).await,
             },
-            () = self.line.stream().broken() => Next::Lost,
+            () = self.connection.stream().broken() => Next::Lost,
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The accept loop that the TCP servers share. It outlives a shortage of descriptors or memory by
-//! pausing, and everything that one connection can do to it.
+//! The accept loop of the TCP servers. It backs off when file descriptors or memory run out, and
+//! survives errors of individual connections.
 
 use std::{
     io,
@@ -10,7 +10,7 @@ use std::{
 
 use super::{
     Phase, Protocol, ServerError, ServerOptions, factory::SessionFactory, runners::Runners,
-    stream::ClientStream, tls::MaybeSecure,
+    stream::ClientStream, tls::MaybeTls,
 };
 use crate::{
     base::{clock, runtime::serving_threads},
@@ -33,13 +33,14 @@ use tokio::{
 /// client can make us hold should be too.
 const SOCKET_BUFFER_BYTES: usize = 16 * 1024;
 
-/// The first and the longest pause when the system is out of descriptors or memory.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(200));
+/// The initial and the maximum backoff when the system is out of descriptors or memory.
+const ACCEPT_BACKOFF: (Duration, Duration) =
+    (Duration::from_millis(50), Duration::from_millis(200));
 
 /// Binds a TCP listener. Its options are inherited by the connections that it accepts.
 ///
 /// # Errors
-/// If the address is taken, not ours or forbidden.
+/// If the address is in use, not local or not permitted.
 pub(super) fn bind(address: SocketAddr, options: &ServerOptions) -> io::Result<TcpListener> {
     listen::listen(address, |socket| {
         socket.set_tcp_nodelay(true)?;
@@ -75,7 +76,7 @@ pub(super) fn start_all(
 pub(super) struct Acceptor {
     pub(super) listener: ClientListener,
     pub(super) protocol: Protocol,
-    pub(super) doors: SessionFactory,
+    pub(super) factory: SessionFactory,
     pub(super) phase: watch::Receiver<Phase>,
 }
 
@@ -83,25 +84,25 @@ impl Acceptor {
     /// Accepts until the instance drains, and returns when it stops and the sessions are closed.
     ///
     /// # Errors
-    /// If the listener breaks, or a session panics: half a service must not live on.
+    /// If the listener fails or a session panics; the instance must not run with a server missing.
     async fn run(mut self) -> Result<(), ServerError> {
         let mut sessions = JoinSet::new();
         // The kernel completes connections from the start. They can wait out an ordinary start in
         // its backlog; beyond that they must be refused, so that clients try another instance.
         select! {
             () = reached(&mut self.phase, Phase::Serving) => {}
-            () = self.doors.outbox.unavailable() => {}
+            () = self.factory.outbox.unavailable() => {}
         }
         self.accept_all(&mut sessions).await?;
-        let Self { listener, doors, mut phase, .. } = self;
-        drop(listener); // newcomers are sent elsewhere at once
+        let Self { listener, factory, mut phase, .. } = self;
+        drop(listener); // new clients are refused at once, and try another instance
         select! {
             () = reached(&mut phase, Phase::Stopping) => {}
             result = all_ended(&mut sessions) => return result,
         }
-        doors.outbox.stop_all();
-        // A connection without a goodbye by then is cut off as the set is dropped.
-        let deadline = doors.edge.options.borrow().stop_deadline;
+        factory.outbox.stop_all();
+        // Sessions that are still open after the timeout are aborted when the set is dropped.
+        let deadline = factory.server.options.borrow().stop_deadline;
         timeout(deadline, all_ended(&mut sessions)).await.unwrap_or(Ok(()))
     }
 
@@ -109,7 +110,7 @@ impl Acceptor {
         let mut phase = self.phase.clone();
         let drained = reached(&mut phase, Phase::Drained);
         pin!(drained);
-        let mut shortage = Shortage::default();
+        let mut backoff = AcceptBackoff::default();
         let mut runners = Runners::start(serving_threads(), sessions);
         loop {
             select! {
@@ -117,14 +118,14 @@ impl Acceptor {
                 () = &mut drained => return Ok(()),
                 Some(ended) = sessions.join_next() => check(ended)?,
                 accepted = self.next() => match accepted {
-                    Ok((stream, peer, _room)) => {
-                        shortage = Shortage { logged: shortage.logged, ..Shortage::default() };
-                        let stream = self.secured(stream);
-                        runners.spawn(self.doors.enter(self.protocol, stream, peer));
+                    Ok((stream, peer, _capacity)) => {
+                        backoff = AcceptBackoff { logged: backoff.logged, ..AcceptBackoff::default() };
+                        let stream = self.wrap(stream);
+                        runners.spawn(self.factory.enter(self.protocol, stream, peer));
                     }
                     Err(error) => match accept_failure(&error) {
                         AcceptFailure::Connection => {}
-                        AcceptFailure::Shortage => self.pause(&mut shortage, &error).await,
+                        AcceptFailure::Shortage => self.pause(&mut backoff, &error).await,
                         AcceptFailure::Listener => return Err(self.broken(error)),
                     },
                 },
@@ -132,28 +133,28 @@ impl Acceptor {
         }
     }
 
-    /// Accepts a connection, and then waits for room: room that was found before the accept may be
-    /// another listener's by now. A future that is dropped in that wait closes the connection.
+    /// Accepts a connection and then waits for capacity: capacity found before the accept could
+    /// have gone to another listener. Cancelling that wait closes the connection.
     async fn next(&self) -> io::Result<(ClientSocket, SocketAddr, MutexGuard<'_, ()>)> {
         let (stream, peer) = self.listener.accept().await?;
-        Ok((stream, peer, self.doors.admission.room().await))
+        Ok((stream, peer, self.factory.admission.wait_for_capacity().await))
     }
 
-    /// Returns a connection as its session uses it: with a certificate, it may be a secure one.
-    fn secured(&self, stream: ClientSocket) -> Box<dyn ClientStream> {
-        match &self.doors.edge.options.borrow().tls {
-            Some(tls) => Box::new(MaybeSecure::new(stream, Arc::clone(tls))),
+    /// Wraps the socket for its session, with TLS detection if a certificate is configured.
+    fn wrap(&self, stream: ClientSocket) -> Box<dyn ClientStream> {
+        match &self.factory.server.options.borrow().tls {
+            Some(tls) => Box::new(MaybeTls::new(stream, Arc::clone(tls))),
             None => Box::new(stream),
         }
     }
 
-    async fn pause(&self, shortage: &mut Shortage, error: &io::Error) {
+    async fn pause(&self, backoff: &mut AcceptBackoff, error: &io::Error) {
         let name = self.protocol.as_str();
-        self.doors.edge.metrics.accept_pauses.with_label_values(&[name]).inc();
-        if shortage.is_worth_a_line() {
-            tracing::warn!(server = name, %error, "cannot accept connections at the moment");
+        self.factory.server.metrics.accept_pauses.with_label_values(&[name]).inc();
+        if backoff.should_log() {
+            tracing::warn!(server = name, %error, "cannot accept connections; retrying");
         }
-        sleep(shortage.next_pause()).await;
+        sleep(backoff.next_pause()).await;
     }
 
     fn broken(&self, source: io::Error) -> ServerError {
@@ -161,7 +162,7 @@ impl Acceptor {
     }
 }
 
-/// Waits until the instance has come to a phase or beyond it.
+/// Waits until the instance has reached a phase or a later one.
 pub(super) async fn reached(phase: &mut watch::Receiver<Phase>, wanted: Phase) {
     // A sender that is gone means that the instance is being torn down.
     let _ = phase.wait_for(|phase| *phase >= wanted).await;
@@ -178,22 +179,22 @@ fn check(ended: Result<(), JoinError>) -> Result<(), ServerError> {
     ended.map_err(|source| ServerError::Session { source })
 }
 
-/// A shortage of descriptors or memory, as the accept loop sees it.
+/// The backoff and log throttling of the accept loop while descriptors or memory are short.
 #[derive(Debug, Default)]
-struct Shortage {
+struct AcceptBackoff {
     pause: Option<Duration>,
     logged: Option<Instant>,
 }
 
-impl Shortage {
+impl AcceptBackoff {
     fn next_pause(&mut self) -> Duration {
-        let pause = self.pause.map_or(PAUSE.0, |last| (last * 2).min(PAUSE.1));
+        let pause = self.pause.map_or(ACCEPT_BACKOFF.0, |last| (last * 2).min(ACCEPT_BACKOFF.1));
         self.pause = Some(pause);
         pause
     }
 
     /// One line per second is enough.
-    fn is_worth_a_line(&mut self) -> bool {
+    fn should_log(&mut self) -> bool {
         let now = clock::now();
         let quiet = self.logged.is_none_or(|logged| now - logged >= Duration::from_secs(1));
         if quiet {
@@ -213,10 +214,10 @@ mod tests {
 
     #[test]
     fn a_shortage_pauses_longer_each_time_and_logs_once_a_second() {
-        let mut shortage = Shortage::default();
-        let pauses = [0; 4].map(|_| shortage.next_pause().as_millis());
+        let mut backoff = AcceptBackoff::default();
+        let pauses = [0; 4].map(|_| backoff.next_pause().as_millis());
         assert_eq!(pauses, [50, 100, 200, 200]);
-        assert_eq!([0; 3].map(|_| shortage.is_worth_a_line()), [true, false, false]);
+        assert_eq!([0; 3].map(|_| backoff.should_log()), [true, false, false]);
     }
 
     #[tokio::test]

@@ -1,17 +1,18 @@
-//! The edge of the service: the servers that clients connect to. No decision about chains is made
-//! here. A request becomes a [`crate::registry::Command`] and goes to the proposer; what the
-//! registry makes of it comes back as [`crate::registry::Effect`]s through the [`Outbox`].
+//! The client-facing servers: the chain, repair and EMNet TCP listeners and the STUN reflector.
 //!
-//! - [`Servers`] binds all listeners before any serves, and then runs them.
-//! - `listener` accepts, `doors` give each connection its session, `admission` says which may stay,
-//!   and `runners` run them.
-//! - `session` is the life of a connection; `reader`, `line`, `stream` and `tls` are its bytes.
-//! - `requests` turns messages into commands. `emnet` is a conversation of several of them, and
-//!   `guesses` bounds those for wrong ids. `v2` is the conversation of protocol 2.
-//! - `reflector` is EMUDP and STUN. `counters` are the metrics of sessions.
+//! A request becomes a [`crate::registry::Command`] and goes to the proposer. The resulting
+//! [`crate::registry::Effect`]s come back through the [`Outbox`].
 //!
-//! The module deliberately lacks a decision about chains, a clock for clients' asks (the
-//! registry's log time decides), and any memory of a client beyond its connection.
+//! - [`Servers`] binds every listener before any of them serves, and then runs them.
+//! - `listener` accepts connections, `factory` creates their sessions, and `admission` enforces the
+//!   connection limits.
+//! - `session` drives one connection; `reader`, `connection`, `stream` and `tls` do its IO.
+//! - `requests` turns messages into commands. `v2` and `emnet` are the protocols that exchange
+//!   several messages on one connection.
+//! - `reflector` answers EMUDP and STUN. `counters` holds the session metrics.
+//!
+//! This module makes no decisions about chains, does not time out pending requests (the registry
+//! does, by log time), and forgets a client when its connection closes.
 
 mod admission;
 mod compat;
@@ -56,7 +57,7 @@ pub(crate) use {
 };
 
 use listener::Acceptor;
-use reflector::{Limit, Reflector};
+use reflector::{Reflector, SharedRateLimit};
 
 use crate::{
     base::ids::ChainName,
@@ -70,51 +71,52 @@ use crate::{
     wire::{self, Dialect, Ignored, WireError},
 };
 
-/// The progress of an instance towards its end. It never goes back.
+/// The lifecycle phase of an instance. It only moves forward.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
-    /// Nothing can be answered yet; connections wait in the kernel, and are refused if the start
-    /// takes long. Datagrams are answered.
+    /// No request can be answered yet. Connections wait in the listen backlog, and are refused if
+    /// the start takes long. Datagrams are answered.
     #[default]
     Starting,
-    /// New clients are welcome.
+    /// New connections are accepted.
     Serving,
-    /// An operator had it take no new connections; those that exist go on. Datagrams are answered.
+    /// An operator has drained it: no new connections are accepted, existing ones continue.
+    /// Datagrams are answered.
     Drained,
-    /// The same, because it is being stopped.
+    /// Like `Drained`, because the instance is shutting down.
     Draining,
     /// Sessions are closed, and the servers end.
     Stopping,
 }
 
-/// Why the edge failed. Each of these ends the instance: it must not live on as half a service.
+/// A server failure. Each one stops the instance, which must not run with a server missing.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     /// A listener cannot be bound.
     #[error("the {server} server cannot listen on {address}")]
     Bind {
-        /// Which server.
+        /// The name of the server.
         server: &'static str,
-        /// Where.
+        /// The address.
         address: SocketAddr,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
     /// A listener broke.
     #[error("the {server} server can no longer accept connections")]
     Accept {
-        /// Which server.
+        /// The name of the server.
         server: &'static str,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// The system does not tell when the sockets of clients are ready.
-    #[error("the connections of clients cannot be watched")]
+    /// Polling the client sockets for readiness failed.
+    #[error("cannot poll client connections")]
     Poller {
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// A session panicked, which is a defect of ours.
+    /// A session panicked, which is a bug.
     #[error("a session panicked")]
     Session {
         /// The panic.
@@ -122,7 +124,7 @@ pub enum ServerError {
     },
 }
 
-/// All listeners of the edge, bound and not yet serving.
+/// All client listeners, bound but not yet serving.
 #[derive(Debug)]
 pub struct Servers {
     options: LiveOptions,
@@ -137,7 +139,7 @@ impl Servers {
     /// Binds everything, or nothing. Must be called within a tokio runtime.
     ///
     /// # Errors
-    /// If an address is taken, not ours or forbidden.
+    /// If an address is in use, not local or not permitted.
     pub fn bind(wanted: &Addresses, options: LiveOptions) -> Result<Self, ServerError> {
         let poller = Poller::new().map_err(|source| ServerError::Poller { source })?;
         let tcp = |protocol: Protocol, address, chain: ChainName| {
@@ -202,28 +204,28 @@ impl Servers {
         self.directory.clone()
     }
 
-    /// Returns where the servers are bound; port 0 has become the port picked.
+    /// Returns the bound addresses, with port 0 replaced by the assigned port.
     pub fn addresses(&self) -> &Addresses {
         &self.addresses
     }
 
-    /// Says so if clients could take the descriptors of the disk.
-    fn compare_descriptors(&self) {
+    /// Warns if client connections could use up the file descriptors that storage needs.
+    fn check_fd_budget(&self) {
         let clients = self.addresses.connections_max();
         let allowed = self.options.borrow().connections_max;
         if allowed > clients {
             tracing::warn!(
                 allowed,
                 room = clients,
-                "connections_max is higher than the descriptors allow; if clients take those of \
-                 the disk, the instance stops"
+                "connections_max is higher than the open file limit allows; the instance stops if \
+                 clients use up the file descriptors that storage needs"
             );
         }
     }
 
-    /// Serves. Commands go to the proposer, effects come through the outbox; `phase` leads the
-    /// servers to their end, and its sender must be kept until then. A task that ends before
-    /// [`Phase::Stopping`], or with an error, must end the instance.
+    /// Starts the servers. Commands go to the proposer and effects arrive through the outbox.
+    /// `phase` drives the shutdown, so its sender must be kept until then. The caller must stop the
+    /// instance if a task fails, or ends before [`Phase::Stopping`].
     pub fn serve(
         self,
         commands: mpsc::Sender<Queued>,
@@ -231,9 +233,9 @@ impl Servers {
         metrics: &Metrics,
         phase: &watch::Receiver<Phase>,
     ) -> JoinSet<Result<(), ServerError>> {
-        self.compare_descriptors();
+        self.check_fd_budget();
         let mut tasks = JoinSet::new();
-        let limit = Limit::new(&self.options);
+        let limit = SharedRateLimit::new(&self.options);
         for datagrams in self.reflectors {
             let (options, limit) = (self.options.clone(), limit.clone());
             let reflector = Reflector::new(datagrams, options, limit, metrics.clone());
@@ -243,7 +245,7 @@ impl Servers {
                 Ok(())
             });
         }
-        let doors = SessionFactory::new(
+        let factory = SessionFactory::new(
             commands,
             Arc::clone(outbox),
             self.options,
@@ -253,7 +255,7 @@ impl Servers {
         let acceptors = self.acceptors.into_iter().map(|(protocol, listener, chain)| Acceptor {
             listener,
             protocol,
-            doors: doors.to_chain(chain, self.directory.subscribe()),
+            factory: factory.for_chain(chain, self.directory.subscribe()),
             phase: phase.clone(),
         });
         listener::start_all(acceptors, self.poller, &mut tasks);
@@ -261,7 +263,7 @@ impl Servers {
     }
 }
 
-/// Which protocol a TCP listener speaks.
+/// The protocol of a TCP listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     /// The chain server's: CONNECT.
@@ -273,7 +275,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// Returns the name of the server, as metrics and logs have it.
+    /// Returns the server's name in metrics and logs.
     fn as_str(self) -> &'static str {
         match self {
             Self::Chain => "chain",
@@ -291,7 +293,7 @@ impl Protocol {
     }
 }
 
-/// Returns the bytes that tell a client a message.
+/// Encodes a message for a client.
 pub(crate) fn encode(message: &Message) -> Vec<u8> {
     match message {
         Message::Link { part, ip } => wire::chain::reply(*part, ip),
@@ -303,14 +305,14 @@ pub(crate) fn encode(message: &Message) -> Vec<u8> {
     }
 }
 
-/// Why a connection or a request was turned away.
+/// Why a connection or a request was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rejection {
-    /// It had a request in hand, and made room for a later one of its source or site, or of all.
+    /// Evicted with a request pending, by the limit of its source, its /48 or the instance.
     Displaced,
-    /// Too many bytes without a request in them, or behind one.
+    /// Too many bytes that are not a request, before or after one.
     Flood,
-    /// A message that is no request to this server.
+    /// A message that is not a request for this server.
     Ignored(Ignored),
     /// A legacy request to an instance that has not been able to start serving.
     NotReady,
@@ -318,15 +320,15 @@ enum Rejection {
     Overdue,
     /// The registry refused the request.
     Refused(Refusal),
-    /// Its place was needed before it had sent a request.
+    /// Evicted before it had sent a request.
     Silent,
     /// The client leaves its answers unread.
     SlowReader,
-    /// Bytes that are no TLS, though they began so.
+    /// Invalid TLS after the first byte of a handshake.
     Tls,
     /// A protocol 2 error that no other variant covers.
     V2(wire::v2::Code),
-    /// Bytes that are no message.
+    /// Bytes that do not parse as a message.
     Wire(WireError),
 }
 

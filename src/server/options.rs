@@ -1,5 +1,5 @@
-//! The operator's settings of the edge, with defaults that run. The configuration maps its
-//! keys onto these two structs.
+//! Listen addresses, limits and timeouts of the client-facing servers, with their defaults. The
+//! configuration maps its keys onto these two structs.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -25,7 +25,7 @@ pub struct Addresses {
     /// The chain server (CONNECT), on all of these, each with the chain of the clients that name
     /// none.
     pub chains: Vec<(SocketAddr, ChainName)>,
-    /// The repair server (RECONNECT), the seed's EMDisi.
+    /// The repair server (RECONNECT), called EMDisi in the original implementation.
     pub repair: SocketAddr,
     /// EMNet (ADD_PEER, ASK_IP), if wanted.
     pub emnet: Option<SocketAddr>,
@@ -42,22 +42,22 @@ impl Addresses {
     }
 }
 
-/// Limits and deadlines of the edge.
+/// Limits and timeouts of the client-facing servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerOptions {
-    /// Client connections over all TCP listeners. By default what the budget of descriptors has
-    /// for them: at most four fifths of what the process may open, and what the disk, raft and the
-    /// operators' HTTP do not need.
+    /// Client connections over all TCP listeners. The default is their share of the file descriptor
+    /// budget: at most four fifths of the open file limit, and no more than storage, raft and the
+    /// HTTP API leave.
     pub connections_max: usize,
-    /// Client connections from one IPv4 address or one IPv6 /64 while more than half of all places
-    /// are taken; a /48 may have sixteen times as many, and no more than a quarter of all. Of more,
-    /// the oldest silent one of the same source or /48 is closed.
+    /// Client connections from one IPv4 address or one IPv6 /64, enforced while more than half of
+    /// `connections_max` is in use. A /48 may have sixteen times as many, up to a quarter of all.
+    /// At the limit, the oldest silent connection of the same source or /48 is evicted.
     pub connections_per_address_max: usize,
     /// Whether loopback and private addresses are bound by `connections_per_address_max` too. They
     /// often stand for many clients: a proxy, a network of containers.
     pub local_addresses_limited: bool,
-    /// Connections without a request in hand; of more, the oldest of the source or /48 that has the
-    /// most is closed.
+    /// Connections without a pending request. At the limit, the oldest one of the source or /48
+    /// that has the most is evicted.
     pub silent_max: usize,
     /// From accept to the end of the first request.
     pub first_message_deadline: Duration,
@@ -67,7 +67,7 @@ pub struct ServerOptions {
     pub write_deadline: Duration,
     /// After our FIN: how long to wait for the client's, so that no RST overtakes the answer.
     pub linger_deadline: Duration,
-    /// After the order to stop: how long sessions may take to say goodbye.
+    /// How long sessions may take to close gracefully at shutdown.
     pub stop_deadline: Duration,
     /// Silence on a connection after which keepalive probes begin.
     pub keepalive_idle: Duration,
@@ -77,27 +77,27 @@ pub struct ServerOptions {
     pub user_timeout: Duration,
     /// Between two PINGs of a client of protocol 2.
     pub ping: Duration,
-    /// The addresses of all instances that clients of protocol 2 are told, as `host:port`.
+    /// The addresses of all instances to advertise to protocol 2 clients, as `host:port`.
     pub client_servers: Vec<String>,
     /// Where clients of protocol 2 find EMUDP or STUN, as `host:port`.
     pub client_reflectors: Vec<String>,
     /// Whether clients of protocol 2 may only join chains that an operator has made.
     pub chains_listed: bool,
-    /// The certificate for clients that come with TLS.
+    /// The certificate for clients that connect with TLS.
     pub tls: Option<Arc<ClientTls>>,
     /// Which sockets a client may announce.
     pub address_policy: AddressPolicy,
-    /// Datagrams answered per second and source (IPv4 address or IPv6 /64); sixteen times as many
-    /// for a /48, and twenty times for loopback and private addresses, at once as well.
+    /// Datagrams answered per second and source (IPv4 address or IPv6 /64). Rate and burst are
+    /// sixteen times as high for a /48, and twenty times for loopback and private addresses.
     pub datagrams_per_source: u32,
-    /// Datagrams that a source which kept quiet may send at once.
+    /// Datagrams that an idle source may send in one burst.
     pub datagrams_per_source_burst: u32,
     /// Datagrams answered per second in all.
     pub datagrams_in_all: u32,
 }
 
 impl ServerOptions {
-    /// The limit of datagrams, with no turn taken yet.
+    /// Creates the datagram rate limiter, with all tokens available.
     pub(super) fn datagram_limit(&self) -> RateLimit {
         let per_source =
             Rate::per_second(self.datagrams_per_source, self.datagrams_per_source_burst);
@@ -111,8 +111,8 @@ impl ServerOptions {
     }
 }
 
-/// The options in force; an operator may change them while the servers run. What a listener is
-/// bound with stays.
+/// The current options, which a reload may change while the servers run. The socket options of a
+/// listener keep the values that it was bound with.
 pub type LiveOptions = watch::Receiver<ServerOptions>;
 
 impl Default for ServerOptions {

@@ -1,9 +1,11 @@
-//! The sessions of this instance, and the way effects take to them. A session belongs to the life
-//! of the instance in which it began; when a life is over, its sessions are closed.
+//! Routes the registry's effects to the sessions of this instance.
 //!
-//! One dispatcher task hands the registry's effects over in order, and each message is written
-//! before the next effect is looked at. So of one link the head's message is on the wire
-//! before the tail's, if both clients are connected here.
+//! One dispatcher task passes effects in order, and each message is written before the next effect
+//! is handled. So the head of a link is answered before its tail, if both clients are connected
+//! here.
+//!
+//! A session belongs to the incarnation in which it began, and is closed when that incarnation
+//! ends.
 
 use std::sync::{
     Arc, Mutex, MutexGuard,
@@ -14,8 +16,8 @@ use tokio::sync::Notify;
 
 use super::{
     Rejection,
-    connection::{Line, Order},
-    counters::count_news,
+    connection::{Connection, SessionCommand},
+    counters::count_notification,
     encode,
 };
 use crate::{
@@ -25,32 +27,39 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 
-/// Carries effects out for the sessions of one instance.
+/// Delivers effects to the sessions of one instance.
 #[derive(Debug)]
 pub struct Outbox {
     instance: InstanceId,
     metrics: Metrics,
     sessions: Mutex<Sessions>,
     /// Whether the instance has reached no leader for a while.
-    is_deaf: AtomicBool,
-    deaf_changed: Notify,
+    is_unavailable: AtomicBool,
+    availability_changed: Notify,
     /// The rules version in force, or an older one.
     rules: AtomicU32,
 }
 
 #[derive(Debug, Default)]
 struct Sessions {
-    life: Incarnation,
-    /// By the numbers of their connections, each with the life in which it began.
-    lines: SequenceMap<(Incarnation, Arc<Line>)>,
+    incarnation: Incarnation,
+    /// By connection number, each with the incarnation in which it began.
+    connections: SequenceMap<(Incarnation, Arc<Connection>)>,
 }
 
 impl Outbox {
-    /// Creates an outbox without sessions, before the first life.
+    /// Creates an empty outbox, before the first incarnation.
     pub fn new(instance: InstanceId, metrics: Metrics) -> Self {
-        let (is_deaf, deaf_changed) = (AtomicBool::new(false), Notify::new());
+        let (is_unavailable, availability_changed) = (AtomicBool::new(false), Notify::new());
         let rules = AtomicU32::new(Rules::FIRST.0);
-        Self { instance, metrics, sessions: Mutex::default(), is_deaf, deaf_changed, rules }
+        Self {
+            instance,
+            metrics,
+            sessions: Mutex::default(),
+            is_unavailable,
+            availability_changed,
+            rules,
+        }
     }
 
     /// Records the rules in force. Sessions propose no command of newer ones, which the leader
@@ -59,63 +68,65 @@ impl Outbox {
         self.rules.store(rules.0, Ordering::Relaxed);
     }
 
-    /// Notes whether the instance can have no request answered. Clients that stay are sent to
-    /// another one.
-    pub fn set_deaf(&self, is_deaf: bool) {
-        self.is_deaf.store(is_deaf, Ordering::Relaxed);
-        self.deaf_changed.notify_waiters();
+    /// Records whether the instance is unable to answer requests. Protocol 2 clients are then
+    /// redirected to another instance.
+    pub fn set_deaf(&self, is_unavailable: bool) {
+        self.is_unavailable.store(is_unavailable, Ordering::Relaxed);
+        self.availability_changed.notify_waiters();
     }
 
-    /// Waits until the instance can have no request answered.
+    /// Waits until the instance is unable to answer requests.
     pub(super) async fn unavailable(&self) {
         loop {
-            let changed = self.deaf_changed.notified();
-            if self.is_deaf.load(Ordering::Relaxed) {
+            let changed = self.availability_changed.notified();
+            if self.is_unavailable.load(Ordering::Relaxed) {
                 return;
             }
             changed.await;
         }
     }
 
-    /// A new life begins: sessions are of it from now on, and those of the last one are closed.
-    pub fn begin(&self, life: Incarnation) {
-        self.lock().life = life;
+    /// Begins a new incarnation and closes the sessions of the previous one.
+    pub fn begin(&self, incarnation: Incarnation) {
+        self.lock().incarnation = incarnation;
         self.stop_all();
     }
 
-    /// Carries out what concerns sessions of this outbox, in order, and drops the rest. Never
-    /// waits: what a slow reader's socket does not take is left to its session's task.
+    /// Delivers the effects for this outbox's sessions in order, and ignores the others. Never
+    /// blocks: bytes that a slow reader's socket does not accept are left to its session's task.
     pub fn dispatch(&self, effects: &[Effect]) {
         for effect in effects {
-            let Some(line) = self.line(effect.session()) else { continue };
-            tracing::trace!(request = %effect.session(), ?effect, "answers");
+            let Some(connection) = self.connection(effect.session()) else { continue };
+            tracing::trace!(request = %effect.session(), ?effect, "dispatching an effect");
             match effect {
                 Effect::Tell { message, then, .. } => {
                     if let Message::News(news) = message {
-                        count_news(&self.metrics, news);
+                        count_notification(&self.metrics, news);
                     }
-                    let told = match message {
+                    let sent = match message {
                         Message::Link { .. } | Message::Repair { .. } => {
-                            line.tell(&encode(message), *then)
+                            connection.send(&encode(message), *then)
                         }
                         Message::PeerAdded { .. } | Message::PeerFound { .. } => {
-                            line.answer(&encode(message), true)
+                            connection.send_answer(&encode(message), true)
                         }
-                        Message::PeerFailed => line.answer(&encode(message), false),
+                        Message::PeerFailed => connection.send_answer(&encode(message), false),
                         Message::News(Notification::Welcome { .. }) => {
-                            line.answer(&encode(message), true)
+                            connection.send_answer(&encode(message), true)
                         }
-                        Message::News(_) => line.tell(&encode(message), *then),
+                        Message::News(_) => connection.send(&encode(message), *then),
                     };
-                    if told.is_err() {
+                    if sent.is_err() {
                         Rejection::SlowReader.count(&self.metrics);
                     }
                 }
-                Effect::Release { why, .. } => line.order(Order::Release(*why)),
+                Effect::Release { why, .. } => {
+                    connection.send_command(SessionCommand::Release(*why))
+                }
                 Effect::Refuse { why, .. } => {
-                    tracing::debug!(request = %effect.session(), ?why, "refused");
+                    tracing::debug!(request = %effect.session(), ?why, "request refused");
                     Rejection::Refused(*why).count(&self.metrics);
-                    line.order(Order::Refused(*why));
+                    connection.send_command(SessionCommand::Refused(*why));
                 }
             }
         }
@@ -123,32 +134,39 @@ impl Outbox {
 
     /// Returns the number of sessions.
     pub fn sessions(&self) -> usize {
-        self.lock().lines.len()
+        self.lock().connections.len()
     }
 
-    /// Tells every session to close; their asks stay in the registry, because the clients will
-    /// knock on another instance.
+    /// Closes every session. Their requests stay pending in the registry, because the clients will
+    /// reconnect to another instance.
     pub fn stop_all(&self) {
-        let lines: Vec<_> =
-            self.lock().lines.iter().map(|(_, (_, line))| Arc::clone(line)).collect();
-        lines.iter().for_each(|line| line.order(Order::Stop));
+        let connections: Vec<_> = self
+            .lock()
+            .connections
+            .iter()
+            .map(|(_, (_, connection))| Arc::clone(connection))
+            .collect();
+        connections.iter().for_each(|connection| connection.send_command(SessionCommand::Stop));
     }
 
-    /// Enters a connection; it leaves when the seat is dropped.
-    pub(super) fn enter(self: &Arc<Self>, line: &Arc<Line>) -> Seat {
+    /// Registers a connection until the result is dropped.
+    pub(super) fn register(self: &Arc<Self>, connection: &Arc<Connection>) -> Registration {
         let mut sessions = self.lock();
-        let (instance, incarnation) = (self.instance, sessions.life);
-        let connection = sessions.lines.push((incarnation, Arc::clone(line)));
-        Seat { outbox: Arc::clone(self), session: SessionId { instance, incarnation, connection } }
+        let (instance, incarnation) = (self.instance, sessions.incarnation);
+        let number = sessions.connections.push((incarnation, Arc::clone(connection)));
+        Registration {
+            outbox: Arc::clone(self),
+            session: SessionId { instance, incarnation, connection: number },
+        }
     }
 
-    fn line(&self, session: SessionId) -> Option<Arc<Line>> {
+    fn connection(&self, session: SessionId) -> Option<Arc<Connection>> {
         if session.instance != self.instance {
             return None;
         }
-        // An earlier process gave out the same numbers, and its entries may be applied only now.
-        let (life, line) = self.lock().lines.get(session.connection).cloned()?;
-        (life == session.incarnation).then_some(line)
+        // An earlier process used the same numbers, and its entries may be applied only now.
+        let (incarnation, connection) = self.lock().connections.get(session.connection).cloned()?;
+        (incarnation == session.incarnation).then_some(connection)
     }
 
     fn lock(&self) -> MutexGuard<'_, Sessions> {
@@ -156,14 +174,14 @@ impl Outbox {
     }
 }
 
-/// A connection's place in the outbox.
+/// A connection's entry in the outbox, removed on drop.
 #[derive(Debug)]
-pub(super) struct Seat {
+pub(super) struct Registration {
     outbox: Arc<Outbox>,
     session: SessionId,
 }
 
-impl Seat {
+impl Registration {
     pub(super) fn session(&self) -> SessionId {
         self.session
     }
@@ -172,14 +190,14 @@ impl Seat {
         Rules(self.outbox.rules.load(Ordering::Relaxed))
     }
 
-    /// Returns whether the instance can have no request answered.
-    pub(super) fn is_deaf(&self) -> bool {
-        self.outbox.is_deaf.load(Ordering::Relaxed)
+    /// Returns whether the instance is unable to answer requests.
+    pub(super) fn is_unavailable(&self) -> bool {
+        self.outbox.is_unavailable.load(Ordering::Relaxed)
     }
 }
 
-impl Drop for Seat {
+impl Drop for Registration {
     fn drop(&mut self) {
-        self.outbox.lock().lines.remove(self.session.connection);
+        self.outbox.lock().connections.remove(self.session.connection);
     }
 }

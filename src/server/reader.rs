@@ -1,11 +1,11 @@
-//! The bytes of a client on their way to becoming messages.
+//! Reads a client's bytes and buffers them until they decode into messages.
 
 use std::{future::poll_fn, io};
 
-use super::{Protocol, connection::Line, stream::ClientStream};
+use super::{Protocol, connection::Connection, stream::ClientStream};
 use crate::wire::{Decoder, Object, WireError, decoder::WireEvent};
 
-/// The state of a session that hears: the message so far, and bytes behind it.
+/// A decoder and the received bytes that it has not consumed yet.
 pub(super) struct RequestReader {
     decoder: Decoder,
     unread: Vec<u8>,
@@ -16,17 +16,17 @@ impl RequestReader {
         Self { decoder: Decoder::new(protocol.dialect()), unread: Vec::new() }
     }
 
-    /// Takes no more messages that only the seed would understand.
+    /// Stops accepting the legacy dialect; later messages must be JSON.
     pub(super) fn expect_json(&mut self) {
         self.decoder.expect_json();
     }
 
-    /// Takes bytes that have arrived.
-    pub(super) fn take(&mut self, bytes: &[u8]) {
+    /// Appends received bytes.
+    pub(super) fn push(&mut self, bytes: &[u8]) {
         self.unread.extend_from_slice(bytes);
     }
 
-    /// Returns the next message, or fault, among the bytes that have arrived.
+    /// Decodes the next message, or error, from the buffered bytes.
     pub(super) fn next_object(&mut self) -> Option<Result<Object, WireError>> {
         self.decode(Decoder::next)
     }
@@ -62,11 +62,11 @@ pub(super) async fn readable(stream: &dyn ClientStream) -> io::Result<()> {
     poll_fn(|context| stream.poll_readable(context)).await
 }
 
-/// Reads once, and shows the bytes to `take`. The buffer lives on the stack and only here, so a
-/// waiting session costs none. It has room for many requests, so one read empties the socket.
-pub(super) fn receive(line: &Line, take: impl FnOnce(&[u8])) -> io::Result<Read> {
+/// Reads once and passes the bytes to `take`. The buffer is on the stack, so a waiting session
+/// holds none. It fits many requests, so one read normally empties the socket.
+pub(super) fn receive(connection: &Connection, take: impl FnOnce(&[u8])) -> io::Result<Read> {
     let mut buffer = [0; 2048];
-    match line.stream().try_read(&mut buffer) {
+    match connection.stream().try_read(&mut buffer) {
         Ok(0) => Ok(Read::End),
         Ok(count) => {
             take(&buffer[..count]);

@@ -1,4 +1,4 @@
-//! EMUDP: tells a client the address that its UDP socket has on the internet.
+//! The UDP reflector: answers STUN and EMUDP requests with the public address of their sender.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -19,17 +19,17 @@ use crate::{
     wire::reflector::{Reflection, Silence, answer},
 };
 
-/// Bytes of a datagram that are looked at; a longer one is no STUN message and no address.
+/// Bytes of a datagram that are parsed; no valid request is longer.
 const DATAGRAM_BYTES: usize = 2048;
 
-/// Pause of the socket after it failed to receive.
-const PAUSE: Duration = Duration::from_millis(50);
+/// The delay after a receive error.
+const RECEIVE_BACKOFF: Duration = Duration::from_millis(50);
 
-/// The rate of answers, over all sockets of the instance: a sender gets no more by asking at two.
+/// One rate limit for all sockets of the instance, so a sender gains nothing by using several.
 #[derive(Clone, Debug)]
-pub(super) struct Limit(Arc<Mutex<RateLimit>>);
+pub(super) struct SharedRateLimit(Arc<Mutex<RateLimit>>);
 
-impl Limit {
+impl SharedRateLimit {
     pub(super) fn new(options: &LiveOptions) -> Self {
         Self(Arc::new(Mutex::new(options.borrow().datagram_limit())))
     }
@@ -44,7 +44,7 @@ impl Limit {
 pub(super) struct Reflector {
     datagrams: Datagrams,
     options: LiveOptions,
-    limit: Limit,
+    limit: SharedRateLimit,
     metrics: Metrics,
     /// The counter of each kind of answer, looked up once.
     answered: [(&'static str, IntCounter); 2],
@@ -54,7 +54,7 @@ impl Reflector {
     pub(super) fn new(
         datagrams: Datagrams,
         options: LiveOptions,
-        limit: Limit,
+        limit: SharedRateLimit,
         metrics: Metrics,
     ) -> Self {
         let counter = |kind| (kind, metrics.udp_answered.with_label_values(&[kind]));
@@ -70,7 +70,7 @@ impl Reflector {
                 biased;
                 () = reached(&mut phase, Phase::Stopping) => return,
                 Ok(()) = self.options.changed() => {
-                    // Each socket does so, and the last one is right as well.
+                    // Every socket's task replaces the shared limiter; repeating that is harmless.
                     let now = self.options.borrow_and_update();
                     self.limit.with(|limit| *limit = now.datagram_limit());
                 }
@@ -79,7 +79,7 @@ impl Reflector {
                     Err(error) => {
                         self.dropped("receive_error");
                         tracing::debug!(%error, "cannot receive datagrams");
-                        sleep(PAUSE).await;
+                        sleep(RECEIVE_BACKOFF).await;
                     }
                 },
             }
@@ -94,7 +94,7 @@ impl Reflector {
             Some((ends, answer.ok()?))
         });
         let answers: Vec<_> = answers.collect();
-        // A client without an answer asks again; nothing waits for room in the send buffer.
+        // Clients retransmit, so an answer is dropped if the send buffer is full.
         for ((_, answer), sent) in answers.iter().zip(self.datagrams.answer(&answers)) {
             if sent.is_err() {
                 self.dropped("send_error");
@@ -154,7 +154,7 @@ mod tests {
         ] {
             let datagrams = Datagrams::bind(bound.parse().unwrap()).unwrap();
             let port = datagrams.address().port();
-            let (limit, metrics) = (Limit::new(&options), Metrics::new());
+            let (limit, metrics) = (SharedRateLimit::new(&options), Metrics::new());
             let reflector = Reflector::new(datagrams, options.clone(), limit, metrics);
             let to = to.map(|to| to.parse().unwrap());
             let from = (forged.parse::<std::net::IpAddr>().unwrap(), port).into();

@@ -1,4 +1,4 @@
-//! The requests of clients, as commands for the registry.
+//! Converts clients' messages into registry commands, hashing secrets and tokens on the way.
 
 use std::net::IpAddr;
 
@@ -17,18 +17,18 @@ use crate::{
     },
 };
 
-/// A request, as far as the edge understands it.
+/// A parsed client request.
 #[derive(Debug)]
-pub(super) enum Heard {
+pub(super) enum ClientRequest {
     /// For the registry.
     Command(Command),
-    /// EMNet: to be answered on the spot.
+    /// An EMNet request that is answered without the registry.
     Answer(Message),
     /// The first message of a client of protocol 2.
-    Talk(WireEvent),
+    V2(WireEvent),
 }
 
-impl Heard {
+impl ClientRequest {
     /// Reads a request to the chain server, sent over `session` from this address to the port of
     /// `chain`.
     pub(super) fn connect(
@@ -69,8 +69,8 @@ impl Heard {
     }
 }
 
-/// Returns the command of a client of protocol 2 that sent its CONNECT to the port of `own`.
-/// `are_listed` says whether it may name only a chain that has terms.
+/// Builds the command for a protocol 2 CONNECT that arrived at the port of chain `own`. If
+/// `are_listed`, any other named chain must have a join policy.
 pub(crate) fn sign_in(
     connect: Connect,
     session: SessionId,
@@ -94,8 +94,8 @@ pub(crate) fn sign_in(
     }))
 }
 
-/// Returns the form in which the registry knows a secret or a token of a chain: its SHA-256 behind
-/// that of the chain's name. A zero byte ends the name, which has none.
+/// Returns the hash under which the registry stores a secret or a token: the SHA-256 of the chain's
+/// name, a zero byte and the secret. A name contains no zero byte.
 pub fn hash_of(ChainName(chain): &ChainName, secret: &str) -> SecretHash {
     let mut hash = Context::new(&SHA256);
     for part in [chain.as_bytes(), &[0], secret.as_bytes()] {
@@ -104,7 +104,7 @@ pub fn hash_of(ChainName(chain): &ChainName, secret: &str) -> SecretHash {
     SecretHash(hash.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"))
 }
 
-/// Chance enters here and travels through the log, so that all replicas agree.
+/// The id is drawn here and replicated in the log, so that all replicas agree.
 fn random_peer_id() -> PeerId {
     let random = runtime::random().expect("the kernel's random numbers do not run out");
     PeerId(u32::try_from(random % u128::from(PeerId::COUNT)).expect("it is below a million"))

@@ -1,12 +1,12 @@
-//! The life of one client connection.
+//! Drives one client connection from accept to close.
 //!
-//! It *hears* a request: bytes are read and decoded until one is complete, within a deadline. Then
-//! its buffers are freed, the command is on its way to the registry, and it *waits*, which may be
-//! for days: what else the client sends is read and discarded, as the seed ignores it, so that
-//! closing is a FIN and never an RST that destroys the answer. Orders come by way of the
-//! [`Line`]. At the end it sends its FIN, and waits a moment for the client's.
+//! A session reads and decodes until a request is complete, within a timeout. It then frees its
+//! buffers, submits the command to the registry and waits, possibly for days. Further input is read
+//! and discarded, as the original implementation ignores it: unread bytes would turn the close into
+//! an RST, which can destroy the answer. Results arrive as [`SessionCommand`]s through the
+//! [`Connection`]. Finally the session sends its FIN and waits briefly for the client's.
 //!
-//! EMNet's conversations, which differ, are in `emnet`, and those of protocol 2 in `v2`.
+//! EMNet sessions continue in `emnet`, and protocol 2 sessions in `v2`.
 
 use std::{
     future::poll_fn,
@@ -29,12 +29,12 @@ use tokio::{
 use super::{
     LiveOptions, Phase, Protocol, Rejection,
     admission::Permit,
-    connection::{Line, Order},
+    connection::{Connection, SessionCommand},
     counters::{SessionCounters, SessionLabels, SessionProtocol},
-    lookup_limit::IdGuesses,
-    outbox::Seat,
+    lookup_limit::LookupLimiter,
+    outbox::Registration,
     reader::{Read, RequestReader, readable, receive},
-    requests::Heard,
+    requests::ClientRequest,
 };
 use crate::{
     base::{
@@ -51,32 +51,33 @@ use crate::{
     wire::{Object, decoder::WireEvent, v2},
 };
 
-/// The first and the longest wait between two looks at unacknowledged bytes.
-const CONFIRM_WAIT: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
+/// The initial and the maximum interval between polls for unacknowledged bytes.
+const CONFIRM_BACKOFF: (Duration, Duration) =
+    (Duration::from_millis(1), Duration::from_millis(100));
 
-/// The parts that all sessions share.
+/// The state that all sessions of a listener share.
 #[derive(Clone, Debug)]
-pub(super) struct Edge {
+pub(super) struct ServerContext {
     pub(super) commands: mpsc::Sender<Queued>,
     pub(super) options: LiveOptions,
     pub(super) metrics: Metrics,
     pub(super) counters: SessionCounters,
-    pub(super) guesses: Arc<IdGuesses>,
+    pub(super) lookups: Arc<LookupLimiter>,
     pub(super) phase: watch::Receiver<Phase>,
     /// The chain of the clients that name none.
     pub(super) chain: ChainName,
     pub(super) directory: watch::Receiver<Directory>,
 }
 
-/// One client connection, with its places in the outbox and among the connections.
+/// One client connection, with its outbox registration and its admission permit.
 #[derive(Debug)]
 pub(super) struct Session {
-    pub(super) edge: Arc<Edge>,
+    pub(super) server: Arc<ServerContext>,
     pub(super) protocol: Protocol,
-    pub(super) line: Arc<Line>,
-    pub(super) seat: Seat,
+    pub(super) connection: Arc<Connection>,
+    pub(super) registration: Registration,
     pub(super) permit: Permit,
-    /// How it is counted, from its first request on.
+    /// Its metric labels, from its first request on.
     pub(super) labels: Option<SessionLabels>,
     pub(super) _counted: GaugeGuard,
 }
@@ -84,125 +85,125 @@ pub(super) struct Session {
 impl Drop for Session {
     fn drop(&mut self) {
         if let Some(labels) = self.labels {
-            self.edge.counters.end(labels);
+            self.server.counters.end(labels);
         }
     }
 }
 
 /// The stages of a session of the chain or the repair server.
 enum SessionStage {
-    /// It has no request in hand.
-    Hears,
-    /// It waits for the result of a request, which counts until the claim is dropped.
-    Waits { _claim: Claim, reading: Reading },
-    /// It goes on by protocol 2.
-    Talks(Box<Opening>),
-    /// It has ended.
-    Over,
+    /// Reading a request.
+    Reading,
+    /// Waiting for the result of a request. Dropping the claim cancels the request.
+    Waiting { _claim: Claim, input: Input },
+    /// Switching to protocol 2.
+    V2(Box<V2Start>),
+    /// Finished.
+    Closed,
 }
 
-/// The part of a waiting client's bytes that is still read.
-enum Reading {
-    /// Everything, to be discarded; so much it was.
+/// Whether a waiting client's input is still read.
+enum Input {
+    /// Input is read, counted and discarded.
     On { discarded: usize },
-    /// Nothing more: it closed its sending side, or sent too much. After its FIN a stream counts as
-    /// readable for ever, so only errors are waited for: a reset, or keepalive giving up.
+    /// The client has half-closed or sent too much. After a FIN the stream stays readable, so the
+    /// session waits only for an error: a reset or a keepalive timeout.
     Off { broken: BoxFuture<'static, ()> },
 }
 
-impl Reading {
-    fn off(line: &Arc<Line>) -> Self {
-        let line = Arc::clone(line);
-        Self::Off { broken: Box::pin(async move { line.stream().broken().await }) }
+impl Input {
+    fn off(connection: &Arc<Connection>) -> Self {
+        let connection = Arc::clone(connection);
+        Self::Off { broken: Box::pin(async move { connection.stream().broken().await }) }
     }
 }
 
-/// The end of a waiting client's patience, or of ours.
+/// An event that wakes a waiting session.
 enum Event {
-    /// There is an order.
-    Order(Order),
+    /// A command has arrived.
+    Command(SessionCommand),
     /// The client closed its sending side.
     HalfClosed,
     /// Its connection is broken.
     Gone,
 }
 
-/// The first message of a client of protocol 2, and what has arrived behind it.
-pub(super) type Opening = (WireEvent, RequestReader);
+/// The first message of a protocol 2 client, and the bytes received after it.
+pub(super) type V2Start = (WireEvent, RequestReader);
 
-/// The next step of a session after an order.
+/// What a session does after handling an event.
 pub(super) enum Next {
-    /// None: it waits on.
-    Wait,
-    /// Its end: the client cannot be reached.
+    /// Keep waiting.
+    Continue,
+    /// End the session: the client is unreachable.
     Lost,
-    /// Its end: all is said.
-    Over,
+    /// End the session gracefully.
+    Close,
 }
 
 impl Session {
-    /// Returns the life of the connection. Only the wait has its room in it, and all else is in
-    /// boxes for a moment.
+    /// Returns the future that drives the connection. Only the waiting state is stored inline and
+    /// the short-lived ones are boxed, to keep waiting sessions small.
     #[expect(clippy::manual_async_fn, reason = "an `async fn` would hold the session twice")]
     pub(super) fn run(mut self) -> impl Future<Output = ()> {
         async move {
             if self.protocol == Protocol::Emnet {
-                return Box::pin(self.run_by_turns()).await;
+                return Box::pin(self.run_emnet()).await;
             }
-            let mut stage = SessionStage::Hears;
+            let mut stage = SessionStage::Reading;
             loop {
                 stage = match stage {
-                    SessionStage::Hears => Box::pin(self.ask()).await,
-                    SessionStage::Waits { ref mut reading, .. } => {
-                        let event = poll_fn(|context| self.poll_event(context, reading)).await;
-                        Box::pin(self.see_to(event, stage)).await
+                    SessionStage::Reading => Box::pin(self.submit_next_request()).await,
+                    SessionStage::Waiting { ref mut input, .. } => {
+                        let event = poll_fn(|context| self.poll_event(context, input)).await;
+                        Box::pin(self.handle_event(event, stage)).await
                     }
-                    SessionStage::Talks(first) => return Box::pin(self.talk(first)).await,
-                    SessionStage::Over => return,
+                    SessionStage::V2(first) => return Box::pin(self.run_v2(first)).await,
+                    SessionStage::Closed => return,
                 };
             }
         }
     }
 
-    /// Hears a request, and hands it to the proposer.
-    async fn ask(&mut self) -> SessionStage {
+    /// Reads a request and submits it to the proposer.
+    async fn submit_next_request(&mut self) -> SessionStage {
         let mut reader = RequestReader::new(self.protocol);
-        let deadline = self.edge.options.borrow().first_message_deadline;
-        let command = match self.hear(&mut reader, deadline).await {
-            Some(Heard::Command(command)) => command,
-            Some(Heard::Talk(first)) => return SessionStage::Talks(Box::new((first, reader))),
+        let deadline = self.server.options.borrow().first_message_deadline;
+        let command = match self.read_request(&mut reader, deadline).await {
+            Some(ClientRequest::Command(command)) => command,
+            Some(ClientRequest::V2(first)) => return SessionStage::V2(Box::new((first, reader))),
             // Only EMNet answers on the spot.
-            Some(Heard::Answer(_)) | None => return SessionStage::Over,
+            Some(ClientRequest::Answer(_)) | None => return SessionStage::Closed,
         };
         self.count_as(SessionProtocol::Legacy);
         let claim = Claim::default();
         let queued = claim.on(command).arrived_at(self.arrival());
-        match self.permit.heard() && self.submit(queued).await {
-            true => SessionStage::Waits { _claim: claim, reading: Reading::On { discarded: 0 } },
-            false => SessionStage::Over,
+        match self.permit.mark_pending() && self.submit(queued).await {
+            true => SessionStage::Waiting { _claim: claim, input: Input::On { discarded: 0 } },
+            false => SessionStage::Closed,
         }
     }
 
     /// Returns when the request that was just read reached this host, if the rules in force have a
     /// use for it.
     fn arrival(&self) -> Option<Instant> {
-        let has_use = self.seat.rules() >= Rules::V3;
-        has_use.then(|| clock::now().checked_sub(self.line.stream().time_since_last_data()))?
+        let has_use = self.registration.rules() >= Rules::V3;
+        has_use
+            .then(|| clock::now().checked_sub(self.connection.stream().time_since_last_data()))?
     }
 
-    /// Reads until a request is complete. `None` if none will come: the client is gone, its
-    /// deadline is over, or its place is needed.
-    pub(super) async fn hear(
+    /// Reads until a request is complete. Returns `None` on disconnect, timeout or eviction.
+    pub(super) async fn read_request(
         &self,
         reader: &mut RequestReader,
         deadline: Duration,
-    ) -> Option<Heard> {
-        let listen = async {
+    ) -> Option<ClientRequest> {
+        let read = async {
             let mut junk_bytes = 0;
             loop {
                 if let Some(request) = self.next_request(reader) {
                     // The legacy protocols have no errors; closing makes a client retry.
-                    if matches!(request, Heard::Command(_)) && self.has_never_served() {
+                    if matches!(request, ClientRequest::Command(_)) && self.has_never_served() {
                         self.reject(Rejection::NotReady);
                         return None;
                     }
@@ -212,8 +213,8 @@ impl Session {
                     self.reject(Rejection::Flood);
                     return None;
                 }
-                readable(self.line.stream()).await.ok()?;
-                match receive(&self.line, |bytes| reader.take(bytes)) {
+                readable(self.connection.stream()).await.ok()?;
+                match receive(&self.connection, |bytes| reader.push(bytes)) {
                     Ok(Read::Bytes(count)) => junk_bytes += count,
                     Ok(Read::Nothing) => {}
                     Ok(Read::End) => return None,
@@ -228,8 +229,8 @@ impl Session {
         };
         select! {
             biased;
-            _ = self.line.next_order() => None,
-            request = timeout(deadline, listen) => request.unwrap_or_else(|_| {
+            _ = self.connection.next_command() => None,
+            request = timeout(deadline, read) => request.unwrap_or_else(|_| {
                 self.reject(Rejection::Overdue);
                 None
             }),
@@ -238,28 +239,28 @@ impl Session {
 
     /// Returns whether the connection was accepted only to be refused: see `Acceptor::run`.
     fn has_never_served(&self) -> bool {
-        self.seat.is_deaf() && *self.edge.phase.borrow() == Phase::Starting
+        self.registration.is_unavailable() && *self.server.phase.borrow() == Phase::Starting
     }
 
-    /// Returns the next request among the bytes received so far; faults before it are counted, and
-    /// met with silence.
-    fn next_request(&self, reader: &mut RequestReader) -> Option<Heard> {
+    /// Returns the next request in the buffered bytes. Invalid input before it is counted and not
+    /// answered.
+    fn next_request(&self, reader: &mut RequestReader) -> Option<ClientRequest> {
         while let Some(event) = reader.next_event() {
             let decoded = match event {
                 WireEvent::Message(decoded) => decoded,
                 WireEvent::OversizedV2 if self.protocol == Protocol::Chain => {
-                    return Some(Heard::Talk(event));
+                    return Some(ClientRequest::V2(event));
                 }
                 WireEvent::OversizedV2 => continue,
             };
             let request = decoded.map_err(Rejection::Wire).and_then(|object| {
-                // A CONNECT at the repair server has the wrong port, and is told so.
+                // A CONNECT at the repair server gets an error that names the right port.
                 let is_for_us =
                     self.protocol == Protocol::Chain || object.text("msg") == Some("CONNECT");
                 if is_for_us && self.protocol != Protocol::Emnet && v2::is_asked_for(&object) {
-                    return Ok(Heard::Talk(WireEvent::Message(Ok(object))));
+                    return Ok(ClientRequest::V2(WireEvent::Message(Ok(object))));
                 }
-                self.read(&object)
+                self.parse_request(&object)
             });
             match request {
                 Ok(request) => return Some(request),
@@ -269,114 +270,117 @@ impl Session {
         None
     }
 
-    /// Reads a message as the server of this port does.
-    pub(super) fn read(&self, object: &Object) -> Result<Heard, Rejection> {
-        let policy = self.edge.options.borrow().address_policy;
+    /// Parses a message by the protocol of this listener.
+    pub(super) fn parse_request(&self, object: &Object) -> Result<ClientRequest, Rejection> {
+        let policy = self.server.options.borrow().address_policy;
         let (session, from) = (self.session(), self.permit.from());
         match self.protocol {
-            Protocol::Chain => Heard::connect(object, session, from, policy, &self.edge.chain),
-            Protocol::Repair => Heard::reconnect(object, session, from, policy),
-            Protocol::Emnet => Ok(Heard::emnet(object, session, from)),
+            Protocol::Chain => {
+                ClientRequest::connect(object, session, from, policy, &self.server.chain)
+            }
+            Protocol::Repair => ClientRequest::reconnect(object, session, from, policy),
+            Protocol::Emnet => Ok(ClientRequest::emnet(object, session, from)),
         }
     }
 
-    /// Sees to an event of a session that waits.
-    async fn see_to(&mut self, event: Event, waits: SessionStage) -> SessionStage {
-        let is_read = matches!(waits, SessionStage::Waits { reading: Reading::On { .. }, .. });
+    /// Handles an event of a waiting session.
+    async fn handle_event(&mut self, event: Event, waiting: SessionStage) -> SessionStage {
+        let is_read = matches!(waiting, SessionStage::Waiting { input: Input::On { .. }, .. });
         let next = match event {
             // The request changed nothing, and the client may send another one.
-            Event::Order(Order::Refused(_)) if is_read => {
-                self.permit.silent_again();
-                return SessionStage::Hears;
+            Event::Command(SessionCommand::Refused(_)) if is_read => {
+                self.permit.mark_silent();
+                return SessionStage::Reading;
             }
-            Event::Order(order) => self.obey(order).await,
+            Event::Command(command) => self.handle_command(command).await,
             Event::HalfClosed => {
                 self.submit(Command::HalfClose { session: self.session() }.into()).await;
-                let half_closed = &self.edge.metrics.half_closed;
+                let half_closed = &self.server.metrics.half_closed;
                 half_closed.with_label_values(&[self.protocol.as_str()]).inc();
-                Next::Wait
+                Next::Continue
             }
             Event::Gone => Next::Lost,
         };
         match next {
-            Next::Wait => waits,
-            Next::Over => SessionStage::Over,
+            Next::Continue => waiting,
+            Next::Close => SessionStage::Closed,
             Next::Lost => {
-                drop(waits); // the request is taken back while the queue is full, too
+                drop(waiting); // cancels the request even if the queue is full
                 self.submit(Command::Disconnect { session: self.session() }.into()).await;
-                SessionStage::Over
+                SessionStage::Closed
             }
         }
     }
 
-    /// Waits for an order, or for the client to do something.
-    fn poll_event(&self, context: &mut Context<'_>, reading: &mut Reading) -> Poll<Event> {
-        if let Poll::Ready(order) = self.line.poll_order(context) {
-            return Poll::Ready(Event::Order(order));
+    /// Polls for a command, or for a half-close or error of the connection.
+    fn poll_event(&self, context: &mut Context<'_>, input: &mut Input) -> Poll<Event> {
+        if let Poll::Ready(command) = self.connection.poll_command(context) {
+            return Poll::Ready(Event::Command(command));
         }
-        let stream = self.line.stream();
+        let stream = self.connection.stream();
         loop {
-            let discarded = match reading {
-                Reading::On { discarded } => discarded,
-                Reading::Off { broken } => {
+            let discarded = match input {
+                Input::On { discarded } => discarded,
+                Input::Off { broken } => {
                     return broken.poll_unpin(context).map(|()| Event::Gone);
                 }
             };
             if ready!(stream.poll_readable(context)).is_err() {
                 return Poll::Ready(Event::Gone);
             }
-            match receive(&self.line, |_| {}) {
+            match receive(&self.connection, |_| {}) {
                 Ok(Read::Bytes(count)) => *discarded += count,
                 Ok(Read::Nothing) => {}
                 Ok(Read::End) => {
-                    *reading = Reading::off(&self.line);
+                    *input = Input::off(&self.connection);
                     return Poll::Ready(Event::HalfClosed);
                 }
                 Err(_) => return Poll::Ready(Event::Gone),
             }
             if *discarded > DISCARDED_BYTES_MAX {
                 self.reject(Rejection::Flood);
-                *reading = Reading::off(&self.line);
+                *input = Input::off(&self.connection);
             }
         }
     }
 
-    /// Carries one order out.
-    pub(super) async fn obey(&self, order: Order) -> Next {
-        tracing::trace!(?order, "obeys");
-        match order {
-            Order::Told(AfterSend::Stay | AfterSend::Confirm) | Order::Answered { .. } => {
+    /// Handles a command from the outbox or from admission control.
+    pub(super) async fn handle_command(&self, command: SessionCommand) -> Next {
+        tracing::trace!(?command, "handling a session command");
+        match command {
+            SessionCommand::Sent(AfterSend::Stay | AfterSend::Confirm)
+            | SessionCommand::Answered { .. } => {
                 if !self.flushed().await {
                     return Next::Lost;
                 }
-                match order == Order::Told(AfterSend::Confirm) {
+                match command == SessionCommand::Sent(AfterSend::Confirm) {
                     true => self.confirm().await,
-                    false => Next::Wait,
+                    false => Next::Continue,
                 }
             }
-            // A goodbye would take as long as the client likes, and others need the descriptor.
-            Order::Broken | Order::Yield => Next::Lost,
-            // A client that was refused after its FIN has nothing more to say.
-            Order::Told(AfterSend::Close) | Order::Release(_) | Order::Stop | Order::Refused(_) => {
-                self.finish(&mut |_| {}).await
-            }
+            // The client could delay a graceful close, and others need the descriptor.
+            SessionCommand::Broken | SessionCommand::Evict => Next::Lost,
+            // A client that was refused after its FIN cannot send another request.
+            SessionCommand::Sent(AfterSend::Close)
+            | SessionCommand::Release(_)
+            | SessionCommand::Stop
+            | SessionCommand::Refused(_) => self.close(&mut |_| {}).await,
         }
     }
 
-    /// Returns whether the socket has taken all that was told, in time. A client whose place is
-    /// needed has no more time.
+    /// Flushes buffered output. Returns false on error, write timeout or eviction.
     pub(super) async fn flushed(&self) -> bool {
-        match self.line.try_flush() {
+        match self.connection.try_flush() {
             Ok(true) => return true,
             Ok(false) => {}
             Err(_) => return false,
         }
-        let deadline = self.edge.options.borrow().write_deadline;
+        let deadline = self.server.options.borrow().write_deadline;
         let flushing = async {
             select! {
                 biased;
-                result = self.line.flush() => result.is_ok(),
-                () = self.line.needed() => false,
+                result = self.connection.flush() => result.is_ok(),
+                () = self.connection.evicted() => false,
             }
         };
         timeout(deadline, flushing).await.unwrap_or_else(|_| {
@@ -385,64 +389,66 @@ impl Session {
         })
     }
 
-    /// Finds out whether the half-closed client's kernel has a reader for what was told, and
-    /// reports it.
+    /// Waits until a half-closed client's kernel acknowledges the message, which shows that a
+    /// process can still read it, and reports the delivery to the registry.
     async fn confirm(&self) -> Next {
-        let look = async {
-            let mut pause = CONFIRM_WAIT.0;
-            while !self.line.stream().is_acknowledged()? {
-                // The offer is over (rule 15): read later, it would name another one's partner.
-                if self.line.is_released() {
-                    self.line.stream().abort();
+        let poll_ack = async {
+            let mut pause = CONFIRM_BACKOFF.0;
+            while !self.connection.stream().is_acknowledged()? {
+                // The offer has expired (rule 15). Delivered later, it would name a partner that is
+                // linked to another client by then.
+                if self.connection.is_released() {
+                    self.connection.stream().abort();
                     return Err(io::ErrorKind::TimedOut.into());
                 }
-                if self.line.is_stopping() {
+                if self.connection.is_stopping() {
                     return Ok(false);
                 }
                 sleep(pause).await;
-                pause = (pause * 2).min(CONFIRM_WAIT.1);
+                pause = (pause * 2).min(CONFIRM_BACKOFF.1);
             }
             Ok::<_, io::Error>(true)
         };
-        let deadline = self.edge.options.borrow().user_timeout;
-        match timeout(deadline, look).await {
+        let deadline = self.server.options.borrow().user_timeout;
+        match timeout(deadline, poll_ack).await {
             Ok(Ok(true)) => {
                 self.submit(Command::Delivered { session: self.session() }.into()).await;
-                Next::Wait
+                Next::Continue
             }
-            Ok(Ok(false)) => Next::Wait, // the order to stop comes next
+            Ok(Ok(false)) => Next::Continue, // `Stop` or `Evict` is queued
             Ok(Err(_)) | Err(_) => Next::Lost,
         }
     }
 
-    /// Says goodbye: our FIN, then a moment for the client's. `take` is shown what the client says
+    /// Closes gracefully: sends the FIN, then lingers for the client's. `take` receives the input
     /// until then.
-    pub(super) async fn finish(&self, take: &mut (impl FnMut(&[u8]) + Send)) -> Next {
-        if !self.flushed().await || self.line.finish().is_err() {
+    pub(super) async fn close(&self, take: &mut (impl FnMut(&[u8]) + Send)) -> Next {
+        if !self.flushed().await || self.connection.finish().is_err() {
             return Next::Lost;
         }
-        let deadline = self.edge.options.borrow().linger_deadline;
+        let deadline = self.server.options.borrow().linger_deadline;
         select! {
             biased;
             () = self.drain(deadline, take) => {}
-            () = self.line.needed() => {}
+            () = self.connection.evicted() => {}
         }
-        Next::Over
+        Next::Close
     }
 
-    /// Says goodbye without waiting, because the place is needed: our FIN behind what was told.
-    pub(super) async fn part(&self) {
-        let _ = self.line.finish();
+    /// Sends the FIN without lingering, because the connection was evicted.
+    pub(super) async fn close_now(&self) {
+        let _ = self.connection.finish();
         self.drain(Duration::ZERO, &mut |_| {}).await;
     }
 
-    /// Reads until the client's end, at most for this time; what has arrived is read in any case.
-    /// Bytes that are not read would turn the close into a reset, which destroys an answer.
+    /// Reads until the client's FIN or the timeout; bytes that have arrived are always read. Unread
+    /// bytes would turn the close into a reset, which can destroy an answer.
     pub(super) async fn drain(&self, within: Duration, take: &mut (impl FnMut(&[u8]) + Send)) {
         let drain = async {
             let mut drained = 0;
-            while drained <= DISCARDED_BYTES_MAX && readable(self.line.stream()).await.is_ok() {
-                match receive(&self.line, &mut *take) {
+            while drained <= DISCARDED_BYTES_MAX && readable(self.connection.stream()).await.is_ok()
+            {
+                match receive(&self.connection, &mut *take) {
                     Ok(Read::Bytes(count)) => drained += count,
                     Ok(Read::Nothing) => {}
                     Ok(Read::End) | Err(_) => return,
@@ -452,14 +458,15 @@ impl Session {
         let _ = timeout(within, drain).await;
     }
 
-    /// Hands a command to the proposer, and waits while its queue is full. False if it is gone.
+    /// Submits a command, waiting while the proposer's queue is full. Returns false if the proposer
+    /// has stopped.
     pub(super) fn submit(&self, queued: Queued) -> impl Future<Output = bool> {
-        tracing::trace!(command = ?queued.command, "asks");
-        let full = match self.edge.commands.try_send(queued) {
+        tracing::trace!(command = ?queued.command, "submitting a request");
+        let full = match self.server.commands.try_send(queued) {
             Ok(()) => Ok(true),
             Err(TrySendError::Closed(_)) => Ok(false),
-            // A waiting session has no room for a command.
-            Err(TrySendError::Full(queued)) => Err(Box::pin(self.edge.commands.send(queued))),
+            // Boxed, so that the command does not enlarge every waiting session.
+            Err(TrySendError::Full(queued)) => Err(Box::pin(self.server.commands.send(queued))),
         };
         async move {
             match full {
@@ -470,24 +477,24 @@ impl Session {
     }
 
     pub(super) fn session(&self) -> SessionId {
-        self.seat.session()
+        self.registration.session()
     }
 
     /// Counts the session under a protocol. A refused legacy client may switch to protocol 2.
     pub(super) fn count_as(&mut self, protocol: SessionProtocol) {
         match self.labels {
             Some(labels) if labels.protocol == protocol => return,
-            Some(labels) => self.edge.counters.end(labels),
+            Some(labels) => self.server.counters.end(labels),
             None => {}
         }
-        let labels = SessionLabels { protocol, is_tls: self.line.stream().is_tls() };
-        self.edge.counters.start(labels);
+        let labels = SessionLabels { protocol, is_tls: self.connection.stream().is_tls() };
+        self.server.counters.start(labels);
         self.labels = Some(labels);
     }
 
     pub(super) fn reject(&self, rejection: Rejection) {
         let reason = rejection.as_str();
         tracing::debug!(reason, "rejected");
-        rejection.count(&self.edge.metrics);
+        rejection.count(&self.server.metrics);
     }
 }

@@ -1,4 +1,5 @@
-//! A client's connection, as a session uses it. The service has TCP; a simulation brings its own.
+//! [`ClientStream`], the non-blocking byte stream that a session runs on, and its TCP
+//! implementation. The simulation provides its own.
 
 use std::{
     fmt,
@@ -16,15 +17,15 @@ use crate::platform::{
     sockets::{send_held, time_since_last_data, unacknowledged},
 };
 
-/// Bytes both ways, in order, read and written without waiting.
+/// An ordered, bidirectional byte stream with non-blocking reads and writes.
 pub trait ClientStream: fmt::Debug + Send + Sync + 'static {
-    /// Reads what is there; 0 bytes are the client's FIN.
+    /// Reads the available bytes; 0 means that the client has sent its FIN.
     ///
     /// # Errors
     /// [`io::ErrorKind::WouldBlock`] if nothing is there; else the connection is broken.
     fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize>;
 
-    /// Writes as much as is taken at once.
+    /// Writes as many bytes as the stream accepts without blocking.
     ///
     /// # Errors
     /// [`io::ErrorKind::WouldBlock`] if nothing is taken; else the connection is broken.
@@ -42,7 +43,7 @@ pub trait ClientStream: fmt::Debug + Send + Sync + 'static {
         Ok(taken)
     }
 
-    /// Sends what the stream itself keeps of what it took; true if nothing is left.
+    /// Flushes the stream's own buffer. Returns true if nothing is left.
     ///
     /// # Errors
     /// If the connection is broken.
@@ -55,10 +56,10 @@ pub trait ClientStream: fmt::Debug + Send + Sync + 'static {
         false
     }
 
-    /// Waits for something to read, in the one task that reads.
+    /// Polls for read readiness. Only one task may read.
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>>;
 
-    /// Waits until something would be taken, in the one task that writes.
+    /// Polls for write readiness. Only one task may wait for it.
     fn poll_writable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>>;
 
     /// Waits until the connection is broken.
@@ -70,8 +71,7 @@ pub trait ClientStream: fmt::Debug + Send + Sync + 'static {
     /// If the connection is broken.
     fn finish(&self) -> io::Result<()>;
 
-    /// Has the connection end by a reset, so that bytes which the far end has not got are never
-    /// sent. It ends when this is dropped.
+    /// Makes the connection end with a reset when it is dropped, discarding undelivered bytes.
     fn abort(&self) {}
 
     /// Returns the address of this host that the client connected to, if there is one.
@@ -85,8 +85,8 @@ pub trait ClientStream: fmt::Debug + Send + Sync + 'static {
         Duration::ZERO
     }
 
-    /// Returns whether the far end's kernel has taken everything that was written, as far as the
-    /// system tells.
+    /// Returns whether the peer's kernel has acknowledged everything written, as far as the
+    /// operating system reports it.
     ///
     /// # Errors
     /// If the far end reset the connection.
@@ -94,8 +94,7 @@ pub trait ClientStream: fmt::Debug + Send + Sync + 'static {
 }
 
 impl ClientStream for ClientSocket {
-    /// A read that leaves room has emptied the socket: it counts as unreadable from then on, and
-    /// the kernel is not asked a second time.
+    /// A short read has emptied the socket, so it clears readiness and saves a second system call.
     fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut last = None;
         let read = self.try_io(Interest::READABLE, || {
@@ -151,7 +150,7 @@ impl ClientStream for ClientSocket {
         time_since_last_data(&self.socket())
     }
 
-    /// A reset empties the queue as well, so the error is looked at last.
+    /// A reset also empties the send queue, so the error is checked last.
     fn is_acknowledged(&self) -> io::Result<bool> {
         let bytes = unacknowledged(&self.socket())?;
         match self.socket().take_error()? {

@@ -1,8 +1,8 @@
-//! TLS for clients, on the ports that they use without it: the first byte tells. A handshake begins
-//! with 22 (RFC 8446, 5.1), and no message of a client does.
+//! Optional TLS for clients, on the same ports as plaintext. The first byte decides: a TLS
+//! handshake begins with 22 (RFC 8446, 5.1), and no client message does.
 //!
-//! A handshake is a part of the time that a client has for its first request, and its connection is
-//! silent until then, so the bounds on silent connections are those on handshakes.
+//! The handshake counts towards the timeout for the first request, and the connection is silent
+//! until then, so the limits on silent connections also bound handshakes.
 
 use std::{
     fmt,
@@ -29,7 +29,7 @@ use crate::{
 /// The first byte of a handshake.
 const HANDSHAKE: u8 = 22;
 
-/// The certificate that clients are shown, ready for use.
+/// The server certificate and TLS configuration for client connections.
 #[derive(Clone)]
 pub struct ClientTls {
     certificates: Vec<CertificateDer<'static>>,
@@ -37,10 +37,10 @@ pub struct ClientTls {
 }
 
 impl ClientTls {
-    /// Reads the certificate, what leads from it to its authority, and its key.
+    /// Reads the certificate chain and its private key.
     ///
     /// # Errors
-    /// If a file is of no use, or the key can be read by others.
+    /// If a file is invalid, or other users can read the key.
     pub fn read(certificate: &Path, key: &Path) -> Result<Self, CertificateFileError> {
         let certificates = read_certificates(certificate)?;
         let key = read_key(key)?;
@@ -51,12 +51,12 @@ impl ClientTls {
             .with_no_client_auth()
             .with_single_cert(certificates.clone(), key)
             .map_err(unusable)?;
-        // A client comes back rarely, and often to another instance, which has no ticket of ours.
+        // Clients reconnect rarely, and often to another instance, which cannot resume the session.
         config.send_tls13_tickets = 0;
         Ok(Self { certificates, config: Arc::new(config) })
     }
 
-    /// Returns the time in which the certificates are good; `None` if they do not tell.
+    /// Returns the period in which the whole chain is valid, or `None` if no certificate parses.
     pub fn dates(&self) -> Option<Dates> {
         self.certificates.iter().filter_map(Dates::of).reduce(Dates::and)
     }
@@ -76,22 +76,22 @@ impl fmt::Debug for ClientTls {
     }
 }
 
-/// A client's connection that may be a secure one.
+/// A client connection that uses TLS or plaintext, depending on its first byte.
 #[derive(Debug)]
-pub(super) struct MaybeSecure {
+pub(super) struct MaybeTls {
     tcp: ClientSocket,
     tls: Arc<ClientTls>,
     /// Whether a PROXY header was skipped; a second one is junk.
     is_proxied: AtomicBool,
-    /// Known with the first byte: `None` inside if it is not secure.
-    secure: OnceLock<Option<Box<Mutex<Secure>>>>,
+    /// Set by the first read; `None` inside for plaintext.
+    secure: OnceLock<Option<Box<Mutex<TlsState>>>>,
 }
 
-/// The state of a secure connection.
+/// The state of a TLS connection.
 #[derive(Debug)]
-struct Secure {
+struct TlsState {
     connection: ServerConnection,
-    /// Bytes that have arrived and were not read.
+    /// Decrypted bytes that have not been read.
     unread: usize,
     /// Whether `close_notify` has arrived. Like a FIN, it keeps the stream readable.
     peer_has_closed: bool,
@@ -118,13 +118,13 @@ impl io::Write for TcpIo<'_> {
     }
 }
 
-impl MaybeSecure {
+impl MaybeTls {
     pub(super) fn new(tcp: ClientSocket, tls: Arc<ClientTls>) -> Self {
         Self { tcp, tls, is_proxied: AtomicBool::new(false), secure: OnceLock::new() }
     }
 
-    /// Returns the state of the connection, if it is a secure one.
-    fn secure(&self) -> Option<MutexGuard<'_, Secure>> {
+    /// Returns the TLS state, if the client uses TLS.
+    fn secure(&self) -> Option<MutexGuard<'_, TlsState>> {
         let secure = self.secure.get()?.as_ref()?;
         Some(secure.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -147,7 +147,7 @@ impl MaybeSecure {
         if header < count { Ok(count - header) } else { self.tcp.try_read(buffer) }
     }
 
-    /// Reads the first bytes, which tell what the connection is.
+    /// Reads the first bytes and detects TLS.
     fn begin(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.read_past_proxy_header(buffer)?;
         if buffer[..count].first() != Some(&HANDSHAKE) {
@@ -156,7 +156,8 @@ impl MaybeSecure {
         }
         let connection =
             ServerConnection::new(Arc::clone(&self.tls.config)).map_err(io::Error::other)?;
-        let mut secure = Secure { connection, unread: 0, peer_has_closed: false, is_ending: false };
+        let mut secure =
+            TlsState { connection, unread: 0, peer_has_closed: false, is_ending: false };
         let mut first = &buffer[..count];
         while !first.is_empty() {
             secure.take(&mut first, &self.tcp)?;
@@ -166,13 +167,13 @@ impl MaybeSecure {
     }
 }
 
-impl Secure {
-    /// Reads what was decrypted, and takes more from the socket if that is nothing.
+impl TlsState {
+    /// Reads decrypted bytes, fetching more from the socket if there are none.
     fn read(&mut self, buffer: &mut [u8], tcp: &ClientSocket) -> io::Result<usize> {
         loop {
             match self.connection.reader().read(buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                // Without a goodbye before it, the FIN is one all the same.
+                // A FIN without `close_notify` is an ordinary end of input.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(0),
                 read => {
                     self.unread = self.unread.saturating_sub(*read.as_ref().unwrap_or(&0));
@@ -183,11 +184,11 @@ impl Secure {
         }
     }
 
-    /// Takes encrypted bytes, and answers a handshake.
+    /// Processes encrypted bytes and sends any handshake response.
     fn take(&mut self, bytes: &mut dyn io::Read, tcp: &ClientSocket) -> io::Result<()> {
         self.connection.read_tls(bytes)?;
         let taken = self.connection.process_new_packets();
-        // If it failed, an alert says why. A client that takes nothing more may have said much.
+        // On failure this sends the alert. A write error is ignored: input may remain to be read.
         let _ = self.send(tcp);
         let fault = |error| io::Error::new(io::ErrorKind::InvalidData, error);
         let state = taken.map_err(fault)?;
@@ -196,7 +197,7 @@ impl Secure {
         Ok(())
     }
 
-    /// Sends what is encrypted, and the FIN if it is time; true if nothing is left.
+    /// Writes buffered records, then the FIN if it is due. Returns true if nothing is left.
     fn send(&mut self, tcp: &ClientSocket) -> io::Result<bool> {
         while self.connection.wants_write() {
             match self.connection.write_tls(&mut TcpIo(tcp)) {
@@ -218,7 +219,7 @@ impl Secure {
     }
 }
 
-impl ClientStream for MaybeSecure {
+impl ClientStream for MaybeTls {
     fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.secure.get() {
             None => self.begin(buffer),
@@ -229,8 +230,8 @@ impl ClientStream for MaybeSecure {
         }
     }
 
-    /// Takes all or nothing: what the socket does not take at once is kept, encrypted, and nothing
-    /// more is taken until it is gone.
+    /// Accepts all or nothing. Records that the socket does not accept are buffered, and further
+    /// writes block until they are sent.
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         let Some(mut secure) = self.secure() else { return self.tcp.try_write(bytes) };
         if !secure.send(&self.tcp)? {
@@ -265,7 +266,7 @@ impl ClientStream for MaybeSecure {
             if secure.unread > 0 || secure.peer_has_closed {
                 return Poll::Ready(Ok(()));
             }
-            // An answer of the handshake that the socket did not take: no other task sends it.
+            // Flush a buffered handshake response, which no other task would send.
             while let Ok(false) = secure.send(&self.tcp) {
                 ready!(self.tcp.poll_writable(context))?;
             }

@@ -1,6 +1,6 @@
-//! Certificates and private keys in files (PEM), for connections between instances and for those of
-//! clients. rustls refuses an expired certificate in the middle of a handshake; a [`Reminder`]
-//! tells the operator days before.
+//! Loads TLS certificates and private keys, for raft and for client connections, and warns before
+//! certificates expire. rustls only rejects an expired certificate during a handshake, so a
+//! [`Reminder`] logs warnings in the days before.
 
 mod dates;
 pub(crate) mod pem;
@@ -19,10 +19,10 @@ pub use pem::{read_certificates, read_key};
 
 use crate::platform::secrets::Exposed;
 
-/// Interval between looks at the dates while an instance runs: they can be told by the hour.
-const DATES_EVERY: Duration = Duration::from_secs(60);
+/// How often a running instance checks for expiry.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Why a file is of no use.
+/// Why a certificate or key file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateFileError {
     /// The private key can be read by others.
@@ -36,35 +36,35 @@ pub enum CertificateFileError {
         /// The name that it should carry.
         name: String,
     },
-    /// A file does not hold what it should.
+    /// A file is unreadable or has invalid contents.
     #[error("{}: {why}", path.display())]
     Unusable {
         /// The file.
         path: PathBuf,
-        /// The fault.
+        /// The cause.
         #[source]
         why: Box<dyn Error + Send + Sync>,
     },
 }
 
 impl CertificateFileError {
-    /// Says why a file does not hold what it should.
+    /// Creates the error for an unreadable or invalid file.
     pub fn unusable(path: &Path, why: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self::Unusable { path: path.to_owned(), why: why.into() }
     }
 }
 
-/// Tells the operator in the log when certificates come to their end: 30 days before, each day of
-/// the last week, and when they have expired.
+/// Logs the approaching expiry of certificates: 30 days before, on each day of the last week, and
+/// once they have expired.
 #[derive(Debug)]
 pub struct Reminder {
     /// The certificates, as the log calls them.
     of: &'static str,
-    /// The last news.
-    told: Mutex<Stage>,
+    /// The stage that was logged last.
+    logged: Mutex<Stage>,
 }
 
-/// The news of the time that certificates have left.
+/// A log message about the remaining validity of certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Notice {
     of: &'static str,
@@ -74,40 +74,40 @@ pub struct Notice {
 impl Reminder {
     /// Creates a reminder of certificates that the log calls this.
     pub fn new(of: &'static str) -> Self {
-        Self { of, told: Mutex::new(Stage::Good) }
+        Self { of, logged: Mutex::new(Stage::Good) }
     }
 
-    /// Says until when the certificates are good; `None` if they do not tell.
+    /// Logs the remaining validity at startup. `dates` is `None` if it is unknown.
     pub fn begin(&self, dates: Option<Dates>) {
         let now = now();
-        match self.look(dates, now) {
+        match self.check(dates, now) {
             (Stage::Good, _) => {
                 let days = dates.map(|dates| dates.days_left(now));
-                tracing::info!(days, "{} are good", self.of);
+                tracing::info!(days, "{} are valid", self.of);
             }
             (stage, _) => Notice { of: self.of, stage }.log(),
         }
     }
 
-    /// Looks at the dates as long as the instance runs.
+    /// Checks for expiry periodically, for ever.
     pub async fn keep(&self, dates: impl Fn() -> Option<Dates>) -> Infallible {
         loop {
             self.due(dates(), now()).inspect(|notice| notice.log());
-            tokio::time::sleep(DATES_EVERY).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 
-    /// Returns the news of a moment, if there is any that was not told yet.
+    /// Returns the warning that is due at `now`, unless it was already returned.
     pub fn due(&self, dates: Option<Dates>, now: i64) -> Option<Notice> {
-        let (stage, is_new) = self.look(dates, now);
+        let (stage, is_new) = self.check(dates, now);
         (is_new && stage != Stage::Good).then_some(Notice { of: self.of, stage })
     }
 
-    /// Returns what there is to tell at a moment, and whether that is news.
-    fn look(&self, dates: Option<Dates>, now: i64) -> (Stage, bool) {
+    /// Returns the stage at `now`, and whether it has changed.
+    fn check(&self, dates: Option<Dates>, now: i64) -> (Stage, bool) {
         let stage = dates.map_or(Stage::Good, |dates| dates.stage(now));
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        (stage, std::mem::replace(&mut *told, stage) != stage)
+        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        (stage, std::mem::replace(&mut *logged, stage) != stage)
     }
 }
 
@@ -124,15 +124,15 @@ impl fmt::Display for Notice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { of, stage } = self;
         match stage {
-            Stage::Good => return write!(f, "{of} are good"),
+            Stage::Good => return write!(f, "{of} are valid"),
             Stage::Month => write!(f, "{of} expire within 30 days"),
             Stage::Days(0) => write!(f, "{of} expire within a day"),
             Stage::Days(1) => write!(f, "{of} expire in 1 day"),
             Stage::Days(days) => write!(f, "{of} expire in {days} days"),
             Stage::Expired => {
-                write!(f, "{of} have expired: open connections go on, and no new one can be opened")
+                write!(f, "{of} have expired: open connections continue, but new ones fail")
             }
         }?;
-        f.write_str("; put new ones in place and send SIGHUP")
+        f.write_str("; replace them and send SIGHUP")
     }
 }

@@ -1,7 +1,7 @@
 //! Metrics of sessions and of protocol 2.
 
 use super::{
-    protocol_2::{SIGN_IN, Talker, signed_in},
+    protocol_2::{SIGN_IN, V2Client, signed_in},
     *,
 };
 use crate::registry::{CloseReason, Notification, Serial};
@@ -42,7 +42,7 @@ async fn sessions_are_counted_by_protocol_and_tls_until_they_end() {
 #[tokio::test]
 async fn protocol_2_messages_are_counted_by_the_instance_of_the_session() {
     let mut bench = Bench::start(ServerOptions::default());
-    let (mut talker, session) = signed_in(&mut bench).await;
+    let (mut v2_client, session) = signed_in(&mut bench).await;
     let welcome = |is_resumed| Notification::Welcome {
         node: Serial(1),
         chain: ChainName::default(),
@@ -54,15 +54,15 @@ async fn protocol_2_messages_are_counted_by_the_instance_of_the_session() {
             let message = Message::News(news.clone());
             bench.outbox.dispatch(&[Effect::Tell { session, message, then: AfterSend::Stay }]);
         }
-        talker.hear().await;
+        v2_client.hear().await;
     }
     let lost = r#"{"msg":"LOST","part":"head","link":2}"#;
     for message in [lost, lost, lost, r#"{"msg":"LEAVE"}"#] {
-        talker.say(message).await;
+        v2_client.say(message).await;
         bench.command().await;
     }
     bench.phase.send_replace(Phase::Drained);
-    assert_eq!(talker.hear().await["msg"], "MOVE");
+    assert_eq!(v2_client.hear().await["msg"], "MOVE");
     let expected = [
         "joins_total 1",
         "leaves_total 1",
@@ -75,8 +75,13 @@ async fn protocol_2_messages_are_counted_by_the_instance_of_the_session() {
 }
 
 /// Expects an ERROR that is counted exactly once by its code, and once as a rejection.
-pub(super) async fn expect_error(bench: &Bench, talker: &mut Talker, code: &str, reason: &str) {
-    assert_eq!(talker.hear().await["code"], code);
+pub(super) async fn expect_error(
+    bench: &Bench,
+    v2_client: &mut V2Client,
+    code: &str,
+    reason: &str,
+) {
+    assert_eq!(v2_client.hear().await["code"], code);
     assert_eq!(nonzero(bench, "emnetchain_v2_errors_total"), [format!("{{code={code:?}}} 1")]);
     assert_eq!(nonzero(bench, "emnetchain_rejected_total"), [format!("{{reason={reason:?}}} 1")]);
 }
@@ -90,7 +95,7 @@ async fn each_protocol_2_refusal_is_counted_once() {
         (SIGN_IN.to_owned() + "junk", "BAD_MESSAGE", "junk"),
     ] {
         let bench = Bench::start(ServerOptions::default());
-        expect_error(&bench, &mut Talker::start(&bench, &first).await, code, reason).await;
+        expect_error(&bench, &mut V2Client::start(&bench, &first).await, code, reason).await;
     }
     let effects: [(fn(_) -> _, _); 2] = [
         (|session| Effect::Refuse { session, why: Refusal::BadToken }, "BAD_TOKEN"),
@@ -98,8 +103,8 @@ async fn each_protocol_2_refusal_is_counted_once() {
     ];
     for (effect, code) in effects {
         let mut bench = Bench::start(ServerOptions::default());
-        let (mut talker, session) = signed_in(&mut bench).await;
+        let (mut v2_client, session) = signed_in(&mut bench).await;
         bench.outbox.dispatch(&[effect(session)]);
-        expect_error(&bench, &mut talker, code, &code.to_lowercase()).await;
+        expect_error(&bench, &mut v2_client, code, &code.to_lowercase()).await;
     }
 }

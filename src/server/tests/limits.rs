@@ -96,7 +96,7 @@ const PUBLIC: &[u8] = br#"{"msg":"CONNECT","head":"203.0.113.1:5000","tail":"203
 /// Connections from any address.
 struct Anywhere {
     bench: Bench,
-    doors: SessionFactory,
+    factory: SessionFactory,
     port: Port,
     commands: mpsc::Receiver<Queued>,
     /// The number of them that are gone, as far as the commands say.
@@ -111,7 +111,7 @@ impl Anywhere {
         let bench = Bench::start(options.clone());
         let (sender, commands) = mpsc::channel(1000);
         let (_options, live) = watch::channel(options);
-        let doors = SessionFactory::new(
+        let factory = SessionFactory::new(
             sender,
             Arc::clone(&bench.outbox),
             live,
@@ -120,7 +120,7 @@ impl Anywhere {
         );
         let port = Port::open();
         let (crowd, sessions) = (Vec::new(), JoinSet::new());
-        Self { bench, doors, port, commands, gone: 0, crowd, sessions, _options }
+        Self { bench, factory, port, commands, gone: 0, crowd, sessions, _options }
     }
 
     /// Takes half of the hundred places from elsewhere: from then on, one address has its bound.
@@ -147,7 +147,7 @@ impl Anywhere {
     fn let_in(&mut self, protocol: Protocol, stream: ClientSocket, from: &str) {
         let stream = Box::new(stream);
         let from = SocketAddr::new(from.parse().unwrap(), 5000);
-        self.sessions.spawn(self.doors.enter(protocol, stream, from));
+        self.sessions.spawn(self.factory.enter(protocol, stream, from));
     }
 
     /// Has a client ask, and waits until it is heard.

@@ -11,14 +11,14 @@ pub(super) const SIGN_IN: &str = concat!(
 );
 
 /// A client, and what it has heard of the next line.
-pub(super) struct Talker(TcpStream, Vec<u8>);
+pub(super) struct V2Client(TcpStream, Vec<u8>);
 
-impl Talker {
+impl V2Client {
     pub(super) async fn start(bench: &Bench, first: &str) -> Self {
-        let mut talker = Self(bench.chain().await, Vec::new());
-        talker.say(first).await;
-        assert_eq!(talker.hear().await["msg"], "HELLO");
-        talker
+        let mut v2_client = Self(bench.chain().await, Vec::new());
+        v2_client.say(first).await;
+        assert_eq!(v2_client.hear().await["msg"], "HELLO");
+        v2_client
     }
 
     pub(super) async fn say(&mut self, line: &str) {
@@ -39,21 +39,21 @@ impl Talker {
     }
 }
 
-pub(super) async fn signed_in(bench: &mut Bench) -> (Talker, SessionId) {
-    let talker = Talker::start(bench, SIGN_IN).await;
+pub(super) async fn signed_in(bench: &mut Bench) -> (V2Client, SessionId) {
+    let v2_client = V2Client::start(bench, SIGN_IN).await;
     let Command::SignIn(request) = bench.command().await else { panic!("not a CONNECT") };
     assert_eq!(request.seq, 7);
-    (talker, request.session)
+    (v2_client, request.session)
 }
 
 #[tokio::test]
 async fn a_refusal_is_explained_and_the_registry_hears_the_end() {
     let mut bench = Bench::start(ServerOptions::default());
-    let (mut talker, session) = signed_in(&mut bench).await;
+    let (mut v2_client, session) = signed_in(&mut bench).await;
     bench.outbox.dispatch(&[Effect::Refuse { session, why: Refusal::AddressTaken(Part::Tail) }]);
-    let error = talker.hear().await;
+    let error = v2_client.hear().await;
     assert_eq!((&error["code"], &error["field"]), (&"ADDRESS_TAKEN".into(), &"tail".into()));
-    assert_eq!(rest(&mut talker.0).await, b"");
+    assert_eq!(rest(&mut v2_client.0).await, b"");
     assert_eq!(bench.command().await, Command::Disconnect { session });
     bench.all_gone().await;
 }
@@ -81,19 +81,19 @@ async fn what_follows_a_connect_has_it_count_when_the_client_goes() {
 #[tokio::test]
 async fn a_goodbye_counts_behind_a_mistake_and_for_no_other_client() {
     let mut bench = Bench::start(ServerOptions::default());
-    let (mut talker, session) = signed_in(&mut bench).await;
-    talker.say("{\"msg\":\"LOST\",\"part\":3}\n").await;
-    assert_eq!(talker.hear().await["msg"], "ERROR");
-    talker.say("{\"msg\":\"LEAVE\"}\n").await;
-    drop(talker);
+    let (mut v2_client, session) = signed_in(&mut bench).await;
+    v2_client.say("{\"msg\":\"LOST\",\"part\":3}\n").await;
+    assert_eq!(v2_client.hear().await["msg"], "ERROR");
+    v2_client.say("{\"msg\":\"LEAVE\"}\n").await;
+    drop(v2_client);
     assert_eq!(bench.command().await, Command::Leave { session });
     assert_eq!(bench.command().await, Command::Disconnect { session });
 
-    let (mut talker, session) = signed_in(&mut bench).await;
+    let (mut v2_client, session) = signed_in(&mut bench).await;
     let pings = "{\"msg\":\"PING\"}".repeat(10);
     let another = SIGN_IN.replace("secret\":\"", "secret\":\"another-");
-    talker.say(&(pings + &another + "{\"msg\":\"LEAVE\"}\n")).await;
-    drop(talker);
+    v2_client.say(&(pings + &another + "{\"msg\":\"LEAVE\"}\n")).await;
+    drop(v2_client);
     assert_eq!(bench.command().await, Command::Disconnect { session });
 }
 
@@ -112,9 +112,9 @@ async fn a_client_that_comes_back_only_to_leave_is_heard() {
 #[tokio::test]
 async fn a_goodbye_counts_when_the_client_cannot_be_told_any_more() {
     let mut bench = Bench::start(ServerOptions::default());
-    let (mut talker, session) = signed_in(&mut bench).await;
-    talker.say("{\"msg\":\"LEAVE\"}\n").await;
-    drop(talker);
+    let (mut v2_client, session) = signed_in(&mut bench).await;
+    v2_client.say("{\"msg\":\"LEAVE\"}\n").await;
+    drop(v2_client);
     let news = Notification::Suspect { part: Part::Head, link: Serial(1) };
     let tell = Effect::Tell { session, message: Message::News(news), then: AfterSend::Stay };
     bench.outbox.dispatch(&[tell.clone(), tell]);
@@ -132,7 +132,7 @@ async fn a_client_without_a_chain_belongs_to_that_of_its_port() {
     for (first, chain, needs_terms) in
         [(SIGN_IN, "blue", false), (&*named, "red", true), (&*unnamed, "", false)]
     {
-        talkers.push(Talker::start(&bench, first).await);
+        talkers.push(V2Client::start(&bench, first).await);
         let Command::SignIn(request) = bench.command().await else { panic!("not a CONNECT") };
         assert_eq!((&*request.chain.0, request.needs_terms), (chain, needs_terms));
         assert_eq!(request.token.is_some(), needs_terms, "it is a hash");
@@ -147,7 +147,7 @@ async fn a_client_without_a_chain_belongs_to_that_of_its_port() {
 async fn a_client_that_stops_talking_is_disconnected() {
     let ping = Duration::from_millis(50);
     let mut bench = Bench::start(ServerOptions { ping, ..ServerOptions::default() });
-    let (mut talker, session) = signed_in(&mut bench).await;
+    let (mut v2_client, session) = signed_in(&mut bench).await;
     let node = Serial(3);
     let news = Notification::Welcome { node, chain: ChainName::default(), is_resumed: false };
     bench.outbox.dispatch(&[Effect::Tell {
@@ -155,7 +155,7 @@ async fn a_client_that_stops_talking_is_disconnected() {
         message: Message::News(news),
         then: AfterSend::Stay,
     }]);
-    assert_eq!(talker.hear().await["node"], "n3");
+    assert_eq!(v2_client.hear().await["node"], "n3");
     assert_eq!(bench.command().await, Command::Disconnect { session });
     assert_eq!(bench.rejected("overdue"), 1);
     bench.all_gone().await;
@@ -164,23 +164,23 @@ async fn a_client_that_stops_talking_is_disconnected() {
 #[tokio::test]
 async fn a_client_that_says_too_much_is_heard_more_slowly() {
     let bench = Bench::start(ServerOptions::default());
-    let mut talker = Talker::start(&bench, "{\"msg\":\"PING\",\"v\":2}\n").await;
+    let mut v2_client = V2Client::start(&bench, "{\"msg\":\"PING\",\"v\":2}\n").await;
     let begin = clock::now();
-    talker.say(&"{\"msg\":\"PING\"}\n".repeat(30)).await;
+    v2_client.say(&"{\"msg\":\"PING\"}\n".repeat(30)).await;
     for _ in 0..31 {
-        assert_eq!(talker.hear().await["msg"], "PONG");
+        assert_eq!(v2_client.hear().await["msg"], "PONG");
     }
     assert!(clock::now() - begin >= Duration::from_millis(800), "ten beyond the first twenty");
-    drop(talker);
+    drop(v2_client);
     bench.all_gone().await;
 }
 
 #[tokio::test]
 async fn what_is_no_message_ends_when_it_is_too_much() {
     let bench = Bench::start(ServerOptions::default());
-    let mut talker = Talker::start(&bench, "{\"msg\":\"SING\",\"v\":2}\n").await;
+    let mut v2_client = V2Client::start(&bench, "{\"msg\":\"SING\",\"v\":2}\n").await;
     let flood = vec![b'\n'; 2 * JUNK_BYTES_MAX];
-    let _ = talker.0.write_all(&flood).await; // it may be cut off meanwhile
+    let _ = v2_client.0.write_all(&flood).await; // it may be cut off meanwhile
     bench.all_gone().await;
     assert_eq!(bench.rejected("flood"), 1);
 }
@@ -189,13 +189,13 @@ async fn what_is_no_message_ends_when_it_is_too_much() {
 async fn clients_are_told_where_to_go_when_the_instance_leaves_service() {
     let client_servers = vec!["b.example:1".to_owned()];
     let bench = Bench::start(ServerOptions { client_servers, ..ServerOptions::default() });
-    let mut talker = Talker::start(&bench, "{\"msg\":\"SING\",\"v\":2}\n").await;
+    let mut v2_client = V2Client::start(&bench, "{\"msg\":\"SING\",\"v\":2}\n").await;
     bench.phase.send_replace(Phase::Drained);
-    let told = talker.hear().await;
+    let told = v2_client.hear().await;
     assert_eq!((&told["msg"], &told["servers"][0]), (&"MOVE".into(), &"b.example:1".into()));
-    talker.say("{\"msg\":\"PING\"}\n").await;
+    v2_client.say("{\"msg\":\"PING\"}\n").await;
     assert_eq!(
-        talker.hear().await["msg"],
+        v2_client.hear().await["msg"],
         "PONG",
         "it is sent once, and the client need not hurry"
     );
@@ -205,13 +205,13 @@ async fn clients_are_told_where_to_go_when_the_instance_leaves_service() {
 #[tokio::test]
 async fn the_registry_hears_the_end_behind_a_goodbye() {
     let mut bench = Bench::start(ServerOptions::default());
-    let (mut talker, session) = signed_in(&mut bench).await;
-    talker.say(&("{\"msg\":\"LEAVE\"}\n".to_owned() + SIGN_IN + "\n")).await;
+    let (mut v2_client, session) = signed_in(&mut bench).await;
+    v2_client.say(&("{\"msg\":\"LEAVE\"}\n".to_owned() + SIGN_IN + "\n")).await;
     assert_eq!(bench.command().await, Command::Leave { session });
     let Command::SignIn(_) = bench.command().await else { panic!("not a CONNECT") };
     bench.outbox.dispatch(&[Effect::Release { session, why: CloseReason::Left }]);
-    assert_eq!(talker.hear().await["msg"], "BYE");
-    assert_eq!(rest(&mut talker.0).await, b"");
+    assert_eq!(v2_client.hear().await["msg"], "BYE");
+    assert_eq!(rest(&mut v2_client.0).await, b"");
     assert_eq!(bench.command().await, Command::Disconnect { session });
     bench.all_gone().await;
 }
@@ -219,8 +219,8 @@ async fn the_registry_hears_the_end_behind_a_goodbye() {
 #[tokio::test]
 async fn an_answer_takes_back_no_later_request() {
     let mut bench = Bench::start(ServerOptions::default());
-    let mut talker = Talker::start(&bench, SIGN_IN).await;
-    talker.say(&(SIGN_IN.replace(r#""seq":7"#, r#""seq":8"#) + "\n")).await;
+    let mut v2_client = V2Client::start(&bench, SIGN_IN).await;
+    v2_client.say(&(SIGN_IN.replace(r#""seq":7"#, r#""seq":8"#) + "\n")).await;
     let [first, second] = [bench.queued().await, bench.queued().await];
     let session = first.command.session().unwrap();
     assert!(first.is_wanted());
@@ -228,7 +228,7 @@ async fn an_answer_takes_back_no_later_request() {
     let news = Notification::Welcome { node, chain: ChainName::default(), is_resumed: false };
     let then = AfterSend::Stay;
     bench.outbox.dispatch(&[Effect::Tell { session, message: Message::News(news), then }]);
-    assert_eq!(talker.hear().await["msg"], "WELCOME");
+    assert_eq!(v2_client.hear().await["msg"], "WELCOME");
     assert!(second.is_wanted() && !first.is_wanted(), "the client waits for the second one");
 }
 
@@ -236,28 +236,29 @@ async fn an_answer_takes_back_no_later_request() {
 async fn a_deaf_instance_sends_its_clients_elsewhere_and_a_crowded_one_says_so() {
     let options = ServerOptions { connections_max: 1, ..ServerOptions::default() };
     let mut bench = Bench::start(options);
-    let (mut talker, _) = signed_in(&mut bench).await;
+    let (mut v2_client, _) = signed_in(&mut bench).await;
     bench.outbox.set_deaf(true);
-    talker.say("{\"msg\":\"PING\"}\n").await;
+    v2_client.say("{\"msg\":\"PING\"}\n").await;
     assert_eq!(
-        [talker.hear().await["msg"].clone(), talker.hear().await["msg"].clone()],
+        [v2_client.hear().await["msg"].clone(), v2_client.hear().await["msg"].clone()],
         ["MOVE", "PONG"]
     );
     bench.outbox.set_deaf(false);
-    talker.say("{\"msg\":\"PING\"}\n").await;
-    assert_eq!(talker.hear().await["msg"], "PONG");
+    v2_client.say("{\"msg\":\"PING\"}\n").await;
+    assert_eq!(v2_client.hear().await["msg"], "PONG");
     let _newcomer = bench.chain().await;
-    let error = talker.hear().await;
+    let error = v2_client.hear().await;
     assert_eq!((&error["code"], &error["after"]), (&"TOO_MANY".into(), &60.into()));
-    assert_eq!(rest(&mut talker.0).await, b"");
+    assert_eq!(rest(&mut v2_client.0).await, b"");
 }
 
 #[tokio::test]
 async fn a_client_must_say_which_one_it_is() {
     let bench = Bench::start(ServerOptions::default());
     for word in ["LEAVE", "STATUS", "LOST\",\"part\":\"tail\",\"link\":3,\"x\":\""] {
-        let mut talker = Talker::start(&bench, &format!("{{\"msg\":\"{word}\",\"v\":2}}\n")).await;
-        assert_eq!(talker.hear().await["code"], "BAD_MESSAGE");
+        let mut v2_client =
+            V2Client::start(&bench, &format!("{{\"msg\":\"{word}\",\"v\":2}}\n")).await;
+        assert_eq!(v2_client.hear().await["code"], "BAD_MESSAGE");
     }
     bench.all_gone().await;
 }
@@ -265,14 +266,14 @@ async fn a_client_must_say_which_one_it_is() {
 #[tokio::test]
 async fn a_message_behind_an_urgent_mark_is_read() {
     let mut bench = Bench::start(ServerOptions::default());
-    let (mut talker, _) = signed_in(&mut bench).await;
+    let (mut v2_client, _) = signed_in(&mut bench).await;
     // No await in between, so the server gets one readiness event for all three.
-    let socket = SockRef::from(&talker.0);
+    let socket = SockRef::from(&v2_client.0);
     socket.send(br#"{"msg":"PING"}"#).unwrap();
     socket.send_out_of_band(b"\n").unwrap();
     socket.send(br#"{"msg":"PING"}"#).unwrap();
     for _ in 0..2 {
-        assert_eq!(talker.hear().await["msg"], "PONG");
+        assert_eq!(v2_client.hear().await["msg"], "PONG");
     }
 }
 
@@ -283,9 +284,9 @@ async fn an_oversized_first_message_gets_too_large_only_in_protocol_2() {
     };
     for first in [padded("\"v\"", 5000), padded("\"seq\"", 5000), padded("\"seq\"", 100_000)] {
         let bench = Bench::start(ServerOptions::default());
-        let mut talker = Talker::start(&bench, &first).await;
-        counters::expect_error(&bench, &mut talker, "TOO_LARGE", "too_large").await;
-        assert_eq!(rest(&mut talker.0).await, b"");
+        let mut v2_client = V2Client::start(&bench, &first).await;
+        counters::expect_error(&bench, &mut v2_client, "TOO_LARGE", "too_large").await;
+        assert_eq!(rest(&mut v2_client.0).await, b"");
     }
     let mut bench = Bench::start(ServerOptions::default());
     let mut legacy = bench.chain().await;

@@ -87,7 +87,7 @@ async fn a_goodbye_counts_when_the_client_is_gone() {
     let (mut bench, connector) = start(ServerOptions::default());
     let mut client = secure(&connector, bench.chain().await).await;
     let mut told = Vec::new();
-    client.write_all(talks::SIGN_IN.as_bytes()).await.unwrap();
+    client.write_all(protocol_2::SIGN_IN.as_bytes()).await.unwrap();
     let Command::SignIn(request) = bench.command().await else { panic!("not a CONNECT") };
     // Bytes that it leaves unread would have its kernel drop what it has yet to send.
     while !String::from_utf8_lossy(&told).contains('}') {

@@ -404,7 +404,7 @@ async fn a_waiting_session_is_small() {
     let bench = Bench::start(ServerOptions::default());
     let (commands, _queue) = mpsc::channel(1);
     let options = bench.options.subscribe();
-    let doors = SessionFactory::new(
+    let factory = SessionFactory::new(
         commands,
         Arc::clone(&bench.outbox),
         options,
@@ -412,7 +412,7 @@ async fn a_waiting_session_is_small() {
         bench.phase.subscribe(),
     );
     let (stream, peer) = (Box::new(Port::open().connect().await.1), "127.0.0.1:9".parse().unwrap());
-    let session = doors.enter(Protocol::Chain, stream, peer);
+    let session = factory.enter(Protocol::Chain, stream, peer);
     assert!(size_of_val(&session) <= 280, "{} bytes", size_of_val(&session));
 }
 
@@ -465,10 +465,10 @@ async fn an_offer_that_is_over_is_not_sent_any_more() {
     outbox.begin(Incarnation(2));
     let (_options, live) = watch::channel(ServerOptions::default());
     let (_phase, phase) = watch::channel(Phase::Serving);
-    let doors = SessionFactory::new(commands, Arc::clone(&outbox), live, Metrics::new(), phase);
+    let factory = SessionFactory::new(commands, Arc::clone(&outbox), live, Metrics::new(), phase);
     let is_aborted = Arc::new(AtomicBool::new(false));
     let stream = Box::new(Cut(stream, Arc::clone(&is_aborted)));
-    let session = tokio::spawn(doors.enter(Protocol::Chain, stream, peer));
+    let session = tokio::spawn(factory.enter(Protocol::Chain, stream, peer));
     client.write_all(CONNECT).await.unwrap();
     client.shutdown().await.unwrap();
     let id = queue.recv().await.unwrap().command.session().unwrap();

@@ -1,5 +1,7 @@
-//! The instance's side of probes (rule 23): it tells the registry that a session answers them,
-//! sends PROBE when the registry asks for a confirmation, and reports the next PING as the answer.
+//! Liveness probes of protocol 2 clients (rule 23).
+//!
+//! A session announces to the registry that its client answers probes, sends PROBE when the
+//! registry wants a confirmation, and reports the next PING as the answer.
 
 use crate::{
     base::ids::SessionId,
@@ -9,20 +11,20 @@ use crate::{
 
 /// The probe state of one protocol 2 session.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::server) struct Prober {
+pub(super) struct Prober {
     /// The client answers probes, and the registry does not know yet.
     is_unannounced: bool,
     is_outstanding: bool,
 }
 
 impl Prober {
-    pub(in crate::server) fn handle_connect(&mut self, capabilities: Option<Capabilities>) {
+    pub(super) fn handle_connect(&mut self, capabilities: Option<Capabilities>) {
         self.is_unannounced = capabilities.is_some_and(|it| it.probe);
     }
 
     /// Returns the announcement once the rules in force allow it. A session that is older than
     /// those rules makes it with its first message after the upgrade.
-    pub(in crate::server) fn poll_announcement(
+    pub(super) fn poll_announcement(
         &mut self,
         session: SessionId,
         rules: Rules,
@@ -32,12 +34,12 @@ impl Prober {
     }
 
     /// Returns whether a PROBE is to be sent: at most one is outstanding.
-    pub(in crate::server) fn begin(&mut self) -> bool {
+    pub(super) fn begin(&mut self) -> bool {
         !std::mem::replace(&mut self.is_outstanding, true)
     }
 
     /// Returns the report for the registry, if the PING answers a probe.
-    pub(in crate::server) fn handle_ping(&mut self, session: SessionId) -> Option<Command> {
+    pub(super) fn handle_ping(&mut self, session: SessionId) -> Option<Command> {
         std::mem::take(&mut self.is_outstanding).then_some(Command::Delivered { session })
     }
 }

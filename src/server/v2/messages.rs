@@ -1,0 +1,119 @@
+//! Translates the registry's notifications, refusals and close reasons into protocol 2 messages.
+
+use crate::{
+    base::{ids::Part, runtime},
+    registry::{CloseReason, LinkedBy, Notification, PartnerUpdate, Profile, Refusal, Serial},
+    wire::v2::{Code, ErrorReply, ServerMessage},
+};
+
+/// Returns an unguessable id. It has only digits, like the ids of legacy clients.
+pub(super) fn new_id() -> String {
+    runtime::random().expect("the kernel's random numbers do not run out").to_string()
+}
+
+pub(super) fn error_reply(code: Code, field: Option<&'static str>, text: &str) -> ErrorReply {
+    ErrorReply { code, field, text: text.to_owned() }
+}
+
+pub(super) fn not_ready() -> ErrorReply {
+    let text = "no leader has taken the request in time; try another instance, or this one again";
+    error_reply(Code::NotReady, None, text)
+}
+
+pub(crate) fn refused(why: Refusal) -> ErrorReply {
+    match why {
+        Refusal::AddressTaken(part) => error_reply(
+            Code::AddressTaken,
+            Some(part.as_str()),
+            "another client uses this socket; try again when it is gone, or bind another one",
+        ),
+        Refusal::BadToken => error_reply(
+            Code::BadToken,
+            Some("token"),
+            "no such chain takes clients with this token, or without one; ask its operator for it",
+        ),
+        Refusal::ChainFull => {
+            let text = "the chain has as many clients as it may; try again when one has left";
+            error_reply(Code::ChainFull, Some("chain"), text)
+        }
+        Refusal::TakenOver { newest } => {
+            let text = format!("the last seq of this secret was {newest}; take a higher one");
+            error_reply(Code::TakenOver, Some("seq"), &text)
+        }
+        Refusal::NotOwner => taken_over(),
+    }
+}
+
+pub(crate) fn released(why: CloseReason) -> ErrorReply {
+    match why {
+        CloseReason::Superseded => taken_over(),
+        CloseReason::Answered
+        | CloseReason::Expired
+        | CloseReason::Left
+        | CloseReason::TakenOut => evicted(),
+    }
+}
+
+pub(super) fn evicted() -> ErrorReply {
+    let text = "this client made room for another one: there are too many here; connect again";
+    error_reply(Code::TooMany, None, text)
+}
+
+fn taken_over() -> ErrorReply {
+    let text =
+        "a CONNECT with this secret and a seq that is not lower came over another connection";
+    error_reply(Code::TakenOver, Some("seq"), text)
+}
+
+/// Returns the node name that other clients see.
+fn name_of(Serial(client): Serial) -> String {
+    format!("n{client}")
+}
+
+/// Encodes a notification as one line.
+pub(in crate::server) fn encode(notification: &Notification) -> Vec<u8> {
+    let message = match notification {
+        Notification::Alone { part, link, why } => {
+            ServerMessage::None { part: part.as_str(), link: link.0, why: why.as_str() }
+        }
+        Notification::Partner(partner) => return encode_partner(partner),
+        Notification::Status(chain) => ServerMessage::Status {
+            clients: chain.clients,
+            waiting: chain.asks,
+            broken: chain.broken_links,
+            cut_off: chain.cut_off,
+        },
+        Notification::Suspect { part, link } => {
+            ServerMessage::Suspect { part: part.as_str(), link: link.0 }
+        }
+        Notification::Welcome { node, chain, is_resumed } => {
+            let node = name_of(*node);
+            ServerMessage::Welcome { node, chain: &chain.0, resumed: *is_resumed }
+        }
+    };
+    message.encode()
+}
+
+fn encode_partner(PartnerUpdate { part, ip, link, by, peer }: &PartnerUpdate) -> Vec<u8> {
+    let of_none = Profile::default();
+    let profile = peer.as_ref().map_or(&of_none, |(_, profile)| profile);
+    let facing = match part {
+        Part::Head => &profile.tail_alt,
+        Part::Tail => &profile.head_alt,
+    };
+    let message = ServerMessage::Connect {
+        part: part.as_str(),
+        ip: ip.to_string(),
+        link: link.0,
+        why: match by {
+            LinkedBy::Join => "join",
+            LinkedBy::Again | LinkedBy::Gather | LinkedBy::Repair => "repair",
+        },
+        peer: peer.as_ref().map(|(serial, _)| name_of(*serial)),
+        name: &profile.name,
+        key: &profile.key,
+        alt: facing.iter().map(ToString::to_string).collect(),
+        data: &profile.data,
+    };
+    message.encode()
+}

@@ -1,0 +1,101 @@
+//! The state of one protocol 2 session: its unanswered CONNECTs, message rate limit and timeouts.
+
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
+
+use super::probe::Prober;
+use crate::{
+    base::{
+        clock,
+        limits::{
+            SESSION_MESSAGE_BURST, SESSION_MESSAGE_INTERVAL, SESSION_PINGS_MISSED,
+            SESSION_READY_TIMEOUT,
+        },
+    },
+    net::ratelimit::{Rate, TokenBucket},
+    registry::{
+        Command,
+        queue::{Claim, Queued},
+    },
+};
+
+/// What a protocol 2 session keeps in addition to its `Session`.
+pub(super) struct V2Session {
+    /// When the client last sent any bytes.
+    pub(super) last_received: Instant,
+    messages: TokenBucket,
+    /// Bytes received since the last complete message.
+    pub(super) junk_bytes: usize,
+    /// The unanswered CONNECTs with their arrival times, oldest first. Dropping one cancels it.
+    pub(super) connects: VecDeque<(Claim, Instant)>,
+    /// Whether the client has sent CONNECT, so that the registry may know the session.
+    pub(super) is_known: bool,
+    /// Whether the client was sent MOVE because the instance is draining.
+    pub(super) is_moved: bool,
+    pub(super) prober: Prober,
+}
+
+impl V2Session {
+    pub(super) fn new() -> Self {
+        let now = clock::now();
+        Self {
+            last_received: now,
+            messages: TokenBucket::new(now),
+            junk_bytes: 0,
+            connects: VecDeque::new(),
+            is_known: false,
+            is_moved: false,
+            prober: Prober::default(),
+        }
+    }
+
+    /// Queues a command that, with the CONNECT before it, still applies if the client disconnects.
+    pub(super) fn after_connect(&self, command: Command) -> Queued {
+        match self.connects.back() {
+            Some((claim, _)) => claim.behind(command),
+            None => command.into(),
+        }
+    }
+
+    /// Returns whether the client is within its rate limit. If not, reading pauses.
+    pub(super) fn may_read(&self) -> bool {
+        self.messages.wait(message_rate(), clock::now()).is_zero()
+    }
+
+    pub(super) fn record_message(&mut self) {
+        self.junk_bytes = 0;
+        self.messages.charge(message_rate(), clock::now());
+    }
+
+    /// Returns when the client will have missed too many PINGs.
+    pub(super) fn silent_at(&self, ping: Duration) -> Instant {
+        self.last_received + ping * SESSION_PINGS_MISSED
+    }
+
+    /// Returns whether the oldest unanswered CONNECT has timed out.
+    pub(super) fn is_overdue(&self) -> bool {
+        self.connect_deadline().is_some_and(|deadline| clock::now() >= deadline)
+    }
+
+    /// Returns when the next timeout expires or reading may resume.
+    pub(super) fn deadline(&self, ping: Duration) -> Instant {
+        let now = clock::now();
+        let pause = self.messages.wait(message_rate(), now);
+        let resume = (!pause.is_zero()).then(|| now + pause);
+        [self.connect_deadline(), resume]
+            .into_iter()
+            .flatten()
+            .fold(self.silent_at(ping), Instant::min)
+    }
+
+    fn connect_deadline(&self) -> Option<Instant> {
+        self.connects.front().map(|(_, since)| *since + SESSION_READY_TIMEOUT)
+    }
+}
+
+/// A client may be a whole burst ahead of its rate and still have one more message read.
+fn message_rate() -> Rate {
+    Rate::every(SESSION_MESSAGE_INTERVAL, SESSION_MESSAGE_BURST + 1)
+}
