@@ -112,7 +112,7 @@ impl Admission {
         let mut state = self.state();
         state.unpolled += 1;
         let position =
-            Position::Silent(self.enter_silent(&mut state, Source::of(from), connection));
+            QueuePosition::Silent(self.enter_silent(&mut state, Source::of(from), connection));
         (Permit { admission: Arc::clone(self), from, position }, UnpolledGuard(Arc::clone(self)))
     }
 
@@ -246,18 +246,18 @@ impl Drop for UnpolledGuard {
 pub(super) struct Permit {
     admission: Arc<Admission>,
     from: IpAddr,
-    position: Position,
+    position: QueuePosition,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Position {
+enum QueuePosition {
     /// In the queue of silent connections.
     Silent(Arrival),
     /// In the queue of connections with a pending request.
     Pending(Arrival),
 }
 
-impl Position {
+impl QueuePosition {
     fn is_in(self, state: &State) -> bool {
         match self {
             Self::Silent(arrival) => state.silent.has(arrival),
@@ -284,11 +284,11 @@ impl Permit {
     /// Records that a request is pending. Returns false if the connection was evicted.
     pub(super) fn mark_pending(&mut self) -> bool {
         let mut state = self.admission.state();
-        if let Position::Silent(_) = self.position {
+        if let QueuePosition::Silent(_) = self.position {
             let Some(connection) = self.position.leave(&mut state) else { return false };
             let arrival =
                 self.admission.enter_pending(&mut state, Source::of(self.from), connection);
-            self.position = Position::Pending(arrival);
+            self.position = QueuePosition::Pending(arrival);
             return true;
         }
         self.position.is_in(&state)
@@ -300,7 +300,7 @@ impl Permit {
         if let Some(connection) = self.position.leave(&mut state) {
             let source = Source::of(self.from);
             self.position =
-                Position::Silent(self.admission.enter_silent(&mut state, source, &connection));
+                QueuePosition::Silent(self.admission.enter_silent(&mut state, source, &connection));
         }
     }
 

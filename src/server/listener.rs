@@ -119,7 +119,7 @@ impl Acceptor {
                 Some(ended) = sessions.join_next() => check(ended)?,
                 accepted = self.next() => match accepted {
                     Ok((stream, peer, _capacity)) => {
-                        backoff = AcceptBackoff { logged: backoff.logged, ..AcceptBackoff::default() };
+                        backoff.pause = None;
                         let stream = self.wrap(stream);
                         runners.spawn(self.factory.enter(self.protocol, stream, peer));
                     }

@@ -95,7 +95,7 @@ enum SessionStage {
     /// Reading a request.
     Reading,
     /// Waiting for the result of a request. Dropping the claim cancels the request.
-    Waiting { _claim: Claim, input: Input },
+    Waiting { _claim: Claim, input: InputState },
     /// Switching to protocol 2.
     V2(Box<V2Start>),
     /// Finished.
@@ -103,7 +103,7 @@ enum SessionStage {
 }
 
 /// Whether a waiting client's input is still read.
-enum Input {
+enum InputState {
     /// Input is read, counted and discarded.
     On { discarded: usize },
     /// The client has half-closed or sent too much. After a FIN the stream stays readable, so the
@@ -111,7 +111,7 @@ enum Input {
     Off { broken: BoxFuture<'static, ()> },
 }
 
-impl Input {
+impl InputState {
     fn off(connection: &Arc<Connection>) -> Self {
         let connection = Arc::clone(connection);
         Self::Off { broken: Box::pin(async move { connection.stream().broken().await }) }
@@ -179,7 +179,7 @@ impl Session {
         let claim = Claim::default();
         let queued = claim.on(command).arrived_at(self.arrival());
         match self.permit.mark_pending() && self.submit(queued).await {
-            true => SessionStage::Waiting { _claim: claim, input: Input::On { discarded: 0 } },
+            true => SessionStage::Waiting { _claim: claim, input: InputState::On { discarded: 0 } },
             false => SessionStage::Closed,
         }
     }
@@ -285,7 +285,7 @@ impl Session {
 
     /// Handles an event of a waiting session.
     async fn handle_event(&mut self, event: Event, waiting: SessionStage) -> SessionStage {
-        let is_read = matches!(waiting, SessionStage::Waiting { input: Input::On { .. }, .. });
+        let is_read = matches!(waiting, SessionStage::Waiting { input: InputState::On { .. }, .. });
         let next = match event {
             // The request changed nothing, and the client may send another one.
             Event::Command(SessionCommand::Refused(_)) if is_read => {
@@ -313,15 +313,15 @@ impl Session {
     }
 
     /// Polls for a command, or for a half-close or error of the connection.
-    fn poll_event(&self, context: &mut Context<'_>, input: &mut Input) -> Poll<Event> {
+    fn poll_event(&self, context: &mut Context<'_>, input: &mut InputState) -> Poll<Event> {
         if let Poll::Ready(command) = self.connection.poll_command(context) {
             return Poll::Ready(Event::Command(command));
         }
         let stream = self.connection.stream();
         loop {
             let discarded = match input {
-                Input::On { discarded } => discarded,
-                Input::Off { broken } => {
+                InputState::On { discarded } => discarded,
+                InputState::Off { broken } => {
                     return broken.poll_unpin(context).map(|()| Event::Gone);
                 }
             };
@@ -332,14 +332,14 @@ impl Session {
                 Ok(Read::Bytes(count)) => *discarded += count,
                 Ok(Read::Nothing) => {}
                 Ok(Read::End) => {
-                    *input = Input::off(&self.connection);
+                    *input = InputState::off(&self.connection);
                     return Poll::Ready(Event::HalfClosed);
                 }
                 Err(_) => return Poll::Ready(Event::Gone),
             }
             if *discarded > DISCARDED_BYTES_MAX {
                 self.reject(Rejection::Flood);
-                *input = Input::off(&self.connection);
+                *input = InputState::off(&self.connection);
             }
         }
     }

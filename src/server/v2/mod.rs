@@ -153,7 +153,8 @@ impl Session {
         reader: &mut RequestReader,
     ) -> Next {
         let ping = self.server.options.borrow().ping;
-        let (may_read, deadline) = (state.may_read(), state.deadline(ping));
+        // In this order, a pause that ends between the two calls leaves reading enabled.
+        let (deadline, may_read) = (state.deadline(ping), state.may_read());
         let mut phase = self.server.phase.clone();
         let event = select! {
             biased;
