@@ -77,5 +77,5 @@ pub enum NoBackup {
     },
     /// The cluster could not produce a snapshot.
     #[error(transparent)]
-    Cluster(#[from] cluster::backup::BackupError),
+    Cluster(#[from] cluster::node::backup::BackupError),
 }

@@ -55,7 +55,7 @@ fn a_removal_that_leaves_no_majority_is_refused() {
         let silent = members.find(|one| one["node"] == dead as u64)?["silent_ms"].as_u64();
         silent.is_none_or(|silent| silent > 700).then_some(())
     });
-    let expected = ["of the 2 voters that would be left only 1 are there"];
+    let expected = ["of the 2 voters that would be left only 1 are reachable"];
     refused(cluster.at(leader), &["remove", &living.to_string()], &expected);
     cluster.wait_ready();
     done(cluster.at(leader), &["remove", &dead.to_string()]);

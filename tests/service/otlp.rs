@@ -62,7 +62,9 @@ fn a_collector_receives_the_span_of_a_request() {
         assert!(line.starts_with("post /v1/traces "), "{line}");
         all.extend(body);
     }
-    for words in ["EMNetChain", "service.instance.id", "request", "chain", "asks", "obeys"] {
+    for words in
+        ["EMNetChain", "service.instance.id", "request", "chain", "submitting a", "handling a"]
+    {
         assert!(holds(&all, words), "{words}");
     }
     assert!(!service.log().contains("asks"), "the log keeps its own level");

@@ -108,8 +108,7 @@ pub(crate) async fn play(world: &mut World, case: &Case) {
     let holders = world.oracle.holders();
     if !holders.is_empty() {
         for id in &case.lost {
-            world.instances.get_mut(id).expect("it is there").may_end =
-                Some("cannot be reused");
+            world.instances.get_mut(id).expect("it is there").may_end = Some("cannot be reused");
         }
     }
     for are_down in [false, true] {

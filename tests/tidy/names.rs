@@ -11,7 +11,6 @@ const TWICE: &[(&str, usize, &str)] = &[
     ("Event", 3, "what happened: to a node, in the registry, and in a session"),
     ("Inner", 4, "an idiom: the part behind an Arc"),
     ("Instance", 2, "an instance that runs, and its record"),
-    ("Line", 2, "a client's connection: the stream, and what the registry knows of it"),
     ("State", 9, "an idiom: the state behind a lock"),
 ];
 

@@ -12,12 +12,12 @@
 //! ```ignore
 //! struct Peer {
 //!     until: Timestamp,
-//!     #[serde(with = "crate::base::codec::Since::<3>")] // absent in version 2, and then the default
+//!     #[serde(with = "crate::base::codec::Since::<3>")] // the default in version 2
 //!     note: Option<Note>,
 //! }
 //! enum Command {
 //!     Tick,
-//!     #[serde(with = "crate::base::codec::Only::<3>")] // a variant with one value; none in version 2
+//!     #[serde(with = "crate::base::codec::Only::<3>")] // absent in version 2
 //!     Mark(Mark),
 //! }
 //! ```

@@ -2,7 +2,7 @@
 //! followers.
 
 pub(super) mod heartbeat;
-pub mod housekeeping;
+pub(crate) mod housekeeping;
 pub mod network;
 pub(super) mod pipeline;
 pub mod proposer;

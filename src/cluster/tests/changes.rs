@@ -158,7 +158,7 @@ async fn the_leadership_goes_to_one_that_is_there_and_has_caught_up() {
         &only,
         remove(only.id.0),
         false,
-        &["of the 1 voters that would be left only 0 are there"],
+        &["of the 1 voters that would be left only 0 are reachable"],
     )
     .await;
     seconds(2.0).await;

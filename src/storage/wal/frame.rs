@@ -12,13 +12,12 @@
 //! 60  CRC-32 of bytes 0..60       36  CRC-32 of bytes 0..36
 //! ```
 //!
-//! *Coded* is the encoding of [`crate::base::codec`], which can grow while the format stays as it is.
-//! *Chain* is the CRC that stands in the header before this one, so that headers follow each other
-//! in one order only. Every CRC starts from the cluster's and the store's id (see [`Seal`]): bytes
-//! of another log never pass as a frame of this one, nor do bytes that a client made us store.
-//! *Durable up to* is the length that was synced when the frame was written. A bad frame that lies
-//! below it was acknowledged once, and is damage; a bad frame that no later frame vouches for is
-//! the torn end of a write that was never acknowledged.
+//! *Coded* means [`crate::base::codec`], which can grow without a new format. *Chain* is the CRC of
+//! the previous header, which fixes the order of the headers. Every CRC is seeded with the cluster
+//! and store ids (see [`Seal`]), so neither bytes of another log nor bytes that a client made us
+//! store can pass as a frame. *Durable up to* is the length that was synced when the frame was
+//! written. A bad frame below it was once acknowledged, and is corruption; a bad frame that no
+//! later frame covers is a torn write that was never acknowledged.
 
 use std::sync::Arc;
 

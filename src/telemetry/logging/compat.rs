@@ -3,8 +3,29 @@
 use super::{LogLevel, OtlpEndpoint};
 
 /// The modules that log and have moved: their path in a release, and today's.
-const MOVED_TARGETS: &[(&str, &str)] =
-    &[("cluster::election", "cluster::node::election"), ("logging", "telemetry::logging")];
+const MOVED_TARGETS: &[(&str, &str)] = &[
+    ("certificates", "net::certificates"),
+    ("cluster::admin", "cluster::node::admin"),
+    ("cluster::compare", "cluster::node::consistency"),
+    ("cluster::election", "cluster::node::election"),
+    ("cluster::found", "cluster::node::bootstrap"),
+    ("cluster::greeter", "cluster::handshake::handshaker"),
+    ("cluster::lives", "cluster::node::failure_detector"),
+    ("cluster::lives", "cluster::node::incarnation"),
+    ("cluster::lives", "cluster::node::reconcile"),
+    ("cluster::network", "cluster::replication::network"),
+    ("cluster::peers", "cluster::handshake::peers"),
+    ("cluster::proposer", "cluster::replication::proposer"),
+    ("cluster::upgrade", "cluster::membership::upgrade"),
+    ("cluster::watchdog", "cluster::node::watchdog"),
+    ("instance::life", "instance::sessions"),
+    ("logging", "telemetry::logging"),
+    ("ops::http::terms", "ops::http::join_policy"),
+    ("server::doors", "server::factory"),
+    ("storage::image::unsaved", "storage::image::dirty"),
+    ("storage::scratch", "storage::offline::scratch"),
+    ("storage::wal::room", "storage::wal::preallocate"),
+];
 
 /// Extends a filter so that a directive for a module's old path also applies to its new one.
 pub(super) fn add_moved_targets(directives: &str) -> String {

@@ -237,8 +237,8 @@ fn is_caught_up(raft: &Raft<TypeConfig, StateMachine>, id: u64) -> bool {
     lag(raft, id).is_some_and(|lag| lag <= PROMOTE_LAG_MAX)
 }
 
-/// Waits up to [`FIRST_CONTACT_TIMEOUT`] for a condition on the members: a new leader knows nothing of them
-/// yet, which does not mean that they are down or behind.
+/// Waits up to [`FIRST_CONTACT_TIMEOUT`] for a condition on the members: a new leader knows nothing
+/// of them yet, which does not mean that they are down or behind.
 async fn wait_until(condition: impl Fn() -> bool) {
     let listen = async {
         while !condition() {
