@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::{
-    Phase, Protocol, ServerError, ServerOptions, factory::SessionFactory, runners::Runners,
+    Phase, Protocol, ServerError, ServerOptions, executor::Runners, factory::SessionFactory,
     stream::ClientStream, tls::MaybeTls,
 };
 use crate::{

@@ -19,6 +19,7 @@ mod compat;
 mod connection;
 mod counters;
 mod emnet;
+mod executor;
 mod factory;
 mod listener;
 mod lookup_limit;
@@ -28,7 +29,6 @@ mod proxy;
 mod reader;
 mod reflector;
 mod requests;
-mod runners;
 mod session;
 mod stream;
 #[cfg(test)]
