@@ -9,8 +9,8 @@ use std::{
 };
 
 use super::{
-    Phase, Protocol, ServerError, ServerOptions, executor::Runners, factory::SessionFactory,
-    stream::ClientStream, tls::MaybeTls,
+    Phase, Protocol, ServerError, ServerOptions, executor::SessionExecutor,
+    factory::SessionFactory, stream::ClientStream, tls::MaybeTls,
 };
 use crate::{
     base::{clock, runtime::serving_threads},
@@ -111,7 +111,7 @@ impl Acceptor {
         let drained = reached(&mut phase, Phase::Drained);
         pin!(drained);
         let mut backoff = AcceptBackoff::default();
-        let mut runners = Runners::start(serving_threads(), sessions);
+        let mut executor = SessionExecutor::start(serving_threads(), sessions);
         loop {
             select! {
                 biased;
@@ -121,7 +121,7 @@ impl Acceptor {
                     Ok((stream, peer, _capacity)) => {
                         backoff.pause = None;
                         let stream = self.wrap(stream);
-                        runners.spawn(self.factory.enter(self.protocol, stream, peer));
+                        executor.spawn(self.factory.enter(self.protocol, stream, peer));
                     }
                     Err(error) => match accept_failure(&error) {
                         AcceptFailure::Connection => {}
@@ -134,7 +134,8 @@ impl Acceptor {
     }
 
     /// Accepts a connection and then waits for capacity: capacity found before the accept could
-    /// have gone to another listener. Cancelling that wait closes the connection.
+    /// have gone to another listener. Not cancel safe: cancelling that wait closes the connection,
+    /// so the other branches of the accept loop may fire only when the server ends.
     async fn next(&self) -> io::Result<(ClientSocket, SocketAddr, MutexGuard<'_, ()>)> {
         let (stream, peer) = self.listener.accept().await?;
         Ok((stream, peer, self.factory.admission.wait_for_capacity().await))

@@ -1,5 +1,5 @@
-//! The sockets of clients in an edge-triggered epoll(7). The kernel reports changes only, so a
-//! socket counts as ready from a report until a call would block.
+//! The Linux poller: client sockets in an edge-triggered epoll(7). The kernel reports only changes,
+//! so a socket counts as ready from an event until a call would block.
 
 use std::{
     future::poll_fn,

@@ -1,9 +1,9 @@
-//! The sockets of clients, and the [`Poller`] that tells when each can be read or written.
+//! Client sockets, and the [`Poller`] that reports when they are readable or writable.
 //!
-//! An instance may have 100,000 clients that wait for days. tokio keeps 256 bytes for each socket,
-//! reads none before the kernel has reported it, and takes each out of epoll by a call of its own.
-//! So on Linux these sockets are in an epoll of their own, which tokio watches as one descriptor.
-//! Other systems have tokio's sockets behind the same interface.
+//! An instance may have 100,000 clients that wait for days. tokio keeps 256 bytes per socket, reads
+//! none before the kernel has reported it ready, and deregisters each with a separate system call.
+//! On Linux these sockets therefore use a separate epoll instance, which tokio watches as one
+//! descriptor. Other systems use tokio's sockets behind the same interface.
 
 #[cfg(target_os = "linux")]
 mod epoll;
