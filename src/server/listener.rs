@@ -9,11 +9,11 @@ use std::{
 };
 
 use super::{
-    Phase, Protocol, ServerError, ServerOptions, executor::SessionExecutor,
-    factory::SessionFactory, stream::ClientStream, tls::MaybeTls,
+    Phase, Protocol, ServerError, ServerOptions, factory::SessionFactory, stream::ClientStream,
+    tls::MaybeTls,
 };
 use crate::{
-    base::{clock, runtime::serving_threads},
+    base::clock,
     net::listen,
     platform::{
         poller::{ClientListener, ClientSocket, Poller},
@@ -111,23 +111,26 @@ impl Acceptor {
         let drained = reached(&mut phase, Phase::Drained);
         pin!(drained);
         let mut backoff = AcceptBackoff::default();
-        let mut executor = SessionExecutor::start(serving_threads(), sessions);
         loop {
-            select! {
-                biased;
-                () = &mut drained => return Ok(()),
-                Some(ended) = sessions.join_next() => check(ended)?,
-                accepted = self.next() => match accepted {
-                    Ok((stream, peer, _capacity)) => {
-                        backoff.pause = None;
-                        let stream = self.wrap(stream);
-                        executor.spawn(self.factory.enter(self.protocol, stream, peer));
-                    }
-                    Err(error) => match accept_failure(&error) {
-                        AcceptFailure::Connection => {}
-                        AcceptFailure::Shortage => self.pause(&mut backoff, &error).await,
-                        AcceptFailure::Listener => return Err(self.broken(error)),
-                    },
+            let next = self.next();
+            pin!(next);
+            let accepted = loop {
+                select! {
+                    biased;
+                    () = &mut drained => return Ok(()),
+                    Some(ended) = sessions.join_next() => check(ended)?,
+                    accepted = &mut next => break accepted,
+                }
+            };
+            match accepted {
+                Ok((stream, peer, _capacity)) => {
+                    backoff.pause = None;
+                    sessions.spawn(self.factory.enter(self.protocol, self.wrap(stream), peer));
+                }
+                Err(error) => match accept_failure(&error) {
+                    AcceptFailure::Connection => {}
+                    AcceptFailure::Shortage => self.pause(&mut backoff, &error).await,
+                    AcceptFailure::Listener => return Err(self.broken(error)),
                 },
             }
         }
@@ -135,7 +138,7 @@ impl Acceptor {
 
     /// Accepts a connection and then waits for capacity: capacity found before the accept could
     /// have gone to another listener. Not cancel safe: cancelling that wait closes the connection,
-    /// so the other branches of the accept loop may fire only when the server ends.
+    /// so the accept loop keeps this future while it reaps finished sessions.
     async fn next(&self) -> io::Result<(ClientSocket, SocketAddr, MutexGuard<'_, ()>)> {
         let (stream, peer) = self.listener.accept().await?;
         Ok((stream, peer, self.factory.admission.wait_for_capacity().await))

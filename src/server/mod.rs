@@ -6,7 +6,6 @@
 //! - [`Servers`] binds every listener before any of them serves, and then runs them.
 //! - `listener` accepts connections, `factory` creates their sessions, and `admission` enforces the
 //!   connection limits.
-//! - `executor` runs the sessions.
 //! - `session` drives one connection; `reader`, `connection`, `stream` and `tls` do its IO.
 //! - `requests` turns messages into commands. `v2` and `emnet` are the protocols that exchange
 //!   several messages on one connection.
@@ -20,7 +19,6 @@ mod compat;
 mod connection;
 mod counters;
 mod emnet;
-mod executor;
 mod factory;
 mod listener;
 mod lookup_limit;
