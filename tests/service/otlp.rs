@@ -67,7 +67,7 @@ fn a_collector_receives_the_span_of_a_request() {
     {
         assert!(holds(&all, words), "{words}");
     }
-    assert!(!service.log().contains("asks"), "the log keeps its own level");
+    assert!(!service.log().contains("submitting a"), "the log keeps its own level");
 }
 
 #[test]
