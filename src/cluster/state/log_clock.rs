@@ -59,7 +59,7 @@ impl LogClock {
     }
 
     /// Counts the time since the last look; to be called at each of the instance's
-    /// [`Ticker`](super::ticker::Looks).
+    /// [`Ticker`](super::ticker::Ticker).
     pub fn look(&self) {
         let now = clock::now();
         let mut state = self.state();
