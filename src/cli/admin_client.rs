@@ -227,7 +227,8 @@ impl AdminClient {
     ) -> Result<T, Failure> {
         let unreachable = |error: io::Error| {
             Failure::unavailable(format!(
-                "cannot connect to {}: {error}; start the instance, or set --http-addr",
+                "cannot connect to {}: {error}; start the instance, or set --http-addr (by \
+                 default, an instance serves HTTP on 127.0.0.1:9180 only)",
                 self.address
             ))
         };

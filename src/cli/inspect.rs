@@ -177,17 +177,17 @@ fn accounts(clients: &[Client]) -> String {
 /// Describes the link between a client and its successor.
 fn describe_link(client: &Client, next: Option<&Client>, is_newest: bool) -> String {
     let head = &client.head_side;
-    let asks = |side: &Side| match side {
+    let state = |side: &Side| match side {
         Side::Asking(ask) => format!(
-            "asks for {} by {} at instance {}{}",
+            "pending for {} by {} at instance {}{}",
             Age(ask.since_ms),
             plain(&ask.by),
             ask.instance.0,
             if ask.line == "open" { String::new() } else { format!(" ({})", plain(&ask.line)) }
         ),
-        Side::Paired { partner, .. } => format!("is paired with {}", plain(partner)),
+        Side::Paired { partner, .. } => format!("paired with {}", plain(partner)),
         Side::Linked { .. } | Side::Open | Side::Reported { .. } | Side::Other => {
-            "does not ask".to_owned()
+            "no request".to_owned()
         }
     };
     if let Side::Linked { since_ms, by, .. } = head {
@@ -196,16 +196,16 @@ fn describe_link(client: &Client, next: Option<&Client>, is_newest: bool) -> Str
     let is_first = |client: &Client| plain(&client.standing) == "counts as first";
     match (head, is_newest) {
         (_, true) if plain(&client.standing) == "cut off" => {
-            format!("the last of its run; {}", asks(head))
+            format!("the last of its run; {}", state(head))
         }
         (_, false) if next.is_some_and(is_first) => {
-            format!("not linked, as the next one counts as first; {}", asks(head))
+            format!("not linked, as the next one counts as first; {}", state(head))
         }
-        (Side::Asking(_), true) => format!("waits for a newcomer: {}", asks(head)),
-        (_, true) => format!("the newest; {}", asks(head)),
+        (Side::Asking(_), true) => format!("waits for a newcomer: {}", state(head)),
+        (_, true) => format!("the newest; {}", state(head)),
         (_, false) => {
-            let next = next.map(|next| format!(", the next one {}", asks(&next.tail_side)));
-            format!("BROKEN: {}{}", asks(head), next.unwrap_or_default())
+            let next = next.map(|next| format!("; next tail: {}", state(&next.tail_side)));
+            format!("BROKEN: {}{}", state(head), next.unwrap_or_default())
         }
     }
 }

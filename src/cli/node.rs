@@ -219,7 +219,14 @@ async fn send_lines(
             Ok(()) => {}
             Err(SendFailed::Ended) => break,
             Err(error) => {
-                complain(&format!("line {number} was not delivered: {error}"));
+                let cause = match error {
+                    // Its size would be that of the truncated line.
+                    SendFailed::TooLarge(_) => {
+                        format!("with the node's name it exceeds {LINK_MESSAGE_BYTES_MAX} bytes")
+                    }
+                    SendFailed::NoNeighbour | SendFailed::Ended => error.to_string(),
+                };
+                complain(&format!("line {number} was not delivered: {cause}"));
                 unsent.set(unsent.get() + 1);
             }
         }
@@ -323,7 +330,7 @@ impl Printer {
             Event::Status(Status { id, trouble, .. }) => {
                 let text = match (id, trouble) {
                     (_, Some(trouble)) if is_about_link(trouble) => format!("* {trouble}"),
-                    (_, Some(trouble)) => format!("* no service now; links stay: {trouble}"),
+                    (_, Some(trouble)) => format!("* service unavailable, retrying: {trouble}"),
                     (Some(id), None) => format!("* the service knows this node as {id}"),
                     (None, None) => "* the service is reached".to_owned(),
                 };

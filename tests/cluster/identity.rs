@@ -70,7 +70,7 @@ fn lists_that_differ_are_told() {
     };
     let first = start(1, &member_list(&[one, two]));
     let _second = start(2, &member_list(&[one, two, cluster.raft(3)]));
-    wait_until_it_says(&first, &["another --initial-cluster", &two.to_string()]);
+    wait_until_it_says(&first, &["a different --initial-cluster", &two.to_string()]);
 }
 
 /// An instance with a list of its own, in its data directory.

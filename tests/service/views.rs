@@ -65,7 +65,10 @@ fn a_gap_is_seen_from_any_instance_and_its_cause_and_its_end() {
         let heads: Vec<_> = rows.iter().map(|row| row[2]).collect();
         let expected = [0, 1, 2, 3, 4].map(|n| members[n].head());
         assert_eq!(heads, expected, "{page}");
-        assert_says(&page, &["BROKEN: asks for", "by RECONNECT at instance 1, the next one does"]);
+        assert_says(
+            &page,
+            &["BROKEN: pending for", "by RECONNECT at instance 1; next tail: no request"],
+        );
         assert_says(&page, &["waits for a newcomer"]);
         assert_says(
             &ask(service, &["chain", "list", "--broken"]),
@@ -161,7 +164,7 @@ fn clients_of_protocol_2_are_shown_with_what_they_say_and_know() {
     let shown = rows(&page, "PROTOCOL 2").into_iter().map(|row| row.join(" "));
     assert_eq!(shown.collect::<Vec<_>>(), expected, "{page}");
     let page = ask(&service, &["explain", &members[1].tail()]);
-    let known = format!("The client knows this state as link {link}.");
+    let known = format!("The client's link number for this state is {link}.");
     assert_says(&page, &["with the name \"\\u{1b}[2J\\u{202e}<b>x", "not connected", &known]);
     assert!(!page.contains(['\u{1b}', '\u{202e}']), "{page}");
 }
@@ -203,7 +206,8 @@ fn the_id_of_a_request_leads_to_its_lines_in_the_log() {
         };
         if told {
             eventually("both are logged", || {
-                (lines("asks") > 0 && lines("answers") > 0).then_some(())
+                (lines("submitting a request") > 0 && lines("dispatching an effect") > 0)
+                    .then_some(())
             });
         }
         service.stop();

@@ -90,7 +90,7 @@ pub(crate) fn look_at_chains(section: &Section) {
     let list = section.run("EMNetChain chain list --broken", &words);
     assert!(list.contains("\ndefault  5        0        3      1       2"), "{list}");
     let show = section.run("EMNetChain chain show", &words);
-    assert!(show.contains("BROKEN: asks for") && show.contains(&members[4].head()), "{show}");
+    assert!(show.contains("BROKEN: pending for") && show.contains(&members[4].head()), "{show}");
     let around = section.run("EMNetChain chain show --at IP:PORT --limit 5", &words);
     assert!(around.contains("*  ") && around.contains(&members[0].tail()), "{around}");
     let explained = section.run("EMNetChain explain IP:PORT", &words);

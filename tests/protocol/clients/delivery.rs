@@ -55,6 +55,7 @@ fn piped_lines_pass_a_forwarder_and_wait_for_a_slow_reader() {
 
     let (code, stderr) = pipe(&url, &format!("short\n{}\n", "x".repeat(5000)));
     assert!(code == Some(69) && stderr.contains("line 2 was not delivered"), "{stderr}");
+    assert!(stderr.contains("exceeds 1200 bytes"), "{stderr}");
 }
 
 #[test]

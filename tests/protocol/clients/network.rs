@@ -64,7 +64,7 @@ fn a_node_outlasts_failing_dns_blocked_udp_and_hanging_instances() {
     block(&net, 4, "udp dport 53");
     block(&net, 5, "udp dport != 53");
     let [no_dns, no_udp] = [4, 5].map(|site| node(&net, site, SERVICE_NAME));
-    no_dns.hears("no service now");
+    no_dns.hears("service unavailable");
     no_udp.hears("UDP may be blocked");
     net.heal(4);
     net.heal(5);

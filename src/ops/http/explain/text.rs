@@ -38,7 +38,7 @@ pub(super) fn of_client(
     says.extend([Part::Tail, Part::Head].map(|part| {
         let side = of_side(look, serial, client, part, reader);
         let link = account.map(|account| account.word(part).link.0);
-        let link = link.map(|link| format!(" The client knows this state as link {link}."));
+        let link = link.map(|link| format!(" The client's link number for this state is {link}."));
         side + &link.unwrap_or_default()
     }));
     let may_expire = client.is_idle() || client.is_abandoned;
@@ -117,7 +117,7 @@ fn of_side(
             let partner = facing.map(ToString::to_string).unwrap_or_default();
             let by = match by {
                 LinkedBy::Gather => "the clients between them were unresponsive and were cut off",
-                LinkedBy::Join => "the later of the two joined after the other",
+                LinkedBy::Join => "they were linked when the later one joined",
                 LinkedBy::Repair => "a repair linked them",
                 LinkedBy::Again => {
                     "they were already neighbours, and both requested a partner again"

@@ -197,7 +197,7 @@ async fn a_socket_is_explained() {
         "10.0.0.2:2",
         &[
             "10.0.0.2:2 is the tail of a client in chain \"default\"",
-            "Its tail has been linked with 10.0.0.1:1 for 8 s: the later of the two joined",
+            "Its tail has been linked with 10.0.0.1:1 for 8 s: they were linked when the later",
             "Its neighbour 10.0.0.3:2 has no pending request: they are linked as soon as it sends",
         ],
         &[
