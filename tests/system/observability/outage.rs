@@ -27,6 +27,8 @@ fn a_total_outage_fires_a_critical_alert_and_empties_every_tile() {
     // One instance without peers or chains has the fewest series, and no tile may be empty.
     let service = start();
     expect_outage(&prometheus, false);
+    // The alert remembers a job by this record, which can lag one evaluation behind the tiles.
+    prometheus.expect("job:emnetchain_ready:count", |jobs| jobs.len() == JOBS.len());
 
     drop(service);
     expect_outage(&prometheus, true);

@@ -41,7 +41,7 @@ fn privileged_a_chain_is_drawn_while_it_grows_breaks_and_heals() {
     let browser = Browser::open(&format!("http://{}/sign-in", service.address("HTTP")));
     browser.write("input[name=token]", "a word; that operators know");
     browser.click("#sign-in button");
-    browser.until_text("#state", &["Serving", "alone"]);
+    browser.until_text("#state", &["Serving", "single instance"]);
     browser.until_text("#chain", &["No chain", "Clients that connect appear here"]);
     browser.assert_readable_everywhere("empty");
 

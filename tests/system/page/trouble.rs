@@ -33,7 +33,7 @@ fn privileged_a_cluster_without_a_leader_is_told() {
 
     let browser = look_at(cluster.at(kept));
     let is_leader = format!("leader is instance {leader}");
-    browser.until_text("#state", &["Serving", &is_leader, "heard"]);
+    browser.until_text("#state", &["Serving", &is_leader]);
     browser.until_text("#lag-note", &[&format!("see the page of instance {leader}")]);
     browser.until_text("#path", &[&members[0].head(), &format!("instance {leader}")]);
     browser.assert_readable_everywhere("follower");

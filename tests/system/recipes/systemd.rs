@@ -148,7 +148,7 @@ fn a_cluster_is_founded_restarted_and_repaired_host_by_host() {
     let machines = [1, 2, 3].map(|site| Machine::boot(net.add(site, Access::Server)));
     let [first, second, third] = &machines;
     first.install_member(1, certs.path());
-    first.wait_for_status("^not serving: founding");
+    first.wait_for_status("^not serving: bootstrapping");
     second.install_member(2, certs.path());
     third.install_member(3, certs.path());
     machines.iter().for_each(|machine| machine.wait_for_status("^serving"));
