@@ -65,11 +65,8 @@ fn a_gap_is_seen_from_any_instance_and_its_cause_and_its_end() {
         let heads: Vec<_> = rows.iter().map(|row| row[2]).collect();
         let expected = [0, 1, 2, 3, 4].map(|n| members[n].head());
         assert_eq!(heads, expected, "{page}");
-        assert_says(
-            &page,
-            &["BROKEN: pending for", "by RECONNECT at instance 1; next tail: no request"],
-        );
-        assert_says(&page, &["waits for a newcomer"]);
+        assert_says(&page, &["BROKEN: pending for", "waits for a newcomer"]);
+        assert_says(&page, &["by RECONNECT at instance 1; next tail: no request"]);
         assert_says(
             &ask(service, &["chain", "list", "--broken"]),
             &["default", "5", "0", "3", "1"],
