@@ -43,6 +43,24 @@ pub(crate) const REJECTION_REASONS: &[&str] = &[
 pub(crate) const UDP_DROP_REASONS: &[&str] =
     &["own_address", "rate", "receive_error", "reflection", "send_error", "source", "stun"];
 
+pub(crate) const RELAY_TRANSPORTS: [&str; 3] = ["udp", "tcp", "tls"];
+
+pub(crate) const RELAY_DROP_REASONS: [&str; 10] = [
+    "forbidden_peer",
+    "instance_quota",
+    "link_quota",
+    "malformed",
+    "no_allocation",
+    "no_peer",
+    "no_permission",
+    "queue_full",
+    "rate",
+    "send_error",
+];
+
+const RELAY_ERROR_CODES: &[&str] =
+    &["400", "401", "403", "420", "437", "438", "440", "441", "442", "443", "486", "508"];
+
 pub(crate) const V2_ERROR_CODES: &[&str] = &[
     "ADDRESS_TAKEN",
     "BAD_ADDRESS",
@@ -87,6 +105,9 @@ impl Metrics {
             (&self.half_closed, &["chain", "repair"]),
             (&self.rejected, REJECTION_REASONS),
             (&self.udp_dropped, UDP_DROP_REASONS),
+            (&self.relay_grants, &["draining", "external", "full", "granted", "off", "rate"]),
+            (&self.relay_dropped, &RELAY_DROP_REASONS),
+            (&self.relay_errors, RELAY_ERROR_CODES),
             (&self.raft_refused, RAFT_REFUSAL_REASONS),
             (&self.v2_errors, V2_ERROR_CODES),
             (&self.made_room, &["answer", "client", "peer", "wait"]),
@@ -105,6 +126,12 @@ impl Metrics {
         }
         for kind in ["append", "calls", "snapshot"] {
             self.raft_connections.with_label_values(&[kind]);
+        }
+        for transport in RELAY_TRANSPORTS {
+            self.relay_allocations.with_label_values(&[transport]);
+        }
+        for scope in ["instance", "link"] {
+            self.relay_quota.with_label_values(&[scope]);
         }
         for protocol in SESSION_PROTOCOLS {
             for tls in ["false", "true"] {

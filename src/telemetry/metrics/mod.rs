@@ -195,6 +195,27 @@ metrics! {
     udp_answered: IntCounterVec = "emnetchain_udp_answered_total" ["kind"];
     /// Datagrams dropped, by reason.
     udp_dropped: IntCounterVec = "emnetchain_udp_dropped_total" ["reason"];
+    /// Allocations of the relay, by the client's transport: udp, tcp, tls. A relayed link has two.
+    relay_allocations: IntGaugeVec = "emnetchain_relay_allocations" ["transport"];
+    /// The `relay_allocations_max` of this instance; 0 if its built-in relay is off.
+    relay_allocations_max: IntGauge = "emnetchain_relay_allocations_max";
+    /// RELAY requests, by outcome: granted (built-in relay), external, off, full, draining, rate.
+    relay_grants: IntCounterVec = "emnetchain_relay_grants_total" ["outcome"];
+    /// Packets that the relay forwarded.
+    relay_packets: IntCounter = "emnetchain_relay_packets_total";
+    /// Payload bytes that the relay forwarded.
+    relay_bytes: IntCounter = "emnetchain_relay_bytes_total";
+    /// The bandwidth quota of the relay, by scope: link (each direction), instance; 0 if the
+    /// built-in relay is off.
+    relay_quota: IntGaugeVec = "emnetchain_relay_quota_bytes_per_second" ["scope"];
+    /// Packets that the relay dropped, by reason: link_quota, instance_quota, queue_full (slow TCP
+    /// receiver), send_error, no_allocation (of the sender), no_peer (the other end has no
+    /// allocation), no_permission, forbidden_peer, malformed, rate (unauthenticated UDP requests).
+    relay_dropped: IntCounterVec = "emnetchain_relay_dropped_total" ["reason"];
+    /// TURN error responses, by code. 401 counts rejected credentials, not the challenge that
+    /// precedes every allocation; 486 and 508 are the allocation limits of a source and of the
+    /// instance.
+    relay_errors: IntCounterVec = "emnetchain_relay_errors_total" ["code"];
     /// 1 while this instance is in contact with a leader; on the leader, while it reaches a quorum.
     raft_has_leader: IntGauge = "emnetchain_raft_has_leader";
     /// 1 while this instance is the leader.
