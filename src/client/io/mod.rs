@@ -2,6 +2,7 @@
 //! handshakes that it uses.
 
 mod dial;
+pub(super) mod relay;
 pub(super) mod resolver;
 mod route;
 pub(super) mod task;

@@ -9,6 +9,7 @@
 
 pub(crate) mod auth;
 pub(super) mod state;
+pub(crate) mod turn;
 pub(super) mod window;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
