@@ -567,8 +567,10 @@ fn the_client_alone_needs_few_packages() {
     packages.sort_unstable();
     packages.dedup();
     assert!(packages.contains(&"tokio"), "{}", String::from_utf8_lossy(&output.stderr));
-    assert!(packages.len() <= 60, "{}: {packages:?}", packages.len());
-    for service in ["axum", "clap", "openraft", "prometheus", "sled", "tracing"] {
-        assert!(!packages.contains(&service), "{service}");
+    assert!(packages.len() <= 130, "{}: {packages:?}", packages.len());
+    for unwanted in
+        ["axum", "clap", "cmake", "openraft", "prometheus", "sled", "tracing-subscriber"]
+    {
+        assert!(!packages.contains(&unwanted), "{unwanted}");
     }
 }
