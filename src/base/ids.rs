@@ -240,6 +240,22 @@ impl Socket {
             Spelling::Other(spelled) => spelled.endpoint,
         }
     }
+
+    /// Returns the stand-in for a socket whose address must not be passed on. It is in the
+    /// discard-only prefix 100::/64 (RFC 6666), so packets that are sent to it reach no host.
+    pub fn placeholder(id: u64, part: Part) -> Self {
+        let ip = IpAddr::V6((u128::from(DISCARD_PREFIX) << 64 | u128::from(id)).into());
+        let port = match part {
+            Part::Tail => 1,
+            Part::Head => 2,
+        };
+        Self(Spelling::Canonical(Endpoint { ip, port }))
+    }
+
+    /// Returns whether it is in the prefix of [`Self::placeholder`].
+    pub fn is_placeholder(&self) -> bool {
+        is_discard_only(self.endpoint().ip)
+    }
 }
 
 impl fmt::Display for Socket {
@@ -465,6 +481,14 @@ impl fmt::Debug for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
+}
+
+/// The upper half of the addresses in 100::/64.
+const DISCARD_PREFIX: u64 = 0x0100 << 48;
+
+/// Returns whether an address is in the discard-only prefix 100::/64 (RFC 6666).
+pub(crate) fn is_discard_only(ip: IpAddr) -> bool {
+    matches!(ip, IpAddr::V6(ip) if ip.to_bits() >> 64 == u128::from(DISCARD_PREFIX))
 }
 
 /// Returns whether an address is loopback, private, shared (RFC 6598), link-local or unique local:

@@ -48,6 +48,16 @@ pub const SESSION_MESSAGE_INTERVAL: Duration = Duration::from_millis(100);
 /// The burst of messages that a protocol 2 client may send.
 pub const SESSION_MESSAGE_BURST: u32 = 20;
 
+/// The data of one SIGNAL, in bytes: a key, ICE and relay credentials, and a dozen candidates.
+pub const SIGNAL_BYTES_MAX: usize = 1536;
+
+/// The sustained rate of a session's signals, each of which is written to the raft log. Excess ones
+/// are dropped, so that they delay no other message.
+pub const SIGNAL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The burst of signals that a session may send; setting up both links takes about eight.
+pub const SIGNAL_BURST: u32 = 32;
+
 /// Pings that a client of protocol 2 may leave out: networks lose packets for some seconds, and
 /// phones sleep.
 pub const SESSION_PINGS_MISSED: u32 = 3;
@@ -66,7 +76,7 @@ pub const ALTERNATIVES_MAX: usize = 2;
 pub const PEER_TEXT_BYTES_MAX: usize = 256;
 
 /// Commands in one raft entry: enough to hide the disk's sync, small enough for sled's batches. A
-/// command is at most about 1000 bytes, so an entry stays below 128 KiB.
+/// command is at most about 1600 bytes, so an entry stays below 256 KiB.
 pub const ENTRY_COMMANDS_MAX: usize = 128;
 
 /// Raft entries in flight from one proposer.

@@ -30,7 +30,7 @@ use crate::{
     config::Config,
     ops::{Running, counters, http::HttpSources, readiness::ReadinessMonitor},
     platform::console::Exit,
-    registry::{Applied, Rules},
+    registry::{Outcome, Rules},
     server::{Outbox, Phase},
     storage::{Stores, fault},
     telemetry::metrics::Metrics,
@@ -47,8 +47,8 @@ impl Instance {
         let automatic = *live.automatic.borrow();
         let listeners = listeners::bind(config, &live.options, automatic).await?;
         let (reporter, faults) = fault::channel();
-        let (applied, effects) = mpsc::channel(APPLIED_QUEUE_MAX);
-        let stores = open_stores(config, applied, &metrics, &reporter).await?;
+        let (outcomes, effects) = mpsc::channel(APPLIED_QUEUE_MAX);
+        let stores = open_stores(config, outcomes, &metrics, &reporter).await?;
         let Stores { log, machine, view, image, pulses, cluster, guard, inbox } = stores;
         let started_empty = log.last().is_none();
 
@@ -129,7 +129,7 @@ impl Instance {
 /// Opens the data directory on a blocking thread, because it may need reading, checking and repair.
 async fn open_stores(
     config: &Config,
-    applied: mpsc::Sender<Applied>,
+    outcomes: mpsc::Sender<Outcome>,
     metrics: &Metrics,
     faults: &fault::FaultReporter,
 ) -> Result<Stores, Exit> {
@@ -137,7 +137,9 @@ async fn open_stores(
     let (metrics, faults, cluster) = (metrics.clone(), faults.clone(), config.founded_cluster());
     let named = config.cluster_id;
     let opening = tokio::task::spawn_blocking(move || {
-        let stores = Stores::open(&dir, node, cluster, applied, &metrics, &faults)?;
+        let (unused, _) = mpsc::channel(1);
+        let mut stores = Stores::open(&dir, node, cluster, unused, &metrics, &faults)?;
+        stores.machine.send_outcomes_to(outcomes);
         stores.of_cluster(named, &dir)?.limited_to(rules_options().newest)
     });
     match opening.await {

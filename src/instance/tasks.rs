@@ -19,7 +19,7 @@ use crate::{
         Readiness, counters, gauges,
         http::{HttpServer, HttpSources},
     },
-    registry::Applied,
+    registry::Outcome,
     server::Outbox,
     storage::fault,
     telemetry::metrics::Metrics,
@@ -101,13 +101,14 @@ pub(super) async fn shed_clients(
 
 /// Delivers the effects of applied entries to the sessions, in order, and counts their events.
 pub(super) async fn dispatch(
-    mut effects: mpsc::Receiver<Applied>,
+    mut effects: mpsc::Receiver<Outcome>,
     outbox: Arc<Outbox>,
     metrics: Metrics,
 ) -> String {
-    while let Some(applied) = effects.recv().await {
+    while let Some(Outcome { applied, ice_effects }) = effects.recv().await {
         counters::count(&applied.notes, &metrics);
         outbox.dispatch(&applied.effects);
+        outbox.dispatch_ice(&ice_effects);
     }
     "the state machine stopped unexpectedly".to_owned()
 }

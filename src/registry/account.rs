@@ -64,7 +64,7 @@ impl std::fmt::Debug for SecretHash {
     }
 }
 
-/// The words of a client for its neighbours. The registry knows no meaning of them.
+/// What a client tells its neighbours. A change gives its links new numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Profile {
     /// A name for people.
@@ -77,6 +77,9 @@ pub struct Profile {
     pub head_alt: Vec<Socket>,
     /// Further sockets of its tail, in its own network.
     pub tail_alt: Vec<Socket>,
+    /// Whether it has the `ice` capability. In a [`super::PartnerUpdate`], whether both ends do.
+    #[serde(with = "crate::base::codec::Since::<4>")]
+    pub has_ice: bool,
 }
 
 /// The state of a socket as last sent to its client.
@@ -87,6 +90,9 @@ pub struct LastSent {
     pub link: Serial,
     /// Why it has no partner; `None` if it has one.
     pub lack: Option<UnlinkedReason>,
+    /// Whether this link is relayed, as either end last reported; `None` before the first report.
+    #[serde(with = "crate::base::codec::Since::<4>")]
+    pub is_relayed: Option<bool>,
 }
 
 /// Why a socket has no partner.
@@ -272,5 +278,18 @@ impl Account {
             Part::Head => self.head_word,
             Part::Tail => self.tail_word,
         }
+    }
+
+    pub(super) fn word_mut(&mut self, part: Part) -> &mut LastSent {
+        match part {
+            Part::Head => &mut self.head_word,
+            Part::Tail => &mut self.tail_word,
+        }
+    }
+
+    /// Returns whether `link` is the number of a socket's current link.
+    pub(super) fn has_link(&self, part: Part, link: Serial) -> bool {
+        let word = self.word(part);
+        word.link == link && word.lack.is_none()
     }
 }

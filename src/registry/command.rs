@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{JoinPolicy, Policy, Rules, Serial, SignIn};
+use super::{JoinPolicy, PathReport, Policy, Rules, Serial, SignIn, Signal};
 use crate::base::ids::{
     ChainName, HeadAddr, HistoryId, Incarnation, InstanceId, OrphanAddr, Part, PeerId, RepairId,
     SessionId, Source, TailAddr, Timestamp,
@@ -156,9 +156,15 @@ pub enum Command {
     /// An operator removes all clients of a chain. Its join policy stays.
     #[serde(with = "crate::base::codec::Only::<3>")]
     DropChain(ChainName),
-    /// The made-up version 4 counts these.
-    #[cfg(feature = "rules-3")]
+    /// Protocol 2's SIGNAL: forward data to the partner of a link.
     #[serde(with = "crate::base::codec::Only::<4>")]
+    Signal(Box<Signal>),
+    /// Protocol 2's PATH: record whether a link is relayed.
+    #[serde(with = "crate::base::codec::Only::<4>")]
+    ReportPath(PathReport),
+    /// The made-up version 5 counts these.
+    #[cfg(feature = "rules-3")]
+    #[serde(with = "crate::base::codec::Only::<5>")]
     Mark(super::Mark),
 }
 
@@ -223,7 +229,13 @@ impl Command {
     pub fn rules(&self) -> Rules {
         #[cfg(feature = "rules-3")]
         if matches!(self, Self::Mark(_)) {
-            return Rules(4);
+            return Rules(5);
+        }
+        let is_v4 = matches!(self, Self::ReportPath(_) | Self::Signal(_))
+            || matches!(self, Self::SignIn(request) if request.profile.has_ice)
+            || matches!(self, Self::SetTerms(terms) if terms.requires_encryption);
+        if is_v4 {
+            return Rules::V4;
         }
         let is_v3 = matches!(
             self,
@@ -250,6 +262,8 @@ impl Command {
             | Self::Lose { session, .. }
             | Self::Reconnect { session, .. } => Some(*session),
             Self::SignIn(request) => Some(request.session),
+            Self::Signal(signal) => Some(signal.session),
+            Self::ReportPath(report) => Some(report.session),
             Self::Late(request) => request.command().session(),
             Self::DropChain(_)
             | Self::DropTerms { .. }

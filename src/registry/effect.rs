@@ -191,7 +191,8 @@ pub enum Refusal {
         /// The highest `seq` of its secret.
         newest: u64,
     },
-    /// The chain needs another token, or one that the client cannot have, or it is not there.
+    /// The chain's join policy bars the client (by its token, protocol or lack of encryption), or
+    /// the chain does not exist.
     BadToken,
     /// Protocol 2: the chain has as many clients as it may.
     ChainFull,

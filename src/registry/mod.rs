@@ -1,7 +1,7 @@
 //! The replicated state machine: chains, links and repairs.
 //!
-//! A [`Registry`] changes only through [`Registry::apply`], one [`Proposal`] at a time. That
-//! returns [`Applied`]: messages for sessions ([`Effect`]) and what happened ([`RegistryEvent`]).
+//! A [`Registry`] changes only through [`Registry::apply_all`], one [`Proposal`] at a time. Its
+//! [`Outcome`] holds messages for sessions ([`Effect`]) and what happened ([`RegistryEvent`]).
 //! It uses no IO, clock, randomness or hash order, so replicas that apply the same log are
 //! identical bit for bit.
 //!
@@ -43,6 +43,7 @@ pub(crate) mod collections;
 mod command;
 mod compat;
 mod effect;
+mod ice;
 mod index;
 mod invariant;
 mod policy;
@@ -65,6 +66,7 @@ pub use effect::{
     AfterSend, Applied, Asked, Cause, CloseReason, Effect, Ended, EventKind, Forgotten, LinkedBy,
     Message, Notification, PartnerUpdate, Refusal, RegistryEvent, Verdict,
 };
+pub use ice::{IceEffect, LinkTransport, Outcome, PathReport, Signal};
 pub use invariant::Violation;
 pub use policy::{JoinPolicy, Policy, Rules};
 pub use query::event_log::{Event, EventLog, RegistryAndLog};
@@ -104,6 +106,7 @@ pub struct Registry {
     /// Clients whose [`Client::is_abandoned`] may be out of date; empty once all is settled.
     abandonment_checks: BTreeSet<Serial>,
     applied: Applied,
+    ice_effects: Vec<IceEffect>,
 }
 
 /// Two registries are equal if their images are: the rest is derived or passing.
@@ -161,8 +164,13 @@ impl Registry {
         Ok(registry)
     }
 
-    /// Applies one proposal. Deterministic: equal registries stay equal.
+    /// Like [`Self::apply_all`], but discards the effects of the `ice` capability.
     pub fn apply(&mut self, proposal: &Proposal) -> Applied {
+        self.apply_all(proposal).applied
+    }
+
+    /// Applies one proposal. Deterministic: equal registries stay equal.
+    pub fn apply_all(&mut self, proposal: &Proposal) -> Outcome {
         // Most commands send to a newcomer and its neighbour.
         self.applied.effects.reserve(2 * proposal.commands.len());
         self.applied.notes.reserve(2 * proposal.commands.len());
@@ -178,7 +186,8 @@ impl Registry {
         self.reorder();
         self.index.rank_changed();
         self.applied.verdict = verdict;
-        std::mem::take(&mut self.applied)
+        let ice_effects = std::mem::take(&mut self.ice_effects);
+        Outcome { applied: std::mem::take(&mut self.applied), ice_effects }
     }
 
     /// Returns the records that changed since the last call, each as it was before; `None` stands
@@ -292,6 +301,8 @@ impl Registry {
             Command::AcceptProbes(session) => self.accept_probes(*session),
             Command::SetAbandonedRetention(ms) => self.set_abandoned_retention(*ms),
             Command::DropChain(chain) => self.drop_clients(chain),
+            Command::Signal(signal) => self.signal(signal),
+            Command::ReportPath(report) => self.report_path(*report),
             #[cfg(feature = "rules-3")]
             Command::Mark(_) => self.mark(),
         }
@@ -432,12 +443,16 @@ impl Registry {
     }
 
     fn refuse(&mut self, session: SessionId, why: Refusal, sockets: [Option<&Socket>; 2]) {
+        self.note_refusal(session, why, sockets);
+        self.applied.effects.push(Effect::Refuse { session, why });
+    }
+
+    fn note_refusal(&mut self, session: SessionId, why: Refusal, sockets: [Option<&Socket>; 2]) {
         self.note(RegistryEvent {
             about: sockets.map(|socket| socket.map(Socket::endpoint)),
             session: Some(session),
             what: EventKind::Refused(why),
         });
-        self.applied.effects.push(Effect::Refuse { session, why });
     }
 
     fn note(&mut self, note: RegistryEvent) {

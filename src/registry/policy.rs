@@ -50,6 +50,10 @@ pub struct JoinPolicy {
     pub connected_max: Option<u64>,
     /// Whether it takes legacy clients, which have no token.
     pub takes_legacy: bool,
+    /// Whether only clients with the `ice` capability may join, so that new links are encrypted.
+    /// This overrides [`Self::takes_legacy`].
+    #[serde(with = "codec::Since::<4>")]
+    pub requires_encryption: bool,
 }
 
 /// A version of the rules by which entries are applied. It is the cluster's, not a binary's: every
@@ -62,6 +66,8 @@ impl Rules {
     pub const FIRST: Self = Self(codec::FIRST);
     /// Brings probes, abandoned clients, superseded requests and shorter hold-downs.
     pub const V3: Self = Self(3);
+    /// Brings the `ice` capability: signalling, placeholder addresses and required encryption.
+    pub const V4: Self = Self(4);
     /// The newest version that this binary can apply.
     pub const NEWEST: Self = Self(codec::NEWEST);
 }

@@ -219,7 +219,8 @@ impl Script {
         let token = args.take_key("token").map(hash);
         let connected_max = args.take_key("max").map(str::parse).transpose()?;
         let takes_legacy = args.take_key("legacy") != Some("no");
-        let terms = JoinPolicy { chain, token, connected_max, takes_legacy };
+        let requires_encryption = args.take_key("encrypted").is_some();
+        let terms = JoinPolicy { chain, token, connected_max, takes_legacy, requires_encryption };
         Ok(self.apply(Command::SetTerms(Box::new(terms))))
     }
 

@@ -23,8 +23,9 @@ use super::{
 use crate::{
     base::ids::{Incarnation, InstanceId, SessionId},
     net::sequence_map::SequenceMap,
-    registry::{Effect, Message, Notification, Rules},
+    registry::{AfterSend, Effect, IceEffect, Message, Notification, Rules, Signal},
     telemetry::metrics::Metrics,
+    wire::extensions::{self, ENCRYPTION_REQUIRED},
 };
 
 /// Delivers effects to the sessions of one instance.
@@ -128,6 +129,32 @@ impl Outbox {
                     Rejection::Refused(*why).count(&self.metrics);
                     connection.send_command(SessionCommand::Refused(*why));
                 }
+            }
+        }
+    }
+
+    /// Delivers the effects of the `ice` capability, after the other effects of their entry.
+    pub fn dispatch_ice(&self, effects: &[IceEffect]) {
+        for effect in effects {
+            let Some(connection) = self.connection(effect.session()) else { continue };
+            tracing::trace!(request = %effect.session(), ?effect, "dispatching an effect");
+            let sent = match effect {
+                // Otherwise a neighbour could overflow a slow reader's buffer and end its session.
+                IceEffect::Signal(_) if matches!(connection.try_flush(), Ok(false)) => {
+                    self.metrics.v2_signals.with_label_values(&["slow_reader"]).inc();
+                    continue;
+                }
+                IceEffect::Signal(Signal { part, link, data, .. }) => {
+                    self.metrics.v2_signals.with_label_values(&["delivered"]).inc();
+                    connection.send(&extensions::signal(*part, link.0, data), AfterSend::Stay)
+                }
+                IceEffect::EncryptionRequired(_) => {
+                    self.metrics.v2_errors.with_label_values(&[ENCRYPTION_REQUIRED]).inc();
+                    connection.send(&extensions::encryption_required(), AfterSend::Close)
+                }
+            };
+            if sent.is_err() {
+                Rejection::SlowReader.count(&self.metrics);
             }
         }
     }

@@ -73,6 +73,7 @@ impl ClientRequest {
 /// `are_listed`, any other named chain must have a join policy.
 pub(crate) fn sign_in(
     connect: Connect,
+    has_ice: bool,
     session: SessionId,
     source: Source,
     (own, are_listed): (&ChainName, bool),
@@ -90,7 +91,7 @@ pub(crate) fn sign_in(
         head,
         tail,
         seq,
-        profile: Profile { name, key, data, head_alt, tail_alt },
+        profile: Profile { name, key, data, head_alt, tail_alt, has_ice },
     }))
 }
 

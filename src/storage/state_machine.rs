@@ -41,7 +41,7 @@ use crate::{
         ids::{InstanceId, Timestamp},
         runtime::spawn_blocking,
     },
-    registry::{Applied, Command, Image, Registry, Rules, Verdict},
+    registry::{Applied, Command, Image, Outcome, Registry, Rules, Verdict},
     storage::raft_types::{Entry, LogId, Membership, SnapshotMeta, TypeConfig},
     telemetry::metrics::Metrics,
 };
@@ -88,6 +88,8 @@ pub struct StateMachine {
     /// The last entry that was in the log at the start: the process before, or another instance,
     /// counted it.
     counted_through: Option<u64>,
+    /// If set, takes the place of [`StateMachineOptions::effects`].
+    outcomes: Option<mpsc::Sender<Outcome>>,
     options: StateMachineOptions,
 }
 
@@ -138,8 +140,16 @@ impl StateMachine {
             installed: Arc::clone(&installed),
         };
         let counted_through = log.last.map(|last| last.index);
-        let machine =
-            Self { replica, image, snapshots, deadline, installed, counted_through, options };
+        let machine = Self {
+            replica,
+            image,
+            snapshots,
+            deadline,
+            installed,
+            counted_through,
+            outcomes: None,
+            options,
+        };
         Ok((machine, view, progress))
     }
 
@@ -147,6 +157,12 @@ impl StateMachine {
     pub(super) fn limit_rules(&mut self, newest: Rules) -> Result<(), Newer> {
         self.options.newest_rules = newest;
         check_rules(lock(&self.replica).registry.rules(), newest)
+    }
+
+    /// Sends each entry's whole [`Outcome`] to `outcomes`, instead of a part of it to
+    /// [`StateMachineOptions::effects`]. An instance that serves `ice` clients needs this.
+    pub fn send_outcomes_to(&mut self, outcomes: mpsc::Sender<Outcome>) {
+        self.outcomes = Some(outcomes);
     }
 
     /// Applies one entry, unless it was applied before.
@@ -163,35 +179,39 @@ impl StateMachine {
         })?;
         let log_id = entry.log_id;
         let is_counted = Some(log_id.index) <= self.counted_through;
-        let mut applied = self.advance(entry);
+        let mut outcome = self.advance(entry);
         self.options.guard.set_applied(Some(log_id));
         if is_counted {
-            applied.notes.clear();
+            outcome.applied.notes.clear();
         }
-        let verdict = applied.verdict;
+        let verdict = outcome.applied.verdict;
         self.options.metrics.raft_applied_index.set(gauge(log_id));
-        if !(applied.effects.is_empty() && applied.notes.is_empty()) {
+        let Outcome { applied, ice_effects } = &outcome;
+        if !(applied.effects.is_empty() && applied.notes.is_empty() && ice_effects.is_empty()) {
             // Without a receiver the instance is shutting down; clients get the missed responses
             // when they reconnect.
-            let _ = self.options.effects.send(applied).await;
+            match &self.outcomes {
+                Some(outcomes) => drop(outcomes.send(outcome).await),
+                None => drop(self.options.effects.send(outcome.applied).await),
+            }
         }
         Ok(verdict)
     }
 
     /// Does the part that needs the lock.
-    fn advance(&mut self, entry: Entry) -> Applied {
+    fn advance(&mut self, entry: Entry) -> Outcome {
         let mut replica = lock(&self.replica);
         let Replica { registry, at, history, points, unsaved, applied_at } = &mut *replica;
         let index = entry.log_id.index;
-        let applied = apply_to(registry, at, entry);
-        history.record(registry.now(), index, &applied.notes);
+        let outcome = apply_to(registry, at, entry);
+        history.record(registry.now(), index, &outcome.applied.notes);
         *applied_at = clock::now();
         let changed = points.follow(index, registry);
         let calls_writer = unsaved.as_mut().is_some_and(|unsaved| unsaved.note(changed));
         publish_deadline(&self.deadline, registry);
         drop(replica);
         self.wake_writer(calls_writer);
-        applied
+        outcome
     }
 
     /// Calls the image's writer, if something waits for it that it does not know of.
@@ -324,16 +344,16 @@ pub(super) fn check_entry(entry: &Entry, newest: Rules) -> Result<(), Newer> {
 }
 
 /// Applies an entry to a registry that stands at the one before it.
-pub(super) fn apply_to(registry: &mut Registry, at: &mut SnapshotMeta, entry: Entry) -> Applied {
+pub(super) fn apply_to(registry: &mut Registry, at: &mut SnapshotMeta, entry: Entry) -> Outcome {
     at.last_log_id = Some(entry.log_id);
     match entry.payload {
-        EntryPayload::Blank => Applied::default(),
-        EntryPayload::Normal(proposal) => registry.apply(&proposal),
+        EntryPayload::Blank => Outcome::default(),
+        EntryPayload::Normal(proposal) => registry.apply_all(&proposal),
         EntryPayload::Membership(members) => {
             let named = members.nodes().map(|(id, member)| (InstanceId(*id), member.store));
             registry.members_changed(entry.log_id.index, named);
             at.last_membership = Membership::new(Some(entry.log_id), members);
-            Applied::default()
+            Outcome::default()
         }
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! - *Inside* addresses are only meaningful locally: loopback, private, shared (100.64.0.0/10),
 //!   unique local, link-local and local-use NAT64. Only an inside source may announce them.
-//! - No source may announce port 0, or an unspecified, multicast or broadcast address.
+//! - No source may announce port 0, or an unspecified, discard-only, multicast or broadcast address.
 //!
 //! An IPv6 address that embeds an IPv4 address (mapped, compatible, NAT64, 6to4) is classified as
 //! the latter.
@@ -19,7 +19,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::Ignored;
-use crate::base::ids::{Endpoint, Socket};
+use crate::base::ids::{Endpoint, Socket, is_discard_only};
 
 /// Which addresses clients may announce.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +52,7 @@ pub enum Forbidden {
     /// Port 0.
     #[error("port 0")]
     Port,
-    /// 0.0.0.0/8 or `::`.
+    /// 0.0.0.0/8, `::` or the discard-only prefix 100::/64, which holds the placeholders.
     #[error("unspecified address")]
     Unspecified,
 }
@@ -135,7 +135,7 @@ fn scope_v6(ip: Ipv6Addr) -> Result<Scope, Forbidden> {
     let site_local = ip.segments()[0] & 0xffc0 == 0xfec0; // RFC 3879, deprecated
     // RFC 8215: what it stands for is known only to the translator next to its speaker.
     let translated = ip.segments()[..3] == [0x64, 0xff9b, 1];
-    if ip.is_unspecified() {
+    if ip.is_unspecified() || is_discard_only(ip.into()) {
         Err(Forbidden::Unspecified)
     } else if ip.is_multicast() {
         Err(Forbidden::Multicast)

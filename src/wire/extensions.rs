@@ -1,12 +1,18 @@
 //! Additions to protocol 2: optional capabilities, and the messages that came with them. They live
 //! beside [`super::v2`], whose public enums cannot grow without breaking programs that match them.
 
+use std::net::IpAddr;
+
 use serde::Serialize;
 
 use super::{
-    Object, Value,
-    v2::{PROBE_CAPABILITY, ServerMessage},
+    AddressPolicy, Object, Value,
+    v2::{
+        ClientMessage, Connect, ErrorReply, ICE_CAPABILITY, PROBE_CAPABILITY, ServerMessage, bad,
+        link_end,
+    },
 };
+use crate::base::{ids::Part, limits::SIGNAL_BYTES_MAX};
 
 /// Asks a client to show that it is running.
 pub(crate) const PROBE: &[u8] = b"{\"msg\":\"PROBE\"}\n";
@@ -14,18 +20,79 @@ pub(crate) const PROBE: &[u8] = b"{\"msg\":\"PROBE\"}\n";
 /// The error code for the clients of a chain that an operator has dropped.
 pub(crate) const CHAIN_DROPPED: &str = "CHAIN_DROPPED";
 
+/// The error code for a client without `ice` in a chain that requires encryption.
+pub(crate) const ENCRYPTION_REQUIRED: &str = "ENCRYPTION_REQUIRED";
+
+/// Any request of protocol 2.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum V2Request {
+    /// A request that needs no capability. Never a CONNECT.
+    Basic(ClientMessage),
+    /// A CONNECT, with the capabilities that are in effect for it.
+    Connect(Box<Connect>, Capabilities),
+    /// Forward `data` to the partner of a link.
+    Signal { part: Part, link: u64, data: String },
+    /// Record how a link runs.
+    Path { part: Part, link: u64, is_relayed: bool },
+}
+
+impl V2Request {
+    /// Parses a request from a client at `source`. Unless HELLO has confirmed `ice`, that
+    /// capability and its messages are unknown, as they are to an older service.
+    pub(crate) fn parse(
+        object: &Object,
+        policy: AddressPolicy,
+        source: IpAddr,
+        is_ice_confirmed: bool,
+    ) -> Result<Self, ErrorReply> {
+        Ok(match object.text("msg") {
+            Some("CONNECT") => {
+                let mut caps = Capabilities::announced_in(object).unwrap_or_default();
+                caps.ice &= is_ice_confirmed;
+                Self::Connect(Box::new(Connect::parse(object, policy, source, caps.ice)?), caps)
+            }
+            Some("SIGNAL") if is_ice_confirmed => {
+                let (part, link) = link_end(object)?;
+                Self::Signal { part, link, data: signal_data(object)? }
+            }
+            Some("PATH") if is_ice_confirmed => {
+                let (part, link) = link_end(object)?;
+                let is_relayed = object.truth("relayed");
+                let is_relayed = is_relayed.ok_or_else(|| bad("relayed", "must be a boolean"))?;
+                Self::Path { part, link, is_relayed }
+            }
+            Some(_) | None => Self::Basic(ClientMessage::parse(object, policy, source)?),
+        })
+    }
+}
+
+/// Reads the data of a SIGNAL. Other control characters take six bytes in JSON, and could make the
+/// forwarded message exceed the recipient's size limit.
+fn signal_data(object: &Object) -> Result<String, ErrorReply> {
+    let data = object.text("data").ok_or_else(|| bad("data", "must be a string"))?;
+    if data.len() > SIGNAL_BYTES_MAX {
+        return Err(bad("data", &format!("may have {SIGNAL_BYTES_MAX} bytes at most")));
+    }
+    if data.bytes().any(|byte| byte < b' ' && !b"\t\n\r".contains(&byte)) {
+        return Err(bad("data", "may have no control characters but tab, CR and LF"));
+    }
+    Ok(data.to_owned())
+}
+
 /// The capabilities that a client announces in `caps` and that this version knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Capabilities {
     pub(crate) probe: bool,
+    pub(crate) ice: bool,
 }
 
 impl Capabilities {
-    /// Reads them from a CONNECT. `None` if it has no such list: the field is optional, and earlier
+    /// Reads them from a message. `None` if it has no such list: the field is optional, and earlier
     /// versions ignored it whatever its type.
-    pub(crate) fn announced_in(connect: &Object) -> Option<Self> {
-        let Some(Value::Texts(names)) = connect.get("caps") else { return None };
-        Some(Self { probe: names.iter().any(|name| name == PROBE_CAPABILITY) })
+    pub(crate) fn announced_in(message: &Object) -> Option<Self> {
+        let Some(Value::Texts(names)) = message.get("caps") else { return None };
+        let has = |capability: &str| names.iter().any(|name| name == capability);
+        Some(Self { probe: has(PROBE_CAPABILITY), ice: has(ICE_CAPABILITY) })
     }
 
     /// Encodes a HELLO that confirms them.
@@ -34,14 +101,48 @@ impl Capabilities {
         struct Hello<'a> {
             #[serde(flatten)]
             hello: &'a ServerMessage<'a>,
-            caps: &'a [&'a str],
+            caps: Vec<&'a str>,
         }
-        line(&Hello { hello, caps: if self.probe { &[PROBE_CAPABILITY] } else { &[] } })
+        let caps = [self.probe.then_some(PROBE_CAPABILITY), self.ice.then_some(ICE_CAPABILITY)];
+        line(&Hello { hello, caps: caps.into_iter().flatten().collect() })
     }
+}
+
+/// Encodes an introduction of two clients that both have the `ice` capability.
+pub(crate) fn ice_introduction(connect: &ServerMessage<'_>) -> Vec<u8> {
+    #[derive(Serialize)]
+    struct Introduction<'a> {
+        #[serde(flatten)]
+        connect: &'a ServerMessage<'a>,
+        ice: bool,
+    }
+    line(&Introduction { connect, ice: true })
+}
+
+/// Encodes a SIGNAL for its recipient.
+pub(crate) fn signal(part: Part, link: u64, data: &str) -> Vec<u8> {
+    #[derive(Serialize)]
+    struct Forwarded<'a> {
+        msg: &'a str,
+        part: &'a str,
+        link: u64,
+        data: &'a str,
+    }
+    line(&Forwarded { msg: "SIGNAL", part: part.as_str(), link, data })
 }
 
 /// Encodes the final ERROR for a client whose chain was dropped.
 pub(crate) fn chain_dropped() -> Vec<u8> {
+    final_error(CHAIN_DROPPED, "an operator has dropped this chain")
+}
+
+/// Encodes the final ERROR for a client without `ice` whose chain requires encryption.
+pub(crate) fn encryption_required() -> Vec<u8> {
+    let text = "this chain requires encrypted links; use a client with the ice capability";
+    final_error(ENCRYPTION_REQUIRED, text)
+}
+
+fn final_error(code: &'static str, text: &'static str) -> Vec<u8> {
     #[derive(Serialize)]
     struct Error {
         msg: &'static str,
@@ -49,8 +150,7 @@ pub(crate) fn chain_dropped() -> Vec<u8> {
         retry: bool,
         text: &'static str,
     }
-    let text = "an operator has dropped this chain";
-    line(&Error { msg: "ERROR", code: CHAIN_DROPPED, retry: false, text })
+    line(&Error { msg: "ERROR", code, retry: false, text })
 }
 
 fn line(message: &impl Serialize) -> Vec<u8> {

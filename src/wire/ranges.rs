@@ -37,14 +37,15 @@ const RANGES: &[(&str, u32, Class)] = &[
     ("::", 0, Public),
     ("::", 128, No(Forbidden::Unspecified)),
     ("::1", 128, Inside),
-    ("::", 96, Carrier(96)),         // RFC 4291, compatible
-    ("::ffff:0:0", 96, Carrier(96)), // RFC 4291, mapped
-    ("64:ff9b::", 96, Carrier(96)),  // RFC 6052
-    ("64:ff9b:1::", 48, Inside),     // RFC 8215
-    ("2002::", 16, Carrier(16)),     // RFC 3056
-    ("fc00::", 7, Inside),           // RFC 4193
-    ("fe80::", 10, Inside),          // RFC 4291
-    ("fec0::", 10, Inside),          // RFC 3879
+    ("::", 96, Carrier(96)),                   // RFC 4291, compatible
+    ("::ffff:0:0", 96, Carrier(96)),           // RFC 4291, mapped
+    ("64:ff9b::", 96, Carrier(96)),            // RFC 6052
+    ("64:ff9b:1::", 48, Inside),               // RFC 8215
+    ("100::", 64, No(Forbidden::Unspecified)), // RFC 6666
+    ("2002::", 16, Carrier(16)),               // RFC 3056
+    ("fc00::", 7, Inside),                     // RFC 4193
+    ("fe80::", 10, Inside),                    // RFC 4291
+    ("fec0::", 10, Inside),                    // RFC 3879
     ("ff00::", 8, No(Forbidden::Multicast)),
 ];
 

@@ -442,6 +442,7 @@ impl Generator {
             token: self.random.percent(50).then_some(TOKEN),
             connected_max: self.random.percent(30).then(|| self.random.below(3)),
             takes_legacy: self.random.percent(50),
+            requires_encryption: false,
         }))
     }
 

@@ -191,6 +191,7 @@ impl Driver {
                 data: "d".repeat(limits::PROFILE_DATA_BYTES_MAX),
                 head_alt: vec![socket(3000); limits::ALTERNATIVES_MAX],
                 tail_alt: vec![socket(4000); limits::ALTERNATIVES_MAX],
+                has_ice: true,
             };
         }
         let mut secret = [0; 32];

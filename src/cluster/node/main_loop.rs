@@ -68,7 +68,11 @@ impl<S: ClientSessions> MainLoop<S> {
     /// If this instance cannot join the cluster or is fenced, or Raft stops.
     pub async fn run(self, mut queue: mpsc::Receiver<Queued>) -> Result<(), ClusterError> {
         let upgrading = async {
-            self.sessions.set_rules(self.wait_for_rules(Rules::V3).await);
+            let mut rules = Rules::FIRST;
+            while rules < Rules::NEWEST {
+                rules = self.wait_for_rules(Rules(rules.0 + 1)).await;
+                self.sessions.set_rules(rules);
+            }
             pending().await
         };
         tokio::select! {

@@ -168,7 +168,13 @@ impl NewJoinPolicy {
             (Some(before), false) => before,
             (None, true) => {
                 let takes_legacy = self.token.as_deref().unwrap_or_default().is_empty();
-                JoinPolicy { chain: chain.clone(), token: None, connected_max: None, takes_legacy }
+                JoinPolicy {
+                    chain: chain.clone(),
+                    token: None,
+                    connected_max: None,
+                    takes_legacy,
+                    requires_encryption: false,
+                }
             }
         };
         let token = match self.token {
@@ -182,7 +188,8 @@ impl NewJoinPolicy {
             Some(max) => Some(max).filter(|max| *max > 0),
         };
         let takes_legacy = self.legacy.unwrap_or(before.takes_legacy);
-        Ok(JoinPolicy { chain, token, connected_max, takes_legacy })
+        let requires_encryption = before.requires_encryption;
+        Ok(JoinPolicy { chain, token, connected_max, takes_legacy, requires_encryption })
     }
 }
 

@@ -1,5 +1,5 @@
-//! Access control for chains that an operator has created: a token and a size limit (rule 22). A
-//! chain without a policy is created by its first client and is open to all.
+//! Access control for chains that an operator has created: a token, a size limit and required
+//! encryption (rule 22). A chain without a policy is created by its first client and is open to all.
 
 use crate::{
     base::{ids::ChainName, limits::TERMS_MAX},
@@ -64,6 +64,11 @@ impl Registry {
 
     /// Returns whether legacy clients may not join a chain.
     pub(in crate::registry) fn bars_legacy(&self, chain: &ChainName) -> bool {
-        self.terms_of(chain).is_some_and(|terms| !terms.takes_legacy)
+        self.terms_of(chain).is_some_and(|terms| !terms.takes_legacy || terms.requires_encryption)
+    }
+
+    /// Returns whether only clients with the `ice` capability may join a chain.
+    pub(in crate::registry) fn requires_encryption(&self, chain: &ChainName) -> bool {
+        self.terms_of(chain).is_some_and(|terms| terms.requires_encryption)
     }
 }

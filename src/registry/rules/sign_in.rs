@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use crate::{
     base::ids::{ChainName, Part, SessionId, Source},
     registry::{
-        Account, AfterSend, Cause, Client, CloseReason, ConnectionState, EventKind, LastSent,
-        LinkedBy, Message, Notification, PartnerUpdate, PendingRef, ProbeState, Profile, Record,
-        Refusal, Registry, Serial, Side, SignIn, UnlinkedReason, index::path::Chain,
+        Account, AfterSend, Cause, Client, CloseReason, ConnectionState, EventKind, IceEffect,
+        LastSent, LinkedBy, Message, Notification, PartnerUpdate, PendingRef, ProbeState, Profile,
+        Record, Refusal, Registry, Serial, Side, SignIn, UnlinkedReason, index::path::Chain,
     },
 };
 
@@ -55,14 +55,19 @@ impl Registry {
 
     /// CONNECT: joins, comes back or moves.
     pub(in crate::registry) fn sign_in(&mut self, request: &SignIn) {
-        let SignIn { session, source, chain, head, tail, secret, seq, .. } = request;
+        let known = self.index.accounts.with(&request.secret);
+        let request = &*self.with_placeholders(request, known);
+        let SignIn { session, source, chain, head, tail, seq, .. } = request;
         let sockets = [Some(&head.0), Some(&tail.0)];
-        let known = self.index.accounts.with(secret);
         let account = known.and_then(|client| self.account_of(client));
         let is_connected = account.is_some_and(|account| account.session.is_some());
         let newest = account.map(|account| account.seq);
         if let Some(why) = self.bars(request, is_connected) {
             return self.refuse(*session, why, sockets);
+        }
+        if self.requires_encryption(chain) && !request.profile.has_ice {
+            self.note_refusal(*session, Refusal::BadToken, sockets);
+            return self.ice_effects.push(IceEffect::EncryptionRequired(*session));
         }
         if let Some(newest) = newest.filter(|newest| *seq <= *newest) {
             return self.refuse(*session, Refusal::TakenOver { newest }, sockets);
@@ -207,8 +212,7 @@ impl Registry {
     pub(in crate::registry) fn lose(&mut self, session: SessionId, part: Part, link: Serial) {
         let Some(client) = self.index.accounts.at(session) else { return };
         self.end_probe(client, session);
-        let present = Some(LastSent { link, lack: None });
-        if self.account_of(client).map(|account| account.word(part)) == present {
+        if self.account_of(client).is_some_and(|account| account.has_link(part, link)) {
             self.mark_active(client, session);
             self.part(client, part, true, Some(session));
         }
@@ -302,14 +306,11 @@ impl Registry {
         part: Part,
         lack: Option<UnlinkedReason>,
     ) -> impl Iterator<Item = (Serial, Part)> + use<> {
-        let word = LastSent { link: self.next_serial(), lack };
+        let word = LastSent { link: self.next_serial(), lack, is_relayed: None };
         let facing = self.linked_with(client, part);
         let ends = [Some((client, part)), facing.map(|facing| (facing, part.opposite()))];
         for (client, part) in ends.into_iter().flatten() {
-            self.edit_account(client, |account| match part {
-                Part::Head => account.head_word = word,
-                Part::Tail => account.tail_word = word,
-            });
+            self.edit_account(client, |account| *account.word_mut(part) = word);
         }
         ends.into_iter().flatten()
     }
@@ -353,7 +354,7 @@ impl Registry {
     fn send_update(&mut self, client: Serial, part: Part) {
         let Some(account) = self.account_of(client) else { return };
         let Some(session) = account.session else { return };
-        let LastSent { link, lack } = account.word(part);
+        let LastSent { link, lack, .. } = account.word(part);
         let then =
             if account.probe == ProbeState::Pending { AfterSend::Confirm } else { AfterSend::Stay };
         let news = match (lack, self.partner(client, part).cloned()) {
@@ -366,9 +367,11 @@ impl Registry {
                         LinkedBy::Repair
                     }
                 };
-                let peer = self
-                    .linked_with(client, part)
-                    .and_then(|other| Some((other, self.account_of(other)?.profile.clone())));
+                let peer = self.linked_with(client, part).and_then(|other| {
+                    let mut profile = self.account_of(other)?.profile.clone();
+                    profile.has_ice &= account.profile.has_ice;
+                    Some((other, profile))
+                });
                 Notification::Partner(Box::new(PartnerUpdate { part, ip, link, by, peer }))
             }
             (None, None) => return,

@@ -3,7 +3,10 @@
 use crate::{
     base::{ids::Part, runtime},
     registry::{CloseReason, LinkedBy, Notification, PartnerUpdate, Profile, Refusal, Serial},
-    wire::v2::{Code, ErrorReply, ServerMessage},
+    wire::{
+        extensions,
+        v2::{Code, ErrorReply, ServerMessage},
+    },
 };
 
 /// Returns an unguessable id. It has only digits, like the ids of legacy clients.
@@ -115,5 +118,5 @@ fn encode_partner(PartnerUpdate { part, ip, link, by, peer }: &PartnerUpdate) ->
         alt: facing.iter().map(ToString::to_string).collect(),
         data: &profile.data,
     };
-    message.encode()
+    if profile.has_ice { extensions::ice_introduction(&message) } else { message.encode() }
 }

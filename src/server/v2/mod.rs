@@ -38,13 +38,13 @@ use crate::{
     },
     net::directory::Route,
     registry::{
-        AfterSend, CloseReason, Command, Serial,
+        AfterSend, CloseReason, Command, PathReport, Rules, Serial, Signal,
         queue::{Claim, Queued},
     },
     wire::{
         Object, WireError,
         decoder::WireEvent,
-        extensions::{self, Capabilities},
+        extensions::{self, Capabilities, V2Request},
         v2::{ClientMessage, Code, Connect, ErrorReply, ServerMessage},
     },
 };
@@ -87,9 +87,10 @@ impl Session {
         let (first, mut reader) = *start;
         self.count_as(SessionProtocol::V2);
         reader.expect_json();
-        let mut state = V2Session::new();
+        let capabilities = self.confirm_capabilities(&first);
+        let mut state = V2Session::new(capabilities.is_some_and(|it| it.ice));
         // The client may disconnect right after sending. Its message still applies.
-        let is_hello_sent = Box::pin(self.send_hello(&first)).await;
+        let is_hello_sent = Box::pin(self.send_hello(capabilities)).await;
         // Short-lived states are boxed, to keep waiting sessions small.
         let mut next = match first {
             WireEvent::Message(found) => Box::pin(self.handle_message(found, &mut state)).await,
@@ -141,9 +142,16 @@ impl Session {
         self.submit(Command::Disconnect { session }.into()).await;
     }
 
-    fn parse(&self, object: &Object) -> Result<ClientMessage, ErrorReply> {
+    /// Parses a request, and counts it if it is invalid.
+    fn parse(
+        &self,
+        found: Result<Object, WireError>,
+        state: &V2Session,
+    ) -> Result<V2Request, ErrorReply> {
+        let object = found.inspect_err(|error| self.reject(Rejection::Wire(*error)))?;
         let policy = self.server.options.borrow().address_policy;
-        ClientMessage::parse(object, policy, self.permit.from())
+        V2Request::parse(&object, policy, self.permit.from(), state.is_ice_confirmed)
+            .inspect_err(|error| self.reject(Rejection::V2(error.code)))
     }
 
     /// Waits for the next event and handles it.
@@ -232,7 +240,11 @@ impl Session {
             SessionCommand::Sent(AfterSend::Confirm) => {
                 self.handle_command(SessionCommand::Sent(AfterSend::Stay)).await
             }
-            SessionCommand::Sent(_) | SessionCommand::Broken => self.handle_command(command).await,
+            // The outbox has sent an ERROR.
+            SessionCommand::Sent(AfterSend::Close) => Next::Close,
+            SessionCommand::Sent(AfterSend::Stay) | SessionCommand::Broken => {
+                self.handle_command(command).await
+            }
         }
     }
 
@@ -259,20 +271,11 @@ impl Session {
         found: Result<Object, WireError>,
         state: &mut V2Session,
     ) -> Next {
-        state.record_message();
-        let message = found.map_err(|error| {
-            self.reject(Rejection::Wire(error));
-            error.into()
-        });
-        let message = message.and_then(|object| {
-            let message =
-                self.parse(&object).inspect_err(|error| self.reject(Rejection::V2(error.code)))?;
-            if let ClientMessage::Connect(_) = message {
-                state.prober.handle_connect(Capabilities::announced_in(&object));
-            }
-            Ok(message)
-        });
-        let session = self.session();
+        state.junk_bytes = 0;
+        let request = self.parse(found, state);
+        if !matches!(request, Ok(V2Request::Signal { .. })) {
+            state.charge_message();
+        }
         // No request can be answered here, and the client may not know that.
         if state.is_known
             && self.registration.is_unavailable()
@@ -280,44 +283,65 @@ impl Session {
         {
             return Next::Lost;
         }
-        let command = match message {
+        let session = self.session();
+        let command = match request {
             Err(error) => return self.send_error(error).await,
-            Ok(ClientMessage::Connect(connect)) => {
-                return self.handle_connect(*connect, state).await;
+            Ok(V2Request::Connect(connect, capabilities)) => {
+                return self.handle_connect(*connect, capabilities, state).await;
             }
-            Ok(ClientMessage::Id) => {
+            Ok(V2Request::Basic(ClientMessage::Id)) => {
                 return self.send_message(&ServerMessage::Id { id: new_id() }).await;
             }
-            Ok(ClientMessage::Ping) => {
-                let next = self.send_message(&ServerMessage::Pong).await;
-                let (Next::Continue, Some(answer)) = (&next, state.prober.handle_ping(session))
-                else {
-                    return next;
-                };
-                self.server.metrics.v2_probes_answered.inc();
-                answer
+            Ok(V2Request::Basic(ClientMessage::Ping)) => return self.handle_ping(state).await,
+            Ok(V2Request::Basic(ClientMessage::Connect(_) | ClientMessage::Unknown)) => {
+                return Next::Continue;
             }
-            Ok(ClientMessage::Unknown) => return Next::Continue,
-            Ok(ClientMessage::Leave | ClientMessage::Lost { .. } | ClientMessage::Status)
-                if !state.is_known =>
-            {
+            Ok(_) if !state.is_known => {
                 let text = "say CONNECT first: the service must know which client this is";
                 return self.reject_with(error_reply(Code::BadMessage, Some("msg"), text)).await;
             }
-            Ok(ClientMessage::Leave) => {
+            Ok(V2Request::Basic(ClientMessage::Leave)) => {
                 self.server.metrics.v2_leaves.inc();
                 Command::Leave { session }
             }
-            Ok(ClientMessage::Lost { part, link }) => {
+            Ok(V2Request::Basic(ClientMessage::Lost { part, link })) => {
                 self.server.metrics.v2_lost.inc();
                 Command::Lose { session, part, link: Serial(link) }
             }
-            Ok(ClientMessage::Status) => Command::Count { session },
+            Ok(V2Request::Basic(ClientMessage::Status)) => Command::Count { session },
+            Ok(V2Request::Signal { part, link, data }) => {
+                if !state.admit_signal() {
+                    self.server.metrics.v2_signals.with_label_values(&["rate"]).inc();
+                    return Next::Continue;
+                }
+                self.server.metrics.v2_signals.with_label_values(&["accepted"]).inc();
+                Command::Signal(Box::new(Signal::new(session, part, Serial(link), data)))
+            }
+            Ok(V2Request::Path { part, link, is_relayed }) => {
+                let path = if is_relayed { "relayed" } else { "direct" };
+                self.server.metrics.v2_paths.with_label_values(&[path]).inc();
+                Command::ReportPath(PathReport::new(session, part, Serial(link), is_relayed))
+            }
         };
         self.submit_with_timeout(state.after_connect(command)).await
     }
 
-    async fn handle_connect(&mut self, connect: Connect, state: &mut V2Session) -> Next {
+    async fn handle_ping(&self, state: &mut V2Session) -> Next {
+        let next = self.send_message(&ServerMessage::Pong).await;
+        let (Next::Continue, Some(answer)) = (&next, state.prober.handle_ping(self.session()))
+        else {
+            return next;
+        };
+        self.server.metrics.v2_probes_answered.inc();
+        self.submit_with_timeout(state.after_connect(answer)).await
+    }
+
+    async fn handle_connect(
+        &mut self,
+        connect: Connect,
+        capabilities: Capabilities,
+        state: &mut V2Session,
+    ) -> Next {
         if self.protocol == Protocol::Repair {
             let text = "this is the repair server; say CONNECT to the chain server (-chain-addr), \
                         usually one port above";
@@ -332,7 +356,12 @@ impl Session {
         let claim = Claim::default();
         let (session, source) = (self.session(), Source::of(self.permit.from()));
         let is_listed = self.server.options.borrow().chains_listed;
-        let command = sign_in(connect, session, source, (&self.server.chain, is_listed));
+        if connect.head.0.is_placeholder() || connect.tail.0.is_placeholder() {
+            self.server.metrics.v2_unverified.inc();
+        }
+        let own = (&self.server.chain, is_listed);
+        let command = sign_in(connect, capabilities.ice, session, source, own);
+        state.prober.handle_connect(capabilities);
         state.is_known = true;
         let queued = claim.on(command);
         state.connects.push_back((claim, clock::now()));
@@ -348,15 +377,19 @@ impl Session {
         }
     }
 
-    async fn send_hello(&self, first: &WireEvent) -> bool {
+    /// Returns the capabilities of the first message that the rules in force support.
+    fn confirm_capabilities(&self, first: &WireEvent) -> Option<Capabilities> {
+        let WireEvent::Message(Ok(first)) = first else { return None };
+        let announced = Capabilities::announced_in(first)?;
+        let ice = announced.ice && self.registration.rules() >= Rules::V4;
+        Some(Capabilities { ice, ..announced })
+    }
+
+    async fn send_hello(&self, capabilities: Option<Capabilities>) -> bool {
         let (ping, seen) = (self.server.options.borrow().ping.as_secs(), self.permit.from());
         let (servers, udp) = &self.advertised();
         let hello = ServerMessage::Hello { v: 2, ping, seen, servers, udp };
-        let announced = match first {
-            WireEvent::Message(Ok(connect)) => Capabilities::announced_in(connect),
-            WireEvent::Message(Err(_)) | WireEvent::OversizedV2 => None,
-        };
-        let hello = announced.map_or_else(|| hello.encode(), |it| it.confirm_in(&hello));
+        let hello = capabilities.map_or_else(|| hello.encode(), |it| it.confirm_in(&hello));
         matches!(self.send(&hello).await, Next::Continue)
     }
 

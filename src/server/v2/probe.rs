@@ -18,8 +18,8 @@ pub(super) struct Prober {
 }
 
 impl Prober {
-    pub(super) fn handle_connect(&mut self, capabilities: Option<Capabilities>) {
-        self.is_unannounced = capabilities.is_some_and(|it| it.probe);
+    pub(super) fn handle_connect(&mut self, capabilities: Capabilities) {
+        self.is_unannounced = capabilities.probe;
     }
 
     /// Returns the announcement once the rules in force allow it. A session that is older than

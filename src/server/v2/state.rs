@@ -11,7 +11,7 @@ use crate::{
         clock,
         limits::{
             SESSION_MESSAGE_BURST, SESSION_MESSAGE_INTERVAL, SESSION_PINGS_MISSED,
-            SESSION_READY_TIMEOUT,
+            SESSION_READY_TIMEOUT, SIGNAL_BURST, SIGNAL_INTERVAL,
         },
     },
     net::ratelimit::{Rate, TokenBucket},
@@ -26,6 +26,7 @@ pub(super) struct V2Session {
     /// When the client last sent any bytes.
     pub(super) last_received: Instant,
     messages: TokenBucket,
+    signals: TokenBucket,
     /// Bytes received since the last complete message.
     pub(super) junk_bytes: usize,
     /// The unanswered CONNECTs with their arrival times, oldest first. Dropping one cancels it.
@@ -34,19 +35,23 @@ pub(super) struct V2Session {
     pub(super) is_known: bool,
     /// Whether the client was sent MOVE because the instance is draining.
     pub(super) is_moved: bool,
+    /// Whether HELLO has confirmed the `ice` capability.
+    pub(super) is_ice_confirmed: bool,
     pub(super) prober: Prober,
 }
 
 impl V2Session {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(is_ice_confirmed: bool) -> Self {
         let now = clock::now();
         Self {
             last_received: now,
             messages: TokenBucket::new(now),
+            signals: TokenBucket::new(now),
             junk_bytes: 0,
             connects: VecDeque::new(),
             is_known: false,
             is_moved: false,
+            is_ice_confirmed,
             prober: Prober::default(),
         }
     }
@@ -64,9 +69,20 @@ impl V2Session {
         self.messages.wait(message_rate(), clock::now()).is_zero()
     }
 
-    pub(super) fn record_message(&mut self) {
-        self.junk_bytes = 0;
+    pub(super) fn charge_message(&mut self) {
         self.messages.charge(message_rate(), clock::now());
+    }
+
+    /// Returns whether a signal is within its own rate limit. One that is not counts as an ordinary
+    /// message, so that a flood of them is throttled too.
+    pub(super) fn admit_signal(&mut self) -> bool {
+        let (rate, now) = (Rate::every(SIGNAL_INTERVAL, SIGNAL_BURST), clock::now());
+        let is_admitted = self.signals.wait(rate, now).is_zero();
+        match is_admitted {
+            true => self.signals.charge(rate, now),
+            false => self.charge_message(),
+        }
+        is_admitted
     }
 
     /// Returns when the client will have missed too many PINGs.

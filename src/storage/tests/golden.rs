@@ -95,6 +95,7 @@ fn terms() -> JoinPolicy {
         token: Some(SecretHash([8; 32])),
         connected_max: Some(300),
         takes_legacy: true,
+        requires_encryption: false,
     }
 }
 
@@ -115,6 +116,7 @@ fn sign_in() -> SignIn {
             data: "data".into(),
             head_alt: vec![socket("10.0.0.1:1024")],
             tail_alt: vec![],
+            has_ice: false,
         },
     }
 }
@@ -149,8 +151,8 @@ fn account(session: Option<SessionId>) -> Record {
         seq,
         session,
         profile,
-        head_word: LastSent { link: Serial(10), lack: Some(UnlinkedReason::Tip) },
-        tail_word: LastSent { link: Serial(11), lack: None },
+        head_word: LastSent { link: Serial(10), lack: Some(UnlinkedReason::Tip), is_relayed: None },
+        tail_word: LastSent { link: Serial(11), lack: None, is_relayed: None },
         probe: ProbeState::Unsupported,
     }))
 }

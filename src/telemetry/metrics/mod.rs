@@ -181,6 +181,13 @@ metrics! {
     v2_probes: IntCounter = "emnetchain_v2_probes_total";
     /// Probes answered: the node was running, or has woken up.
     v2_probes_answered: IntCounter = "emnetchain_v2_probes_answered_total";
+    /// SIGNAL messages by outcome. At the sender's instance: accepted, or dropped by the rate limit
+    /// (rate). At the recipient's: delivered, or dropped because it does not read (slow_reader).
+    v2_signals: IntCounterVec = "emnetchain_v2_signals_total" ["outcome"];
+    /// PATH messages received: a node reports its link as direct or relayed.
+    v2_paths: IntCounterVec = "emnetchain_v2_paths_total" ["path"];
+    /// CONNECTs of `ice` clients in which a placeholder replaced a refused address.
+    v2_unverified: IntCounter = "emnetchain_v2_unverified_total";
     /// MOVE messages sent: this instance is draining or cannot reach a leader.
     v2_moves: IntCounter = "emnetchain_v2_moves_total";
     /// Protocol 2 ERROR messages sent, by their code, such as `BAD_ADDRESS`.

@@ -88,6 +88,10 @@ const VERSION: u8 = 2;
 #[cfg(feature = "client")]
 pub(super) const PROBE_CAPABILITY: &str = "probe";
 
+/// The capability of linking by ICE and QUIC.
+#[cfg(feature = "client")]
+pub(super) const ICE_CAPABILITY: &str = "ice";
+
 /// Returns whether a first message asks for protocol 2.
 pub fn is_asked_for(object: &Object) -> bool {
     object.is_json() && object.number("v") == Some(VERSION.into())
@@ -104,13 +108,15 @@ impl ClientMessage {
         source: IpAddr,
     ) -> Result<Self, ErrorReply> {
         Ok(match object.text("msg") {
-            Some("CONNECT") => Self::Connect(Box::new(Connect::parse(object, policy, source)?)),
+            Some("CONNECT") => {
+                Self::Connect(Box::new(Connect::parse(object, policy, source, false)?))
+            }
             Some("ID") => Self::Id,
             Some("LEAVE") => Self::Leave,
-            Some("LOST") => Self::Lost {
-                part: object.part().ok_or_else(|| bad("part", "must be \"head\" or \"tail\""))?,
-                link: required_integer(object, "link")?,
-            },
+            Some("LOST") => {
+                let (part, link) = link_end(object)?;
+                Self::Lost { part, link }
+            }
             Some("PING") => Self::Ping,
             Some("STATUS") => Self::Status,
             Some(_) | None => Self::Unknown,
@@ -119,12 +125,23 @@ impl ClientMessage {
 }
 
 impl Connect {
-    fn parse(object: &Object, policy: AddressPolicy, source: IpAddr) -> Result<Self, ErrorReply> {
-        let socket = |field: &'static str| {
+    /// With `has_ice`, a socket that the policy refuses becomes a placeholder instead of an error.
+    pub(super) fn parse(
+        object: &Object,
+        policy: AddressPolicy,
+        source: IpAddr,
+        has_ice: bool,
+    ) -> Result<Self, ErrorReply> {
+        let socket = |part: Part| {
+            let field = part.as_str();
             let text = object.text(field).ok_or_else(|| bad(field, "is missing"))?;
-            announced(text, policy, source).map_err(|why| bad_address(field, text, source, why))
+            match announced(text, policy, source) {
+                // The registry makes it unique.
+                Err(Ignored::Forbidden(_)) if has_ice => Ok(Socket::placeholder(0, part)),
+                result => result.map_err(|why| bad_address(field, text, source, why)),
+            }
         };
-        let (head, tail) = (HeadAddr(socket("head")?), TailAddr(socket("tail")?));
+        let (head, tail) = (HeadAddr(socket(Part::Head)?), TailAddr(socket(Part::Tail)?));
         if head.0.endpoint() == tail.0.endpoint() {
             let text = "head and tail are one socket; bind two".to_owned();
             return Err(ErrorReply { code: Code::BadAddress, field: Some("tail"), text });
@@ -150,6 +167,12 @@ impl Connect {
             tail_alt: alternatives(object, "tailalt")?,
         })
     }
+}
+
+/// Reads the `part` and `link` of a message about one link.
+pub(crate) fn link_end(object: &Object) -> Result<(Part, u64), ErrorReply> {
+    let part = object.part().ok_or_else(|| bad("part", "must be \"head\" or \"tail\""))?;
+    Ok((part, required_integer(object, "link")?))
 }
 
 fn chain(object: &Object) -> Result<Option<ChainName>, ErrorReply> {
@@ -252,7 +275,7 @@ impl Code {
     }
 }
 
-fn bad(field: &'static str, why: &str) -> ErrorReply {
+pub(super) fn bad(field: &'static str, why: &str) -> ErrorReply {
     ErrorReply { code: Code::BadMessage, field: Some(field), text: format!("{field} {why}") }
 }
 

@@ -338,6 +338,7 @@ impl Model {
                     self.forget(client.name, Why::Expired); // 22
                 }
             }
+            Command::ReportPath(_) | Command::Signal(_) => {}
             Command::Count { .. } | Command::Found { .. } | Command::Tick => {}
             #[cfg(feature = "rules-3")]
             Command::Mark(_) => {}

@@ -203,6 +203,8 @@ impl Told {
             Command::AcceptProbes(_)
             | Command::DropChain(_)
             | Command::Late(_)
+            | Command::ReportPath(_)
+            | Command::Signal(_)
             | Command::SetAbandonedRetention(_)
             | Command::AddPeer { .. }
             | Command::AskIp { .. }

@@ -113,7 +113,13 @@ impl Service for Instance {
                     ServerMessage::Hello { v: 2, ping: 20, seen: local, servers: &[], udp: &[] };
                 let mut answers = vec![received(from, &hello.encode())];
                 let own = (&ChainName::default(), false);
-                answers.extend(self.apply(sign_in(*connect, session, Source::of(local), own)));
+                answers.extend(self.apply(sign_in(
+                    *connect,
+                    false,
+                    session,
+                    Source::of(local),
+                    own,
+                )));
                 answers
             }
             ClientMessage::Leave => self.apply(Command::Leave { session }),

@@ -1,0 +1,99 @@
+//! The commands, effects and views of the `ice` capability (rules version 4).
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Applied, Serial};
+use crate::base::ids::{Part, SessionId};
+
+/// A SIGNAL at one end of a link: the sender's in a command, the recipient's in an effect.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Signal {
+    /// The session of that end.
+    pub session: SessionId,
+    /// Its socket.
+    pub part: Part,
+    /// The number of the link.
+    pub link: Serial,
+    /// Opaque to the service; at most [`crate::base::limits::SIGNAL_BYTES_MAX`] bytes.
+    pub data: String,
+}
+
+impl Signal {
+    /// Creates a signal.
+    pub fn new(session: SessionId, part: Part, link: Serial, data: String) -> Self {
+        Self { session, part, link, data }
+    }
+}
+
+/// Omits the data, which holds ICE and relay credentials.
+impl fmt::Debug for Signal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { session, part, link, data } = self;
+        write!(f, "Signal({session}, {part:?}, {link:?}, {} bytes)", data.len())
+    }
+}
+
+/// A client's report of how one of its links runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PathReport {
+    /// The client's session.
+    pub session: SessionId,
+    /// Its socket.
+    pub part: Part,
+    /// The number of the link.
+    pub link: Serial,
+    /// Whether the link runs through a relay.
+    pub is_relayed: bool,
+}
+
+impl PathReport {
+    /// Creates a report.
+    pub fn new(session: SessionId, part: Part, link: Serial, is_relayed: bool) -> Self {
+        Self { session, part, link, is_relayed }
+    }
+}
+
+/// How a link runs, as far as the service knows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LinkTransport {
+    /// Whether both ends have the `ice` capability.
+    pub is_encrypted: bool,
+    /// Whether an encrypted link is relayed; `None` until an end has reported its path, and for
+    /// unencrypted links, which cannot be relayed.
+    pub is_relayed: Option<bool>,
+}
+
+/// The whole result of applying a proposal. It encloses [`Applied`], whose exhaustive types cannot
+/// grow.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// The verdict, the events and the other effects.
+    pub applied: Applied,
+    /// Executed after [`Applied::effects`], so that no signal overtakes its link's introduction.
+    pub ice_effects: Vec<IceEffect>,
+}
+
+/// An effect of the `ice` capability on one session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum IceEffect {
+    /// Deliver a signal from the partner.
+    Signal(Signal),
+    /// Refuse a CONNECT without the capability, because its chain requires encryption.
+    EncryptionRequired(SessionId),
+}
+
+impl IceEffect {
+    /// Returns the session that it concerns.
+    pub fn session(&self) -> SessionId {
+        match self {
+            Self::Signal(Signal { session, .. }) | Self::EncryptionRequired(session) => *session,
+        }
+    }
+}

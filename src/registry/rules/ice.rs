@@ -1,0 +1,80 @@
+//! Clients with the `ice` capability: placeholder addresses, signals and path reports (rule 26).
+
+use std::borrow::Cow;
+
+use crate::{
+    base::ids::{Part, SessionId, Socket},
+    registry::{IceEffect, LinkTransport, PathReport, Registry, Serial, SignIn, Signal},
+};
+
+impl Registry {
+    /// Returns how the link of a client's socket runs; `None` if the socket has no partner.
+    pub fn link_transport(&self, client: Serial, part: Part) -> Option<LinkTransport> {
+        self.partner(client, part)?;
+        Some(LinkTransport {
+            is_encrypted: self.ice_partner(client, part).is_some(),
+            is_relayed: self.account_of(client).and_then(|it| it.word(part).is_relayed),
+        })
+    }
+
+    pub(in crate::registry) fn has_ice(&self, client: Serial) -> bool {
+        self.account_of(client).is_some_and(|account| account.profile.has_ice)
+    }
+
+    /// Returns the client that a socket is linked with, if both have the capability.
+    fn ice_partner(&self, client: Serial, part: Part) -> Option<Serial> {
+        self.linked_with(client, part).filter(|other| self.has_ice(client) && self.has_ice(*other))
+    }
+
+    /// Returns the session's client and its partner, if `link` is their current, encrypted link.
+    fn ice_link(&self, session: SessionId, part: Part, link: Serial) -> Option<[Serial; 2]> {
+        let client = self.index.accounts.at(session)?;
+        let partner = self.ice_partner(client, part)?;
+        self.account_of(client)?.has_link(part, link).then_some([client, partner])
+    }
+
+    /// Substitutes the secret's own placeholder for each socket of an `ice` client that the address
+    /// policy has refused, or that another client uses. `known` is the secret's client.
+    pub(in crate::registry) fn with_placeholders<'a>(
+        &self,
+        request: &'a SignIn,
+        known: Option<Serial>,
+    ) -> Cow<'a, SignIn> {
+        let is_taken = |(holder, _): (Serial, Part)| {
+            Some(holder) != known && !self.yields_sockets_to(holder, request.source)
+        };
+        let is_unusable = |socket: &Socket| {
+            socket.is_placeholder() || self.find(socket.endpoint()).is_some_and(is_taken)
+        };
+        let mut result = Cow::Borrowed(request);
+        if !request.profile.has_ice {
+            return result;
+        }
+        let id = request.secret.0[..8].iter().fold(0, |id, byte| id << 8 | u64::from(*byte));
+        if is_unusable(&request.head.0) {
+            result.to_mut().head.0 = Socket::placeholder(id, Part::Head);
+        }
+        if is_unusable(&request.tail.0) {
+            result.to_mut().tail.0 = Socket::placeholder(id, Part::Tail);
+        }
+        result
+    }
+
+    /// Forwards a signal to the partner's session. Nothing is stored: clients resend.
+    pub(in crate::registry) fn signal(&mut self, signal: &Signal) {
+        let Signal { session, part, link, data } = signal;
+        let Some([_, partner]) = self.ice_link(*session, *part, *link) else { return };
+        let Some(session) = self.session_of(partner) else { return };
+        let signal = Signal::new(session, part.opposite(), *link, data.clone());
+        self.ice_effects.push(IceEffect::Signal(signal));
+    }
+
+    /// Records a path at both ends, beside the link's number, so that the next update clears it.
+    pub(in crate::registry) fn report_path(&mut self, report: PathReport) {
+        let PathReport { session, part, link, is_relayed } = report;
+        let Some(ends) = self.ice_link(session, part, link) else { return };
+        for (client, part) in ends.into_iter().zip([part, part.opposite()]) {
+            self.edit_account(client, |it| it.word_mut(part).is_relayed = Some(is_relayed));
+        }
+    }
+}
