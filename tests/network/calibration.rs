@@ -9,7 +9,7 @@ use emnetchain::clock;
 
 use crate::support::{
     PATIENCE, SILENCE,
-    net::{Access, Net, SERVICE_NAME},
+    net::{Access, Bottleneck, Net, SERVICE_NAME},
 };
 
 fn bind(net: &Net, site: u8, port: u16) -> UdpSocket {
@@ -35,21 +35,24 @@ fn classify(net: &Net, site: u8, [first, second]: [IpAddr; 2]) -> String {
     let connect = || TcpStream::connect_timeout(&listener.local_addr()?, PATIENCE);
     let Ok(stream) = net.host(site).within(connect) else { return "none".to_owned() };
     let tcp_source = listener.accept().unwrap().1.ip();
-    let (socket, server) = (bind(net, site, 40_000), bind(net, 1, 1000));
-    let Some(mapped) = deliver(&socket, (first, 1000), &server, 5 * SILENCE) else {
+    // A fixed port could not be bound again while a child of another test is between fork and exec.
+    let [socket, server, stranger] = [site, 1, 2].map(|site| bind(net, site, 0));
+    let port_of = |socket: &UdpSocket| socket.local_addr().unwrap().port();
+    let Some(mapped) = deliver(&socket, (first, port_of(&server)), &server, 5 * SILENCE) else {
         return "TCP only".to_owned();
     };
     assert!(deliver(&server, mapped, &socket, PATIENCE).is_some(), "replies arrive");
-    let mapping_to = |port| deliver(&socket, (second, port), &bind(net, 2, port), PATIENCE);
-    let is_symmetric = (1001..1003).any(|port| mapping_to(port) != Some(mapped));
-    let is_open = deliver(&bind(net, 2, 2000), mapped, &socket, SILENCE).is_some();
+    let mapping_to =
+        |other: &UdpSocket| deliver(&socket, (second, port_of(other)), other, PATIENCE);
+    let is_symmetric = (0..2).any(|_| mapping_to(&bind(net, 2, 0)) != Some(mapped));
+    let is_open = deliver(&stranger, mapped, &socket, SILENCE).is_some();
     let properties = [
         (tcp_source != stream.local_addr().unwrap().ip(), "NAT"),
         (is_symmetric, "symmetric"),
-        (!is_symmetric && mapped.port() != 40_000, "new port"),
+        (!is_symmetric && mapped.port() != port_of(&socket), "new port"),
         (is_open, "open"),
         (!is_open, "filtered"),
-        (!is_symmetric && mapping_to(2000) != Some(mapped), "spoiled by an early packet"),
+        (!is_symmetric && mapping_to(&stranger) != Some(mapped), "spoiled by an early packet"),
         (tcp_source != mapped.ip(), "two addresses"),
     ];
     let found = properties.into_iter().filter_map(|(holds, name)| holds.then_some(name));
@@ -115,4 +118,97 @@ fn packets_are_delayed_cut_and_lost_in_both_families() {
         assert!((55..=145).contains(&received), "{received} of 200");
         net.heal(2);
     }
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn a_packet_with_ttl_3_opens_its_own_nat_and_spoils_no_other() {
+    let mut net = two_servers();
+    net.add(3, Access::Masquerade);
+    let server = bind(&net, 1, 1000);
+    for (site, access) in (4..).zip([Access::Public, Access::Masquerade, Access::Carrier]) {
+        net.add(site, access);
+        let [early, late] = [site, 3].map(|it| bind(&net, it, 40_000 + u16::from(site)));
+        let [early_address, late_address] =
+            [&early, &late].map(|it| deliver(it, (net.ip(1), 1000), &server, PATIENCE).unwrap());
+        early.set_ttl(3).unwrap();
+        assert_eq!(deliver(&early, late_address, &late, SILENCE), None);
+        let source = deliver(&late, early_address, &early, PATIENCE);
+        assert_eq!(source, Some(late_address), "{access:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn hosts_on_one_lan_reach_each_other_only_by_private_addresses() {
+    let mut net = two_servers();
+    net.add(3, Access::Cone);
+    net.add_to_lan(3, 4);
+    let [server, first, second] = [1, 3, 4].map(|site| bind(&net, site, 1000 + u16::from(site)));
+    let [mapped, other] =
+        [&first, &second].map(|it| deliver(it, (net.ip(1), 1001), &server, PATIENCE).unwrap());
+    assert_eq!([mapped.ip(), other.ip()], [net.ip(3); 2]);
+    assert_eq!(deliver(&second, mapped, &first, SILENCE), None);
+    let source = deliver(&second, ([192, 168, 1, 2], 1003), &first, PATIENCE);
+    assert_eq!(source, Some(([192, 168, 1, 4], 1004).into()));
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn a_flush_and_a_new_address_end_a_mapping() {
+    let mut net = two_servers();
+    let server = bind(&net, 1, 1000);
+    for (site, access) in (3..).zip([Access::Cone, Access::Carrier]) {
+        net.add(site, access);
+        let client = bind(&net, site, 1000);
+        let map = || deliver(&client, (net.ip(1), 1000), &server, PATIENCE).unwrap();
+        let mapped = map();
+        net.flush_nat(site);
+        assert_eq!(deliver(&server, mapped, &client, SILENCE), None, "{access:?}");
+        assert_eq!(map().ip(), net.ip(site));
+        let address = net.renumber(site, 9);
+        assert_eq!(map().ip(), address, "{access:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn a_line_has_an_mtu_and_its_packets_are_captured() {
+    let mut net = two_servers();
+    net.add(3, Access::DualStack);
+    net.limit_mtu(3, 1280);
+    let (capture, elsewhere) = (net.capture(3), net.capture(2));
+    let [server, client] = [1, 3].map(|site| bind(&net, site, 1000));
+    server.set_read_timeout(Some(PATIENCE)).unwrap();
+    for (ip, fitting) in [(net.ip(1), 1252), (net.ipv6(1), 1232)] {
+        // The first forbids fragmentation, because the sender does not know the MTU yet.
+        for length in [fitting + 1, fitting] {
+            client.send_to(&vec![b'x'; length], (ip, 1000)).unwrap();
+        }
+        assert_eq!(server.recv(&mut [0; 1500]).unwrap(), fitting);
+    }
+    assert_eq!(capture.bytes_to(1), 2 * 1280);
+    assert!(capture.contains("xxxx") && !elsewhere.contains("xxxx"));
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn a_bottleneck_paces_queues_and_loses_packets() {
+    let net = two_servers();
+    let [sender, receiver] = [1, 2].map(|site| bind(&net, site, 1000));
+    // Returns how many of 100 packets of 125 bytes arrive, and when the last one does.
+    let burst = |bits_per_second, queue, loss| {
+        net.throttle(2, Bottleneck { bits_per_second, queue, loss });
+        let start = clock::now();
+        (0..100).for_each(|_| _ = sender.send_to(&[0; 97], (net.ip(2), 1000)).unwrap());
+        receiver.set_read_timeout(Some(3 * SILENCE)).unwrap();
+        let arrivals = std::iter::from_fn(|| receiver.recv(&mut [0]).ok().map(|_| clock::now()));
+        arrivals.fold((0, Duration::ZERO), |(count, _), at| (count + 1, at - start))
+    };
+    let (count, time) = burst(1_000_000, PATIENCE, 0.0);
+    assert!(count == 100 && time >= Duration::from_millis(100), "{count} in {time:?}");
+    let (count, _) = burst(20_000, Duration::from_millis(250), 0.0);
+    assert!((6..50).contains(&count), "{count} passed a queue of five");
+    let (count, _) = burst(1_000_000, PATIENCE, 0.5);
+    assert!((20..=80).contains(&count), "{count} of 100");
 }

@@ -1,6 +1,8 @@
 //! The kinds of internet access, and the routers and addresses that make each one.
 
-use std::path::Path;
+use std::{io::Read as _, path::Path};
+
+use socket2::{Domain, Socket, Type};
 
 use super::{CORE_V4, Host, ipv4, ipv6};
 
@@ -116,6 +118,42 @@ impl Access {
         routers.iter().zip(&hosts).for_each(|(router, host)| host.nft(&router.rules(site)));
         hosts
     }
+}
+
+/// Connects a host to the last of a site's routers, with this last byte in its address.
+pub(super) fn join_lan(site: u8, routers: &[Host], host: &Host, number: u8) {
+    let (router, depth) = (routers.last().expect("the site has a router"), routers.len());
+    router.shell(&format!(
+        "if ! ip link show lan >/dev/null 2>&1; then
+             set -- $(ip -br link show site{site}); ip link add lan address $3 type bridge
+             ip -4 addr flush dev site{site}; ip link set site{site} master lan
+             ip addr add 192.168.{depth}.1/24 dev lan; ip link set lan up
+         fi
+         ip link add host{number} type veth peer name wan netns {}
+         ip link set host{number} master lan up",
+        host.pid()
+    ));
+    host.shell(&format!(
+        "ip link set wan up; ip addr add 192.168.{depth}.{number}/24 dev wan
+         ip route add default via 192.168.{depth}.1"
+    ));
+}
+
+/// Empties a router's tables. The request is that of `conntrack --flush`, which few systems have.
+pub(super) fn flush_router(router: &Host) {
+    const CONNTRACK_DELETE: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8 | 2;
+    const FLAGS: u16 = (libc::NLM_F_REQUEST | libc::NLM_F_ACK) as u16;
+    router.nft("flush map inet router open");
+    let (domain, protocol) = (Domain::from(libc::AF_NETLINK), libc::NETLINK_NETFILTER.into());
+    let mut socket = router.within(|| Socket::new(domain, Type::DGRAM, Some(protocol))).unwrap();
+    // An `nlmsghdr`, and an `nfgenmsg` that selects every address family.
+    let mut request = [0; 20];
+    request[..4].copy_from_slice(&20_u32.to_ne_bytes());
+    request[4..6].copy_from_slice(&CONNTRACK_DELETE.to_ne_bytes());
+    request[6..8].copy_from_slice(&FLAGS.to_ne_bytes());
+    socket.send(&request).unwrap();
+    let mut answer = [0xff; 64];
+    assert!(socket.read(&mut answer).unwrap() >= 20 && answer[16..20] == [0; 4], "{answer:?}");
 }
 
 impl Router {

@@ -1,13 +1,15 @@
-//! The test network: hosts, NAT routers, delay, loss, partitions and a DNS name. It needs root.
+//! The test network: hosts, NAT routers, delay, bottlenecks, loss, partitions, packet capture and a
+//! DNS name. It needs root.
 //!
 //! ```text
 //!  host ────────────────┐
-//!  host ── router ───── core (DNS server, the test itself) ── delay line
+//!  host ── router ───── core (DNS server, the test itself) ── lines
 //!  host ── router ── router ┘
 //! ```
 //!
 //! A *site* is one host with the routers of its [`Access`]. Site `n` has the public addresses
-//! `198.18.n.2` and `2001:db8:n::2`. The core routes between sites.
+//! `198.18.n.2` and `2001:db8:n::2`. The core routes between sites, and stands for at least three
+//! routers: a packet that is sent with a TTL of 3 passes its own site's routers and expires there.
 //!
 //! [`Net::new`] moves the calling thread into the core until the network is dropped. Threads and
 //! processes that it starts are there too: they reach every public host without delay, from a
@@ -24,21 +26,24 @@
 //! ```
 
 mod access;
-mod delay;
+mod capture;
 mod host;
+mod line;
 
 use std::{
     collections::BTreeMap,
     fs,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     process::{Child, Stdio},
+    sync::OnceLock,
     time::Duration,
 };
 
 use tempfile::TempDir;
 
-pub use self::{access::Access, host::Host};
-use self::{delay::DelayLine, host::Entered};
+#[allow(unused_imports, reason = "each test program uses its own part")]
+pub use self::{access::Access, capture::Capture, host::Host, line::Bottleneck};
+use self::{host::Entered, line::Lines};
 use super::{Finish as _, eventually, privileged::require};
 
 /// The name that [`Net::name`] defines. Site `n` is also `hostN.test`.
@@ -47,12 +52,21 @@ pub const SERVICE_NAME: &str = "chain.test";
 const CORE_V4: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
 const CORE_V6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 1);
 
+/// Makes the core three hops long. Its kernel then reports the expiry by ICMP, as a router does.
+const THREE_HOPS: &str = r#"table inet hops {
+    chain pre {
+        type filter hook prerouting priority raw
+        iifname "site*" ip ttl 2-3 ip ttl set 1
+        iifname "site*" ip6 hoplimit 2-3 ip6 hoplimit set 1
+    }
+}"#;
+
 /// A small internet.
 #[derive(Debug)]
 pub struct Net {
     /// The routers of each site from the outside in, then its host.
     sites: BTreeMap<u8, Vec<Host>>,
-    delay: Option<DelayLine>,
+    lines: OnceLock<Lines>,
     dns: Child,
     _entered: Entered,
     core: Host,
@@ -71,6 +85,7 @@ impl Net {
         fs::write(dir.path().join("service"), "").unwrap();
         let core = Host::new(&dir.path().join("resolv.conf"));
         core.shell(&format!("ip addr add {CORE_V4} dev lo; ip addr add {CORE_V6} dev lo"));
+        core.nft(THREE_HOPS);
         let dns = core
             .command("setpriv")
             .args(["--pdeathsig", "KILL", "dnsmasq", "--no-daemon", "--conf-file=/dev/null"])
@@ -82,7 +97,7 @@ impl Net {
             .spawn()
             .expect("dnsmasq starts");
         let _entered = core.enter_thread();
-        let net = Self { sites: BTreeMap::new(), delay: None, dns, _entered, core, dir };
+        let net = Self { sites: BTreeMap::new(), lines: OnceLock::new(), dns, _entered, core, dir };
         net.wait_for_name("host1.test", &[1]);
         net
     }
@@ -93,6 +108,18 @@ impl Net {
         let hosts = access.build(site, &self.core, &self.dir.path().join("resolv.conf"));
         self.sites.insert(site, hosts);
         self.host(site)
+    }
+
+    /// Adds a second host to the IPv4 LAN of a site's innermost router, and returns it. It goes by
+    /// the number `alias` in [`Self::host`], and shares the site's line and public address. No
+    /// router hairpins: the two hosts reach each other only by their private addresses.
+    pub fn add_to_lan(&mut self, site: u8, alias: u8) -> &Host {
+        assert!(alias > 2 && !self.sites.contains_key(&alias), "site {alias} is not free");
+        let [routers @ .., _] = &self.sites[&site][..] else { unreachable!("a site has a host") };
+        let host = Host::new(&self.dir.path().join("resolv.conf"));
+        access::join_lan(site, routers, &host, alias);
+        self.sites.insert(alias, vec![host]);
+        self.host(alias)
     }
 
     /// Returns the host of a site.
@@ -135,7 +162,44 @@ impl Net {
     /// Sets the one-way delay of a site's line. A packet between two sites takes the sum of both,
     /// so the round trip between two sites with 25 ms each is 100 ms.
     pub fn delay(&mut self, site: u8, one_way: Duration) {
-        self.delay.get_or_insert_with(|| DelayLine::start(&self.core)).set(site, one_way);
+        self.lines().set_delay(site, one_way);
+    }
+
+    /// Puts a bottleneck before the packets from other sites to this one.
+    pub fn throttle(&self, to: u8, bottleneck: Bottleneck) {
+        self.lines().set_bottleneck(to, bottleneck);
+    }
+
+    /// Records the packets between a site and all others, as they are outside its routers.
+    pub fn capture(&self, site: u8) -> Capture {
+        self.lines().capture(site)
+    }
+
+    fn lines(&self) -> &Lines {
+        self.lines.get_or_init(|| Lines::start(&self.core))
+    }
+
+    /// Sets the MTU of the line between a site and the core. Its ends report packets that are too
+    /// big by ICMP.
+    pub fn limit_mtu(&self, site: u8, mtu: u16) {
+        self.core.shell(&format!("ip link set site{site} mtu {mtu}"));
+        self.sites[&site][0].shell(&format!("ip link set wan mtu {mtu}"));
+    }
+
+    /// Makes a site's routers forget their mappings and connections, as a reboot does.
+    pub fn flush_nat(&self, site: u8) {
+        self.sites[&site].iter().rev().skip(1).for_each(access::flush_router);
+    }
+
+    /// Replaces a site's public IPv4 addresses with `198.18.site.host`, and returns that.
+    /// [`Self::ip`] and the DNS keep the first address.
+    pub fn renumber(&self, site: u8, host: u8) -> IpAddr {
+        let address = ipv4(site, host);
+        self.sites[&site][0].shell(&format!(
+            "ip -4 addr flush dev wan; ip addr add {address}/24 dev wan
+             ip route replace default via {CORE_V4} dev wan onlink"
+        ));
+        address.into()
     }
 
     /// Drops the packets from one site to another.

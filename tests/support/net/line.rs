@@ -1,0 +1,169 @@
+//! Delay, bottlenecks and capture without netem, which not every kernel has: the core routes
+//! forwarded packets into a TUN device, and a thread writes each one back when it is due.
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, Read as _, Write as _},
+    os::{fd::AsRawFd as _, unix::fs::OpenOptionsExt as _},
+    sync::{Arc, Mutex},
+    thread,
+    time::{Duration, Instant},
+};
+
+use emnetchain::clock;
+use tokio::{io::unix::AsyncFd, sync::oneshot, time::sleep_until};
+
+use super::{
+    super::Chance,
+    Host,
+    capture::{Capture, Packet, Tap},
+};
+
+/// Packets from the device itself and from the core's own programs take the direct route.
+const ROUTES: &str = "
+    ip link set wire txqueuelen 10000 up
+    for family in -4 -6; do
+        ip $family route add default dev wire table 100
+        ip $family rule add priority 10 iif wire table main
+        ip $family rule add priority 11 iif lo table main
+        ip $family rule add priority 12 table 100
+    done
+";
+
+/// The most packets that are read before those that are due are written.
+const READ_BATCH: usize = 64;
+
+/// A line of limited rate behind a drop-tail queue.
+#[derive(Clone, Copy, Debug)]
+pub struct Bottleneck {
+    /// The rate, counting IP headers.
+    pub bits_per_second: u64,
+    /// The longest wait in the queue. A packet that would wait longer is dropped.
+    pub queue: Duration,
+    /// The share of packets that are lost at random before the queue, from 0 to 1.
+    pub loss: f64,
+}
+
+#[derive(Debug, Default)]
+struct SiteLine {
+    delay: Duration,
+    /// With the time at which its queue will be empty.
+    bottleneck: Option<(Bottleneck, Instant)>,
+}
+
+#[derive(Debug)]
+struct State {
+    sites: Vec<SiteLine>,
+    taps: Vec<Tap>,
+    chance: Chance,
+}
+
+impl State {
+    /// Returns when a packet arrives, unless it is dropped.
+    fn admit(&mut self, packet: &Packet, now: Instant) -> Option<Instant> {
+        self.taps.retain(|tap| tap.record(packet));
+        let [from, to] = packet.sites().map(usize::from);
+        let delay = self.sites[from].delay + self.sites[to].delay;
+        let Some((line, empty_at)) = &mut self.sites[to].bottleneck else {
+            return Some(now + delay);
+        };
+        let is_lost = (self.chance.next() as f64) < line.loss * u64::MAX as f64;
+        if is_lost || *empty_at > now + line.queue {
+            return None;
+        }
+        let nanos = packet.bytes().len() as u64 * 8_000_000_000 / line.bits_per_second;
+        *empty_at = now.max(*empty_at) + Duration::from_nanos(nanos);
+        Some(*empty_at + delay)
+    }
+}
+
+/// The lines of all sites. They carry packets until this is dropped.
+#[derive(Debug)]
+pub(super) struct Lines {
+    state: Arc<Mutex<State>>,
+    _stop: oneshot::Sender<()>,
+}
+
+impl Lines {
+    pub(super) fn start(core: &Host) -> Self {
+        let device = core.within(open_device);
+        let state = Arc::new(Mutex::new(State {
+            sites: (0..=u8::MAX).map(|_| SiteLine::default()).collect(),
+            taps: Vec::new(),
+            chance: Chance::from_seed(Chance::given_seed().unwrap_or_else(Chance::any_seed)),
+        }));
+        let (_stop, stopped) = oneshot::channel();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let forwarding = forward(device, Arc::clone(&state), stopped);
+        thread::spawn(move || {
+            // A busy machine should not lengthen the line. On Linux this affects one thread.
+            let _ = rustix::process::nice(-15);
+            runtime.block_on(forwarding);
+        });
+        core.shell(ROUTES);
+        Self { state, _stop }
+    }
+
+    pub(super) fn set_delay(&self, site: u8, one_way: Duration) {
+        self.state.lock().unwrap().sites[usize::from(site)].delay = one_way;
+    }
+
+    pub(super) fn set_bottleneck(&self, site: u8, bottleneck: Bottleneck) {
+        let empty = Some((bottleneck, clock::now()));
+        self.state.lock().unwrap().sites[usize::from(site)].bottleneck = empty;
+    }
+
+    pub(super) fn capture(&self, site: u8) -> Capture {
+        let (capture, tap) = Capture::new(site);
+        self.state.lock().unwrap().taps.push(tap);
+        capture
+    }
+}
+
+async fn forward(device: File, state: Arc<Mutex<State>>, mut stopped: oneshot::Receiver<()>) {
+    #[allow(unsafe_code, reason = "tokio has no safe way to poll a device")]
+    // SAFETY: a `File` owns its descriptor until it is dropped.
+    let device = unsafe { AsyncFd::register(device) }.unwrap();
+    // The count keeps packets that are due at the same instant apart, and in order.
+    let (mut queue, mut count) = (BTreeMap::<_, Packet>::new(), 0_u64);
+    let mut buffer = vec![0; 1 << 16];
+    loop {
+        let now = clock::now();
+        while let Some(first) = queue.first_entry().filter(|first| *first.key() <= (now, count)) {
+            // A packet that the kernel refuses is lost, as on any line.
+            let _ = device.get_ref().write(first.remove().bytes());
+        }
+        let due = queue.first_key_value().map(|((due, _), _)| *due);
+        let mut ready = tokio::select! {
+            _ = &mut stopped => return,
+            () = sleep_until(due.unwrap_or(now).into()), if due.is_some() => continue,
+            ready = device.readable() => ready.unwrap(),
+        };
+        let mut state = state.lock().unwrap();
+        for _ in 0..READ_BATCH {
+            let Ok(length) = ready.try_io(|it| it.get_ref().read(&mut buffer)) else { break };
+            let packet = Packet::new(&buffer[..length.unwrap()]);
+            if let Some(due) = state.admit(&packet, clock::now()) {
+                count += 1;
+                queue.insert((due, count), packet);
+            }
+        }
+    }
+}
+
+#[allow(unsafe_code, reason = "a TUN device is created by an ioctl")]
+fn open_device() -> File {
+    let mut options = File::options();
+    options.read(true).write(true).custom_flags(libc::O_NONBLOCK);
+    let device = options.open("/dev/net/tun").expect("the kernel has TUN devices");
+    // An `ifreq`: the name, then the flags.
+    let mut request = [0_u8; size_of::<libc::ifreq>()];
+    request[..4].copy_from_slice(b"wire");
+    let flags = (libc::IFF_TUN | libc::IFF_NO_PI) as u16;
+    request[libc::IFNAMSIZ..][..2].copy_from_slice(&flags.to_ne_bytes());
+    // SAFETY: the kernel copies one `ifreq` from and to the buffer, which has that size.
+    let result = unsafe { libc::ioctl(device.as_raw_fd(), libc::TUNSETIFF, request.as_mut_ptr()) };
+    assert_eq!(result, 0, "TUNSETIFF: {}", io::Error::last_os_error());
+    device
+}
