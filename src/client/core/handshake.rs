@@ -43,7 +43,9 @@ impl Core {
 
     pub(super) fn handle_hello(&mut self, servers: Vec<HostPort>, reflectors: Vec<HostPort>) {
         self.learn_servers(servers);
-        self.learn_reflectors(reflectors);
+        if let Some(current) = self.failover.current() {
+            self.learn_reflectors(reflectors, current);
+        }
         let welcome_by = self.now + self.failover.welcome_timeout();
         (self.session.is_v2, self.session.phase) =
             (true, SessionPhase::AwaitingWelcome { welcome_by });
@@ -71,8 +73,8 @@ impl Core {
         self.session.servers = servers;
     }
 
-    fn learn_reflectors(&mut self, mut reflectors: Vec<HostPort>) {
-        let Some(current) = self.failover.current() else { return };
+    /// Takes the STUN servers that the instance at `current` has advertised.
+    pub(super) fn learn_reflectors(&mut self, mut reflectors: Vec<HostPort>, current: SocketAddr) {
         // An instance behind a 1:1 NAT knows its port, but only its private address.
         let same_host = reflectors.iter().map(|at| HostPort::of((current.ip(), at.port).into()));
         let mut same_host: Vec<_> = same_host.collect();

@@ -10,10 +10,7 @@ use super::{Action, Core, PARTS, session::SessionPhase, side::ALONE_LINGER};
 use crate::{
     base::ids::Part,
     client::event::{Event, Trouble},
-    wire::{
-        link::LinkPayload,
-        v2::client::{Beyond, NodeRequest},
-    },
+    wire::v2::client::{Beyond, NodeRequest},
 };
 
 /// Timeout for BYE, which the service sends once the leave is durable.
@@ -108,7 +105,7 @@ impl Core {
             {
                 if mode == CloseMode::Detach {
                     // A leave datagram would make the neighbours close the gap before a restart.
-                    self.shutdown = ShutdownState::Closed;
+                    self.stop();
                 } else if self.session.phase == SessionPhase::Established {
                     self.send_request(NodeRequest::Leave.encode());
                     self.shutdown = ShutdownState::AwaitingBye { by: now + BYE_TIMEOUT };
@@ -122,11 +119,11 @@ impl Core {
                 self.notify_neighbours();
             }
             ShutdownState::Notifying { sent: LEAVE_COPIES, next_at } if now >= next_at => {
-                self.shutdown = ShutdownState::Closed;
+                self.stop();
             }
             ShutdownState::Notifying { sent, next_at } if now >= next_at => {
                 for part in PARTS {
-                    self.transmit(part, LinkPayload::Leave(self.leave_id));
+                    self.send_leave(part, self.leave_id);
                 }
                 let next_at = now + LEAVE_INTERVAL;
                 self.shutdown = ShutdownState::Notifying { sent: sent + 1, next_at };
@@ -138,6 +135,11 @@ impl Core {
             | ShutdownState::Closed => return,
         }
         self.drive_shutdown();
+    }
+
+    fn stop(&mut self) {
+        PARTS.into_iter().for_each(|part| self.release_link(part));
+        self.shutdown = ShutdownState::Closed;
     }
 
     /// Returns whether the application may still send.

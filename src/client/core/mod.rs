@@ -1,5 +1,5 @@
-//! The node's protocol logic, as a sans-IO state machine. [`Core::handle_input`] takes an event and
-//! the current time, and returns the actions to perform; [`Core::poll_timeout`] returns the next
+//! The node's protocol logic, as a sans-IO state machine. [`Core::handle`] takes an event and the
+//! current time, [`Core::drive`] returns the actions to perform, and [`Core::poll_timeout`] the next
 //! deadline. Sockets, the clock and randomness are the caller's.
 //!
 //! Each side of a node is in one of three states, in either protocol:
@@ -18,8 +18,9 @@
 //! | Lost | RECONNECT, on its own connection | LOST |
 //!
 //! `stun` discovers the public addresses. `connector`, `handshake` and `failover` find a working
-//! instance, and `outage` speeds that up after a network outage. `link` is the UDP protocol between
-//! neighbours, `delivery` accounts for their messages, and `leave` shuts the node down.
+//! instance, and `outage` speeds that up after a network outage. `preflight` shortens the join
+//! where UDP is blocked. `link` has the protocols between neighbours, `delivery` accounts for their
+//! messages, and `leave` shuts the node down.
 
 pub(super) mod connector;
 mod delivery;
@@ -29,6 +30,7 @@ mod leave;
 mod legacy;
 pub(super) mod link;
 mod outage;
+mod preflight;
 mod reachability;
 mod service;
 mod session;
@@ -39,7 +41,7 @@ mod tests;
 
 use std::{
     io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -51,23 +53,26 @@ use self::{
     failover::Failover,
     leave::ShutdownState,
     link::{
-        auth::NodeKey,
-        state::PeerLink,
-        window::{DeliveryReceipt, ReliableMessage},
+        LinkOptions,
+        datagram::auth::NodeKey,
+        queue::{DeliveryReceipt, ReliableMessage},
+        quic::IdentityKey,
+        turn::RelayTransport,
     },
+    preflight::Preflight,
     session::ClientSession,
     side::{NodeSide, NodeSideState},
     stun::ServiceRoute,
 };
 use super::{
-    event::{Event, Status, Trouble},
+    event::{Event, LinkInfo, Status, Trouble},
     url::{HostPort, ServiceUrl},
 };
 use crate::{
     base::ids::Part,
     wire::{
         Object, WireError,
-        link::{BroadcastId, Datagram, LeaveId, LinkPayload},
+        link::{BroadcastId, LeaveId},
         v2::client::Credentials,
     },
 };
@@ -107,6 +112,12 @@ pub(super) enum Input<'a> {
     Send { part: Part, bytes: &'a [u8], reliable: bool },
     /// The result of [`Action::Discover`].
     Discovered(io::Result<ServiceRoute>),
+    /// The host's own addresses, found with each [`Action::Discover`].
+    Interfaces(Vec<IpAddr>),
+    /// A datagram, or a piece of the stream, arrived from a relay.
+    RelayReceived { channel: u64, bytes: &'a [u8] },
+    /// The socket or connection to a relay has failed.
+    RelayClosed { channel: u64, why: String },
     /// The deadline from [`Core::poll_timeout`] has passed. Spurious timeouts are harmless.
     Timeout,
 }
@@ -136,6 +147,19 @@ pub(super) enum Action {
     Transmit { part: Part, to: SocketAddr, bytes: Vec<u8> },
     /// Deliver an event to the application.
     Emit(Event),
+    /// Tell the application how a link runs.
+    EmitLink { part: Part, info: LinkInfo },
+    /// Send datagrams of `segment_size` bytes each, except for a shorter last one.
+    TransmitBatch { part: Part, to: SocketAddr, bytes: Vec<u8>, segment_size: usize },
+    /// Send a datagram that passes this node's NATs, and expires before it reaches the neighbour's.
+    OpenNat { part: Part, to: SocketAddr },
+    /// Open a socket or connection to a relay, and report [`Input::RelayReceived`] and
+    /// [`Input::RelayClosed`].
+    OpenRelay { channel: u64, server: SocketAddr, transport: RelayTransport },
+    /// Send a TURN message.
+    WriteRelay { channel: u64, bytes: Vec<u8> },
+    /// Close a socket or connection to a relay.
+    CloseRelay(u64),
 }
 
 /// The parts of a node's identity that are fixed for its lifetime.
@@ -151,6 +175,10 @@ pub(super) struct Core {
     head: NodeSide,
     service: ServiceUrl,
     key: NodeKey,
+    identity: IdentityKey,
+    pub(super) link_options: LinkOptions,
+    interfaces: Vec<IpAddr>,
+    preflight: Preflight,
     /// The connection to the chain server, and the sockets that the last CONNECT announced.
     connector: Connector,
     announced: Option<[SocketAddr; 2]>,
@@ -165,6 +193,8 @@ pub(super) struct Core {
     isolated_until: Option<Instant>,
     /// While set, no messages are accepted from neighbours.
     pub(super) is_reader_behind: bool,
+    /// The number of reliable messages that fast links may deliver before the caller raises it.
+    pub(super) reader_room: usize,
     /// The number of replies to a legacy CONNECT, and whether one introduced a head neighbour.
     legacy_replies: u32,
     is_head_introduced: bool,
@@ -206,6 +236,10 @@ impl Core {
             head: NodeSide::new(head, now),
             service,
             key: identity.key,
+            identity: IdentityKey::new(random_bytes(&mut rng)),
+            link_options: LinkOptions::default(),
+            interfaces: Vec::new(),
+            preflight: Preflight::default(),
             connector: Connector::default(),
             announced: None,
             failover: Failover::default(),
@@ -214,6 +248,7 @@ impl Core {
             slow_lookup_at: None,
             isolated_until: None,
             is_reader_behind: false,
+            reader_room: usize::MAX,
             legacy_replies: 0,
             is_head_introduced: false,
             session: ClientSession::new(identity.credentials, seq, now),
@@ -232,8 +267,15 @@ impl Core {
         }
     }
 
-    /// Processes an input, and returns the actions to perform, in order.
-    pub(super) fn handle_input(&mut self, input: Input<'_>, now: Instant) -> Vec<Action> {
+    /// Processes one input, and returns the actions to perform.
+    #[cfg(test)]
+    fn handle_input(&mut self, input: Input<'_>, now: Instant) -> Vec<Action> {
+        self.handle(input, now);
+        self.drive(now)
+    }
+
+    /// Processes an input. [`Self::drive`] must follow, once for a whole batch of inputs.
+    pub(super) fn handle(&mut self, input: Input<'_>, now: Instant) {
         self.now = now;
         match input {
             Input::Broadcast(bytes) => {
@@ -262,16 +304,24 @@ impl Core {
                 let message = ReliableMessage { broadcast: None, bytes: bytes.into() };
                 self.side(part).enqueue(message, None, now);
             }
-            Input::Send { part, bytes, reliable: false } => {
-                let link = self.side(part).link().filter(|link| !link.is_congested());
-                if let Some(number) = link.map(PeerLink::next_unreliable_number) {
-                    self.transmit(part, LinkPayload::Unreliable { number, bytes });
-                }
-            }
+            Input::Send { part, bytes, reliable: false } => self.send_unreliable(part, bytes),
             Input::Discovered(route) => self.handle_discovered(route),
+            Input::Interfaces(interfaces) => self.interfaces = interfaces,
+            Input::RelayReceived { channel, bytes } => {
+                self.ice_links().for_each(|link| link.handle_relay_bytes(channel, bytes, now));
+            }
+            Input::RelayClosed { channel, why } => {
+                self.ice_links().for_each(|link| link.handle_relay_closed(channel, &why));
+            }
             Input::Timeout => {}
         }
+    }
+
+    /// Handles the timeouts that are due, and returns the actions to perform, in order.
+    pub(super) fn drive(&mut self, now: Instant) -> Vec<Action> {
+        self.now = now;
         if self.shutdown.is_open() {
+            PARTS.into_iter().for_each(|part| self.receive_from_ice_link(part));
             PARTS.into_iter().for_each(|part| self.deliver(part, false));
             PARTS.into_iter().for_each(|part| self.drive_link(part));
             self.drive_service();
@@ -293,6 +343,11 @@ impl Core {
         Status { head, tail, id: self.id.clone(), trouble }
     }
 
+    /// Returns how the links of tail and head run.
+    pub(super) fn links(&self) -> [Option<LinkInfo>; 2] {
+        [self.tail.link_info(), self.head.link_info()]
+    }
+
     /// Emits a trouble of one side. The last event always matches [`Self::status`].
     fn report(&mut self, trouble: Arc<Trouble>) {
         let (status, trouble) = (self.status(), Some(trouble));
@@ -305,20 +360,19 @@ impl Core {
     /// Returns when [`Input::Timeout`] is next due.
     pub(super) fn poll_timeout(&self) -> Instant {
         let mut times = vec![self.connector.poll_timeout(), self.slow_lookup_at];
+        times.push(self.preflight.poll_timeout());
         times.extend(self.shutdown.deadlines());
         times.extend(self.session.deadlines());
         for side in [&self.tail, &self.head] {
             times.push(side.stun.poll_timeout());
             times.extend(side.deadlines());
+            times.push(side.needs_discovery().then_some(self.discover_at));
             match &side.state {
-                NodeSideState::Linked(link) => {
-                    times.extend([Some(link.poll_timeout()), side.outgoing.poll_timeout()]);
-                }
-                NodeSideState::Joining => times.push(Some(self.discover_at)),
+                NodeSideState::Linked(link) => times.extend(link.deadlines()),
+                NodeSideState::Joining => {}
                 NodeSideState::Lost(_) => {
                     let again = side.connector.connected_at().map(|since| since + REJOIN_TIMEOUT);
-                    times.extend([side.connector.poll_timeout(), again, Some(self.discover_at)]);
-                    times.push(side.next_lost_at);
+                    times.extend([side.connector.poll_timeout(), again, side.next_lost_at]);
                 }
             }
         }
@@ -338,22 +392,10 @@ impl Core {
     fn jitter(&mut self) -> f64 {
         f64::from((self.rng)() as u32) / f64::from(u32::MAX)
     }
+}
 
-    /// Sends a datagram to this side's neighbour, if there is one.
-    fn transmit(&mut self, part: Part, payload: LinkPayload<'_>) {
-        let Some(link) = self.side(part).link() else { return };
-        // Until the neighbour's tag is known, it would accept only hellos and their replies.
-        if link.remote.is_some()
-            || matches!(payload, LinkPayload::HelloAck(_) | LinkPayload::Hello(_))
-        {
-            let bytes = link.sign(Datagram { to: link.tag(), payload });
-            let to = link.peer.socket;
-            self.actions.push(Action::Transmit { part, to, bytes });
-        }
-    }
-
-    /// Returns the microseconds since the node started.
-    fn micros(&self) -> u64 {
-        u64::try_from(self.now.duration_since(self.started_at).as_micros()).unwrap_or(u64::MAX)
-    }
+fn random_bytes(rng: &mut RandomSource) -> [u8; 32] {
+    let mut bytes = [0; 32];
+    bytes.chunks_mut(16).for_each(|chunk| chunk.copy_from_slice(&rng().to_be_bytes()));
+    bytes
 }

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{Action, Core, NodeSideState};
+use super::{Action, Core, NodeSideState, link::NeighbourLink};
 use crate::{
     base::ids::{Endpoint, Part},
     client::event::{Event, PeerInfo, Trouble},
@@ -32,14 +32,23 @@ impl Core {
     /// Handles NONE for a side that is not up. A neighbour that may not send to our address rejects
     /// the link before our own timeout, so this is the only chance to report it.
     pub(super) fn withdraw_introduction(&mut self, part: Part, beyond: Beyond) {
+        self.release_link(part);
         let side = self.side(part);
         let state = std::mem::replace(&mut side.state, NodeSideState::Joining);
         let (NodeSideState::Linked(link), Some(own)) = (state, side.stun.address()) else {
             return;
         };
-        let (own, peer) = (own.ip(), link.peer.socket.ip());
-        if beyond == Beyond::Nodes || (is_private(own) && !is_private(peer)) {
-            self.report_unreachable(part, &link.peer, likely_cause(own, peer));
+        let (own, peer) = (own.ip(), link.peer().socket.ip());
+        match link {
+            NeighbourLink::Datagram(link)
+                if beyond == Beyond::Nodes || (is_private(own) && !is_private(peer)) =>
+            {
+                self.report_unreachable(part, &link.peer, likely_cause(own, peer));
+            }
+            NeighbourLink::Ice(link) if beyond == Beyond::Nodes => {
+                self.report_unreachable(part, &link.peer, &link.likely_cause());
+            }
+            NeighbourLink::Datagram(_) | NeighbourLink::Ice(_) => {}
         }
     }
 

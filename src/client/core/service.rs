@@ -6,7 +6,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use super::{
     Action, Core, DISCOVERY_INTERVAL, NodeSideState, PARTS,
     connector::{Alternatives, ConnectionId},
-    link::state::PeerLink,
+    link::{NeighbourLink, datagram::state::PeerLink},
     reachability::likely_cause,
     session::SessionPhase,
     stun::ServiceRoute,
@@ -54,7 +54,7 @@ impl Core {
         for part in PARTS {
             let (now, random) = (self.now, (self.rng)());
             let side = self.side(part);
-            if !side.is_up() {
+            if !side.is_up() || side.needs_discovery() {
                 side.stun.start(&route, random, now);
             }
         }
@@ -82,7 +82,7 @@ impl Core {
     /// Runs address discovery and the protocol in use.
     pub(super) fn drive_service(&mut self) {
         let now = self.now;
-        let is_waiting = !self.tail.is_linked() || !self.head.is_linked();
+        let is_waiting = self.tail.needs_discovery() || self.head.needs_discovery();
         if is_waiting && self.discover_at <= now {
             // Jitter of up to a third keeps nodes from querying in step.
             self.discover_at = now + DISCOVERY_INTERVAL.mul_f64(1.0 + self.jitter() / 3.0);
@@ -96,6 +96,7 @@ impl Core {
             self.set_service_trouble(Some(Trouble::new(text)));
         }
         self.handle_handshake_timeout();
+        self.drive_preflight();
         let sockets = [&self.tail, &self.head].map(|side| side.stun.address());
         let [Some(tail), Some(head)] = sockets else { return };
         if self.session.is_v2 {
@@ -135,6 +136,7 @@ impl Core {
         alternatives: Alternatives,
     ) {
         let now = self.now;
+        self.preflight.handle_connected(connection, at);
         let all = [&mut self.connector, &mut self.tail.connector, &mut self.head.connector];
         all.into_iter().for_each(|connector| connector.handle_connected(connection, now));
         if self.connector.connection() == Some(connection) {
@@ -160,6 +162,9 @@ impl Core {
         if self.connector.connection() == Some(connection) {
             return self.handle_server_message(decoded);
         }
+        if self.preflight.connection() == Some(connection) {
+            return self.handle_preflight_reply(decoded.ok());
+        }
         for part in PARTS {
             if let (Some(pending), Ok(reply)) = (self.side(part).connector.connection(), &decoded)
                 && pending == connection
@@ -172,6 +177,9 @@ impl Core {
     /// Handles the end of a connection. `why` is set if it was never established.
     pub(super) fn handle_disconnected(&mut self, connection: ConnectionId, why: Option<String>) {
         let (now, jitter) = (self.now, self.jitter());
+        if self.preflight.connection() == Some(connection) {
+            return self.handle_preflight_reply(None);
+        }
         if self.connector.connection() == Some(connection) {
             self.connector.end(now, jitter);
             let phase = std::mem::replace(&mut self.session.phase, SessionPhase::Idle);
@@ -208,8 +216,8 @@ impl Core {
         self.set_service_trouble(Some(trouble));
     }
 
-    /// Starts a link to the neighbour that the service introduced. Returns false if it is unsafe to
-    /// send to that neighbour.
+    /// Starts a link in the datagram protocol to the neighbour that the service introduced. Returns
+    /// false if it is unsafe to send to that neighbour.
     pub(super) fn start_link(&mut self, part: Part, peer: PeerInfo) -> bool {
         let Some([tail, head]) = self.announced else { return false };
         let socket = peer.socket;
@@ -221,7 +229,9 @@ impl Core {
             return false;
         }
         self.set_beyond(part, Beyond::Nodes);
-        let obstacle = if is_usable {
+        let obstacle = if self.link_options.requires_encryption {
+            Some("this node requires encryption, which that node or the service does not support")
+        } else if is_usable {
             self.key.is_weak_with(&peer.key.0).then_some("its X25519 key gives an all-zero secret")
         } else {
             Some(likely_cause(head.ip(), socket.ip()))
@@ -233,7 +243,7 @@ impl Core {
             return false;
         }
         let peer = Arc::new(peer);
-        if let Some(link) = self.side(part).link()
+        if let Some(link) = self.side(part).datagram_link()
             && link.peer.socket == socket
             && (link.peer.key == peer.key || link.link_key.is_none() || peer.key.0.is_empty())
         {
@@ -246,13 +256,14 @@ impl Core {
         // 0 stands for an unknown tag.
         let (now, local_tag) = (self.now, Tag((self.rng)() as u64 | 1));
         let link = PeerLink::new(peer, local_tag, &self.key, now);
-        self.side(part).state = NodeSideState::Linked(Box::new(link));
+        self.side(part).start_link(NeighbourLink::Datagram(Box::new(link)), now);
         true
     }
 
     /// Marks a side as lost, under a random repair id that no other node knows.
     pub(super) fn mark_lost(&mut self, part: Part) {
         let id = LeaveId((self.rng)());
+        self.release_link(part);
         self.side(part).state = NodeSideState::Lost(id);
     }
 }

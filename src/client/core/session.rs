@@ -145,7 +145,7 @@ impl Core {
         };
         self.session.pong_by = None;
         match ServerUpdate::parse(&object) {
-            Some(ServerUpdate::Hello { ping, servers, reflectors })
+            Some(ServerUpdate::Hello { ping, servers, reflectors, .. })
                 if self.service.scheme != Scheme::Legacy =>
             {
                 self.session.ping_interval = Duration::from_secs_f64(ping).max(PING_INTERVAL_MIN);
@@ -189,12 +189,20 @@ impl Core {
                 );
             }
             ServerUpdate::Link { part, link, peer, beyond } => {
-                self.handle_link_update(part, link, peer.map(peer_info), beyond);
+                let peer = peer.map(|peer| (peer_info(peer), peer.has_ice));
+                self.handle_link_update(part, link, peer, beyond);
             }
+            ServerUpdate::Relay { part, link, offer } if self.side(part).link_number == link => {
+                self.handle_relay_offer(part, offer);
+            }
+            ServerUpdate::Signal { part, link, data } if self.side(part).link_number == link => {
+                self.handle_signal(part, data);
+            }
+            ServerUpdate::Relay { .. } | ServerUpdate::Signal { .. } => {}
             ServerUpdate::Suspect { part, link } => {
                 let side = self.side(part);
                 if side.link_number == link {
-                    side.link().into_iter().for_each(|link| link.send_hello_now(now));
+                    side.link().into_iter().for_each(|link| link.suspect(now));
                 }
             }
             ServerUpdate::Welcome { id } => self.handle_welcome(&plain(id)),
@@ -210,6 +218,7 @@ impl Core {
         let is_new = self.id.as_deref() != Some(id);
         for side in [&mut self.tail, &mut self.head] {
             side.awaits_update = true;
+            side.ice_link().into_iter().for_each(|link| link.handle_new_session(self.now));
             // A service that assigned a new id has its own link numbers.
             side.link_number = if is_new { 0 } else { side.link_number };
         }
@@ -220,12 +229,12 @@ impl Core {
         self.set_service_trouble(None);
     }
 
-    /// Handles CONNECT or NONE for one side.
+    /// Handles CONNECT or NONE for one side. A neighbour comes with whether the link uses ICE.
     fn handle_link_update(
         &mut self,
         part: Part,
         link: u64,
-        peer: Option<PeerInfo>,
+        peer: Option<(PeerInfo, bool)>,
         beyond: Beyond,
     ) {
         let now = self.now;
@@ -240,16 +249,16 @@ impl Core {
         match peer {
             // The service does not know yet that this neighbour is lost.
             Some(_) if is_known && !side.is_linked() => self.mark_lost(part),
-            Some(peer) => {
-                if !self.start_link(part, peer) && !self.side(part).is_up() {
+            Some((peer, has_ice)) => {
+                if has_ice {
+                    self.start_ice_link(part, peer);
+                } else if !self.start_link(part, peer) && !self.side(part).is_up() {
                     self.mark_lost(part);
                 }
-                if !is_known {
-                    self.side(part).link().into_iter().for_each(|it| it.reset_timeout(now));
-                }
+                self.side(part).link().into_iter().for_each(|it| it.reintroduce(!is_known, now));
             }
             // Keep a working link until a new neighbour replaces it.
-            None if side.is_up() => side.link().into_iter().for_each(|it| it.send_hello_now(now)),
+            None if side.is_up() => side.link().into_iter().for_each(|it| it.suspect(now)),
             None => self.withdraw_introduction(part, beyond),
         }
         self.set_beyond(part, beyond);
@@ -304,6 +313,9 @@ impl Core {
                 }
             }
         }
+        for part in PARTS {
+            self.send_link_requests(part);
+        }
         if self.session.ping_at <= now {
             self.session.ping_at = now + self.session.ping_interval;
             self.session.pong_by.get_or_insert(now + PONG_TIMEOUT);
@@ -320,13 +332,13 @@ impl Core {
 }
 
 /// Parses advertised addresses, skipping invalid entries.
-fn parse_advertised(addresses: &[String]) -> Vec<HostPort> {
+pub(super) fn parse_advertised(addresses: &[String]) -> Vec<HostPort> {
     let valid = addresses.iter().filter_map(|text| HostPort::parse(text, "", 0).ok());
     valid.filter(|at| at.port != 0).take(ADVERTISED_MAX).collect()
 }
 
 /// Sanitises the fields that applications print. `data` is opaque, and passed on unchanged.
-fn peer_info(IntroducedPeer { socket, id, name, key, data }: IntroducedPeer<'_>) -> PeerInfo {
+fn peer_info(IntroducedPeer { socket, id, name, key, data, .. }: IntroducedPeer<'_>) -> PeerInfo {
     PeerInfo {
         socket,
         id: plain(id),
@@ -350,7 +362,8 @@ mod tests {
     #[test]
     fn a_name_is_sanitised_and_data_is_not() {
         let (socket, name) = ("192.0.2.9:7".parse().unwrap(), "\u{1b}[31mbob");
-        let peer = peer_info(IntroducedPeer { socket, id: "n5", name, key: "k", data: "a\nb" });
+        let (id, key, data) = ("n5", "k", "a\nb");
+        let peer = peer_info(IntroducedPeer { socket, id, name, key, data, has_ice: false });
         assert_eq!(peer.to_string(), "\u{fffd}[31mbob (192.0.2.9:7)");
         assert_eq!((&peer.id[..], &peer.key.0[..], &peer.data[..]), ("n5", "k", "a\nb"));
     }

@@ -9,14 +9,16 @@ use std::{
 use super::{
     connector::Connector,
     link::{
-        state::PeerLink,
-        window::{DeliveryReceipt, ReliableMessage, SendWindow},
+        NeighbourLink,
+        datagram::state::PeerLink,
+        ice::IceLink,
+        queue::{DeliveryReceipt, ReliableMessage, SendQueue},
     },
     stun::StunClient,
 };
 use crate::{
     base::limits::LINK_DELIVERY_TIMEOUT,
-    client::event::{Neighbour, Trouble},
+    client::event::{LinkInfo, Neighbour, Trouble},
     wire::{link::LeaveId, v2::client::Beyond},
 };
 
@@ -31,7 +33,9 @@ pub(super) const ALONE_LINGER: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) struct NodeSide {
     pub(super) state: NodeSideState,
-    pub(super) outgoing: SendWindow,
+    /// When the current or last link was introduced.
+    pub(super) linked_at: Instant,
+    pub(super) outgoing: SendQueue,
     pub(super) beyond: Beyond,
     /// The end of the wait for the first or next neighbour: for senders, and for a flush.
     send_deadline: Instant,
@@ -57,16 +61,17 @@ pub(super) struct NodeSide {
 #[derive(Debug)]
 pub(super) enum NodeSideState {
     Joining,
-    Linked(Box<PeerLink>),
+    Linked(NeighbourLink),
     Lost(LeaveId),
 }
 
 impl NodeSide {
     pub(super) fn new(port: u16, now: Instant) -> Self {
         let (stun, connector) = (StunClient::new(port), Connector::default());
-        let (state, outgoing) = (NodeSideState::Joining, SendWindow::default());
+        let (state, outgoing) = (NodeSideState::Joining, SendQueue::default());
         Self {
             state,
+            linked_at: now,
             outgoing,
             beyond: Beyond::Nodes,
             send_deadline: now + LINK_DELIVERY_TIMEOUT,
@@ -83,10 +88,48 @@ impl NodeSide {
         }
     }
 
-    pub(super) fn link(&mut self) -> Option<&mut PeerLink> {
+    pub(super) fn start_link(&mut self, link: NeighbourLink, now: Instant) {
+        (self.state, self.linked_at) = (NodeSideState::Linked(link), now);
+    }
+
+    pub(super) fn link(&mut self) -> Option<&mut NeighbourLink> {
         match &mut self.state {
             NodeSideState::Linked(link) => Some(link),
             NodeSideState::Joining | NodeSideState::Lost(_) => None,
+        }
+    }
+
+    pub(super) fn datagram_link(&mut self) -> Option<&mut PeerLink> {
+        self.datagram_link_and_queue().map(|(link, _)| link)
+    }
+
+    pub(super) fn datagram_link_and_queue(&mut self) -> Option<(&mut PeerLink, &mut SendQueue)> {
+        let NodeSideState::Linked(NeighbourLink::Datagram(link)) = &mut self.state else {
+            return None;
+        };
+        Some((link, &mut self.outgoing))
+    }
+
+    pub(super) fn ice_link(&mut self) -> Option<&mut IceLink> {
+        self.ice_link_and_queue().map(|(link, _)| link)
+    }
+
+    pub(super) fn ice_link_and_queue(&mut self) -> Option<(&mut IceLink, &mut SendQueue)> {
+        let NodeSideState::Linked(NeighbourLink::Ice(link)) = &mut self.state else { return None };
+        Some((link, &mut self.outgoing))
+    }
+
+    pub(super) fn link_info(&self) -> Option<LinkInfo> {
+        let NodeSideState::Linked(link) = &self.state else { return None };
+        link.info()
+    }
+
+    /// Returns whether STUN must keep the announced address fresh, because no link does.
+    pub(super) fn needs_discovery(&self) -> bool {
+        match &self.state {
+            NodeSideState::Linked(NeighbourLink::Datagram(_)) => false,
+            NodeSideState::Linked(NeighbourLink::Ice(link)) => link.bypasses_announced_address(),
+            NodeSideState::Joining | NodeSideState::Lost(_) => true,
         }
     }
 
@@ -96,9 +139,9 @@ impl NodeSide {
 
     pub(super) fn neighbour(&self) -> Neighbour {
         let NodeSideState::Linked(link) = &self.state else { return Neighbour::Missing };
-        let peer = Arc::clone(&link.peer);
-        match link.remote {
-            Some(remote) => Neighbour::Up { peer, round_trip: remote.round_trip },
+        let peer = Arc::clone(link.peer());
+        match link.round_trip() {
+            Some(round_trip) => Neighbour::Up { peer, round_trip },
             None => Neighbour::Greeted { peer },
         }
     }
@@ -106,7 +149,7 @@ impl NodeSide {
     /// Returns the latest round-trip time, if the link is up.
     pub(super) fn round_trip(&self) -> Option<Duration> {
         let NodeSideState::Linked(link) = &self.state else { return None };
-        Some(link.remote?.round_trip)
+        link.round_trip()
     }
 
     pub(super) fn is_up(&self) -> bool {

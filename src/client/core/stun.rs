@@ -105,6 +105,19 @@ impl StunClient {
         }
     }
 
+    /// Returns whether the first discovery is running, and no reflector has replied.
+    pub(super) fn is_unanswered(&self) -> bool {
+        self.address.is_none() && self.pending.as_ref().is_some_and(|it| it.text.is_none())
+    }
+
+    /// Asks once more, and falls back to the local address by `deadline`.
+    pub(super) fn hurry(&mut self, deadline: Instant, now: Instant) {
+        if let Some(pending) = &mut self.pending {
+            pending.send_at = now;
+            pending.fallback_at = pending.fallback_at.map(|at| at.min(deadline));
+        }
+    }
+
     /// Starts discovery. `random` supplies the transaction id.
     pub(super) fn start(&mut self, route: &ServiceRoute, random: u128, now: Instant) {
         let local = SocketAddr::new(route.local, self.port);

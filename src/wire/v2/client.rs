@@ -9,7 +9,7 @@ use std::{io, net::SocketAddr};
 use serde::{Deserialize as _, Serialize, Serializer, de::value::StrDeserializer};
 use serde_json::ser::Formatter;
 
-use super::{Code, PROBE_CAPABILITY, VERSION};
+use super::{Code, ICE_CAPABILITY, PROBE_CAPABILITY, VERSION};
 use crate::{
     base::ids::Part,
     wire::{Object, Value, link::LeaveId, object::INTEGER_MAX},
@@ -53,9 +53,7 @@ pub(crate) enum NodeRequest<'a> {
         tail: SocketAddr,
         v: u8,
         seq: u64,
-        /// The original implementation ends a field at its first comma, so a second entry needs a
-        /// check against its parser.
-        caps: [&'static str; 1],
+        caps: [&'static str; 2],
         #[serde(flatten)]
         credentials: &'a Credentials,
     },
@@ -65,6 +63,15 @@ pub(crate) enum NodeRequest<'a> {
     Lost { part: &'static str, link: u64 },
     /// Keeps the session alive.
     Ping,
+    /// Asks for HELLO without joining. The original implementation ignores it.
+    #[serde(rename = "PING")]
+    Preflight { v: u8, caps: [&'static str; 1] },
+    /// Reports how a link runs.
+    Path { part: &'static str, link: u64, relayed: bool },
+    /// Asks for the relay credentials of a link.
+    Relay { part: &'static str, link: u64 },
+    /// Passes a description to the neighbour on a link.
+    Signal { part: &'static str, link: u64, data: &'a str },
 }
 
 impl<'a> NodeRequest<'a> {
@@ -76,7 +83,11 @@ impl<'a> NodeRequest<'a> {
         seq: u64,
         credentials: &'a Credentials,
     ) -> Self {
-        Self::Connect { head, tail, v: VERSION, seq, caps: [PROBE_CAPABILITY], credentials }
+        Self::Connect { head, tail, v: VERSION, seq, caps: [PROBE_CAPABILITY, ICE_CAPABILITY], credentials }
+    }
+
+    pub(crate) fn preflight() -> Self {
+        Self::Preflight { v: VERSION, caps: [ICE_CAPABILITY] }
     }
 
     /// Returns the message as one line, newline included.
@@ -138,6 +149,34 @@ pub(crate) struct IntroducedPeer<'a> {
     pub(crate) name: &'a str,
     pub(crate) key: &'a str,
     pub(crate) data: &'a str,
+    /// Whether both ends have the `ice` capability.
+    pub(crate) has_ice: bool,
+}
+
+/// The relay and the credentials that an instance offers for one link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct OfferedRelay<'a> {
+    pub(crate) udp: &'a [String],
+    pub(crate) tcp: &'a [String],
+    /// The STUN port, if the relay is the instance itself; 0 if it has none.
+    pub(crate) own_port: Option<u16>,
+    /// User name and password of this end, and of the neighbour.
+    pub(crate) own: [&'a str; 2],
+    pub(crate) peer: [&'a str; 2],
+}
+
+impl<'a> OfferedRelay<'a> {
+    /// Returns the offer, or the reason for the refusal.
+    fn parse(object: &'a Object) -> Result<Self, &'a str> {
+        let text = |key| object.text(key).ok_or(object.text("why").unwrap_or_default());
+        Ok(Self {
+            udp: strings(object, "udp"),
+            tcp: strings(object, "tcp"),
+            own_port: object.integer("port").and_then(|port| port.try_into().ok()),
+            own: [text("user")?, text("pass")?],
+            peer: [text("peeruser")?, text("peerpass")?],
+        })
+    }
 }
 
 /// A server message that a client acts on. Intervals are in seconds, from 0 to [`SECONDS_MAX`].
@@ -149,13 +188,17 @@ pub(crate) enum ServerUpdate<'a> {
     /// A request failed. `retry_after` is set if the same request may succeed later.
     Error { code: &'a str, field: &'a str, text: &'a str, retry_after: Option<f64> },
     /// The server speaks protocol 2.
-    Hello { ping: f64, servers: &'a [String], reflectors: &'a [String] },
+    Hello { ping: f64, servers: &'a [String], reflectors: &'a [String], has_ice: bool },
     /// CONNECT or NONE: the current neighbour of a side, if it has one.
     Link { part: Part, link: u64, peer: Option<IntroducedPeer<'a>>, beyond: Beyond },
     /// This instance is shutting down.
     Move { servers: &'a [String], within: f64 },
     /// A neighbour has reported this node, which gets no new link until it responds.
     Probe,
+    /// The reply to RELAY: an offer, or the reason for a refusal.
+    Relay { part: Part, link: u64, offer: Result<OfferedRelay<'a>, &'a str> },
+    /// The neighbour's description of its end of a link.
+    Signal { part: Part, link: u64, data: &'a str },
     /// The neighbour has lost its connection to the service.
     Suspect { part: Part, link: u64 },
     /// The node is in its chain, under this id.
@@ -171,7 +214,8 @@ impl<'a> ServerUpdate<'a> {
             "BYE" => Self::Bye(object.text("id")?.parse().ok().map(LeaveId)),
             "CONNECT" => {
                 let [id, name, key, data] = ["peer", "name", "key", "data"].map(text);
-                let peer = IntroducedPeer { socket: object.neighbour()?, id, name, key, data };
+                let (socket, has_ice) = (object.neighbour()?, object.truth("ice") == Some(true));
+                let peer = IntroducedPeer { socket, id, name, key, data, has_ice };
                 Self::Link { part: part?, link: link?, peer: Some(peer), beyond: Beyond::Nodes }
             }
             "ERROR" => {
@@ -183,6 +227,7 @@ impl<'a> ServerUpdate<'a> {
                 ping: seconds(object, "ping"),
                 servers: strings(object, "servers"),
                 reflectors: strings(object, "udp"),
+                has_ice: strings(object, "caps").iter().any(|name| name == ICE_CAPABILITY),
             },
             "MOVE" => Self::Move {
                 servers: strings(object, "servers"),
@@ -197,6 +242,8 @@ impl<'a> ServerUpdate<'a> {
                 Self::Link { part: part?, link: link?, peer: None, beyond }
             }
             "PROBE" => Self::Probe,
+            "RELAY" => Self::Relay { part: part?, link: link?, offer: OfferedRelay::parse(object) },
+            "SIGNAL" => Self::Signal { part: part?, link: link?, data: object.text("data")? },
             "SUSPECT" => Self::Suspect { part: part?, link: link? },
             "WELCOME" => Self::Welcome { id: text("node") },
             _ => return None,

@@ -1,171 +1,218 @@
-//! The link protocol, which neighbours speak over UDP. This file handles a node's datagrams and
-//! link timers, and forwards broadcasts.
+//! Links between neighbours. This file has what both link protocols share: starting and ending a
+//! link, and delivering and forwarding its messages.
 //!
-//! - [`state`]: hole punching, heartbeats and failure detection for one link.
-//! - [`window`]: reliable, ordered delivery, and replay protection.
-//! - [`auth`]: key agreement and datagram authentication.
-//!
-//! [`crate::wire::link`] has the datagram format.
+//! - [`ice`]: finds a path to the neighbour, directly or through a [`turn`] relay.
+//! - [`quic`]: carries encrypted messages over that path.
+//! - [`datagram`]: the unencrypted protocol, for neighbours and services without ICE.
+//! - [`queue`]: the messages that no neighbour has accepted yet.
 
-pub(crate) mod auth;
-pub(super) mod state;
+pub(crate) mod datagram;
+pub(crate) mod ice;
+pub(crate) mod queue;
+pub(crate) mod quic;
 pub(crate) mod turn;
-pub(super) mod window;
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-use self::{state::LinkTimer, window::ReliableMessage};
+use self::{
+    datagram::state::PeerLink, ice::IceLink, queue::ReliableMessage, quic::TransportOptions,
+};
 use super::{Action, Core, connector::STABLE_AFTER};
 use crate::{
     base::ids::Part,
-    client::event::{Event, Loss},
-    wire::link::{BroadcastId, Datagram, HelloBody, LeaveId, LinkPayload},
+    client::event::{Event, LinkInfo, LinkPath, Loss, PeerInfo},
+    wire::link::{BroadcastId, LeaveId, LinkPayload},
 };
 
 /// The number of origins tracked for deduplicating broadcasts.
 const ORIGINS_MAX: usize = 256;
 
+/// The application's settings for its links.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LinkOptions {
+    pub(crate) transport: TransportOptions,
+    pub(crate) requires_encryption: bool,
+}
+
+/// A link to the neighbour that the service introduced.
+#[derive(Debug)]
+pub(crate) enum NeighbourLink {
+    Datagram(Box<PeerLink>),
+    Ice(Box<IceLink>),
+}
+
+impl NeighbourLink {
+    pub(crate) fn peer(&self) -> &Arc<PeerInfo> {
+        match self {
+            Self::Datagram(link) => &link.peer,
+            Self::Ice(link) => &link.peer,
+        }
+    }
+
+    /// Returns the latest round-trip time, if the link is up.
+    pub(crate) fn round_trip(&self) -> Option<Duration> {
+        match self {
+            Self::Datagram(link) => Some(link.remote?.round_trip),
+            Self::Ice(link) => link.round_trip(),
+        }
+    }
+
+    /// Returns how the link runs, if it is up.
+    pub(crate) fn info(&self) -> Option<LinkInfo> {
+        match self {
+            Self::Datagram(link) => {
+                link.remote.map(|_| LinkInfo { path: LinkPath::Direct, is_encrypted: false })
+            }
+            Self::Ice(link) => link.path().map(|path| LinkInfo { path, is_encrypted: true }),
+        }
+    }
+
+    /// Checks on the neighbour now, because the service suggests that it is gone.
+    pub(crate) fn suspect(&mut self, now: Instant) {
+        match self {
+            Self::Datagram(link) => link.send_hello_now(now),
+            Self::Ice(link) => link.suspect(now),
+        }
+    }
+
+    /// Handles another introduction of the same neighbour, which `is_new` if it has a new number.
+    pub(crate) fn reintroduce(&mut self, is_new: bool, now: Instant) {
+        match self {
+            Self::Datagram(link) if is_new => link.reset_timeout(now),
+            Self::Datagram(_) => {}
+            Self::Ice(link) => link.reintroduce(is_new, now),
+        }
+    }
+
+    pub(crate) fn deadlines(&self) -> Vec<Option<Instant>> {
+        match self {
+            Self::Datagram(link) => link.deadlines().into(),
+            Self::Ice(link) => link.deadlines(),
+        }
+    }
+
+    /// Takes the next reliable message, if it has arrived and `may_pass`.
+    fn take_message(
+        &mut self,
+        may_pass: impl FnOnce(&ReliableMessage) -> bool,
+    ) -> Option<ReliableMessage> {
+        match self {
+            Self::Datagram(link) => link.received.take(may_pass),
+            Self::Ice(link) => link.take_message(may_pass),
+        }
+    }
+}
+
 impl Core {
     pub(super) fn handle_datagram(&mut self, part: Part, from: SocketAddr, bytes: &[u8]) {
-        if self.side(part).stun.handle_datagram(from, bytes) {
-            return;
-        }
-        let (now, micros, leave_id) = (self.now, self.micros(), self.leave_id);
-        let own = self.side(part).stun.address().map(|own| own.ip());
-        let Some(link) = self.side(part).link().filter(|it| it.is_source(from, own)) else {
-            return;
-        };
-        let Some(bytes) = link.verify(bytes) else { return };
-        let Some(Datagram { to, payload }) = Datagram::parse(&bytes) else { return };
-        let is_ours = to == link.local_tag && link.is_new(payload, now);
-        if let LinkPayload::Hello(body) = payload {
-            if body.from == link.local_tag {
-                return; // our own hello, reflected by an attacker
-            }
-            // Answer even a hello without our tag, because that is how the neighbour learns it.
-            // This cannot amplify: the reply is as long as the hello, and goes only to the
-            // neighbour.
-            let own = HelloBody { from: link.local_tag, leave_id, ..body };
-            let mut replies = Vec::new();
-            if link.remote.is_some_and(|remote| remote.tag != body.from) {
-                // Either the neighbour restarted the link or this hello is stale. Its reply to ours
-                // decides, and must arrive before its first message, which may follow our ack at
-                // once.
-                replies.push(LinkPayload::Hello(HelloBody { time: link.stamp(micros), ..own }));
-            }
-            replies.push(LinkPayload::HelloAck(own));
-            let datagrams = replies.into_iter().map(|payload| {
-                let bytes = link.sign(Datagram { to: body.from, payload });
-                Action::Transmit { part, to: from, bytes }
-            });
-            let datagrams: Vec<_> = datagrams.collect();
-            self.actions.extend(datagrams);
-        }
-        if !is_ours {
-            return;
-        }
-        match payload {
-            LinkPayload::Hello(body) => self.confirm_link(part, body, None),
-            LinkPayload::HelloAck(body) => {
-                let round_trip = self.micros().saturating_sub(body.time);
-                self.confirm_link(part, body, Some(Duration::from_micros(round_trip)));
-            }
-            LinkPayload::Leave(id) => self.close_link(part, Loss::Left, Some(id)),
-            LinkPayload::Reliable { number, broadcast, bytes } => {
-                self.receive(part, number, ReliableMessage { broadcast, bytes: bytes.into() });
-            }
-            LinkPayload::Unreliable { .. } if self.is_reader_behind => {}
-            LinkPayload::Unreliable { bytes, .. } => {
-                let event = Event::Message { part, bytes: bytes.to_vec() };
-                self.actions.push(Action::Emit(event));
-            }
-            LinkPayload::Ack(next) => {
-                let now = self.now;
-                let side = self.side(part);
-                if let Some(round_trip) = side.round_trip() {
-                    side.outgoing.acknowledge(next, now, round_trip);
-                }
-            }
-        }
-    }
-
-    /// Handles a hello or ack with our tag. It proves that the neighbour receives our datagrams, so
-    /// the link is up.
-    fn confirm_link(&mut self, part: Part, body: HelloBody, round_trip: Option<Duration>) {
         let now = self.now;
         let side = self.side(part);
-        let was_up = side.is_up();
-        let Some(link) = side.link() else { return };
-        let peer = Arc::clone(&link.peer);
-        if !link.confirm(body, round_trip, now) {
+        if side.stun.handle_datagram(from, bytes) {
             return;
         }
-        side.outgoing.restart();
-        side.stun.stop();
-        self.renew_leave_id();
-        if was_up {
-            let event = Event::Down { part, why: Loss::Restarted };
-            self.actions.push(Action::Emit(event));
+        match side.link() {
+            Some(NeighbourLink::Datagram(_)) => self.handle_link_datagram(part, from, bytes),
+            Some(NeighbourLink::Ice(link)) => link.handle_datagram(from, bytes, now),
+            None => {}
         }
-        self.actions.push(Action::Emit(Event::Up { part, peer }));
-        self.clear_unreachable(part);
     }
 
-    /// Buffers a reliable message, and delivers all that are now in order.
-    fn receive(&mut self, part: Part, number: u32, message: ReliableMessage) {
+    pub(super) fn send_unreliable(&mut self, part: Part, bytes: &[u8]) {
         let now = self.now;
-        // After leaving, acknowledge nothing, so that the sender keeps it for its next neighbour.
-        let is_accepting = self.side(part).is_up() && self.shutdown.is_open();
-        let Some(link) = self.side(part).link().filter(|_| is_accepting) else { return };
-        if link.received.put(number, message) {
-            link.mark_alive(now);
+        match self.side(part).link() {
+            Some(NeighbourLink::Datagram(_)) => self.send_unreliable_datagram(part, bytes),
+            Some(NeighbourLink::Ice(link)) => link.send_unreliable(bytes, now),
+            None => {}
         }
-        self.deliver(part, true);
+    }
+
+    fn report_link_up(&mut self, part: Part) {
+        let Some(link) = self.side(part).link() else { return };
+        let (peer, info) = (Arc::clone(link.peer()), link.info());
+        self.actions.push(Action::Emit(Event::Up { part, peer }));
+        self.actions.extend(info.map(|info| Action::EmitLink { part, info }));
+        self.clear_unreachable(part);
     }
 
     /// Delivers, forwards and acknowledges received messages as far as the queues allow.
     pub(super) fn deliver(&mut self, part: Part, must_acknowledge: bool) {
-        let (now, forwards, reads) = (self.now, self.forwards_from(part), !self.is_reader_behind);
+        let (now, forwards) = (self.now, self.forwards_from(part));
         let (side, other) = match part {
             Part::Tail => (&mut self.tail, &mut self.head),
             Part::Head => (&mut self.head, &mut self.tail),
         };
         let Some(link) = side.link() else { return };
-        let before = link.received.next();
-        // Accept a broadcast only if it can be forwarded; otherwise the neighbour retransmits it. A
-        // slow link thus applies backpressure upstream instead of losing messages.
-        while let Some(message) = link.received.take(|message| {
-            reads && (message.broadcast.is_none() || (forwards && other.has_capacity(now)))
-        }) {
+        // The datagram protocol's small window cannot overrun a reader in one burst.
+        let is_paced = matches!(link, NeighbourLink::Ice(_));
+        let mut has_accepted = false;
+        // Accept a broadcast only if it can be forwarded. A slow link thus applies backpressure
+        // upstream instead of losing messages.
+        while !self.is_reader_behind
+            && (!is_paced || self.reader_room > 0)
+            && let Some(message) = link.take_message(|message| {
+                message.broadcast.is_none() || (forwards && other.has_capacity(now))
+            })
+        {
+            (has_accepted, self.reader_room) = (true, self.reader_room.saturating_sub(1));
+            let bytes = message.bytes.to_vec();
             let Some(broadcast) = message.broadcast else {
-                let event = Event::Message { part, bytes: message.bytes.to_vec() };
-                self.actions.push(Action::Emit(event));
+                self.actions.push(Action::Emit(Event::Message { part, bytes }));
                 continue;
             };
             if broadcast.origin != self.broadcast.origin && is_new(&mut self.seen, broadcast) {
-                let event = Event::Broadcast { part, bytes: message.bytes.to_vec() };
-                self.actions.push(Action::Emit(event));
+                self.actions.push(Action::Emit(Event::Broadcast { part, bytes }));
                 other.enqueue(message, None, now);
             }
         }
-        let next = link.received.next();
-        if must_acknowledge || next != before {
-            self.transmit(part, LinkPayload::Ack(next));
+        match link {
+            _ if !must_acknowledge && !has_accepted => {}
+            NeighbourLink::Datagram(link) => {
+                let next = link.received.next();
+                self.transmit(part, LinkPayload::Ack(next));
+            }
+            NeighbourLink::Ice(link) => link.acknowledge(),
+        }
+    }
+
+    /// Tells the neighbour that the link is closed. The datagram protocol passes it the repair id.
+    pub(super) fn send_leave(&mut self, part: Part, id: LeaveId) {
+        let now = self.now;
+        let side = if part == Part::Tail { &mut self.tail } else { &mut self.head };
+        match side.link() {
+            Some(NeighbourLink::Datagram(_)) => self.transmit(part, LinkPayload::Leave(id)),
+            Some(NeighbourLink::Ice(link)) => link.close(now, &mut self.actions),
+            None => {}
+        }
+    }
+
+    /// Frees what the link holds at a relay. Every link passes through here before it is dropped.
+    pub(super) fn release_link(&mut self, part: Part) {
+        let side = if part == Part::Tail { &mut self.tail } else { &mut self.head };
+        if let Some(link) = side.ice_link() {
+            link.release_relays(self.now, &mut self.actions);
         }
     }
 
     /// Closes the link. The neighbour is notified in case it is alive, so that both request a
-    /// repair under the same id.
+    /// repair, and under the same id.
     pub(super) fn close_link(&mut self, part: Part, why: Loss, id: Option<LeaveId>) {
         let now = self.now;
         let random_id = LeaveId((self.rng)());
         let side = self.side(part);
-        let Some(link) = side.link() else { return };
-        let (remote, was_stable) = (link.remote, now >= link.since + STABLE_AFTER);
-        let id = id.or(remote.map(|remote| remote.leave_id)).unwrap_or(random_id);
-        if why != Loss::Left {
-            self.transmit(part, LinkPayload::Leave(id));
+        if !side.is_linked() {
+            return;
         }
+        let (was_up, was_stable) = (side.is_up(), now >= side.linked_at + STABLE_AFTER);
+        let announced_id = side.datagram_link().and_then(|link| Some(link.remote?.leave_id));
+        let id = id.or(announced_id).unwrap_or(random_id);
+        if !matches!(why, Loss::Left | Loss::Restarted) {
+            self.send_leave(part, id);
+        }
+        self.release_link(part);
         let side = self.side(part);
         side.handle_link_lost(id, now);
         // A neighbour that leaves right after joining may be an attacker causing churn, so only a
@@ -175,7 +222,7 @@ impl Core {
         }
         self.renew_leave_id();
         self.discover_at = now;
-        if remote.is_some() {
+        if was_up {
             self.note_link_loss();
             self.actions.push(Action::Emit(Event::Down { part, why }));
         }
@@ -186,46 +233,27 @@ impl Core {
     fn renew_leave_id(&mut self) {
         self.leave_id = LeaveId((self.rng)());
         for side in [&mut self.tail, &mut self.head] {
-            side.link().into_iter().for_each(|link| link.send_hello_now(self.now));
+            side.datagram_link().into_iter().for_each(|link| link.send_hello_now(self.now));
         }
     }
 
-    /// Sends one side's due STUN requests, hellos and reliable messages, and handles its timeouts.
+    /// Sends what is due on one side, and handles its timeouts.
     pub(super) fn drive_link(&mut self, part: Part) {
-        let (now, micros, leave_id) = (self.now, self.micros(), self.leave_id);
-        let side = self.side(part);
-        let stun_request = side.stun.poll_transmit(now);
-        let round_trip = side.round_trip();
-        let own = side.stun.address();
-        if let Some(link) = side.link() {
-            let (due, from) = (link.handle_timeout(now), link.local_tag);
-            match due {
-                LinkTimer::SendHello => {
-                    let time = link.stamp(micros);
-                    let silent = link.seems_unreachable().then(|| Arc::clone(&link.peer));
-                    self.transmit(part, LinkPayload::Hello(HelloBody { from, leave_id, time }));
-                    if let Some((peer, own)) = silent.zip(own) {
-                        self.report_no_response(part, &peer, own.ip());
-                    }
-                }
-                LinkTimer::Pending => {}
-                LinkTimer::Expired => return self.close_link(part, Loss::Silent, None),
-            }
+        let now = self.now;
+        let stun_request = self.side(part).stun.poll_transmit(now);
+        match self.side(part).link() {
+            Some(NeighbourLink::Datagram(_)) => self.drive_datagram_link(part),
+            Some(NeighbourLink::Ice(_)) => self.drive_ice_link(part),
+            None => {}
         }
         if let Some((to, bytes)) = stun_request {
             self.actions.push(Action::Transmit { part, to, bytes });
         }
         let side = self.side(part);
-        let Some(round_trip) = round_trip else {
-            return side.outgoing.expire(now);
-        };
-        if side.outgoing.is_stalled(now) {
-            return self.close_link(part, Loss::Silent, None);
-        }
-        for (number, ReliableMessage { broadcast, bytes }) in
-            side.outgoing.poll_transmit(now, round_trip)
-        {
-            self.transmit(part, LinkPayload::Reliable { number, broadcast, bytes: &bytes });
+        if !side.is_up() {
+            side.outgoing.expire(now);
+        } else if side.outgoing.is_stalled(now) {
+            self.close_link(part, Loss::Silent, None);
         }
     }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use super::{
     auth::{LinkKey, NodeKey},
-    window::{ReceiveWindow, ReplayWindow},
+    window::{ReceiveWindow, ReplayWindow, SendWindow},
 };
 use crate::{
     client::event::PeerInfo,
@@ -52,6 +52,7 @@ pub(crate) struct PeerLink {
     pub(crate) remote: Option<RemoteEnd>,
     /// Authenticates datagrams, if both nodes have keys.
     pub(crate) link_key: Option<LinkKey>,
+    pub(super) window: SendWindow,
     pub(crate) received: ReceiveWindow,
     /// Unreliable messages: the numbers received, and the count sent.
     pub(crate) seen: ReplayWindow,
@@ -60,7 +61,6 @@ pub(crate) struct PeerLink {
     stamp: u64,
     acked_time: Option<u64>,
     peer_hello_time: Option<u64>,
-    pub(crate) since: Instant,
     /// After this, only the ack of a newer hello counts as a sign of life.
     alive_until: Instant,
     /// Hellos since the last one that was answered.
@@ -99,13 +99,13 @@ impl PeerLink {
             peer,
             local_tag,
             remote: None,
+            window: SendWindow::default(),
             received: ReceiveWindow::new(),
             seen: ReplayWindow::default(),
             sent: 0,
             stamp: 0,
             acked_time: None,
             peer_hello_time: None,
-            since: now,
             alive_until: now + LIVENESS_TIMEOUT,
             hellos_since_ack: 0,
             unanswered: 0,
@@ -212,6 +212,7 @@ impl PeerLink {
         let is_new = before.is_none_or(|remote| remote.tag != tag);
         if is_new {
             (self.received, self.seen) = (ReceiveWindow::new(), ReplayWindow::default());
+            self.window = SendWindow::default();
             // Its clock may have restarted, and it could not reply before it was introduced.
             (self.peer_hello_time, self.hellos_since_ack) = (None, 0);
         }
@@ -268,9 +269,9 @@ impl PeerLink {
         LinkTimer::SendHello
     }
 
-    /// Returns when [`Self::handle_timeout`] is next due.
-    pub(crate) fn poll_timeout(&self) -> Instant {
-        self.next_hello_at
+    /// Returns when the next hello and the next retransmission are due.
+    pub(crate) fn deadlines(&self) -> [Option<Instant>; 2] {
+        [Some(self.next_hello_at), self.window.poll_timeout()]
     }
 }
 

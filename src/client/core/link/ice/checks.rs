@@ -1,0 +1,193 @@
+//! Connectivity checks (RFC 8445) and consent (RFC 7675) for one socket or relay allocation, by the
+//! ICE agent of `is`.
+
+use std::{
+    collections::VecDeque,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    time::{Duration, Instant},
+};
+
+use is::{
+    Candidate, IceAgent, IceAgentEvent, IceCreds, Protocol,
+    stun::{StunMessage, StunPacket, TransId},
+};
+
+/// Least time between two checks.
+const PACING: Duration = Duration::from_millis(10);
+
+/// First retry of a check, and the interval of checks on a working path.
+const RETRY_INTERVAL: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(500)];
+
+/// The neighbour's addresses that are ever checked, whether it signals them or sends from them.
+const ADDRESSES_MAX: usize = 16;
+
+/// Checks whose responses are awaited.
+const REQUESTS_MAX: usize = 64;
+
+/// The sockets are bound to the wildcard address, so the kernel picks each source address. The agent
+/// gets one stand-in per family, which is never sent or signalled.
+const BASES: [SocketAddr; 2] = [
+    SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 1),
+    SocketAddr::new(std::net::IpAddr::V6(Ipv6Addr::LOCALHOST), 1),
+];
+
+/// The credentials of both ends, and this end's role.
+#[derive(Clone, Debug)]
+pub(super) struct CheckCredentials {
+    pub(super) local: IceCreds,
+    pub(super) remote: IceCreds,
+    pub(super) is_controlling: bool,
+}
+
+/// One of the neighbour's addresses.
+#[derive(Clone, Copy, Debug)]
+struct RemoteAddress {
+    address: SocketAddr,
+    /// When a check to it was last answered.
+    answered_at: Option<Instant>,
+}
+
+/// The checks towards one neighbour.
+#[derive(Debug)]
+pub(super) struct Checks {
+    agent: IceAgent,
+    addresses: Vec<RemoteAddress>,
+    /// The agent does not compare a response's source with the request's destination.
+    requests: VecDeque<(TransId, SocketAddr)>,
+    nominated: Option<SocketAddr>,
+    /// `None` if the agent has work to do now.
+    due_at: Option<Instant>,
+    checked_at: Option<Instant>,
+}
+
+/// What an incoming STUN message turned out to be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CheckOutcome {
+    Rejected,
+    /// An authentic request, which may be a replay.
+    Request,
+    /// The first response to one of our checks: the neighbour is alive.
+    Answer,
+}
+
+/// Tells STUN from QUIC by the first byte (RFC 9443).
+pub(super) fn is_stun(datagram: &[u8]) -> bool {
+    datagram.first().is_some_and(|byte| *byte < 4)
+}
+
+impl Checks {
+    pub(super) fn new(credentials: &CheckCredentials) -> Self {
+        let mut agent = IceAgent::new(credentials.local.clone());
+        agent.set_remote_credentials(credentials.remote.clone());
+        agent.set_controlling(credentials.is_controlling);
+        // The roles follow from the sides, so a conflict never changes ours.
+        agent.set_control_tie_breaker(u64::MAX);
+        agent.set_timing_advance(PACING);
+        agent.set_initial_stun_rto(RETRY_INTERVAL[0]);
+        agent.set_max_stun_rto(RETRY_INTERVAL[1]);
+        for base in BASES.into_iter().flat_map(|base| Candidate::host(base, Protocol::Udp)) {
+            agent.add_local_candidate(base);
+        }
+        let (addresses, requests) = (Vec::new(), VecDeque::new());
+        Self { agent, addresses, requests, nominated: None, due_at: None, checked_at: None }
+    }
+
+    /// Starts to check an address. An interface's address is preferred to a reflexive one.
+    pub(super) fn add_candidate(&mut self, address: SocketAddr, is_host: bool) {
+        let candidate = match is_host {
+            true => Candidate::host(address, Protocol::Udp),
+            false => Candidate::server_reflexive(address, address, Protocol::Udp),
+        };
+        if let Ok(candidate) = candidate
+            && !self.knows(address)
+            && self.addresses.len() < ADDRESSES_MAX
+        {
+            self.addresses.push(RemoteAddress { address, answered_at: None });
+            self.agent.add_remote_candidate(candidate);
+            self.due_at = None;
+        }
+    }
+
+    /// Returns whether the neighbour has signalled this address, or authenticated from it.
+    pub(super) fn knows(&self, address: SocketAddr) -> bool {
+        self.addresses.iter().any(|it| it.address == address)
+    }
+
+    /// Checks all addresses again at once, instead of after their backoff.
+    pub(super) fn restart(&mut self) {
+        self.agent.recreate_candidate_pairs();
+        self.due_at = None;
+    }
+
+    pub(super) fn handle_stun(
+        &mut self,
+        source: SocketAddr,
+        bytes: &[u8],
+        now: Instant,
+    ) -> CheckOutcome {
+        let Ok(message) = StunMessage::parse(bytes) else { return CheckOutcome::Rejected };
+        let is_request = message.is_binding_request();
+        let awaited = self.requests.iter().position(|it| *it == (message.trans_id(), source));
+        let is_expected = match is_request {
+            true => self.knows(source) || self.addresses.len() < ADDRESSES_MAX,
+            false => message.is_successful_binding_response() && awaited.is_some(),
+        };
+        let destination = BASES[usize::from(source.is_ipv6())];
+        let packet = StunPacket { proto: Protocol::Udp, source, destination, message };
+        if !is_expected || !self.agent.handle_packet(now, packet) {
+            return CheckOutcome::Rejected;
+        }
+        self.due_at = None;
+        if !self.knows(source) {
+            self.addresses.push(RemoteAddress { address: source, answered_at: None });
+        }
+        let Some(awaited) = awaited.filter(|_| !is_request) else { return CheckOutcome::Request };
+        self.requests.remove(awaited);
+        let known = self.addresses.iter_mut().filter(|it| it.address == source);
+        known.for_each(|it| it.answered_at = Some(now));
+        CheckOutcome::Answer
+    }
+
+    /// Passes the checks and responses that are due to `send`.
+    pub(super) fn drive(&mut self, now: Instant, mut send: impl FnMut(SocketAddr, Vec<u8>)) {
+        if self.due_at.is_some_and(|at| now < at) {
+            return;
+        }
+        // Each call may send one check, so the pacing is the caller's duty.
+        let paused_until = self.checked_at.map(|at| at + PACING).filter(|until| now < *until);
+        if paused_until.is_none() {
+            self.agent.handle_timeout(now);
+        }
+        while let Some(transmit) = self.agent.poll_transmit() {
+            if let Ok(message) = StunMessage::parse(&transmit.contents)
+                && message.is_binding_request()
+            {
+                if self.requests.len() == REQUESTS_MAX {
+                    self.requests.pop_front();
+                }
+                self.requests.push_back((message.trans_id(), transmit.destination));
+                self.checked_at = Some(now);
+            }
+            send(transmit.destination, transmit.contents.into());
+        }
+        while let Some(event) = self.agent.poll_event() {
+            if let IceAgentEvent::NominatedSend { destination, .. } = event {
+                self.nominated = Some(destination);
+            }
+        }
+        self.due_at = paused_until.or_else(|| self.agent.poll_timeout());
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.due_at
+    }
+
+    /// Returns the addresses that have answered a check, and when each last did.
+    pub(super) fn answered(&self) -> impl Iterator<Item = (SocketAddr, Instant)> {
+        self.addresses.iter().filter_map(|it| Some((it.address, it.answered_at?)))
+    }
+
+    pub(super) fn nominated(&self) -> Option<SocketAddr> {
+        self.nominated
+    }
+}

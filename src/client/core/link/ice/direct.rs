@@ -1,0 +1,88 @@
+//! The direct paths of a link, from the side's own socket.
+//!
+//! A datagram that reaches a Linux NAT before the node behind it has sent one leaves a connection
+//! entry, which forces that node onto another port. So each end first opens its NAT with a datagram
+//! that expires on the way, and checks the neighbour's public address only once the neighbour has
+//! done the same.
+
+use std::{
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use super::{
+    checks::{CheckCredentials, Checks},
+    scope::AddressScope,
+};
+use crate::{base::ids::Part, client::core::Action, wire::description::LinkDescription};
+
+/// The longest wait for the neighbour to open its NAT.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The state of a link's direct paths.
+#[derive(Debug, Default)]
+pub(super) struct DirectPaths {
+    /// Present once the neighbour's credentials are known.
+    pub(super) checks: Option<Checks>,
+    /// The neighbour's address that the NAT was opened for, and our own at that time.
+    opened: Option<[SocketAddr; 2]>,
+    /// The neighbour's public address, and when it is checked at the latest.
+    deferred: Option<(SocketAddr, Instant)>,
+}
+
+impl DirectPaths {
+    pub(super) fn opened(&self) -> Option<SocketAddr> {
+        self.opened.map(|[peer, _]| peer)
+    }
+
+    /// Opens the NAT towards `peer`, if that is new. Returns whether it is.
+    pub(super) fn open_nat(
+        &mut self,
+        part: Part,
+        peer: SocketAddr,
+        scope: &AddressScope,
+        actions: &mut Vec<Action>,
+    ) -> bool {
+        let pair = Some([peer, scope.local.announced]);
+        if !scope.is_candidate(peer) || std::mem::replace(&mut self.opened, pair) == pair {
+            return false;
+        }
+        if scope.is_behind_nat_towards(peer) {
+            actions.push(Action::OpenNat { part, to: peer });
+        }
+        true
+    }
+
+    /// Starts to check the candidates of a description.
+    pub(super) fn add_candidates(
+        &mut self,
+        remote: &LinkDescription,
+        credentials: &CheckCredentials,
+        scope: &AddressScope,
+        now: Instant,
+    ) {
+        let checks = self.checks.get_or_insert_with(|| Checks::new(credentials));
+        for host in remote.hosts.iter().filter(|it| scope.is_candidate(**it)) {
+            checks.add_candidate(*host, true);
+        }
+        let Some(public) = remote.public.filter(|it| scope.is_candidate(*it)) else { return };
+        let own = scope.public().filter(|own| own.is_ipv4() && public.is_ipv4());
+        if own.is_none() || remote.opened == own {
+            checks.add_candidate(public, false);
+        } else if self.deferred.is_none_or(|(address, _)| address != public) {
+            self.deferred = Some((public, now + OPEN_TIMEOUT));
+        }
+    }
+
+    pub(super) fn drive(&mut self, part: Part, now: Instant, actions: &mut Vec<Action>) {
+        let Some(checks) = &mut self.checks else { return };
+        if let Some((public, _)) = self.deferred.take_if(|(_, at)| *at <= now) {
+            checks.add_candidate(public, false);
+        }
+        checks.drive(now, |to, bytes| actions.push(Action::Transmit { part, to, bytes }));
+    }
+
+    pub(super) fn deadlines(&self) -> [Option<Instant>; 2] {
+        [self.checks.as_ref().and_then(Checks::poll_timeout), self.deferred.map(|(_, at)| at)]
+    }
+}

@@ -1,0 +1,88 @@
+//! Detects a neighbour that has gone, or that never came. It counts intervals of silence instead of
+//! seconds, so that a machine that has slept first gives the neighbour a chance to answer.
+
+use std::time::{Duration, Instant};
+
+/// The silence after which counting begins. Checks are answered more often than this.
+const QUIET_TIME: Duration = Duration::from_millis(750);
+
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long the service's hint that the neighbour is gone shortens the timeouts.
+const SUSPICION_LASTS: Duration = Duration::from_secs(2);
+
+/// A new neighbour is reported this many intervals before the timeout, so that both ends report
+/// before either has the service end the link.
+const REPORT_AHEAD: u32 = 4;
+
+/// What the link is doing, which determines its timeout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LinkStage {
+    /// 4 s: only a direct path is in sight.
+    Connecting,
+    /// 8 s: a relay takes about a dozen round trips.
+    ConnectingByRelay,
+    /// 2 s.
+    Direct,
+    /// 4.5 s: it may be the relay that has failed, and the link can move to another.
+    Relayed,
+}
+
+/// The outcome of [`Liveness::handle_timeout`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Silence {
+    Brief,
+    /// Another interval has passed.
+    Growing,
+    /// The same, and the timeout is near.
+    Long,
+    Expired,
+}
+
+/// The failure detector of one link.
+#[derive(Debug)]
+pub(super) struct Liveness {
+    intervals: u32,
+    due_at: Instant,
+    suspect_until: Instant,
+}
+
+impl Liveness {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { intervals: 0, due_at: now, suspect_until: now }
+    }
+
+    pub(super) fn mark_alive(&mut self, now: Instant) {
+        let quiet = if now < self.suspect_until { INTERVAL } else { QUIET_TIME };
+        (self.intervals, self.due_at) = (0, now + quiet);
+    }
+
+    pub(super) fn suspect(&mut self, now: Instant) {
+        self.suspect_until = now + SUSPICION_LASTS;
+        if self.intervals == 0 {
+            self.due_at = now;
+        }
+    }
+
+    pub(super) fn handle_timeout(&mut self, stage: LinkStage, now: Instant) -> Silence {
+        if now < self.due_at {
+            return Silence::Brief;
+        }
+        let limit = match stage {
+            LinkStage::Connecting => 16,
+            LinkStage::ConnectingByRelay => 32,
+            LinkStage::Relayed if now >= self.suspect_until => 15,
+            LinkStage::Direct | LinkStage::Relayed => 5,
+        };
+        (self.intervals, self.due_at) = (self.intervals + 1, now + INTERVAL);
+        match self.intervals {
+            intervals if intervals > limit => Silence::Expired,
+            intervals if intervals > limit - REPORT_AHEAD => Silence::Long,
+            _ => Silence::Growing,
+        }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Instant {
+        self.due_at
+    }
+}

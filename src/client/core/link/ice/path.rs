@@ -1,0 +1,177 @@
+//! Finds the paths to a neighbour, and chooses the one to send on: the first that works, and then
+//! the best. QUIC sees none of this, so a change of path does not end its connection.
+
+use std::{
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use is::IceCreds;
+
+use super::{
+    checks::{CheckCredentials, Checks},
+    direct::DirectPaths,
+    relays::Relays,
+    scope::{AddressScope, LocalNetwork},
+};
+use crate::{base::ids::Part, client::core::Action, wire::description::{LinkDescription, RelayedCandidate}};
+
+/// A path that has missed two checks gives way to one that has not.
+const FRESH_FOR: Duration = Duration::from_millis(1200);
+
+/// No application data goes to an address that has not answered for this long (RFC 7675).
+const CONSENT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The relays are released once a direct path has worked for this long.
+const SETTLE_AFTER: Duration = Duration::from_secs(3);
+
+/// Where packets go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SelectedPath {
+    Direct(SocketAddr),
+    /// The id of a ticket.
+    Relayed(u32),
+}
+
+/// All paths of one link.
+#[derive(Debug)]
+pub(super) struct Paths {
+    pub(super) part: Part,
+    pub(super) scope: AddressScope,
+    pub(super) local: IceCreds,
+    /// The neighbour's latest description.
+    pub(super) remote: Option<LinkDescription>,
+    credentials: Option<CheckCredentials>,
+    pub(super) direct: DirectPaths,
+    pub(super) relays: Relays,
+    pub(super) selected: Option<SelectedPath>,
+    /// Since when a direct path has worked without interruption.
+    direct_since: Option<Instant>,
+    /// Whether the description has something that the neighbour has not been sent.
+    pub(super) has_news: bool,
+    /// The relayed addresses in the last description.
+    described: Vec<RelayedCandidate>,
+}
+
+impl Paths {
+    pub(super) fn new(part: Part, scope: AddressScope, local: IceCreds, now: Instant) -> Self {
+        Self {
+            relays: Relays::new(part, &scope, now),
+            part,
+            scope,
+            local,
+            remote: None,
+            credentials: None,
+            direct: DirectPaths::default(),
+            selected: None,
+            direct_since: None,
+            has_news: true,
+            described: Vec::new(),
+        }
+    }
+
+    pub(super) fn describe(&mut self, identity: [u8; 32]) -> LinkDescription {
+        (self.has_news, self.described) = (false, self.relays.candidates().collect());
+        LinkDescription {
+            identity,
+            ufrag: self.local.ufrag.clone(),
+            pwd: self.local.pass.clone(),
+            public: self.scope.public(),
+            hosts: self.scope.hosts(),
+            opened: self.direct.opened(),
+            relay: self.relays.ticket_for_peer(),
+            allocations: self.described.clone(),
+        }
+    }
+
+    /// Follows a change of either node's addresses.
+    pub(super) fn set_addresses(&mut self, local: LocalNetwork, peer: SocketAddr, now: Instant) {
+        let scope = AddressScope { local, peer };
+        if scope == self.scope {
+            return;
+        }
+        self.has_news |= scope.public() != self.scope.public() || scope.hosts() != self.scope.hosts();
+        self.scope = scope;
+        if let Some((remote, credentials)) = self.remote.as_ref().zip(self.credentials.as_ref()) {
+            self.direct.add_candidates(remote, credentials, &self.scope, now);
+        }
+    }
+
+    pub(super) fn handle_description(
+        &mut self,
+        remote: LinkDescription,
+        random: u128,
+        now: Instant,
+    ) {
+        let credentials = self.credentials.get_or_insert_with(|| CheckCredentials {
+            local: self.local.clone(),
+            remote: IceCreds { ufrag: remote.ufrag.clone(), pass: remote.pwd.clone() },
+            is_controlling: self.part == Part::Tail,
+        });
+        self.direct.add_candidates(&remote, credentials, &self.scope, now);
+        self.relays.handle_description(&remote, random, &self.scope, now);
+        self.remote = Some(remote);
+    }
+
+    /// Sends the checks that are due, and selects the path.
+    pub(super) fn drive(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        let peer = self.remote.as_ref().and_then(|it| it.public).unwrap_or(self.scope.peer);
+        self.has_news |= self.direct.open_nat(self.part, peer, &self.scope, actions);
+        self.direct.drive(self.part, now, actions);
+        self.relays.drive(self.credentials.as_ref(), now, actions);
+        self.has_news |= self.relays.candidates().any(|it| !self.described.contains(&it));
+
+        let best = self.answered().filter(|(_, at, _)| now < *at + CONSENT_TIMEOUT).max_by_key(
+            |(path, at, rank)| ((now < *at + FRESH_FOR).then_some(*rank), self.selected == Some(*path), *at),
+        );
+        self.selected = best.map(|(path, ..)| path);
+        let is_direct =
+            matches!(best, Some((SelectedPath::Direct(_), at, _)) if now < at + FRESH_FOR);
+        self.direct_since = is_direct.then(|| self.direct_since.unwrap_or(now));
+        if self.direct_since.is_some_and(|since| now >= since + SETTLE_AFTER) {
+            self.relays.release(now, actions);
+        }
+    }
+
+    /// Returns the paths that have answered a check, when they last did, and their rank.
+    fn answered(&self) -> impl Iterator<Item = (SelectedPath, Instant, u8)> {
+        let nominated = self.direct.checks.as_ref().and_then(Checks::nominated);
+        let direct = self.direct.checks.iter().flat_map(Checks::answered).map(move |(to, at)| {
+            (SelectedPath::Direct(to), at, if nominated == Some(to) { 3 } else { 2 })
+        });
+        let relayed = self.relays.routes.iter().filter_map(|route| {
+            let rank = u8::from(!route.is_retired);
+            Some((SelectedPath::Relayed(route.ticket.id), route.answered_at()?, rank))
+        });
+        direct.chain(relayed)
+    }
+
+    pub(super) fn is_direct(&self) -> bool {
+        self.direct_since.is_some()
+    }
+
+    /// Sends a batch of QUIC packets on the selected path.
+    pub(super) fn send(
+        &mut self,
+        (bytes, segment_size): (Vec<u8>, usize),
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        match self.selected {
+            Some(SelectedPath::Direct(to)) => {
+                actions.push(Action::TransmitBatch { part: self.part, to, bytes, segment_size });
+            }
+            Some(SelectedPath::Relayed(id)) => {
+                let route = self.relays.routes.iter_mut().find(|it| it.ticket.id == id);
+                let Some(route) = route else { return };
+                bytes.chunks(segment_size).for_each(|packet| route.send(packet, now));
+                route.flush(now, actions);
+            }
+            None => {}
+        }
+    }
+
+    pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
+        self.direct.deadlines().into_iter().chain(self.relays.deadlines())
+    }
+}

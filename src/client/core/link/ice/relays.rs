@@ -1,0 +1,205 @@
+//! The relayed paths of a link: when to ask the service for a relay, and which tickets to keep.
+//!
+//! The tail end asks its instance at once. The head end asks its own if no direct path works after
+//! a second, so a relayed link usually has a standby on another instance. A node that moves to
+//! another instance asks again, and the link follows.
+
+use std::{
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use super::{checks::CheckCredentials, route::RelayRoute, scope::AddressScope};
+use crate::{
+    base::{ids::Part, sanitise::plain},
+    client::core::Action,
+    wire::{
+        description::{ALLOCATIONS_MAX, LinkDescription, RelayTicket, RelayedCandidate},
+        v2::client::OfferedRelay,
+    },
+};
+
+/// The head end's wait for a direct path.
+const STANDBY_DELAY: Duration = Duration::from_secs(1);
+
+/// The tail end's wait if the nodes seem to share a network, where a relay is rarely needed.
+const SAME_NETWORK_DELAY: Duration = Duration::from_millis(300);
+
+/// The wait after a request that was refused or not answered, or whose relay failed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The relays of one link.
+#[derive(Debug)]
+pub(super) struct Relays {
+    pub(super) routes: Vec<RelayRoute>,
+    /// When to send RELAY; `None` while this end has a ticket, or needs none.
+    ask_at: Option<Instant>,
+    /// The neighbour's half of this end's ticket.
+    for_peer: Option<RelayTicket>,
+    /// The last ticket from the neighbour, which its descriptions repeat.
+    from_peer: Option<u32>,
+    /// Why no relay works.
+    pub(super) obstacle: Option<String>,
+    is_released: bool,
+}
+
+impl Relays {
+    pub(super) fn new(part: Part, scope: &AddressScope, now: Instant) -> Self {
+        let delay = match part {
+            Part::Head => STANDBY_DELAY,
+            Part::Tail if scope.shares_network() => {
+                SAME_NETWORK_DELAY
+            }
+            Part::Tail => Duration::ZERO,
+        };
+        Self {
+            routes: Vec::new(),
+            ask_at: Some(now + delay),
+            for_peer: None,
+            from_peer: None,
+            obstacle: None,
+            is_released: false,
+        }
+    }
+
+    /// Returns whether RELAY is to be sent now.
+    pub(super) fn poll_request(&mut self, now: Instant) -> bool {
+        let is_due = self.ask_at.is_some_and(|at| at <= now);
+        if is_due {
+            self.ask_at = Some(now + RETRY_INTERVAL);
+        }
+        is_due
+    }
+
+    /// The previous instance may be draining or dead, and its relay with it.
+    pub(super) fn handle_new_session(&mut self, now: Instant) {
+        self.ask_at = (!self.is_released).then_some(now);
+    }
+
+    /// Handles the reply to RELAY. Returns whether the description has changed.
+    pub(super) fn handle_offer(
+        &mut self,
+        offer: Result<OfferedRelay<'_>, &str>,
+        random: u128,
+        scope: &AddressScope,
+    ) -> bool {
+        let offer = match offer {
+            Ok(_) if self.ask_at.is_none() => return false,
+            Ok(offer) => offer,
+            Err("off") => {
+                (self.ask_at, self.obstacle) = (None, Some("the service's relay is off".into()));
+                return false;
+            }
+            Err(why) => {
+                self.obstacle = Some(format!("the service's relay refuses: {}", plain(why)));
+                return false;
+            }
+        };
+        let ticket = |credentials| ticket(&offer, credentials, random as u32, scope);
+        let (Some(own), Some(for_peer)) = (ticket(offer.own), ticket(offer.peer)) else {
+            return false;
+        };
+        (self.ask_at, self.for_peer) = (None, Some(for_peer));
+        self.add(RelayRoute::new(own, true, (random >> 64) as u64, scope));
+        true
+    }
+
+    pub(super) fn handle_description(
+        &mut self,
+        remote: &LinkDescription,
+        random: u128,
+        scope: &AddressScope,
+        now: Instant,
+    ) {
+        if let Some(ticket) = remote.relay.as_ref().filter(|_| !self.is_released)
+            && self.from_peer.replace(ticket.id) != Some(ticket.id)
+        {
+            self.add(RelayRoute::new(ticket.clone(), false, random as u64, scope));
+        }
+        for RelayedCandidate { id, address } in &remote.allocations {
+            let routes = self.routes.iter_mut().filter(|route| route.ticket.id == *id);
+            routes.for_each(|route| route.set_peer(*address, now));
+        }
+    }
+
+    fn add(&mut self, route: RelayRoute) {
+        let replaced = self.routes.iter_mut().filter(|it| it.is_own == route.is_own);
+        replaced.for_each(|it| it.is_retired = true);
+        self.routes.push(route);
+    }
+
+    /// Drops obsolete routes, and drives the others.
+    pub(super) fn drive(
+        &mut self,
+        credentials: Option<&CheckCredentials>,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        while let Some(index) = self.obsolete_route() {
+            let mut route = self.routes.remove(index);
+            route.close(now, actions);
+            if route.is_own && !route.is_retired {
+                (self.ask_at, self.for_peer) = (Some(now + RETRY_INTERVAL), None);
+            }
+        }
+        for route in &mut self.routes {
+            route.drive(credentials, now, actions);
+            if let Some(failure) = route.failure.take() {
+                self.obstacle = Some(format!("the relay failed: {}", plain(&failure)));
+            }
+        }
+    }
+
+    /// Finds a route that has failed, whose successor works, or that exceeds the limit.
+    fn obsolete_route(&self) -> Option<usize> {
+        let works = |it: &RelayRoute| !it.is_retired && it.answered_at().is_some();
+        let is_replaced = |old: &RelayRoute| {
+            self.routes.len() > ALLOCATIONS_MAX
+                || self.routes.iter().any(|it| it.is_own == old.is_own && works(it))
+        };
+        self.routes.iter().position(|it| it.is_abandoned() || (it.is_retired && is_replaced(it)))
+    }
+
+    /// Frees all allocations for good.
+    pub(super) fn release(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        self.routes.drain(..).for_each(|mut route| route.close(now, actions));
+        (self.is_released, self.ask_at, self.for_peer) = (true, None, None);
+    }
+
+    /// Returns whether a relay still waits for something from the neighbour.
+    pub(super) fn is_incomplete(&self) -> bool {
+        self.routes.iter().any(|it| !it.is_retired && it.answered_at().is_none())
+    }
+
+    pub(super) fn ticket_for_peer(&self) -> Option<RelayTicket> {
+        self.for_peer.clone()
+    }
+
+    pub(super) fn candidates(&self) -> impl Iterator<Item = RelayedCandidate> {
+        self.routes.iter().filter_map(RelayRoute::candidate)
+    }
+
+    pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
+        self.routes.iter().flat_map(RelayRoute::deadlines).chain([self.ask_at])
+    }
+}
+
+/// Builds one end's ticket. An instance may not know the address by which clients reach it, so
+/// the one that this node dialled comes first.
+fn ticket(
+    offer: &OfferedRelay<'_>,
+    [user, pass]: [&str; 2],
+    id: u32,
+    scope: &AddressScope,
+) -> Option<RelayTicket> {
+    let list = |dialled: Option<SocketAddr>, listed: &[String]| {
+        let listed = listed.iter().filter_map(|text| text.parse().ok());
+        dialled.into_iter().chain(listed.filter(|it| Some(*it) != dialled)).collect()
+    };
+    let instance = scope.local.instance;
+    let stun_port = offer.own_port.filter(|port| *port != 0);
+    let udp = list(stun_port.map(|port| SocketAddr::new(instance.ip(), port)), offer.udp);
+    let tcp = list(offer.own_port.map(|_| instance), offer.tcp);
+    let (builtin, user, pass) = (offer.own_port.is_some(), user.to_owned(), pass.to_owned());
+    RelayTicket { id, udp, tcp, builtin, user, pass }.validated()
+}

@@ -1,0 +1,251 @@
+//! One relayed path: this end's allocation for a ticket, and the checks through it.
+//!
+//! The relay's addresses are tried one at a time, because a second allocation with the same
+//! credentials replaces the first.
+
+use std::{
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use super::{
+    checks::{CheckCredentials, CheckOutcome, Checks, is_stun},
+    scope::AddressScope,
+};
+use crate::{
+    client::core::{
+        Action,
+        link::turn::{Allocation, RelayTransport},
+    },
+    wire::description::{RelayTicket, RelayedCandidate},
+};
+
+/// The wait for an address's first reply, which doubles with each round over the addresses.
+const REPLY_TIMEOUT: Duration = Duration::from_millis(600);
+
+/// The wait for an allocation after that reply.
+const ALLOCATE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Rounds over the addresses, without a working path in between, before the ticket is abandoned.
+const ROUNDS_MAX: usize = 3;
+
+/// A path that worked and is silent for this long is allocated again: a NAT may have rebound it.
+const SILENCE_TIMEOUT: Duration = Duration::from_millis(1600);
+
+/// The socket or connection to one address of the relay.
+#[derive(Debug)]
+struct RelayAttempt {
+    channel: u64,
+    allocation: Allocation,
+    deadline: Option<Instant>,
+    failure: Option<String>,
+}
+
+/// A path through one relay.
+#[derive(Debug)]
+pub(super) struct RelayRoute {
+    pub(super) ticket: RelayTicket,
+    /// Whether this end obtained the ticket.
+    pub(super) is_own: bool,
+    /// Whether a newer ticket replaces this one. The path is used until the new one works.
+    pub(super) is_retired: bool,
+    /// Why the last attempt failed.
+    pub(super) failure: Option<String>,
+    servers: Vec<(SocketAddr, RelayTransport)>,
+    attempts: usize,
+    attempt: Option<RelayAttempt>,
+    next_channel: u64,
+    /// The neighbour's relayed address.
+    peer: Option<SocketAddr>,
+    checks: Option<Checks>,
+    has_request: bool,
+}
+
+impl RelayRoute {
+    /// `first_channel` is random, so that the channels of different routes never collide.
+    pub(super) fn new(
+        ticket: RelayTicket,
+        is_own: bool,
+        first_channel: u64,
+        scope: &AddressScope,
+    ) -> Self {
+        Self {
+            servers: servers(&ticket, scope),
+            ticket,
+            is_own,
+            is_retired: false,
+            failure: None,
+            attempts: 0,
+            attempt: None,
+            next_channel: first_channel,
+            peer: None,
+            checks: None,
+            has_request: false,
+        }
+    }
+
+    /// Returns whether every address has failed repeatedly.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.attempt.is_none() && self.attempts >= ROUNDS_MAX * self.servers.len()
+    }
+
+    pub(super) fn candidate(&self) -> Option<RelayedCandidate> {
+        let address = self.attempt.as_ref()?.allocation.relayed()?;
+        Some(RelayedCandidate { id: self.ticket.id, address })
+    }
+
+    /// Returns when the neighbour last answered a check through this relay.
+    pub(super) fn answered_at(&self) -> Option<Instant> {
+        self.checks.as_ref()?.answered().map(|(_, at)| at).next()
+    }
+
+    pub(super) fn set_peer(&mut self, peer: SocketAddr, now: Instant) {
+        if self.peer.replace(peer) != Some(peer) {
+            self.checks = None;
+            self.attempt.iter_mut().for_each(|it| it.allocation.set_peer(peer, now));
+        }
+    }
+
+    /// Processes bytes from a channel, and passes QUIC packets to `packet`. Returns whether the
+    /// neighbour has answered a check.
+    pub(super) fn handle_bytes(
+        &mut self,
+        channel: u64,
+        bytes: &[u8],
+        now: Instant,
+        mut packet: impl FnMut(&[u8]),
+    ) -> bool {
+        let Some(attempt) = self.attempt.as_mut().filter(|it| it.channel == channel) else {
+            return false;
+        };
+        let mut is_answered = false;
+        attempt.allocation.handle_bytes(bytes, now, |payload| {
+            let (Some(checks), Some(peer)) = (&mut self.checks, self.peer) else { return };
+            if !is_stun(payload) {
+                return packet(payload);
+            }
+            match checks.handle_stun(peer, payload, now) {
+                CheckOutcome::Answer => is_answered = true,
+                // The relay dropped our earlier checks, because the neighbour was not ready.
+                CheckOutcome::Request if !self.has_request => {
+                    self.has_request = true;
+                    if checks.answered().next().is_none() {
+                        checks.restart();
+                    }
+                }
+                CheckOutcome::Request | CheckOutcome::Rejected => {}
+            }
+        });
+        if is_answered {
+            // After a failure, start with the address that has just worked.
+            self.servers.rotate_left(self.attempts.saturating_sub(1) % self.servers.len());
+            (self.attempts, attempt.deadline) = (0, Some(now + SILENCE_TIMEOUT));
+        } else if attempt.allocation.relayed().is_none() {
+            attempt.deadline = Some(now + ALLOCATE_TIMEOUT);
+        } else if self.attempts > 0 {
+            // The neighbour may still be allocating.
+            attempt.deadline = None;
+        }
+        is_answered
+    }
+
+    pub(super) fn handle_closed(&mut self, channel: u64, why: &str) {
+        if let Some(attempt) = self.attempt.as_mut().filter(|it| it.channel == channel) {
+            attempt.failure = Some(why.to_owned());
+        }
+    }
+
+    /// Sends a QUIC packet. [`Self::flush`] must follow.
+    pub(super) fn send(&mut self, packet: &[u8], now: Instant) {
+        self.attempt.iter_mut().for_each(|it| it.allocation.send(packet, now));
+    }
+
+    pub(super) fn flush(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        let Some(RelayAttempt { channel, allocation, .. }) = &mut self.attempt else { return };
+        while let Some(bytes) = allocation.poll_transmit(now) {
+            actions.push(Action::WriteRelay { channel: *channel, bytes });
+        }
+    }
+
+    pub(super) fn drive(
+        &mut self,
+        credentials: Option<&CheckCredentials>,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        if let Some(attempt) = &mut self.attempt {
+            attempt.allocation.handle_timeout(now);
+            let is_late = attempt.deadline.is_some_and(|at| at <= now);
+            let failure = attempt.failure.as_deref().or(attempt.allocation.failure());
+            if let Some(failure) = failure.or(is_late.then_some("it does not answer")) {
+                self.failure = Some(failure.to_owned());
+                self.close(now, actions);
+            }
+        }
+        if self.attempt.is_none() && !self.is_abandoned() {
+            self.dial(now, actions);
+        }
+        if let (Some(attempt), Some(peer)) = (&mut self.attempt, self.peer)
+            && let Some(credentials) = credentials.filter(|_| attempt.allocation.can_send())
+        {
+            let checks = self.checks.get_or_insert_with(|| {
+                self.has_request = false;
+                Checks::new(credentials)
+            });
+            checks.add_candidate(peer, true);
+            checks.drive(now, |_, bytes| attempt.allocation.send(&bytes, now));
+        }
+        self.flush(now, actions);
+    }
+
+    fn dial(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        let (server, transport) = self.servers[self.attempts % self.servers.len()];
+        let deadline = Some(now + REPLY_TIMEOUT * (1 << (self.attempts / self.servers.len())));
+        let (channel, RelayTicket { user, pass, .. }) = (self.next_channel, &self.ticket);
+        (self.attempts, self.next_channel) = (self.attempts + 1, channel.wrapping_add(1));
+        let mut allocation = Allocation::new(server, transport, user, pass, now);
+        self.peer.into_iter().for_each(|peer| allocation.set_peer(peer, now));
+        self.attempt = Some(RelayAttempt { channel, allocation, deadline, failure: None });
+        actions.push(Action::OpenRelay { channel, server, transport });
+    }
+
+    /// Frees the allocation, and closes its channel.
+    pub(super) fn close(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        self.attempt.iter_mut().for_each(|it| it.allocation.release(now));
+        self.flush(now, actions);
+        actions.extend(self.attempt.take().map(|it| Action::CloseRelay(it.channel)));
+        self.checks = None;
+    }
+
+    pub(super) fn deadlines(&self) -> [Option<Instant>; 3] {
+        let Some(attempt) = &self.attempt else { return [None; 3] };
+        let checks = self.checks.as_ref().and_then(Checks::poll_timeout);
+        [attempt.deadline, attempt.allocation.poll_timeout(), checks]
+    }
+}
+
+/// Returns the addresses to try, alternating between UDP and TCP.
+fn servers(ticket: &RelayTicket, scope: &AddressScope) -> Vec<(SocketAddr, RelayTransport)> {
+    let local = &scope.local;
+    let usable = |listed: &[SocketAddr], own: Option<SocketAddr>| {
+        let mut usable = Vec::from_iter(listed.iter().copied().filter(|it| scope.is_relay(*it)));
+        usable.sort_by_key(|it| it.ip() != local.instance.ip());
+        // The relay may be this node's own instance, under an address that only this node knows.
+        usable.extend(own.filter(|own| ticket.builtin && !usable.contains(own)));
+        usable
+    };
+    let own_udp = ticket.udp.first().map(|it| SocketAddr::new(local.instance.ip(), it.port()));
+    let stream =
+        if ticket.builtin && local.is_secure { RelayTransport::Tls } else { RelayTransport::Tcp };
+    let mut lists = [
+        (usable(&ticket.udp, own_udp), RelayTransport::Udp),
+        (usable(&ticket.tcp, Some(local.instance)), stream),
+    ];
+    // If STUN got no answer, UDP is probably blocked.
+    if !local.is_confirmed && !local.instance.ip().is_loopback() {
+        lists.reverse();
+    }
+    let rounds = lists[0].0.len().max(lists[1].0.len());
+    let nth = |index| lists.iter().filter_map(move |(list, kind)| Some((*list.get(index)?, *kind)));
+    (0..rounds).flat_map(nth).collect()
+}

@@ -1,0 +1,161 @@
+//! Decides which addresses a link may disclose and send to. The neighbour chooses its candidates,
+//! so without these rules it could learn this node's private addresses, or aim it at its own LAN.
+
+use std::net::{IpAddr, SocketAddr};
+
+use crate::{
+    base::ids::{Endpoint, is_local},
+    wire::{AddressPolicy, allow, description::HOSTS_MAX, is_placeholder},
+};
+
+/// This node's addresses, as one link needs them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LocalNetwork {
+    /// The address that this side announces, and whether STUN has confirmed it.
+    pub(crate) announced: SocketAddr,
+    pub(crate) is_confirmed: bool,
+    /// The side's socket on each of the host's interfaces.
+    pub(crate) hosts: Vec<SocketAddr>,
+    /// The instance that the session is connected to, and whether it uses TLS.
+    pub(crate) instance: SocketAddr,
+    pub(crate) is_secure: bool,
+}
+
+/// The rules for one pair of nodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct AddressScope {
+    pub(super) local: LocalNetwork,
+    /// The neighbour's address according to the service.
+    pub(super) peer: SocketAddr,
+}
+
+impl AddressScope {
+    /// Returns whether both nodes joined by loopback, so that nothing needs to leave the host.
+    fn is_loopback(&self) -> bool {
+        self.local.announced.ip().is_loopback() && self.peer.ip().is_loopback()
+    }
+
+    /// Returns whether the two nodes plausibly share a private network.
+    pub(super) fn shares_network(&self) -> bool {
+        let LocalNetwork { announced, is_confirmed, instance, .. } = &self.local;
+        if is_placeholder(self.peer.ip()) {
+            // Nodes behind one firewall that blocks UDP both lack a verified address.
+            return !is_confirmed && !announced.ip().is_loopback();
+        }
+        self.peer.ip() == announced.ip() || (is_local(instance.ip()) && is_local(self.peer.ip()))
+    }
+
+    /// Returns whether an address of either node is worth a connectivity check.
+    pub(super) fn is_candidate(&self, address: SocketAddr) -> bool {
+        let ip = address.ip();
+        if self.is_loopback() || ip.is_loopback() {
+            return self.is_loopback() && ip.is_loopback() && address.port() != 0;
+        }
+        // `allow` admits private addresses for a private source only.
+        let source = if self.shares_network() { [10, 0, 0, 1] } else { [192, 0, 2, 1] };
+        is_allowed(source.into(), address) && !is_link_local(ip)
+    }
+
+    /// Returns the announced address, if the neighbour may use it.
+    pub(super) fn public(&self) -> Option<SocketAddr> {
+        Some(self.local.announced).filter(|it| self.is_candidate(*it))
+    }
+
+    /// Returns the other addresses that the neighbour may use, with room for both families.
+    pub(super) fn hosts(&self) -> Vec<SocketAddr> {
+        let is_offered = |it: &SocketAddr| *it != self.local.announced && self.is_candidate(*it);
+        let offered = self.local.hosts.iter().copied().filter(is_offered);
+        let (mut v4, v6): (Vec<_>, Vec<_>) = offered.partition(SocketAddr::is_ipv4);
+        v4.truncate(HOSTS_MAX - v6.len().min(HOSTS_MAX / 2));
+        v4.into_iter().chain(v6).take(HOSTS_MAX).collect()
+    }
+
+    /// Returns whether datagrams to this address pass a NAT that changes their source.
+    pub(super) fn is_behind_nat_towards(&self, address: SocketAddr) -> bool {
+        let LocalNetwork { announced, is_confirmed, hosts, .. } = &self.local;
+        *is_confirmed && !hosts.contains(announced) && announced.is_ipv4() == address.is_ipv4()
+    }
+
+    /// Returns whether a relay at this address may be dialled, and might be reached.
+    pub(super) fn is_relay(&self, address: SocketAddr) -> bool {
+        let (ip, instance) = (address.ip(), self.local.instance.ip());
+        if ip == instance {
+            return address.port() != 0;
+        }
+        if self.is_loopback() || ip.is_loopback() {
+            return instance.is_loopback() && ip.is_loopback();
+        }
+        let has_route = |own: IpAddr| {
+            own.is_ipv4() == ip.is_ipv4() && !own.is_loopback() && !is_link_local(own)
+        };
+        let mut own = self.local.hosts.iter().map(SocketAddr::ip).chain([instance]);
+        is_allowed(instance, address) && !is_link_local(ip) && own.any(has_route)
+    }
+}
+
+fn is_allowed(source: IpAddr, address: SocketAddr) -> bool {
+    let (ip, port) = (address.ip(), address.port());
+    ip == ip.to_canonical()
+        && !is_placeholder(ip)
+        && allow(AddressPolicy::Any, source, &Endpoint { ip, port }).is_ok()
+}
+
+/// Such an address needs an interface, and may be a cloud's metadata service.
+fn is_link_local(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(ip: &str) -> SocketAddr {
+        SocketAddr::new(ip.parse().unwrap(), 7)
+    }
+
+    fn scope(own: &str, peer: &str, instance: &str) -> AddressScope {
+        let hosts = ["127.0.0.1", "192.168.1.2", "fe80::1", "2001:db8::2"].map(at).to_vec();
+        let (announced, instance) = (at(own), at(instance));
+        let is_confirmed = !is_local(announced.ip());
+        let local = LocalNetwork { announced, is_confirmed, hosts, instance, is_secure: false };
+        AddressScope { local, peer: at(peer) }
+    }
+
+    #[test]
+    fn private_addresses_are_for_neighbours_on_the_same_network() {
+        for (own, peer, instance, is_shared) in [
+            ("203.0.113.1", "203.0.113.1", "192.0.2.1", true),
+            ("203.0.113.1", "203.0.113.2", "192.0.2.1", false),
+            ("203.0.113.1", "100::5", "192.0.2.1", false),
+            ("192.168.1.2", "100::5", "192.0.2.1", true),
+            ("192.168.1.2", "203.0.113.2", "192.0.2.1", false),
+            ("10.0.0.2", "10.0.1.3", "10.0.0.1", true),
+        ] {
+            let scope = scope(own, peer, instance);
+            assert_eq!(scope.is_candidate(at("192.168.1.9")), is_shared, "{own} {peer}");
+            let disclosed = Vec::from_iter(scope.public().into_iter().chain(scope.hosts()));
+            assert_eq!(disclosed.contains(&at("192.168.1.2")), is_shared, "{own} {peer}");
+            assert!(disclosed.contains(&at("2001:db8::2")));
+            for never in ["127.0.0.1", "::ffff:127.0.0.1", "169.254.0.9", "224.0.0.1", "100::5"] {
+                assert!(!scope.is_candidate(at(never)) && !scope.is_relay(at(never)), "{never}");
+            }
+        }
+    }
+
+    #[test]
+    fn nodes_on_loopback_stay_there() {
+        let scope = scope("127.0.0.1", "127.0.0.1", "127.0.0.1");
+        assert_eq!((scope.public(), scope.hosts()), (Some(at("127.0.0.1")), Vec::new()));
+        assert!(scope.is_relay(at("127.0.0.2")));
+        assert!(!scope.is_relay(at("192.168.1.2")) && !scope.is_candidate(at("192.0.2.1")));
+    }
+
+    #[test]
+    fn a_private_relay_is_for_a_private_service() {
+        assert!(!scope("203.0.113.1", "203.0.113.1", "192.0.2.1").is_relay(at("192.168.1.9")));
+        assert!(scope("10.0.0.2", "10.0.0.3", "10.0.0.1").is_relay(at("10.0.0.9")));
+    }
+}

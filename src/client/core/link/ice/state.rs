@@ -1,0 +1,284 @@
+//! The state of one encrypted link: its paths, its QUIC connection, and what it has to tell the
+//! service.
+
+use std::{
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use is::IceCreds;
+
+use super::{
+    checks::{CheckOutcome, is_stun},
+    liveness::{LinkStage, Liveness, Silence},
+    path::{Paths, SelectedPath},
+    scope::{AddressScope, LocalNetwork},
+};
+use crate::{
+    base::{ids::Part, limits::LINK_MESSAGE_BYTES_MAX},
+    client::{
+        core::{
+            Action,
+            link::{
+                queue::{ReliableMessage, SendQueue},
+                quic::Transport,
+            },
+        },
+        event::{LinkPath, PeerInfo},
+    },
+};
+
+/// The service drops a description while the neighbour has no session, so it is resent at this
+/// interval, this often, while a path is incomplete.
+const RESEND_INTERVAL: Duration = Duration::from_secs(1);
+const RESENDS_MAX: u32 = 8;
+
+/// The most that the send queue holds on a fast link.
+const QUEUED_MAX: usize = 8192;
+
+/// Packets in one system call.
+const SEGMENTS_MAX: usize = 48;
+
+/// A message that a link has for the service.
+#[derive(Debug)]
+pub(super) enum LinkRequest {
+    Signal(String),
+    Relay,
+    Path(LinkPath),
+}
+
+/// An encrypted link to the neighbour that the service introduced.
+#[derive(Debug)]
+pub(crate) struct IceLink {
+    pub(crate) peer: Arc<PeerInfo>,
+    pub(super) paths: Paths,
+    /// The head end listens once it has the neighbour's key; the tail end connects once a path works.
+    pub(super) transport: Option<Transport>,
+    liveness: Liveness,
+    /// The path that the application was told; `None` until the link is up.
+    pub(super) path: Option<LinkPath>,
+    /// The path that the service was told.
+    reported: Option<LinkPath>,
+    /// The path that the transport's estimates are for.
+    measured: Option<SelectedPath>,
+    /// The number of reliable messages accepted, which wraps.
+    accepted: u32,
+    resend_at: Option<Instant>,
+    resends: u32,
+}
+
+impl IceLink {
+    pub(super) fn new(
+        part: Part,
+        peer: Arc<PeerInfo>,
+        local: LocalNetwork,
+        credentials: IceCreds,
+        now: Instant,
+    ) -> Self {
+        let scope = AddressScope { local, peer: peer.socket };
+        Self {
+            peer,
+            paths: Paths::new(part, scope, credentials, now),
+            transport: None,
+            liveness: Liveness::new(now),
+            path: None,
+            reported: None,
+            measured: None,
+            accepted: 0,
+            resend_at: None,
+            resends: 0,
+        }
+    }
+
+    /// Returns the kind of path, if the link is up.
+    pub(crate) fn path(&self) -> Option<LinkPath> {
+        self.path
+    }
+
+    pub(crate) fn round_trip(&self) -> Option<Duration> {
+        self.path.and(self.transport.as_ref()).map(Transport::round_trip)
+    }
+
+    /// Returns whether the link is up without using the NAT mapping of the announced address.
+    pub(crate) fn bypasses_announced_address(&self) -> bool {
+        self.path.is_some() && self.paths.selected != Some(SelectedPath::Direct(self.peer.socket))
+    }
+
+    pub(crate) fn suspect(&mut self, now: Instant) {
+        self.liveness.suspect(now);
+    }
+
+    /// The neighbour may have missed the description, or have started over.
+    pub(crate) fn reintroduce(&mut self, is_new: bool, now: Instant) {
+        self.paths.has_news = true;
+        if is_new {
+            self.reported = None;
+            self.mark_alive(now);
+        }
+    }
+
+    pub(crate) fn handle_new_session(&mut self, now: Instant) {
+        self.paths.relays.handle_new_session(now);
+    }
+
+    /// A link that does not come up must time out even if the neighbour answers.
+    fn mark_alive(&mut self, now: Instant) {
+        if self.path.is_some() {
+            self.liveness.mark_alive(now);
+        }
+    }
+
+    pub(crate) fn handle_datagram(&mut self, from: SocketAddr, bytes: &[u8], now: Instant) {
+        let Some(checks) = &mut self.paths.direct.checks else { return };
+        let is_alive = if is_stun(bytes) {
+            checks.handle_stun(from, bytes, now) == CheckOutcome::Answer
+        } else {
+            let transport = self.transport.as_mut().filter(|_| checks.knows(from));
+            transport.is_some_and(|transport| transport.handle_packet(bytes, now))
+        };
+        if is_alive {
+            self.mark_alive(now);
+        }
+    }
+
+    pub(crate) fn handle_relay_bytes(&mut self, channel: u64, bytes: &[u8], now: Instant) {
+        let (mut is_answered, mut is_authentic) = (false, false);
+        for route in &mut self.paths.relays.routes {
+            is_answered |= route.handle_bytes(channel, bytes, now, |packet| {
+                let transport = self.transport.as_mut();
+                is_authentic |= transport.is_some_and(|it| it.handle_packet(packet, now));
+            });
+        }
+        if is_answered || is_authentic {
+            self.mark_alive(now);
+        }
+    }
+
+    pub(crate) fn handle_relay_closed(&mut self, channel: u64, why: &str) {
+        self.paths.relays.routes.iter_mut().for_each(|route| route.handle_closed(channel, why));
+    }
+
+    /// Returns the kind of path if it is news to the application: the link is up, or has moved.
+    pub(super) fn poll_path(&mut self, now: Instant) -> Option<LinkPath> {
+        self.transport.as_ref().filter(|it| it.is_established())?;
+        let path = match self.paths.selected? {
+            SelectedPath::Direct(_) => LinkPath::Direct,
+            SelectedPath::Relayed(_) => LinkPath::Relayed,
+        };
+        if self.path.is_none() {
+            self.liveness.mark_alive(now);
+        }
+        (self.path.replace(path) != Some(path)).then_some(path)
+    }
+
+    pub(crate) fn send_unreliable(&mut self, bytes: &[u8], now: Instant) {
+        if let Some(transport) = self.path.and(self.transport.as_mut()) {
+            transport.send_unreliable(bytes, now);
+        }
+    }
+
+    pub(crate) fn take_message(
+        &mut self,
+        may_pass: impl FnOnce(&ReliableMessage) -> bool,
+    ) -> Option<ReliableMessage> {
+        let transport = self.path.and(self.transport.as_mut())?;
+        transport.peek_message().filter(|message| may_pass(message))?;
+        self.accepted = self.accepted.wrapping_add(1);
+        transport.take_message()
+    }
+
+    /// Tells the neighbour which messages it need not keep for its next neighbour.
+    pub(crate) fn acknowledge(&mut self) {
+        self.transport.iter_mut().for_each(|it| it.send_ack(self.accepted));
+    }
+
+    /// Hands queued messages to the transport.
+    pub(super) fn send_messages(&mut self, queue: &mut SendQueue, now: Instant) {
+        let Some(transport) = self.path.and(self.transport.as_mut()) else { return };
+        // Enough to keep the path busy, and no more than it carries in a few round trips.
+        let window = usize::try_from(transport.window()).unwrap_or(usize::MAX);
+        queue.set_capacity((window / LINK_MESSAGE_BYTES_MAX).saturating_mul(2).min(QUEUED_MAX));
+        while queue.next_unsent().is_some_and(|(_, message)| transport.send_message(message)) {
+            queue.mark_sent(now);
+        }
+    }
+
+    /// Advances the failure detector, and probes a quiet neighbour.
+    pub(super) fn poll_silence(&mut self, now: Instant) -> Silence {
+        let has_relay = self.paths.remote.is_some() && !self.paths.relays.routes.is_empty();
+        let stage = match self.path {
+            Some(LinkPath::Direct) => LinkStage::Direct,
+            Some(LinkPath::Relayed) => LinkStage::Relayed,
+            None if has_relay => LinkStage::ConnectingByRelay,
+            None => LinkStage::Connecting,
+        };
+        let silence = self.liveness.handle_timeout(stage, now);
+        if let Some(transport) = self.path.and(self.transport.as_mut())
+            && silence != Silence::Brief
+        {
+            transport.ping();
+        }
+        silence
+    }
+
+    /// Sends the transport's packets, if a path has the neighbour's consent.
+    pub(super) fn transmit(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        let (Some(transport), Some(path)) = (&mut self.transport, self.paths.selected) else {
+            return;
+        };
+        if self.measured.replace(path).is_some_and(|measured| measured != path) {
+            transport.path_changed(now);
+        }
+        while let Some(batch) = transport.poll_transmit(now, SEGMENTS_MAX) {
+            self.paths.send(batch, now, actions);
+        }
+    }
+
+    /// Closes the connection. A repeated call answers the packets that have arrived since.
+    pub(crate) fn close(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        self.transport.iter_mut().for_each(|it| it.close(self.accepted, now));
+        self.transmit(now, actions);
+    }
+
+    pub(crate) fn release_relays(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        self.paths.relays.release(now, actions);
+    }
+
+    /// Returns the next message for the service. `identity` is this node's public key.
+    pub(super) fn poll_request(&mut self, identity: [u8; 32], now: Instant) -> Option<LinkRequest> {
+        if !self.paths.is_direct() && self.paths.relays.poll_request(now) {
+            return Some(LinkRequest::Relay);
+        }
+        let is_incomplete =
+            self.path.is_none() || (!self.paths.is_direct() && self.paths.relays.is_incomplete());
+        let is_due = self.resend_at.take_if(|at| *at <= now).is_some();
+        if self.paths.has_news || (is_due && is_incomplete) {
+            self.resends = if self.paths.has_news { 0 } else { self.resends + 1 };
+            self.resend_at = (self.resends < RESENDS_MAX).then_some(now + RESEND_INTERVAL);
+            return Some(LinkRequest::Signal(self.paths.describe(identity).encode()));
+        }
+        // One end's report is enough, and each costs the service a write.
+        let path = self.path.filter(|_| self.paths.part == Part::Tail)?;
+        (self.reported.replace(path) != Some(path)).then_some(LinkRequest::Path(path))
+    }
+
+    /// Explains why the link does not come up.
+    pub(crate) fn likely_cause(&self) -> String {
+        if self.paths.remote.is_none() {
+            return "it has sent no candidates: it has exited, or lost the service".to_owned();
+        }
+        if self.paths.selected.is_some() {
+            return "it answers checks, but the QUIC handshake does not complete".to_owned();
+        }
+        let relay = self.paths.relays.obstacle.as_deref();
+        let relay = relay.unwrap_or("it does not answer through the relay");
+        format!("a NAT or firewall drops UDP between the two nodes, and {relay}")
+    }
+
+    pub(crate) fn deadlines(&self) -> Vec<Option<Instant>> {
+        let transport = self.transport.as_ref().and_then(Transport::poll_timeout);
+        let own = [Some(self.liveness.poll_timeout()), self.resend_at, transport];
+        self.paths.deadlines().chain(own).collect()
+    }
+}

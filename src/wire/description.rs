@@ -1,0 +1,100 @@
+//! The description of one end of a link, which neighbours exchange by SIGNAL, as specified in
+//! `proto-docs/protocol/link.md`. Each description is complete, so a lost one is simply resent.
+
+use std::net::SocketAddr;
+
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
+
+/// Entries of each list that count. They bound the checks that a neighbour can cause, and keep a
+/// description within the size of a SIGNAL.
+pub(crate) const HOSTS_MAX: usize = 6;
+pub(crate) const RELAY_ADDRESSES_MAX: usize = 4;
+pub(crate) const ALLOCATIONS_MAX: usize = 4;
+
+/// The longest ICE or TURN credential.
+const CREDENTIAL_BYTES_MAX: usize = 64;
+
+/// One end of a link.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LinkDescription {
+    /// The Ed25519 public key that the neighbour pins.
+    #[serde(serialize_with = "serialize_key", deserialize_with = "deserialize_key")]
+    pub(crate) identity: [u8; 32],
+    /// The ICE credentials. A new `ufrag` means that this end has restarted the link.
+    pub(crate) ufrag: String,
+    pub(crate) pwd: String,
+    /// The socket's address as STUN reports it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) public: Option<SocketAddr>,
+    /// The socket's addresses on the host's interfaces.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) hosts: Vec<SocketAddr>,
+    /// The neighbour's address towards which this end has opened its NAT.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) opened: Option<SocketAddr>,
+    /// A relay that this end has obtained, with the neighbour's credentials.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) relay: Option<RelayTicket>,
+    /// This end's relayed addresses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) allocations: Vec<RelayedCandidate>,
+}
+
+/// All that one end needs to allocate at a relay.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RelayTicket {
+    /// Chosen by the end that obtained it, and the same for both ends.
+    pub(crate) id: u32,
+    pub(crate) udp: Vec<SocketAddr>,
+    pub(crate) tcp: Vec<SocketAddr>,
+    /// Whether the relay is an instance of the service, and so has its TLS certificate.
+    pub(crate) builtin: bool,
+    pub(crate) user: String,
+    pub(crate) pass: String,
+}
+
+/// The address that the relay of a ticket has allocated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RelayedCandidate {
+    pub(crate) id: u32,
+    pub(crate) address: SocketAddr,
+}
+
+impl LinkDescription {
+    /// Decodes a description, and truncates its lists. Returns `None` if it is malformed.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let mut this: Self = serde_json::from_str(text).ok()?;
+        this.hosts.truncate(HOSTS_MAX);
+        this.allocations.truncate(ALLOCATIONS_MAX);
+        this.relay = this.relay.and_then(RelayTicket::validated);
+        let is_ice_text = |text: &str| is_credential(text) && !text.contains(':');
+        (is_ice_text(&this.ufrag) && is_ice_text(&this.pwd)).then_some(this)
+    }
+
+    pub(crate) fn encode(&self) -> String {
+        serde_json::to_string(self).expect("strings and numbers encode")
+    }
+}
+
+impl RelayTicket {
+    /// Truncates the lists. Returns `None` if the credentials are malformed.
+    pub(crate) fn validated(mut self) -> Option<Self> {
+        self.udp.truncate(RELAY_ADDRESSES_MAX);
+        self.tcp.truncate(RELAY_ADDRESSES_MAX);
+        (is_credential(&self.user) && is_credential(&self.pass)).then_some(self)
+    }
+}
+
+fn is_credential(text: &str) -> bool {
+    (1..=CREDENTIAL_BYTES_MAX).contains(&text.len()) && text.bytes().all(|it| it.is_ascii_graphic())
+}
+
+fn serialize_key<S: Serializer>(key: &[u8; 32], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&BASE64_URL_SAFE_NO_PAD.encode(key))
+}
+
+fn deserialize_key<'de, D: Deserializer<'de>>(deserializer: D) -> Result<[u8; 32], D::Error> {
+    let bytes = BASE64_URL_SAFE_NO_PAD.decode(String::deserialize(deserializer)?).ok();
+    bytes.and_then(|it| it.try_into().ok()).ok_or_else(|| D::Error::custom("not a 32-byte key"))
+}
