@@ -6,6 +6,7 @@
 //! |---|---|---|---|
 //! | [`files`]: names in a directory are synced | yes | yes | if the file system can |
 //! | [`notify`]: readiness is reported to | systemd | nothing | nothing |
+//! | [`offload`]: received datagrams are coalesced | yes | no | no |
 //! | [`poller`]: the sockets of clients are watched by | an epoll of their own | tokio | tokio |
 //! | [`private`]: only the owner reads a file | modes | modes | rights of the directory |
 //! | [`sockets`]: bytes not acknowledged | `SIOCOUTQ` | `SO_NWRITE` | unknown |
@@ -25,6 +26,7 @@ pub(crate) mod disk;
 pub(crate) mod files;
 #[cfg(feature = "server")]
 pub(crate) mod notify;
+pub(crate) mod offload;
 #[cfg(feature = "server")]
 pub(crate) mod poller;
 pub(crate) mod private;

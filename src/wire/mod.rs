@@ -6,7 +6,7 @@
 //! | [`v2`] | protocol 2 |
 //! | [`chain`], [`repair`], [`emnet`] | the legacy protocol's three TCP servers |
 //! | [`stun`], [`reflector`] | address discovery over UDP |
-//! | `link` | datagrams between neighbours |
+//! | `link`, `frames` | datagrams and QUIC streams between neighbours |
 //!
 //! # Framing
 //!
@@ -47,6 +47,8 @@ pub(crate) mod decoder;
 pub mod emnet;
 #[cfg(feature = "server")]
 pub(crate) mod extensions;
+#[cfg(feature = "client")]
+pub(crate) mod frames;
 #[cfg(test)]
 mod fuzz;
 #[cfg(test)]

@@ -1,18 +1,28 @@
 //! A node's UDP socket. It is dual-stack where the system allows that, so the node can choose its
-//! address family after DNS has answered, and change it, without changing ports.
+//! address family after DNS has answered, and change it, without changing ports. It uses
+//! segmentation and receive offload (GSO, GRO) where the system has them.
 
 use std::{
-    io,
+    io::{self, IoSliceMut},
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
-use socket2::{Domain, Socket, Type};
-use tokio::net::UdpSocket;
+use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
+use socket2::{Domain, SockRef, Socket, Type};
+use tokio::{io::Interest, net::UdpSocket};
+
+use crate::platform::offload::enable_receive_offload;
+
+/// The size requested for each socket buffer. Linux silently grants less; others refuse.
+const BUFFER_BYTES: [usize; 2] = [4 << 20, 1 << 20];
 
 /// The socket of one side. Callers never see IPv4-mapped addresses.
 pub(crate) struct LinkSocket {
     socket: UdpSocket,
     local: SocketAddr,
+    offload: Option<UdpSocketState>,
+    /// Whether the system may coalesce received datagrams.
+    coalesces: bool,
 }
 
 impl LinkSocket {
@@ -20,7 +30,14 @@ impl LinkSocket {
         let ipv4_only = |_| std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0));
         let socket = bind_dual_stack().or_else(ipv4_only)?;
         socket.set_nonblocking(true)?;
-        Ok(Self { local: socket.local_addr()?, socket: UdpSocket::from_std(socket)? })
+        let options = SockRef::from(&socket);
+        // Smaller buffers only cost throughput.
+        let _ = BUFFER_BYTES.iter().any(|bytes| options.set_recv_buffer_size(*bytes).is_ok());
+        let _ = BUFFER_BYTES.iter().any(|bytes| options.set_send_buffer_size(*bytes).is_ok());
+        let local = socket.local_addr()?;
+        let offload = probe_offload(local).ok();
+        let coalesces = offload.is_some() && enable_receive_offload(&socket);
+        Ok(Self { socket: UdpSocket::from_std(socket)?, local, offload, coalesces })
     }
 
     pub(crate) fn port(&self) -> u16 {
@@ -28,11 +45,71 @@ impl LinkSocket {
     }
 
     /// Sends a datagram. A failure counts as packet loss.
-    pub(crate) async fn send(&self, mut to: SocketAddr, bytes: &[u8]) {
-        if let (SocketAddr::V4(v4), true) = (to, self.local.is_ipv6()) {
-            to.set_ip(v4.ip().to_ipv6_mapped().into());
+    pub(crate) async fn send(&self, to: SocketAddr, bytes: &[u8]) {
+        let _ = self.socket.send_to(bytes, self.destination(to)).await;
+    }
+
+    /// Sends `bytes` as datagrams of `segment_size` bytes, of which the last may be shorter.
+    pub(crate) async fn send_batch(&self, to: SocketAddr, bytes: &[u8], segment_size: usize) {
+        let segments = bytes.chunks(segment_size.max(1));
+        if let Some(offload) = &self.offload
+            && (2..=offload.max_gso_segments()).contains(&segments.len())
+        {
+            let transmit = Transmit {
+                destination: self.destination(to),
+                ecn: None,
+                contents: bytes,
+                segment_size: Some(segment_size),
+                src_ip: None,
+            };
+            let send = || offload.try_send((&self.socket).into(), &transmit);
+            // Offload fails on some devices, and if the segments need fragmenting.
+            if self.socket.async_io(Interest::WRITABLE, send).await.is_ok() {
+                return;
+            }
         }
-        let _ = self.socket.send_to(bytes, to).await;
+        for segment in segments {
+            self.send(to, segment).await;
+        }
+    }
+
+    /// Sends a datagram that expires after `ttl` hops, or nothing if the limit cannot be set.
+    pub(crate) fn send_with_ttl(&self, to: SocketAddr, bytes: &[u8], ttl: u32) {
+        let socket = SockRef::from(&self.socket);
+        let set = |ttl| match to {
+            SocketAddr::V4(_) => socket.set_ttl_v4(ttl),
+            SocketAddr::V6(_) => socket.set_unicast_hops_v6(ttl),
+        };
+        let usual = if to.is_ipv4() { socket.ttl_v4() } else { socket.unicast_hops_v6() };
+        if let Ok(usual) = usual
+            && set(ttl).is_ok()
+        {
+            let _ = socket.send_to(bytes, &self.destination(to).into());
+            let _ = set(usual);
+        }
+    }
+
+    /// Waits until [`Self::try_receive`] may find something.
+    pub(crate) async fn readable(&self) {
+        // This fails only while the runtime shuts down.
+        let _ = self.socket.readable().await;
+        // Waiting for readiness does not yield by itself, so a flood would starve other tasks.
+        tokio::task::coop::consume_budget().await;
+    }
+
+    /// Passes each datagram of one batch to `each`, without waiting. Returns false if there was
+    /// none. `buffer` must have 64 KiB.
+    pub(crate) fn try_receive(
+        &self,
+        buffer: &mut [u8],
+        mut each: impl FnMut(SocketAddr, &[u8]),
+    ) -> bool {
+        // Windows also reports here that an earlier datagram did not arrive.
+        let Ok((from, length, stride)) = self.read_batch(buffer) else { return false };
+        for datagram in buffer[..length].chunks(stride.max(1)) {
+            each(SocketAddr::new(from.ip().to_canonical(), from.port()), datagram);
+        }
+        true
     }
 
     pub(crate) async fn receive<'a>(&self, buffer: &'a mut [u8]) -> (SocketAddr, &'a [u8]) {
@@ -44,6 +121,25 @@ impl LinkSocket {
             tokio::task::yield_now().await;
         }
     }
+
+    /// Returns the sender, the length of the batch, and the length of its datagrams.
+    fn read_batch(&self, buffer: &mut [u8]) -> io::Result<(SocketAddr, usize, usize)> {
+        let Some(offload) = self.offload.as_ref().filter(|_| self.coalesces) else {
+            return self.socket.try_recv_from(buffer).map(|(length, from)| (from, length, length));
+        };
+        let mut meta = [RecvMeta::default()];
+        self.socket.try_io(Interest::READABLE, || {
+            offload.recv((&self.socket).into(), &mut [IoSliceMut::new(buffer)], &mut meta)
+        })?;
+        Ok((meta[0].addr, meta[0].len, meta[0].stride))
+    }
+
+    fn destination(&self, mut to: SocketAddr) -> SocketAddr {
+        if let (SocketAddr::V4(v4), true) = (to, self.local.is_ipv6()) {
+            to.set_ip(v4.ip().to_ipv6_mapped().into());
+        }
+        to
+    }
 }
 
 fn bind_dual_stack() -> io::Result<std::net::UdpSocket> {
@@ -51,4 +147,57 @@ fn bind_dual_stack() -> io::Result<std::net::UdpSocket> {
     socket.set_only_v6(false)?;
     socket.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)).into())?;
     Ok(socket.into())
+}
+
+/// Finds the system's offload capabilities on a spare socket. quinn-udp forbids fragmentation on
+/// the socket that it probes, and a link does not adapt its datagrams to a small path MTU.
+fn probe_offload(local: SocketAddr) -> io::Result<UdpSocketState> {
+    let spare = Socket::new(Domain::for_address(local), Type::DGRAM, None)?;
+    UdpSocketState::new((&spare).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    async fn collect(socket: &LinkSocket, count: usize) -> Vec<(SocketAddr, Vec<u8>)> {
+        let (mut buffer, mut all) = (vec![0; 1 << 16], Vec::new());
+        while all.len() < count {
+            tokio::time::timeout(Duration::from_secs(30), socket.readable()).await.unwrap();
+            socket.try_receive(&mut buffer, |from, bytes| all.push((from, bytes.to_vec())));
+        }
+        assert!(!socket.try_receive(&mut buffer, |_, _| {}));
+        all
+    }
+
+    fn address(socket: &LinkSocket) -> SocketAddr {
+        (Ipv4Addr::LOCALHOST, socket.port()).into()
+    }
+
+    #[tokio::test]
+    async fn a_batch_arrives_as_its_datagrams_with_and_without_offload() {
+        let bytes: Vec<u8> = (0..47 * 1232 + 5).map(|at| (at % 251) as u8).collect();
+        for has_offload in [true, false] {
+            let (mut sender, receiver) = (LinkSocket::bind().unwrap(), LinkSocket::bind().unwrap());
+            sender.offload.take_if(|_| !has_offload);
+            sender.send_batch(address(&receiver), &bytes, 1232).await;
+            let sent: Vec<_> = bytes.chunks(1232).map(|it| (address(&sender), it.into())).collect();
+            assert!(collect(&receiver, 48).await == sent, "offload: {has_offload}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_short_ttl_applies_to_one_datagram() {
+        let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let (local, usual) = (socket.local_addr().unwrap(), socket.ttl().unwrap());
+        let socket = UdpSocket::from_std(socket).unwrap();
+        let socket = LinkSocket { socket, local, offload: None, coalesces: false };
+        socket.send_with_ttl(local, b"impossible", 1000);
+        socket.send_with_ttl(local, b"short", 3);
+        assert_eq!(collect(&socket, 1).await, [(local, b"short".to_vec())]);
+        assert_eq!(socket.socket.ttl().unwrap(), usual);
+    }
 }

@@ -1,0 +1,255 @@
+//! Wraps the library's congestion controller, to keep a [`RateFloor`] under it and to restart it on
+//! a new path. The library cannot do the latter itself, because it sees only one virtual address.
+
+use std::{
+    any::Any,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use noq_proto::{
+    RttEstimator,
+    congestion::{Bbr3Config, Controller, ControllerFactory, ControllerMetrics, CubicConfig},
+};
+
+use super::floor::{LossBreaker, RateFloor};
+
+/// The UDP payload that every IPv6 path carries: 1,280 bytes less the IP and UDP headers.
+pub(super) const PACKET_BYTES_MAX: u16 = 1232;
+
+/// The round-trip time that is assumed until one is measured.
+pub(super) const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(50);
+
+/// The floor's window allows for this much delayed acknowledgement and jitter. It is based on the
+/// minimum round-trip time, so that it does not grow with a queue that it has caused.
+const DELAY_ALLOWANCE: Duration = Duration::from_millis(60);
+
+/// The congestion control algorithm of a node's encrypted links. It affects only what the node
+/// sends, so neighbours need not agree.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Congestion {
+    /// BBRv3, which keeps queues short and tolerates some random loss.
+    #[default]
+    Bbr,
+    /// CUBIC (RFC 9438): slightly faster on a clean path, and much slower on a lossy one.
+    Cubic,
+}
+
+impl Congestion {
+    fn build(self, now: Instant) -> Box<dyn Controller> {
+        match self {
+            Self::Bbr => Arc::new(Bbr3Config::default()).build(now, PACKET_BYTES_MAX),
+            Self::Cubic => Arc::new(CubicConfig::default()).build(now, PACKET_BYTES_MAX),
+        }
+    }
+}
+
+/// A connection's controller. The library owns one handle and the transport another, because the
+/// library gives no mutable access to its own.
+#[derive(Clone, Debug)]
+pub(super) struct SharedController(Arc<Mutex<ControllerState>>);
+
+#[derive(Debug)]
+struct ControllerState {
+    algorithm: Congestion,
+    inner: Box<dyn Controller>,
+    floor: RateFloor,
+    /// The floor at the last transmission, in bytes per second.
+    floor_rate: u64,
+    /// The minimum round-trip time on the current path, and the smoothed one.
+    min_round_trip: Option<Duration>,
+    round_trip: Duration,
+    next_packet: u64,
+    in_flight: u64,
+    /// Packets below this number were sent on an earlier path, and `inner` does not know them.
+    first_packet: u64,
+    /// Their bytes in flight. These extend the window, so that they do not block the new path.
+    earlier_in_flight: u64,
+}
+
+impl ControllerState {
+    fn floor_window(&self) -> u64 {
+        let round_trip = self.min_round_trip.unwrap_or(self.round_trip) + DELAY_ALLOWANCE;
+        (self.floor_rate as f64 * round_trip.as_secs_f64()) as u64
+    }
+
+    fn window(&self) -> u64 {
+        self.inner.window().max(self.floor_window()).saturating_add(self.earlier_in_flight)
+    }
+
+    /// Accounts for an acknowledged or lost packet. Returns whether it took the current path.
+    fn settle(&mut self, packet: u64, bytes: u64) -> bool {
+        self.in_flight = self.in_flight.saturating_sub(bytes);
+        if packet < self.first_packet {
+            self.earlier_in_flight = self.earlier_in_flight.saturating_sub(bytes);
+        }
+        packet >= self.first_packet
+    }
+}
+
+impl SharedController {
+    /// Creates a controller whose floor is at most `floor_limit` bits per second.
+    pub(super) fn new(algorithm: Congestion, floor_limit: u64, now: Instant) -> Self {
+        Self(Arc::new(Mutex::new(ControllerState {
+            algorithm,
+            inner: algorithm.build(now),
+            floor: RateFloor::new(floor_limit, now),
+            floor_rate: 0,
+            min_round_trip: None,
+            round_trip: INITIAL_ROUND_TRIP,
+            next_packet: 0,
+            in_flight: 0,
+            first_packet: 0,
+            earlier_in_flight: 0,
+        })))
+    }
+
+    /// Records an unreliable message from the application.
+    pub(super) fn offer(&self, bytes: usize, now: Instant) {
+        self.state().floor.offer(bytes, now);
+    }
+
+    /// Brings the floor up to date before a transmission.
+    pub(super) fn update_floor(&self, now: Instant) {
+        let mut state = self.state();
+        state.floor_rate = state.floor.rate(now);
+    }
+
+    /// Forgets what was learnt about the path. Must not be called during the handshake, whose
+    /// packets are numbered separately.
+    pub(super) fn restart(&self, now: Instant) {
+        let mut state = self.state();
+        state.inner = state.algorithm.build(now);
+        state.floor.breaker = LossBreaker::new(now);
+        state.min_round_trip = None;
+        state.first_packet = state.next_packet;
+        state.earlier_in_flight = state.in_flight;
+    }
+
+    /// Returns the algorithm's own congestion window, without the floor.
+    pub(super) fn inner_window(&self) -> u64 {
+        self.state().inner.window()
+    }
+
+    fn state(&self) -> MutexGuard<'_, ControllerState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ControllerFactory for SharedController {
+    fn build(self: Arc<Self>, _: Instant, _: u16) -> Box<dyn Controller> {
+        self.clone_box()
+    }
+}
+
+impl Controller for SharedController {
+    fn on_sent(&mut self, now: Instant, bytes: u64, largest: u64) {
+        self.state().inner.on_sent(now, bytes, largest);
+    }
+
+    fn on_packet_sent(&mut self, now: Instant, bytes: u16, packet: u64) {
+        let mut state = self.state();
+        state.next_packet = packet + 1;
+        state.in_flight += u64::from(bytes);
+        state.inner.on_packet_sent(now, bytes, packet);
+    }
+
+    fn on_cwnd_limited(&mut self) {
+        self.state().inner.on_cwnd_limited();
+    }
+
+    fn on_ack(
+        &mut self,
+        now: Instant,
+        sent: Instant,
+        bytes: u64,
+        packet: u64,
+        app_limited: bool,
+        rtt: &RttEstimator,
+    ) {
+        let mut state = self.state();
+        if state.settle(packet, bytes) {
+            let sample = now.saturating_duration_since(sent);
+            state.min_round_trip = Some(state.min_round_trip.map_or(sample, |min| min.min(sample)));
+            state.round_trip = rtt.get();
+            state.floor.breaker.record(false, now);
+            state.inner.on_ack(now, sent, bytes, packet, app_limited, rtt);
+        }
+    }
+
+    fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, last: Option<u64>) {
+        let mut state = self.state();
+        state.in_flight = in_flight;
+        state.earlier_in_flight = state.earlier_in_flight.min(in_flight);
+        if last.is_none_or(|packet| packet >= state.first_packet) {
+            let in_flight = in_flight - state.earlier_in_flight;
+            state.inner.on_end_acks(now, in_flight, app_limited, last);
+        }
+    }
+
+    fn on_congestion_event(
+        &mut self,
+        now: Instant,
+        sent: Instant,
+        is_persistent: bool,
+        is_ecn: bool,
+        bytes: u64,
+        largest: u64,
+    ) {
+        let mut state = self.state();
+        if largest >= state.first_packet {
+            state.inner.on_congestion_event(now, sent, is_persistent, is_ecn, bytes, largest);
+        }
+    }
+
+    fn on_packet_lost(&mut self, bytes: u16, packet: u64, now: Instant) {
+        let mut state = self.state();
+        if state.settle(packet, bytes.into()) {
+            state.floor.breaker.record(true, now);
+            state.inner.on_packet_lost(bytes, packet, now);
+        }
+    }
+
+    fn on_spurious_congestion_event(&mut self) {
+        self.state().inner.on_spurious_congestion_event();
+    }
+
+    fn on_mtu_update(&mut self, mtu: u16) {
+        self.state().inner.on_mtu_update(mtu);
+    }
+
+    fn on_ack_frequency_update(&mut self, threshold: u64, max_ack_delay: Duration) {
+        self.state().inner.on_ack_frequency_update(threshold, max_ack_delay);
+    }
+
+    fn window(&self) -> u64 {
+        self.state().window()
+    }
+
+    fn metrics(&self) -> ControllerMetrics {
+        let state = self.state();
+        let mut metrics = state.inner.metrics();
+        // Without a rate of its own, an algorithm is paced at about one window per round trip.
+        let rate = metrics.pacing_rate.unwrap_or_else(|| {
+            (metrics.congestion_window as f64 / state.round_trip.as_secs_f64()) as u64
+        });
+        if state.floor_rate > rate {
+            metrics.pacing_rate = Some(state.floor_rate);
+            metrics.send_quantum = None;
+        }
+        metrics
+    }
+
+    fn clone_box(&self) -> Box<dyn Controller> {
+        Box::new(self.clone())
+    }
+
+    fn initial_window(&self) -> u64 {
+        self.state().inner.initial_window()
+    }
+
+    fn into_any(self: Box<Self>) -> Box<dyn Any> {
+        self
+    }
+}

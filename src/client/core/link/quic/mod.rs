@@ -1,0 +1,358 @@
+//! The encrypted transport between two neighbours: one QUIC connection, as a sans-IO state machine.
+//! It knows nothing of addresses; the caller carries its packets over whichever path works.
+//!
+//! - `identity`: keys, and TLS with a pinned peer.
+//! - `endpoint`: the library's configuration, and the creation of connections.
+//! - `streams`: reliable messages and their acknowledgements.
+//! - `unreliable`: the queue of unreliable messages.
+//! - `congestion`, `floor`: the congestion controller, and the rate that unreliable messages keep.
+//!
+//! [`crate::wire::frames`] has the framing.
+
+mod congestion;
+mod endpoint;
+mod floor;
+mod identity;
+mod streams;
+mod unreliable;
+
+use std::{
+    num::NonZeroUsize,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use noq_proto::{
+    ConnectionError, Event, PathId, StreamEvent, TransportErrorCode, VarInt,
+    congestion::Controller as _, rustls::AlertDescription,
+};
+
+pub use self::congestion::Congestion;
+pub(crate) use self::identity::IdentityKey;
+use self::{
+    congestion::{INITIAL_ROUND_TRIP, PACKET_BYTES_MAX, SharedController},
+    endpoint::{QuicAcceptor, QuicConnection},
+    streams::LinkStreams,
+    unreliable::UnreliableQueue,
+};
+use super::window::ReliableMessage;
+use crate::wire::frames::parse_unreliable;
+
+/// The number of handshakes that a server pursues at once. It cannot tell the neighbour's Initial
+/// from a delayed one of an earlier link until one of them completes.
+const HANDSHAKES_MAX: usize = 4;
+
+/// The application error code of a protocol violation. An orderly close has one more than its
+/// acknowledgement.
+const CODE_VIOLATION: VarInt = VarInt::from_u32(0);
+
+/// The settings of a node's transports.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct TransportOptions {
+    pub(crate) congestion: Congestion,
+    /// The rate of unreliable messages, in bits per second, up to which congestion control does not
+    /// hold them back.
+    pub(crate) unreliable_rate: u64,
+}
+
+impl TransportOptions {
+    fn controller(self, now: Instant) -> SharedController {
+        SharedController::new(self.congestion, self.unreliable_rate, now)
+    }
+}
+
+/// Why a transport ended, other than by [`Transport::close`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum TransportEnd {
+    /// The peer closed it, with its last acknowledgement unless it was still in the handshake.
+    Closed { ack: Option<u32> },
+    /// The handshake failed, or an end violated the protocol.
+    Failed(String),
+}
+
+impl From<ConnectionError> for TransportEnd {
+    fn from(error: ConnectionError) -> Self {
+        if let ConnectionError::ApplicationClosed(close) = &error
+            && let Some(ack) = close.error_code.into_inner().checked_sub(1)
+        {
+            return Self::Closed { ack: ack.try_into().ok() };
+        }
+        // The peer's reason phrase is left out, because this text may be shown to the user.
+        let code = if let ConnectionError::ConnectionClosed(close) = &error {
+            close.error_code
+        } else if matches!(error, ConnectionError::ApplicationClosed(_)) {
+            TransportErrorCode::PROTOCOL_VIOLATION
+        } else if is_wrong_key(&error) {
+            return Self::Failed("the neighbour presented the wrong key".into());
+        } else {
+            return Self::Failed(error.to_string());
+        };
+        if code == TransportErrorCode::APPLICATION_ERROR {
+            Self::Closed { ack: None }
+        } else if code == access_denied() {
+            Self::Failed("the neighbour refused this node's key".into())
+        } else {
+            Self::Failed(format!("the neighbour reported an error: {code}"))
+        }
+    }
+}
+
+fn access_denied() -> TransportErrorCode {
+    TransportErrorCode::crypto(AlertDescription::AccessDenied.into())
+}
+
+fn is_wrong_key(error: &ConnectionError) -> bool {
+    matches!(error, ConnectionError::TransportError(error) if error.code == access_denied())
+}
+
+/// One end of an encrypted link. Call [`Self::poll_transmit`] until it returns `None` after any
+/// other call, including those that read.
+#[derive(Debug)]
+pub(crate) struct Transport {
+    options: TransportOptions,
+    /// Present while a server waits for a handshake to complete.
+    acceptor: Option<QuicAcceptor>,
+    /// The handshakes in progress while there is an acceptor; otherwise at most one connection.
+    connections: Vec<QuicConnection>,
+    /// Present from the end of the handshake.
+    streams: Option<LinkStreams>,
+    unreliable: UnreliableQueue,
+    frames_received: u64,
+    end: Option<TransportEnd>,
+    /// The buffer that the library writes packets to.
+    buffer: Vec<u8>,
+}
+
+impl Transport {
+    /// Creates an end that accepts only the key `peer`. A client starts its handshake at once.
+    /// `seed` must be secret and random.
+    pub(crate) fn new(
+        own: &IdentityKey,
+        peer: [u8; 32],
+        is_client: bool,
+        options: TransportOptions,
+        seed: [u8; 32],
+        now: Instant,
+    ) -> Self {
+        let connect = || endpoint::connect(own, peer, options.controller(now), seed, now);
+        Self {
+            options,
+            acceptor: (!is_client).then(|| QuicAcceptor::new(own, peer, seed)),
+            connections: is_client.then(connect).into_iter().collect(),
+            streams: None,
+            unreliable: UnreliableQueue::default(),
+            frames_received: 0,
+            end: None,
+            buffer: Vec::new(),
+        }
+    }
+
+    /// Processes a UDP payload. Returns true if it is new and provably from the peer, which no
+    /// packet is until the handshake has completed.
+    pub(crate) fn handle_packet(&mut self, bytes: &[u8], now: Instant) -> bool {
+        if !endpoint::is_expected(bytes) {
+            return false;
+        }
+        let mut is_known = false;
+        for connection in &mut self.connections {
+            is_known |= connection.handle_packet(bytes, now);
+        }
+        if let Some(acceptor) = self.acceptor.as_ref().filter(|_| !is_known)
+            && let Some(connection) = acceptor.accept(bytes, self.options.controller(now), now)
+        {
+            self.connections.truncate(HANDSHAKES_MAX - 1);
+            self.connections.insert(0, connection);
+        }
+        self.handle_events(now);
+        let Some((connection, _)) = self.established() else { return false };
+        let frames = connection.frames_received();
+        std::mem::replace(&mut self.frames_received, frames) < frames
+    }
+
+    /// Handles the timers that are due. Spurious calls are harmless.
+    pub(crate) fn handle_timeout(&mut self, now: Instant) {
+        self.connections.iter_mut().for_each(|connection| connection.handle_timeout(now));
+        self.handle_events(now);
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        self.connections.iter().filter_map(|connection| connection.inner.poll_timeout()).min()
+    }
+
+    /// Returns up to `segments_max` packets, and the size of each. The last may be shorter.
+    pub(crate) fn poll_transmit(
+        &mut self,
+        now: Instant,
+        segments_max: usize,
+    ) -> Option<(Vec<u8>, usize)> {
+        if let (Some(streams), [connection]) = (&mut self.streams, &mut self.connections[..]) {
+            if matches!(self.end, Some(TransportEnd::Failed(_))) {
+                connection.inner.close(now, CODE_VIOLATION, Bytes::new());
+            }
+            streams.flush(&mut connection.inner);
+            connection.controller.update_floor(now);
+            self.unreliable.feed(&mut connection.inner, connection.controller.window(), now);
+        }
+        let segments = NonZeroUsize::new(segments_max).unwrap_or(NonZeroUsize::MIN);
+        let transmit = self.connections.iter_mut().find_map(|connection| {
+            self.buffer.clear();
+            connection.inner.poll_transmit(now, segments, &mut self.buffer)
+        })?;
+        debug_assert!(transmit.segment_size.unwrap_or(transmit.size) <= PACKET_BYTES_MAX.into());
+        self.unreliable.handle_transmitted();
+        let packets = self.buffer[..transmit.size].to_vec();
+        Some((packets, transmit.segment_size.unwrap_or(transmit.size)))
+    }
+
+    /// Returns whether both ends have accepted each other's key. It stays true after the end.
+    pub(crate) fn is_established(&self) -> bool {
+        self.streams.is_some()
+    }
+
+    /// Returns why the transport has ended. Messages that arrived before stay readable.
+    pub(crate) fn end(&self) -> Option<&TransportEnd> {
+        self.end.as_ref()
+    }
+
+    /// Queues a reliable message. Returns false if there is no room, or no open connection.
+    pub(crate) fn send_message(&mut self, message: &ReliableMessage) -> bool {
+        self.established().is_some_and(|(connection, streams)| {
+            !connection.inner.is_closed() && streams.send(&mut connection.inner, message)
+        })
+    }
+
+    /// Tells the peer how many messages were accepted so far. Only the latest count is sent.
+    pub(crate) fn send_ack(&mut self, count: u32) {
+        if let Some(streams) = &mut self.streams {
+            streams.send_ack(count);
+        }
+    }
+
+    /// Returns the peer's latest acknowledgement, if one has arrived since the last call.
+    pub(crate) fn poll_ack(&mut self) -> Option<u32> {
+        let (connection, streams) = self.established()?;
+        streams.poll_ack(&mut connection.inner).unwrap_or_else(|_| {
+            self.fail("the neighbour sent a malformed acknowledgement");
+            None
+        })
+    }
+
+    /// Returns the next reliable message without consuming it.
+    pub(crate) fn peek_message(&mut self) -> Option<&ReliableMessage> {
+        self.next_message()?.as_ref()
+    }
+
+    /// Consumes the next reliable message. Unread messages eventually block the sender.
+    pub(crate) fn take_message(&mut self) -> Option<ReliableMessage> {
+        self.next_message()?.take()
+    }
+
+    /// Queues an unreliable message, which is dropped if it cannot be sent soon.
+    pub(crate) fn send_unreliable(&mut self, bytes: &[u8], now: Instant) {
+        if let Some((connection, _)) = self.established() {
+            connection.controller.offer(bytes.len(), now);
+        }
+        self.unreliable.push(bytes, now);
+    }
+
+    pub(crate) fn poll_unreliable(&mut self) -> Option<Vec<u8>> {
+        let (connection, _) = self.established()?;
+        std::iter::from_fn(|| connection.inner.datagrams().recv())
+            .find_map(|datagram| parse_unreliable(&datagram).map(<[u8]>::to_vec))
+    }
+
+    /// Sends a packet that the peer will acknowledge.
+    pub(crate) fn ping(&mut self) {
+        self.connections.iter_mut().for_each(|connection| connection.inner.ping());
+    }
+
+    /// Restarts congestion control and the retransmission backoff, and probes the new path at once.
+    /// The library cannot reset its smoothed round-trip time, which adapts within a few samples.
+    pub(crate) fn path_changed(&mut self, now: Instant) {
+        if let Some((connection, _)) = self.established() {
+            connection.controller.restart(now);
+        }
+        for connection in &mut self.connections {
+            connection.inner.handle_network_change(None, now);
+        }
+    }
+
+    /// Closes the connection with a last acknowledgement, and discards what is unsent.
+    pub(crate) fn close(&mut self, ack: u32, now: Instant) {
+        let code = VarInt::from_u64(u64::from(ack) + 1).expect("33 bits fit");
+        if self.acceptor.take().is_some() {
+            self.connections.truncate(1);
+        }
+        for connection in &mut self.connections {
+            connection.inner.close(now, code, Bytes::new());
+        }
+    }
+
+    /// Returns the smoothed round-trip time.
+    pub(crate) fn round_trip(&self) -> Duration {
+        let connection = self.connections.first();
+        connection.and_then(|it| it.inner.rtt(PathId::ZERO)).unwrap_or(INITIAL_ROUND_TRIP)
+    }
+
+    /// Returns the congestion window in bytes, without the floor, or 0 if there is no connection.
+    pub(crate) fn window(&self) -> u64 {
+        self.connections.first().map_or(0, |connection| connection.controller.inner_window())
+    }
+
+    fn established(&mut self) -> Option<(&mut QuicConnection, &mut LinkStreams)> {
+        self.connections.first_mut().zip(self.streams.as_mut())
+    }
+
+    fn next_message(&mut self) -> Option<&mut Option<ReliableMessage>> {
+        let (connection, streams) = self.established()?;
+        if streams.read_ahead(&mut connection.inner).is_err() {
+            self.fail("the neighbour sent a malformed message");
+        }
+        self.streams.as_mut().map(LinkStreams::next_message)
+    }
+
+    /// Ends the transport. The next transmission tells the peer.
+    fn fail(&mut self, why: &str) {
+        self.end.get_or_insert_with(|| TransportEnd::Failed(why.into()));
+    }
+
+    fn handle_events(&mut self, now: Instant) {
+        while let Some((at, event)) = (self.connections.iter_mut().enumerate())
+            .find_map(|(at, connection)| Some((at, connection.inner.poll()?)))
+        {
+            if let Event::ConnectionLost { reason } = event {
+                // Anyone can start a handshake and abort it, so a server keeps waiting.
+                if self.acceptor.is_some() && !is_wrong_key(&reason) {
+                    self.connections.remove(at);
+                } else {
+                    self.select(at);
+                    self.end.get_or_insert(reason.into());
+                }
+            } else if matches!(event, Event::HandshakeConfirmed) {
+                self.select(at);
+                self.open_streams(now);
+            } else if matches!(event, Event::Stream(StreamEvent::Opened { .. }))
+                && let Some((connection, streams)) = self.established()
+            {
+                streams.accept(&mut connection.inner);
+            }
+        }
+    }
+
+    /// Abandons all other handshakes.
+    fn select(&mut self, at: usize) {
+        self.acceptor = None;
+        self.connections.swap(0, at);
+        self.connections.truncate(1);
+    }
+
+    fn open_streams(&mut self, now: Instant) {
+        let connection = &mut self.connections[0].inner;
+        if let Some(streams) = LinkStreams::open(connection) {
+            self.streams.insert(streams).accept(connection);
+        } else {
+            connection.close(now, CODE_VIOLATION, Bytes::new());
+            self.fail("the neighbour does not allow the link's streams");
+        }
+    }
+}

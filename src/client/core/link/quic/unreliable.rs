@@ -1,0 +1,85 @@
+//! The queue of unreliable messages that wait for the congestion controller.
+//!
+//! The library's own queue is bounded only in bytes, and has strict priority over streams. Under
+//! overload its messages would grow stale, and reliable messages and acknowledgements would starve.
+//! So messages wait here, and the library gets a few at a time.
+
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use noq_proto::Connection;
+
+use crate::wire::frames::encode_unreliable;
+
+/// A message that has waited this long is dropped.
+const AGE_MAX: Duration = Duration::from_millis(100);
+
+/// Beyond this many messages, the oldest is dropped.
+const QUEUED_MAX: usize = 2048;
+
+/// While there is a backlog, streams get one transmission at this interval.
+const STREAM_TURN_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The most that the library gets at once, and what each message counts beside its length.
+const BATCH_BYTES_MAX: u64 = 56 * 1024;
+const ENTRY_BYTES: u64 = 32;
+
+/// The size of the library's queue, which holds any batch.
+pub(super) const SEND_BUFFER_BYTES: usize = 64 * 1024;
+
+#[derive(Debug, Default)]
+pub(super) struct UnreliableQueue {
+    queue: VecDeque<(Instant, Bytes)>,
+    /// The free space of the library's queue when it is empty.
+    capacity: usize,
+    /// When streams are next served, while there is a backlog.
+    stream_turn_at: Option<Instant>,
+    is_stream_turn: bool,
+}
+
+impl UnreliableQueue {
+    pub(super) fn push(&mut self, bytes: &[u8], now: Instant) {
+        if self.queue.len() == QUEUED_MAX {
+            self.queue.pop_front();
+        }
+        self.queue.push_back((now, encode_unreliable(bytes).into()));
+    }
+
+    /// Hands the library its next batch, if it has sent the last one. `window` is the congestion
+    /// window, of which a batch is a small part, so that it leaves well within a round trip.
+    pub(super) fn feed(&mut self, connection: &mut Connection, window: u64, now: Instant) {
+        while self.queue.pop_front_if(|(since, _)| now >= *since + AGE_MAX).is_some() {}
+        let space = connection.datagrams().send_buffer_space();
+        self.capacity = self.capacity.max(space);
+        if space < self.capacity || self.is_stream_turn {
+            return;
+        }
+        if self.queue.is_empty() {
+            self.stream_turn_at = None;
+            return;
+        }
+        if now >= *self.stream_turn_at.get_or_insert(now + STREAM_TURN_INTERVAL) {
+            // The PING ensures that there is a transmission to end the turn, if streams are idle.
+            connection.ping();
+            self.is_stream_turn = true;
+            self.stream_turn_at = None;
+            return;
+        }
+        let mut budget = (window / 8).clamp(1, BATCH_BYTES_MAX);
+        while budget > 0
+            && let Some((_, datagram)) = self.queue.pop_front()
+        {
+            budget = budget.saturating_sub(datagram.len() as u64 + ENTRY_BYTES);
+            // This fails only if the peer refuses datagrams of this size, which counts as loss.
+            let _ = connection.datagrams().send(datagram, true);
+        }
+    }
+
+    /// Notes that the connection has transmitted.
+    pub(super) fn handle_transmitted(&mut self) {
+        self.is_stream_turn = false;
+    }
+}
