@@ -10,9 +10,6 @@ pub(crate) mod datagram;
 pub(crate) mod ice;
 pub(crate) mod queue;
 pub(crate) mod quic;
-pub(crate) mod auth;
-pub(crate) mod quic;
-pub(super) mod state;
 pub(crate) mod turn;
 
 use std::{

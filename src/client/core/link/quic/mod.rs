@@ -35,7 +35,7 @@ use self::{
     streams::LinkStreams,
     unreliable::UnreliableQueue,
 };
-use super::window::ReliableMessage;
+use super::queue::ReliableMessage;
 use crate::wire::frames::parse_unreliable;
 
 /// The number of handshakes that a server pursues at once. It cannot tell the neighbour's Initial

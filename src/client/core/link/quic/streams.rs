@@ -5,7 +5,7 @@
 use noq_proto::{Connection, Dir, ReadError, StreamId};
 
 use crate::{
-    client::core::link::window::ReliableMessage,
+    client::core::link::queue::ReliableMessage,
     wire::frames::{FrameDecoder, MalformedFrame, StreamFrame},
 };
 
