@@ -123,6 +123,9 @@ pub(super) struct NodeArgs {
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     #[arg(value_parser = parse::path())]
     pub(super) ca: Option<PathBuf>,
+    /// Refuse links that would not be encrypted
+    #[arg(long)]
+    pub(super) require_encryption: bool,
     /// Broadcast each line of stdin; leave the chain at EOF
     #[arg(long, long_help = help::STDIN)]
     pub(super) stdin: bool,

@@ -20,7 +20,7 @@ use crate::{
         sanitise::{escaped, plain},
     },
     client::{
-        Chain, ChainSender, CloseMode, Event, FlushError, JoinFailed, Neighbour, NodeOptions, Part,
+        Chain, ChainSender, CloseMode, FlushError, JoinFailed, Neighbour, Node, NodeEvent, NodeOptions, Part,
         Scheme, SendFailed, ServiceUrl, Status, Trouble,
     },
     platform::{
@@ -63,7 +63,8 @@ pub(super) fn run(args: &NodeArgs) -> Exit {
                 "the token is sent to {url} in plaintext; use emnets:// to protect it"
             ));
         }
-        let mut chain = match Chain::join_with(&url, &options).await {
+        let builder = Chain::builder(&url).options(options.clone());
+        let mut chain = match builder.require_encryption(args.require_encryption).join().await {
             Ok(chain) => chain,
             Err(error) => return report_join_error(&error),
         };
@@ -155,7 +156,7 @@ fn read_line(input: &mut impl BufRead) -> Option<Vec<u8>> {
 
 /// Prints events and sends lines, concurrently, until the node has ended.
 async fn event_loop(
-    chain: &mut Chain,
+    chain: &mut Node,
     printer: &Printer,
     lines: Option<mpsc::Receiver<String>>,
     mut meter: Option<RoundTripMeter>,
@@ -303,9 +304,9 @@ impl Printer {
         }
     }
 
-    fn print_event(&self, event: &Event) -> Result<(), EarlyExit> {
+    fn print_event(&self, event: &NodeEvent) -> Result<(), EarlyExit> {
         match event {
-            Event::Up { part, peer } => self.print(
+            NodeEvent::Up { part, peer } => self.print(
                 &format!("* {part} linked with {peer}"),
                 &json!({
                     "event": "up",
@@ -315,19 +316,28 @@ impl Printer {
                     "name": peer.name,
                 }),
             ),
-            Event::Down { part, why } => self.print(
+            NodeEvent::Link { part, info } => self.print(
+                &format!("* {part} link: {info}"),
+                &json!({
+                    "event": "link",
+                    "part": part.as_str(),
+                    "path": info.path.to_string(),
+                    "encrypted": info.is_encrypted,
+                }),
+            ),
+            NodeEvent::Down { part, why } => self.print(
                 &format!("* {part} lost its neighbour: {why}"),
                 &json!({"event": "down", "part": part.as_str(), "why": why.to_string()}),
             ),
-            Event::Broadcast { bytes, .. } => {
+            NodeEvent::Broadcast { bytes, .. } => {
                 let text = plain(&String::from_utf8_lossy(bytes));
                 self.print(&text, &json!({"event": "message", "text": text}))
             }
-            Event::Refused(trouble) => {
+            NodeEvent::Refused(trouble) => {
                 complain(&format!("the service refuses this node: {trouble}"));
                 Err(EarlyExit::Refused)
             }
-            Event::Status(Status { id, trouble, .. }) => {
+            NodeEvent::Status(Status { id, trouble, .. }) => {
                 let text = match (id, trouble) {
                     (_, Some(trouble)) if is_about_link(trouble) => format!("* {trouble}"),
                     (_, Some(trouble)) => format!("* service unavailable, retrying: {trouble}"),
@@ -337,12 +347,12 @@ impl Printer {
                 let trouble = trouble.as_ref().map(ToString::to_string);
                 self.print(&text, &json!({"event": "service", "id": id, "trouble": trouble}))
             }
-            Event::Missed { count } => self.print(
+            NodeEvent::Missed { count } => self.print(
                 &format!("* missed {count} events"),
                 &json!({"event": "missed", "count": count}),
             ),
             // Direct messages of other applications are not for us.
-            Event::Message { .. } => Ok(()),
+            NodeEvent::Message { .. } => Ok(()),
         }
     }
 
@@ -390,8 +400,8 @@ struct RoundTripProbe {
 
 impl RoundTripProbe {
     /// Returns the probe in an event, and the side on which it arrived.
-    fn from_event(event: &Event) -> Option<(Part, Self)> {
-        let Event::Message { part, bytes } = event else { return None };
+    fn from_event(event: &NodeEvent) -> Option<(Part, Self)> {
+        let NodeEvent::Message { part, bytes } = event else { return None };
         let text = str::from_utf8(bytes).ok()?.strip_prefix("token ")?;
         let mut numbers = text.split(' ').map(|number| number.parse().ok());
         let mut next = || numbers.next().flatten();

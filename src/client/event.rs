@@ -2,7 +2,7 @@
 
 use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
 
-use crate::{base::ids::Part, wire::v2::Secret};
+use crate::{base::ids::{Part, is_discard_only}, wire::v2::Secret};
 
 /// An event returned by [`Chain::next`](super::Chain::next).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,7 +103,8 @@ impl fmt::Display for Trouble {
 /// Describes a neighbour. For a legacy neighbour, only the socket is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerInfo {
-    /// The neighbour's UDP address.
+    /// The neighbour's UDP address, or a placeholder in `100::/64` if the service could not verify
+    /// one. An encrypted link may use another address.
     pub socket: SocketAddr,
     /// The id that the service assigned to it, which survives address changes and restarts with the
     /// same secret.
@@ -125,8 +126,9 @@ impl From<SocketAddr> for PeerInfo {
 
 impl fmt::Display for PeerInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { socket, name, .. } = self;
-        if name.is_empty() { write!(f, "{socket}") } else { write!(f, "{name} ({socket})") }
+        let Self { socket, name, id, .. } = self;
+        let address: &dyn fmt::Display = if is_discard_only(socket.ip()) { id } else { socket };
+        if name.is_empty() { write!(f, "{address}") } else { write!(f, "{name} ({address})") }
     }
 }
 
@@ -148,6 +150,41 @@ pub enum Neighbour {
         /// The most recent round-trip time.
         round_trip: Duration,
     },
+}
+
+/// How an established link runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LinkInfo {
+    /// The way that its packets take.
+    pub path: LinkPath,
+    /// False if the neighbour or the service is too old for encrypted links.
+    pub is_encrypted: bool,
+}
+
+impl fmt::Display for LinkInfo {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}, {}encrypted", self.path, if self.is_encrypted { "" } else { "not " })
+    }
+}
+
+/// The way that a link's packets take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LinkPath {
+    /// From node to node.
+    Direct,
+    /// Through a relay, which cannot read them and limits their rate.
+    Relayed,
+}
+
+impl fmt::Display for LinkPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Direct => "direct",
+            Self::Relayed => "relayed",
+        })
+    }
 }
 
 /// The reason why a link ended.

@@ -110,62 +110,41 @@
 //! `proto-docs/clients/` has an equivalent Python client. `proto-docs/protocol/` specifies the
 //! protocols for writing another.
 
+mod builder;
 mod core;
 mod event;
 mod io;
+mod node;
 mod options;
 mod sender;
 mod url;
 
-use std::{
-    path::PathBuf,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{path::PathBuf, sync::atomic::Ordering, time::Duration};
 
-use tokio::{
-    sync::{Notify, broadcast, mpsc, oneshot, watch},
-    time::timeout,
+use tokio::sync::{
+    broadcast::{self, error::RecvError},
+    oneshot, watch,
 };
 
 pub use self::{
-    core::CloseMode,
-    event::{Event, Loss, Neighbour, PeerInfo, Status, Trouble},
+    builder::ChainBuilder,
+    core::{CloseMode, link::quic::Congestion},
+    event::{Event, LinkInfo, LinkPath, Loss, Neighbour, PeerInfo, Status, Trouble},
+    node::{Node, NodeEvent},
     options::NodeOptions,
     sender::{ChainSender, FlushError},
     url::{HostPort, Scheme, ServiceUrl, UrlError},
 };
 pub use crate::base::ids::Part;
 
-use self::{
-    core::Core,
-    io::{
-        resolver::{Resolver, is_unknown_name},
-        task::{EVENTS_MAX, NodeCommand, NodeShared, NodeTask},
-        tls::TlsClient,
-        udp::LinkSocket,
-    },
-};
-use crate::base::{
-    clock,
-    limits::{LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX},
-};
-
-/// How long `join` waits for DNS to reject a mistyped name. A slower lookup continues in the node's
-/// task.
-const NAME_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Capacity of the channel from the application to the node's task.
-const COMMANDS_MAX: usize = 16;
+use self::io::task::{NodeCommand, Notice};
+use crate::base::limits::{LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX};
 
 /// A handle to a node in a chain. Dropping it leaves the chain.
 #[derive(Debug)]
 pub struct Chain {
     sender: ChainSender,
-    events: broadcast::Receiver<Event>,
+    events: broadcast::Receiver<Notice>,
     status: watch::Receiver<Status>,
     close: Option<oneshot::Sender<(CloseMode, Duration)>>,
 }
@@ -249,73 +228,39 @@ impl Chain {
     /// # Panics
     /// Outside a tokio runtime with time and IO enabled.
     pub async fn join_with(url: &str, options: &NodeOptions) -> Result<Self, JoinFailed> {
-        let service: Arc<ServiceUrl> = Arc::new(url.parse()?);
-        let identity = options.identity(&service.name)?;
-        let tls = match (service.scheme, &options.ca) {
-            (Scheme::Secure, ca) => Some(TlsClient::new(ca.as_deref())?),
-            (Scheme::Legacy | Scheme::Plain, None) => None,
-            (Scheme::Legacy | Scheme::Plain, Some(_)) => {
-                let text =
-                    "`ca` is for a URL that begins with emnets://; this one does not use TLS";
-                return Err(JoinFailed::Trust(text.to_owned()));
-            }
-        };
-        let resolver = Resolver::default();
-        if let Ok(Err(source)) = timeout(NAME_CHECK_TIMEOUT, resolver.resolve(&service.chain)).await
-            && is_unknown_name(&source)
-        {
-            return Err(JoinFailed::Name { host: service.chain.host.clone(), source });
-        }
-        let (tail, head) = (LinkSocket::bind()?, LinkSocket::bind()?);
-        let ports = [tail.port(), head.port()];
+        // Unreliable messages were never congestion controlled for these programs.
+        Self::builder(url).options(options.clone()).unreliable_rate(u64::MAX).start(false).await
+    }
 
-        getrandom::u64().map_err(std::io::Error::from)?;
-        let rng = || {
-            let mut bytes = [0; 16];
-            getrandom::fill(&mut bytes).expect("getrandom has already succeeded once");
-            u128::from_be_bytes(bytes)
-        };
-        let own = (identity, clock::unix_milliseconds());
-        let core = Core::new(ports, (*service).clone(), own, clock::now(), Box::new(rng));
-        let (commands, command_queue) = mpsc::channel(COMMANDS_MAX);
-        let (emitter, events) = broadcast::channel(EVENTS_MAX);
-        let (changed, status) = watch::channel(Status::default());
-        let (close, closed) = oneshot::channel();
-        let finished = watch::Sender::new(false);
-        let shared = Arc::new(NodeShared {
-            undelivered: Default::default(),
-            finished: finished.subscribe(),
-            backpressure: AtomicBool::new(false),
-            event_read: Notify::new(),
-        });
-        let task = NodeTask {
-            core,
-            service,
-            tls,
-            tail,
-            head,
-            commands: command_queue,
-            events: emitter,
-            status: changed,
-            resolver,
-            close: closed,
-            finished,
-            shared: Arc::clone(&shared),
-        };
-        tokio::spawn(task.run());
-        Ok(Self { sender: ChainSender { commands, shared }, events, status, close: Some(close) })
+    /// Returns a builder, for the options and events that [`Self::join_with`] lacks.
+    pub fn builder(url: &str) -> ChainBuilder {
+        ChainBuilder::new(url)
     }
 
     /// Waits for the next event. Returns `None` once the node has stopped. This method is cancel
     /// safe.
     pub async fn next(&mut self) -> Option<Event> {
-        let event = self.events.recv().await;
-        self.sender.shared.event_read.notify_one();
-        match event {
-            Ok(event) => Some(event),
-            Err(broadcast::error::RecvError::Lagged(count)) => Some(Event::Missed { count }),
-            Err(broadcast::error::RecvError::Closed) => None,
+        loop {
+            if let Notice::Event(event) = self.next_notice().await? {
+                return Some(event);
+            }
         }
+    }
+
+    async fn next_notice(&mut self) -> Option<Notice> {
+        let notice = self.events.recv().await;
+        self.sender.shared.event_read.notify_one();
+        match notice {
+            Ok(notice) => Some(notice),
+            Err(RecvError::Lagged(count)) => Some(Notice::Event(Event::Missed { count })),
+            Err(RecvError::Closed) => None,
+        }
+    }
+
+    /// Returns how the link on one side runs, if it is up.
+    pub fn link(&self, part: Part) -> Option<LinkInfo> {
+        let [tail, head] = *self.sender.shared.links.borrow();
+        if part == Part::Tail { tail } else { head }
     }
 
     /// Makes senders wait for this node's reader, which otherwise gets [`Event::Missed`] when it is

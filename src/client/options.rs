@@ -10,7 +10,7 @@ use std::{
 
 use super::{
     JoinFailed,
-    core::{NodeIdentity, link::auth::NodeKey},
+    core::{NodeIdentity, link::datagram::auth::NodeKey},
 };
 use crate::{platform::private::for_owner_only, wire::v2::client::Credentials};
 

@@ -44,6 +44,8 @@
 mod address;
 pub mod chain;
 pub(crate) mod decoder;
+#[cfg(feature = "client")]
+pub(crate) mod description;
 pub mod emnet;
 #[cfg(feature = "server")]
 pub(crate) mod extensions;

@@ -43,6 +43,8 @@ pub(super) struct ClientSession {
     /// it.
     pub(super) is_v2: bool,
     pub(super) phase: SessionPhase,
+    /// The instance that last sent WELCOME.
+    pub(super) instance: Option<SocketAddr>,
     /// The instance addresses that the service has advertised.
     pub(super) servers: Vec<HostPort>,
     /// The STUN servers that it has advertised.
@@ -90,6 +92,7 @@ impl ClientSession {
         Self {
             is_v2: false,
             phase: SessionPhase::Idle,
+            instance: None,
             servers: Vec::new(),
             reflectors: Vec::new(),
             announced_confirmed: false,
@@ -211,6 +214,7 @@ impl Core {
 
     fn handle_welcome(&mut self, id: &str) {
         self.failover.succeeded();
+        self.session.instance = self.failover.current();
         (self.session.phase, self.session.was_established) = (SessionPhase::Established, true);
         (self.session.ping_at, self.session.pong_by) =
             (self.now + self.session.ping_interval, None);

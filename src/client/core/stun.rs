@@ -83,6 +83,10 @@ impl StunClient {
         self.address
     }
 
+    pub(super) fn port(&self) -> u16 {
+        self.port
+    }
+
     pub(super) fn is_confirmed(&self) -> bool {
         self.origin == AddressOrigin::Stun
     }

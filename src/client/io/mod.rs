@@ -3,6 +3,7 @@
 
 mod dial;
 pub(super) mod relay;
+pub(super) mod pacing;
 pub(super) mod resolver;
 mod route;
 pub(super) mod task;

@@ -56,6 +56,12 @@ pub(super) async fn discover(
     Ok(ServiceRoute { local, reflectors })
 }
 
+/// Returns the addresses of the host's interfaces. Without them, a link only lacks its LAN path.
+pub(super) fn interfaces() -> Vec<IpAddr> {
+    let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
+    interfaces.iter().map(if_addrs::Interface::ip).collect()
+}
+
 /// Returns the source address that the kernel picks for a destination. Nothing is sent.
 fn source_for(address: SocketAddr) -> io::Result<IpAddr> {
     let any = if address.is_ipv4() { IpAddr::from([0; 4]) } else { IpAddr::from([0; 16]) };

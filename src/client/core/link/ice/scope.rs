@@ -4,8 +4,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use crate::{
-    base::ids::{Endpoint, is_local},
-    wire::{AddressPolicy, allow, description::HOSTS_MAX, is_placeholder},
+    base::ids::{Endpoint, is_discard_only, is_local},
+    wire::{AddressPolicy, allow, description::HOSTS_MAX},
 };
 
 /// This node's addresses, as one link needs them.
@@ -38,7 +38,7 @@ impl AddressScope {
     /// Returns whether the two nodes plausibly share a private network.
     pub(super) fn shares_network(&self) -> bool {
         let LocalNetwork { announced, is_confirmed, instance, .. } = &self.local;
-        if is_placeholder(self.peer.ip()) {
+        if is_discard_only(self.peer.ip()) {
             // Nodes behind one firewall that blocks UDP both lack a verified address.
             return !is_confirmed && !announced.ip().is_loopback();
         }
@@ -96,7 +96,6 @@ impl AddressScope {
 fn is_allowed(source: IpAddr, address: SocketAddr) -> bool {
     let (ip, port) = (address.ip(), address.port());
     ip == ip.to_canonical()
-        && !is_placeholder(ip)
         && allow(AddressPolicy::Any, source, &Endpoint { ip, port }).is_ok()
 }
 

@@ -1,0 +1,181 @@
+//! [`ChainBuilder`], which collects a node's options and starts it.
+
+use std::{
+    path::PathBuf,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
+
+use tokio::{
+    sync::{Notify, broadcast, mpsc, oneshot, watch},
+    time::timeout,
+};
+
+use super::{
+    Chain, ChainSender, Congestion, JoinFailed, Node, NodeOptions, Scheme, ServiceUrl, Status,
+    core::{Core, link::LinkOptions},
+    io::{
+        pacing::EVENTS_MAX,
+        resolver::{Resolver, is_unknown_name},
+        task::{NodeShared, NodeTask},
+        tls::TlsClient,
+        udp::LinkSocket,
+    },
+};
+use crate::base::clock;
+
+/// How long `join` waits for DNS to reject a mistyped name. A slower lookup continues in the node's
+/// task.
+const NAME_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Capacity of the channel from the application to the node's task.
+const COMMANDS_MAX: usize = 16;
+
+/// The options of a node that is about to join. Created by [`Chain::builder`].
+#[derive(Clone, Debug)]
+#[must_use = "a builder does nothing until `join` is awaited"]
+pub struct ChainBuilder {
+    url: String,
+    options: NodeOptions,
+    links: LinkOptions,
+}
+
+impl ChainBuilder {
+    pub(super) fn new(url: &str) -> Self {
+        Self { url: url.to_owned(), options: NodeOptions::default(), links: LinkOptions::default() }
+    }
+
+    /// Sets the name, data, token, certificate authority and secret file at once.
+    pub fn options(self, options: NodeOptions) -> Self {
+        Self { options, ..self }
+    }
+
+    /// Sets [`NodeOptions::name`].
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.options.name = name.into();
+        self
+    }
+
+    /// Sets [`NodeOptions::data`].
+    pub fn data(mut self, data: impl Into<String>) -> Self {
+        self.options.data = data.into();
+        self
+    }
+
+    /// Sets [`NodeOptions::token`].
+    pub fn token(mut self, token: impl Into<String>) -> Self {
+        self.options.token = token.into();
+        self
+    }
+
+    /// Sets [`NodeOptions::ca`].
+    pub fn ca(mut self, path: impl Into<PathBuf>) -> Self {
+        self.options.ca = Some(path.into());
+        self
+    }
+
+    /// Sets [`NodeOptions::secret_file`].
+    pub fn secret_file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.options.secret_file = Some(path.into());
+        self
+    }
+
+    /// Refuses links that would not be encrypted: those to older clients, and all links if the
+    /// service is too old. Such a neighbour is reported as unreachable. Off by default.
+    pub fn require_encryption(mut self, required: bool) -> Self {
+        self.links.requires_encryption = required;
+        self
+    }
+
+    /// Chooses the congestion controller of encrypted links.
+    pub fn congestion(mut self, congestion: Congestion) -> Self {
+        self.links.transport.congestion = congestion;
+        self
+    }
+
+    /// States the rate, in bits per second, up to which unreliable messages are sent even if
+    /// congestion control would drop them. Use it for media or a VPN on a lossy line. Heavy loss
+    /// still lowers the rate. The default is 0; [`Chain::join`] sets no limit.
+    pub fn unreliable_rate(mut self, bits_per_second: u64) -> Self {
+        self.links.transport.unreliable_rate = bits_per_second;
+        self
+    }
+
+    /// Joins the chain as its newest node. Returns as soon as the sockets are open.
+    ///
+    /// # Errors
+    /// As [`Chain::join_with`].
+    ///
+    /// # Panics
+    /// Outside a tokio runtime with time and IO enabled.
+    pub async fn join(self) -> Result<Node, JoinFailed> {
+        self.start(true).await.map(Node::new)
+    }
+
+    /// Spawns the node's task. Only a [`Node`] takes events about links.
+    pub(super) async fn start(self, reports_links: bool) -> Result<Chain, JoinFailed> {
+        let service: Arc<ServiceUrl> = Arc::new(self.url.parse()?);
+        let identity = self.options.identity(&service.name)?;
+        let tls = self.tls(service.scheme)?;
+        let resolver = Resolver::default();
+        if let Ok(Err(source)) = timeout(NAME_CHECK_TIMEOUT, resolver.resolve(&service.chain)).await
+            && is_unknown_name(&source)
+        {
+            return Err(JoinFailed::Name { host: service.chain.host.clone(), source });
+        }
+        let (tail, head) = (LinkSocket::bind()?, LinkSocket::bind()?);
+        let ports = [tail.port(), head.port()];
+
+        getrandom::u64().map_err(std::io::Error::from)?;
+        let rng = || {
+            let mut bytes = [0; 16];
+            getrandom::fill(&mut bytes).expect("getrandom has already succeeded once");
+            u128::from_be_bytes(bytes)
+        };
+        let own = (identity, clock::unix_milliseconds());
+        let mut core = Core::new(ports, (*service).clone(), own, clock::now(), Box::new(rng));
+        core.link_options = self.links;
+        let (commands, command_queue) = mpsc::channel(COMMANDS_MAX);
+        let (emitter, events) = broadcast::channel(EVENTS_MAX);
+        let (changed, status) = watch::channel(Status::default());
+        let (close, closed) = oneshot::channel();
+        let (finished, links) = (watch::Sender::new(false), watch::Sender::new([None; 2]));
+        let shared = Arc::new(NodeShared {
+            undelivered: Default::default(),
+            finished: finished.subscribe(),
+            links: links.subscribe(),
+            backpressure: AtomicBool::new(false),
+            event_read: Notify::new(),
+        });
+        let task = NodeTask {
+            core,
+            service,
+            tls,
+            tail,
+            head,
+            commands: command_queue,
+            events: emitter,
+            reports_links,
+            status: changed,
+            links,
+            resolver,
+            close: closed,
+            finished,
+            shared: Arc::clone(&shared),
+        };
+        tokio::spawn(task.run());
+        Ok(Chain { sender: ChainSender { commands, shared }, events, status, close: Some(close) })
+    }
+
+    fn tls(&self, scheme: Scheme) -> Result<Option<TlsClient>, JoinFailed> {
+        match (scheme, &self.options.ca) {
+            (Scheme::Secure, ca) => Ok(Some(TlsClient::new(ca.as_deref())?)),
+            (Scheme::Legacy | Scheme::Plain, None) => Ok(None),
+            (Scheme::Legacy | Scheme::Plain, Some(_)) => {
+                let text =
+                    "`ca` is for a URL that begins with emnets://; this one does not use TLS";
+                Err(JoinFailed::Trust(text.to_owned()))
+            }
+        }
+    }
+}
