@@ -7,11 +7,12 @@ use super::{Answer, Open, Service, object, received};
 use crate::{
     base::ids::{ChainName, Incarnation, InstanceId, SessionId, Source, Timestamp},
     client::core::Input,
-    registry::{Command, Effect, Proposal, Registry, Then, Why},
+    registry::{Command, Effect, IceEffect, Outcome, Proposal, Registry, Rules, Serial, Signal, Then, Why},
     server::{encode, refused, released, sign_in},
     wire::{
         AddressPolicy, Object,
         chain::ConnectRequest,
+        extensions::{self, V2Request},
         repair::ReconnectRequest,
         v2::{ClientMessage, ErrorReply, ServerMessage, is_asked_for},
     },
@@ -23,22 +24,24 @@ pub(super) struct Instance {
     life: Incarnation,
     connections: u64,
     open: BTreeMap<SessionId, Open>,
-}
-
-impl Default for Instance {
-    fn default() -> Self {
-        let (registry, now) = (Registry::default(), Timestamp::default());
-        let mut instance =
-            Self { registry, now, life: Incarnation(0), connections: 0, open: BTreeMap::new() };
-        instance.end();
-        instance
-    }
+    has_ice: bool,
 }
 
 impl Instance {
+    pub(super) fn new(has_ice: bool) -> Self {
+        let (registry, now) = (Registry::default(), Timestamp::default());
+        let mut instance =
+            Self { registry, now, life: Incarnation(0), connections: 0, open: BTreeMap::new(), has_ice };
+        instance.end();
+        if has_ice {
+ instance.apply(Command::Raise { rules: Rules::V4 });
+}
+        instance
+    }
+
     fn apply(&mut self, command: Command) -> Vec<Answer> {
-        let applied =
-            self.registry.apply(&Proposal { at: self.now, batch: None, commands: vec![command] });
+        let Outcome { applied, ice_effects, .. } =
+            self.registry.apply_all(&Proposal { at: self.now, batch: None, commands: vec![command] });
         let mut answers = Vec::new();
         for effect in &applied.effects {
             let Some(open) = self.open.get(&effect.session()).copied() else { continue };
@@ -64,6 +67,13 @@ impl Instance {
                     self.open.remove(session);
                     answers.extend([received(open, &encode_error(&refused(*why))), ended(open)]);
                 }
+            }
+        }
+        for effect in ice_effects {
+            if let IceEffect::Signal(Signal { session, part, link, data, .. }) = effect
+                && let Some(open) = self.open.get(&session)
+            {
+                answers.push(received(*open, &extensions::signal(part, link.0, &data)));
             }
         }
         answers
@@ -107,27 +117,29 @@ impl Service for Instance {
         if matches!(object.text("msg"), Some("CONNECT" | "RECONNECT")) && !is_asked_for(&object) {
             return self.apply(legacy(session, &object));
         }
-        match ClientMessage::parse(&object, AddressPolicy::Any, local).unwrap() {
-            ClientMessage::Connect(connect) => {
+        let message = match V2Request::parse(&object, AddressPolicy::Any, local, self.has_ice).unwrap() {
+            V2Request::Connect(connect, caps) => {
                 let hello =
                     ServerMessage::Hello { v: 2, ping: 20, seen: local, servers: &[], udp: &[] };
                 let mut answers = vec![received(from, &hello.encode())];
-                let own = (&ChainName::default(), false);
-                answers.extend(self.apply(sign_in(
-                    *connect,
-                    false,
-                    session,
-                    Source::of(local),
-                    own,
-                )));
-                answers
+                let (source, own) = (Source::of(local), (&ChainName::default(), false));
+                answers.extend(self.apply(sign_in(*connect, caps.ice, session, source, own)));
+                return answers;
             }
+            V2Request::Signal { part, link, data } => {
+                let signal = Signal::new(session, part, Serial(link), data);
+                return self.apply(Command::Signal(Box::new(signal)));
+            }
+            V2Request::Basic(message) => message,
+            V2Request::Path { .. } => return Vec::new(),
+        };
+        match message {
             ClientMessage::Leave => self.apply(Command::Leave { session }),
             ClientMessage::Lost { part, link } => {
-                self.apply(Command::Lose { session, part, link: crate::registry::Serial(link) })
+                self.apply(Command::Lose { session, part, link: Serial(link) })
             }
             ClientMessage::Ping => vec![received(from, &ServerMessage::Pong.encode())],
-            ClientMessage::Id | ClientMessage::Status | ClientMessage::Unknown => Vec::new(),
+            ClientMessage::Connect(_) | ClientMessage::Id | ClientMessage::Status | ClientMessage::Unknown => Vec::new(),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Simulates nodes and a service in virtual time, over a network that delays, loses, duplicates and
-//! reorders datagrams. The tests run against both a legacy server and a protocol 2 one, and the
-//! nodes detect which it is.
+//! reorders datagrams. The tests run against a legacy server, and against protocol 2 without
+//! and with ICE. The nodes detect which it is.
 
 mod delivery;
 mod fuzz;
@@ -19,11 +19,11 @@ use self::{instance::Instance, original::Original};
 use super::*;
 use crate::{
     base::clock,
-    client::{core::link::auth::LinkKey, event::Loss},
+    client::{core::link::datagram::auth::LinkKey, event::Loss},
     fuzz::Chance as Seeded,
     wire::{
         Decoder, Dialect,
-        link::{HelloBody, Tag},
+        link::{Datagram, HelloBody, LinkPayload, Tag},
     },
 };
 
@@ -47,8 +47,8 @@ trait Service {
 }
 
 /// Every test holds with each of them.
-const SERVICES: [fn() -> Box<dyn Service>; 2] =
-    [|| Box::new(Original::default()), || Box::new(Instance::default())];
+const SERVICES: [fn() -> Box<dyn Service>; 3] =
+    [|| Box::new(Original::default()), || Box::new(Instance::new(false)), || Box::new(Instance::new(true))];
 
 /// Returns an identity that does not announce its key.
 fn identity(secret: &str, key: NodeKey) -> NodeIdentity {
@@ -127,7 +127,10 @@ impl World {
         // One speaks the legacy protocol with each service.
         let url = if node == 3 { "emnet+seed://127.0.0.1" } else { "127.0.0.1" };
         let (url, seq) = (url.parse().unwrap(), 1000 * node as u64);
-        self.nodes.push(Some(Core::new(ports, url, (identity, seq), self.now, chance)));
+        let mut core = Core::new(ports, url, (identity, seq), self.now, chance);
+        // BBR draws random numbers of its own.
+        core.link_options.transport.congestion = crate::client::Congestion::Cubic;
+        self.nodes.push(Some(core));
         self.give(node, Input::Timeout);
     }
 
@@ -206,7 +209,17 @@ impl World {
                 let route = ServiceRoute { local, reflectors: Vec::new() };
                 inputs.push_back((node, Input::Discovered(Ok(route))));
             }
-            Action::Transmit { part, to, bytes } => {
+            Action::Transmit { part, to, bytes } => self.transmit(socket(node, part), to, &bytes),
+            Action::TransmitBatch { part, to, bytes, segment_size } => {
+                bytes.chunks(segment_size).for_each(|it| self.transmit(socket(node, part), to, it));
+            }
+            Action::EmitLink { .. } => {}
+            Action::OpenNat { .. } | Action::OpenRelay { .. } | Action::WriteRelay { .. } | Action::CloseRelay(_) => panic!("there is no NAT and no relay: {action:?}"),
+            Action::Emit(event) => self.events.push((node, event)),
+        }
+    }
+
+    fn transmit(&mut self, from: SocketAddr, to: SocketAddr, bytes: &[u8]) {
                 let copies = match self.chance.next() % 100 {
                     percent if percent < self.loss => 0,
                     percent if percent < 2 * self.loss => 2,
@@ -217,11 +230,8 @@ impl World {
                 let is_taken = self.chance.between(0, crowd.map_or(0, |it| it - 1)) < self.room;
                 for _ in 0..copies * u32::from(is_taken) {
                     let at = self.now + Duration::from_millis(self.chance.between(1, 40));
-                    self.flying.push((at, to, socket(node, part), bytes.clone()));
+                    self.flying.push((at, to, from, bytes.to_vec()));
                 }
-            }
-            Action::Emit(event) => self.events.push((node, event)),
-        }
     }
 
     /// Lets time pass until something is so; panics after a minute of it.
@@ -645,7 +655,7 @@ fn a_neighbour_that_never_stops_beginning_hurts_no_other_link() {
     let mut world = five(SERVICES[1], 3, 0);
     let keys = [0, 1].map(|byte| NodeKey::new([byte; 32]));
     let (key, before) = (LinkKey::new(&keys[0], &keys[1].public).unwrap(), world.events.len());
-    let to = world.nodes[0].as_mut().unwrap().side(Part::Head).link().unwrap().tag();
+    let to = world.nodes[0].as_mut().unwrap().side(Part::Head).datagram_link().unwrap().tag();
     for number in 1..2000 {
         let (from, leave_id) = (Tag(number), LeaveId(number.into()));
         let payload =

@@ -10,7 +10,7 @@ fn link(node: &mut Newcomer, part: Part) {
     let from = SocketAddr::from(([198, 51, 100, 1], 1 + part as u16));
     node.reply(&format!(r#"{{"msg":"CONNECT","part":"{part}","ip":"{from}","link":5}}"#));
     let micros = node.core.micros();
-    let link = node.core.side(part).link().unwrap();
+    let link = node.core.side(part).datagram_link().unwrap();
     let (to, time) = (link.local_tag, link.stamp(micros));
     let payload = LinkPayload::HelloAck(HelloBody { from: Tag(7), leave_id: LeaveId(9), time });
     node.input(Input::Datagram { part, from, bytes: &Datagram { to, payload }.to_bytes() });
@@ -59,7 +59,7 @@ fn a_node_with_a_link_waits_longer_for_its_instance() {
     for _ in 0..55 {
         node.wait(100);
         let now = node.core.now;
-        node.core.head.link().unwrap().mark_alive(now);
+        node.core.head.datagram_link().unwrap().mark_alive(now);
     }
     assert!(!node.core.tail.is_up() && node.core.status().trouble.is_none());
 }

@@ -165,7 +165,7 @@ impl Core {
     }
 
     /// Returns the microseconds since the node started.
-    fn micros(&self) -> u64 {
+    pub(in crate::client::core) fn micros(&self) -> u64 {
         u64::try_from(self.now.duration_since(self.started_at).as_micros()).unwrap_or(u64::MAX)
     }
 }
