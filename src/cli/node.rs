@@ -20,8 +20,8 @@ use crate::{
         sanitise::{escaped, plain},
     },
     client::{
-        Chain, ChainSender, CloseMode, FlushError, JoinFailed, Neighbour, Node, NodeEvent, NodeOptions, Part,
-        Scheme, SendFailed, ServiceUrl, Status, Trouble,
+        Chain, ChainSender, CloseMode, FlushError, JoinFailed, Neighbour, Node, NodeEvent,
+        NodeOptions, Part, Scheme, SendFailed, ServiceUrl, Status, Trouble,
     },
     platform::{
         console::{Exit, OutputError, complain, say_on},

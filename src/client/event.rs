@@ -2,7 +2,10 @@
 
 use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
 
-use crate::{base::ids::{Part, is_discard_only}, wire::v2::Secret};
+use crate::{
+    base::ids::{Part, is_discard_only},
+    wire::v2::Secret,
+};
 
 /// An event returned by [`Chain::next`](super::Chain::next).
 #[derive(Clone, Debug, PartialEq, Eq)]

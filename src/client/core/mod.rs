@@ -118,7 +118,8 @@ pub(super) enum Input<'a> {
     RelayReceived { channel: u64, bytes: &'a [u8] },
     /// The socket or connection to a relay has failed.
     RelayClosed { channel: u64, why: String },
-    /// The deadline from [`Core::poll_timeout`] has passed. Spurious timeouts are harmless.
+    /// Nothing but the passing of time.
+    #[cfg(test)]
     Timeout,
 }
 
@@ -313,6 +314,7 @@ impl Core {
             Input::RelayClosed { channel, why } => {
                 self.ice_links().for_each(|link| link.handle_relay_closed(channel, &why));
             }
+            #[cfg(test)]
             Input::Timeout => {}
         }
     }
@@ -357,7 +359,7 @@ impl Core {
         self.actions.push(Action::Emit(Event::Status(status)));
     }
 
-    /// Returns when [`Input::Timeout`] is next due.
+    /// Returns when [`Self::drive`] is next due. Spurious calls are harmless.
     pub(super) fn poll_timeout(&self) -> Instant {
         let mut times = vec![self.connector.poll_timeout(), self.slow_lookup_at];
         times.push(self.preflight.poll_timeout());

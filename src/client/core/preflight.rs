@@ -31,7 +31,11 @@ pub(super) enum Preflight {
     #[default]
     Idle,
     Scheduled(Instant),
-    Pending { connection: ConnectionId, since: Instant, instance: Option<SocketAddr> },
+    Pending {
+        connection: ConnectionId,
+        since: Instant,
+        instance: Option<SocketAddr>,
+    },
     Done,
 }
 

@@ -2,8 +2,8 @@
 //! handshakes that it uses.
 
 mod dial;
-pub(super) mod relay;
 pub(super) mod pacing;
+pub(super) mod relay;
 pub(super) mod resolver;
 mod route;
 pub(super) mod task;

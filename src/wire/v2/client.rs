@@ -83,7 +83,14 @@ impl<'a> NodeRequest<'a> {
         seq: u64,
         credentials: &'a Credentials,
     ) -> Self {
-        Self::Connect { head, tail, v: VERSION, seq, caps: [PROBE_CAPABILITY, ICE_CAPABILITY], credentials }
+        Self::Connect {
+            head,
+            tail,
+            v: VERSION,
+            seq,
+            caps: [PROBE_CAPABILITY, ICE_CAPABILITY],
+            credentials,
+        }
     }
 
     pub(crate) fn preflight() -> Self {

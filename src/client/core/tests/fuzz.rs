@@ -50,7 +50,15 @@ fn service() {
                         assert!(!to.ip().is_multicast() && !to.ip().is_unspecified(), "{to}");
                         is_taken = true;
                     }
-                    Action::Disconnect(_) | Action::Write { .. } | Action::Emit(_) | Action::EmitLink { .. } | Action::TransmitBatch { .. } | Action::OpenNat { .. } | Action::OpenRelay { .. } | Action::WriteRelay { .. } | Action::CloseRelay(_) => {}
+                    Action::Disconnect(_)
+                    | Action::Write { .. }
+                    | Action::Emit(_)
+                    | Action::EmitLink { .. }
+                    | Action::TransmitBatch { .. }
+                    | Action::OpenNat { .. }
+                    | Action::OpenRelay { .. }
+                    | Action::WriteRelay { .. }
+                    | Action::CloseRelay(_) => {}
                 }
             }
             if node.is_closed() {

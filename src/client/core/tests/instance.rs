@@ -7,7 +7,9 @@ use super::{Answer, Open, Service, object, received};
 use crate::{
     base::ids::{ChainName, Incarnation, InstanceId, SessionId, Source, Timestamp},
     client::core::Input,
-    registry::{Command, Effect, IceEffect, Outcome, Proposal, Registry, Rules, Serial, Signal, Then, Why},
+    registry::{
+        Command, Effect, IceEffect, Outcome, Proposal, Registry, Rules, Serial, Signal, Then, Why,
+    },
     server::{encode, refused, released, sign_in},
     wire::{
         AddressPolicy, Object,
@@ -30,18 +32,27 @@ pub(super) struct Instance {
 impl Instance {
     pub(super) fn new(has_ice: bool) -> Self {
         let (registry, now) = (Registry::default(), Timestamp::default());
-        let mut instance =
-            Self { registry, now, life: Incarnation(0), connections: 0, open: BTreeMap::new(), has_ice };
+        let mut instance = Self {
+            registry,
+            now,
+            life: Incarnation(0),
+            connections: 0,
+            open: BTreeMap::new(),
+            has_ice,
+        };
         instance.end();
         if has_ice {
- instance.apply(Command::Raise { rules: Rules::V4 });
-}
+            instance.apply(Command::Raise { rules: Rules::V4 });
+        }
         instance
     }
 
     fn apply(&mut self, command: Command) -> Vec<Answer> {
-        let Outcome { applied, ice_effects, .. } =
-            self.registry.apply_all(&Proposal { at: self.now, batch: None, commands: vec![command] });
+        let Outcome { applied, ice_effects, .. } = self.registry.apply_all(&Proposal {
+            at: self.now,
+            batch: None,
+            commands: vec![command],
+        });
         let mut answers = Vec::new();
         for effect in &applied.effects {
             let Some(open) = self.open.get(&effect.session()).copied() else { continue };
@@ -117,7 +128,9 @@ impl Service for Instance {
         if matches!(object.text("msg"), Some("CONNECT" | "RECONNECT")) && !is_asked_for(&object) {
             return self.apply(legacy(session, &object));
         }
-        let message = match V2Request::parse(&object, AddressPolicy::Any, local, self.has_ice).unwrap() {
+        let message = match V2Request::parse(&object, AddressPolicy::Any, local, self.has_ice)
+            .unwrap()
+        {
             V2Request::Connect(connect, caps) => {
                 let hello =
                     ServerMessage::Hello { v: 2, ping: 20, seen: local, servers: &[], udp: &[] };
@@ -139,7 +152,10 @@ impl Service for Instance {
                 self.apply(Command::Lose { session, part, link: Serial(link) })
             }
             ClientMessage::Ping => vec![received(from, &ServerMessage::Pong.encode())],
-            ClientMessage::Connect(_) | ClientMessage::Id | ClientMessage::Status | ClientMessage::Unknown => Vec::new(),
+            ClientMessage::Connect(_)
+            | ClientMessage::Id
+            | ClientMessage::Status
+            | ClientMessage::Unknown => Vec::new(),
         }
     }
 

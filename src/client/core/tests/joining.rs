@@ -73,7 +73,13 @@ impl Newcomer {
                 Action::Disconnect(_)
                 | Action::Write { .. }
                 | Action::Transmit { .. }
-                | Action::Emit(_) | Action::EmitLink { .. } | Action::TransmitBatch { .. } | Action::OpenNat { .. } | Action::OpenRelay { .. } | Action::WriteRelay { .. } | Action::CloseRelay(_) => {}
+                | Action::Emit(_)
+                | Action::EmitLink { .. }
+                | Action::TransmitBatch { .. }
+                | Action::OpenNat { .. }
+                | Action::OpenRelay { .. }
+                | Action::WriteRelay { .. }
+                | Action::CloseRelay(_) => {}
             }
         }
     }

@@ -47,8 +47,11 @@ trait Service {
 }
 
 /// Every test holds with each of them.
-const SERVICES: [fn() -> Box<dyn Service>; 3] =
-    [|| Box::new(Original::default()), || Box::new(Instance::new(false)), || Box::new(Instance::new(true))];
+const SERVICES: [fn() -> Box<dyn Service>; 3] = [
+    || Box::new(Original::default()),
+    || Box::new(Instance::new(false)),
+    || Box::new(Instance::new(true)),
+];
 
 /// Returns an identity that does not announce its key.
 fn identity(secret: &str, key: NodeKey) -> NodeIdentity {
@@ -214,24 +217,27 @@ impl World {
                 bytes.chunks(segment_size).for_each(|it| self.transmit(socket(node, part), to, it));
             }
             Action::EmitLink { .. } => {}
-            Action::OpenNat { .. } | Action::OpenRelay { .. } | Action::WriteRelay { .. } | Action::CloseRelay(_) => panic!("there is no NAT and no relay: {action:?}"),
+            Action::OpenNat { .. }
+            | Action::OpenRelay { .. }
+            | Action::WriteRelay { .. }
+            | Action::CloseRelay(_) => panic!("there is no NAT and no relay: {action:?}"),
             Action::Emit(event) => self.events.push((node, event)),
         }
     }
 
     fn transmit(&mut self, from: SocketAddr, to: SocketAddr, bytes: &[u8]) {
-                let copies = match self.chance.next() % 100 {
-                    percent if percent < self.loss => 0,
-                    percent if percent < 2 * self.loss => 2,
-                    _ => 1,
-                };
-                *self.sent[1].entry(to).or_default() += 1;
-                let crowd = self.sent.iter().filter_map(|sent| sent.get(&to)).max();
-                let is_taken = self.chance.between(0, crowd.map_or(0, |it| it - 1)) < self.room;
-                for _ in 0..copies * u32::from(is_taken) {
-                    let at = self.now + Duration::from_millis(self.chance.between(1, 40));
-                    self.flying.push((at, to, from, bytes.to_vec()));
-                }
+        let copies = match self.chance.next() % 100 {
+            percent if percent < self.loss => 0,
+            percent if percent < 2 * self.loss => 2,
+            _ => 1,
+        };
+        *self.sent[1].entry(to).or_default() += 1;
+        let crowd = self.sent.iter().filter_map(|sent| sent.get(&to)).max();
+        let is_taken = self.chance.between(0, crowd.map_or(0, |it| it - 1)) < self.room;
+        for _ in 0..copies * u32::from(is_taken) {
+            let at = self.now + Duration::from_millis(self.chance.between(1, 40));
+            self.flying.push((at, to, from, bytes.to_vec()));
+        }
     }
 
     /// Lets time pass until something is so; panics after a minute of it.

@@ -168,7 +168,12 @@ impl Script {
                     }
                 }
                 Action::Emit(event) => _ = writeln!(output, "tells {}", describe(&event)),
-                Action::EmitLink { .. } | Action::TransmitBatch { .. } | Action::OpenNat { .. } | Action::OpenRelay { .. } | Action::WriteRelay { .. } | Action::CloseRelay(_) => {}
+                Action::EmitLink { .. }
+                | Action::TransmitBatch { .. }
+                | Action::OpenNat { .. }
+                | Action::OpenRelay { .. }
+                | Action::WriteRelay { .. }
+                | Action::CloseRelay(_) => {}
             }
         }
         if self.node.is_none() {

@@ -28,7 +28,8 @@ impl Core {
     pub(super) fn handle_link_datagram(&mut self, part: Part, from: SocketAddr, bytes: &[u8]) {
         let (now, micros, leave_id) = (self.now, self.micros(), self.leave_id);
         let own = self.side(part).stun.address().map(|own| own.ip());
-        let Some(link) = self.side(part).datagram_link().filter(|it| it.is_source(from, own)) else {
+        let Some(link) = self.side(part).datagram_link().filter(|it| it.is_source(from, own))
+        else {
             return;
         };
         let Some(bytes) = link.verify(bytes) else { return };

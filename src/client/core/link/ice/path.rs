@@ -14,7 +14,11 @@ use super::{
     relays::Relays,
     scope::{AddressScope, LocalNetwork},
 };
-use crate::{base::ids::Part, client::core::Action, wire::description::{LinkDescription, RelayedCandidate}};
+use crate::{
+    base::ids::Part,
+    client::core::Action,
+    wire::description::{LinkDescription, RelayedCandidate},
+};
 
 /// A path that has missed two checks gives way to one that has not.
 const FRESH_FOR: Duration = Duration::from_millis(1200);
@@ -90,7 +94,8 @@ impl Paths {
         if scope == self.scope {
             return;
         }
-        self.has_news |= scope.public() != self.scope.public() || scope.hosts() != self.scope.hosts();
+        self.has_news |=
+            scope.public() != self.scope.public() || scope.hosts() != self.scope.hosts();
         self.scope = scope;
         if let Some((remote, credentials)) = self.remote.as_ref().zip(self.credentials.as_ref()) {
             self.direct.add_candidates(remote, credentials, &self.scope, now);
@@ -122,7 +127,9 @@ impl Paths {
         self.has_news |= self.relays.candidates().any(|it| !self.described.contains(&it));
 
         let best = self.answered().filter(|(_, at, _)| now < *at + CONSENT_TIMEOUT).max_by_key(
-            |(path, at, rank)| ((now < *at + FRESH_FOR).then_some(*rank), self.selected == Some(*path), *at),
+            |(path, at, rank)| {
+                ((now < *at + FRESH_FOR).then_some(*rank), self.selected == Some(*path), *at)
+            },
         );
         self.selected = best.map(|(path, ..)| path);
         let is_direct =

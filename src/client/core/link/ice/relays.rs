@@ -47,9 +47,7 @@ impl Relays {
     pub(super) fn new(part: Part, scope: &AddressScope, now: Instant) -> Self {
         let delay = match part {
             Part::Head => STANDBY_DELAY,
-            Part::Tail if scope.shares_network() => {
-                SAME_NETWORK_DELAY
-            }
+            Part::Tail if scope.shares_network() => SAME_NETWORK_DELAY,
             Part::Tail => Duration::ZERO,
         };
         Self {

@@ -138,7 +138,8 @@ impl RelayRoute {
         });
         if is_answered {
             // After a failure, start with the address that has just worked.
-            self.servers.rotate_left(self.attempts.saturating_sub(1) % self.servers.len());
+            let working = self.attempts.saturating_sub(1) % self.servers.len();
+            self.servers.rotate_left(working);
             (self.attempts, attempt.deadline) = (0, Some(now + SILENCE_TIMEOUT));
         } else if attempt.allocation.relayed().is_none() {
             attempt.deadline = Some(now + ALLOCATE_TIMEOUT);

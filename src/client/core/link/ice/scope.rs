@@ -95,8 +95,7 @@ impl AddressScope {
 
 fn is_allowed(source: IpAddr, address: SocketAddr) -> bool {
     let (ip, port) = (address.ip(), address.port());
-    ip == ip.to_canonical()
-        && allow(AddressPolicy::Any, source, &Endpoint { ip, port }).is_ok()
+    ip == ip.to_canonical() && allow(AddressPolicy::Any, source, &Endpoint { ip, port }).is_ok()
 }
 
 /// Such an address needs an interface, and may be a cloud's metadata service.
