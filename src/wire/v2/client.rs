@@ -376,12 +376,12 @@ mod tests {
             alt,
             data,
         };
-        let peer = Some(IntroducedPeer { socket, id: "n5", name, key, data });
+        let peer = Some(IntroducedPeer { socket, id: "n5", name, key, data, has_ice: false });
         for (message, expected) in [
             (connect, ServerUpdate::Link { part, link, peer, beyond: Beyond::Nodes }),
             (
                 ServerMessage::Hello { v: 2, ping: 20, seen, servers, udp: &[] },
-                ServerUpdate::Hello { ping: 20.0, servers, reflectors: &[] },
+                ServerUpdate::Hello { ping: 20.0, servers, reflectors: &[], has_ice: false },
             ),
             (
                 ServerMessage::Move { servers, within: 5 },
