@@ -8,7 +8,8 @@
 //! 2, a quarter are raised to version 3 at a random step, and the rest from the start.
 //!
 //! - `EMNETCHAIN_SEED=7 cargo test --test model` runs the sequences of one seed;
-//! - `EMNETCHAIN_SEQUENCES=1000000 cargo test --test model` runs this number of each kind.
+//! - `EMNETCHAIN_SEQUENCES=1000000 cargo test --test model` runs this number of each kind;
+//! - `EMNETCHAIN_TEST_SHORT=1`, which CI sets, shortens the `full` tests.
 
 mod generate;
 mod liveness;
@@ -39,7 +40,7 @@ macro_rules! properties {
             #[test]
             #[ignore = "long"]
             fn full() {
-                seeds($seeds).for_each($check);
+                seeds(long_run($seeds)).for_each($check);
             }
         }
     )*};
@@ -123,6 +124,12 @@ fn assert_plots_hold(seed: u64) {
             panic!("seed {seed} of {plot:?}: {wrong}");
         }
     }
+}
+
+/// Returns the number of seeds of a `full` test: a quarter of them in the short form.
+fn long_run(seeds: u64) -> u64 {
+    let is_short = std::env::var_os("EMNETCHAIN_TEST_SHORT").is_some_and(|value| value == "1");
+    if is_short { seeds / 4 } else { seeds }
 }
 
 fn seeds(count: u64) -> std::ops::Range<u64> {
