@@ -18,8 +18,9 @@ TIMED_PROGRAMS=(network)
 # These compute so much that optimising our own code saves more time than it takes.
 OPTIMISED_PROGRAMS=(model network sim)
 
+STATIC_STAGES=(fmt clippy doc python deny)
 # CI prepares the builds of the late stages in the background of the early ones.
-EARLY_STAGES=(fmt clippy doc python deny test ignored-lib)
+EARLY_STAGES=(test ignored-lib)
 LATE_STAGES=(features instructions compat packages)
 for program in "${PROGRAMS[@]}"; do
     mapfile -t names < <(ignored_stages "$program")
@@ -30,7 +31,7 @@ for program in "${PROGRAMS[@]}"; do
     fi
 done
 LATE_STAGES+=(platforms)
-STAGES=("${EARLY_STAGES[@]}" "${LATE_STAGES[@]}")
+STAGES=("${STATIC_STAGES[@]}" "${EARLY_STAGES[@]}" "${LATE_STAGES[@]}")
 
 stage() {
     case $1 in
@@ -51,8 +52,9 @@ stage_clippy() {
 }
 
 stage_doc() {
+    # `--examples` enables the dev-dependencies' features, so clippy has checked every dependency.
     RUSTDOCFLAGS='-D warnings' cargo doc --locked --quiet --no-deps --all-features \
-        --document-private-items
+        --document-private-items --lib --bins --examples
 }
 
 # These predate the linters, and get functional changes only.
@@ -101,7 +103,9 @@ run_ignored() {
 
 # A folder of its own, because this build may run while tests use target/debug/EMNetChain.
 test_all_features() {
-    bounded cargo test --locked --all-features --target-dir "${CARGO_TARGET_DIR:-target}/features" "$@"
+    local target=${CARGO_TARGET_DIR:-target}
+    tests/stages/copy-dependencies "$target/debug" "$target/features/debug"
+    bounded cargo test --locked --all-features --target-dir "$target/features" "$@"
 }
 
 # Prints cargo's option for each target that has code behind a feature.

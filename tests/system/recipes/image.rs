@@ -4,6 +4,7 @@
 use std::{
     collections::BTreeMap,
     env,
+    ffi::OsStr,
     fs::{self, File},
     path::{Path, PathBuf},
     process::Command,
@@ -118,6 +119,10 @@ fn base_image(root: &Path) -> Command {
     sandbox.arg("--bind").args([&cargo_home, &cargo_home]);
     sandbox.env_clear().env("PATH", format!("{sysroot}/bin:/usr/bin:/bin"));
     sandbox.env("CARGO_HOME", cargo_home).env("CARGO_NET_OFFLINE", "true");
+    // Otherwise the copied dependencies would not fit.
+    let is_setting =
+        |name: &OsStr| name == "CARGO_INCREMENTAL" || name == "CARGO_PROFILE_DEV_DEBUG";
+    sandbox.envs(env::vars_os().filter(|(name, _)| is_setting(name)));
     sandbox
 }
 
@@ -128,13 +133,9 @@ fn build_cache() -> (PathBuf, File) {
     fs::create_dir_all(&cache).unwrap();
     let lock = File::create(cache.join("lock")).unwrap();
     lock.lock().unwrap();
-    if fs::create_dir(cache.join("debug")).is_ok() {
-        let copy = format!(
-            "find .fingerprint build deps/lib* -type f ! -ipath '*emnetchain*' \
-             -exec cp -a --parents -t '{}/debug' {{}} +",
-            cache.display()
-        );
-        shell(Path::new(PROGRAM).parent().unwrap(), &copy);
-    }
+    let mut copy = Command::new(repository().join("tests/stages/copy-dependencies"));
+    // No time limit: the first copy may be gigabytes.
+    let status = copy.arg(Path::new(PROGRAM).parent().unwrap()).arg(cache.join("debug")).status();
+    assert!(status.unwrap().success());
     (cache, lock)
 }
