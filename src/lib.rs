@@ -18,6 +18,7 @@
 //! - [`wire`]: the codecs of the client protocols.
 //! - [`storage`]: the raft log, snapshots and the sled image.
 //! - [`cluster`]: replication, elections and membership.
+//! - `relay`: the TURN server for neighbours without a direct path.
 //! - [`server`]: the listeners and sessions of clients.
 //! - [`ops`]: the HTTP API, metrics endpoint and status page.
 //! - [`config`], [`instance`], [`cli`]: settings, the running process, and the command line.
@@ -56,6 +57,8 @@ pub mod ops;
 mod platform;
 #[cfg(feature = "server")]
 pub mod registry;
+#[cfg(feature = "server")]
+mod relay;
 #[cfg(feature = "server")]
 pub mod server;
 #[cfg(feature = "server")]

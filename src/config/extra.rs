@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::{
     Config, Key, Preset, Setting,
     raw::{RawConfig, key},
+    relay::RelaySettings,
     value::{days, within},
 };
 use crate::{base::limits::ABANDONED_RETENTION, registry::Policy};
@@ -24,11 +25,12 @@ pub(super) const ABANDONED_RETENTION_KEY: Key = Key {
 };
 
 /// The values of these keys.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct ExtraSettings {
     /// `None` for `auto`.
     abandoned_retention: Option<Duration>,
     is_client_retention_set: bool,
+    pub(super) relay: RelaySettings,
 }
 
 impl ExtraSettings {
@@ -41,14 +43,15 @@ impl ExtraSettings {
             let time = Duration::parse(text)?;
             within(&time, &(Duration::ZERO..=days(3650)))?;
             Ok(Some(time))
-        })?;
+        });
+        let relay = RelaySettings::read(raw)?;
         let is_client_retention_set = raw.text(key("client_retention")).is_some();
-        Some(Self { abandoned_retention, is_client_retention_set })
+        Some(Self { abandoned_retention: abandoned_retention?, is_client_retention_set, relay })
     }
 
     /// An explicit `client_retention` applied to all clients before this key existed, and an
     /// upgrade must not shorten it. A program may also have set the field directly.
-    pub(super) fn abandoned_retention(self, config: &Config) -> Duration {
+    pub(super) fn abandoned_retention(&self, config: &Config) -> Duration {
         let is_explicit = self.is_client_retention_set
             || config.policy().client_retention_ms != Policy::default().client_retention_ms;
         let automatic = if is_explicit { config.client_retention } else { ABANDONED_RETENTION };

@@ -15,6 +15,7 @@ mod extra;
 mod fuzz;
 mod origin;
 mod raw;
+mod relay;
 mod sources;
 mod template;
 mod value;
@@ -30,6 +31,7 @@ pub use compat::*;
 pub use error::{ConfigError, ConfigErrors, ValueError, near};
 pub use origin::Origin;
 pub(crate) use raw::key;
+pub(crate) use relay::changed_relay_keys;
 pub(crate) use sources::Automatic;
 pub use sources::Sources;
 pub use value::{ChainAddrs, ChainsOpen, HostPorts, Setting, UdpAddrs};
@@ -129,7 +131,17 @@ macro_rules! settings {
                 is_list: <$type as Setting>::IS_LIST,
                 is_live: !stringify!($($live)?).is_empty(),
                 preset: $preset,
-            },)+)+ extra::ABANDONED_RETENTION_KEY];
+            },)+)+
+                extra::ABANDONED_RETENTION_KEY,
+                relay::MODE,
+                relay::ADDRESSES,
+                relay::SECRET_FILE,
+                relay::CREDENTIAL_TTL,
+                relay::LINK_RATE,
+                relay::RATE,
+                relay::ALLOCATIONS,
+                relay::ALLOCATIONS_PER_ADDRESS,
+            ];
 
             /// Parses every key, even after an error, and records the errors in `raw`.
             fn read(raw: &mut RawConfig) -> Option<(Self, ExtraSettings)> {

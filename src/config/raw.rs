@@ -23,13 +23,14 @@ const CONNECTION_LISTENERS: [&str; 5] =
     ["chain_addr", "dis_addr", "emnet_addr", "http_addr", "raft_addr"];
 
 /// The keys that name files which must exist.
-const FILES: [&str; 6] = [
+const FILES: [&str; 7] = [
     "admin_token_file",
     "client_tls_cert",
     "client_tls_key",
     "raft_tls_ca",
     "raft_tls_cert",
     "raft_tls_key",
+    "relay_secret_file",
 ];
 
 /// Returns whether two listen addresses conflict. A wildcard covers every address of its family,
@@ -149,7 +150,7 @@ impl RawConfig {
                 continue;
             }
             let (path, place) = (Path::new(path), place.clone());
-            if name == "admin_token_file" {
+            if matches!(name, "admin_token_file" | "relay_secret_file") {
                 let why = read_token(path).err();
                 self.errors.extend(why.map(|it| ConfigError::BadValue { place, why: it.into() }));
             } else if let Err(source) = fs::read(path) {

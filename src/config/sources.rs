@@ -14,6 +14,7 @@ use super::{
     extra::ExtraSettings,
     near,
     raw::{RawConfig, key},
+    relay::RelaySettings,
     template,
 };
 
@@ -95,6 +96,11 @@ impl Sources {
     /// Returns how long abandoned clients are kept under `config`, which was read last.
     pub(crate) fn abandoned_retention(&self, config: &Config) -> Duration {
         self.extra.lock().unwrap_or_else(PoisonError::into_inner).abandoned_retention(config)
+    }
+
+    /// Returns the relay's settings in the configuration that was read last.
+    pub(crate) fn relay(&self) -> RelaySettings {
+        self.extra.lock().unwrap_or_else(PoisonError::into_inner).relay.clone()
     }
 
     /// Validates as [`Self::read`] does. Also opens the files that the configuration names, and

@@ -9,11 +9,12 @@ use tokio::sync::watch;
 use super::listeners::server_options;
 use crate::{
     cluster::{Cluster, node::bootstrap::Bootstrap, tcp::Security},
-    config::{Automatic, Changes, Config, ConfigErrors, Sources},
+    config::{Automatic, Changes, Config, ConfigErrors, Sources, changed_relay_keys},
     net::certificates::CertificateFileError,
     ops::http::access::AdminToken,
     platform::secrets::TokenError,
     registry::Policy,
+    relay::RelayOptions,
     server::{LiveOptions, ServerOptions},
     telemetry::{logging::LogHandle, metrics::Metrics},
 };
@@ -29,6 +30,7 @@ pub(super) struct Reload {
     token: watch::Sender<AdminToken>,
     automatic: watch::Sender<Automatic>,
     abandoned_retention: watch::Sender<Duration>,
+    relay: watch::Sender<RelayOptions>,
 }
 
 /// Why a configuration cannot be applied.
@@ -40,6 +42,9 @@ pub(super) enum ReloadError {
     /// Some values are invalid.
     #[error(transparent)]
     Configuration(#[from] ConfigErrors),
+    /// The secret of the external relay cannot be read from its file.
+    #[error("--relay-secret-file {0}")]
+    RelaySecret(#[source] TokenError),
     /// The admin token cannot be read from its file.
     #[error("--admin-token-file {0}")]
     Token(#[from] TokenError),
@@ -53,13 +58,14 @@ pub(super) struct LiveSettings {
     pub(super) token: watch::Receiver<AdminToken>,
     pub(super) automatic: watch::Receiver<Automatic>,
     pub(super) abandoned_retention: watch::Receiver<Duration>,
+    pub(super) relay: watch::Receiver<RelayOptions>,
 }
 
 impl Reload {
     /// Applies the initial configuration.
     ///
     /// # Errors
-    /// If the admin token or the client-facing certificate is unusable.
+    /// If the admin token, the relay's secret or the client-facing certificate is unusable.
     pub(super) fn new(
         config: Config,
         sources: Sources,
@@ -73,15 +79,27 @@ impl Reload {
         let (token, live_token) = watch::channel(token);
         let automatic = watch::Sender::new(sources.automatic());
         let abandoned_retention = watch::Sender::new(sources.abandoned_retention(&config));
+        let relay = watch::Sender::new(sources.relay().load().map_err(ReloadError::RelaySecret)?);
         let live = LiveSettings {
             options: live_options,
             policy: live_policy,
             token: live_token,
             automatic: automatic.subscribe(),
             abandoned_retention: abandoned_retention.subscribe(),
+            relay: relay.subscribe(),
         };
         Ok((
-            Self { sources, logs, config, options, policy, token, automatic, abandoned_retention },
+            Self {
+                sources,
+                logs,
+                config,
+                options,
+                policy,
+                token,
+                automatic,
+                abandoned_retention,
+                relay,
+            },
             live,
         ))
     }
@@ -138,7 +156,9 @@ impl Reload {
         let new = self.sources.read()?;
         let token = AdminToken::read(new.admin_token_file.as_deref())?;
         let tls = new.client_tls()?;
+        let relay = self.sources.relay().load().map_err(ReloadError::RelaySecret)?;
         let mut changes = self.config.adopt(new);
+        changes.adopted.extend(changed_relay_keys(&self.relay.borrow(), &relay));
         let is_same_tls = self.options.borrow().tls.as_deref() == tls.as_ref();
         let (before, wanted) = (*self.automatic.borrow(), self.sources.automatic());
         if wanted.udp_addr != before.udp_addr && !changes.postponed.contains(&"udp_addr") {
@@ -163,6 +183,7 @@ impl Reload {
         self.automatic.send_replace(automatic);
         self.policy.send_replace(self.config.policy());
         self.abandoned_retention.send_replace(retention);
+        self.relay.send_replace(relay);
         self.token.send_replace(token);
         Ok(changes)
     }

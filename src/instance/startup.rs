@@ -45,7 +45,11 @@ impl Instance {
         let metrics = Metrics::new();
         counters::set_build_info(&metrics);
         let automatic = *live.automatic.borrow();
-        let listeners = listeners::bind(config, &live.options, automatic).await?;
+        let mut listeners = listeners::bind(config, &live.options, automatic).await?;
+        listeners.servers.start_relay(live.relay, &metrics).map_err(|error| {
+            tracing::error!(%error, "cannot start the relay");
+            Exit::Lacking
+        })?;
         let (reporter, faults) = fault::channel();
         let (outcomes, effects) = mpsc::channel(APPLIED_QUEUE_MAX);
         let stores = open_stores(config, outcomes, &metrics, &reporter).await?;

@@ -94,7 +94,7 @@ impl Directory {
 
 impl Route {
     /// Returns whether an address means the same host to the client as it does here.
-    fn reaches(self, address: &SocketAddr) -> bool {
+    pub(crate) fn reaches(self, address: &SocketAddr) -> bool {
         match address.ip().to_canonical() {
             ip if ip.is_loopback() => self.client.is_loopback(),
             ip => !is_local(ip) || is_local(self.client),

@@ -8,13 +8,15 @@
 use std::{
     io::{self, IoSliceMut},
     net::{IpAddr, SocketAddr},
+    ops::Range,
 };
 
 use quinn_udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use tokio::{
     io::Interest,
     net::{TcpListener, UdpSocket},
+    runtime::Handle,
 };
 
 use crate::platform;
@@ -25,6 +27,12 @@ const BACKLOG: i32 = 4096;
 /// The size of one receive buffer, which holds a datagram or several coalesced ones from one
 /// sender. Untouched pages cost no memory.
 const BUFFER_BYTES: usize = 1 << 16;
+
+/// The kernel buffers that a socket for relayed traffic asks for. The system may grant less.
+const RELAY_BUFFER_BYTES: usize = 4 << 20;
+
+/// The most bytes in one segmented send, which must fit an IP packet.
+const SEGMENTED_BYTES_MAX: usize = 60_000;
 
 /// Binds a TCP listener. What `prepare` sets on it is inherited by the connections that it accepts.
 /// Must be called within a tokio runtime.
@@ -87,6 +95,11 @@ impl Batch {
         Self { buffers, metas: [RecvMeta::default(); BATCH_SIZE], filled: 0 }
     }
 
+    /// Returns whether more datagrams may be waiting.
+    pub(crate) fn is_full(&self) -> bool {
+        self.filled == BATCH_SIZE
+    }
+
     /// Returns the payload and the ends of each datagram; a payload may be empty.
     pub fn datagrams(&self) -> impl Iterator<Item = (&[u8], Ends)> {
         let filled = self.buffers.chunks(BUFFER_BYTES).zip(&self.metas[..self.filled]);
@@ -105,6 +118,22 @@ impl Default for Batch {
     }
 }
 
+/// Datagrams to be sent together, each to the source of its [`Ends`].
+#[derive(Debug, Default)]
+pub(crate) struct SendBatch {
+    bytes: Vec<u8>,
+    datagrams: Vec<(Ends, Range<usize>)>,
+}
+
+impl SendBatch {
+    /// Adds the concatenation of `parts` as one datagram.
+    pub(crate) fn push(&mut self, ends: Ends, parts: &[&[u8]]) {
+        let start = self.bytes.len();
+        parts.iter().for_each(|part| self.bytes.extend_from_slice(part));
+        self.datagrams.push((ends, start..self.bytes.len()));
+    }
+}
+
 impl Datagrams {
     /// Binds a socket. Must be called within a tokio runtime.
     ///
@@ -116,6 +145,19 @@ impl Datagrams {
         let socket = UdpSocket::from_std(socket.into())?;
         let state = platform::sockets::packet_info(&socket)?;
         Ok(Self { address: socket.local_addr()?, state, socket })
+    }
+
+    /// Moves the socket to another runtime, with buffers for relayed traffic.
+    ///
+    /// # Errors
+    /// If the system is out of memory.
+    pub(crate) fn for_relay(self, runtime: &Handle) -> io::Result<Self> {
+        let socket = self.socket.into_std()?;
+        // Smaller buffers only drop more of a burst.
+        let _ = SockRef::from(&socket).set_recv_buffer_size(RELAY_BUFFER_BYTES);
+        let _ = SockRef::from(&socket).set_send_buffer_size(RELAY_BUFFER_BYTES);
+        let _context = runtime.enter();
+        Ok(Self { socket: UdpSocket::from_std(socket)?, ..self })
     }
 
     /// Returns the bound address, with port 0 replaced by the assigned port.
@@ -178,6 +220,42 @@ impl Datagrams {
             }
         }
         results
+    }
+
+    /// Sends and empties a batch without blocking, and returns how many datagrams were lost. A run
+    /// of equal datagrams for one client passes the network stack once (segmentation offload).
+    pub(crate) fn send_batch(&self, SendBatch { bytes, datagrams }: &mut SendBatch) -> usize {
+        let lost = |single: &[(Ends, &[u8])]| {
+            self.answer(single).iter().filter(|sent| sent.is_err()).count()
+        };
+        let (mut single, mut failures) = (Vec::new(), 0);
+        let segments_max = self.state.as_ref().map_or(1, UdpSocketState::max_gso_segments);
+        for run in datagrams.chunk_by(|a, b| a.0 == b.0 && a.1.len() == b.1.len()) {
+            let (ends, size) = (run[0].0, run[0].1.len());
+            for run in run.chunks((SEGMENTED_BYTES_MAX / size.max(1)).clamp(1, segments_max)) {
+                if let [(_, first), .., (_, last)] = run {
+                    // Earlier datagrams must not be overtaken.
+                    failures += lost(&single);
+                    single.clear();
+                    if self.send_segments(ends, &bytes[first.start..last.end], size).is_ok() {
+                        continue;
+                    }
+                }
+                single.extend(run.iter().map(|(_, range)| (ends, &bytes[range.clone()])));
+            }
+        }
+        failures += lost(&single);
+        bytes.clear();
+        datagrams.clear();
+        failures
+    }
+
+    fn send_segments(&self, ends: Ends, contents: &[u8], size: usize) -> io::Result<()> {
+        let state = self.state.as_ref().filter(|_| size > 0).ok_or(io::ErrorKind::Unsupported)?;
+        let (destination, src_ip) = (ends.from, self.source(ends.to));
+        let transmit =
+            Transmit { destination, ecn: None, contents, segment_size: Some(size), src_ip };
+        self.socket.try_io(Interest::WRITABLE, || state.try_send((&self.socket).into(), &transmit))
     }
 
     fn answer_alone(&self, ends: Ends, contents: &[u8]) -> io::Result<()> {

@@ -67,6 +67,15 @@ pub(crate) fn give_up_after(socket: &Socket, timeout: Duration) -> io::Result<()
     system::give_up_after(socket, timeout)
 }
 
+/// Enlarges the buffers of an established connection, as far as the system allows.
+pub(crate) fn enlarge_buffers(socket: &Socket, bytes: usize) {
+    // A connection works with the buffers that it has.
+    let _ = socket.set_send_buffer_size(bytes);
+    let _ = socket.set_recv_buffer_size(bytes);
+    #[cfg(target_os = "linux")]
+    linux::raise_window_clamp(socket, bytes);
+}
+
 /// Enables TCP keepalive: three probes at `interval`, after `idle`. Windows before 10 sends ten.
 ///
 /// # Errors
@@ -302,6 +311,16 @@ mod linux {
             // reads one int, whose size is told.
             unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, value, length) };
         }
+    }
+
+    /// Linux keeps the receive window within the buffer that the connection began with.
+    pub(super) fn raise_window_clamp(socket: &Socket, bytes: usize) {
+        let bytes = libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX);
+        let (value, length) = ((&raw const bytes).cast(), size_of_val(&bytes) as libc::socklen_t);
+        let (descriptor, level) = (socket.as_raw_fd(), libc::IPPROTO_TCP);
+        // SAFETY: the descriptor is open for as long as `socket` is borrowed, and the call reads
+        // one int, whose size is told.
+        unsafe { libc::setsockopt(descriptor, level, libc::TCP_WINDOW_CLAMP, value, length) };
     }
 
     pub(super) fn unacknowledged(socket: &Socket) -> io::Result<usize> {

@@ -16,6 +16,7 @@ use super::{
     connection::Connection,
     counters::SessionCounters,
     lookup_limit::LookupLimiter,
+    relay::RelayService,
     session::{ServerContext, Session},
     stream::ClientStream,
 };
@@ -58,19 +59,25 @@ impl SessionFactory {
             phase,
             chain,
             directory,
+            relay: None,
         };
         Self { server: Arc::new(server), outbox, admission }
     }
 
-    /// Returns a factory for the same instance whose clients default to `chain` and are sent the
-    /// addresses in `directory`.
+    /// Returns a factory for the same instance whose clients default to `chain`, are sent the
+    /// addresses in `directory`, and may use `relay`.
     pub(super) fn for_chain(
         &self,
         chain: ChainName,
         directory: watch::Receiver<Directory>,
+        relay: Option<Arc<RelayService>>,
     ) -> Self {
-        let server =
-            Arc::new(ServerContext { chain, directory, ..ServerContext::clone(&self.server) });
+        let server = Arc::new(ServerContext {
+            chain,
+            directory,
+            relay,
+            ..ServerContext::clone(&self.server)
+        });
         Self { server, outbox: Arc::clone(&self.outbox), admission: Arc::clone(&self.admission) }
     }
 

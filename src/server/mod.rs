@@ -9,7 +9,9 @@
 //! - `session` drives one connection; `reader`, `connection`, `stream` and `tls` do its IO.
 //! - `requests` turns messages into commands. `v2` and `emnet` are the protocols that exchange
 //!   several messages on one connection.
-//! - `reflector` answers EMUDP and STUN. `counters` holds the session metrics.
+//! - `reflector` answers EMUDP and STUN. `relay` serves TURN on its sockets, and on the connections
+//!   that `turn` hands over.
+//! - `counters` holds the session metrics.
 //!
 //! This module makes no decisions about chains, does not time out pending requests (the registry
 //! does, by log time), and forgets a client when its connection closes.
@@ -27,17 +29,21 @@ mod outbox;
 mod proxy;
 mod reader;
 mod reflector;
+mod relay;
 mod requests;
 mod session;
 mod stream;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod turn;
 mod v2;
 
 use std::{io, net::SocketAddr, sync::Arc};
 
+use futures_util::FutureExt as _;
 use tokio::{
+    runtime::Handle,
     sync::{mpsc, watch},
     task::{JoinError, JoinSet},
 };
@@ -55,8 +61,9 @@ pub(crate) use {
     v2::{refused, released},
 };
 
-use listener::Acceptor;
+use listener::{Acceptor, reached};
 use reflector::{Reflector, SharedRateLimit};
+use relay::RelayService;
 
 use crate::{
     base::ids::ChainName,
@@ -66,6 +73,7 @@ use crate::{
     },
     platform::poller::{ClientListener, Poller},
     registry::{Message, Refusal, queue::Queued},
+    relay::RelayOptions,
     telemetry::metrics::{Metrics, labels::REJECTION_REASONS},
     wire::{self, Dialect, Ignored, WireError},
 };
@@ -132,6 +140,7 @@ pub struct Servers {
     acceptors: Vec<(Protocol, ClientListener, ChainName)>,
     reflectors: Vec<Datagrams>,
     directory: watch::Sender<Directory>,
+    relay: Option<Arc<RelayService>>,
 }
 
 impl Servers {
@@ -178,6 +187,7 @@ impl Servers {
             reflectors,
             options,
             directory: watch::Sender::default(),
+            relay: None,
         })
     }
 
@@ -190,6 +200,20 @@ impl Servers {
         let bound = socket.address();
         self.reflectors.push(socket);
         Ok(bound)
+    }
+
+    /// Starts the relay's thread and moves the UDP sockets to it. Without this call, the servers
+    /// offer no relay.
+    pub(crate) fn start_relay(
+        &mut self,
+        options: watch::Receiver<RelayOptions>,
+        metrics: &Metrics,
+    ) -> io::Result<()> {
+        let relay = RelayService::start(options, self.client_addrs(), metrics)?;
+        let sockets = self.reflectors.drain(..).map(|socket| socket.for_relay(relay.runtime()));
+        self.reflectors = sockets.collect::<io::Result<_>>()?;
+        self.relay = Some(Arc::new(relay));
+        Ok(())
     }
 
     /// Returns the listeners that clients of protocol 2 use.
@@ -235,14 +259,23 @@ impl Servers {
         self.check_fd_budget();
         let mut tasks = JoinSet::new();
         let limit = SharedRateLimit::new(&self.options);
+        let runtime = self.relay.as_ref().map_or_else(Handle::current, |it| it.runtime().clone());
+        if let Some(relay) = self.relay.clone() {
+            let mut phase = phase.clone();
+            let maintain = async move {
+                tokio::select! {
+                    () = relay.maintain() => {}
+                    () = reached(&mut phase, Phase::Stopping) => {}
+                }
+                Ok(())
+            };
+            tasks.spawn_on(maintain, &runtime);
+        }
         for datagrams in self.reflectors {
             let (options, limit) = (self.options.clone(), limit.clone());
             let reflector = Reflector::new(datagrams, options, limit, metrics.clone());
-            let phase = phase.clone();
-            tasks.spawn(async move {
-                reflector.run(phase).await;
-                Ok(())
-            });
+            let (reflector, phase) = (reflector.with_relay(self.relay.clone()), phase.clone());
+            tasks.spawn_on(reflector.run(phase).map(Ok), &runtime);
         }
         let factory = SessionFactory::new(
             commands,
@@ -254,7 +287,7 @@ impl Servers {
         let acceptors = self.acceptors.into_iter().map(|(protocol, listener, chain)| Acceptor {
             listener,
             protocol,
-            factory: factory.for_chain(chain, self.directory.subscribe()),
+            factory: factory.for_chain(chain, self.directory.subscribe(), self.relay.clone()),
             phase: phase.clone(),
         });
         listener::start_all(acceptors, self.poller, &mut tasks);

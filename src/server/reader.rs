@@ -26,6 +26,11 @@ impl RequestReader {
         self.unread.extend_from_slice(bytes);
     }
 
+    /// Returns the bytes that have not been decoded.
+    pub(super) fn unread(&self) -> &[u8] {
+        &self.unread
+    }
+
     /// Decodes the next message, or error, from the buffered bytes.
     pub(super) fn next_object(&mut self) -> Option<Result<Object, WireError>> {
         self.decode(Decoder::next)

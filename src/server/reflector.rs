@@ -1,4 +1,5 @@
 //! The UDP reflector: answers STUN and EMUDP requests with the public address of their sender.
+//! It passes TURN datagrams on to the relay.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -6,17 +7,18 @@ use std::{
 };
 
 use prometheus::IntCounter;
-use tokio::{select, sync::watch, time::sleep};
+use tokio::{select, sync::watch, task::yield_now, time::sleep};
 
-use super::{LiveOptions, Phase, listener::reached};
+use super::{LiveOptions, Phase, listener::reached, relay::RelayService};
 use crate::{
     base::{clock, ids::Endpoint},
     net::{
         listen::{Batch, Datagrams, Ends},
         ratelimit::RateLimit,
     },
+    relay::{ClientTransport, FiveTuple, framing::is_turn_datagram},
     telemetry::metrics::{Metrics, labels::UDP_DROP_REASONS},
-    wire::reflector::{Reflection, Silence, answer},
+    wire::reflector::{Reflection, Silence, answer, may_be_client},
 };
 
 /// Bytes of a datagram that are parsed; no valid request is longer.
@@ -42,7 +44,9 @@ impl SharedRateLimit {
 /// One socket of the reflector.
 #[derive(Debug)]
 pub(super) struct Reflector {
-    datagrams: Datagrams,
+    datagrams: Arc<Datagrams>,
+    /// The relay, and its number of this socket.
+    relay: Option<(Arc<RelayService>, u64)>,
     options: LiveOptions,
     limit: SharedRateLimit,
     metrics: Metrics,
@@ -59,7 +63,13 @@ impl Reflector {
     ) -> Self {
         let counter = |kind| (kind, metrics.udp_answered.with_label_values(&[kind]));
         let answered = ["stun", "text"].map(counter);
-        Self { datagrams, options, limit, metrics, answered }
+        Self { datagrams: Arc::new(datagrams), relay: None, options, limit, metrics, answered }
+    }
+
+    /// Shares the socket with the relay, if there is one.
+    pub(super) fn with_relay(self, relay: Option<Arc<RelayService>>) -> Self {
+        let socket = relay.as_ref().map(|it| it.lock().add_socket(Arc::clone(&self.datagrams)));
+        Self { relay: relay.zip(socket), ..self }
     }
 
     /// Answers until the instance stops.
@@ -75,7 +85,7 @@ impl Reflector {
                     self.limit.with(|limit| *limit = now.datagram_limit());
                 }
                 received = self.datagrams.receive(&mut batch) => match received {
-                    Ok(()) => self.reflect(batch.datagrams()),
+                    Ok(()) => self.handle(&batch).await,
                     Err(error) => {
                         self.dropped("receive_error");
                         tracing::debug!(%error, "cannot receive datagrams");
@@ -84,6 +94,35 @@ impl Reflector {
                 },
             }
         }
+    }
+
+    async fn handle(&self, batch: &Batch) {
+        let is_relayed = self.relay(batch);
+        self.reflect(batch.datagrams().filter(|(it, _)| !(is_relayed && is_turn_datagram(it))));
+        // A socket that is never empty must leave the relay's connections time to write.
+        if batch.is_full() {
+            yield_now().await;
+        }
+    }
+
+    /// Hands the TURN datagrams of a batch to the relay. Returns false if there is none, or it is
+    /// off.
+    fn relay(&self, batch: &Batch) -> bool {
+        let Some((relay, socket)) = &self.relay else { return false };
+        let (mut state, now) = (relay.lock(), clock::now());
+        if !state.is_on() {
+            return false;
+        }
+        for (datagram, ends) in batch.datagrams().filter(|(it, _)| is_turn_datagram(it)) {
+            let transport = ClientTransport::Udp;
+            let from = FiveTuple { client: ends.from, transport, socket: *socket, server: ends.to };
+            state.handle(&from, datagram, now, |ip| {
+                let sender = Endpoint { ip, port: ends.from.port() };
+                may_be_client(sender) && self.limit.with(|limit| limit.allow(ip, now))
+            });
+        }
+        state.flush();
+        true
     }
 
     fn reflect<'a>(&self, datagrams: impl Iterator<Item = (&'a [u8], Ends)>) {

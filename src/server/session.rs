@@ -6,11 +6,12 @@
 //! an RST, which can destroy the answer. Results arrive as [`SessionCommand`]s through the
 //! [`Connection`]. Finally the session sends its FIN and waits briefly for the client's.
 //!
-//! EMNet sessions continue in `emnet`, and protocol 2 sessions in `v2`.
+//! EMNet sessions continue in `emnet`, protocol 2 sessions in `v2`, and TURN sessions in `turn`.
 
 use std::{
     future::poll_fn,
     io,
+    ops::ControlFlow,
     sync::Arc,
     task::{Context, Poll, ready},
     time::{Duration, Instant},
@@ -33,7 +34,9 @@ use super::{
     counters::{SessionCounters, SessionLabels, SessionProtocol},
     lookup_limit::LookupLimiter,
     outbox::Registration,
+    proxy,
     reader::{Read, RequestReader, readable, receive},
+    relay::RelayService,
     requests::ClientRequest,
 };
 use crate::{
@@ -47,6 +50,7 @@ use crate::{
         AfterSend, Command, Rules,
         queue::{Claim, Queued},
     },
+    relay::framing::opens_turn,
     telemetry::metrics::{GaugeGuard, Metrics},
     wire::{Object, decoder::WireEvent, v2},
 };
@@ -67,6 +71,7 @@ pub(super) struct ServerContext {
     /// The chain of the clients that name none.
     pub(super) chain: ChainName,
     pub(super) directory: watch::Receiver<Directory>,
+    pub(super) relay: Option<Arc<RelayService>>,
 }
 
 /// One client connection, with its outbox registration and its admission permit.
@@ -98,6 +103,8 @@ enum SessionStage {
     Waiting { _claim: Claim, input: InputState },
     /// Switching to protocol 2.
     V2(Box<V2Start>),
+    /// Switching to TURN, with the bytes received so far.
+    Turn(Vec<u8>),
     /// Finished.
     Closed,
 }
@@ -159,6 +166,7 @@ impl Session {
                         Box::pin(self.handle_event(event, stage)).await
                     }
                     SessionStage::V2(first) => return Box::pin(self.run_v2(first)).await,
+                    SessionStage::Turn(first) => return Box::pin(self.run_turn(first)).await,
                     SessionStage::Closed => return,
                 };
             }
@@ -169,7 +177,25 @@ impl Session {
     async fn submit_next_request(&mut self) -> SessionStage {
         let mut reader = RequestReader::new(self.protocol);
         let deadline = self.server.options.borrow().first_message_deadline;
-        let command = match self.read_request(&mut reader, deadline).await {
+        let mut may_be_turn = self.protocol == Protocol::Chain
+            && self.server.relay.as_ref().is_some_and(|relay| relay.is_on());
+        let opening = self.read_until(&mut reader, deadline, |reader| {
+            if may_be_turn {
+                let bytes = reader.unread();
+                let bytes = &bytes[proxy::header_length(bytes).unwrap_or_default()..];
+                if opens_turn(bytes)? {
+                    return Some(ControlFlow::Break(SessionStage::Turn(bytes.to_vec())));
+                }
+                may_be_turn = false;
+            }
+            self.next_request(reader).map(ControlFlow::Continue)
+        });
+        let request = match opening.await {
+            Some(ControlFlow::Break(stage)) => return stage,
+            Some(ControlFlow::Continue(request)) => self.unless_not_ready(request),
+            None => None,
+        };
+        let command = match request {
             Some(ClientRequest::Command(command)) => command,
             Some(ClientRequest::V2(first)) => return SessionStage::V2(Box::new((first, reader))),
             // Only EMNet answers on the spot.
@@ -198,16 +224,32 @@ impl Session {
         reader: &mut RequestReader,
         deadline: Duration,
     ) -> Option<ClientRequest> {
+        let request = self.read_until(reader, deadline, |reader| self.next_request(reader)).await?;
+        self.unless_not_ready(request)
+    }
+
+    /// Rejects a legacy request that cannot be served. The legacy protocols have no errors; closing
+    /// makes a client retry.
+    fn unless_not_ready(&self, request: ClientRequest) -> Option<ClientRequest> {
+        if matches!(request, ClientRequest::Command(_)) && self.has_never_served() {
+            self.reject(Rejection::NotReady);
+            return None;
+        }
+        Some(request)
+    }
+
+    /// Reads until `find` returns something. Returns `None` on disconnect, timeout or eviction.
+    async fn read_until<T>(
+        &self,
+        reader: &mut RequestReader,
+        deadline: Duration,
+        mut find: impl FnMut(&mut RequestReader) -> Option<T>,
+    ) -> Option<T> {
         let read = async {
             let mut junk_bytes = 0;
             loop {
-                if let Some(request) = self.next_request(reader) {
-                    // The legacy protocols have no errors; closing makes a client retry.
-                    if matches!(request, ClientRequest::Command(_)) && self.has_never_served() {
-                        self.reject(Rejection::NotReady);
-                        return None;
-                    }
-                    return Some(request);
+                if let Some(found) = find(reader) {
+                    return Some(found);
                 }
                 if junk_bytes > JUNK_BYTES_MAX {
                     self.reject(Rejection::Flood);

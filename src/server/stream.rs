@@ -14,8 +14,11 @@ use tokio::io::Interest;
 
 use crate::platform::{
     poller::ClientSocket,
-    sockets::{send_held, time_since_last_data, unacknowledged},
+    sockets::{enlarge_buffers, send_held, time_since_last_data, unacknowledged},
 };
+
+/// The kernel buffers of a connection that carries relayed traffic (Linux doubles them).
+const BULK_BUFFER_BYTES: usize = 128 * 1024;
 
 /// An ordered, bidirectional byte stream with non-blocking reads and writes.
 pub trait ClientStream: fmt::Debug + Send + Sync + 'static {
@@ -78,6 +81,14 @@ pub trait ClientStream: fmt::Debug + Send + Sync + 'static {
     fn local_ip(&self) -> Option<IpAddr> {
         None
     }
+
+    /// Returns the client's port, if there is one.
+    fn peer_port(&self) -> Option<u16> {
+        None
+    }
+
+    /// Prepares the connection for bulk traffic. Its buffers begin small.
+    fn enlarge_buffers(&self) {}
 
     /// Returns how long ago the latest data reached this host; zero if that is unknown. A request
     /// may wait in the kernel for as long as the process is paused.
@@ -144,6 +155,14 @@ impl ClientStream for ClientSocket {
 
     fn local_ip(&self) -> Option<IpAddr> {
         Some(self.socket().local_addr().ok()?.as_socket()?.ip().to_canonical())
+    }
+
+    fn peer_port(&self) -> Option<u16> {
+        Some(self.socket().peer_addr().ok()?.as_socket()?.port())
+    }
+
+    fn enlarge_buffers(&self) {
+        enlarge_buffers(&self.socket(), BULK_BUFFER_BYTES);
     }
 
     fn time_since_last_data(&self) -> Duration {

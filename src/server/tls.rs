@@ -297,6 +297,14 @@ impl ClientStream for MaybeTls {
         self.tcp.local_ip()
     }
 
+    fn peer_port(&self) -> Option<u16> {
+        self.tcp.peer_port()
+    }
+
+    fn enlarge_buffers(&self) {
+        self.tcp.enlarge_buffers();
+    }
+
     fn time_since_last_data(&self) -> std::time::Duration {
         self.tcp.time_since_last_data()
     }

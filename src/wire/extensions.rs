@@ -34,6 +34,8 @@ pub(crate) enum V2Request {
     Signal { part: Part, link: u64, data: String },
     /// Record how a link runs.
     Path { part: Part, link: u64, is_relayed: bool },
+    /// Issue credentials for the relay.
+    Relay { part: Part, link: u64 },
 }
 
 impl V2Request {
@@ -61,6 +63,7 @@ impl V2Request {
                 let is_relayed = is_relayed.ok_or_else(|| bad("relayed", "must be a boolean"))?;
                 Self::Path { part, link, is_relayed }
             }
+            Some("RELAY") => link_end(object).map(|(part, link)| Self::Relay { part, link })?,
             Some(_) | None => Self::Basic(ClientMessage::parse(object, policy, source)?),
         })
     }
@@ -153,7 +156,7 @@ fn final_error(code: &'static str, text: &'static str) -> Vec<u8> {
     line(&Error { msg: "ERROR", code, retry: false, text })
 }
 
-fn line(message: &impl Serialize) -> Vec<u8> {
+pub(super) fn line(message: &impl Serialize) -> Vec<u8> {
     let mut line = serde_json::to_vec(message).expect("strings and numbers encode");
     line.push(b'\n');
     line

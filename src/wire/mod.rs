@@ -63,6 +63,8 @@ mod properties;
 #[cfg(test)]
 mod ranges;
 pub mod reflector;
+#[cfg(feature = "server")]
+pub(crate) mod relay;
 pub mod repair;
 mod scanner;
 pub mod stun;

@@ -122,7 +122,7 @@ pub(crate) fn parse_text(datagram: &[u8]) -> Option<std::net::SocketAddr> {
 }
 
 /// Returns whether a source is plausible for a client: a unicast address and an unprivileged port.
-fn may_be_client(source: Endpoint) -> bool {
+pub(crate) fn may_be_client(source: Endpoint) -> bool {
     let broadcast = matches!(source.ip, IpAddr::V4(ip) if ip.is_broadcast());
     source.port >= CLIENT_PORT_MIN
         && !source.ip.is_unspecified()

@@ -58,7 +58,7 @@ fn no_line(files: &[PathBuf], wrong: impl Fn(&str) -> Option<String>) {
 
 /// The modules from the bottom up, each with those that it may know. All of these stand before it,
 /// so there is no circle.
-const LAYERS: [(&str, &str); 16] = [
+const LAYERS: [(&str, &str); 17] = [
     ("platform", ""),
     ("base", ""),
     ("telemetry", "base platform"),
@@ -68,10 +68,11 @@ const LAYERS: [(&str, &str); 16] = [
     ("client", "base platform wire"),
     ("storage", "base platform registry telemetry"),
     ("cluster", "base net platform registry storage telemetry"),
-    ("server", "base net platform registry telemetry wire"),
+    ("relay", "base net telemetry"),
+    ("server", "base net platform registry relay telemetry wire"),
     ("ops", "base cluster net platform registry server storage telemetry"),
-    ("config", "base cluster net ops platform registry server storage telemetry wire"),
-    ("instance", "base cluster config net ops platform registry server storage telemetry"),
+    ("config", "base cluster net ops platform registry relay server storage telemetry wire"),
+    ("instance", "base cluster config net ops platform registry relay server storage telemetry"),
     ("cli", "base client cluster config ops platform storage"),
     ("main", "base cli config emnetchain instance platform telemetry"),
     // The fuzzer is used by the tests of every layer.

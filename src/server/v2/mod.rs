@@ -6,6 +6,7 @@
 
 mod messages;
 mod probe;
+mod relay;
 mod state;
 
 use std::time::Duration;
@@ -207,6 +208,7 @@ impl Session {
         match command {
             SessionCommand::Answered { .. } => {
                 state.connects.pop_front();
+                state.is_welcomed = true;
                 self.handle_command(command).await
             }
             // The outbox has counted the rejection.
@@ -309,6 +311,7 @@ impl Session {
                 Command::Lose { session, part, link: Serial(link) }
             }
             Ok(V2Request::Basic(ClientMessage::Status)) => Command::Count { session },
+            Ok(V2Request::Relay { part, link }) => return self.send_grant(part, link, state).await,
             Ok(V2Request::Signal { part, link, data }) => {
                 if !state.admit_signal() {
                     self.server.metrics.v2_signals.with_label_values(&["rate"]).inc();

@@ -27,12 +27,15 @@ pub(super) struct V2Session {
     pub(super) last_received: Instant,
     messages: TokenBucket,
     signals: TokenBucket,
+    pub(super) grants: TokenBucket,
     /// Bytes received since the last complete message.
     pub(super) junk_bytes: usize,
     /// The unanswered CONNECTs with their arrival times, oldest first. Dropping one cancels it.
     pub(super) connects: VecDeque<(Claim, Instant)>,
     /// Whether the client has sent CONNECT, so that the registry may know the session.
     pub(super) is_known: bool,
+    /// Whether the registry has accepted a CONNECT.
+    pub(super) is_welcomed: bool,
     /// Whether the client was sent MOVE because the instance is draining.
     pub(super) is_moved: bool,
     /// Whether HELLO has confirmed the `ice` capability.
@@ -47,9 +50,11 @@ impl V2Session {
             last_received: now,
             messages: TokenBucket::new(now),
             signals: TokenBucket::new(now),
+            grants: TokenBucket::new(now),
             junk_bytes: 0,
             connects: VecDeque::new(),
             is_known: false,
+            is_welcomed: false,
             is_moved: false,
             is_ice_confirmed,
             prober: Prober::default(),

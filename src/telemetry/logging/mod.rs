@@ -79,7 +79,11 @@ impl LogLevel {
     }
 
     fn filter(&self) -> EnvFilter {
-        EnvFilter::builder().parse(&self.directives).expect("it was parsed when it was made")
+        // The STUN parser warns of every malformed packet, which anybody can send.
+        let quiet = if self.directives.contains("stun_types") { "" } else { ",stun_types=off" };
+        EnvFilter::builder()
+            .parse(format!("{}{quiet}", self.directives))
+            .expect("it was parsed when it was made")
     }
 }
 

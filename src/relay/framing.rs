@@ -1,0 +1,63 @@
+//! Tells TURN from the other protocols on its ports, and finds message boundaries in a stream.
+
+use turn_client_proto::types::{
+    channel::ChannelData,
+    stun::message::{BINDING, MessageHeader},
+};
+
+/// The longest message. No packet of a link is larger than an Ethernet frame.
+pub(crate) const TURN_MESSAGE_BYTES_MAX: usize = 4096;
+
+/// The channel numbers of RFC 5766, which clients of that version still choose from.
+pub(super) const CHANNELS: std::ops::RangeInclusive<u16> = 0x4000..=0x7fff;
+
+pub(super) const CHANNEL_HEADER_BYTES: usize = 4;
+
+/// The bits that the first bytes of a STUN request have in common, and their values: a low method,
+/// an aligned length within the limit, and the magic cookie.
+const OPENING_MASK: [u8; 8] = [0xff, 0xf0, 0xf0, 0x03, 0xff, 0xff, 0xff, 0xff];
+const OPENING: [u8; 8] = [0, 0, 0, 0, 0x21, 0x12, 0xa4, 0x42];
+
+/// Returns whether a stream begins with a STUN request; `None` if more bytes are needed to tell.
+pub(crate) fn opens_turn(bytes: &[u8]) -> Option<bool> {
+    let mut pattern = bytes.iter().zip(OPENING_MASK).zip(OPENING);
+    let matches = pattern.all(|((byte, mask), value)| byte & mask == value);
+    (!matches || bytes.len() >= OPENING.len()).then_some(matches)
+}
+
+/// Returns whether a datagram is for the relay. Binding requests and everything that is not TURN
+/// are for the reflector, whose legacy clients send arbitrary text.
+pub(crate) fn is_turn_datagram(datagram: &[u8]) -> bool {
+    match channel_length(datagram) {
+        Some(length) => (length..=length.next_multiple_of(4)).contains(&datagram.len()),
+        None => MessageHeader::from_bytes(datagram).is_ok_and(|header| {
+            !header.get_type().has_method(BINDING) && !header.get_type().is_response()
+        }),
+    }
+}
+
+/// The stream does not carry TURN, or a message is too long. It cannot be resynchronised.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BadFraming;
+
+/// Splits the first message off a stream, with its padding. Returns `None` if it is incomplete.
+pub(crate) fn split_message<'a>(stream: &mut &'a [u8]) -> Result<Option<&'a [u8]>, BadFraming> {
+    let [first, _, high, low, ..] = **stream else { return Ok(None) };
+    let length = match channel_length(stream) {
+        Some(length) => length.next_multiple_of(4),
+        None if first < 0x40 => {
+            MessageHeader::LENGTH + usize::from(u16::from_be_bytes([high, low]))
+        }
+        None => return Err(BadFraming),
+    };
+    if length > TURN_MESSAGE_BYTES_MAX {
+        return Err(BadFraming);
+    }
+    Ok(stream.split_off(..length))
+}
+
+/// Returns the length of the ChannelData message that `bytes` begin with, without padding.
+fn channel_length(bytes: &[u8]) -> Option<usize> {
+    let (channel, length) = ChannelData::parse_header(bytes).ok()?;
+    CHANNELS.contains(&channel).then_some(CHANNEL_HEADER_BYTES + length)
+}

@@ -1,0 +1,197 @@
+//! [`RelayService`]: the relay's thread, its state and its grants.
+
+use std::{
+    io,
+    net::IpAddr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use tokio::{
+    runtime::{Builder, Handle, Runtime},
+    select,
+    sync::watch,
+    time::sleep,
+};
+
+use super::{
+    addresses::{self, ListedAddresses},
+    output::{LimitedPorts, RelayPorts},
+};
+use crate::{
+    base::{clock, runtime},
+    net::{
+        directory::{ClientAddrs, Route},
+        listen::Datagrams,
+    },
+    relay::{
+        CredentialIssuer, DropReason, FiveTuple, RelayMode, RelayOptions, TurnServer,
+        rest_credentials,
+    },
+    telemetry::metrics::{Metrics, labels::RELAY_TRANSPORTS},
+    wire::relay::{GrantFields, GrantRefusal},
+};
+
+/// How often allocations expire and the host's addresses are listed again.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The relay of one instance.
+#[derive(Debug)]
+pub(in crate::server) struct RelayService {
+    options: watch::Receiver<RelayOptions>,
+    issuer: Arc<CredentialIssuer>,
+    metrics: Metrics,
+    own: ClientAddrs,
+    interfaces: watch::Sender<Vec<IpAddr>>,
+    state: Mutex<RelayState>,
+    thread: RelayThread,
+}
+
+/// What the tasks of the relay's thread share.
+#[derive(Debug)]
+pub(in crate::server) struct RelayState {
+    pub(super) turn: TurnServer,
+    pub(super) ports: RelayPorts,
+}
+
+/// A runtime with one worker, which may be dropped within another runtime.
+#[derive(Debug)]
+struct RelayThread {
+    handle: Handle,
+    runtime: Option<Runtime>,
+}
+
+impl Drop for RelayThread {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+impl RelayService {
+    /// Starts the relay's thread.
+    ///
+    /// # Errors
+    /// If the system is out of threads, descriptors or random numbers.
+    pub(in crate::server) fn start(
+        options: watch::Receiver<RelayOptions>,
+        own: ClientAddrs,
+        metrics: &Metrics,
+    ) -> io::Result<Self> {
+        let secret = [runtime::random()?.to_be_bytes(), runtime::random()?.to_be_bytes()].concat();
+        let now = clock::now();
+        let issuer = Arc::new(CredentialIssuer::new(&secret, runtime::random()? as u64, now));
+        let turn = TurnServer::new(Arc::clone(&issuer), options.borrow().clone(), metrics, now);
+        let mut builder = Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).thread_name("relay").enable_all().build()?;
+        Ok(Self {
+            options,
+            issuer,
+            metrics: metrics.clone(),
+            own,
+            interfaces: watch::Sender::new(addresses::interfaces()),
+            state: Mutex::new(RelayState { turn, ports: RelayPorts::default() }),
+            thread: RelayThread { handle: runtime.handle().clone(), runtime: Some(runtime) },
+        })
+    }
+
+    /// Returns the runtime for the tasks that [lock](Self::lock) the state.
+    pub(in crate::server) fn runtime(&self) -> &Handle {
+        &self.thread.handle
+    }
+
+    pub(in crate::server) fn lock(&self) -> MutexGuard<'_, RelayState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether the built-in relay is switched on.
+    pub(in crate::server) fn is_on(&self) -> bool {
+        self.options.borrow().mode == RelayMode::BuiltIn
+    }
+
+    /// Expires allocations, and follows the settings and the host's addresses. Never returns.
+    pub(in crate::server) async fn maintain(&self) {
+        let mut options = self.options.clone();
+        loop {
+            select! {
+                Ok(()) = options.changed() => {
+                    let options = options.borrow_and_update().clone();
+                    self.lock().turn.configure(options);
+                }
+                () = sleep(MAINTENANCE_INTERVAL) => {}
+            }
+            self.lock().turn.expire(clock::now());
+            self.interfaces.send_replace(addresses::interfaces());
+        }
+    }
+
+    /// Issues the credentials of a link.
+    pub(in crate::server) fn grant(
+        &self,
+        route: Route,
+        is_draining: bool,
+    ) -> Result<GrantFields, GrantRefusal> {
+        let options = self.options.borrow();
+        let (configured, ttl) = (&options.addresses, options.credential_ttl);
+        let (listed, [own, peer]) = match (options.mode, &options.secret) {
+            (RelayMode::Off, _) | (RelayMode::External, None) => return Err(GrantRefusal::Off),
+            // An external server outlives this instance, so a drain does not matter.
+            (RelayMode::External, Some(secret)) => {
+                let expiry = clock::unix_seconds() + ttl.as_secs();
+                let credentials = rest_credentials(secret, expiry, self.issuer.next_grant());
+                (ListedAddresses::external(configured), credentials)
+            }
+            (RelayMode::BuiltIn, _) if is_draining => return Err(GrantRefusal::Draining),
+            (RelayMode::BuiltIn, _) if self.allocations() + 2 > options.allocations_max => {
+                return Err(GrantRefusal::Full);
+            }
+            (RelayMode::BuiltIn, _) => {
+                let interfaces = self.interfaces.borrow();
+                let listed = ListedAddresses::built_in(configured, &self.own, &interfaces, route);
+                (listed, self.issuer.issue(ttl, clock::now()))
+            }
+        };
+        let ListedAddresses { udp, tcp, port } = listed;
+        let (user, pass, peeruser, peerpass) = (own.user, own.pass, peer.user, peer.pass);
+        Ok(GrantFields { udp, tcp, port, user, pass, peeruser, peerpass, ttl: ttl.as_secs() })
+    }
+
+    /// Reads the gauges, so that a serving thread never waits for a batch of packets.
+    fn allocations(&self) -> usize {
+        let of = |transport| self.metrics.relay_allocations.with_label_values(&[transport]).get();
+        usize::try_from(RELAY_TRANSPORTS.map(of).iter().sum::<i64>()).unwrap_or_default()
+    }
+}
+
+impl RelayState {
+    /// Returns whether the built-in relay is switched on.
+    pub(in crate::server) fn is_on(&self) -> bool {
+        self.turn.is_on()
+    }
+
+    /// Adds a UDP socket, and returns its number for [`FiveTuple::socket`].
+    pub(in crate::server) fn add_socket(&mut self, socket: Arc<Datagrams>) -> u64 {
+        self.ports.add_socket(socket)
+    }
+
+    /// Handles one message, and returns whether it was accepted. Call [`Self::flush`] after a
+    /// batch of them.
+    pub(in crate::server) fn handle(
+        &mut self,
+        from: &FiveTuple,
+        message: &[u8],
+        now: Instant,
+        may_answer: impl FnMut(IpAddr) -> bool,
+    ) -> bool {
+        let mut output = LimitedPorts { ports: &mut self.ports, may_answer };
+        self.turn.handle(from, message, now, &mut output).is_ok()
+    }
+
+    /// Sends the datagrams that the handled messages have caused.
+    pub(in crate::server) fn flush(&mut self) {
+        for _ in 0..self.ports.flush() {
+            self.turn.count_drop(DropReason::SendError);
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! The answer to RELAY in protocol 2: TURN credentials (`proto-docs/protocol/relay.md`).
+
+use std::net::SocketAddr;
+
+use serde::Serialize;
+
+use super::extensions::line;
+use crate::base::ids::Part;
+
+/// Where the relay is, and the credentials of both ends.
+#[derive(Serialize)]
+pub(crate) struct GrantFields {
+    pub(crate) udp: Vec<SocketAddr>,
+    pub(crate) tcp: Vec<SocketAddr>,
+    /// The STUN port of the built-in relay, 0 if it has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) port: Option<u16>,
+    pub(crate) user: String,
+    pub(crate) pass: String,
+    pub(crate) peeruser: String,
+    pub(crate) peerpass: String,
+    pub(crate) ttl: u64,
+}
+
+/// Why a client gets no grant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum GrantRefusal {
+    Draining,
+    Full,
+    Off,
+    Rate,
+}
+
+impl GrantRefusal {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Draining => "draining",
+            Self::Full => "full",
+            Self::Off => "off",
+            Self::Rate => "rate",
+        }
+    }
+}
+
+/// Encodes the answer. It echoes `part` and `link`, so that the client can match it.
+pub(crate) fn answer(part: Part, link: u64, grant: Result<GrantFields, GrantRefusal>) -> Vec<u8> {
+    #[derive(Serialize)]
+    struct GrantLine {
+        msg: &'static str,
+        part: &'static str,
+        link: u64,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        why: Option<&'static str>,
+        #[serde(flatten)]
+        grant: Option<GrantFields>,
+    }
+    let why = grant.as_ref().err().map(|why| why.as_str());
+    line(&GrantLine { msg: "RELAY", part: part.as_str(), link, why, grant: grant.ok() })
+}
