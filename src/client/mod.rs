@@ -26,11 +26,12 @@
 //!
 //! # Staying in the chain
 //!
-//! The service introduces the node to its neighbours. The node reaches them by UDP hole punching
-//! and then exchanges heartbeats (*hellos*) with them. A neighbour that leaves announces it; a
-//! crash is detected within two seconds. Either way, the node asks the service for a replacement.
-//! Established links do not depend on the service, which may restart or be down for hours. If the
-//! service has several instances, the node fails over between them.
+//! The service introduces the node to its neighbours. The node reaches them by ICE, directly or
+//! through the service's relay, and exchanges heartbeats with them. A neighbour that leaves
+//! announces it; a crash is detected within two seconds, or five on a relayed link. Either way, the
+//! node asks the service for a replacement. Direct links do not depend on the service, which may
+//! restart or be down for hours. If the service has several instances, the node and its relayed
+//! links fail over between them.
 //!
 //! With [`NodeOptions::secret_file`], a program that crashed or called [`Chain::detach`] resumes as
 //! the same node, in the same position:
@@ -78,13 +79,14 @@
 //! | [`Chain::send_reliable`] | one neighbour | once and in order |
 //! | [`Chain::broadcast`] | every other node | once, and in order per sender |
 //!
-//! The last two are acknowledged hop by hop. Each side queues up to 128 messages, and keeps them
-//! for up to 15 seconds while it has no neighbour. When a queue is full, the sender waits if that
-//! side has a neighbour or expects one: during the first 15 seconds after joining, and for five
-//! seconds after a loss, so that a typical repair loses nothing. Otherwise, and at an end of the
-//! chain, the oldest message is dropped. [`Chain::flush`] and [`Trouble::UNDELIVERED`] report
-//! undelivered messages. Flush or leave before `main` returns, because the node stops with its
-//! runtime.
+//! The last two are acknowledged hop by hop. Each side queues 128 messages, or more on a fast link,
+//! and keeps them for up to 15 seconds while it has no neighbour.
+//!
+//! When a queue is full, the sender waits if that side has a neighbour or expects one: during the
+//! first 15 seconds after joining, and for five seconds after a loss, so that a typical repair
+//! loses nothing. Otherwise, and at an end of the chain, the oldest message is dropped.
+//! [`Chain::flush`] and [`Trouble::UNDELIVERED`] report undelivered messages. Flush or leave before
+//! `main` returns, because the node stops with its runtime.
 //!
 //! A message is lost if a neighbour acknowledges it and crashes before forwarding it. A message to
 //! a single neighbour arrives twice if the link breaks before the acknowledgement and is then
@@ -92,22 +94,22 @@
 //!
 //! # Security
 //!
-//! **Messages are not encrypted.** Every node can read and modify what it forwards, and anyone on
-//! the network path between two nodes can read it. Encrypt and sign sensitive data in your
-//! application. Neighbours learn your public address.
+//! Links are encrypted by QUIC, with public keys that the service distributes. **Encryption is hop
+//! by hop:** every node can read and modify what it forwards, so encrypt and sign sensitive data in
+//! your application. Neighbours learn your public address. Over `emnet://`, an attacker on the path
+//! to the service can read the node's secret and token, and replace the keys; `emnets://` prevents
+//! this. It trusts the system's certificate authorities, or those in [`NodeOptions::ca`].
 //!
-//! Nodes that use protocol 2 authenticate each datagram with a MAC, keyed from the public keys that
-//! the service distributes. An on-path attacker between them can still read, delay and drop
-//! datagrams. Over `emnet://`, an attacker on the path to the service can read the node's secret
-//! and token, and replace the keys; `emnets://` prevents this. It trusts the system's certificate
-//! authorities, or those in [`NodeOptions::ca`].
+//! If the neighbour or the service is older, **the link is not encrypted**, and cannot be relayed.
+//! [`Chain::link`] tells, and [`ChainBuilder::require_encryption`] refuses such links. Between
+//! protocol 2 nodes, their datagrams carry a MAC.
 //!
 //! Datagrams to and from a legacy neighbour are not authenticated. They carry a random tag, which
 //! only stops off-path attackers. An operator can exclude legacy clients from a chain.
 //!
 //! # Other languages
 //!
-//! `proto-docs/clients/` has an equivalent Python client. `proto-docs/protocol/` specifies the
+//! `proto-docs/clients/` has a dependency-free Python client. `proto-docs/protocol/` specifies the
 //! protocols for writing another.
 
 mod builder;
@@ -311,7 +313,7 @@ impl Chain {
 
     /// Sends a message to every other node of the chain.
     ///
-    /// Each side queues up to 128 messages. If a queue is full and that side has or expects a
+    /// Each side queues 128 messages or more. If a queue is full and that side has or expects a
     /// neighbour, this waits for space. Otherwise, for example in a node that the service has
     /// reported to be alone in its chain, it returns at once and the oldest queued message is
     /// dropped. See [Messages](self#messages) for the time limits, and use [`Self::flush`] to

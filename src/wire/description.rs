@@ -1,5 +1,6 @@
 //! The description of one end of a link, which neighbours exchange by SIGNAL, as specified in
-//! `proto-docs/protocol/link.md`. Each description is complete, so a lost one is simply resent.
+//! `proto-docs/protocol/encrypted-links.md`. Each description is complete, so a lost one is simply
+//! resent.
 
 use std::net::SocketAddr;
 

@@ -1,5 +1,5 @@
 //! The framing of messages inside a link's QUIC connection, as specified in
-//! `proto-docs/protocol/link.md`.
+//! `proto-docs/protocol/encrypted-links.md`.
 //!
 //! A stream is a sequence of frames: a kind (one byte), the length of the body (four bytes), and
 //! the body. Integers are big-endian. Frames of unknown kinds are skipped, whatever their length.

@@ -1,5 +1,5 @@
 //! Encrypted links: ICE finds a path, and QUIC runs over it. This file connects a link to the rest
-//! of the node; `proto-docs/protocol/link.md` has the protocol.
+//! of the node; `proto-docs/protocol/encrypted-links.md` has the protocol.
 //!
 //! - [`state`]: one link, and [`liveness`] its failure detector.
 //! - [`path`]: chooses among the [`direct`] paths and the [`relays`], each of which is a [`route`].
