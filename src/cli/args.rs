@@ -211,6 +211,10 @@ pub(super) struct JoinPolicyArgs {
     /// Admit legacy clients [default: no if there is a token]
     #[arg(long, value_name = "yes|no", value_parser = parse::yes_or_no, long_help = help::LEGACY)]
     pub(super) legacy: Option<bool>,
+    /// Admit only nodes that encrypt their links [default: no]
+    #[arg(long, value_name = "yes|no", value_parser = parse::yes_or_no)]
+    #[arg(long_help = help::CHAIN_ENCRYPTION)]
+    pub(super) require_encryption: Option<bool>,
 }
 
 #[derive(Debug, Subcommand)]

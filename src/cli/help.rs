@@ -129,6 +129,11 @@ pub(super) const CHAIN_TOKEN_FILE: &str = "\
 File with the token that clients must present, readable only by its owner.
 `none` means that no token is required.";
 
+pub(super) const CHAIN_ENCRYPTION: &str = "\
+Admit only nodes that encrypt their links, which excludes legacy clients and the Python
+client. Current clients stay; `chain drop` removes them. Needs rules version 4.
+[default: no]";
+
 pub(super) const LEGACY: &str = "\
 Admit legacy clients. They cannot present a token, so they join without one.
 [default: no if there is a token]";

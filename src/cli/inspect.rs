@@ -17,7 +17,10 @@ use crate::{
         ids::{Age, ChainName},
         sanitise::{escaped, plain},
     },
-    ops::api::{Client, Explanation, LastSent, List, Side, Window},
+    ops::api::{
+        ChainList, ChainReport, Client, Explanation, JoinPolicyReport, LastSent, Side,
+        TransportReport,
+    },
     platform::console::try_say,
 };
 
@@ -62,7 +65,7 @@ fn query_and_print<T: DeserializeOwned>(
     Ok(try_say(&text)?)
 }
 
-fn format_list(list: &List) -> String {
+fn format_list(list: &ChainList) -> String {
     let rows = list.chains.iter().map(|chain| {
         let totals = &chain.totals;
         [
@@ -79,7 +82,7 @@ fn format_list(list: &List) -> String {
     if list.more {
         let _ = writeln!(text, "\n{} chains in all; --limit N shows more", list.total);
     }
-    let rows = list.terms.iter().map(|terms| {
+    let rows = list.terms.iter().map(|JoinPolicyReport { policy: terms, require_encryption }| {
         let yes_or_no = |is_so: bool| if is_so { "yes" } else { "no" }.to_owned();
         [
             display_name(&terms.name),
@@ -87,17 +90,19 @@ fn format_list(list: &List) -> String {
             yes_or_no(terms.legacy),
             terms.connected.to_string(),
             terms.max.or_dash(),
+            if *require_encryption { "required" } else { "optional" }.to_owned(),
         ]
     });
     let rows: Vec<_> = rows.collect();
     if !rows.is_empty() {
         text.push('\n');
-        text.push_str(&table(["MADE", "TOKEN", "LEGACY", "CONNECTED", "AT MOST"], rows));
+        let head = ["MADE", "TOKEN", "LEGACY", "CONNECTED", "AT MOST", "ENCRYPTION"];
+        text.push_str(&table(head, rows));
     }
     text
 }
 
-fn format_chain(shown: &Window) -> String {
+fn format_chain(ChainReport { window: shown, transports }: &ChainReport) -> String {
     let totals = &shown.totals;
     let mut text = format!(
         "chain {}: {} clients, {} links, {} broken, {} waiting, {} cut off; oldest first\n\n",
@@ -115,13 +120,14 @@ fn format_chain(shown: &Window) -> String {
     let rows = clients.iter().enumerate().map(|(n, client)| {
         let found = if Some(client.serial) == shown.found { "*" } else { "" };
         let is_newest = Some(client.serial) == shown.last;
+        let transport = transports.iter().find(|link| link.head_serial == client.serial);
         [
             format!("{}{found}", client.serial),
             plain(&client.tail),
             plain(&client.head),
             Age(client.joined_ms).to_string(),
             client.instance.0.to_string(),
-            describe_link(client, clients.get(n + 1), is_newest),
+            describe_link(client, clients.get(n + 1), is_newest) + &describe_transport(transport),
         ]
     });
     let head = ["SERIAL", "TAIL", "HEAD", "AGE", "INSTANCE", "NEXT"];
@@ -208,6 +214,14 @@ fn describe_link(client: &Client, next: Option<&Client>, is_newest: bool) -> Str
             format!("BROKEN: {}{}", state(head), next.unwrap_or_default())
         }
     }
+}
+
+/// Returns the text that follows a link's description; empty if there is no link, or if the
+/// instance is too old to report it.
+fn describe_transport(transport: Option<&TransportReport>) -> String {
+    let Some(TransportReport { path, encrypted, .. }) = transport else { return String::new() };
+    let path = plain(path.as_deref().unwrap_or("no path reported"));
+    format!(", {path}, {}", if *encrypted { "encrypted" } else { "unencrypted" })
 }
 
 fn format_explanation(explanation: &Explanation) -> String {

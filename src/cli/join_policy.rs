@@ -9,19 +9,26 @@ use super::{
     failure::Failure,
 };
 use crate::{
-    ops::api::{NewJoinPolicy, OneChain},
+    ops::api::{JoinPolicyRequest, OneChain},
     platform::{console::try_say, secrets::read_token},
 };
 
 /// Posts a join policy to the route of `chain create` or `chain change`.
 pub(super) fn set(client: &AdminClient, route: &str, args: JoinPolicyArgs) -> Result<(), Failure> {
-    let JoinPolicyArgs { chain: ChainNameArgs { name }, token_file, max, legacy } = args;
+    let JoinPolicyArgs {
+        chain: ChainNameArgs { name },
+        token_file,
+        max,
+        legacy,
+        require_encryption,
+    } = args;
     let token = match token_file {
         None => None,
         Some(file) if file.as_os_str() == "none" => Some(String::new()),
         Some(file) => Some(read_token_file(&file)?),
     };
-    let outcome = client.post(route, &NewJoinPolicy { name, token, max, legacy })?;
+    let request = JoinPolicyRequest { name, token, max, legacy, require_encryption };
+    let outcome = client.post(route, &request)?;
     Ok(try_say(&format!("{outcome}\n"))?)
 }
 

@@ -1,7 +1,7 @@
 //! What a person at a terminal is told of chains: `chain list`, `chain show` and `explain`, asked
 //! of any instance, and the ids by which a request is found again in the logs.
 
-use std::process::Command;
+use std::process::{Command, Output};
 
 use cluster::{Cluster, chain_through, wait_for_asks, wait_for_clients};
 use serde_json::{Value, json};
@@ -11,13 +11,17 @@ use crate::support::{
     Client, Finish as _, Member, Service, chain, cluster, eventually, reconnect, repaired,
 };
 
-/// `EMNetChain WORDS`, asked of this instance.
-#[track_caller]
-fn ask(service: &Service, words: &[&str]) -> String {
+fn run(service: &Service, words: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
     command.args(words).env_clear();
     command.arg("--http-addr").arg(service.address("HTTP").to_string());
-    let output = command.finish();
+    command.finish()
+}
+
+/// `EMNetChain WORDS`, asked of this instance.
+#[track_caller]
+fn ask(service: &Service, words: &[&str]) -> String {
+    let output = run(service, words);
     assert_eq!(output.status.code(), Some(0), "{words:?}: {output:?}");
     assert!(output.stderr.is_empty(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
@@ -164,6 +168,92 @@ fn clients_of_protocol_2_are_shown_with_what_they_say_and_know() {
     let known = format!("The client's link number for this state is {link}.");
     assert_says(&page, &["with the name \"\\u{1b}[2J\\u{202e}<b>x", "not connected", &known]);
     assert!(!page.contains(['\u{1b}', '\u{202e}']), "{page}");
+}
+
+/// Joins with the capability `ice`, and returns the session and the link number of its tail.
+fn join_with_ice(service: &Service, secret: u8, head: &str, tail: &str) -> (Client, Value) {
+    let connect = json!({
+        "msg": "CONNECT", "head": head, "tail": tail, "v": 2, "secret": format!("{secret:022}"),
+        "seq": 1, "caps": ["ice"],
+    });
+    let mut client = Client::say(service.chain(), format!("{connect}\n"));
+    let replies = [(); 4].map(|()| serde_json::from_str::<Value>(&client.object()).unwrap());
+    (client, replies[2]["link"].clone())
+}
+
+#[test]
+fn links_are_shown_as_direct_or_relayed_and_encrypted_or_not() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &[]);
+    let members = [0, 1].map(Member);
+    let _legacy = Client::say(service.chain(), members[0].connect());
+    wait_for_clients(&service, 1);
+    let _second = join_with_ice(&service, 1, &members[1].head(), &members[1].tail());
+    // The address policy refuses the unspecified address.
+    let (mut third, link) = join_with_ice(&service, 2, "0.0.0.0:4001", "0.0.0.0:4002");
+    let shown = read(&service, &["chain", "show"]);
+    let [a, b, c] = [0, 1, 2].map(|at| &shown["window"][at]["serial"]);
+    let placeholder = shown["window"][2]["tail"].as_str().unwrap();
+    for (path, cell, sentence) in [
+        (None, "no path reported, encrypted", "neither end has reported a path"),
+        (Some("relayed"), "relayed, encrypted", "The link is relayed and encrypted."),
+        (Some("direct"), "direct, encrypted", "The link is direct and encrypted."),
+    ] {
+        if let Some(path) = path {
+            let relayed = path == "relayed";
+            let report = json!({ "msg": "PATH", "part": "tail", "link": link, "relayed": relayed });
+            third.send(format!("{report}\n"));
+        }
+        let expected = json!([
+            { "head_serial": a, "tail_serial": b, "path": "direct", "encrypted": false },
+            { "head_serial": b, "tail_serial": c, "path": path, "encrypted": true },
+        ]);
+        eventually(cell, || {
+            (read(&service, &["chain", "show"])["transports"] == expected).then_some(())
+        });
+        assert_says(&ask(&service, &["chain", "show"]), &["(join), direct, unencrypted", cell]);
+        assert_eq!(read(&service, &["explain", &members[1].head()])["transports"], expected);
+        assert_says(&ask(&service, &["explain", placeholder]), &["is a placeholder", sentence]);
+    }
+    let page = ask(&service, &["explain", &members[0].head()]);
+    assert_says(&page, &["The link is direct and unencrypted."]);
+}
+
+#[test]
+fn a_chain_can_require_encryption() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &[]);
+    let policy = || rows(&ask(&service, &["chain", "list"]), "MADE")[0].join(" ");
+    let first_reply = |secret: u8| {
+        let member = Member(secret.into());
+        let connect = json!({
+            "msg": "CONNECT", "head": member.head(), "tail": member.tail(), "v": 2,
+            "secret": format!("{secret:022}"), "seq": 1,
+        });
+        let mut client = Client::say(service.chain(), format!("{connect}\n"));
+        let [_hello, reply] = [(); 2].map(|()| client.object());
+        reply
+    };
+    let done = ask(&service, &["chain", "create", "default", "--require-encryption", "yes"]);
+    assert_says(&done, &["only if they encrypt their links"]);
+    ask(&service, &["chain", "change", "default", "--max", "5"]);
+    assert_eq!(policy(), "default no no 0 5 required");
+    assert_says(&first_reply(1), &["ENCRYPTION_REQUIRED"]);
+    assert_says(&ask(&service, &["explain", &Member(1).head()]), &["requires encryption"]);
+    let _admitted = join_with_ice(&service, 2, &Member(2).head(), &Member(2).tail());
+
+    // Programs written against the released types still read the list.
+    let list = read(&service, &["chain", "list"]);
+    assert_eq!(list["terms"][0]["require_encryption"], true);
+    let released: emnetchain::ops::api::List = serde_json::from_value(list).unwrap();
+    assert_eq!((released.terms[0].connected, released.terms[0].legacy), (1, false));
+
+    let refused = run(&service, &["chain", "change", "default", "--legacy", "yes"]);
+    assert_eq!(refused.status.code(), Some(69));
+    assert_says(&String::from_utf8_lossy(&refused.stderr), &["legacy clients cannot encrypt"]);
+    ask(&service, &["chain", "change", "default", "--require-encryption", "no"]);
+    assert_eq!(policy(), "default no yes 1 5 optional");
+    assert_says(&first_reply(1), &["WELCOME"]);
 }
 
 #[test]

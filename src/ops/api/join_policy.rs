@@ -6,7 +6,8 @@ use utoipa::ToSchema;
 /// Creates or changes a join policy. On a change, omitted fields keep their values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct NewJoinPolicy {
+#[non_exhaustive]
+pub struct JoinPolicyRequest {
     /// The name of the chain; empty for the default chain.
     pub name: String,
     /// The token that clients must present: 8 to 128 visible ASCII characters other than `}`. Empty
@@ -20,6 +21,10 @@ pub struct NewJoinPolicy {
     /// is true unless it has a token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub legacy: Option<bool>,
+    /// Whether only clients that encrypt their links may join, which excludes legacy clients.
+    /// Current clients stay. Requires rules version 4. For a new policy the default is false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub require_encryption: Option<bool>,
 }
 
 /// Selects a chain.
@@ -44,4 +49,16 @@ pub struct JoinPolicy {
     pub connected: u64,
     /// Whether legacy clients may join.
     pub legacy: bool,
+}
+
+/// The join policy of a chain, with its encryption requirement.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct JoinPolicyReport {
+    /// The other settings.
+    #[serde(flatten)]
+    pub policy: JoinPolicy,
+    /// Whether only clients that encrypt their links may join.
+    #[serde(default)]
+    pub require_encryption: bool,
 }

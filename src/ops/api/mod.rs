@@ -11,15 +11,19 @@ mod compat;
 mod explain;
 mod join_policy;
 mod status;
+mod transport;
 mod views;
 
 pub use self::{
     cluster::{AnyMember, ApiMessage, NewMember, Nothing, OneMember},
     compat::*,
     explain::{EventLogStats, Explanation, HistoryEvent},
-    join_policy::{JoinPolicy, NewJoinPolicy, OneChain},
+    join_policy::{JoinPolicy, JoinPolicyReport, JoinPolicyRequest, OneChain},
     status::{Chains, Digest, Member, Status},
-    views::{Account, Chain, Client, LastSent, List, PendingRequest, Run, Side, Totals, Window},
+    transport::{ChainReport, SocketReport, TransportReport},
+    views::{
+        Account, Chain, ChainList, Client, LastSent, PendingRequest, Run, Side, Totals, Window,
+    },
 };
 
 /// A string from a fixed set, which later versions may extend.

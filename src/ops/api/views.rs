@@ -3,12 +3,13 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{JoinPolicy, Label};
+use super::{JoinPolicyReport, Label};
 use crate::base::ids::InstanceId;
 
 /// A list of chains.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct List {
+#[non_exhaustive]
+pub struct ChainList {
     /// The index of the last applied log entry.
     pub applied: u64,
     /// The number of chains in the registry.
@@ -19,7 +20,7 @@ pub struct List {
     pub chains: Vec<Chain>,
     /// All join policies, regardless of the query.
     #[serde(default)]
-    pub terms: Vec<JoinPolicy>,
+    pub terms: Vec<JoinPolicyReport>,
 }
 
 /// A chain's name and totals.
@@ -103,9 +104,10 @@ pub struct Client {
     pub serial: u64,
     /// The name of its chain; empty for the default chain.
     pub chain: String,
-    /// The socket that faces the later neighbour.
+    /// The socket that faces the later neighbour. An address in 100::/64 is a placeholder for one
+    /// that the service could not verify.
     pub head: String,
-    /// The socket that faces the earlier neighbour.
+    /// The socket that faces the earlier neighbour, or its placeholder.
     pub tail: String,
     /// The source address that owns it.
     pub source: String,

@@ -16,7 +16,10 @@ use crate::{
         ids::{ChainName, Socket},
         limits::VIEW_ITEMS_MAX,
     },
-    ops::api::{Chain, Client, JoinPolicy, List, Run, Totals, Window},
+    ops::api::{
+        Chain, ChainList, ChainReport, Client, JoinPolicy, JoinPolicyReport, Run, Totals,
+        TransportReport, Window,
+    },
     registry::{self, ChainOrder, ChainTotals, CutOff, RegistryAndLog, Serial, WindowEntry},
 };
 
@@ -35,7 +38,7 @@ pub(super) fn routes() -> Vec<ApiRoute> {
         ApiRoute::get("/api/v1/chains", "listChains", chains)
             .summary("List chains")
             .query::<ListQuery>()
-            .json::<List>("The first chains in the requested order, and all join policies."),
+            .json::<ChainList>("The first chains in the requested order, and all join policies."),
         ApiRoute::get("/api/v1/chain", "getChain", chain)
             .summary("Get consecutive clients of a chain")
             .description(
@@ -44,7 +47,7 @@ pub(super) fn routes() -> Vec<ApiRoute> {
                  run shows that run.",
             )
             .query::<WindowQuery>()
-            .json::<Window>("The chain's totals and a window of its clients.")
+            .json::<ChainReport>("The chain's totals, a window of its clients, and their links.")
             .error(404, "The chain does not exist, or none of its clients owns the socket `at`."),
     ]
 }
@@ -80,15 +83,16 @@ impl From<ChainTotals> for Totals {
     }
 }
 
-impl JoinPolicy {
+impl JoinPolicyReport {
     fn of(look: RegistryAndLog<'_>, terms: &registry::JoinPolicy) -> Self {
-        Self {
+        let policy = JoinPolicy {
             name: terms.chain.0.to_string(),
             token: terms.token.is_some(),
             max: terms.connected_max,
             connected: look.registry.connected(&terms.chain),
-            legacy: terms.takes_legacy,
-        }
+            legacy: terms.takes_legacy && !terms.requires_encryption,
+        };
+        Self { policy, require_encryption: terms.requires_encryption }
     }
 }
 
@@ -100,7 +104,7 @@ async fn chains(
 }
 
 impl ListQuery {
-    fn run(self, sources: &HttpSources) -> Result<List, ApiError> {
+    fn run(self, sources: &HttpSources) -> Result<ChainList, ApiError> {
         let limit = limit(self.limit, CHAINS)?;
         let prefix = self.prefix.as_deref().unwrap_or_default();
         if self.order != ListOrder::Name && !prefix.is_empty() {
@@ -119,9 +123,9 @@ impl ListQuery {
             let chains = named
                 .map(|(name, totals)| Chain { name: name.0.to_string(), totals: totals.into() });
             let total = look.registry.totals().chains;
-            let terms = look.registry.all_terms().map(|terms| JoinPolicy::of(look, terms));
+            let terms = look.registry.all_terms().map(|terms| JoinPolicyReport::of(look, terms));
             let (chains, terms) = (chains.collect(), terms.collect());
-            List { applied: look.entry, total, more, chains, terms }
+            ChainList { applied: look.entry, total, more, chains, terms }
         }))
     }
 }
@@ -166,7 +170,7 @@ async fn chain(
 }
 
 impl WindowQuery {
-    fn run(self, sources: &HttpSources, reader: Reader) -> Result<Window, ApiError> {
+    fn run(self, sources: &HttpSources, reader: Reader) -> Result<ChainReport, ApiError> {
         let limit = limit(self.limit, CLIENTS)?;
         let at = self.at.as_deref();
         let given =
@@ -202,7 +206,7 @@ impl WindowQuery {
             };
             let clients = shown.clients.iter();
             let clients = clients.filter_map(|serial| Client::of(look, *serial, reader));
-            Ok(Window {
+            let window = Window {
                 name: name.0.to_string(),
                 applied: look.entry,
                 first: shown.ends.map(|(first, _)| first.0),
@@ -215,6 +219,10 @@ impl WindowQuery {
                 found: found.map(|serial| serial.0),
                 window: clients.collect(),
                 totals: shown.totals.into(),
+            };
+            Ok(ChainReport {
+                window,
+                transports: TransportReport::of_clients(look, &shown.clients),
             })
         })
     }

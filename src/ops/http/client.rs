@@ -3,7 +3,7 @@
 use super::access::Reader;
 use crate::{
     base::ids::{Part, SessionId, Timestamp},
-    ops::api::{Account, Client, LastSent, PendingRequest, Side},
+    ops::api::{Account, Client, LastSent, PendingRequest, Side, TransportReport},
     registry::{self, Cause, ConnectionState, Past, RegistryAndLog, Request, Serial},
 };
 
@@ -75,6 +75,29 @@ impl Side {
                 Self::Paired { partner: partner(), since_ms: since(*at) }
             }
         }
+    }
+}
+
+impl TransportReport {
+    /// Returns the links of consecutive clients, in chain order.
+    pub(super) fn of_clients(look: RegistryAndLog<'_>, clients: &[Serial]) -> Vec<Self> {
+        let before = clients.first().and_then(|first| look.registry.neighbour(*first, Part::Tail));
+        before.iter().chain(clients).filter_map(|serial| Self::at_head(look, *serial)).collect()
+    }
+
+    fn at_head(look: RegistryAndLog<'_>, serial: Serial) -> Option<Self> {
+        // A socket that a repair id paired has a partner too, but not its neighbour.
+        if !look.registry.client(serial)?.side(Part::Head).is_linked() {
+            return None;
+        }
+        let transport = look.registry.link_transport(serial, Part::Head)?;
+        let is_relayed = if transport.is_encrypted { transport.is_relayed } else { Some(false) };
+        Some(Self {
+            head_serial: serial.0,
+            tail_serial: look.registry.neighbour(serial, Part::Head)?.0,
+            path: is_relayed.map(|is_relayed| if is_relayed { "relayed" } else { "direct" }.into()),
+            encrypted: transport.is_encrypted,
+        })
     }
 }
 

@@ -15,7 +15,7 @@ use crate::{
         ids::ChainName,
         limits::{TERMS_MAX, TOKEN_BYTES},
     },
-    ops::api::{NewJoinPolicy, OneChain},
+    ops::api::{JoinPolicyRequest, OneChain},
     registry::{Command, JoinPolicy, RegistryAndLog, Rules},
     server::hash_of,
 };
@@ -41,14 +41,14 @@ pub(super) fn routes() -> Vec<ApiRoute> {
 
 async fn create(
     State(sources): State<HttpSources>,
-    JsonBody(body): JsonBody<NewJoinPolicy>,
+    JsonBody(body): JsonBody<JoinPolicyRequest>,
 ) -> Response {
     set_policy(&sources, body, true).await
 }
 
 async fn change(
     State(sources): State<HttpSources>,
-    JsonBody(body): JsonBody<NewJoinPolicy>,
+    JsonBody(body): JsonBody<JoinPolicyRequest>,
 ) -> Response {
     set_policy(&sources, body, false).await
 }
@@ -87,7 +87,7 @@ async fn drop_clients(
 /// Returns the success message for dropping a chain, or why it cannot be dropped.
 fn describe_drop(look: RegistryAndLog<'_>, chain: &ChainName) -> Result<String, JoinPolicyError> {
     if look.registry.rules() < Rules::V3 {
-        return Err(JoinPolicyError::OldRules);
+        return Err(JoinPolicyError::OldRules("dropping a chain", Rules::V3.0));
     }
     let (name, has_policy) = (quoted(chain), look.registry.terms_of(chain).is_some());
     let clients = match look.registry.clients_of(chain) {
@@ -103,7 +103,7 @@ fn describe_drop(look: RegistryAndLog<'_>, chain: &ChainName) -> Result<String, 
     Ok(format!("removed {clients} from chain {name}; {then}"))
 }
 
-async fn set_policy(sources: &HttpSources, body: NewJoinPolicy, is_new: bool) -> Response {
+async fn set_policy(sources: &HttpSources, body: JoinPolicyRequest, is_new: bool) -> Response {
     match sources.read(|look| body.resolve(look, is_new)) {
         Ok(policy) => {
             let done = describe(&policy);
@@ -122,12 +122,17 @@ enum JoinPolicyError {
     Full,
     #[error("chain {0} already has a join policy; use `EMNetChain chain change`")]
     Known(String),
+    #[error(
+        "legacy clients cannot encrypt their links; admit them with `--require-encryption no` \
+         (\"require_encryption\": false)"
+    )]
+    LegacyWithEncryption,
     #[error("a chain {}", ChainName::FORM)]
     Name,
     #[error("chain {0} has no join policy to delete; `EMNetChain chain drop` removes its clients")]
     NotMade(String),
-    #[error("dropping a chain needs rules version 3; run `EMNetChain cluster upgrade` first")]
-    OldRules,
+    #[error("{0} needs rules version {1}; run `EMNetChain cluster upgrade` first")]
+    OldRules(&'static str, u32),
     #[error(
         "the token must have {} to {} visible ASCII characters, without }}",
         TOKEN_BYTES.start(), TOKEN_BYTES.end()
@@ -150,7 +155,7 @@ async fn submit(sources: &HttpSources, command: Command, then: String) -> Respon
     outcome.map_or_else(|error| error_response(status_of(&error), error), |()| done(then))
 }
 
-impl NewJoinPolicy {
+impl JoinPolicyRequest {
     /// Validates the request, and merges it with the current policy or the defaults.
     fn resolve(
         self,
@@ -188,7 +193,13 @@ impl NewJoinPolicy {
             Some(max) => Some(max).filter(|max| *max > 0),
         };
         let takes_legacy = self.legacy.unwrap_or(before.takes_legacy);
-        let requires_encryption = before.requires_encryption;
+        let requires_encryption = self.require_encryption.unwrap_or(before.requires_encryption);
+        if requires_encryption && self.legacy == Some(true) {
+            return Err(JoinPolicyError::LegacyWithEncryption);
+        }
+        if requires_encryption && look.registry.rules() < Rules::V4 {
+            return Err(JoinPolicyError::OldRules("requiring encryption", Rules::V4.0));
+        }
         Ok(JoinPolicy { chain, token, connected_max, takes_legacy, requires_encryption })
     }
 }
@@ -206,6 +217,10 @@ fn describe(policy: &JoinPolicy) -> String {
         Some(most) => format!("at most {most} at a time"),
         None => "in any number".to_owned(),
     };
-    let legacy = if policy.takes_legacy { "legacy clients too" } else { "no legacy clients" };
-    format!("chain {} accepts clients {with}, {most}, and {legacy}", quoted(&policy.chain))
+    let which = match (policy.requires_encryption, policy.takes_legacy) {
+        (true, _) => "only if they encrypt their links; its current clients stay",
+        (false, true) => "legacy clients too",
+        (false, false) => "no legacy clients",
+    };
+    format!("chain {} accepts clients {with}, {most}, and {which}", quoted(&policy.chain))
 }

@@ -53,6 +53,7 @@ fn privileged_a_chain_is_drawn_while_it_grows_breaks_and_heals() {
         "#path",
         &["linked for", "by join", "instance 1", "ago", "The newest: waiting for the next client"],
     );
+    browser.until_text(".client:first-child .transport", &["direct", "unencrypted"]);
     browser.until_text("#begin", &["The oldest"]);
     browser.assert_readable_everywhere("three");
 

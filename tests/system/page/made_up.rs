@@ -109,6 +109,45 @@ fn privileged_each_state_of_a_gap_has_its_words() {
 
 #[test]
 #[ignore = "needs chromium, chromedriver"]
+fn privileged_links_are_labelled_with_their_transports() {
+    require_browser();
+    let (_dir, _service, stage) = begin();
+    let mut list = chains(&[""], 1);
+    list["terms"][0]["require_encryption"] = json!(true);
+    stage.play("api/v1/chains", 200, list);
+    let linked = |next: u64| {
+        let partner = format!("10.0.0.{next}:2000");
+        json!({ "state": "linked", "partner": partner, "since_ms": 7_000, "by": "join" })
+    };
+    let clients = (1..5).map(|serial| client(serial, linked(serial + 1), open()));
+    let mut chain = chain_of(clients.chain([client(5, open(), open())]).collect());
+    let kinds =
+        [(Some("direct"), true), (Some("relayed"), true), (None, true), (Some("direct"), false)];
+    let links = (1..).zip(kinds).map(|(head, (path, encrypted))| {
+        json!({
+            "head_serial": head, "tail_serial": head + 1, "path": path, "encrypted": encrypted,
+        })
+    });
+    chain["transports"] = links.collect();
+    stage.play("api/v1/chain", 200, chain.clone());
+    let browser = Browser::open(&stage.url());
+    let labels = "return [...document.querySelectorAll('.transport')]
+        .map((list) => [...list.children].map((label) => label.textContent).join())";
+    let (direct, plain) = ("direct,encrypted", "direct,unencrypted");
+    let unknown = "no path reported,encrypted";
+    browser.until(labels, &json!([direct, "relayed,encrypted", unknown, plain, ""]));
+    browser.until_text("#list", &["encryption required"]);
+    browser.assert_readable_everywhere("transports");
+
+    chain["transports"][1]["path"] = json!("direct");
+    chain["transports"].as_array_mut().unwrap().pop();
+    stage.play("api/v1/chain", 200, chain);
+    browser.until(labels, &json!([direct, direct, unknown, "", ""]));
+    assert_eq!(browser.complaints(), Vec::<String>::new());
+}
+
+#[test]
+#[ignore = "needs chromium, chromedriver"]
 fn privileged_each_state_of_a_cluster_has_its_words() {
     require_browser();
     let (_dir, _service, stage) = begin();

@@ -19,7 +19,10 @@ use super::{
 };
 use crate::{
     base::ids::{Endpoint, Part, Socket},
-    ops::api::{Client, EventLogStats, Explanation, HistoryEvent, PendingRequest},
+    ops::api::{
+        Client, EventLogStats, Explanation, HistoryEvent, PendingRequest, SocketReport,
+        TransportReport,
+    },
     registry::{Event, EventKind, RegistryAndLog},
 };
 
@@ -30,7 +33,7 @@ pub(super) fn routes() -> Vec<ApiRoute> {
     let route = ApiRoute::get("/api/v1/explain", "explainSocket", explain)
         .summary("Explain the state of a socket")
         .query::<ExplainQuery>()
-        .json::<Explanation>("Its state and recent events; also for an unknown socket.");
+        .json::<SocketReport>("Its state and recent events; also for an unknown socket.");
     vec![route]
 }
 
@@ -48,7 +51,13 @@ async fn explain(
 ) -> Response {
     respond(query, |query: ExplainQuery| {
         let socket = socket(&query.address)?;
-        Ok(sources.read(|look| Explanation::of(look, &socket, reader)))
+        Ok(sources.read(|look| {
+            let owner = look.registry.find(socket.endpoint()).map(|(serial, _)| serial);
+            SocketReport {
+                explanation: Explanation::of(look, &socket, reader),
+                transports: TransportReport::of_clients(look, owner.as_slice()),
+            }
+        }))
     })
 }
 

@@ -6,10 +6,13 @@ use crate::{
     ops::http::{access::Reader, chains::quoted, client::describe_cause},
     registry::{
         Account, Asked, Caller, Client, ConnectionState, Cut, Ended, EventKind, Forgotten,
-        LinkedBy, Past, PendingRequest, ProbeState, Refusal, RegistryAndLog, RegistryEvent,
-        Request, Serial, Side,
+        LinkTransport, LinkedBy, Past, PendingRequest, ProbeState, Refusal, RegistryAndLog,
+        RegistryEvent, Request, Serial, Side,
     },
 };
+
+const PLACEHOLDER: &str = "An address in 100::/64 is a placeholder: the announced one could not \
+    be verified or is in use. Only neighbours that encrypt their links can reach such a socket.";
 
 /// Describes a client that is in a chain.
 pub(super) fn of_client(
@@ -34,6 +37,9 @@ pub(super) fn of_client(
     )];
     let account = look.registry.account_of(serial);
     says.extend(account.map(of_account));
+    if [Part::Tail, Part::Head].into_iter().any(|part| client.socket(part).is_placeholder()) {
+        says.push(PLACEHOLDER.to_owned());
+    }
     says.extend(look.registry.cut_of(serial).map(|cut| cut_off(look, cut)));
     says.extend([Part::Tail, Part::Head].map(|part| {
         let side = of_side(look, serial, client, part, reader);
@@ -123,7 +129,8 @@ fn of_side(
                     "they were already neighbours, and both requested a partner again"
                 }
             };
-            format!("{whose} has been linked with {partner} for {}: {by}.", for_ms(*since))
+            let how = look.registry.link_transport(serial, part).map_or("", of_transport);
+            format!("{whose} has been linked with {partner} for {}: {by}.{how}", for_ms(*since))
         }
         Side::Paired { partner, since } => format!(
             "{whose} has been paired with {partner} for {}: both sent the same repair id, and they \
@@ -163,6 +170,16 @@ fn of_side(
                 of_connection(&ask.line)
             )
         }
+    }
+}
+
+/// Returns the sentence that follows the description of a link.
+fn of_transport(transport: LinkTransport) -> &'static str {
+    match (transport.is_encrypted, transport.is_relayed) {
+        (false, _) => " The link is direct and unencrypted.",
+        (true, None) => " The link is encrypted; neither end has reported a path yet.",
+        (true, Some(false)) => " The link is direct and encrypted.",
+        (true, Some(true)) => " The link is relayed and encrypted.",
     }
 }
 
@@ -335,7 +352,9 @@ pub(super) fn of_event(own: &OwnSockets, note: &RegistryEvent, reader: Reader) -
 fn of_refusal(why: Refusal) -> &'static str {
     match why {
         Refusal::AddressTaken(_) => "another client uses one of its sockets",
-        Refusal::BadToken => "its token is missing or invalid for this chain",
+        Refusal::BadToken => {
+            "its token is missing or invalid for this chain, or the chain requires encryption"
+        }
         Refusal::ChainFull => "its chain has reached its limit of connected clients",
         Refusal::NotOwner => "one of its sockets belongs to another source address",
         Refusal::TakenOver { .. } => "the client has since opened a newer connection",

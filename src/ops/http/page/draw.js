@@ -159,9 +159,11 @@ export function chain(chain, known) {
   sayOrHide(byId("cut-off"), chain.runs_cut_off.map(words.runCutOff).join(" "));
   map(chain);
   const rows = chain.window.map((client, at) => ({ client, next: chain.window[at + 1] ?? null }));
+  const transports = new Map((chain.transports ?? []).map((link) => [link.head_serial, link]));
   each(byId("path"), rows, ({ client }) => client.serial, "client-row", (row, { client, next }) => {
     clientCard(row, client, known?.client?.serial === client.serial ? known.part : null);
     join(row, client, next, chain.later);
+    transport(row.querySelector(".transport"), transports.get(client.serial));
   });
   sayOrHide(byId("begin"), beginWords(chain));
   sayOrHide(byId("end"), endWords(chain));
@@ -200,6 +202,14 @@ function join(row, client, next, isLater) {
   say(row.querySelector(".what"), joinWords(kind, head, tail));
   side(row.querySelector(".side.head"), isSaid ? head : null);
   side(row.querySelector(".side.tail"), kind === "gap" ? tail : null);
+}
+
+/** Labels the link at a client's head, if it has one. */
+function transport(node, link) {
+  each(node, link ? words.transportWords(link) : [], ([name]) => name, "label", (label, [, text]) => {
+    say(label, text);
+    set(label, "data-value", text);
+  });
 }
 
 function joinWords(kind, head, tail) {

@@ -41,8 +41,9 @@ const WAYS = {
 };
 
 /** On which terms clients join a chain that an operator has made. */
-export const termsWords = ({ token, legacy, max, connected }) => [
+export const termsWords = ({ token, legacy, max, connected, require_encryption: isEncrypted }) => [
   token ? "token required" : "",
+  isEncrypted ? "encryption required" : "",
   legacy ? "" : "no legacy clients",
   max === null ? "" : `${count(connected)} of ${count(max)} connected`,
 ].filter(Boolean).join(" · ");
@@ -88,6 +89,12 @@ export const accountWords = ({ session, tail, head }) => [
 ].join(" · ");
 
 export const linkWords = (side) => `linked for ${duration(side.since_ms)}, ${WAYS[side.by] ?? side.by}`;
+
+/** How a link carries data, as [name, label] pairs. */
+export const transportWords = ({ path, encrypted }) => [
+  ["path", path ?? "no path reported"],
+  ["encryption", encrypted ? "encrypted" : "unencrypted"],
+];
 
 export const tipWords = (head) => (head.state === "asking" ? "The newest: waiting for the next client"
   : "The newest: not waiting for a client");

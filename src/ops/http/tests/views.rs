@@ -140,6 +140,13 @@ async fn a_window_is_moved_over_a_chain() {
     let reported = json!({"state": "reported", "since_ms": 1500});
     assert_eq!(all["window"][2]["tail_side"], reported);
     assert_eq!(all["runs_cut_off"], json!([]));
+    let link = |at: usize| {
+        let (head, tail) = (serials[at], serials[at + 1]);
+        json!({ "head_serial": head, "tail_serial": tail, "path": "direct", "encrypted": false })
+    };
+    assert_eq!(all["transports"], json!([link(0), link(2), link(3)]));
+    let one_client = seen(&bench, "chain?at=10.0.0.4:2&limit=1").await;
+    assert_eq!(one_client["transports"], json!([link(2), link(3)]));
 
     let part = seen(&bench, &format!("chain?from={}&limit=2", serials[1])).await;
     assert_eq!(heads(&part), [two, three]);

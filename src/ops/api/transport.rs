@@ -1,0 +1,45 @@
+//! How links carry data, and the responses that include it.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{Explanation, Label, Window};
+
+/// How a link between two neighbours carries data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct TransportReport {
+    /// The serial of the earlier client, whose head is linked.
+    pub head_serial: u64,
+    /// The serial of the later client, whose tail is linked.
+    pub tail_serial: u64,
+    /// `direct` or `relayed`. Null for an encrypted link until one of its ends reports a path.
+    #[schema(value_type = Option<String>, required)]
+    pub path: Option<Label>,
+    /// Whether both ends have the capability `ice`, and so use QUIC. Other links are always direct.
+    pub encrypted: bool,
+}
+
+/// Consecutive clients of a chain, with the chain's totals and the transports of their links.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct ChainReport {
+    /// The clients and totals.
+    #[serde(flatten)]
+    pub window: Window,
+    /// Every link with at least one end in the window, in chain order.
+    #[serde(default)]
+    pub transports: Vec<TransportReport>,
+}
+
+/// The state and recent history of a socket, with the transports of its client's links.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct SocketReport {
+    /// The state and history.
+    #[serde(flatten)]
+    pub explanation: Explanation,
+    /// The links of the client that owns the socket, in chain order.
+    #[serde(default)]
+    pub transports: Vec<TransportReport>,
+}
