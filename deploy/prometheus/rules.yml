@@ -284,6 +284,36 @@ groups:
           summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of connections_max is in use"
           runbook: deploy/RUNBOOK.md#a-bound-is-near
 
+      - alert: EMNetChainRelayNearBound
+        # Both bounds are 0 at an instance without the built-in relay.
+        expr: |
+          label_replace(
+            sum by (job, instance) (emnetchain_relay_allocations)
+            / max by (job, instance) (emnetchain_relay_allocations_max > 0),
+            "bound", "allocations", "", ""
+          ) > 0.8
+          or label_replace(
+            sum by (job, instance) (rate(emnetchain_relay_bytes_total[5m]))
+            / max by (job, instance) (emnetchain_relay_quota_bytes_per_second{scope="instance"} > 0),
+            "bound", "bandwidth", "", ""
+          ) > 0.8
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the relay uses {{ $value | humanizePercentage }} of its {{ $labels.bound }}"
+          runbook: deploy/RUNBOOK.md#the-relay-is-near-a-bound
+
+      - alert: EMNetChainRelayCredentialsRejected
+        # Relative to the credentials issued, so that a few stale ones after a restart do not count.
+        expr: |
+          sum by (job) (increase(emnetchain_relay_errors_total{code="401"}[15m]))
+          > 5 + 0.25 * sum by (job) (increase(emnetchain_relay_grants_total{outcome="granted"}[15m]))
+        for: 20m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: relays reject many credentials; does each instance have its own address?"
+          runbook: deploy/RUNBOOK.md#relay-credentials-are-rejected
+
       - alert: EMNetChainFilesRunOut
         expr: process_open_fds / process_max_fds > 0.85 and emnetchain_ready
         for: 5m

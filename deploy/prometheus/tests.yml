@@ -563,3 +563,58 @@ tests:
             exp_annotations:
               summary: "a: 85% of connections_max is in use"
               runbook: deploy/RUNBOOK.md#a-bound-is-near
+
+  - name: a relay alerts before either bound and clears, unless it is off
+    interval: 1m
+    input_series:
+      - {series: 'emnetchain_relay_allocations{job="emnetchain",instance="a",transport="udp"}', values: '60x19 10x10'}
+      - {series: 'emnetchain_relay_allocations{job="emnetchain",instance="a",transport="tls"}', values: '25x19 0x10'}
+      - {series: 'emnetchain_relay_allocations_max{job="emnetchain",instance="a"}', values: '100x30'}
+      - {series: 'emnetchain_relay_bytes_total{job="emnetchain",instance="a"}', values: '0+6000x30'}
+      - {series: 'emnetchain_relay_quota_bytes_per_second{job="emnetchain",instance="a",scope="instance"}', values: '1000x30'}
+      - {series: 'emnetchain_relay_quota_bytes_per_second{job="emnetchain",instance="a",scope="link"}', values: '100x30'}
+      - {series: 'emnetchain_relay_allocations{job="emnetchain",instance="b",transport="udp"}', values: '2x30'}
+      - {series: 'emnetchain_relay_allocations_max{job="emnetchain",instance="b"}', values: '100x30'}
+      - {series: 'emnetchain_relay_bytes_total{job="emnetchain",instance="b"}', values: '0+54000x19 1026000x10'}
+      - {series: 'emnetchain_relay_quota_bytes_per_second{job="emnetchain",instance="b",scope="instance"}', values: '1000x30'}
+      - {series: 'emnetchain_relay_allocations{job="emnetchain",instance="off",transport="udp"}', values: '2x30'}
+      - {series: 'emnetchain_relay_allocations_max{job="emnetchain",instance="off"}', values: '0x30'}
+      - {series: 'emnetchain_relay_bytes_total{job="emnetchain",instance="off"}', values: '0+60x30'}
+      - {series: 'emnetchain_relay_quota_bytes_per_second{job="emnetchain",instance="off",scope="instance"}', values: '0x30'}
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: EMNetChainRelayNearBound
+      - eval_time: 18m
+        alertname: EMNetChainRelayNearBound
+        exp_alerts:
+          - exp_labels: {job: emnetchain, instance: a, bound: allocations, severity: warning}
+            exp_annotations:
+              summary: "a: the relay uses 85% of its allocations"
+              runbook: deploy/RUNBOOK.md#the-relay-is-near-a-bound
+          - exp_labels: {job: emnetchain, instance: b, bound: bandwidth, severity: warning}
+            exp_annotations:
+              summary: "b: the relay uses 90% of its bandwidth"
+              runbook: deploy/RUNBOOK.md#the-relay-is-near-a-bound
+      - eval_time: 24m
+        alertname: EMNetChainRelayNearBound
+
+  - name: rejected relay credentials matter if they are many and keep coming
+    interval: 1m
+    input_series:
+      - {series: 'emnetchain_relay_errors_total{job="balanced",instance="a",code="401"}', values: '0+3x40'}
+      - {series: 'emnetchain_relay_grants_total{job="balanced",instance="a",outcome="granted"}', values: '0+4x40'}
+      - {series: 'emnetchain_relay_errors_total{job="busy",instance="a",code="401"}', values: '0+3x40'}
+      - {series: 'emnetchain_relay_errors_total{job="busy",instance="a",code="438"}', values: '0+90x40'}
+      - {series: 'emnetchain_relay_grants_total{job="busy",instance="a",outcome="granted"}', values: '0+100x40'}
+      - {series: 'emnetchain_relay_errors_total{job="restarted",instance="a",code="401"}', values: '0x4 500x35'}
+      - {series: 'emnetchain_relay_grants_total{job="restarted",instance="a",outcome="granted"}', values: '0+4x40'}
+    alert_rule_test:
+      - eval_time: 18m
+        alertname: EMNetChainRelayCredentialsRejected
+      - eval_time: 30m
+        alertname: EMNetChainRelayCredentialsRejected
+        exp_alerts:
+          - exp_labels: {job: balanced, severity: warning}
+            exp_annotations:
+              summary: "balanced: relays reject many credentials; does each instance have its own address?"
+              runbook: deploy/RUNBOOK.md#relay-credentials-are-rejected

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{assert_metrics_exist, read};
 
 /// The dashboards of `deploy/grafana/dashboards/`.
-pub(crate) const DASHBOARDS: [&str; 4] = ["chains", "instance", "overview", "raft"];
+pub(crate) const DASHBOARDS: [&str; 5] = ["chains", "instance", "overview", "raft", "relay"];
 
 /// One query of a panel.
 #[derive(Debug)]
