@@ -8,6 +8,8 @@
 
 mod framing;
 mod requests;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::VecDeque,

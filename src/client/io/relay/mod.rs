@@ -214,3 +214,6 @@ fn unless_transient<T>(result: io::Result<T>) -> io::Result<Option<T>> {
         result => Ok(result.ok()),
     }
 }
+
+#[cfg(test)]
+mod tests;
