@@ -29,6 +29,9 @@ pub(super) enum CliCommand {
     /// Join a chain as a client, to chat or measure round trips
     #[command(long_about = help::NODE, after_long_help = help::NODE_APPENDIX)]
     Node(NodeArgs),
+    /// Check a service from this host, and say what to change
+    #[command(long_about = help::DOCTOR)]
+    Doctor(DoctorArgs),
     /// Inspect chains and manage their join policies
     #[command(subcommand, arg_required_else_help = false, args = flags::client())]
     Chain(ChainCommand),
@@ -135,6 +138,25 @@ pub(super) struct NodeArgs {
     /// Print one JSON object per event, for scripts
     #[arg(long)]
     pub(super) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct DoctorArgs {
+    /// URL of the service, as for `node`
+    pub(super) url: OsString,
+    /// Join the URL's chain instead of a temporary one; its members notice
+    #[arg(long)]
+    pub(super) join: bool,
+    /// File with the chain's access token, for --join
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    #[arg(value_parser = parse::path(), long_help = help::NODE_TOKEN_FILE)]
+    pub(super) token_file: Option<PathBuf>,
+    /// CA certificate to trust (PEM) [default: the system's CAs]
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    #[arg(value_parser = parse::path())]
+    pub(super) ca: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) format: FormatArgs,
 }
 
 #[derive(Debug, Subcommand)]

@@ -11,7 +11,7 @@ Usage: EMNetChain [OPTIONS] [COMMAND]
 
 Commands:
   serve                            Run an instance (the default)
-  node                             Join a chain as a client
+  node, doctor                     Join a chain; check a service as a client
   chain, explain                   Inspect and manage chains
   cluster, health                  Inspect and manage a running cluster
   backup, restore, check, migrate  Save, restore, verify and migrate data
@@ -149,6 +149,14 @@ With a secret file, a restarted node keeps its identity. It also keeps its posit
 neighbours have closed the gap, which takes about two seconds.
 
 Messages between nodes are not encrypted.";
+
+pub(super) const DOCTOR: &str = "\
+Check a service as a node on this host would use it, and say what to change.
+
+It checks DNS, each instance, TLS, STUN, this host's NAT, and the relay over UDP and TCP or TLS.
+It joins a temporary chain and leaves it again, so the members of other chains notice nothing.
+
+Exits with 69 if a check fails. Warnings do not change the exit code.";
 
 pub(super) const SECRET_FILE: &str = "\
 Keep the node's identity in this file across restarts. The file is created if missing.

@@ -10,6 +10,7 @@ mod args;
 mod backup;
 mod cluster;
 mod compat;
+mod doctor;
 mod failure;
 mod flags;
 mod help;
@@ -115,6 +116,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<Task, Failure> {
             return Ok(Task::Serve { config: Box::new(sources.read()?), sources });
         }
         CliCommand::Node(args) => return Ok(Task::Nothing(node::run(&args))),
+        CliCommand::Doctor(args) => return doctor::run(&args).map(Task::Nothing),
         CliCommand::Backup { file } if sources.is_flag(key("data_dir")) => {
             return Ok(Task::Backup { data_dir: sources.read_key("data_dir")?, file });
         }

@@ -97,7 +97,7 @@ pub(super) fn run(args: &NodeArgs) -> Exit {
 }
 
 /// Returns whether traffic to the service crosses a network without TLS.
-fn is_plaintext_remote(url: &str) -> bool {
+pub(super) fn is_plaintext_remote(url: &str) -> bool {
     url.parse::<ServiceUrl>().is_ok_and(|url| {
         let host = &url.chain.host;
         let is_local = host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());

@@ -114,6 +114,8 @@
 
 mod builder;
 mod core;
+#[cfg(feature = "server")]
+pub(crate) mod doctor;
 mod event;
 mod io;
 mod node;

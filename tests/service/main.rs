@@ -11,6 +11,7 @@ mod backup;
 mod basics;
 mod cli;
 mod commands;
+mod doctor;
 mod durability;
 #[cfg(feature = "otlp")]
 mod otlp;

@@ -1,0 +1,60 @@
+//! `EMNetChain doctor`: runs the checks of [`crate::client::doctor`] and prints the findings.
+
+use std::fmt::Write as _;
+
+use serde_json::json;
+
+use super::{args::DoctorArgs, failure::Failure, join_policy::read_token_file, node};
+use crate::{
+    base::sanitise::{escaped, plain},
+    client::{
+        NodeOptions,
+        doctor::{CheckStatus, Finding, diagnose},
+    },
+    platform::console::{Exit, complain, try_say},
+};
+
+/// Prints the findings. The exit code is 69 if one of them is a failure.
+pub(super) fn run(args: &DoctorArgs) -> Result<Exit, Failure> {
+    let url = args.url.to_string_lossy();
+    let token = args.token_file.as_deref().map(read_token_file).transpose()?.unwrap_or_default();
+    if args.join && !token.is_empty() && node::is_plaintext_remote(&url) {
+        complain(&format!("the token is sent to {url} in plaintext; use emnets:// to protect it"));
+    }
+    let options = NodeOptions { token, ca: args.ca.clone(), ..NodeOptions::default() };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| Failure::internal(format!("cannot start: {error}")))?;
+    let findings = runtime.block_on(Box::pin(diagnose(&url, &options, args.join)));
+    // A DNS lookup that timed out may still block its thread.
+    runtime.shutdown_background();
+    let findings = findings.map_err(Failure::usage)?;
+    let is_ok = count(&findings, CheckStatus::Fail) == 0;
+    try_say(&if args.format.json {
+        escaped(&json!({"ok": is_ok, "findings": findings})) + "\n"
+    } else {
+        report(&findings)
+    })?;
+    Ok(if is_ok { Exit::Clean } else { Exit::Unavailable })
+}
+
+fn count(findings: &[Finding], status: CheckStatus) -> usize {
+    findings.iter().filter(|finding| finding.status == status).count()
+}
+
+/// Returns a line for each finding and one for its advice, and a summary.
+fn report(findings: &[Finding]) -> String {
+    let mut text = String::new();
+    for Finding { check, status, subject, detail, advice } in findings {
+        let [status, check] =
+            [format!("{status:?}"), format!("{check:?}")].map(|it| it.to_lowercase());
+        // Writing to a string cannot fail.
+        let _ = writeln!(text, "{status:4}  {check:8}  {}: {}", plain(subject), plain(detail));
+        if let Some(advice) = advice {
+            let _ = writeln!(text, "{:16}-> {}", "", plain(advice));
+        }
+    }
+    let [ok, skip, warn, fail] =
+        [CheckStatus::Ok, CheckStatus::Skip, CheckStatus::Warn, CheckStatus::Fail]
+            .map(|status| count(findings, status));
+    format!("{text}\n{ok} ok, {skip} skipped, {warn} with a warning, {fail} failed\n")
+}

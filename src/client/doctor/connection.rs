@@ -1,0 +1,135 @@
+//! A protocol 2 connection to one instance, on which every step has a timeout.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
+
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader},
+    net::TcpStream,
+    time::timeout,
+};
+use tokio_rustls::rustls::pki_types::CertificateDer;
+
+use super::finding::quote;
+use crate::{
+    client::io::tls::{TlsClient, TlsConnectError},
+    wire::{Decoder, Dialect, Object, Value},
+};
+
+/// Timeout for one step: a lookup, a handshake, or a request that needs no quorum.
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The most that is read from one connection.
+const READ_BYTES_MAX: u64 = 256 * 1024;
+
+/// One address of an instance.
+#[derive(Clone, Debug)]
+pub(super) struct InstanceAddress {
+    pub(super) at: SocketAddr,
+    /// With TLS: the trust, and the name that the certificate must have.
+    pub(super) tls: Option<(TlsClient, String)>,
+}
+
+/// Why a step failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StepError {
+    #[error("cannot connect: {0}")]
+    Connect(#[source] io::Error),
+    #[error(transparent)]
+    Tls(#[from] TlsConnectError),
+    #[error("no {awaited} within {} s", within.as_secs())]
+    Silent { awaited: &'static str, within: Duration },
+    #[error("the connection ended before {awaited}")]
+    Closed { awaited: &'static str },
+    #[error("error {}: {}", quote(code), quote(text))]
+    Refused { code: String, text: String },
+}
+
+trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for T {}
+
+/// An established connection.
+pub(super) struct DoctorConnection {
+    stream: BufReader<Box<dyn ByteStream>>,
+    decoder: Decoder,
+    read_bytes: u64,
+    pub(super) local_ip: IpAddr,
+    /// The chain that the instance presented; empty without TLS.
+    pub(super) certificates: Vec<CertificateDer<'static>>,
+}
+
+impl DoctorConnection {
+    pub(super) async fn open(address: &InstanceAddress) -> Result<Self, StepError> {
+        let connect = async {
+            let stream = timeout(STEP_TIMEOUT, TcpStream::connect(address.at)).await;
+            let stream = stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+            stream.set_nodelay(true)?;
+            Ok((stream.local_addr()?.ip(), stream))
+        };
+        let (local_ip, stream) = connect.await.map_err(StepError::Connect)?;
+        let (stream, certificates): (Box<dyn ByteStream>, _) = match &address.tls {
+            None => (Box::new(stream), Vec::new()),
+            Some((tls, host)) => {
+                // An instance without a certificate ignores the handshake.
+                let silent = TlsConnectError::Handshake { source: io::ErrorKind::TimedOut.into() };
+                let handshake = timeout(STEP_TIMEOUT, Box::pin(tls.connect(stream, host)));
+                let stream = handshake.await.map_err(|_| silent)??;
+                let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+                (Box::new(stream), chain)
+            }
+        };
+        let (stream, decoder) = (BufReader::new(stream), Decoder::new(Dialect::Seed));
+        Ok(Self { stream, decoder, read_bytes: 0, local_ip, certificates })
+    }
+
+    /// Sends a request, and waits for the message named `awaited`.
+    pub(super) async fn ask(
+        &mut self,
+        request: &serde_json::Value,
+        awaited: &'static str,
+        within: Duration,
+    ) -> Result<Object, StepError> {
+        let exchange = async {
+            // After a failed write, an ERROR may still be there to read.
+            let _ = self.stream.write_all(format!("{request}\n").as_bytes()).await;
+            let _ = self.stream.flush().await;
+            self.read_until(awaited).await
+        };
+        timeout(within, exchange).await.unwrap_or(Err(StepError::Silent { awaited, within }))
+    }
+
+    /// Waits for a further message named `awaited`.
+    pub(super) async fn expect(&mut self, awaited: &'static str) -> Result<Object, StepError> {
+        let silent = StepError::Silent { awaited, within: STEP_TIMEOUT };
+        timeout(STEP_TIMEOUT, self.read_until(awaited)).await.unwrap_or(Err(silent))
+    }
+
+    /// Skips other messages, but not an ERROR.
+    async fn read_until(&mut self, awaited: &'static str) -> Result<Object, StepError> {
+        // By the byte, so that nothing of the next message is consumed.
+        while self.read_bytes < READ_BYTES_MAX
+            && let Ok(byte) = self.stream.read_u8().await
+        {
+            self.read_bytes += 1;
+            let Some(Ok(object)) = self.decoder.next(&mut &[byte][..]) else { continue };
+            match object.text("msg") {
+                Some(name) if name == awaited => return Ok(object),
+                Some("ERROR") => {
+                    let [code, text] =
+                        ["code", "text"].map(|key| object.text(key).unwrap_or_default().to_owned());
+                    return Err(StepError::Refused { code, text });
+                }
+                Some(_) | None => {}
+            }
+        }
+        Err(StepError::Closed { awaited })
+    }
+}
+
+/// Returns a message's array of strings, or an empty one.
+pub(super) fn strings<'a>(object: &'a Object, key: &str) -> &'a [String] {
+    if let Some(Value::Texts(texts)) = object.get(key) { texts } else { &[] }
+}

@@ -1,0 +1,234 @@
+//! The checks of `EMNetChain doctor`: what a node on this host would meet on its way to a link.
+//!
+//! The name is resolved, and each address is greeted (`instance`), then each further one that the
+//! instances advertise. After that, `join` and `relay` run at every instance while `nat` queries
+//! the STUN servers. Every step has a timeout and every list a limit, so a run always ends.
+
+mod connection;
+mod finding;
+mod instance;
+mod join;
+mod nat;
+mod relay;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    net::SocketAddr,
+};
+
+use tokio::{task::JoinSet, time::timeout};
+
+pub(crate) use self::finding::{CheckStatus, Finding};
+use self::{
+    connection::{InstanceAddress, STEP_TIMEOUT},
+    finding::{DoctorCheck, excuse_if_any_works},
+    instance::GreetedInstance,
+    join::TrialChain,
+    nat::{ReflectorSource, StunSurvey},
+};
+use super::{
+    JoinFailed,
+    io::{
+        resolver::{Resolver, is_unknown_name},
+        tls::TlsClient,
+    },
+    options::{NodeOptions, trim},
+    url::{HostPort, Scheme, ServiceUrl},
+};
+
+/// The most addresses that are checked from each source: the URL, and what instances advertise.
+const ADDRESSES_MAX: usize = 16;
+
+/// Runs all checks. It joins a temporary chain, or the URL's if `joins_own_chain` is set.
+///
+/// # Errors
+///
+/// If the URL or the CA file is unusable. Anything else is a finding.
+pub(crate) async fn diagnose(
+    url: &str,
+    options: &NodeOptions,
+    joins_own_chain: bool,
+) -> Result<Vec<Finding>, JoinFailed> {
+    let service: ServiceUrl = url.parse()?;
+    let ca = options.ca.as_deref();
+    let tls = (service.scheme == Scheme::Secure).then(|| TlsClient::new(ca)).transpose()?;
+    if ca.is_some() && tls.is_none() {
+        return Err(JoinFailed::Trust("--ca needs a URL that begins with emnets://".to_owned()));
+    }
+    let mut doctor = Doctor { service, tls, resolver: Resolver::default(), findings: Vec::new() };
+    let instances = doctor.find_instances().await;
+    if !instances.is_empty() {
+        let chain = doctor.choose_chain(trim(&options.token), joins_own_chain);
+        doctor.check_instances(&instances, chain).await;
+    }
+    doctor.findings.sort_by_key(|finding| finding.check);
+    Ok(doctor.findings)
+}
+
+struct Doctor {
+    service: ServiceUrl,
+    tls: Option<TlsClient>,
+    resolver: Resolver,
+    findings: Vec<Finding>,
+}
+
+impl Doctor {
+    /// Returns the instances that answer.
+    async fn find_instances(&mut self) -> Vec<GreetedInstance> {
+        let own = self.resolve([self.service.chain.clone()]).await;
+        let known: BTreeSet<_> = own.keys().copied().collect();
+        let (mut findings, mut instances) = self.greet(own).await;
+        let names: Vec<_> = instances.iter().flat_map(|it| it.servers.clone()).collect();
+        let mut advertised = self.resolve(names).await;
+        advertised.retain(|at, _| !known.contains(at));
+        let (mut more, further) = self.greet(advertised).await;
+        for advice in more.iter_mut().filter_map(|finding| finding.advice.as_mut()) {
+            advice
+                .push_str("; the service advertises this address, which --client-servers changes");
+        }
+        findings.extend(more);
+        instances.extend(further);
+        excuse_if_any_works(&mut findings);
+        self.findings.extend(findings);
+        instances
+    }
+
+    /// Resolves names, and returns each address with its name. A name gets one finding.
+    async fn resolve(
+        &mut self,
+        names: impl IntoIterator<Item = HostPort>,
+    ) -> BTreeMap<SocketAddr, HostPort> {
+        let distinct: BTreeMap<_, _> = names.into_iter().map(|it| (it.to_string(), it)).collect();
+        let lookups = distinct.into_values().take(ADDRESSES_MAX).map(|name| {
+            let resolver = self.resolver.clone();
+            async move {
+                let found = timeout(STEP_TIMEOUT, resolver.resolve(&name)).await;
+                (name, found.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())))
+            }
+        });
+        let mut all = BTreeMap::new();
+        for (name, found) in concurrently(lookups).await {
+            let is_new = |it: &Finding| it.check != DoctorCheck::Dns || it.subject != name.host;
+            if name.ip().is_none() && self.findings.iter().all(is_new) {
+                self.findings.push(check_lookup(&name, &found, name == self.service.chain));
+            }
+            all.extend(found.into_iter().flatten().map(|at| (at, name.clone())));
+        }
+        all.into_iter().take(ADDRESSES_MAX).collect()
+    }
+
+    async fn greet(
+        &self,
+        addresses: BTreeMap<SocketAddr, HostPort>,
+    ) -> (Vec<Finding>, Vec<GreetedInstance>) {
+        let own = &self.service.chain;
+        let greetings = addresses.into_iter().map(|(at, name)| {
+            // As a node does, verify an advertised IP address against the name in the URL.
+            let host = if name.ip().is_some() && own.ip().is_none() { own } else { &name };
+            let tls = self.tls.clone().map(|tls| (tls, host.host.clone()));
+            instance::greet(InstanceAddress { at, tls }, self.service.scheme == Scheme::Legacy)
+        });
+        let (findings, instances): (_, Vec<_>) = concurrently(greetings).await.into_iter().unzip();
+        (findings, instances.into_iter().flatten().collect())
+    }
+
+    /// Returns the chain to join, if any, and reports what that leaves unchecked.
+    fn choose_chain(&mut self, token: &str, joins_own_chain: bool) -> Option<TrialChain> {
+        let topic = DoctorCheck::Join.of(&self.service.chain);
+        if self.service.scheme == Scheme::Legacy {
+            let detail = "not checked: the legacy protocol has only one chain, and no relay";
+            self.findings.push(topic.skip(detail, "use emnet:// if the service supports it"));
+            return None;
+        }
+        if joins_own_chain {
+            let (name, token) = (self.service.name.clone(), token.to_owned());
+            return Some(TrialChain::Named { name, token });
+        }
+        if !token.is_empty() {
+            let detail = "the token was not checked, as that means joining the chain";
+            self.findings.push(topic.skip(detail, "add --join; the chain's members will notice"));
+        }
+        Some(TrialChain::Temporary)
+    }
+
+    async fn check_instances(&mut self, instances: &[GreetedInstance], chain: Option<TrialChain>) {
+        self.findings.extend(instances.iter().filter_map(GreetedInstance::check_certificate));
+        if self.service.scheme == Scheme::Plain {
+            self.findings.push(DoctorCheck::Tls.of(&self.service.chain).skip(
+                "not used: an on-path attacker could read tokens and replace neighbours' keys",
+                "on the internet, give the instances --client-tls-cert and use emnets://",
+            ));
+        }
+        let joins = instances.iter().filter_map(|it| Some(join::check(it.clone(), chain.clone()?)));
+        let (joins, surveys) = tokio::join!(concurrently(joins), self.survey(instances));
+        let (mut joins, relays): (Vec<_>, Vec<_>) =
+            joins.into_iter().flatten().partition(|it| it.check == DoctorCheck::Join);
+        excuse_if_any_works(&mut joins);
+        let has_relay = relays.iter().any(|finding| finding.status == CheckStatus::Ok);
+        self.findings.extend(joins.into_iter().chain(relays));
+        self.findings.extend(surveys.iter().flat_map(|survey| survey.findings(has_relay)));
+    }
+
+    /// Queries the STUN servers of each address family in which an instance has answered.
+    async fn survey(&mut self, instances: &[GreetedInstance]) -> Vec<StunSurvey> {
+        let names: Vec<_> = instances.iter().flat_map(|it| it.reflectors.clone()).collect();
+        let advertised = self.resolve(names).await;
+        let own = self.resolve([self.service.udp.clone()]).await;
+        let mut servers = BTreeMap::new();
+        for ip in instances.iter().map(|instance| instance.address.at.ip()) {
+            if advertised.keys().all(|at| at.ip() != ip) {
+                let guesses = advertised.keys().map(|at| SocketAddr::new(ip, at.port()));
+                servers.extend(guesses.take(3).map(|at| (at, ReflectorSource::Guessed)));
+            }
+        }
+        servers.extend(own.into_keys().map(|at| (at, ReflectorSource::Url)));
+        servers.extend(advertised.into_keys().map(|at| (at, ReflectorSource::Advertised)));
+        let survey = async |is_v4: bool| {
+            let instance = instances.iter().find(|it| it.address.at.is_ipv4() == is_v4)?;
+            let mut servers = servers.clone();
+            servers.retain(|at, _| at.is_ipv4() == is_v4);
+            Some(StunSurvey::run(instance, servers).await)
+        };
+        let mut surveys = Vec::new();
+        for result in
+            <[_; 2]>::from(tokio::join!(survey(true), survey(false))).into_iter().flatten()
+        {
+            match result {
+                Ok(survey) => surveys.push(survey),
+                Err(error) => self.findings.push(DoctorCheck::Stun.of(&self.service.udp).fail(
+                    format!("cannot send requests: {error}"),
+                    "allow this program to open UDP sockets",
+                )),
+            }
+        }
+        surveys
+    }
+}
+
+fn check_lookup(name: &HostPort, found: &io::Result<Vec<SocketAddr>>, is_vital: bool) -> Finding {
+    let topic = DoctorCheck::Dns.of(&name.host);
+    let error = match found {
+        Ok(found) => {
+            let ips: BTreeSet<_> = found.iter().map(|at| at.ip().to_string()).collect();
+            return topic.ok(ips.into_iter().take(ADDRESSES_MAX).collect::<Vec<_>>().join(", "));
+        }
+        Err(error) => error,
+    };
+    let advice = if is_unknown_name(error) {
+        "check the spelling, or add an A or AAAA record for each instance"
+    } else {
+        "check this host's DNS servers and its network connection"
+    };
+    if is_vital { topic.fail(error, advice) } else { topic.warn(error, advice) }
+}
+
+/// Runs futures as tasks, and returns their results in the order given.
+async fn concurrently<T: Send + 'static>(
+    futures: impl Iterator<Item = impl Future<Output = T> + Send + 'static>,
+) -> Vec<T> {
+    let tasks = futures.enumerate().map(|(index, future)| async move { (index, future.await) });
+    let mut results = tasks.collect::<JoinSet<_>>().join_all().await;
+    results.sort_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
+}
