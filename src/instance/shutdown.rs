@@ -8,7 +8,9 @@ use super::{Instance, exit};
 use crate::{
     base::clock,
     platform::console::Exit,
+    relay::allocation_count,
     server::{Outbox, Phase},
+    telemetry::metrics::Metrics,
 };
 
 /// How long closing all sockets may take after a failure.
@@ -16,6 +18,10 @@ const ABORT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// One part in this many of the shutdown deadline is reserved for flushing and closing.
 const CLOSING_DIVISOR: u32 = 4;
+
+/// How long the relay keeps running after the last session has moved, so that links can follow
+/// without a gap. The allocations of crashed clients would keep it waiting for minutes.
+const RELAY_HANDOVER: Duration = Duration::from_secs(2);
 
 impl Instance {
     /// Drains, then stops in order: new clients, leadership, sessions, commands, and finally Raft.
@@ -31,6 +37,7 @@ impl Instance {
             let draining = async {
                 self.cluster.step_down().await;
                 sessions_ended(&self.outbox).await;
+                let _ = timeout(RELAY_HANDOVER, allocations_ended(&self.metrics)).await;
             };
             let _ = timeout_at(deadline - within / CLOSING_DIVISOR, draining).await;
         }
@@ -76,6 +83,13 @@ impl Instance {
         };
         // Dropping a task may also block on the disk.
         let _ = timeout(ABORT_TIMEOUT, ended).await;
+    }
+}
+
+/// Waits until the relay has no allocation.
+async fn allocations_ended(metrics: &Metrics) {
+    while allocation_count(metrics) > 0 {
+        tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 

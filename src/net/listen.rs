@@ -389,6 +389,38 @@ mod tests {
         }
     }
 
+    /// Two clients in turns, with runs that are segmented, too long for one call, and empty.
+    #[tokio::test]
+    async fn a_batch_arrives_in_order_from_the_address_that_was_asked() {
+        for (bound, asked, own) in [
+            ("127.0.0.1:0", "127.0.0.1", "127.0.0.1:0"),
+            ("[::]:0", "127.0.0.2", "127.0.0.1:0"),
+            ("[::]:0", "::1", "[::1]:0"),
+        ] {
+            let datagrams = Datagrams::bind(at(bound)).unwrap();
+            let datagrams = datagrams.for_relay(&Handle::current()).unwrap();
+            let (mut batch, mut expected) = (SendBatch::default(), Vec::new());
+            let clients = [(); 2].map(|()| Client::bind(own).unwrap());
+            for (turn, (count, size)) in [(1, 5), (3, 9), (70, 8), (2, 0)].into_iter().enumerate() {
+                let client = &clients[turn % 2];
+                client.connect((asked, datagrams.address().port())).unwrap();
+                client.set_read_timeout(Some(TIMEOUT)).unwrap();
+                client.send(b"x").unwrap();
+                let (_, ends) = receive(&datagrams).await;
+                for payload in (0..count).map(|byte| vec![byte; size]) {
+                    batch.push(ends, &[&payload]);
+                    expected.push((client, payload));
+                }
+            }
+            assert_eq!(datagrams.send_batch(&mut batch), 0);
+            for (client, payload) in expected {
+                let mut received = [0; 16];
+                let bytes = client.recv(&mut received).unwrap();
+                assert_eq!(received[..bytes], payload, "{bound} asked at {asked}");
+            }
+        }
+    }
+
     /// Returns the one datagram that comes.
     async fn receive(datagrams: &Datagrams) -> (Vec<u8>, Ends) {
         let mut batch = Batch::new();

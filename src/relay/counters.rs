@@ -3,7 +3,10 @@
 use prometheus::IntCounter;
 
 use super::options::{RelayMode, RelayOptions};
-use crate::telemetry::metrics::{Metrics, labels::RELAY_DROP_REASONS};
+use crate::telemetry::metrics::{
+    Metrics,
+    labels::{RELAY_DROP_REASONS, RELAY_TRANSPORTS},
+};
 
 /// Why a packet was dropped, in the order of [`RELAY_DROP_REASONS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +27,13 @@ pub(crate) enum DropReason {
     /// A request beyond its rate limit.
     Rate,
     SendError,
+}
+
+/// Returns the number of allocations. It reads the gauges, so that other threads never wait for a
+/// batch of packets.
+pub(crate) fn allocation_count(metrics: &Metrics) -> usize {
+    let of = |transport| metrics.relay_allocations.with_label_values(&[transport]).get();
+    usize::try_from(RELAY_TRANSPORTS.map(of).iter().sum::<i64>()).unwrap_or_default()
 }
 
 /// The counters of one relay.

@@ -22,7 +22,7 @@ mod table;
 mod tests;
 mod turn;
 
-pub(crate) use counters::DropReason;
+pub(crate) use counters::{DropReason, allocation_count};
 pub(crate) use credentials::{CredentialIssuer, rest_credentials};
 pub(crate) use options::{PublicAddress, RelayMode, RelayOptions, SharedSecret};
 pub(crate) use table::{ClientTransport, FiveTuple};

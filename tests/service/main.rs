@@ -16,5 +16,6 @@ mod durability;
 #[cfg(feature = "otlp")]
 mod otlp;
 mod recovery;
+mod relay;
 mod service_bench;
 mod views;

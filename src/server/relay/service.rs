@@ -26,9 +26,9 @@ use crate::{
     },
     relay::{
         CredentialIssuer, DropReason, FiveTuple, RelayMode, RelayOptions, TurnServer,
-        rest_credentials,
+        allocation_count, rest_credentials,
     },
-    telemetry::metrics::{Metrics, labels::RELAY_TRANSPORTS},
+    telemetry::metrics::Metrics,
     wire::relay::{GrantFields, GrantRefusal},
 };
 
@@ -143,7 +143,9 @@ impl RelayService {
                 (ListedAddresses::external(configured), credentials)
             }
             (RelayMode::BuiltIn, _) if is_draining => return Err(GrantRefusal::Draining),
-            (RelayMode::BuiltIn, _) if self.allocations() + 2 > options.allocations_max => {
+            (RelayMode::BuiltIn, _)
+                if allocation_count(&self.metrics) + 2 > options.allocations_max =>
+            {
                 return Err(GrantRefusal::Full);
             }
             (RelayMode::BuiltIn, _) => {
@@ -155,12 +157,6 @@ impl RelayService {
         let ListedAddresses { udp, tcp, port } = listed;
         let (user, pass, peeruser, peerpass) = (own.user, own.pass, peer.user, peer.pass);
         Ok(GrantFields { udp, tcp, port, user, pass, peeruser, peerpass, ttl: ttl.as_secs() })
-    }
-
-    /// Reads the gauges, so that a serving thread never waits for a batch of packets.
-    fn allocations(&self) -> usize {
-        let of = |transport| self.metrics.relay_allocations.with_label_values(&[transport]).get();
-        usize::try_from(RELAY_TRANSPORTS.map(of).iter().sum::<i64>()).unwrap_or_default()
     }
 }
 
