@@ -141,14 +141,14 @@ pub use self::{
 };
 pub use crate::base::ids::Part;
 
-use self::io::task::{NodeCommand, Notice};
+use self::io::task::{NodeCommand, NodeNotice};
 use crate::base::limits::{LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX};
 
 /// A handle to a node in a chain. Dropping it leaves the chain.
 #[derive(Debug)]
 pub struct Chain {
     sender: ChainSender,
-    events: broadcast::Receiver<Notice>,
+    events: broadcast::Receiver<NodeNotice>,
     status: watch::Receiver<Status>,
     close: Option<oneshot::Sender<(CloseMode, Duration)>>,
 }
@@ -245,18 +245,18 @@ impl Chain {
     /// safe.
     pub async fn next(&mut self) -> Option<Event> {
         loop {
-            if let Notice::Event(event) = self.next_notice().await? {
+            if let NodeNotice::Event(event) = self.next_notice().await? {
                 return Some(event);
             }
         }
     }
 
-    async fn next_notice(&mut self) -> Option<Notice> {
+    async fn next_notice(&mut self) -> Option<NodeNotice> {
         let notice = self.events.recv().await;
         self.sender.shared.event_read.notify_one();
         match notice {
             Ok(notice) => Some(notice),
-            Err(RecvError::Lagged(count)) => Some(Notice::Event(Event::Missed { count })),
+            Err(RecvError::Lagged(count)) => Some(NodeNotice::Event(Event::Missed { count })),
             Err(RecvError::Closed) => None,
         }
     }

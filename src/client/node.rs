@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{Chain, Event, LinkInfo, Loss, Part, PeerInfo, Status, Trouble, io::task::Notice};
+use super::{Chain, Event, LinkInfo, Loss, Part, PeerInfo, Status, Trouble, io::task::NodeNotice};
 
 /// A [`Chain`] with the extensible [`NodeEvent`]. Dropping it leaves the chain.
 #[derive(Debug)]
@@ -43,8 +43,8 @@ impl Node {
     /// safe.
     pub async fn next(&mut self) -> Option<NodeEvent> {
         let event = match self.0.next_notice().await? {
-            Notice::Link { part, info } => return Some(NodeEvent::Link { part, info }),
-            Notice::Event(event) => event,
+            NodeNotice::Link { part, info } => return Some(NodeEvent::Link { part, info }),
+            NodeNotice::Event(event) => event,
         };
         Some(match event {
             Event::Up { part, peer } => NodeEvent::Up { part, peer },

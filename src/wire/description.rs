@@ -99,3 +99,45 @@ fn deserialize_key<'de, D: Deserializer<'de>>(deserializer: D) -> Result<[u8; 32
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(String::deserialize(deserializer)?).ok();
     bytes.and_then(|it| it.try_into().ok()).ok_or_else(|| D::Error::custom("not a 32-byte key"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{base::limits::SIGNAL_BYTES_MAX, fuzz::Target};
+
+    fn longest() -> LinkDescription {
+        let address = "[1111:2222:3333:4444:5555:6666:7777:8888]:65535".parse().unwrap();
+        let [udp, tcp] = [0, 1].map(|_| vec![address; RELAY_ADDRESSES_MAX]);
+        let [user, pass] = [0, 1].map(|_| "x".repeat(CREDENTIAL_BYTES_MAX));
+        LinkDescription {
+            identity: [7; 32],
+            ufrag: "u".repeat(16),
+            pwd: "p".repeat(32),
+            public: Some(address),
+            hosts: vec![address; HOSTS_MAX],
+            opened: Some(address),
+            relay: Some(RelayTicket { id: u32::MAX, udp, tcp, builtin: false, user, pass }),
+            allocations: vec![RelayedCandidate { id: u32::MAX, address }; ALLOCATIONS_MAX],
+        }
+    }
+
+    #[test]
+    fn the_longest_description_fits_a_signal() {
+        let text = longest().encode();
+        assert!(text.len() <= SIGNAL_BYTES_MAX, "{}", text.len());
+        assert_eq!(LinkDescription::parse(&text), Some(longest()));
+    }
+
+    #[test]
+    fn fuzz_descriptions() {
+        let target = Target::new("description", 1 << 20).with([longest().encode().into_bytes()]);
+        target.run(3000, |input, _| {
+            let parsed = LinkDescription::parse(&String::from_utf8_lossy(input));
+            parsed.is_some_and(|it| {
+                assert!(it.hosts.len() <= HOSTS_MAX && it.allocations.len() <= ALLOCATIONS_MAX);
+                assert_eq!(LinkDescription::parse(&it.encode()), Some(it));
+                true
+            })
+        });
+    }
+}

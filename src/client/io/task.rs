@@ -57,7 +57,7 @@ pub(crate) enum NodeCommand {
 
 /// What the task tells the application.
 #[derive(Clone, Debug)]
-pub(crate) enum Notice {
+pub(crate) enum NodeNotice {
     Event(Event),
     Link { part: Part, info: LinkInfo },
 }
@@ -83,7 +83,7 @@ pub(crate) struct NodeTask {
     pub(crate) tail: LinkSocket,
     pub(crate) head: LinkSocket,
     pub(crate) commands: mpsc::Receiver<NodeCommand>,
-    pub(crate) events: broadcast::Sender<Notice>,
+    pub(crate) events: broadcast::Sender<NodeNotice>,
     pub(crate) reports_links: bool,
     pub(crate) links: watch::Sender<[Option<LinkInfo>; 2]>,
     pub(crate) status: watch::Sender<Status>,
@@ -330,9 +330,9 @@ impl NodeTask {
             }
             Action::CloseRelay(channel) => _ = operations.relays.remove(&channel),
             // An application that only sends has no receiver.
-            Action::Emit(event) => _ = self.events.send(Notice::Event(event)),
+            Action::Emit(event) => _ = self.events.send(NodeNotice::Event(event)),
             Action::EmitLink { part, info } if self.reports_links => {
-                let _ = self.events.send(Notice::Link { part, info });
+                let _ = self.events.send(NodeNotice::Link { part, info });
             }
             Action::EmitLink { .. } => {}
         }

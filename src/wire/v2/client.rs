@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_have_their_released_bytes() {
+    fn requests_have_their_specified_bytes() {
         let sockets = ["10.0.0.1:5", "[fe80::1%3]:6"].map(|text| text.parse().unwrap());
         let [secret, chain, token, name, key, data] =
             ["s", "c", "a -._+/=", "n", "k", "\"\\\n,:}é"].map(String::from);
@@ -313,7 +313,7 @@ mod tests {
         let start = r#"{"msg":"CONNECT","head":"[fe80::1%3]:6","tail":"10.0.0.1:5","v":2,"seq":7"#;
         assert_eq!(
             NodeRequest::connect(sockets, 7, &credentials).encode(),
-            format!("{start},\"caps\":[\"probe\"]{fields}}}\n")
+            format!("{start},\"caps\":[\"probe\",\"ice\"]{fields}}}\n")
         );
         assert_eq!(credentials.encoded_len(), fields.len());
         assert_eq!(NodeRequest::Leave.encode(), "{\"msg\":\"LEAVE\"}\n");
@@ -339,7 +339,7 @@ mod tests {
         let text = connect.encode();
         assert!(is_asked_for(&object(text.as_bytes())));
         assert_eq!(text.find('}'), Some(text.len() - 2), "{text}");
-        assert_eq!(text.matches(',').count(), 9, "only between fields: {text}");
+        assert_eq!(text.matches(',').count(), 10, "only between fields and caps: {text}");
         let ClientMessage::Connect(sent) = as_received(&connect) else { panic!("{text}") };
         assert_eq!(
             [&sent.tail.0, &sent.head.0].map(Socket::to_string),

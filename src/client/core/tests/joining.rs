@@ -15,6 +15,7 @@ pub(super) struct Newcomer {
     pub(super) reflector: SocketAddr,
     /// Each connection, with its CONNECT and the addresses that it avoids.
     pub(super) connections: Vec<(ConnectionId, String, Vec<SocketAddr>)>,
+    preflight: Option<ConnectionId>,
     troubles: Vec<String>,
     /// The public port of each socket.
     pub(super) ports: [u16; 2],
@@ -26,6 +27,12 @@ pub(super) fn instance(number: u8, port: u16) -> SocketAddr {
 
 impl Newcomer {
     fn start(reflector: SocketAddr) -> Self {
+        let mut node = Self::just_started(reflector);
+        node.wait(1000);
+        node
+    }
+
+    fn just_started(reflector: SocketAddr) -> Self {
         let own = (identity("", NodeKey::new([1; 32])), 0);
         let url = "a.test".parse().unwrap();
         let core = Core::new([1, 2], url, own, clock::now(), Box::new(|| 1 << 31));
@@ -33,11 +40,11 @@ impl Newcomer {
             core,
             reflector,
             connections: Vec::new(),
+            preflight: None,
             troubles: Vec::new(),
             ports: [4000, 4001],
         };
         node.input(Input::Timeout);
-        node.wait(1000);
         node
     }
 
@@ -48,6 +55,9 @@ impl Newcomer {
     pub(super) fn input(&mut self, input: Input<'_>) {
         for action in self.core.handle_input(input, self.core.now) {
             match action {
+                Action::Connect { connection, request, .. } if request.contains("PING") => {
+                    self.preflight = Some(connection);
+                }
                 Action::Connect { connection, request, tried, .. } => {
                     self.connections.push((connection, request, tried))
                 }
@@ -185,6 +195,35 @@ fn the_stun_port_in_hello_is_tried_at_the_connected_address() {
     assert!(node.connections[1].1.contains("203.0.113.5"), "without backoff");
     assert_eq!(node.core.session.reflectors, [HostPort::of(instance(1, 5000))]);
     assert!(node.core.session.servers.is_empty());
+}
+
+#[test]
+fn without_stun_a_node_joins_early_only_at_a_service_with_ice() {
+    let with_ice = r#"{"msg":"HELLO","v":2,"caps":["ice"],"udp":["192.0.2.1:5000"]}"#;
+    for (reflector, hello, early) in [
+        (instance(9, 9), with_ice, Some("10.0.0.2")),
+        (instance(1, 5000), with_ice, Some("203.0.113.5")),
+        (instance(9, 9), HELLO, None),
+    ] {
+        let mut node = Newcomer::just_started(reflector);
+        assert_eq!(node.wait(250), 0);
+        let (connection, at) = (node.preflight.unwrap(), instance(1, 8081));
+        node.input(Input::Connected { connection, at, alternatives: Alternatives::None });
+        node.input(received((0, connection), hello.as_bytes()).1);
+        assert_eq!(node.wait(150), usize::from(early.is_some()));
+        assert_eq!(node.wait(700), 1);
+        assert!(node.connections[0].1.contains(early.unwrap_or("10.0.0.2")));
+    }
+}
+
+#[test]
+fn a_node_that_requires_encryption_sends_nothing_to_an_older_neighbour() {
+    let mut node = Newcomer::new();
+    node.core.link_options.requires_encryption = true;
+    node.accept(1, Alternatives::None, &[HELLO, WELCOME]);
+    node.reply(r#"{"msg":"CONNECT","part":"tail","link":1,"ip":"198.51.100.1:99"}"#);
+    assert!(!node.core.tail.is_linked());
+    assert!(matches!(&node.troubles[..], [only] if only.contains("requires encryption")));
 }
 
 #[test]

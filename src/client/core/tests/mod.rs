@@ -3,6 +3,7 @@
 //! and with ICE. The nodes detect which it is.
 
 mod delivery;
+mod encrypted;
 mod fuzz;
 mod instance;
 mod joining;
@@ -336,8 +337,9 @@ fn five(service: fn() -> Box<dyn Service>, seed: u64, loss: u64) -> World {
 
 /// Runs a test with each service, and with several seeds.
 fn each(mut test: impl FnMut(fn() -> Box<dyn Service>, u64)) {
-    for service in SERVICES {
-        (0..10).for_each(|seed| test(service, seed));
+    // QUIC is slow without optimisation.
+    for (service, seeds) in SERVICES.into_iter().zip([10, 10, 3]) {
+        (0..seeds).for_each(|seed| test(service, seed));
     }
 }
 
@@ -409,10 +411,10 @@ fn no_message_is_given_up_while_a_repair_is_under_way() {
 /// Hellos are on the same way as the messages, and are lost with them.
 #[test]
 fn a_neighbour_that_is_told_more_than_it_can_take_is_not_given_up() {
-    for service in SERVICES {
+    for (service, seconds) in SERVICES.into_iter().zip([60, 60, 6]) {
         let mut world = five(service, 8, 0);
         world.room = 2;
-        let end = world.now + Duration::from_secs(60);
+        let end = world.now + Duration::from_secs(seconds);
         while world.now < end {
             for _ in 0..40 {
                 world.give(1, Input::Send { part: Part::Head, bytes: b"much", reliable: false });
@@ -421,7 +423,11 @@ fn a_neighbour_that_is_told_more_than_it_can_take_is_not_given_up() {
         }
         let is_heard = |event: &&(usize, Event)| matches!(event, (2, Event::Message { .. }));
         let heard = world.events.iter().filter(is_heard).count();
-        assert!(world.losses() == 0 && heard > 10_000, "{heard} were heard, {}", world.losses());
+        assert!(
+            world.losses() == 0 && heard as u64 > 160 * seconds,
+            "{heard} were heard, {}",
+            world.losses()
+        );
     }
 }
 
@@ -439,10 +445,10 @@ fn a_node_that_leaves_is_replaced_at_once() {
 
 #[test]
 fn without_the_service_links_stay_and_a_gap_is_closed_when_it_is_back() {
-    for service in SERVICES {
+    for (service, seconds) in SERVICES.into_iter().zip([600, 600, 60]) {
         let mut world = five(service, 2, 2);
         world.kill_service();
-        let end = world.now + Duration::from_secs(600);
+        let end = world.now + Duration::from_secs(seconds);
         while world.now < end {
             world.step();
         }

@@ -30,7 +30,7 @@ pub(super) enum LinkStage {
 
 /// The outcome of [`Liveness::handle_timeout`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Silence {
+pub(super) enum LinkSilence {
     Brief,
     /// Another interval has passed.
     Growing,
@@ -64,9 +64,9 @@ impl Liveness {
         }
     }
 
-    pub(super) fn handle_timeout(&mut self, stage: LinkStage, now: Instant) -> Silence {
+    pub(super) fn handle_timeout(&mut self, stage: LinkStage, now: Instant) -> LinkSilence {
         if now < self.due_at {
-            return Silence::Brief;
+            return LinkSilence::Brief;
         }
         let limit = match stage {
             LinkStage::Connecting => 16,
@@ -76,9 +76,9 @@ impl Liveness {
         };
         (self.intervals, self.due_at) = (self.intervals + 1, now + INTERVAL);
         match self.intervals {
-            intervals if intervals > limit => Silence::Expired,
-            intervals if intervals > limit - REPORT_AHEAD => Silence::Long,
-            _ => Silence::Growing,
+            intervals if intervals > limit => LinkSilence::Expired,
+            intervals if intervals > limit - REPORT_AHEAD => LinkSilence::Long,
+            _ => LinkSilence::Growing,
         }
     }
 

@@ -20,7 +20,7 @@ use std::{net::SocketAddr, sync::Arc};
 use is::IceCreds;
 
 pub(crate) use self::state::IceLink;
-use self::{liveness::Silence, scope::LocalNetwork, state::LinkRequest};
+use self::{liveness::LinkSilence, scope::LocalNetwork, state::LinkRequest};
 use super::{
     NeighbourLink,
     quic::{Transport, TransportEnd},
@@ -171,9 +171,9 @@ impl Core {
                 (Some(format!("the QUIC handshake failed: {}", plain(why))), Some(Loss::Silent))
             }
             None => match silence {
-                Silence::Brief | Silence::Growing => return,
-                Silence::Long => (Some(link.likely_cause()), None),
-                Silence::Expired => (Some(link.likely_cause()), Some(Loss::Silent)),
+                LinkSilence::Brief | LinkSilence::Growing => return,
+                LinkSilence::Long => (Some(link.likely_cause()), None),
+                LinkSilence::Expired => (Some(link.likely_cause()), Some(Loss::Silent)),
             },
         };
         if let Some(cause) = cause.filter(|_| link.path.is_none()) {

@@ -11,7 +11,7 @@ use is::IceCreds;
 
 use super::{
     checks::{CheckOutcome, is_stun},
-    liveness::{LinkStage, Liveness, Silence},
+    liveness::{LinkSilence, LinkStage, Liveness},
     path::{Paths, SelectedPath},
     scope::{AddressScope, LocalNetwork},
 };
@@ -205,7 +205,7 @@ impl IceLink {
     }
 
     /// Advances the failure detector, and probes a quiet neighbour.
-    pub(super) fn poll_silence(&mut self, now: Instant) -> Silence {
+    pub(super) fn poll_silence(&mut self, now: Instant) -> LinkSilence {
         let has_relay = self.paths.remote.is_some() && !self.paths.relays.routes.is_empty();
         let stage = match self.path {
             Some(LinkPath::Direct) => LinkStage::Direct,
@@ -215,7 +215,7 @@ impl IceLink {
         };
         let silence = self.liveness.handle_timeout(stage, now);
         if let Some(transport) = self.path.and(self.transport.as_mut())
-            && silence != Silence::Brief
+            && silence != LinkSilence::Brief
         {
             transport.ping();
         }
