@@ -9,7 +9,7 @@ use crate::{
     base::sanitise::{escaped, plain},
     client::{
         NodeOptions,
-        doctor::{CheckStatus, Finding, diagnose},
+        doctor::{CheckStatus, Diagnosis, diagnose},
     },
     platform::console::{Exit, complain, try_say},
 };
@@ -37,14 +37,14 @@ pub(super) fn run(args: &DoctorArgs) -> Result<Exit, Failure> {
     Ok(if is_ok { Exit::Clean } else { Exit::Unavailable })
 }
 
-fn count(findings: &[Finding], status: CheckStatus) -> usize {
+fn count(findings: &[Diagnosis], status: CheckStatus) -> usize {
     findings.iter().filter(|finding| finding.status == status).count()
 }
 
 /// Returns a line for each finding and one for its advice, and a summary.
-fn report(findings: &[Finding]) -> String {
+fn report(findings: &[Diagnosis]) -> String {
     let mut text = String::new();
-    for Finding { check, status, subject, detail, advice } in findings {
+    for Diagnosis { check, status, subject, detail, advice } in findings {
         let [status, check] =
             [format!("{status:?}"), format!("{check:?}")].map(|it| it.to_lowercase());
         // Writing to a string cannot fail.

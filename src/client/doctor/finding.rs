@@ -35,7 +35,7 @@ pub(crate) enum CheckStatus {
 
 /// One line of the report. Its texts may quote a server, so sanitise them for display.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Finding {
+pub(crate) struct Diagnosis {
     pub(crate) check: DoctorCheck,
     pub(crate) status: CheckStatus,
     /// The name or address that was checked.
@@ -56,26 +56,26 @@ impl DoctorCheck {
 }
 
 impl Topic {
-    pub(super) fn ok(&self, detail: impl Display) -> Finding {
+    pub(super) fn ok(&self, detail: impl Display) -> Diagnosis {
         let (check, subject, detail) = (self.0, self.1.clone(), detail.to_string());
-        Finding { check, status: CheckStatus::Ok, subject, detail, advice: None }
+        Diagnosis { check, status: CheckStatus::Ok, subject, detail, advice: None }
     }
 
-    pub(super) fn skip(&self, detail: impl Display, advice: impl Display) -> Finding {
-        Finding { status: CheckStatus::Skip, ..self.fail(detail, advice) }
+    pub(super) fn skip(&self, detail: impl Display, advice: impl Display) -> Diagnosis {
+        Diagnosis { status: CheckStatus::Skip, ..self.fail(detail, advice) }
     }
 
-    pub(super) fn warn(&self, detail: impl Display, advice: impl Display) -> Finding {
-        Finding { status: CheckStatus::Warn, ..self.fail(detail, advice) }
+    pub(super) fn warn(&self, detail: impl Display, advice: impl Display) -> Diagnosis {
+        Diagnosis { status: CheckStatus::Warn, ..self.fail(detail, advice) }
     }
 
-    pub(super) fn fail(&self, detail: impl Display, advice: impl Display) -> Finding {
-        Finding { status: CheckStatus::Fail, advice: Some(advice.to_string()), ..self.ok(detail) }
+    pub(super) fn fail(&self, detail: impl Display, advice: impl Display) -> Diagnosis {
+        Diagnosis { status: CheckStatus::Fail, advice: Some(advice.to_string()), ..self.ok(detail) }
     }
 }
 
 /// Turns failures into warnings if one of these alternatives works, as nodes then use that one.
-pub(super) fn excuse_if_any_works(alternatives: &mut [Finding]) {
+pub(super) fn excuse_if_any_works(alternatives: &mut [Diagnosis]) {
     if alternatives.iter().any(|finding| finding.status == CheckStatus::Ok) {
         for finding in alternatives.iter_mut().filter(|it| it.status == CheckStatus::Fail) {
             finding.status = CheckStatus::Warn;

@@ -7,7 +7,7 @@ use tokio_rustls::rustls::{self, CertificateError, pki_types::CertificateDer};
 
 use super::{
     connection::{DoctorConnection, InstanceAddress, STEP_TIMEOUT, StepError, strings},
-    finding::{DoctorCheck, Finding},
+    finding::{Diagnosis, DoctorCheck},
 };
 use crate::{
     base::clock,
@@ -40,7 +40,7 @@ pub(super) struct GreetedInstance {
 pub(super) async fn greet(
     address: InstanceAddress,
     is_legacy: bool,
-) -> (Finding, Option<GreetedInstance>) {
+) -> (Diagnosis, Option<GreetedInstance>) {
     let topic = DoctorCheck::Instance.of(address.at);
     let attempt = async {
         let mut connection = DoctorConnection::open(&address).await?;
@@ -75,7 +75,7 @@ pub(super) async fn greet(
 }
 
 /// Returns the finding for a connection that failed.
-pub(super) fn explain(address: &InstanceAddress, error: &StepError) -> Finding {
+pub(super) fn explain(address: &InstanceAddress, error: &StepError) -> Diagnosis {
     let advice = match error {
         StepError::Connect(error) if error.kind() == ErrorKind::ConnectionRefused => {
             format!("start the instance, and {PORT_ADVICE}")
@@ -95,7 +95,7 @@ pub(super) fn explain(address: &InstanceAddress, error: &StepError) -> Finding {
     DoctorCheck::Instance.of(address.at).fail(error, advice)
 }
 
-fn explain_tls(address: &InstanceAddress, error: &TlsConnectError) -> Finding {
+fn explain_tls(address: &InstanceAddress, error: &TlsConnectError) -> Diagnosis {
     let topic = DoctorCheck::Tls.of(address.at);
     let TlsConnectError::Handshake { source } = error else {
         return topic.fail(error, "write the URL with a name that the certificate is for");
@@ -123,7 +123,7 @@ fn explain_tls(address: &InstanceAddress, error: &TlsConnectError) -> Finding {
 
 impl GreetedInstance {
     /// Returns the finding about a certificate that the handshake has accepted.
-    pub(super) fn check_certificate(&self) -> Option<Finding> {
+    pub(super) fn check_certificate(&self) -> Option<Diagnosis> {
         let (_, host) = self.address.tls.as_ref()?;
         // Only the leaf: a chain may carry an expired cross-signature that no client needs.
         let (_, leaf) = x509_parser::parse_x509_certificate(self.certificates.first()?).ok()?;

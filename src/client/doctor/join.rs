@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{
     connection::{DoctorConnection, STEP_TIMEOUT, StepError},
-    finding::{CheckStatus, DoctorCheck, Finding},
+    finding::{CheckStatus, Diagnosis, DoctorCheck},
     instance::{GreetedInstance, explain},
     relay,
 };
@@ -26,7 +26,7 @@ pub(super) enum TrialChain {
 }
 
 /// Returns the findings about joining and about the relay.
-pub(super) async fn check(instance: GreetedInstance, chain: TrialChain) -> Vec<Finding> {
+pub(super) async fn check(instance: GreetedInstance, chain: TrialChain) -> Vec<Diagnosis> {
     let at = instance.address.at;
     let topic = DoctorCheck::Join.of(at);
     // Bound until the end, so that no real node on this host has the announced sockets.
@@ -40,7 +40,7 @@ pub(super) async fn check(instance: GreetedInstance, chain: TrialChain) -> Vec<F
     let mut connection = match DoctorConnection::open(&instance.address).await {
         Ok(connection) => connection,
         Err(error) => {
-            return vec![Finding {
+            return vec![Diagnosis {
                 check: DoctorCheck::Join,
                 ..explain(&instance.address, &error)
             }];
@@ -107,7 +107,7 @@ fn connect_request(
     Ok((request, [head, tail]))
 }
 
-fn explain_refusal(instance: &GreetedInstance, chain: &TrialChain, error: &StepError) -> Finding {
+fn explain_refusal(instance: &GreetedInstance, chain: &TrialChain, error: &StepError) -> Diagnosis {
     let topic = DoctorCheck::Join.of(instance.address.at);
     let code = if let StepError::Refused { code, .. } = error { code.as_str() } else { "" };
     let advice = match (code, chain) {
@@ -121,7 +121,7 @@ fn explain_refusal(instance: &GreetedInstance, chain: &TrialChain, error: &StepE
         // Without ICE the local address is refused behind a NAT, where a node would use STUN.
         ("BAD_ADDRESS", _) if !instance.has_ice => {
             let finding = topic.fail(error, "check readiness with `EMNetChain node URL`");
-            return Finding { status: CheckStatus::Skip, ..finding };
+            return Diagnosis { status: CheckStatus::Skip, ..finding };
         }
         ("BAD_TOKEN", _) => "check the chain's name, and pass its token with --token-file",
         ("BAD_MESSAGE", _) => "check that the URL has the port of --chain-addr, and the token",

@@ -19,7 +19,7 @@ use std::{
 
 use tokio::{task::JoinSet, time::timeout};
 
-pub(crate) use self::finding::{CheckStatus, Finding};
+pub(crate) use self::finding::{CheckStatus, Diagnosis};
 use self::{
     connection::{InstanceAddress, STEP_TIMEOUT},
     finding::{DoctorCheck, excuse_if_any_works},
@@ -49,7 +49,7 @@ pub(crate) async fn diagnose(
     url: &str,
     options: &NodeOptions,
     joins_own_chain: bool,
-) -> Result<Vec<Finding>, JoinFailed> {
+) -> Result<Vec<Diagnosis>, JoinFailed> {
     let service: ServiceUrl = url.parse()?;
     let ca = options.ca.as_deref();
     let tls = (service.scheme == Scheme::Secure).then(|| TlsClient::new(ca)).transpose()?;
@@ -70,7 +70,7 @@ struct Doctor {
     service: ServiceUrl,
     tls: Option<TlsClient>,
     resolver: Resolver,
-    findings: Vec<Finding>,
+    findings: Vec<Diagnosis>,
 }
 
 impl Doctor {
@@ -109,7 +109,7 @@ impl Doctor {
         });
         let mut all = BTreeMap::new();
         for (name, found) in concurrently(lookups).await {
-            let is_new = |it: &Finding| it.check != DoctorCheck::Dns || it.subject != name.host;
+            let is_new = |it: &Diagnosis| it.check != DoctorCheck::Dns || it.subject != name.host;
             if name.ip().is_none() && self.findings.iter().all(is_new) {
                 self.findings.push(check_lookup(&name, &found, name == self.service.chain));
             }
@@ -121,7 +121,7 @@ impl Doctor {
     async fn greet(
         &self,
         addresses: BTreeMap<SocketAddr, HostPort>,
-    ) -> (Vec<Finding>, Vec<GreetedInstance>) {
+    ) -> (Vec<Diagnosis>, Vec<GreetedInstance>) {
         let own = &self.service.chain;
         let greetings = addresses.into_iter().map(|(at, name)| {
             // As a node does, verify an advertised IP address against the name in the URL.
@@ -206,7 +206,7 @@ impl Doctor {
     }
 }
 
-fn check_lookup(name: &HostPort, found: &io::Result<Vec<SocketAddr>>, is_vital: bool) -> Finding {
+fn check_lookup(name: &HostPort, found: &io::Result<Vec<SocketAddr>>, is_vital: bool) -> Diagnosis {
     let topic = DoctorCheck::Dns.of(&name.host);
     let error = match found {
         Ok(found) => {

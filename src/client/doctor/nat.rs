@@ -11,7 +11,7 @@ use std::{
 use tokio::{net::UdpSocket, time::timeout_at};
 
 use super::{
-    finding::{DoctorCheck, Finding},
+    finding::{Diagnosis, DoctorCheck},
     instance::GreetedInstance,
 };
 use crate::{
@@ -79,7 +79,7 @@ impl StunSurvey {
     }
 
     /// Returns a finding for each server, and those about the NAT.
-    pub(super) fn findings(&self, has_relay: bool) -> Vec<Finding> {
+    pub(super) fn findings(&self, has_relay: bool) -> Vec<Diagnosis> {
         let servers = self.asked.iter().filter_map(|(at, source)| self.check_server(*at, *source));
         servers.chain(self.check_nat(has_relay)).collect()
     }
@@ -88,7 +88,7 @@ impl StunSurvey {
         self.asked.values().any(|source| *source == ReflectorSource::Advertised)
     }
 
-    fn check_server(&self, server: SocketAddr, source: ReflectorSource) -> Option<Finding> {
+    fn check_server(&self, server: SocketAddr, source: ReflectorSource) -> Option<Diagnosis> {
         let topic = DoctorCheck::Stun.of(server);
         if let Some(mapped) = self.mapped.get(&server) {
             return Some(topic.ok(format!("sees this host as {mapped}")));
@@ -110,7 +110,7 @@ impl StunSurvey {
         })
     }
 
-    fn check_nat(&self, has_relay: bool) -> Vec<Finding> {
+    fn check_nat(&self, has_relay: bool) -> Vec<Diagnosis> {
         let topic = DoctorCheck::Nat.of(if self.local.is_ipv4() { "IPv4" } else { "IPv6" });
         let fallback =
             if has_relay { "use the relay" } else { "fail, as no relay was found to work" };

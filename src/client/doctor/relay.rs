@@ -11,7 +11,7 @@ use tokio::{sync::mpsc, time::timeout_at};
 
 use super::{
     connection::{DoctorConnection, STEP_TIMEOUT, strings},
-    finding::{DoctorCheck, Finding, excuse_if_any_works, quote},
+    finding::{Diagnosis, DoctorCheck, excuse_if_any_works, quote},
     instance::GreetedInstance,
 };
 use crate::{
@@ -39,7 +39,7 @@ const ADDRESSES_MAX: usize = 2;
 pub(super) async fn check(
     instance: &GreetedInstance,
     connection: &mut DoctorConnection,
-) -> Vec<Finding> {
+) -> Vec<Diagnosis> {
     let topic = DoctorCheck::Relay.of(instance.address.at);
     let mut findings = Vec::new();
     // A grant has only two allocations, so each transport gets its own.
@@ -71,7 +71,7 @@ pub(super) async fn check(
     findings
 }
 
-async fn check_transport(instance: &GreetedInstance, grant: &Object, is_udp: bool) -> Finding {
+async fn check_transport(instance: &GreetedInstance, grant: &Object, is_udp: bool) -> Diagnosis {
     let dialled = instance.address.at;
     let topic = DoctorCheck::Relay.of(dialled);
     // Only the built-in relay names its port. It shares the chain port, and so its TLS.
