@@ -14,7 +14,7 @@ mod relay;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr, UdpSocket},
 };
 
 use tokio::{task::JoinSet, time::timeout};
@@ -76,12 +76,16 @@ struct Doctor {
 impl Doctor {
     /// Returns the instances that answer.
     async fn find_instances(&mut self) -> Vec<GreetedInstance> {
-        let own = self.resolve([self.service.chain.clone()]).await;
+        let mut own = self.resolve([self.service.chain.clone()]).await;
         let known: BTreeSet<_> = own.keys().copied().collect();
+        if known.iter().any(|at| has_route(*at)) {
+            self.skip_unroutable(&mut own);
+        }
         let (mut findings, mut instances) = self.greet(own).await;
         let names: Vec<_> = instances.iter().flat_map(|it| it.servers.clone()).collect();
         let mut advertised = self.resolve(names).await;
         advertised.retain(|at, _| !known.contains(at));
+        self.skip_unroutable(&mut advertised);
         let (mut more, further) = self.greet(advertised).await;
         for advice in more.iter_mut().filter_map(|finding| finding.advice.as_mut()) {
             advice
@@ -92,6 +96,19 @@ impl Doctor {
         excuse_if_any_works(&mut findings);
         self.findings.extend(findings);
         instances
+    }
+
+    /// Removes the addresses without a route, with one finding per family: many hosts lack IPv6.
+    fn skip_unroutable(&mut self, addresses: &mut BTreeMap<SocketAddr, HostPort>) {
+        for (at, _) in addresses.extract_if(.., |at, _| !has_route(*at)) {
+            let family = if at.is_ipv4() { "IPv4" } else { "IPv6" };
+            if self.findings.iter().all(|finding| finding.subject != family) {
+                self.findings.push(DoctorCheck::Instance.of(family).skip(
+                    format!("not checked: this host has no route to addresses such as {at}"),
+                    format!("run the doctor on a host with {family} too"),
+                ));
+            }
+        }
     }
 
     /// Resolves names, and returns each address with its name. A name gets one finding.
@@ -204,6 +221,12 @@ impl Doctor {
         }
         surveys
     }
+}
+
+/// Asks the routing table. Nothing is sent.
+fn has_route(to: SocketAddr) -> bool {
+    let any = if to.is_ipv4() { IpAddr::from([0; 4]) } else { IpAddr::from([0; 16]) };
+    UdpSocket::bind((any, 0)).and_then(|socket| socket.connect(to)).is_ok()
 }
 
 fn check_lookup(name: &HostPort, found: &io::Result<Vec<SocketAddr>>, is_vital: bool) -> Diagnosis {
