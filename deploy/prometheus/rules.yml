@@ -303,17 +303,6 @@ groups:
           summary: "{{ $labels.instance }}: the relay uses {{ $value | humanizePercentage }} of its {{ $labels.bound }}"
           runbook: deploy/RUNBOOK.md#the-relay-is-near-a-bound
 
-      - alert: EMNetChainRelayCredentialsRejected
-        # Relative to the credentials issued, so that a few stale ones after a restart do not count.
-        expr: |
-          sum by (job) (increase(emnetchain_relay_errors_total{code="401"}[15m]))
-          > 5 + 0.25 * sum by (job) (increase(emnetchain_relay_grants_total{outcome="granted"}[15m]))
-        for: 20m
-        labels: {severity: warning}
-        annotations:
-          summary: "{{ $labels.job }}: relays reject many credentials; does each instance have its own address?"
-          runbook: deploy/RUNBOOK.md#relay-credentials-are-rejected
-
       - alert: EMNetChainFilesRunOut
         expr: process_open_fds / process_max_fds > 0.85 and emnetchain_ready
         for: 5m

@@ -597,24 +597,3 @@ tests:
               runbook: deploy/RUNBOOK.md#the-relay-is-near-a-bound
       - eval_time: 24m
         alertname: EMNetChainRelayNearBound
-
-  - name: rejected relay credentials matter if they are many and keep coming
-    interval: 1m
-    input_series:
-      - {series: 'emnetchain_relay_errors_total{job="balanced",instance="a",code="401"}', values: '0+3x40'}
-      - {series: 'emnetchain_relay_grants_total{job="balanced",instance="a",outcome="granted"}', values: '0+4x40'}
-      - {series: 'emnetchain_relay_errors_total{job="busy",instance="a",code="401"}', values: '0+3x40'}
-      - {series: 'emnetchain_relay_errors_total{job="busy",instance="a",code="438"}', values: '0+90x40'}
-      - {series: 'emnetchain_relay_grants_total{job="busy",instance="a",outcome="granted"}', values: '0+100x40'}
-      - {series: 'emnetchain_relay_errors_total{job="restarted",instance="a",code="401"}', values: '0x4 500x35'}
-      - {series: 'emnetchain_relay_grants_total{job="restarted",instance="a",outcome="granted"}', values: '0+4x40'}
-    alert_rule_test:
-      - eval_time: 18m
-        alertname: EMNetChainRelayCredentialsRejected
-      - eval_time: 30m
-        alertname: EMNetChainRelayCredentialsRejected
-        exp_alerts:
-          - exp_labels: {job: balanced, severity: warning}
-            exp_annotations:
-              summary: "balanced: relays reject many credentials; does each instance have its own address?"
-              runbook: deploy/RUNBOOK.md#relay-credentials-are-rejected
