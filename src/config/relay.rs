@@ -236,7 +236,8 @@ impl Setting for BitRate {
 
 impl FormatSetting for BitRate {
     fn format(&self) -> String {
-        let unit = RATE_UNITS.iter().find(|(_, unit)| self.0 >= *unit && self.0.is_multiple_of(*unit));
+        let unit =
+            RATE_UNITS.iter().find(|(_, unit)| self.0 >= *unit && self.0.is_multiple_of(*unit));
         unit.map_or_else(|| "0".to_owned(), |(name, unit)| format!("{}{name}", self.0 / unit))
     }
 }
