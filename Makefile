@@ -14,7 +14,7 @@ MUTATED ?= src/cluster src/registry src/server src/storage src/wire
 MUTANT_SKIPS ?= clients compat nodes protocol_2 python_client
 MUTANT_TESTS ?= --lib --test model --test protocol -- --include-ignored $(MUTANT_SKIPS:%=--skip=%::)
 
-.PHONY: verify fmt clippy test test-all stages compat soak doc deny advisories fix bench instructions mutants run help
+.PHONY: verify fmt clippy test test-all stages compat soak matrix links doc deny advisories fix bench instructions mutants run help
 
 help:
 	@echo 'make verify       format, lints, tests, documentation, dependencies; changes nothing'
@@ -22,6 +22,8 @@ help:
 	@echo 'make stages       the names of those stages'
 	@echo 'make compat       API, programs, rolling upgrade and data against the last release'
 	@echo 'make soak         long runs of the test network (root) and the simulation; SIM_SECONDS=3600'
+	@echo 'make matrix       which pairs of networks link, and how fast, as Markdown (root)'
+	@echo 'make links        the same, and the times of chains and of recovery (root)'
 	@echo 'make advisories   known faults of dependencies; needs the network'
 	@echo 'make fix          format, apply the lints, write the example configuration'
 	@echo 'make bench        all benchmarks'
@@ -49,6 +51,14 @@ soak:
 	EMNETCHAIN_SOAK=1 $(CARGO) test --locked --test network -- --ignored --nocapture --skip faults::
 	EMNETCHAIN_SIM_SECONDS=$(SIM_SECONDS) $(CARGO) test --locked --profile sim --test sim seeds \
 		-- --include-ignored --nocapture
+
+# The long forms of tests/network/links. They print times, so the machine should be idle.
+matrix: LINK_TESTS = links::matrix::all_pairs
+links: LINK_TESTS = links::
+matrix links:
+	$(CARGO) build --locked --release
+	EMNETCHAIN_SOAK=1 EMNETCHAIN_TEST_PROGRAM=$(abspath $(or $(CARGO_TARGET_DIR),target))/release/EMNetChain \
+		$(CARGO) test --locked --test network $(LINK_TESTS) -- --ignored --nocapture --test-threads 1
 
 # Known faults of dependencies; it fetches the list of them, so it is not part of verify.
 advisories:

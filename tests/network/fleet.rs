@@ -6,8 +6,8 @@ use emnetchain::{client::Part, clock};
 use serde_json::Value;
 
 use crate::{
-    PROGRAM,
     hosted::Hosted,
+    program,
     support::{
         eventually,
         net::{Access, Net, SERVICE_NAME},
@@ -60,7 +60,7 @@ impl Fleet {
             host = hosted.net.host(site);
             match language(index) {
                 Language::Rust => {
-                    command = host.command(PROGRAM);
+                    command = host.command(program());
                     command.args(["node", &url, "--json", "--name"]);
                 }
                 Language::Python => {

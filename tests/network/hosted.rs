@@ -11,8 +11,9 @@ use std::{
 use tempfile::TempDir;
 
 use crate::{
-    PROGRAM, exclusive,
+    exclusive,
     manual::{ROOT, blocks, page},
+    program,
     support::{
         Service, eventually,
         net::{Access, Net, SERVICE_NAME},
@@ -54,14 +55,25 @@ pub(crate) struct Hosted {
     /// The page's commands for TLS.
     tls: String,
     dir: TempDir,
-    _exclusive: MutexGuard<'static, ()>,
+    /// Arguments for each instance, beyond those of the page.
+    flags: &'static [&'static str],
+    _exclusive: Option<MutexGuard<'static, ()>>,
 }
 
 impl Hosted {
     /// Follows the page, on hosts with this round trip between any two.
     pub(crate) fn new(round_trip_ms: u64) -> Self {
+        Self::with(round_trip_ms, &[], Some(exclusive()))
+    }
+
+    /// As [`Self::new`], with more flags for the instances, and the lock only if one is given.
+    pub(crate) fn with(
+        round_trip_ms: u64,
+        flags: &'static [&'static str],
+        _exclusive: Option<MutexGuard<'static, ()>>,
+    ) -> Self {
         require(&["curl", "systemd-sysusers"]);
-        let (_exclusive, page) = (exclusive(), page("deploy/HOSTING.md"));
+        let page = page("deploy/HOSTING.md");
         let [build, install, check, chat, tls] = blocks(&page, "shell");
         let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
         for id in INSTANCES {
@@ -72,9 +84,10 @@ impl Hosted {
             net.delay(id, Duration::from_millis(round_trip_ms) / 4);
         }
         net.name(&INSTANCES);
-        let mut hosted = Self { instances: BTreeMap::new(), net, chat, tls, dir, _exclusive };
+        let mut hosted =
+            Self { instances: BTreeMap::new(), net, chat, tls, dir, flags, _exclusive };
         let checkout = format!("mkdir ../../src; cd ../../src; ln -s '{ROOT}/deploy'");
-        hosted.run(1, &format!("{checkout}; built='{PROGRAM}'\n{build}"));
+        hosted.run(1, &format!("{checkout}; built='{}'\n{build}", program()));
         for id in INSTANCES {
             let install = install.replacen("n=1\n", &format!("n={id}\n"), 1);
             hosted.run(id, &install).expect("systemctl enable --now");
@@ -89,7 +102,7 @@ impl Hosted {
     }
 
     /// Runs commands as root on an instance's host.
-    fn run(&self, id: u8, commands: &str) -> Terminal {
+    pub(crate) fn run(&self, id: u8, commands: &str) -> Terminal {
         let script = format!("{STAND_INS}{commands}");
         Terminal::shell(self.net.host(id), &self.home(id), &script).succeed()
     }
@@ -104,7 +117,7 @@ impl Hosted {
         host.shell(&format!("install -d -m 700 -o {user} -g {group} /var/lib/{state}"));
         let mut command = host.command("setpriv");
         command.args(["--reuid", user, "--regid", group, "--clear-groups", "--reset-env"]);
-        command.args(["--pdeathsig", "KILL"]).args(line.split_whitespace());
+        command.args(["--pdeathsig", "KILL"]).args(line.split_whitespace()).args(self.flags);
         let started = Service::try_start_as(command, Path::new(state), Vec::new());
         self.instances.insert(id, started.unwrap());
     }

@@ -2,7 +2,8 @@
 //! behind NATs, and set up by the commands of the manual.
 //!
 //! Run as root: `cargo test --test network -- --ignored --nocapture --skip faults::`.
-//! `EMNETCHAIN_SOAK=1` selects the long form. [`faults`] injects faults on the same test network.
+//! `EMNETCHAIN_SOAK=1` selects the long form. [`faults`] injects faults on the same test network,
+//! and [`links`] links neighbours behind every kind of NAT.
 
 #![cfg(target_os = "linux")]
 #![allow(
@@ -20,15 +21,22 @@ mod faults;
 mod fleet;
 mod hosted;
 mod joining;
+mod links;
 mod manual;
 mod readme;
 mod regions;
 mod terminal;
 mod timeline;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_EMNetChain");
+/// Returns the program under test. `EMNETCHAIN_TEST_PROGRAM` may name another build of it, by an
+/// absolute path that ends in `EMNetChain`.
+fn program() -> &'static str {
+    static GIVEN: LazyLock<Option<String>> =
+        LazyLock::new(|| std::env::var("EMNETCHAIN_TEST_PROGRAM").ok());
+    GIVEN.as_deref().unwrap_or(env!("CARGO_BIN_EXE_EMNetChain"))
+}
 
 /// Returns whether the long form was asked for. It expects an idle machine, and checks times too.
 fn is_soak() -> bool {

@@ -13,7 +13,7 @@ use std::{
 use emnetchain::clock;
 
 use crate::{
-    PROGRAM,
+    program,
     support::{eventually, net::Host, privileged::require, python::PAGES},
 };
 
@@ -32,7 +32,7 @@ impl Language {
         let mut command;
         match self {
             Self::Rust => {
-                command = host.command(PROGRAM);
+                command = host.command(program());
                 command.args(["node", url, "--stdin", "--name", name]);
             }
             Self::Python => {
@@ -109,7 +109,7 @@ impl Terminal {
     /// Opens a shell in a directory, and types into it. It exits when a command fails. The program
     /// under test is on its path, behind one that was installed on the host.
     pub(crate) fn shell(host: &Host, dir: &Path, typed: &str) -> Self {
-        let built = Path::new(PROGRAM).parent().unwrap().display();
+        let built = Path::new(program()).parent().unwrap().display();
         let mut command = host.command("env");
         command.arg("-iC").arg(dir).arg(format!("PATH=/usr/local/bin:{built}:/usr/bin:/bin"));
         command.args(["bash", "-e"]);
@@ -120,8 +120,13 @@ impl Terminal {
     }
 
     pub(crate) fn type_line(&mut self, line: &str) {
+        self.try_type_line(line).unwrap();
+    }
+
+    /// Fails if the program has exited.
+    pub(crate) fn try_type_line(&mut self, line: &str) -> io::Result<()> {
         let stdin = self.child.stdin.as_mut().expect("the input is open");
-        stdin.write_all(format!("{line}\n").as_bytes()).unwrap();
+        stdin.write_all(format!("{line}\n").as_bytes())
     }
 
     /// Returns its standard output and error so far.

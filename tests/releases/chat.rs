@@ -105,3 +105,31 @@ fn mixed_nodes_chat_through_the_current_service() {
 fn mixed_nodes_chat_through_the_released_service() {
     chat_through(Released);
 }
+
+/// Current nodes encrypt their link with each other, and fall back for every older neighbour.
+#[test]
+#[ignore = "needs python3 and the released binary: make compat"]
+fn current_nodes_link_with_every_kind_of_neighbour_in_one_chain() {
+    require(&["python3"]);
+    let dir = TempDir::new().unwrap();
+    let service = Current.serve(dir.path(), Vec::new());
+    eventually("the service is ready", || is_ready(&service));
+    let url = format!("emnet://{}", service.chain());
+    let legacy_url = format!("emnet+seed://{}?dis={}", service.chain(), service.repair());
+    let mut nodes = vec![Node::start(Rust(Current), &url, "node0".to_owned())];
+    nodes[0].wait_for("knows this node");
+    let neighbours = [
+        (Rust(Current), &url, "direct, encrypted"),
+        (Rust(Released), &url, "direct, not encrypted"),
+        (Python(Current), &url, "direct, not encrypted"),
+        (Rust(Released), &legacy_url, "direct, not encrypted"),
+    ];
+    for (program, its_url, link) in neighbours {
+        let index = nodes.len();
+        nodes.push(Node::start(program, its_url, format!("node{index}")));
+        nodes[index - 1].wait_for(&format!("head link: {link}"));
+        nodes.push(Node::start(Rust(Current), &url, format!("node{}", index + 1)));
+        nodes[index + 1].wait_for(&format!("tail link: {link}"));
+    }
+    assert_all_reach_all(&nodes, "hello");
+}

@@ -1,0 +1,74 @@
+//! Unreliable messages of the largest size on paths of the smallest MTU. `EMNetChain node` sends
+//! none, so these nodes are the library's.
+
+use std::time::Duration;
+
+use emnetchain::client::{Chain, Event, Part};
+use tokio::{runtime, sync::Barrier, time};
+
+use super::{add_pairs, concurrently, start_service};
+use crate::support::{
+    PATIENCE,
+    net::Access::{DualStack, Home, Ipv6Only, NoUdp, Symmetric},
+};
+
+const MESSAGE_BYTES: usize = 1200;
+
+/// At 60 Hz this takes longer than a link needs to change from the relay to a direct path.
+const MESSAGES: usize = 120;
+
+fn message(number: u8) -> Vec<u8> {
+    (0..=u8::MAX).cycle().skip(number.into()).take(MESSAGE_BYTES).collect()
+}
+
+/// Sends until both nodes have received enough, and returns the number of messages sent.
+async fn exchange(url: &str, both_done: &Barrier) -> usize {
+    let mut chain = Chain::join(url).await.unwrap();
+    let mut ticker = time::interval(Duration::from_secs(1) / 60);
+    let mut done = std::pin::pin!(both_done.wait());
+    let (mut sent, mut received) = (0, 0);
+    loop {
+        tokio::select! {
+            _ = &mut done, if received >= MESSAGES => return sent,
+            event = chain.next() => {
+                if let Event::Message { bytes, .. } = event.expect("the node runs") {
+                    assert_eq!(bytes, message(bytes[0]));
+                    received += 1;
+                }
+            }
+            _ = ticker.tick() => {
+                for part in [Part::Tail, Part::Head] {
+                    sent += usize::from(chain.send(part, message(sent as u8)).await.is_ok());
+                }
+            }
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn unreliable_messages_of_1200_bytes_pass_a_path_mtu_of_1280() {
+    let mut hosted = start_service(&[]);
+    let direct = [[Home, Home], [Ipv6Only, DualStack]];
+    let relayed = [[Symmetric, Symmetric], [Ipv6Only, Home], [NoUdp, Home]];
+    let pairs = add_pairs(&mut hosted, &[&direct[..], &relayed].concat());
+    let net = &hosted.net;
+    pairs.iter().flat_map(|it| it.numbers).for_each(|site| net.limit_mtu(site, 1280));
+    concurrently(pairs, Duration::ZERO, |sites| {
+        let both_done = Barrier::new(2);
+        let sent = concurrently([0, 1], Duration::ZERO, |end| {
+            // A thread has the host's network but not its resolver.
+            let is_v6 = matches!(sites.kinds[end], Ipv6Only | DualStack);
+            let host = if is_v6 { format!("[{}]", net.ipv6(1)) } else { net.ip(1).to_string() };
+            let url = format!("emnet://{host}/site{}", sites.numbers[0]);
+            let result = net.host(sites.numbers[end]).within(|| {
+                let runtime = runtime::Builder::new_current_thread().enable_all().build().unwrap();
+                runtime
+                    .block_on(async { time::timeout(PATIENCE, exchange(&url, &both_done)).await })
+            });
+            result.unwrap_or_else(|_| panic!("{:?}: too few messages arrive", sites.kinds))
+        });
+        eprintln!("{:?}: sent {sent:?} until both had {MESSAGES}", sites.kinds);
+        assert!(sent.iter().all(|sent| *sent < 3 * MESSAGES), "most were lost");
+    });
+}

@@ -1,0 +1,177 @@
+//! An `EMNetChain node --json` process, and what it has reported.
+
+use std::{
+    sync::atomic::{AtomicU32, Ordering},
+    time::{Duration, Instant},
+};
+
+use emnetchain::clock;
+use serde_json::Value;
+
+use super::{Sites, can_be_direct, poll};
+use crate::{
+    hosted::Hosted,
+    program,
+    support::net::{Host, SERVICE_NAME},
+    terminal::Terminal,
+};
+
+/// How a link runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Route {
+    Direct,
+    Relayed,
+    Unencrypted,
+}
+
+/// Returns a word that this process has not used before.
+fn unique(prefix: &str) -> String {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    format!("{prefix}{:05}", NEXT.fetch_add(1, Ordering::Relaxed))
+}
+
+/// Returns the URL of a new chain.
+pub(super) fn new_chain() -> String {
+    format!("emnet://{SERVICE_NAME}/{}", unique("chain"))
+}
+
+/// A node with a unique name. It is killed when dropped.
+pub(super) struct Node {
+    pub(super) name: String,
+    pub(super) terminal: Terminal,
+    events: Vec<(Instant, Value)>,
+    bytes_read: usize,
+}
+
+impl Node {
+    /// Starts a node. The arguments begin with the URL.
+    pub(super) fn start(host: &Host, arguments: &[&str]) -> Self {
+        let (name, mut command) = (unique("node"), host.command(program()));
+        command.arg("node").args(arguments).args(["--json", "--stdin", "--name", &name]);
+        Self { name, terminal: Terminal::start(command), events: Vec::new(), bytes_read: 0 }
+    }
+
+    /// Returns its events so far, with their times.
+    pub(super) fn events(&mut self) -> &[(Instant, Value)] {
+        let lines = self.terminal.lines_after(&mut self.bytes_read).into_iter();
+        self.events.extend(lines.filter_map(|(at, line)| Some((at, line.parse().ok()?))));
+        &self.events
+    }
+
+    /// Waits for an event, and returns its time.
+    pub(super) fn wait_for(&mut self, matches: impl Fn(&Value) -> bool) -> Option<Instant> {
+        poll(|| self.events().iter().find(|(_, event)| matches(event)).map(|(at, _)| *at))
+    }
+
+    pub(super) fn wait_joined(&mut self) -> Option<Instant> {
+        self.wait_for(|event| event["event"] == "service" && event["id"].is_string())
+    }
+
+    /// Returns the last of these kinds of event, on one side or on any.
+    fn last(&mut self, kinds: &[&str], part: Option<&str>) -> Option<&(Instant, Value)> {
+        self.events().iter().rfind(|(_, event)| {
+            kinds.iter().any(|kind| event["event"] == *kind)
+                && part.is_none_or(|part| event["part"] == part)
+        })
+    }
+
+    /// Returns the name of a neighbour that is up, and since when it is.
+    pub(super) fn neighbour(&mut self, part: &str) -> Option<(String, Instant)> {
+        let (at, event) = self.last(&["up", "down"], Some(part))?;
+        Some((event["name"].as_str()?.to_owned(), *at))
+    }
+
+    /// Returns how the link runs that changed last.
+    pub(super) fn route(&mut self) -> Option<Route> {
+        let (_, event) = self.last(&["link", "down"], None)?;
+        match (event["path"].as_str()?, event["encrypted"].as_bool()?) {
+            ("direct", true) => Some(Route::Direct),
+            ("relayed", true) => Some(Route::Relayed),
+            (_, false) => Some(Route::Unencrypted),
+            _ => panic!("unknown path: {event}"),
+        }
+    }
+
+    pub(super) fn links_lost(&mut self) -> usize {
+        self.events().iter().filter(|(_, event)| event["event"] == "down").count()
+    }
+
+    /// Broadcasts a new line that ends with this text, and returns it as others print it.
+    pub(super) fn say(&mut self, text: &str) -> String {
+        let line = format!("{}{text}", unique("line"));
+        // If the node has exited, the failure is that nobody hears the line.
+        let _ = self.terminal.try_type_line(&line);
+        format!("{}: {line}", self.name)
+    }
+
+    /// Waits for a line, and returns when it came.
+    pub(super) fn hear(&mut self, line: &str) -> Option<Instant> {
+        self.wait_for(|event| event["text"] == line)
+    }
+}
+
+/// Has each node broadcast one line, and returns when the last node had them all.
+#[track_caller]
+pub(super) fn converse(nodes: &mut [Node], text: &str) -> Instant {
+    let mut last = clock::now();
+    let lines: Vec<_> = nodes.iter_mut().map(|node| node.say(text)).collect();
+    for (index, node) in nodes.iter_mut().enumerate() {
+        for (_, line) in lines.iter().enumerate().filter(|(sender, _)| *sender != index) {
+            let Some(at) = node.hear(line) else { panic!("{} misses {line:.30}", node.name) };
+            last = last.max(at);
+        }
+    }
+    last
+}
+
+/// The two nodes of a chain.
+pub(super) struct Pair {
+    pub(super) sites: Sites,
+    pub(super) nodes: [Node; 2],
+    /// When the second process started.
+    pub(super) started: Instant,
+    /// From then until the first node had its first message, if it ever had.
+    pub(super) first_message: Option<Duration>,
+}
+
+impl Pair {
+    /// Starts one node and, when that has joined, one that has a line to send.
+    pub(super) fn start(hosted: &Hosted, sites: Sites, arguments: &[&str]) -> Self {
+        let mut first = Node::start(hosted.net.host(sites.numbers[0]), arguments);
+        let has_joined = first.wait_joined().is_some();
+        let started = clock::now();
+        let mut second = Node::start(hosted.net.host(sites.numbers[1]), arguments);
+        let line = second.say("");
+        let first_message = has_joined.then(|| first.hear(&line)).flatten().map(|at| at - started);
+        Self { sites, nodes: [first, second], started, first_message }
+    }
+
+    /// Starts a pair on a new chain, and waits until it has the best route for its networks.
+    pub(super) fn link(hosted: &Hosted, sites: Sites) -> Self {
+        let mut pair = Self::start(hosted, sites, &[&new_chain()]);
+        pair.expect_best_route();
+        pair
+    }
+
+    /// Returns the route, if both nodes report the same.
+    pub(super) fn route(&mut self) -> Option<Route> {
+        let [first, second] = self.nodes.each_mut().map(Node::route);
+        first.filter(|_| first == second)
+    }
+
+    pub(super) fn wait_for_route(&mut self, route: Route) -> bool {
+        poll(|| (self.route() == Some(route)).then_some(())).is_some()
+    }
+
+    #[track_caller]
+    pub(super) fn expect_best_route(&mut self) {
+        let kinds = self.sites.kinds;
+        let best = if can_be_direct(kinds) { Route::Direct } else { Route::Relayed };
+        assert!(self.first_message.is_some(), "{kinds:?} do not link");
+        assert!(self.wait_for_route(best), "{kinds:?} are not {best:?}");
+    }
+
+    pub(super) fn links_lost(&mut self) -> usize {
+        self.nodes.iter_mut().map(Node::links_lost).max().unwrap()
+    }
+}
