@@ -112,16 +112,6 @@ impl LinkSocket {
         true
     }
 
-    pub(crate) async fn receive<'a>(&self, buffer: &'a mut [u8]) -> (SocketAddr, &'a [u8]) {
-        loop {
-            if let Ok((count, from)) = self.socket.recv_from(buffer).await {
-                return (SocketAddr::new(from.ip().to_canonical(), from.port()), &buffer[..count]);
-            }
-            // Windows reports here that an earlier datagram did not arrive.
-            tokio::task::yield_now().await;
-        }
-    }
-
     /// Returns the sender, the length of the batch, and the length of its datagrams.
     fn read_batch(&self, buffer: &mut [u8]) -> io::Result<(SocketAddr, usize, usize)> {
         let Some(offload) = self.offload.as_ref().filter(|_| self.coalesces) else {

@@ -66,6 +66,11 @@ struct ControllerState {
     first_packet: u64,
     /// Their bytes in flight. These extend the window, so that they do not block the new path.
     earlier_in_flight: u64,
+    is_paced: bool,
+    /// Whether the library's smoothed round-trip time has caught up with the current path.
+    is_primed: bool,
+    /// When BBR was last seen probing for bandwidth.
+    probed_at: Instant,
 }
 
 impl ControllerState {
@@ -76,6 +81,25 @@ impl ControllerState {
 
     fn window(&self) -> u64 {
         self.inner.window().max(self.floor_window()).saturating_add(self.earlier_in_flight)
+    }
+
+    /// Returns whether BBR has finished a bandwidth probe and not begun the next.
+    ///
+    /// BBR should remember its highest delivery rate for two probes. noq-proto 1.6 ages that filter
+    /// in every round trip between probes, so the estimate decays to whatever loss leaves of it.
+    /// Samples that are marked application-limited do not age it. The first after a probe stay
+    /// unmarked, which ages it once per cycle, as intended.
+    fn is_between_probes(&mut self, now: Instant) -> bool {
+        let metrics = self.inner.metrics();
+        let (Some(pacing), Some(estimate)) = (metrics.pacing_rate, metrics.bandwidth_estimate)
+        else {
+            return false;
+        };
+        // The pacing gain exceeds 1 only in a probe. The estimate is in bits.
+        if pacing > estimate / 8 {
+            self.probed_at = now;
+        }
+        now > self.probed_at + self.min_round_trip.unwrap_or(self.round_trip) / 2
     }
 
     /// Accounts for an acknowledged or lost packet. Returns whether it took the current path.
@@ -102,6 +126,9 @@ impl SharedController {
             in_flight: 0,
             first_packet: 0,
             earlier_in_flight: 0,
+            is_paced: true,
+            is_primed: false,
+            probed_at: now,
         })))
     }
 
@@ -123,8 +150,14 @@ impl SharedController {
         state.inner = state.algorithm.build(now);
         state.floor.breaker = LossBreaker::new(now);
         state.min_round_trip = None;
+        state.is_primed = false;
         state.first_packet = state.next_packet;
         state.earlier_in_flight = state.in_flight;
+    }
+
+    /// Lets a closed connection send its CONNECTION_CLOSE at once: its owner may not wait.
+    pub(super) fn stop_pacing(&self) {
+        self.state().is_paced = false;
     }
 
     /// Returns the algorithm's own congestion window, without the floor.
@@ -171,10 +204,16 @@ impl Controller for SharedController {
         let mut state = self.state();
         if state.settle(packet, bytes) {
             let sample = now.saturating_duration_since(sent);
-            state.min_round_trip = Some(state.min_round_trip.map_or(sample, |min| min.min(sample)));
+            let min = state.min_round_trip.map_or(sample, |min| min.min(sample));
+            state.min_round_trip = Some(min);
             state.round_trip = rtt.get();
             state.floor.breaker.record(false, now);
-            state.inner.on_ack(now, sent, bytes, packet, app_limited, rtt);
+            // BBR takes the smoothed time at its first acknowledgement as the path's minimum. One
+            // that is a guess, or from a shorter path, would keep its window too small for 10 s.
+            state.is_primed = state.is_primed || rtt.get() >= min * 3 / 4;
+            if state.is_primed {
+                state.inner.on_ack(now, sent, bytes, packet, app_limited, rtt);
+            }
         }
     }
 
@@ -184,6 +223,7 @@ impl Controller for SharedController {
         state.earlier_in_flight = state.earlier_in_flight.min(in_flight);
         if last.is_none_or(|packet| packet >= state.first_packet) {
             let in_flight = in_flight - state.earlier_in_flight;
+            let app_limited = state.is_between_probes(now) || app_limited;
             state.inner.on_end_acks(now, in_flight, app_limited, last);
         }
     }
@@ -234,7 +274,10 @@ impl Controller for SharedController {
         let rate = metrics.pacing_rate.unwrap_or_else(|| {
             (metrics.congestion_window as f64 / state.round_trip.as_secs_f64()) as u64
         });
-        if state.floor_rate > rate {
+        if !state.is_paced {
+            // The library does not pace a window of this size.
+            (metrics.pacing_rate, metrics.congestion_window) = (None, 1 << 32);
+        } else if state.floor_rate > rate {
             metrics.pacing_rate = Some(state.floor_rate);
             metrics.send_quantum = None;
         }

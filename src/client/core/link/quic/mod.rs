@@ -14,6 +14,8 @@ mod endpoint;
 mod floor;
 mod identity;
 mod streams;
+#[cfg(test)]
+mod tests;
 mod unreliable;
 
 use std::{
@@ -160,6 +162,7 @@ impl Transport {
         if let Some(acceptor) = self.acceptor.as_ref().filter(|_| !is_known)
             && let Some(connection) = acceptor.accept(bytes, self.options.controller(now), now)
         {
+            self.connections.retain(|connection| !connection.inner.is_closed());
             self.connections.truncate(HANDSHAKES_MAX - 1);
             self.connections.insert(0, connection);
         }
@@ -195,6 +198,9 @@ impl Transport {
         }
         let segments = NonZeroUsize::new(segments_max).unwrap_or(NonZeroUsize::MIN);
         let transmit = self.connections.iter_mut().find_map(|connection| {
+            if connection.inner.is_closed() {
+                connection.controller.stop_pacing();
+            }
             self.buffer.clear();
             connection.inner.poll_transmit(now, segments, &mut self.buffer)
         })?;
@@ -322,9 +328,7 @@ impl Transport {
         {
             if let Event::ConnectionLost { reason } = event {
                 // Anyone can start a handshake and abort it, so a server keeps waiting.
-                if self.acceptor.is_some() && !is_wrong_key(&reason) {
-                    self.connections.remove(at);
-                } else {
+                if self.acceptor.is_none() || is_wrong_key(&reason) {
                     self.select(at);
                     self.end.get_or_insert(reason.into());
                 }
