@@ -27,7 +27,7 @@ fn fuzz_packets_on_the_path_change_nothing() {
     let (mut seen, third) = (Vec::<Flying>::new(), socket(7, Part::Tail));
     for number in 0..150_u8 {
         world.give(0, Input::Broadcast(&[b"secret", &[number][..]].concat()));
-        seen.extend(world.flying.iter().cloned());
+        seen.extend(world.flying.iter().filter(|it| !it.3.is_empty()).cloned());
         for _ in 0..20 {
             let Some((_, to, from, mut bytes)) = chance.pick_any(&seen) else { break };
             let at = chance.below(bytes.len());
