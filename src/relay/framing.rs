@@ -2,7 +2,8 @@
 
 use turn_client_proto::types::{
     channel::ChannelData,
-    stun::message::{BINDING, MessageHeader},
+    message::{ALLOCATE, CHANNEL_BIND, CREATE_PERMISSION, REFRESH, SEND},
+    stun::message::MessageHeader,
 };
 
 /// The longest message. No packet of a link is larger than an Ethernet frame.
@@ -31,7 +32,8 @@ pub(crate) fn is_turn_datagram(datagram: &[u8]) -> bool {
     match channel_length(datagram) {
         Some(length) => (length..=length.next_multiple_of(4)).contains(&datagram.len()),
         None => MessageHeader::from_bytes(datagram).is_ok_and(|header| {
-            !header.get_type().has_method(BINDING) && !header.get_type().is_response()
+            let methods = [ALLOCATE, REFRESH, SEND, CREATE_PERMISSION, CHANNEL_BIND];
+            methods.contains(&header.get_type().method()) && !header.get_type().is_response()
         }),
     }
 }

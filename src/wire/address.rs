@@ -5,7 +5,8 @@
 //!
 //! - *Inside* addresses are only meaningful locally: loopback, private, shared (100.64.0.0/10),
 //!   unique local, link-local and local-use NAT64. Only an inside source may announce them.
-//! - No source may announce port 0, or an unspecified, discard-only, multicast or broadcast address.
+//! - No source may announce port 0, or an unspecified, discard-only, multicast or broadcast
+//!   address.
 //!
 //! An IPv6 address that embeds an IPv4 address (mapped, compatible, NAT64, 6to4) is classified as
 //! the latter.

@@ -1,6 +1,6 @@
 //! The node's protocol logic, as a sans-IO state machine. [`Core::handle`] takes an event and the
-//! current time, [`Core::drive`] returns the actions to perform, and [`Core::poll_timeout`] the next
-//! deadline. Sockets, the clock and randomness are the caller's.
+//! current time, [`Core::drive`] returns the actions to perform, and [`Core::poll_timeout`] the
+//! next deadline. Sockets, the clock and randomness are the caller's.
 //!
 //! Each side of a node is in one of three states, in either protocol:
 //!

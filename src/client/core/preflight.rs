@@ -2,8 +2,8 @@
 //!
 //! A legacy server passes on whatever address a node announces, so the node normally waits a second
 //! for STUN before it falls back to its local address. A service with ICE needs no address. While
-//! STUN is silent, the node therefore asks for HELLO on a connection of its own, to learn which kind
-//! of service it has.
+//! STUN is silent, the node therefore asks for HELLO on a connection of its own, to learn which
+//! kind of service it has.
 
 use std::{
     net::SocketAddr,

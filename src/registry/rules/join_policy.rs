@@ -1,5 +1,6 @@
 //! Access control for chains that an operator has created: a token, a size limit and required
-//! encryption (rule 22). A chain without a policy is created by its first client and is open to all.
+//! encryption (rule 22). A chain without a policy is created by its first client and is open to
+//! all.
 
 use crate::{
     base::{ids::ChainName, limits::TERMS_MAX},

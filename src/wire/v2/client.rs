@@ -172,10 +172,21 @@ pub(crate) struct OfferedRelay<'a> {
     pub(crate) peer: [&'a str; 2],
 }
 
+/// Why an instance offers no relay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RelayRefusal<'a> {
+    Off,
+    /// Any other reason, as the instance names it.
+    Temporary(&'a str),
+}
+
 impl<'a> OfferedRelay<'a> {
-    /// Returns the offer, or the reason for the refusal.
-    fn parse(object: &'a Object) -> Result<Self, &'a str> {
-        let text = |key| object.text(key).ok_or(object.text("why").unwrap_or_default());
+    fn parse(object: &'a Object) -> Result<Self, RelayRefusal<'a>> {
+        let refusal = match object.text("why").unwrap_or_default() {
+            "off" => RelayRefusal::Off,
+            why => RelayRefusal::Temporary(why),
+        };
+        let text = |key| object.text(key).ok_or(refusal);
         Ok(Self {
             udp: strings(object, "udp"),
             tcp: strings(object, "tcp"),
@@ -203,7 +214,7 @@ pub(crate) enum ServerUpdate<'a> {
     /// A neighbour has reported this node, which gets no new link until it responds.
     Probe,
     /// The reply to RELAY: an offer, or the reason for a refusal.
-    Relay { part: Part, link: u64, offer: Result<OfferedRelay<'a>, &'a str> },
+    Relay { part: Part, link: u64, offer: Result<OfferedRelay<'a>, RelayRefusal<'a>> },
     /// The neighbour's description of its end of a link.
     Signal { part: Part, link: u64, data: &'a str },
     /// The neighbour has lost its connection to the service.

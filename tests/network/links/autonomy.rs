@@ -1,6 +1,7 @@
 //! Direct links need no service.
 //!
-//! Tests start in the order of their names. This one comes first, and the others run while it waits.
+//! Tests start in the order of their names. This one comes first, and the others run while it
+//! waits.
 
 use std::{thread, time::Duration};
 

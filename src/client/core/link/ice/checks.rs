@@ -24,8 +24,8 @@ const ADDRESSES_MAX: usize = 16;
 /// Checks whose responses are awaited.
 const REQUESTS_MAX: usize = 64;
 
-/// The sockets are bound to the wildcard address, so the kernel picks each source address. The agent
-/// gets one stand-in per family, which is never sent or signalled.
+/// The sockets are bound to the wildcard address, so the kernel picks each source address. The
+/// agent gets one stand-in per family, which is never sent or signalled.
 const BASES: [SocketAddr; 2] = [
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 1),
     SocketAddr::new(std::net::IpAddr::V6(Ipv6Addr::LOCALHOST), 1),

@@ -23,7 +23,7 @@ pub(crate) use self::state::IceLink;
 use self::{liveness::LinkSilence, scope::LocalNetwork, state::LinkRequest};
 use super::{
     NeighbourLink,
-    quic::{Transport, TransportEnd},
+    quic::{QuicTransport, TransportEnd},
 };
 use crate::{
     base::{ids::Part, sanitise::plain},
@@ -34,7 +34,7 @@ use crate::{
     },
     wire::{
         description::LinkDescription,
-        v2::client::{NodeRequest, OfferedRelay},
+        v2::client::{NodeRequest, OfferedRelay, RelayRefusal},
     },
 };
 
@@ -99,7 +99,7 @@ impl Core {
     pub(in crate::client::core) fn handle_relay_offer(
         &mut self,
         part: Part,
-        offer: Result<OfferedRelay<'_>, &str>,
+        offer: Result<OfferedRelay<'_>, RelayRefusal<'_>>,
     ) {
         let (now, random, local) = (self.now, (self.rng)(), self.local_network(part));
         let (Some(link), Some(local)) = (self.side(part).ice_link(), local) else { return };
@@ -117,7 +117,8 @@ impl Core {
         {
             let (options, seed) = (self.link_options.transport, random_bytes(&mut self.rng));
             let (own, peer) = (&self.identity, remote.identity);
-            link.transport = Some(Transport::new(own, peer, is_client, options, seed, self.now));
+            link.transport =
+                Some(QuicTransport::new(own, peer, is_client, options, seed, self.now));
         }
     }
 
@@ -162,7 +163,7 @@ impl Core {
         let silence = link.poll_silence(now);
         link.send_messages(queue, now);
         link.transmit(now, &mut self.actions);
-        let (cause, loss) = match link.transport.as_ref().and_then(Transport::end) {
+        let (cause, loss) = match link.transport.as_ref().and_then(QuicTransport::end) {
             Some(TransportEnd::Closed { ack }) => {
                 ack.iter().for_each(|count| _ = queue.acknowledge(*count, now));
                 (None, Some(Loss::Left))

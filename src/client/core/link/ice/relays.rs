@@ -15,7 +15,7 @@ use crate::{
     client::core::Action,
     wire::{
         description::{ALLOCATIONS_MAX, LinkDescription, RelayTicket, RelayedCandidate},
-        v2::client::OfferedRelay,
+        v2::client::{OfferedRelay, RelayRefusal},
     },
 };
 
@@ -77,18 +77,18 @@ impl Relays {
     /// Handles the reply to RELAY. Returns whether the description has changed.
     pub(super) fn handle_offer(
         &mut self,
-        offer: Result<OfferedRelay<'_>, &str>,
+        offer: Result<OfferedRelay<'_>, RelayRefusal<'_>>,
         random: u128,
         scope: &AddressScope,
     ) -> bool {
         let offer = match offer {
             Ok(_) if self.ask_at.is_none() => return false,
             Ok(offer) => offer,
-            Err("off") => {
+            Err(RelayRefusal::Off) => {
                 (self.ask_at, self.obstacle) = (None, Some("the service's relay is off".into()));
                 return false;
             }
-            Err(why) => {
+            Err(RelayRefusal::Temporary(why)) => {
                 self.obstacle = Some(format!("the service's relay refuses: {}", plain(why)));
                 return false;
             }

@@ -22,7 +22,7 @@ use crate::{
             Action,
             link::{
                 queue::{ReliableMessage, SendQueue},
-                quic::Transport,
+                quic::QuicTransport,
             },
         },
         event::{LinkPath, PeerInfo},
@@ -53,8 +53,9 @@ pub(super) enum LinkRequest {
 pub(crate) struct IceLink {
     pub(crate) peer: Arc<PeerInfo>,
     pub(super) paths: Paths,
-    /// The head end listens once it has the neighbour's key; the tail end connects once a path works.
-    pub(super) transport: Option<Transport>,
+    /// The head end listens once it has the neighbour's key; the tail end connects once a path
+    /// works.
+    pub(super) transport: Option<QuicTransport>,
     liveness: Liveness,
     /// The path that the application was told; `None` until the link is up.
     pub(super) path: Option<LinkPath>,
@@ -97,7 +98,7 @@ impl IceLink {
     }
 
     pub(crate) fn round_trip(&self) -> Option<Duration> {
-        self.path.and(self.transport.as_ref()).map(Transport::round_trip)
+        self.path.and(self.transport.as_ref()).map(QuicTransport::round_trip)
     }
 
     /// Returns whether the link is up without using the NAT mapping of the announced address.
@@ -277,7 +278,7 @@ impl IceLink {
     }
 
     pub(crate) fn deadlines(&self) -> Vec<Option<Instant>> {
-        let transport = self.transport.as_ref().and_then(Transport::poll_timeout);
+        let transport = self.transport.as_ref().and_then(QuicTransport::poll_timeout);
         let own = [Some(self.liveness.poll_timeout()), self.resend_at, transport];
         self.paths.deadlines().chain(own).collect()
     }

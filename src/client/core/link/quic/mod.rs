@@ -63,7 +63,7 @@ impl TransportOptions {
     }
 }
 
-/// Why a transport ended, other than by [`Transport::close`].
+/// Why a transport ended, other than by [`QuicTransport::close`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum TransportEnd {
     /// The peer closed it, with its last acknowledgement unless it was still in the handshake.
@@ -110,7 +110,7 @@ fn is_wrong_key(error: &ConnectionError) -> bool {
 /// One end of an encrypted link. Call [`Self::poll_transmit`] until it returns `None` after any
 /// other call, including those that read.
 #[derive(Debug)]
-pub(crate) struct Transport {
+pub(crate) struct QuicTransport {
     options: TransportOptions,
     /// Present while a server waits for a handshake to complete.
     acceptor: Option<QuicAcceptor>,
@@ -125,7 +125,7 @@ pub(crate) struct Transport {
     buffer: Vec<u8>,
 }
 
-impl Transport {
+impl QuicTransport {
     /// Creates an end that accepts only the key `peer`. A client starts its handshake at once.
     /// `seed` must be secret and random.
     pub(crate) fn new(

@@ -135,7 +135,8 @@ struct FrameWriter {
 
 impl FrameWriter {
     fn flush(&mut self, connection: &mut Connection) {
-        // A stream that the peer has stopped stays blocked, and the link's delivery timeout ends it.
+        // A stream that the peer has stopped stays blocked, and the link's delivery timeout ends
+        // it.
         if !self.unwritten.is_empty()
             && let Ok(written) = connection.send_stream(self.id).write(&self.unwritten)
         {

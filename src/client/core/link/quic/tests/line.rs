@@ -24,7 +24,7 @@ pub(super) const CLEAN: LineShape =
     LineShape { megabits: 100, delay: ms(25), queue: ms(50), loss_percent: 0 };
 
 pub(super) struct TransportPair {
-    pub(super) ends: [Transport; 2],
+    pub(super) ends: [QuicTransport; 2],
     pub(super) shape: LineShape,
     pub(super) now: Instant,
     /// The packets that each end has sent, if set.
@@ -46,8 +46,8 @@ impl TransportPair {
     pub(super) fn new(own: [IdentityKey; 2], options: TransportOptions, seed: u8) -> Self {
         let now = clock::now();
         let ends = [
-            Transport::new(&own[CLIENT], key(2).public(), true, options, [seed; 32], now),
-            Transport::new(&own[SERVER], key(1).public(), false, options, [!seed; 32], now),
+            QuicTransport::new(&own[CLIENT], key(2).public(), true, options, [seed; 32], now),
+            QuicTransport::new(&own[SERVER], key(1).public(), false, options, [!seed; 32], now),
         ];
         let (in_transit, chance) = (Default::default(), Chance::from_seed(seed.into()));
         let busy_until = [now; 2];
@@ -70,7 +70,7 @@ impl TransportPair {
     }
 
     pub(super) fn establish(&mut self) {
-        self.run_until(|pair| pair.ends.iter().all(Transport::is_established));
+        self.run_until(|pair| pair.ends.iter().all(QuicTransport::is_established));
     }
 
     /// Returns how long it took for `is_done` to hold.

@@ -54,7 +54,7 @@ fn assert_works(pair: &mut TransportPair) {
 fn the_handshake_takes_two_round_trips() {
     let mut pair = unconnected(1);
     assert!(!pair.ends[CLIENT].send_message(&message(0)));
-    let took = pair.run_until(|pair| pair.ends.iter().all(Transport::is_established));
+    let took = pair.run_until(|pair| pair.ends.iter().all(QuicTransport::is_established));
     assert!(took < ms(110), "{took:?}");
     assert!((ms(50)..ms(55)).contains(&pair.ends[SERVER].round_trip()));
 }
@@ -66,12 +66,12 @@ fn a_wrong_key_gets_no_link() {
     pair.run(1000);
     assert_eq!(pair.ends[CLIENT].end(), Some(&failed("the neighbour refused this node's key")));
     assert_eq!(pair.ends[SERVER].end(), Some(&wrong));
-    assert!(!pair.ends.iter().any(Transport::is_established));
+    assert!(!pair.ends.iter().any(QuicTransport::is_established));
 
     let mut pair = TransportPair::new([key(1), key(3)], CUBIC, 1);
     pair.run(1000);
     assert_eq!(pair.ends[CLIENT].end(), Some(&wrong));
-    assert!(!pair.ends.iter().any(Transport::is_established));
+    assert!(!pair.ends.iter().any(QuicTransport::is_established));
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn the_right_key_without_its_secret_gets_no_link() {
         let mut pair = TransportPair::new(keys, CUBIC, 1);
         pair.run(1000);
         assert!(matches!(pair.ends[CLIENT].end(), Some(TransportEnd::Failed(_))));
-        assert!(!pair.ends.iter().any(Transport::is_established));
+        assert!(!pair.ends.iter().any(QuicTransport::is_established));
     }
 }
 
