@@ -164,6 +164,10 @@ impl Registry {
                 let facing = facing.and_then(|facing| self.account_of(facing));
                 let is_one = facing.is_none_or(|facing| facing.word(part.opposite()) == word);
                 require(is_one, "a link has one number", client)?;
+                let is_encrypted =
+                    self.link_transport(client, part).is_none_or(|link| link.is_encrypted);
+                let is_possible = word.is_relayed.is_none() || word.lack.is_none() && is_encrypted;
+                require(is_possible, "only an encrypted link has a reported path", client)?;
                 let is_first = part == Part::Tail && word.lack == Some(UnlinkedReason::First);
                 let asks = !matches!(known.side(part), Side::Open(_)) || is_first || is_probed;
                 require(asks || account.session.is_none(), "a client that listens asks", client)?;

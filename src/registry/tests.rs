@@ -2,9 +2,9 @@
 //! name; `a` owns the sockets `a.head` and `a.tail`. After each line stand the effects, and the
 //! chain as it then is: `a=b` are linked, `a b` are not, `?` marks a socket that asks.
 //!
-//! The scripts of `testscripts/` run under rules version 2, which is frozen, and again under the
-//! newest rules. Those of `testscripts/rules-2/` show what only version 2 does, and those of
-//! `testscripts/rules-3/` raise the rules themselves, often after showing the old behaviour.
+//! The scripts of `testscripts/` run under every rules version. Those of `testscripts/rules-2/`
+//! show what only version 2 does, and those of `rules-3/` and `rules-4/` raise the rules
+//! themselves, often after showing the old behaviour.
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test registry` writes the outputs again; read the difference.
 
@@ -25,6 +25,8 @@ struct Script {
     links: Vec<Serial>,
     /// The last `seq` of a client.
     seq: u64,
+    /// Those of the last command.
+    ice_effects: Vec<IceEffect>,
 }
 
 impl Script {
@@ -37,6 +39,7 @@ impl Script {
             incarnation: 0,
             links: Vec::new(),
             seq: 0,
+            ice_effects: Vec::new(),
         };
         script.start();
         script.apply(Command::Raise { rules });
@@ -56,11 +59,18 @@ impl Script {
 
     fn apply(&mut self, command: Command) -> Applied {
         let at = self.registry.now();
-        self.registry.apply(&Proposal { at, batch: None, commands: vec![command] })
+        let outcome =
+            self.registry.apply_all(&Proposal { at, batch: None, commands: vec![command] });
+        self.ice_effects.extend(outcome.ice_effects);
+        outcome.applied
     }
 
     /// `a.head` is 10.0.0.1:2 and `a.tail` is 10.0.0.1:1; `b` has 10.0.0.2, and so on.
+    /// `refused` is a socket that the address policy has refused.
     fn socket(&mut self, name: &str) -> Socket {
+        if name == "refused" {
+            return Socket::placeholder(0, Part::Head);
+        }
         let (client, part) = name.split_once('.').unwrap_or((name, "x"));
         let number = client.bytes().fold(0_u32, |sum, byte| sum * 26 + u32::from(byte - b'a') + 1);
         let port = match part {
@@ -121,8 +131,9 @@ impl Script {
                     }
                     Message::News(Notification::Partner(partner)) => {
                         let PartnerUpdate { part, ip, link, by, peer } = &**partner;
-                        let key =
-                            peer.as_ref().map(|(_, profile)| format!(" key={:?}", profile.key));
+                        let key = peer.as_ref().map(|(_, Profile { key, has_ice, .. })| {
+                            format!(" key={key:?}{}", if *has_ice { " ice" } else { "" })
+                        });
                         let (part, by, ip) = (part.as_str(), by.as_str(), self.name(ip));
                         let (link, key) = (self.link(*link), key.unwrap_or_default());
                         format!("CONNECT part={part} ip={ip} link={link} why={by}{key}")
@@ -148,9 +159,28 @@ impl Script {
         }
     }
 
+    fn ice_effect(&mut self, effect: &IceEffect) -> String {
+        let what = match effect {
+            IceEffect::Signal(Signal { part, link, data, .. }) => {
+                format!("SIGNAL part={} link={} data={data}", part.as_str(), self.link(*link))
+            }
+            IceEffect::EncryptionRequired(_) => "ENCRYPTION_REQUIRED".to_owned(),
+        };
+        format!("→ {}: {what}\n", self.sessions[&effect.session()])
+    }
+
+    /// Returns a line for each effect of the last command.
+    fn effects(&mut self, applied: &Applied) -> String {
+        let mut text: String = applied.effects.iter().map(|it| self.effect(it) + "\n").collect();
+        for effect in std::mem::take(&mut self.ice_effects) {
+            text += &self.ice_effect(&effect);
+        }
+        text
+    }
+
     /// `sign-in NAME [on=SESSION] [chain=NAME] [token=TEXT] [listed=true] [from=IP] [secret=NAME]
-    /// [seq=N] [key=TEXT] [head=SOCKET] [tail=SOCKET] [probes=yes]`: CONNECT by protocol 2; `seq`
-    /// rises by itself.
+    /// [seq=N] [key=TEXT] [head=SOCKET] [tail=SOCKET] [probes=yes] [ice=yes]`: CONNECT by protocol
+    /// 2; `seq` rises by itself.
     fn sign_in(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<Applied, Box<dyn Error>> {
         let name = args.next_pos().ok_or("whose?")?;
         let session = self.session(args, name);
@@ -164,6 +194,12 @@ impl Script {
         let key = args.take_key("key").unwrap_or_default().to_owned();
         let head = args.take_key("head").map_or(format!("{name}.head"), str::to_owned);
         let tail = args.take_key("tail").map_or(format!("{name}.tail"), str::to_owned);
+        let has_ice = args.take_key("ice").is_some();
+        for (part, suffix) in [(Part::Head, "head"), (Part::Tail, "tail")] {
+            let id = u64::from_be_bytes(secret.0[..8].try_into()?);
+            let placeholder = Socket::placeholder(id, part).endpoint();
+            self.sockets.insert(placeholder, format!("{name}.{suffix}-placeholder"));
+        }
         let request = SignIn {
             session,
             source,
@@ -174,7 +210,7 @@ impl Script {
             tail: TailAddr(self.socket(&tail)),
             secret,
             seq,
-            profile: Profile { key, ..Profile::default() },
+            profile: Profile { key, has_ice, ..Profile::default() },
         };
         let applied = self.apply(Command::SignIn(Box::new(request)));
         if args.take_key("probes").is_some() {
@@ -184,7 +220,8 @@ impl Script {
     }
 
     /// `lose SESSION PART [link=NUMBER]`, for the present link unless another is named;
-    /// `leave SESSION`; `count SESSION`.
+    /// likewise `signal SESSION PART DATA` and `path SESSION PART direct|relayed`; `leave SESSION`;
+    /// `count SESSION`.
     fn talk(
         &mut self,
         what: &str,
@@ -202,11 +239,19 @@ impl Script {
         Ok(self.apply(match what {
             "leave" => Command::Leave { session },
             "count" => Command::Count { session },
+            "signal" => {
+                let data = args.next_pos().ok_or("data?")?.to_owned();
+                Command::Signal(Box::new(Signal::new(session, part, link, data)))
+            }
+            "path" => {
+                let is_relayed = args.next_pos().ok_or("which path?")? == "relayed";
+                Command::ReportPath(PathReport::new(session, part, link, is_relayed))
+            }
             _ => Command::Lose { session, part, link },
         }))
     }
 
-    /// `terms CHAIN [token=TEXT] [max=COUNT] [legacy=no]`; `drop-terms CHAIN`.
+    /// `terms CHAIN [token=TEXT] [max=COUNT] [legacy=no] [encrypted=yes]`; `drop-terms CHAIN`.
     fn terms(
         &mut self,
         what: &str,
@@ -228,6 +273,24 @@ impl Script {
         let Totals { clients, broken_links, .. } = self.registry.totals();
         let abandoned = self.registry.abandoned_clients();
         format!("{clients} clients, {abandoned} abandoned, {broken_links} broken links\n")
+    }
+
+    /// Returns a line for each socket that has a partner.
+    fn transports(&self) -> String {
+        let mut text = String::new();
+        for (serial, record) in self.registry.image().records.iter() {
+            for part in [Part::Tail, Part::Head] {
+                if let Some(client) = record.client()
+                    && let Some(link) = self.registry.link_transport(serial, part)
+                {
+                    let LinkTransport { is_encrypted, is_relayed } = link;
+                    let name = self.name(client.socket(part));
+                    let _ =
+                        writeln!(text, "{name}: encrypted={is_encrypted} relayed={is_relayed:?}");
+                }
+            }
+        }
+        text
     }
 
     fn draw(&self) -> String {
@@ -304,7 +367,7 @@ impl goldenscript::Runner for Script {
                 self.apply(aged(Command::Reconnect { session, source, id, orphan }, &mut args)?)
             }
             "sign-in" => self.sign_in(&mut args)?,
-            "lose" | "leave" | "count" => self.talk(&line.name, &mut args)?,
+            "lose" | "leave" | "count" | "signal" | "path" => self.talk(&line.name, &mut args)?,
             "disconnect" | "half-close" | "delivered" => {
                 let name = args.next_pos().ok_or("which session?")?;
                 let session = self.session(&mut args, name);
@@ -339,6 +402,7 @@ impl goldenscript::Runner for Script {
             "drop-chain" | "keep-abandoned" | "raise" => {
                 self.apply(operator_command(&line.name, args.next_pos().ok_or("operand?")?)?)
             }
+            "transports" => return Ok(self.transports()),
             "totals" => return Ok(self.totals()),
             "policy" => {
                 let policy = settings(*self.registry.policy(), &mut args)?;
@@ -350,7 +414,7 @@ impl goldenscript::Runner for Script {
         self.registry.check()?;
         // Nothing is left to do, so one that begins with the records of this one finds no more.
         Registry::from_image(self.registry.image().clone())?;
-        Ok(applied.effects.iter().map(|effect| self.effect(effect) + "\n").collect())
+        Ok(self.effects(&applied))
     }
 
     fn end_block(&mut self, _: &Block) -> Result<String, Box<dyn Error>> {
@@ -412,10 +476,12 @@ fn run_scripts(folder: &str, rules: Rules) -> usize {
 #[test]
 fn scripts() {
     // One after the other, because an update rewrites the files.
+    assert!(run_scripts(".", Rules::V4) > 80);
     assert!(run_scripts(".", Rules::V3) > 80);
     assert!(run_scripts(".", Rules::FIRST) > 80);
     assert!(run_scripts("rules-2", Rules::FIRST) > 0);
     assert!(run_scripts("rules-3", Rules::FIRST) > 10);
+    assert!(run_scripts("rules-4", Rules::V3) > 5);
 }
 
 #[test]

@@ -166,6 +166,50 @@ pub(super) fn line(message: &impl Serialize) -> Vec<u8> {
 mod tests {
     use super::*;
 
+    fn parse(fields: &str, is_ice_confirmed: bool) -> Result<V2Request, ErrorReply> {
+        let object = serde_json::from_str(&format!("{{{fields}}}")).unwrap();
+        V2Request::parse(&object, AddressPolicy::Auto, [203, 0, 113, 5].into(), is_ice_confirmed)
+    }
+
+    #[test]
+    fn only_a_confirmed_ice_client_gets_a_placeholder() {
+        let head = |head: &str, caps: &str, is_confirmed| {
+            let fields = format!(
+                r#""msg":"CONNECT","head":"{head}","tail":"203.0.113.5:2","seq":1,
+                "secret":"0123456789-_abcdefghij","caps":["{caps}"]"#
+            );
+            match parse(&fields, is_confirmed) {
+                Ok(V2Request::Connect(connect, _)) => connect.head.0.to_string(),
+                other => format!("{:?}", other.unwrap_err().code),
+            }
+        };
+        for refused in ["10.0.0.1:1", "198.51.100.1:1", "0.0.0.0:0", "[100::7]:2"] {
+            assert_eq!(head(refused, "ice", true), "[100::]:2", "{refused}");
+            assert_eq!(head(refused, "ice", false), "BadAddress");
+            assert_eq!(head(refused, "probe", true), "BadAddress");
+        }
+        assert_eq!(head("203.0.113.5:1", "ice", true), "203.0.113.5:1");
+        assert_eq!(["here", "203.0.113.5:2"].map(|it| head(it, "ice", true)), ["BadAddress"; 2]);
+    }
+
+    #[test]
+    fn an_invalid_field_of_a_signal_or_path_is_named() {
+        let signal = |data: &str| format!(r#""msg":"SIGNAL","part":"tail","link":1,"data":{data}"#);
+        let filled = |length| signal(&format!(r#""{}""#, "\\n".repeat(length)));
+        assert!(parse(&filled(SIGNAL_BYTES_MAX), true).is_ok());
+        for (fields, field) in [
+            (filled(SIGNAL_BYTES_MAX + 1), "data"),
+            (signal("7"), "data"),
+            (signal(r#""\u0001""#), "data"),
+            (r#""msg":"SIGNAL","part":"side","link":1,"data":"""#.to_owned(), "part"),
+            (r#""msg":"PATH","part":"head","relayed":true"#.to_owned(), "link"),
+            (r#""msg":"PATH","part":"head","link":1,"relayed":"yes""#.to_owned(), "relayed"),
+        ] {
+            assert_eq!(parse(&fields, true).unwrap_err().field, Some(field), "{fields}");
+            assert_eq!(parse(&fields, false), Ok(V2Request::Basic(ClientMessage::Unknown)));
+        }
+    }
+
     #[test]
     fn unknown_capabilities_and_other_types_are_ignored() {
         let read = |caps: &str| {

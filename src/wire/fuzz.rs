@@ -6,6 +6,7 @@ use super::{
     AddressPolicy, Decoder, Dialect, Object, Value, WireError,
     chain::ConnectRequest,
     emnet,
+    extensions::{self, V2Request},
     object::TEXTS_MAX,
     reflector::{answer, is_reflection},
     repair::ReconnectRequest,
@@ -14,7 +15,7 @@ use super::{
 use crate::{
     base::{
         ids::{ChainName, Endpoint, PeerId, Socket, is_local},
-        limits::{MESSAGE_BYTES_MAX, MESSAGE_DEPTH_MAX, PEER_TEXT_BYTES_MAX},
+        limits::{MESSAGE_BYTES_MAX, MESSAGE_DEPTH_MAX, PEER_TEXT_BYTES_MAX, SIGNAL_BYTES_MAX},
     },
     fuzz::{Chance, Target, pieces},
 };
@@ -188,6 +189,39 @@ fn v2() {
             | ClientMessage::Ping
             | ClientMessage::Status
             | ClientMessage::Unknown => return None,
+        };
+        Some(json.to_string())
+    });
+}
+
+/// An unverified address never gets past the parser, and a forwarded signal fits the recipient's
+/// size limit and arrives unchanged.
+#[test]
+fn ice() {
+    port("ice", Dialect::Json, |object, policy, source| {
+        let json = match V2Request::parse(object, policy, source, true).ok()? {
+            V2Request::Connect(connect, capabilities) => {
+                for socket in [&connect.head.0, &connect.tail.0] {
+                    match socket.is_placeholder() {
+                        true => assert!(capabilities.ice),
+                        false => may_be_told(policy, source, socket),
+                    }
+                }
+                assert_ne!(connect.head.0.endpoint(), connect.tail.0.endpoint());
+                serde_json::json!({
+                    "msg": "CONNECT", "head": connect.head.0.to_string(), "caps": ["ice"],
+                    "tail": connect.tail.0.to_string(), "secret": connect.secret.0, "seq": 1,
+                })
+            }
+            V2Request::Signal { part, link, data } => {
+                let forwarded = extensions::signal(part, link, &data);
+                assert!(data.len() <= SIGNAL_BYTES_MAX && forwarded.len() <= MESSAGE_BYTES_MAX);
+                return Some(String::from_utf8(forwarded).expect("JSON"));
+            }
+            V2Request::Path { part, link, is_relayed } => serde_json::json!({
+                "msg": "PATH", "part": part.as_str(), "link": link, "relayed": is_relayed,
+            }),
+            V2Request::Basic(_) => return None,
         };
         Some(json.to_string())
     });

@@ -13,8 +13,8 @@ use emnetchain::{
         SessionId, Socket, Source, TailAddr,
     },
     registry::{
-        Command, Effect, Message, News, Policy, Profile, Rules, SecretHash, Serial, SignIn, Terms,
-        Then,
+        Command, Effect, Message, News, PathReport, Policy, Profile, Rules, SecretHash, Serial,
+        SignIn, Signal, Terms, Then,
     },
 };
 
@@ -61,6 +61,8 @@ pub(crate) struct Weights {
     joined: u64,
     /// Whether two of three clients speak protocol 2.
     keyed: bool,
+    /// Whether the rules are raised to version 4, and most protocol 2 clients have `ice`.
+    ice: bool,
 }
 
 /// What honest clients and an honest operator do.
@@ -82,6 +84,7 @@ pub(crate) const LIFE: Weights = Weights {
     crowd: false,
     joined: 0,
     keyed: false,
+    ice: false,
 };
 
 /// Everything at once.
@@ -103,6 +106,7 @@ pub(crate) const WILD: Weights = Weights {
     crowd: false,
     joined: 0,
     keyed: false,
+    ice: false,
 };
 
 /// Bounds are hit and times run out.
@@ -129,6 +133,7 @@ pub(crate) const RUNS: Weights = Weights {
     crowd: false,
     joined: 8,
     keyed: false,
+    ice: false,
 };
 
 /// Neighbours that lose each other again and again, with others beside them that do.
@@ -155,6 +160,7 @@ pub(crate) const CROWD: Weights = Weights {
     crowd: true,
     joined: 14,
     keyed: false,
+    ice: false,
 };
 
 /// Clients of protocol 2 beside others: they lose each other, move, and come back with messages of
@@ -165,6 +171,10 @@ pub(crate) const KEYED: Weights =
 /// Mostly clients of protocol 2, whose links flap and whose sessions end, in a small table.
 pub(crate) const CHURN: Weights =
     Weights { disconnect: 24, delivered: 12, flap: 14, policy: 2, mixed: 6, ..KEYED };
+
+/// Clients with and without `ice` that signal, report paths, and join while others lose each other.
+pub(crate) const ICE: Weights =
+    Weights { connect: 40, reconnect: 10, disconnect: 8, flap: 24, policy: 4, ice: true, ..KEYED };
 
 /// SplitMix64: the whole sequence follows from its seed.
 #[derive(Clone, Debug)]
@@ -299,7 +309,8 @@ impl Generator {
     pub(crate) fn step(&mut self) -> Option<Step> {
         if self.raise_at.take_if(|at| *at == self.left).is_some() {
             self.is_raised = true;
-            self.pending.push(Command::Raise { rules: Rules::V3 });
+            let rules = if self.weights.ice { Rules::V4 } else { Rules::V3 };
+            self.pending.push(Command::Raise { rules });
         }
         if let Some(command) = self.pending.pop() {
             return Some(Step { wait_ms: 0, behind_ms: 0, command, rebuild: false });
@@ -315,6 +326,8 @@ impl Generator {
         };
         let command = self.command();
         let command = if self.is_raised { self.extend(command) } else { command };
+        let command =
+            if self.is_raised && self.weights.ice { self.add_ice(command) } else { command };
         let late = wait_ms == 0 && self.random.percent(4);
         let behind_ms = if late { 1 + self.random.below(20_000) } else { 0 };
         Some(Step { wait_ms, behind_ms, command, rebuild: self.random.percent(8) })
@@ -333,6 +346,33 @@ impl Generator {
             self.pending.push(Command::DropChain(ChainName(extra.pick(&["", "blue"]).into())));
         }
         if extra.percent(15) { command.delayed(extra.below(12_000)) } else { command }
+    }
+
+    /// Adds what only rules version 4 has: the capability, placeholders, signals and paths.
+    fn add_ice(&mut self, mut command: Command) -> Command {
+        let extra = &mut self.extra;
+        if let Command::SignIn(request) = &mut command {
+            request.profile.has_ice = extra.percent(80);
+            let (head, tail) = (&mut request.head.0, &mut request.tail.0);
+            for (socket, part) in [(head, Part::Head), (tail, Part::Tail)] {
+                if request.profile.has_ice && extra.percent(15) {
+                    *socket = Socket::placeholder(0, part);
+                }
+            }
+        } else if let Command::SetTerms(terms) = &mut command {
+            terms.requires_encryption = extra.percent(70);
+        }
+        if self.links.is_empty() || extra.percent(40) {
+            return command;
+        }
+        let links: Vec<_> = self.links.iter().map(|(end, link)| (*end, *link)).collect();
+        let ((session, part), link) = extra.pick(&links);
+        let link = if extra.percent(15) { extra.pick(&links).1 } else { link };
+        self.pending.push(match extra.percent(50) {
+            true => Command::Signal(Box::new(Signal::new(session, part, link, "x".to_owned()))),
+            false => Command::ReportPath(PathReport::new(session, part, link, extra.percent(50))),
+        });
+        command
     }
 
     fn command(&mut self) -> Command {
@@ -413,7 +453,7 @@ impl Generator {
             }
         }
         let mut hash = [u8::try_from(secret / 2).expect("few"); 32];
-        hash[31] = u8::try_from(secret).expect("few");
+        hash[7] = u8::try_from(secret).expect("few");
         self.talks.retain(|_, open| *open != session);
         self.talks.insert(person, session);
         self.talked.insert(session);
@@ -472,7 +512,10 @@ impl Generator {
     }
 
     fn connect(&mut self) -> Command {
-        let person = self.random.below(self.people);
+        let mut person = self.random.below(self.people);
+        if self.weights.ice && self.people < 10 && self.random.percent(50) {
+            (person, self.people) = (self.people, self.people + 1);
+        }
         if self.speaks_2(person) {
             return self.sign_in(person);
         }
@@ -610,7 +653,8 @@ impl Generator {
     }
 
     fn policy(&mut self) -> Policy {
-        let crowd = self.weights.crowd;
+        // With short timeouts, a wait of days renews each session's requests 100,000 times.
+        let crowd = self.weights.crowd || self.weights.ice;
         let r = &mut self.random;
         if crowd {
             return Policy {

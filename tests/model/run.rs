@@ -10,8 +10,8 @@ use emnetchain::{
     codec,
     ids::Timestamp,
     registry::{
-        Applied, Command, Effect, Image, LinkedBy, Message, Meta, News, PartnerNews, Proposal,
-        Record, Registry, Serial, Table,
+        Applied, Command, Effect, IceEffect, Image, LinkedBy, Message, Meta, News, PartnerNews,
+        PathReport, Proposal, Record, Registry, Serial, Table,
     },
     storage::{RunningDigest, digest},
 };
@@ -63,13 +63,21 @@ impl Run {
         let commands = vec![step.command.clone()];
         let proposal = Proposal { at, batch: None, commands };
         let before = self.registry.totals().clients;
-        let applied = self.registry.apply(&proposal);
+        let outcome = self.registry.apply_all(&proposal);
+        let applied = outcome.applied.clone();
         let mut expected = self.model.apply(at, &self.in_the_models_words(&step.command));
         self.rename(&applied.effects, &mut expected.effects)?;
         same_effects(&applied.effects, &expected)?;
+        for effect in &mut expected.ice_effects {
+            if let IceEffect::Signal(signal) = effect {
+                signal.link.0 = self.numbers.get(&signal.link.0).copied().unwrap_or_default();
+            }
+        }
+        equal("the model's signals", &outcome.ice_effects, &expected.ice_effects)?;
         equal("the model's deadline", &self.registry.next_deadline(), &self.model.next_deadline())?;
+        let is_refused = matches!(outcome.ice_effects[..], [IceEffect::EncryptionRequired(_)]);
         self.told.see(Seen {
-            command: &step.command,
+            command: if is_refused { &Command::Tick } else { &step.command },
             applied: &applied,
             since,
             now: self.registry.now(),
@@ -81,7 +89,7 @@ impl Run {
             true => self.check()?,
             false => equal("the totals", &self.registry.totals(), &self.model.totals())?,
         }
-        equal("a replica's work", &applied, &self.replica.apply(&proposal))?;
+        equal("a replica's work", &outcome, &self.replica.apply_all(&proposal))?;
         equal("its deadline", &self.registry.next_deadline(), &self.replica.next_deadline())?;
         let changed = self.registry.take_changed();
         self.running.follow(&changed, self.registry.image());
@@ -103,9 +111,16 @@ impl Run {
     /// The model numbers links in its own way.
     fn in_the_models_words(&self, command: &Command) -> Command {
         let mut command = command.clone();
-        if let Command::Lose { link, .. } = &mut command {
+        let rename = |link: &mut Serial| {
             let its = self.numbers.iter().find(|(_, ours)| **ours == link.0);
             link.0 = its.map_or(u64::MAX, |(its, _)| *its);
+        };
+        if let Command::Lose { link, .. } | Command::ReportPath(PathReport { link, .. }) =
+            &mut command
+        {
+            rename(link);
+        } else if let Command::Signal(signal) = &mut command {
+            rename(&mut signal.link);
         }
         command
     }

@@ -70,7 +70,8 @@ fn a_released_cluster_is_upgraded_under_load() {
     eventually("the rules are raised", || {
         operate(Current, &cluster, 2, &["upgrade"]).then_some(())
     });
-    eventually("all apply them", || cluster.ids().all(|id| rules(id) == 3).then_some(()));
+    let newest = emnetchain::registry::Rules::NEWEST.0;
+    eventually("all apply them", || cluster.ids().all(|id| rules(id) == newest).then_some(()));
     rotate_leadership(&cluster, &load);
     // From here on the instance depends on what it has stored under both versions.
     restart_as(&mut cluster, &load, 1, Current);

@@ -57,8 +57,10 @@ impl Registry {
         let are_own =
             |ip: &Socket| [&head.0, &tail.0].iter().any(|own| own.endpoint() == ip.endpoint());
         let partners = partners.map(|partner| partner.filter(|ip| !are_own(ip)));
+        let gap = self.open_gap(chain);
         let serial = self.join((session, source), chain, (head, tail), partners);
         self.send_to_partners(serial, session);
+        self.close_gap(chain, gap, serial);
     }
 
     /// Adds a client to the path. `partners` are those that an id gave to its tail and its head

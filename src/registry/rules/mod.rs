@@ -14,3 +14,4 @@ pub(super) mod run;
 pub(super) mod settle;
 pub(super) mod sign_in;
 pub(super) mod time;
+mod unreachable;

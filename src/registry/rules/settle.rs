@@ -262,7 +262,11 @@ impl Registry {
     }
 
     /// Rule 7: returns until when a hold-down keeps two waiting neighbours apart.
-    fn hold_down_between(&self, left: Serial, right: Serial) -> Option<Timestamp> {
+    pub(in crate::registry) fn hold_down_between(
+        &self,
+        left: Serial,
+        right: Serial,
+    ) -> Option<Timestamp> {
         self.held_down_until(left, Part::Head).max(self.held_down_until(right, Part::Tail))
     }
 

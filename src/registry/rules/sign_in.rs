@@ -138,6 +138,7 @@ impl Registry {
 
     fn join_with(&mut self, request: &SignIn) {
         let SignIn { session, source, chain, head, tail, secret, seq, profile, .. } = request;
+        let gap = self.open_gap(chain);
         let client = self.join((*session, *source), chain, (head, tail), [None, None]);
         self.insert(Record::Account(Box::new(Account {
             client,
@@ -151,6 +152,7 @@ impl Registry {
             probe: ProbeState::default(),
         })));
         self.welcome(client, *session, false);
+        self.close_gap(chain, gap, client);
     }
 
     /// The client has reconnected or moved: it keeps its position and partners, and gets its state

@@ -10,6 +10,7 @@ mod protocol_2;
 mod reflection;
 mod secure;
 mod sessions;
+mod signals;
 
 use std::time::Duration;
 

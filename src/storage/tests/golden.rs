@@ -237,3 +237,34 @@ fn golden_bytes_of_version_3() {
     );
     page.close();
 }
+
+#[test]
+fn golden_bytes_of_version_4() {
+    use crate::registry::{Meta, PathReport, Signal};
+
+    let mut page = crate::base::codec::golden::Page::open("../rules-4/storage.txt");
+    let (part, link) = (crate::base::ids::Part::Tail, Serial(11));
+    let mut request = sign_in();
+    request.profile.has_ice = true;
+    request.head.0 = Socket::placeholder(7, part.opposite());
+    let terms = Box::new(JoinPolicy { requires_encryption: true, ..terms() });
+    for (name, command) in [
+        ("sign-in", Command::SignIn(Box::new(request))),
+        ("set-terms", Command::SetTerms(terms.clone())),
+        ("signal", Command::Signal(Box::new(Signal::new(session(), part, link, "data".into())))),
+        ("report-path", Command::ReportPath(PathReport::new(session(), part, link, true))),
+    ] {
+        assert_eq!(command.rules(), Rules::V4, "{name}");
+        page.holds(&format!("command-{name}"), &command);
+    }
+    let Record::Account(mut account) = account(Some(session())) else { unreachable!("an account") };
+    account.profile.has_ice = true;
+    for (name, path) in [("ice", None), ("direct", Some(false)), ("relayed", Some(true))] {
+        account.tail_word.is_relayed = path;
+        let record = Record::Account(account.clone());
+        page.holds(&format!("record-account-{name}"), &(Serial(300), record));
+    }
+    page.holds("record-terms", &(Serial(300), Record::Terms(terms)));
+    page.holds("meta", &Meta { rules: Rules::V4, ..Meta::default() });
+    page.close();
+}

@@ -3,8 +3,8 @@
 use emnetchain::{
     ids::{Part, SessionId, Source},
     registry::{
-        Effect, Lack, LinkedBy, Message, News, PartnerNews, ProbeState, Profile, Refusal,
-        SecretHash, Serial, SignIn, Then, Why,
+        Effect, IceEffect, Lack, LinkedBy, Message, News, PartnerNews, ProbeState, Profile,
+        Refusal, SecretHash, Serial, SignIn, Then, Why,
     },
 };
 
@@ -17,7 +17,7 @@ pub(super) struct Keyed {
     seq: u64,
     pub(super) session: Option<SessionId>,
     pub(super) probe: ProbeState,
-    profile: Profile,
+    pub(super) profile: Profile,
     /// What it was told last of its tail and its head: a number, and why there is no partner.
     words: [(u64, Option<Lack>); 2],
     /// It has come back, and is told again.
@@ -26,8 +26,7 @@ pub(super) struct Keyed {
 
 impl Model {
     pub(super) fn sign_in(&mut self, request: &SignIn) {
-        let SignIn { session, source, chain, head, tail, secret, seq, .. } = request;
-        let sockets = [tail.0.clone(), head.0.clone()];
+        let SignIn { session, source, chain, secret, seq, .. } = request;
         let by_prefix = self.planted == Planted::SecretsByPrefix;
         let is_its =
             |its: &SecretHash| its == secret || by_prefix && its.0.first() == secret.0.first();
@@ -37,12 +36,19 @@ impl Model {
         if let Some(why) = self.bars(request, known.as_ref().is_some_and(is_connected)) {
             return self.refuse(*session, why); // 22
         }
+        if self.terms.get(chain).is_some_and(|it| it.requires_encryption)
+            && !request.profile.has_ice
+        {
+            return self.ice_effects.push(IceEffect::EncryptionRequired(*session)); // 22
+        }
         let newest = known.as_ref().and_then(|known| known.keyed.as_ref()).map(|it| it.seq);
         let stale = newest.filter(|newest| *seq <= *newest && self.planted != Planted::OldSeqs);
         if let Some(newest) = stale {
             return self.refuse(*session, Refusal::TakenOver { newest });
         }
         let known = known.map(|known| known.name);
+        let request = &self.with_placeholders(request, known); // 26
+        let sockets = [request.tail.0.clone(), request.head.0.clone()];
         if self.listener(*session).is_some_and(|name| Some(name) != known) {
             self.disconnect(*session);
         }
@@ -101,7 +107,7 @@ impl Model {
                 again: false,
             }),
         });
-        self.append(chain, vec![name]);
+        self.place_newcomer(chain, name);
         self.welcome(name, *session, false);
         self.ask_by_connect(name, *session);
     }
@@ -295,7 +301,9 @@ impl Model {
                     let other =
                         self.partner_client(name, part).map(|(other, _)| self.client(other));
                     let peer = other.and_then(|other| {
-                        Some((Serial(other.name), other.keyed.as_ref()?.profile.clone()))
+                        let has_ice = self.has_ice(name) && self.has_ice(other.name); // 26
+                        let profile = other.keyed.as_ref()?.profile.clone();
+                        Some((Serial(other.name), Profile { has_ice, ..profile }))
                     });
                     News::Partner(Box::new(PartnerNews { part, ip, link, by, peer }))
                 }

@@ -7,6 +7,7 @@ mod planted;
 mod room;
 mod rules;
 mod version3;
+mod version4;
 mod view;
 
 pub(crate) use planted::Planted;
@@ -19,7 +20,9 @@ use emnetchain::{
         ChainName, Endpoint, HeadAddr, Incarnation, InstanceId, Part, PeerId, RepairId, SessionId,
         Socket, Source, TailAddr, Timestamp,
     },
-    registry::{Command, Effect, Message, Policy, ProbeState, Refusal, Rules, Terms, Then, Why},
+    registry::{
+        Command, Effect, IceEffect, Message, Policy, ProbeState, Refusal, Rules, Terms, Then, Why,
+    },
 };
 
 /// Tells clients and asks apart; the older one has the lower name.
@@ -142,7 +145,10 @@ pub(crate) struct Model {
     peers: BTreeMap<PeerId, (Name, Source, String, Timestamp)>,
     lives: BTreeMap<InstanceId, Incarnation>,
     terms: BTreeMap<ChainName, Terms>,
+    /// Whether a link is relayed, by its number.
+    paths: BTreeMap<u64, bool>,
     effects: Vec<Effect>,
+    ice_effects: Vec<IceEffect>,
     /// A mistake, for a test of the sequences.
     planted: Planted,
     /// Which two messages, by their places among the effects, make one pair.
@@ -154,6 +160,7 @@ pub(crate) struct Model {
 pub(crate) struct Brought {
     /// In an order that holds for each session.
     pub(crate) effects: Vec<Effect>,
+    pub(crate) ice_effects: Vec<IceEffect>,
     /// The two messages that tell a pair of each other, the first before the second.
     pub(crate) pairs: Vec<(Effect, Effect)>,
 }
@@ -178,7 +185,7 @@ impl Model {
         let effects = std::mem::take(&mut self.effects);
         let pairs = std::mem::take(&mut self.pairs).into_iter();
         let pairs = pairs.map(|(a, b)| (effects[a].clone(), effects[b].clone())).collect();
-        Brought { effects, pairs }
+        Brought { effects, ice_effects: std::mem::take(&mut self.ice_effects), pairs }
     }
 
     /// A model with a mistake.
@@ -338,7 +345,8 @@ impl Model {
                     self.forget(client.name, Why::Expired); // 22
                 }
             }
-            Command::ReportPath(_) | Command::Signal(_) => {}
+            Command::ReportPath(report) => self.report_path(*report),
+            Command::Signal(signal) => self.signal(signal),
             Command::Count { .. } | Command::Found { .. } | Command::Tick => {}
             #[cfg(feature = "rules-3")]
             Command::Mark(_) => {}
@@ -378,7 +386,7 @@ impl Model {
         if let Some(known) = owners.iter().find(same) {
             return self.resume(session, known.name); // 2
         }
-        if self.terms.get(chain).is_some_and(|terms| !terms.takes_legacy) {
+        if self.terms.get(chain).is_some_and(|it| !it.takes_legacy || it.requires_encryption) {
             return self.refuse(session, Refusal::BadToken); // 22
         }
         if owners.is_empty() && !self.room_for_client(source, chain) {
@@ -410,7 +418,7 @@ impl Model {
             links: [0; 2],
             keyed: None,
         });
-        self.append(chain, vec![name]);
+        self.place_newcomer(chain, name);
         self.ask_by_connect(name, session); // 4
         self.tell_partners(name, session);
     }

@@ -49,6 +49,8 @@ pub(crate) enum Planted {
     DoubtsNever,
     /// What is cut off is not split behind a client that asks, however often it is doubted.
     FrontsHold,
+    /// A newcomer always joins at the tip.
+    GapsStay,
     /// A socket that an id gave a partner asks for another one when its client joins.
     JoinersForget,
     /// Clients whose partners went count as lone.
@@ -75,6 +77,8 @@ pub(crate) enum Planted {
     SecretsByPrefix,
     /// The sources of one IPv6 /48 are bounded one by one only.
     SitesUnbounded,
+    /// A signal or a path report counts whatever its link number.
+    StaleSignalsPass,
     /// A session that breaks ends the links of its client.
     SuspectsTear,
     /// Of equal sources the one with the highest address makes room.
@@ -121,6 +125,9 @@ impl Planted {
         Self::ProbedTipsAsk,
         Self::WorkingLinksDoubted,
     ];
+
+    /// Those about what rules version 4 adds.
+    pub(crate) const OF_ICE: [Self; 2] = [Self::GapsStay, Self::StaleSignalsPass];
 
     /// Those about rule 21.
     pub(crate) const OF_SECRETS: [Self; 4] =

@@ -28,6 +28,8 @@ struct ClientView {
     counts_as_first: bool,
     is_abandoned: bool,
     sides: [SideView; 2],
+    /// Whether each link is encrypted, and relayed.
+    transports: [Option<(bool, Option<bool>)>; 2],
     /// Of a client of protocol 2.
     session: Option<Option<SessionId>>,
 }
@@ -115,6 +117,7 @@ impl Model {
             counts_as_first: client.counts_as_first,
             is_abandoned: client.is_abandoned,
             sides: PARTS.map(side),
+            transports: PARTS.map(|part| self.transport(name, part)),
             session: client.keyed.as_ref().map(|keyed| keyed.session),
         }
     }
@@ -205,6 +208,9 @@ fn client_of(registry: &Registry, serial: Serial) -> ClientView {
         counts_as_first: client.is_marked,
         is_abandoned: client.is_abandoned,
         sides: PARTS.map(side),
+        transports: PARTS.map(|part| {
+            registry.link_transport(serial, part).map(|it| (it.is_encrypted, it.is_relayed))
+        }),
         session: registry.account_of(serial).map(|account| account.session),
     }
 }

@@ -13,7 +13,7 @@ mod invariant;
 use std::collections::{BTreeMap, BTreeSet};
 
 use emnetchain::{
-    ids::{ChainName, Endpoint, Part, RepairId, SessionId, Source, Timestamp},
+    ids::{ChainName, Endpoint, Part, RepairId, SessionId, Socket, Source, Timestamp},
     registry::{Applied, Command, Effect, Ended, Message, Note, Policy, SignIn, Then, What, Why},
 };
 
@@ -198,7 +198,7 @@ impl Told {
                 self.invariant_i4_retry(seen, *session, &key)?;
                 self.gone = self.reconnected(seen, key, *session);
             }
-            Command::SignIn(request) => self.gone = self.signed_in(request),
+            Command::SignIn(request) => self.gone = self.signed_in(seen, request),
             Command::Leave { .. } | Command::Lose { .. } => self.touch_talkers(),
             Command::AcceptProbes(_)
             | Command::DropChain(_)
@@ -262,8 +262,14 @@ impl Told {
 
     /// Notes a CONNECT of protocol 2. A legacy client with its sockets is replaced, or has learnt
     /// protocol 2.
-    fn signed_in(&mut self, request: &SignIn) -> Vec<Known> {
-        let sockets = [request.head.0.endpoint(), request.tail.0.endpoint()];
+    fn signed_in(&mut self, seen: Seen<'_>, request: &SignIn) -> Vec<Known> {
+        let id = u64::from_be_bytes(request.secret.0[..8].try_into().expect("eight bytes"));
+        let sockets = [(Part::Head, &request.head.0), (Part::Tail, &request.tail.0)];
+        let sockets = sockets.map(|(part, socket)| {
+            let placeholder = Socket::placeholder(id, part).endpoint();
+            let is_replaced = seen.known.iter().any(|(known, _)| *known == placeholder);
+            if is_replaced { placeholder } else { socket.endpoint() }
+        });
         let gone = self.take_out(|known| sockets.iter().any(|socket| known.owns(*socket)));
         self.talkers.extend(sockets);
         self.touch_talkers();

@@ -4,6 +4,7 @@
 mod churn;
 mod defaults;
 mod joins;
+mod signals;
 
 use std::{
     fs::{self, Permissions},

@@ -1,0 +1,49 @@
+//! Places a newcomer between two neighbours that cannot reach each other (rule 27).
+//!
+//! Behind the tip it would extend the half of the chain that is split off, and might find no path
+//! to the tip either. In the gap it may reach both. No link ends, so no report displaces a client.
+
+use crate::{
+    base::ids::{ChainName, Part},
+    registry::{Cause, LinkedBy, PendingRef, Registry, Serial},
+};
+
+/// Two neighbours that a hold-down separates.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::registry) struct UnreachableGap {
+    earlier: Serial,
+    later: Serial,
+}
+
+impl Registry {
+    /// If the path's last gap is between unreachable neighbours, cuts off the later one and all
+    /// behind it, so that the next client joins in the gap. [`Self::close_gap`] must follow.
+    pub(in crate::registry) fn open_gap(&mut self, chain: &ChainName) -> Option<UnreachableGap> {
+        let known = self.chain(chain).filter(|known| known.doubts > 0)?;
+        let (_, tip) = known.path_ends()?;
+        let (later, Part::Tail) = known.next_request((tip, Part::Head), false)? else {
+            return None;
+        };
+        let earlier = known.neighbour(later, Part::Tail)?;
+        self.ask(PendingRef::Side(earlier, Part::Head))?;
+        self.hold_down_between(earlier, later)?;
+        if !self.has_ice(earlier) && !self.has_ice(later) {
+            return None;
+        }
+        self.cut(chain, later, tip, Cause::Lost);
+        Some(UnreachableGap { earlier, later })
+    }
+
+    /// Reattaches the clients behind the newcomer. Its tail is linked first, as in any other join.
+    pub(in crate::registry) fn close_gap(
+        &mut self,
+        chain: &ChainName,
+        gap: Option<UnreachableGap>,
+        newcomer: Serial,
+    ) {
+        let Some(UnreachableGap { earlier, later }) = gap else { return };
+        let head = PendingRef::Side(earlier, Part::Head);
+        self.engage(head, PendingRef::Side(newcomer, Part::Tail), LinkedBy::Join);
+        self.put_back(chain, later);
+    }
+}
