@@ -30,7 +30,7 @@ use crate::{
     config::Config,
     ops::{Running, counters, http::HttpSources, readiness::ReadinessMonitor},
     platform::console::Exit,
-    registry::{Outcome, Rules},
+    registry::{ApplyOutcome, Rules},
     server::{Outbox, Phase},
     storage::{Stores, fault},
     telemetry::metrics::Metrics,
@@ -133,7 +133,7 @@ impl Instance {
 /// Opens the data directory on a blocking thread, because it may need reading, checking and repair.
 async fn open_stores(
     config: &Config,
-    outcomes: mpsc::Sender<Outcome>,
+    outcomes: mpsc::Sender<ApplyOutcome>,
     metrics: &Metrics,
     faults: &fault::FaultReporter,
 ) -> Result<Stores, Exit> {

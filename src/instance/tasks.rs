@@ -19,7 +19,7 @@ use crate::{
         Readiness, counters, gauges,
         http::{HttpServer, HttpSources},
     },
-    registry::Outcome,
+    registry::ApplyOutcome,
     server::Outbox,
     storage::fault,
     telemetry::metrics::Metrics,
@@ -101,11 +101,11 @@ pub(super) async fn shed_clients(
 
 /// Delivers the effects of applied entries to the sessions, in order, and counts their events.
 pub(super) async fn dispatch(
-    mut effects: mpsc::Receiver<Outcome>,
+    mut effects: mpsc::Receiver<ApplyOutcome>,
     outbox: Arc<Outbox>,
     metrics: Metrics,
 ) -> String {
-    while let Some(Outcome { applied, ice_effects }) = effects.recv().await {
+    while let Some(ApplyOutcome { applied, ice_effects }) = effects.recv().await {
         counters::count(&applied.notes, &metrics);
         outbox.dispatch(&applied.effects);
         outbox.dispatch_ice(&ice_effects);

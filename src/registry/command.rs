@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{JoinPolicy, PathReport, Policy, Rules, Serial, SignIn, Signal};
+use super::{JoinPolicy, LinkSignal, PathReport, Policy, Rules, Serial, SignIn};
 use crate::base::ids::{
     ChainName, HeadAddr, HistoryId, Incarnation, InstanceId, OrphanAddr, Part, PeerId, RepairId,
     SessionId, Source, TailAddr, Timestamp,
@@ -158,7 +158,7 @@ pub enum Command {
     DropChain(ChainName),
     /// Protocol 2's SIGNAL: forward data to the partner of a link.
     #[serde(with = "crate::base::codec::Only::<4>")]
-    Signal(Box<Signal>),
+    Signal(Box<LinkSignal>),
     /// Protocol 2's PATH: record whether a link is relayed.
     #[serde(with = "crate::base::codec::Only::<4>")]
     ReportPath(PathReport),

@@ -10,7 +10,7 @@ use crate::base::ids::{Part, SessionId};
 /// A SIGNAL at one end of a link: the sender's in a command, the recipient's in an effect.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Signal {
+pub struct LinkSignal {
     /// The session of that end.
     pub session: SessionId,
     /// Its socket.
@@ -21,7 +21,7 @@ pub struct Signal {
     pub data: String,
 }
 
-impl Signal {
+impl LinkSignal {
     /// Creates a signal.
     pub fn new(session: SessionId, part: Part, link: Serial, data: String) -> Self {
         Self { session, part, link, data }
@@ -29,7 +29,7 @@ impl Signal {
 }
 
 /// Omits the data, which holds ICE and relay credentials.
-impl fmt::Debug for Signal {
+impl fmt::Debug for LinkSignal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { session, part, link, data } = self;
         write!(f, "Signal({session}, {part:?}, {link:?}, {} bytes)", data.len())
@@ -72,7 +72,7 @@ pub struct LinkTransport {
 /// grow.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Outcome {
+pub struct ApplyOutcome {
     /// The verdict, the events and the other effects.
     pub applied: Applied,
     /// Executed after [`Applied::effects`], so that no signal overtakes its link's introduction.
@@ -84,7 +84,7 @@ pub struct Outcome {
 #[non_exhaustive]
 pub enum IceEffect {
     /// Deliver a signal from the partner.
-    Signal(Signal),
+    Signal(LinkSignal),
     /// Refuse a CONNECT without the capability, because its chain requires encryption.
     EncryptionRequired(SessionId),
 }
@@ -93,7 +93,9 @@ impl IceEffect {
     /// Returns the session that it concerns.
     pub fn session(&self) -> SessionId {
         match self {
-            Self::Signal(Signal { session, .. }) | Self::EncryptionRequired(session) => *session,
+            Self::Signal(LinkSignal { session, .. }) | Self::EncryptionRequired(session) => {
+                *session
+            }
         }
     }
 }

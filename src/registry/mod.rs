@@ -1,7 +1,7 @@
 //! The replicated state machine: chains, links and repairs.
 //!
 //! A [`Registry`] changes only through [`Registry::apply_all`], one [`Proposal`] at a time. Its
-//! [`Outcome`] holds messages for sessions ([`Effect`]) and what happened ([`RegistryEvent`]).
+//! [`ApplyOutcome`] holds messages for sessions ([`Effect`]) and what happened ([`RegistryEvent`]).
 //! It uses no IO, clock, randomness or hash order, so replicas that apply the same log are
 //! identical bit for bit.
 //!
@@ -66,7 +66,7 @@ pub use effect::{
     AfterSend, Applied, Asked, Cause, CloseReason, Effect, Ended, EventKind, Forgotten, LinkedBy,
     Message, Notification, PartnerUpdate, Refusal, RegistryEvent, Verdict,
 };
-pub use ice::{IceEffect, LinkTransport, Outcome, PathReport, Signal};
+pub use ice::{ApplyOutcome, IceEffect, LinkSignal, LinkTransport, PathReport};
 pub use invariant::Violation;
 pub use policy::{JoinPolicy, Policy, Rules};
 pub use query::event_log::{Event, EventLog, RegistryAndLog};
@@ -170,7 +170,7 @@ impl Registry {
     }
 
     /// Applies one proposal. Deterministic: equal registries stay equal.
-    pub fn apply_all(&mut self, proposal: &Proposal) -> Outcome {
+    pub fn apply_all(&mut self, proposal: &Proposal) -> ApplyOutcome {
         // Most commands send to a newcomer and its neighbour.
         self.applied.effects.reserve(2 * proposal.commands.len());
         self.applied.notes.reserve(2 * proposal.commands.len());
@@ -187,7 +187,7 @@ impl Registry {
         self.index.rank_changed();
         self.applied.verdict = verdict;
         let ice_effects = std::mem::take(&mut self.ice_effects);
-        Outcome { applied: std::mem::take(&mut self.applied), ice_effects }
+        ApplyOutcome { applied: std::mem::take(&mut self.applied), ice_effects }
     }
 
     /// Returns the records that changed since the last call, each as it was before; `None` stands

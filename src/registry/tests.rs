@@ -161,7 +161,7 @@ impl Script {
 
     fn ice_effect(&mut self, effect: &IceEffect) -> String {
         let what = match effect {
-            IceEffect::Signal(Signal { part, link, data, .. }) => {
+            IceEffect::Signal(LinkSignal { part, link, data, .. }) => {
                 format!("SIGNAL part={} link={} data={data}", part.as_str(), self.link(*link))
             }
             IceEffect::EncryptionRequired(_) => "ENCRYPTION_REQUIRED".to_owned(),
@@ -241,7 +241,7 @@ impl Script {
             "count" => Command::Count { session },
             "signal" => {
                 let data = args.next_pos().ok_or("data?")?.to_owned();
-                Command::Signal(Box::new(Signal::new(session, part, link, data)))
+                Command::Signal(Box::new(LinkSignal::new(session, part, link, data)))
             }
             "path" => {
                 let is_relayed = args.next_pos().ok_or("which path?")? == "relayed";

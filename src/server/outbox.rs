@@ -23,7 +23,7 @@ use super::{
 use crate::{
     base::ids::{Incarnation, InstanceId, SessionId},
     net::sequence_map::SequenceMap,
-    registry::{AfterSend, Effect, IceEffect, Message, Notification, Rules, Signal},
+    registry::{AfterSend, Effect, IceEffect, LinkSignal, Message, Notification, Rules},
     telemetry::metrics::Metrics,
     wire::extensions::{self, ENCRYPTION_REQUIRED},
 };
@@ -144,7 +144,7 @@ impl Outbox {
                     self.metrics.v2_signals.with_label_values(&["slow_reader"]).inc();
                     continue;
                 }
-                IceEffect::Signal(Signal { part, link, data, .. }) => {
+                IceEffect::Signal(LinkSignal { part, link, data, .. }) => {
                     self.metrics.v2_signals.with_label_values(&["delivered"]).inc();
                     connection.send(&extensions::signal(*part, link.0, data), AfterSend::Stay)
                 }

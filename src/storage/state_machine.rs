@@ -41,7 +41,7 @@ use crate::{
         ids::{InstanceId, Timestamp},
         runtime::spawn_blocking,
     },
-    registry::{Applied, Command, Image, Outcome, Registry, Rules, Verdict},
+    registry::{Applied, ApplyOutcome, Command, Image, Registry, Rules, Verdict},
     storage::raft_types::{Entry, LogId, Membership, SnapshotMeta, TypeConfig},
     telemetry::metrics::Metrics,
 };
@@ -89,7 +89,7 @@ pub struct StateMachine {
     /// counted it.
     counted_through: Option<u64>,
     /// If set, takes the place of [`StateMachineOptions::effects`].
-    outcomes: Option<mpsc::Sender<Outcome>>,
+    outcomes: Option<mpsc::Sender<ApplyOutcome>>,
     options: StateMachineOptions,
 }
 
@@ -159,9 +159,9 @@ impl StateMachine {
         check_rules(lock(&self.replica).registry.rules(), newest)
     }
 
-    /// Sends each entry's whole [`Outcome`] to `outcomes`, instead of a part of it to
+    /// Sends each entry's whole [`ApplyOutcome`] to `outcomes`, instead of a part of it to
     /// [`StateMachineOptions::effects`]. An instance that serves `ice` clients needs this.
-    pub fn send_outcomes_to(&mut self, outcomes: mpsc::Sender<Outcome>) {
+    pub fn send_outcomes_to(&mut self, outcomes: mpsc::Sender<ApplyOutcome>) {
         self.outcomes = Some(outcomes);
     }
 
@@ -186,7 +186,7 @@ impl StateMachine {
         }
         let verdict = outcome.applied.verdict;
         self.options.metrics.raft_applied_index.set(gauge(log_id));
-        let Outcome { applied, ice_effects } = &outcome;
+        let ApplyOutcome { applied, ice_effects } = &outcome;
         if !(applied.effects.is_empty() && applied.notes.is_empty() && ice_effects.is_empty()) {
             // Without a receiver the instance is shutting down; clients get the missed responses
             // when they reconnect.
@@ -199,7 +199,7 @@ impl StateMachine {
     }
 
     /// Does the part that needs the lock.
-    fn advance(&mut self, entry: Entry) -> Outcome {
+    fn advance(&mut self, entry: Entry) -> ApplyOutcome {
         let mut replica = lock(&self.replica);
         let Replica { registry, at, history, points, unsaved, applied_at } = &mut *replica;
         let index = entry.log_id.index;
@@ -344,16 +344,20 @@ pub(super) fn check_entry(entry: &Entry, newest: Rules) -> Result<(), Newer> {
 }
 
 /// Applies an entry to a registry that stands at the one before it.
-pub(super) fn apply_to(registry: &mut Registry, at: &mut SnapshotMeta, entry: Entry) -> Outcome {
+pub(super) fn apply_to(
+    registry: &mut Registry,
+    at: &mut SnapshotMeta,
+    entry: Entry,
+) -> ApplyOutcome {
     at.last_log_id = Some(entry.log_id);
     match entry.payload {
-        EntryPayload::Blank => Outcome::default(),
+        EntryPayload::Blank => ApplyOutcome::default(),
         EntryPayload::Normal(proposal) => registry.apply_all(&proposal),
         EntryPayload::Membership(members) => {
             let named = members.nodes().map(|(id, member)| (InstanceId(*id), member.store));
             registry.members_changed(entry.log_id.index, named);
             at.last_membership = Membership::new(Some(entry.log_id), members);
-            Outcome::default()
+            ApplyOutcome::default()
         }
     }
 }

@@ -221,6 +221,9 @@ fn ice() {
             V2Request::Path { part, link, is_relayed } => serde_json::json!({
                 "msg": "PATH", "part": part.as_str(), "link": link, "relayed": is_relayed,
             }),
+            V2Request::Relay { part, link } => {
+                serde_json::json!({"msg": "RELAY", "part": part.as_str(), "link": link})
+            }
             V2Request::Basic(_) => return None,
         };
         Some(json.to_string())

@@ -13,8 +13,8 @@ use emnetchain::{
         SessionId, Socket, Source, TailAddr,
     },
     registry::{
-        Command, Effect, Message, News, PathReport, Policy, Profile, Rules, SecretHash, Serial,
-        SignIn, Signal, Terms, Then,
+        Command, Effect, LinkSignal, Message, News, PathReport, Policy, Profile, Rules, SecretHash,
+        Serial, SignIn, Terms, Then,
     },
 };
 
@@ -369,7 +369,7 @@ impl Generator {
         let ((session, part), link) = extra.pick(&links);
         let link = if extra.percent(15) { extra.pick(&links).1 } else { link };
         self.pending.push(match extra.percent(50) {
-            true => Command::Signal(Box::new(Signal::new(session, part, link, "x".to_owned()))),
+            true => Command::Signal(Box::new(LinkSignal::new(session, part, link, "x".to_owned()))),
             false => Command::ReportPath(PathReport::new(session, part, link, extra.percent(50))),
         });
         command

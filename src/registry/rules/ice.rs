@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use crate::{
     base::ids::{Part, SessionId, Socket},
-    registry::{IceEffect, LinkTransport, PathReport, Registry, Serial, SignIn, Signal},
+    registry::{IceEffect, LinkSignal, LinkTransport, PathReport, Registry, Serial, SignIn},
 };
 
 impl Registry {
@@ -61,11 +61,11 @@ impl Registry {
     }
 
     /// Forwards a signal to the partner's session. Nothing is stored: clients resend.
-    pub(in crate::registry) fn signal(&mut self, signal: &Signal) {
-        let Signal { session, part, link, data } = signal;
+    pub(in crate::registry) fn signal(&mut self, signal: &LinkSignal) {
+        let LinkSignal { session, part, link, data } = signal;
         let Some([_, partner]) = self.ice_link(*session, *part, *link) else { return };
         let Some(session) = self.session_of(partner) else { return };
-        let signal = Signal::new(session, part.opposite(), *link, data.clone());
+        let signal = LinkSignal::new(session, part.opposite(), *link, data.clone());
         self.ice_effects.push(IceEffect::Signal(signal));
     }
 

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     base::limits::{SIGNAL_BURST, SIGNAL_BYTES_MAX, SIGNAL_INTERVAL},
-    registry::{IceEffect, Rules, Serial, Signal},
+    registry::{IceEffect, LinkSignal, Rules, Serial},
 };
 
 const SIGNAL: &str = r#"{"msg":"SIGNAL","part":"tail","link":5,"data":"x"}"#;
@@ -48,7 +48,7 @@ async fn signals_beyond_their_burst_are_dropped() {
     let (mut client, session) = ice_client(&mut bench).await;
     let (began, sent) = (clock::now(), SIGNAL_BURST + 10);
     client.say(&(SIGNAL.repeat(sent as usize) + STATUS)).await;
-    let expected = Signal::new(session, Part::Tail, Serial(5), "x".to_owned());
+    let expected = LinkSignal::new(session, Part::Tail, Serial(5), "x".to_owned());
     let mut accepted = 0;
     while let Command::Signal(signal) = bench.command().await {
         assert_eq!(*signal, expected);
@@ -65,7 +65,7 @@ async fn signals_cannot_end_the_session_of_a_slow_reader() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut client, session) = ice_client(&mut bench).await;
     let data = "x".repeat(SIGNAL_BYTES_MAX);
-    let effect = [IceEffect::Signal(Signal::new(session, Part::Head, Serial(5), data.clone()))];
+    let effect = [IceEffect::Signal(LinkSignal::new(session, Part::Head, Serial(5), data.clone()))];
     let is_full = (0..50_000).any(|_| {
         bench.outbox.dispatch_ice(&effect);
         signals(&bench, "slow_reader") >= 20

@@ -39,7 +39,7 @@ use crate::{
     },
     net::directory::Route,
     registry::{
-        AfterSend, CloseReason, Command, PathReport, Rules, Serial, Signal,
+        AfterSend, CloseReason, Command, LinkSignal, PathReport, Rules, Serial,
         queue::{Claim, Queued},
     },
     wire::{
@@ -318,7 +318,7 @@ impl Session {
                     return Next::Continue;
                 }
                 self.server.metrics.v2_signals.with_label_values(&["accepted"]).inc();
-                Command::Signal(Box::new(Signal::new(session, part, Serial(link), data)))
+                Command::Signal(Box::new(LinkSignal::new(session, part, Serial(link), data)))
             }
             Ok(V2Request::Path { part, link, is_relayed }) => {
                 let path = if is_relayed { "relayed" } else { "direct" };

@@ -240,10 +240,10 @@ fn golden_bytes_of_version_3() {
 
 #[test]
 fn golden_bytes_of_version_4() {
-    use crate::registry::{Meta, PathReport, Signal};
+    use crate::registry::{LinkSignal, Meta, PathReport};
 
     let mut page = crate::base::codec::golden::Page::open("../rules-4/storage.txt");
-    let (part, link) = (crate::base::ids::Part::Tail, Serial(11));
+    let (part, link) = (Part::Tail, Serial(11));
     let mut request = sign_in();
     request.profile.has_ice = true;
     request.head.0 = Socket::placeholder(7, part.opposite());
@@ -251,7 +251,10 @@ fn golden_bytes_of_version_4() {
     for (name, command) in [
         ("sign-in", Command::SignIn(Box::new(request))),
         ("set-terms", Command::SetTerms(terms.clone())),
-        ("signal", Command::Signal(Box::new(Signal::new(session(), part, link, "data".into())))),
+        (
+            "signal",
+            Command::Signal(Box::new(LinkSignal::new(session(), part, link, "data".into()))),
+        ),
         ("report-path", Command::ReportPath(PathReport::new(session(), part, link, true))),
     ] {
         assert_eq!(command.rules(), Rules::V4, "{name}");

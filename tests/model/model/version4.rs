@@ -2,7 +2,7 @@
 
 use emnetchain::{
     ids::{ChainName, Part, SessionId, Socket},
-    registry::{IceEffect, PathReport, SignIn, Signal},
+    registry::{IceEffect, LinkSignal, PathReport, SignIn},
 };
 
 use super::{Model, Name, Partner, Planted, at, owns_any};
@@ -45,10 +45,10 @@ impl Model {
         self.ice_partner(name, part).filter(|_| is_current)
     }
 
-    pub(super) fn signal(&mut self, signal: &Signal) {
-        let Signal { session, part, link, data, .. } = signal;
+    pub(super) fn signal(&mut self, signal: &LinkSignal) {
+        let LinkSignal { session, part, link, data, .. } = signal;
         let recipient = self.ice_link(*session, *part, link.0).and_then(|it| self.listens(it));
-        let signal = recipient.map(|to| Signal::new(to, part.opposite(), *link, data.clone()));
+        let signal = recipient.map(|to| LinkSignal::new(to, part.opposite(), *link, data.clone()));
         self.ice_effects.extend(signal.map(IceEffect::Signal));
     }
 

@@ -8,7 +8,8 @@ use crate::{
     base::ids::{ChainName, Incarnation, InstanceId, SessionId, Source, Timestamp},
     client::core::Input,
     registry::{
-        Command, Effect, IceEffect, Outcome, Proposal, Registry, Rules, Serial, Signal, Then, Why,
+        ApplyOutcome, Command, Effect, IceEffect, LinkSignal, Proposal, Registry, Rules, Serial,
+        Then, Why,
     },
     server::{encode, refused, released, sign_in},
     wire::{
@@ -48,7 +49,7 @@ impl Instance {
     }
 
     fn apply(&mut self, command: Command) -> Vec<Answer> {
-        let Outcome { applied, ice_effects, .. } = self.registry.apply_all(&Proposal {
+        let ApplyOutcome { applied, ice_effects, .. } = self.registry.apply_all(&Proposal {
             at: self.now,
             batch: None,
             commands: vec![command],
@@ -81,7 +82,7 @@ impl Instance {
             }
         }
         for effect in ice_effects {
-            if let IceEffect::Signal(Signal { session, part, link, data, .. }) = effect
+            if let IceEffect::Signal(LinkSignal { session, part, link, data, .. }) = effect
                 && let Some(open) = self.open.get(&session)
             {
                 answers.push(received(*open, &extensions::signal(part, link.0, &data)));
@@ -140,7 +141,7 @@ impl Service for Instance {
                 return answers;
             }
             V2Request::Signal { part, link, data } => {
-                let signal = Signal::new(session, part, Serial(link), data);
+                let signal = LinkSignal::new(session, part, Serial(link), data);
                 return self.apply(Command::Signal(Box::new(signal)));
             }
             V2Request::Basic(message) => message,
