@@ -6,6 +6,7 @@
 
 mod autonomy;
 mod chains;
+mod coturn;
 mod matrix;
 mod mtu;
 mod node;
