@@ -26,7 +26,7 @@ ENV EMNETCHAIN_CHAIN_ADDR=[::]:8081 \
     EMNETCHAIN_UDP_ADDR=[::]:3478 \
     EMNETCHAIN_HTTP_ADDR=[::]:9180 \
     EMNETCHAIN_DATA_DIR=/data/emnetchain
-# Chain server, repair server, EMUDP and STUN, raft, HTTP.
+# Chain server and relay, repair server, STUN and relay, raft, HTTP.
 EXPOSE 8081 8080 3478/udp 7000 9180
 VOLUME /data
 HEALTHCHECK --interval=10s --timeout=3s --start-period=60s \

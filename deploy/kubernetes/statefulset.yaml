@@ -68,6 +68,8 @@ spec:
               value: "20000"
             - name: EMNETCHAIN_PEERS_MAX
               value: "20000"
+            - name: EMNETCHAIN_RELAY_ALLOCATIONS_MAX
+              value: "1000"
           ports:
             - {name: chain, containerPort: 8081}
             - {name: repair, containerPort: 8080}
@@ -98,6 +100,7 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
+            - {name: relay, mountPath: /relay, readOnly: true}
             # File by file, so that a container sees no key but its own.
             - {name: tls, mountPath: /tls/ca.pem, subPath: ca.pem, readOnly: true}
             - name: tls
@@ -111,6 +114,9 @@ spec:
       volumes:
         - name: tmp
           emptyDir: {}
+        # A configuration file for each pod, with the address of its relay; see README.md.
+        - name: relay
+          configMap: {name: emnetchain-relay, optional: true}
         - name: tls
           secret: {secretName: emnetchain-raft-tls, defaultMode: 0400}
   volumeClaimTemplates:

@@ -34,7 +34,8 @@ fn every_variable_is_one_of_the_configuration() {
     for (name, text) in pages() {
         for word in words(&text, "EMNETCHAIN_") {
             let key = word.strip_prefix("EMNETCHAIN_").unwrap().to_lowercase();
-            assert!(Config::key(&key).is_some(), "{name}: there is no {word}");
+            let is_known = key == "config" || Config::key(&key).is_some();
+            assert!(is_known, "{name}: there is no {word}");
             count += 1;
         }
     }

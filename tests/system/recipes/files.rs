@@ -42,8 +42,14 @@ pub(crate) fn commands(page: &str, heading: &str) -> Vec<String> {
 }
 
 pub(crate) fn yaml(path: &Path) -> Value {
+    let [document] = yaml_documents(path).try_into().expect("one document");
+    document
+}
+
+pub(crate) fn yaml_documents(path: &Path) -> Vec<Value> {
     require(&["python3"]);
-    let convert = "import json, sys, yaml; print(json.dumps(yaml.safe_load(open(sys.argv[1]))))";
+    let convert =
+        "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(open(sys.argv[1])))))";
     serde_json::from_str(&succeed(Command::new("python3").args(["-c", convert]).arg(path))).unwrap()
 }
 

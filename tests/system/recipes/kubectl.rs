@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{
-    files::{commands, items, repository, text, yaml},
+    files::{commands, items, repository, text, yaml, yaml_documents},
     pods::{StatefulSet, copy_all, user},
     process::{Process, shell},
 };
@@ -21,12 +21,20 @@ pub(crate) struct Operator {
     cluster: String,
     /// The manifest of the maintenance pod, while that exists.
     maintenance: Value,
+    /// The Services of `kubectl apply -f`.
+    pub(crate) services: Vec<Value>,
 }
 
 impl Operator {
     pub(crate) fn new() -> Self {
         let (set, workdir) = (StatefulSet::new(), TempDir::new().unwrap());
-        Self { set, workdir, cluster: String::new(), maintenance: Value::Null }
+        Self {
+            set,
+            workdir,
+            cluster: String::new(),
+            maintenance: Value::Null,
+            services: Vec::new(),
+        }
     }
 
     /// Runs the commands of a section. Each must succeed.
@@ -53,6 +61,7 @@ impl Operator {
             ["create", "secret", "generic", name, ref files @ ..] => {
                 self.create_secret(name, files)
             }
+            ["create", "configmap", name, ref literals @ ..] => self.create_config(name, literals),
             ["delete", "secret", name] => fs::remove_dir_all(self.set.storage(name)).unwrap(),
             ["apply", "-k", dir] => {
                 let dir = repository().join(dir);
@@ -66,14 +75,9 @@ impl Operator {
             }
             ["set", "env", SET, ref variables @ ..] => self.set_env(variables),
             ["rollout", "status", SET] => self.set.wait_ready(),
-            ["rollout", "restart", SET] => {
-                for ordinal in self.set.pods.keys().rev().copied().collect::<Vec<_>>() {
-                    self.set.pods.remove(&ordinal).unwrap().process.stop();
-                    self.set.wait_ready();
-                }
-            }
+            ["rollout", "restart", SET] => self.restart_pods(),
             ["wait", "--for=delete", ..] => assert!(self.set.pods.is_empty()),
-            ["apply", "-f", file] => self.maintenance = yaml(&repository().join(file)),
+            ["apply", "-f", file] => self.apply(file),
             ["wait", "--for=condition=Ready", pod, _timeout] => {
                 assert_eq!(pod.strip_prefix("pod/"), self.maintenance["metadata"]["name"].as_str());
             }
@@ -89,6 +93,23 @@ impl Operator {
         }
         self.set.reconcile();
         String::new()
+    }
+
+    fn apply(&mut self, file: &str) {
+        for object in yaml_documents(&repository().join(file)) {
+            match text(&object["kind"]) {
+                "Pod" => self.maintenance = object,
+                "Service" => self.services.push(object),
+                kind => panic!("not replayed: {kind}"),
+            }
+        }
+    }
+
+    fn restart_pods(&mut self) {
+        for ordinal in self.set.pods.keys().rev().copied().collect::<Vec<_>>() {
+            self.set.pods.remove(&ordinal).unwrap().process.stop();
+            self.set.wait_ready();
+        }
     }
 
     fn exec(&mut self, pod: &str, command: &[&str]) -> String {
@@ -110,11 +131,23 @@ impl Operator {
         }
     }
 
+    /// The directory exists, because the pods have mounted it while it was empty.
+    fn create_config(&self, name: &str, literals: &[&str]) {
+        let dir = self.set.storage(name);
+        for literal in literals {
+            let (file, content) =
+                literal.strip_prefix("--from-literal=").unwrap().split_once('=').unwrap();
+            fs::write(dir.join(file), content).unwrap();
+        }
+        shell(&dir, "chmod 644 *");
+    }
+
     fn set_env(&mut self, variables: &[&str]) {
         let env = &mut self.set.manifest["spec"]["template"]["spec"]["containers"][0]["env"];
         for (name, value) in variables.iter().map(|it| it.split_once('=').unwrap()) {
             env.as_array_mut().unwrap().push(json!({"name": name, "value": value}));
         }
+        self.restart_pods();
     }
 
     /// Resolves a local path, or `POD:PATH` in the maintenance pod.

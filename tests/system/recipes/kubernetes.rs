@@ -1,12 +1,13 @@
 //! The procedures of `deploy/kubernetes/README.md`.
 
-use std::fs;
+use std::{fs, path::Path};
 
 use serde_json::Value;
 
 use super::{
+    files::{items, text},
     kubectl::Operator,
-    process::{PROGRAM, Process},
+    process::{PROGRAM, Process, shell},
     replace::voters,
 };
 use crate::support::{eventually, net::Access};
@@ -57,6 +58,57 @@ fn a_pod_that_lost_its_volume_returns_by_one_command() {
     operator.follow("Change settings or certificates");
     operator.follow("Add an instance");
     expect_ids(&mut operator, &[1, 1_000_002, 3, 4]);
+}
+
+/// The address of the Service that all pods share.
+const SHARED_ADDRESS: &str = "192.0.2.100";
+
+/// Makes the network's core the load balancers, and hides the pods from sites 8 and 9. The shared
+/// address has session affinity, and sends those two sites to different pods.
+fn balance(operator: &Operator) {
+    let pod = |ordinal| operator.set.net.ip(ordinal);
+    let mut rules = String::new();
+    for (site, ordinal) in [(8, 1), (9, 2)] {
+        let (from, to) = (operator.set.net.ip(site), pod(ordinal));
+        rules += &format!("ip saddr {from} ip daddr {SHARED_ADDRESS} dnat to {to}\n");
+    }
+    for (number, service) in (1..).zip(&operator.services) {
+        let name = text(&service["spec"]["selector"]["statefulset.kubernetes.io/pod-name"]);
+        let to = pod(name.strip_prefix("emnetchain-").unwrap().parse().unwrap());
+        for port in items(&service["spec"]["ports"]) {
+            let protocol = port["protocol"].as_str().unwrap_or("TCP").to_lowercase();
+            let port = &port["port"];
+            rules += &format!("ip daddr 192.0.2.{number} {protocol} dport {port} dnat to {to}\n");
+        }
+    }
+    let clients = [8, 9].map(|site| operator.set.net.ip(site).to_string()).join(",");
+    let table = format!(
+        "table ip balancers {{
+            chain pre {{ type nat hook prerouting priority dstnat; {rules} }}
+            chain through {{
+                type filter hook forward priority filter
+                ct status dnat accept; ip saddr {{ {clients} }} drop
+            }}
+        }}"
+    );
+    shell(Path::new("/"), &format!("nft '{table}'"));
+}
+
+#[test]
+#[ignore = "needs root, bwrap, python3"]
+fn clients_of_different_pods_meet_at_one_relay_behind_load_balancers() {
+    let mut operator = Operator::new();
+    operator.follow("Install");
+    operator.follow("Give each relay an address");
+    let commands = [(8, Access::Symmetric), (9, Access::NoUdp)]
+        .map(|(site, access)| operator.set.net.add(site, access).command(PROGRAM));
+    balance(&operator);
+    let nodes = commands.map(|command| Process::node(command, SHARED_ADDRESS, "node"));
+    nodes.iter().for_each(Process::wait_for_relayed_link);
+    eventually("the service shows the link as relayed", || {
+        let page = operator.run("kubectl exec emnetchain-3 -- EMNetChain chain show");
+        page.contains("relayed, encrypted").then_some(())
+    });
 }
 
 #[test]

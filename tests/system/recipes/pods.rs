@@ -49,7 +49,7 @@ impl StatefulSet {
         Self { manifest: Value::Null, pods: BTreeMap::new(), net, image, storage }
     }
 
-    /// Returns the directory of a volume claim or a secret.
+    /// Returns the directory of a volume claim, a secret or a ConfigMap.
     pub(crate) fn storage(&self, name: &str) -> PathBuf {
         self.storage.path().join(name)
     }
@@ -139,6 +139,11 @@ impl StatefulSet {
         };
         if volume["emptyDir"].is_object() {
             return container.tmpfs(target, "mode=777");
+        }
+        if let Some(name) = volume["configMap"]["name"].as_str() {
+            assert_eq!(volume["configMap"]["optional"], true);
+            shell(self.storage.path(), &format!("install -d -m 755 {name}"));
+            return container.bind(&self.storage(name), target);
         }
         let secret = self.storage(text(&volume["secret"]["secretName"]));
         let mode = volume["secret"]["defaultMode"].as_u64().unwrap() | 0o440;

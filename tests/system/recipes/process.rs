@@ -60,6 +60,10 @@ impl Process {
         self.wait_for(&format!("\"name\":\"{neighbour}\""));
     }
 
+    pub(crate) fn wait_for_relayed_link(&self) {
+        self.wait_for("\"path\":\"relayed\"");
+    }
+
     pub(crate) fn wait_for(&self, text: &str) {
         eventually(text, || self.output().contains(text).then_some(()));
     }

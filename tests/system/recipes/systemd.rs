@@ -13,14 +13,15 @@ use std::{
 };
 
 use emnetchain::cluster::contact::LOST_AFTER;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{
-    files::{commands, deploy, repository},
+    files::{commands, deploy, items, repository},
     process::{PROGRAM, Process, shell, succeed},
 };
 use crate::support::{
-    self, Finish as _, PATIENCE, eventually,
+    self, Client, Finish as _, PATIENCE, eventually,
     net::{Access, Host, Net},
     privileged::require,
 };
@@ -124,6 +125,18 @@ impl Machine {
     }
 }
 
+/// Joins a chain of its own, and returns the instance's reply to RELAY.
+fn relay_grant(instance: std::net::SocketAddr) -> Value {
+    let connect = json!({
+        "msg": "CONNECT", "head": "0.0.0.0:4001", "tail": "0.0.0.0:4002", "v": 2, "seq": 1,
+        "secret": "s".repeat(22), "chain": "grant", "caps": ["ice"],
+    });
+    let mut client = Client::say(instance, format!("{connect}\n"));
+    let _welcome_and_state = [(); 4].map(|()| client.object());
+    client.send(format!("{}\n", json!({ "msg": "RELAY", "part": "tail", "link": 1 })));
+    serde_json::from_str(&client.object()).unwrap()
+}
+
 #[test]
 #[ignore = "needs root, systemd, bwrap"]
 fn the_example_serves_nodes_behind_routers_and_over_ipv6() {
@@ -134,8 +147,13 @@ fn the_example_serves_nodes_behind_routers_and_over_ipv6() {
     let first = Process::node(net.add(2, Access::Home).command(PROGRAM), "host1.test", "first");
     let _second = Process::node(net.add(3, Access::Home).command(PROGRAM), "host1.test", "second");
     first.wait_for_link("second");
-    let url = format!("emnet://[{}]/six", net.ipv6(1));
-    Process::node(net.add(4, Access::Server).command(PROGRAM), &url, "third");
+    // The second has only IPv4 and the third only IPv6, so they need the relay.
+    let url = format!("emnet://[{}]", net.ipv6(1));
+    let third = Process::node(net.add(4, Access::Ipv6Only).command(PROGRAM), &url, "third");
+    third.wait_for_relayed_link();
+    // Asked over IPv4, the relay knows its IPv6 address only if the sandbox allows getifaddrs(3).
+    let udp = &relay_grant((net.ip(1), 8081).into())["udp"];
+    assert!(items(udp).any(|it| *it == format!("[{}]:3478", net.ipv6(1))), "{udp}");
     let result = machine.run("systemctl stop emnetchain; systemctl show -P Result emnetchain");
     assert_eq!(result, "success\n");
 }
