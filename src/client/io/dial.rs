@@ -151,6 +151,8 @@ impl Destination {
         let [idle, interval] = KEEPALIVE;
         let keepalive = TcpKeepalive::new().with_time(idle).with_interval(interval);
         SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+        // A link starts with several small requests in a row.
+        stream.set_nodelay(true)?;
         let alternatives = match addresses.get(index + 1) {
             Some((next, _)) if !self.tried.contains(next) => Alternatives::Untried,
             None if index == 0 => Alternatives::None,
