@@ -11,7 +11,10 @@ use std::{
 
 use super::{checks::CheckCredentials, route::RelayRoute, scope::AddressScope};
 use crate::{
-    base::{ids::Part, sanitise::plain},
+    base::{
+        ids::{Part, is_discard_only},
+        sanitise::plain,
+    },
     client::core::Action,
     wire::{
         description::{ALLOCATIONS_MAX, LinkDescription, RelayTicket, RelayedCandidate},
@@ -47,7 +50,10 @@ impl Relays {
     pub(super) fn new(part: Part, scope: &AddressScope, now: Instant) -> Self {
         let delay = match part {
             Part::Head => STANDBY_DELAY,
-            Part::Tail if scope.shares_network() => SAME_NETWORK_DELAY,
+            // A placeholder is weak evidence: most nodes without UDP need the relay.
+            Part::Tail if scope.shares_network() && !is_discard_only(scope.peer.ip()) => {
+                SAME_NETWORK_DELAY
+            }
             Part::Tail => Duration::ZERO,
         };
         Self {
