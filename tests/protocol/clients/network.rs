@@ -47,7 +47,8 @@ fn the_address_family_is_the_one_that_works() {
     let broken_v4 = node(&net, 3, SERVICE_NAME);
     broken_v4.hears("tail linked");
     let prefers_v4 = node(&net, 4, SERVICE_NAME);
-    all_hear([&broken_v4, &prefers_v4], "other address family");
+    broken_v4.hears("head link: direct");
+    prefers_v4.hears("tail link: direct");
 }
 
 #[test]
@@ -65,7 +66,7 @@ fn a_node_outlasts_failing_dns_blocked_udp_and_hanging_instances() {
     block(&net, 5, "udp dport != 53");
     let [no_dns, no_udp] = [4, 5].map(|site| node(&net, site, SERVICE_NAME));
     no_dns.hears("service unavailable");
-    no_udp.hears("UDP may be blocked");
+    no_udp.hears("knows this node");
     net.heal(4);
     net.heal(5);
     all_hear([&no_dns, &no_udp], "linked with");
@@ -77,7 +78,7 @@ fn a_node_outlasts_failing_dns_blocked_udp_and_hanging_instances() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_loopback_node_links_within_its_host_and_is_reported_elsewhere() {
+fn a_loopback_node_links_within_its_host_and_beyond() {
     let dir = TempDir::new().unwrap();
     let (mut net, _service) = hosted(dir.path());
     net.add(2, Access::Home);
@@ -87,5 +88,6 @@ fn a_loopback_node_links_within_its_host_and_is_reported_elsewhere() {
     let by_loopback = node(&net, 1, "127.0.0.1");
     all_hear([&by_lan, &by_loopback], "linked with");
     let remote = node(&net, 2, SERVICE_NAME);
-    all_hear([&by_loopback, &remote], "joined by a loopback address");
+    by_loopback.hears("head linked");
+    remote.hears("tail linked");
 }
