@@ -141,14 +141,14 @@ Admit legacy clients. They cannot present a token, so they join without one.
 pub(super) const NODE: &str = "\
 Join a chain as its newest node and stay until Ctrl-C.
 
-The node links directly, over UDP, to the node before it (at its tail) and the node after it (at its
-head). When a neighbour leaves or crashes, the next node replaces it. Existing links keep working
-while the service is down.
+The node links to the node before it (at its tail) and the node after it (at its head), directly
+or through the service's relay. When a neighbour leaves or crashes, the next node replaces it.
+Direct links keep working while the service is down.
 
 With a secret file, a restarted node keeps its identity. It also keeps its position, unless its
 neighbours have closed the gap, which takes about two seconds.
 
-Messages between nodes are not encrypted.";
+Links are encrypted hop by hop, except those to older clients: see --require-encryption.";
 
 pub(super) const DOCTOR: &str = "\
 Check a service as a node on this host would use it, and say what to change.

@@ -2,7 +2,8 @@
 
 use std::{fs, path::Path};
 
-const BOUNDS: [&str; 4] = ["clients_max", "connections_max", "repairs_max", "peers_max"];
+const BOUNDS: [&str; 5] =
+    ["clients_max", "connections_max", "repairs_max", "peers_max", "relay_allocations_max"];
 
 fn read(name: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy").join(name)).unwrap()
