@@ -115,7 +115,9 @@ impl Hosted {
         let [user, group, state, line] =
             ["User=", "Group=", "StateDirectory=", "ExecStart="].map(setting);
         host.shell(&format!("install -d -m 700 -o {user} -g {group} /var/lib/{state}"));
-        let mut command = host.command("setpriv");
+        // A real instance does not share its processors with hundreds of nodes.
+        let mut command = host.command("nice");
+        command.args(["-n", "-10", "setpriv"]);
         command.args(["--reuid", user, "--regid", group, "--clear-groups", "--reset-env"]);
         command.args(["--pdeathsig", "KILL"]).args(line.split_whitespace()).args(self.flags);
         let started = Service::try_start_as(command, Path::new(state), Vec::new());
