@@ -28,8 +28,9 @@ use crate::base::clock;
 /// task.
 const NAME_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Capacity of the channel from the application to the node's task.
-const COMMANDS_MAX: usize = 16;
+/// Capacity of the channel from the application to the node's task. The task sends what it finds
+/// there together, so this must hold a full batch of packets.
+const COMMANDS_MAX: usize = 96;
 
 /// The options of a node that is about to join. Created by [`Chain::builder`].
 #[derive(Clone, Debug)]

@@ -206,7 +206,12 @@ impl QuicTransport {
         })?;
         debug_assert!(transmit.segment_size.unwrap_or(transmit.size) <= PACKET_BYTES_MAX.into());
         self.unreliable.handle_transmitted();
-        let packets = self.buffer[..transmit.size].to_vec();
+        // The buffer has room for a full batch, which is wasted on a single packet.
+        let mut packets = match transmit.segment_size {
+            Some(_) => std::mem::take(&mut self.buffer),
+            None => self.buffer.clone(),
+        };
+        packets.truncate(transmit.size);
         Some((packets, transmit.segment_size.unwrap_or(transmit.size)))
     }
 

@@ -2,6 +2,7 @@
 //! reliable messages. They are separate so that an acknowledgement never waits behind messages that
 //! are lost, blocked or unread.
 
+use bytes::Bytes;
 use noq_proto::{Connection, Dir, ReadError, StreamId};
 
 use crate::{
@@ -45,8 +46,8 @@ impl LinkStreams {
             decoder: FrameDecoder::default(),
         };
         Some(Self {
-            acks_out: FrameWriter { id: acks, unwritten: Vec::new() },
-            messages_out: FrameWriter { id: messages, unwritten: Vec::new() },
+            acks_out: FrameWriter::new(acks),
+            messages_out: FrameWriter::new(messages),
             acks_in: reader(0),
             messages_in: reader(1),
             unsent_ack: None,
@@ -66,14 +67,14 @@ impl LinkStreams {
     /// Queues a message. Returns false if there is no room.
     pub(super) fn send(&mut self, connection: &mut Connection, message: &ReliableMessage) -> bool {
         let out = &mut self.messages_out;
-        if out.unwritten.len() >= BATCH_BYTES {
+        if out.batch.len() >= BATCH_BYTES {
             out.flush(connection);
         }
-        let has_room = out.unwritten.len() < BATCH_BYTES;
+        let has_room = out.batch.len() < BATCH_BYTES;
         if has_room {
             let frame =
                 StreamFrame::Message { broadcast: message.broadcast, bytes: &message.bytes };
-            frame.encode(&mut out.unwritten);
+            frame.encode(&mut out.batch);
         }
         has_room
     }
@@ -84,10 +85,10 @@ impl LinkStreams {
 
     /// Hands the library as much as flow control allows.
     pub(super) fn flush(&mut self, connection: &mut Connection) {
-        if let Some(count) = self.unsent_ack.take_if(|_| self.acks_out.unwritten.is_empty()) {
-            StreamFrame::Ack(count).encode(&mut self.acks_out.unwritten);
+        if let Some(count) = self.unsent_ack.take_if(|_| self.acks_out.is_empty()) {
+            StreamFrame::Ack(count).encode(&mut self.acks_out.batch);
         }
-        if !self.acks_out.unwritten.is_empty() {
+        if !self.acks_out.is_empty() {
             connection.set_send_window(u64::from(WINDOW_BYTES) + ACK_RESERVE_BYTES);
             self.acks_out.flush(connection);
             connection.set_send_window(WINDOW_BYTES.into());
@@ -130,17 +131,34 @@ type Decoded<T> = Result<Option<T>, MalformedFrame>;
 #[derive(Debug)]
 struct FrameWriter {
     id: StreamId,
-    unwritten: Vec<u8>,
+    /// The rest of a batch that flow control has held back.
+    blocked: Bytes,
+    /// The frames that follow it.
+    batch: Vec<u8>,
 }
 
 impl FrameWriter {
+    fn new(id: StreamId) -> Self {
+        Self { id, blocked: Bytes::new(), batch: Vec::new() }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.blocked.is_empty() && self.batch.is_empty()
+    }
+
+    /// Hands batches to the library without copying them.
     fn flush(&mut self, connection: &mut Connection) {
-        // A stream that the peer has stopped stays blocked, and the link's delivery timeout ends
-        // it.
-        if !self.unwritten.is_empty()
-            && let Ok(written) = connection.send_stream(self.id).write(&self.unwritten)
-        {
-            self.unwritten.drain(..written);
+        while !self.is_empty() {
+            if self.blocked.is_empty() {
+                let next = Vec::with_capacity(self.batch.len());
+                self.batch.shrink_to_fit();
+                self.blocked = std::mem::replace(&mut self.batch, next).into();
+            }
+            // If the peer has stopped the stream, the link's delivery timeout ends the wait.
+            let mut chunks = std::slice::from_mut(&mut self.blocked);
+            if connection.send_stream(self.id).write_chunks(&mut chunks).is_err() {
+                return;
+            }
         }
     }
 }
