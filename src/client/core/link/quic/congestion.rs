@@ -24,6 +24,10 @@ pub(super) const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(50);
 /// minimum round-trip time, so that it does not grow with a queue that it has caused.
 const DELAY_ALLOWANCE: Duration = Duration::from_millis(60);
 
+/// The library's pacer saves up only 2 ms of its rate, so a task that is woken late would fall
+/// short of the floor. This much of the floor's unused rate may be sent without pacing.
+const CATCH_UP: Duration = Duration::from_millis(40);
+
 /// The congestion control algorithm of a node's encrypted links. It affects only what the node
 /// sends, so neighbours need not agree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,6 +61,9 @@ struct ControllerState {
     floor: RateFloor,
     /// The floor at the last transmission, in bytes per second.
     floor_rate: u64,
+    /// The bytes by which transmission was behind the floor at `floor_updated`, less those since.
+    arrears: f64,
+    floor_updated: Instant,
     /// The minimum round-trip time on the current path, and the smoothed one.
     min_round_trip: Option<Duration>,
     round_trip: Duration,
@@ -120,6 +127,8 @@ impl SharedController {
             inner: algorithm.build(now),
             floor: RateFloor::new(floor_limit, now),
             floor_rate: 0,
+            arrears: 0.0,
+            floor_updated: now,
             min_round_trip: None,
             round_trip: INITIAL_ROUND_TRIP,
             next_packet: 0,
@@ -141,6 +150,10 @@ impl SharedController {
     pub(super) fn update_floor(&self, now: Instant) {
         let mut state = self.state();
         state.floor_rate = state.floor.rate(now);
+        let (rate, elapsed) = (state.floor_rate as f64, now - state.floor_updated.min(now));
+        let bound = rate * CATCH_UP.as_secs_f64();
+        state.arrears = (state.arrears + rate * elapsed.as_secs_f64()).clamp(-bound, bound);
+        state.floor_updated = now;
     }
 
     /// Forgets what was learnt about the path. Must not be called during the handshake, whose
@@ -185,6 +198,7 @@ impl Controller for SharedController {
         let mut state = self.state();
         state.next_packet = packet + 1;
         state.in_flight += u64::from(bytes);
+        state.arrears -= f64::from(bytes);
         state.inner.on_packet_sent(now, bytes, packet);
     }
 
@@ -274,9 +288,10 @@ impl Controller for SharedController {
         let rate = metrics.pacing_rate.unwrap_or_else(|| {
             (metrics.congestion_window as f64 / state.round_trip.as_secs_f64()) as u64
         });
-        if !state.is_paced {
+        if !state.is_paced || state.arrears >= PACKET_BYTES_MAX.into() {
             // The library does not pace a window of this size.
             (metrics.pacing_rate, metrics.congestion_window) = (None, 1 << 32);
+            metrics.send_quantum = None;
         } else if state.floor_rate > rate {
             metrics.pacing_rate = Some(state.floor_rate);
             metrics.send_quantum = None;

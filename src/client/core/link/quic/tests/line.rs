@@ -34,6 +34,9 @@ pub(super) struct TransportPair {
     pub(super) busy_until: [Instant; 2],
     /// The number of packets that found the queue full.
     pub(super) overflows: u32,
+    /// The ends transmit only at this interval, as on a busy machine.
+    pub(super) wake_interval: Duration,
+    woken_at: Instant,
     chance: Chance,
 }
 
@@ -59,6 +62,8 @@ impl TransportPair {
             in_transit,
             busy_until,
             overflows: 0,
+            wake_interval: ms(0),
+            woken_at: now,
             chance,
         }
     }
@@ -88,9 +93,12 @@ impl TransportPair {
     }
 
     pub(super) fn tick(&mut self) {
-        for from in [CLIENT, SERVER] {
-            while let Some((batch, size)) = self.ends[from].poll_transmit(self.now, 48) {
-                batch.chunks(size).for_each(|packet| self.transmit(from, packet));
+        if self.now >= self.woken_at + self.wake_interval {
+            self.woken_at = self.now;
+            for from in [CLIENT, SERVER] {
+                while let Some((batch, size)) = self.ends[from].poll_transmit(self.now, 48) {
+                    batch.chunks(size).for_each(|packet| self.transmit(from, packet));
+                }
             }
         }
         self.now += ms(1);

@@ -28,6 +28,16 @@ fn the_floor_keeps_the_offered_rate_at_random_loss() {
 }
 
 #[test]
+fn the_floor_holds_when_the_task_is_woken_late() {
+    let mut pair = TransportPair::established(LOSSY, UNLIMITED);
+    pair.wake_interval = ms(20);
+    let mut traffic = Traffic { unreliable_per_second: VIDEO, ..Traffic::default() };
+    traffic.run(&mut pair, 2000);
+    let percent = traffic.finish(&mut pair);
+    assert!(percent >= 98.0, "{percent}");
+}
+
+#[test]
 fn the_floor_ends_at_the_stated_rate() {
     let options = TransportOptions { unreliable_rate: 10_000_000, ..CUBIC };
     let percent = delivered(LineShape { loss_percent: 5, ..CLEAN }, options, VIDEO, 3000);
