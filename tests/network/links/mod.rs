@@ -50,10 +50,10 @@ const KINDS: [(Access, &str); 12] = [
 /// Returns whether standard ICE finds a direct path between two kinds.
 fn can_be_direct(kinds: [Access; 2]) -> bool {
     use Access::{CarrierSymmetric, Cone, DualStack, Ipv6Only, NoUdp, Public, Symmetric};
-    let admits = |one, other| match one {
-        Symmetric | CarrierSymmetric => matches!(other, Public | Cone),
-        Ipv6Only => matches!(other, Ipv6Only | DualStack),
-        _ => one != NoUdp,
+    let admits = |one, other| {
+        one != NoUdp
+            && (!matches!(one, Symmetric | CarrierSymmetric) || matches!(other, Public | Cone))
+            && (one != Ipv6Only || matches!(other, Ipv6Only | DualStack))
     };
     admits(kinds[0], kinds[1]) && admits(kinds[1], kinds[0])
 }
