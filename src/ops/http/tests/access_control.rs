@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::base::ids::QuotaKey;
+use crate::base::{
+    clock,
+    ids::QuotaKey,
+    limits::{LOCAL_RATE_FACTOR, TOKEN_GUESS_INTERVAL, TOKEN_GUESSES_BURST},
+};
 
 const BY_A_PROXY: [&str; 5] = [
     "x-forwarded-for: 198.51.100.7\r\n",
@@ -195,15 +199,21 @@ async fn guesses_of_the_token_have_a_rate_per_source() {
 #[tokio::test]
 async fn guesses_in_the_form_have_the_same_rate() {
     let bench = Bench::start(HttpOptions::default());
-    let mut last = String::new();
-    for _ in 0..150 {
+    // Tokens refill meanwhile, so any one guess may pass. Only the total is bounded.
+    let began = clock::now();
+    let mut passed = 0;
+    for _ in 0..300 {
         let request = "POST /sign-in HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
                        content-length: 11\r\n\r\ntoken=wrong";
         let mut stream = bench.connect().await;
         stream.write_all(request.as_bytes()).await.unwrap();
-        last = rest(&mut stream).await;
+        let answer = rest(&mut stream).await;
+        assert_eq!(code(&answer) == "429", answer.contains("retry-after: "), "{answer}");
+        passed += u32::from(code(&answer) != "429");
     }
-    assert!(code(&last) == "429" && last.contains("retry-after: "), "{last}");
+    let intervals = (clock::now() - began).div_duration_f64(TOKEN_GUESS_INTERVAL);
+    let allowed = f64::from(LOCAL_RATE_FACTOR) * (f64::from(TOKEN_GUESSES_BURST) + intervals);
+    assert!(f64::from(passed) <= allowed + 1.0, "{passed} of {allowed}");
 }
 
 /// Proves that the supervisor's question is answered though readers of the page take all places.
