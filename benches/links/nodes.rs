@@ -13,7 +13,7 @@ use crate::{
     support::net::Host,
 };
 
-const MESSAGE_BYTES: u64 = 1200;
+const MESSAGE_BYTES: u64 = 1180;
 const TICK: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,15 +42,14 @@ impl NodePlan<'_> {
     }
 
     /// Joins with the floor of `Chain::join`, and waits for a direct, encrypted link.
-    async fn join(self) -> (Node, Part) {
+    async fn join(self) -> Node {
         let builder = Chain::builder(self.url).congestion(self.congestion);
         let node = builder.unreliable_rate(u64::MAX).join().await.unwrap();
-        node.set_backpressure(true);
         loop {
             for part in [Part::Tail, Part::Head] {
                 if node.link(part).is_some_and(|it| it.is_encrypted && it.path == LinkPath::Direct)
                 {
-                    return (node, part);
+                    return node;
                 }
             }
             sleep(TICK).await;
@@ -58,7 +57,7 @@ impl NodePlan<'_> {
     }
 
     async fn send(self, load: Load, meter: &Meter) {
-        let (node, part) = self.join().await;
+        let node = self.join().await;
         while !meter.is_receiver_ready.load(Relaxed) {
             sleep(TICK).await;
         }
@@ -72,9 +71,9 @@ impl NodePlan<'_> {
                 if clock::now() < start + due {
                     tokio::time::sleep_until((start + due).into()).await;
                 }
-                node.send(part, message).await.unwrap();
+                node.broadcast_unreliable(message).unwrap();
             } else {
-                node.send_reliable(part, message).await.unwrap();
+                node.broadcast(message).await.unwrap();
             }
             meter.sent.fetch_add(MESSAGE_BYTES, Relaxed);
         }
@@ -82,7 +81,7 @@ impl NodePlan<'_> {
     }
 
     async fn receive(self, load: Load, meter: &Meter) {
-        let (mut node, _) = self.join().await;
+        let mut node = self.join().await;
         meter.is_receiver_ready.store(true, Relaxed);
         let mut expected = 0_u64;
         while let Some(event) = node.next().await {

@@ -4,6 +4,8 @@
 use std::{
     fmt,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    ops::{Index, IndexMut},
+    str::FromStr,
     sync::Arc,
 };
 
@@ -317,6 +319,62 @@ impl Part {
 impl fmt::Display for Part {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
+    }
+}
+
+/// A value for each of a client's two sockets: the tail's, then the head's.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Sides<T>(pub(crate) [T; 2]);
+
+impl<T> Sides<T> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
+        self.0.iter()
+    }
+
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.0.iter_mut()
+    }
+}
+
+impl<T> Index<Part> for Sides<T> {
+    type Output = T;
+
+    fn index(&self, part: Part) -> &T {
+        &self.0[part as usize]
+    }
+}
+
+impl<T> IndexMut<Part> for Sides<T> {
+    fn index_mut(&mut self, part: Part) -> &mut T {
+        &mut self.0[part as usize]
+    }
+}
+
+/// The id that the service assigns to a member of a chain, written like `n17`. It lasts as long as
+/// the node keeps its secret, and no other node ever gets it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct MemberId(pub(crate) u64);
+
+/// The text is not a [`MemberId`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a member's id is the letter n and a number, such as n17")]
+#[non_exhaustive]
+pub struct InvalidMemberId;
+
+impl FromStr for MemberId {
+    type Err = InvalidMemberId;
+
+    fn from_str(text: &str) -> Result<Self, InvalidMemberId> {
+        let digits = text.strip_prefix('n').filter(|rest| !rest.starts_with('+'));
+        // The highest number stands for all members on the wire.
+        let number = digits.and_then(|digits| digits.parse().ok()).filter(|it| *it < u64::MAX);
+        number.map(Self).ok_or(InvalidMemberId)
+    }
+}
+
+impl fmt::Display for MemberId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "n{}", self.0)
     }
 }
 

@@ -188,6 +188,19 @@ pub const VIEW_ITEMS_MAX: usize = 1000;
 /// every IPv6 link carries, so no router cuts or drops it.
 pub const LINK_MESSAGE_BYTES_MAX: usize = 1200;
 
+/// A reliable message of a [`Node`](crate::client::Node), in bytes.
+pub const RELIABLE_BYTES_MAX: usize = 16 << 20;
+
+/// An unreliable message of a [`Node`](crate::client::Node), in bytes. With the ids of its sender
+/// and addressee, it fits where a message between two neighbours does.
+pub const UNRELIABLE_BYTES_MAX: usize = 1180;
+
+/// The messages that a node keeps for a neighbour that it does not have yet.
+pub(crate) const LINK_QUEUED_MAX: usize = 128;
+
+/// The time for which a node that is alone keeps its last messages for a newcomer.
+pub(crate) const ALONE_LINGER: Duration = Duration::from_secs(2);
+
 /// The time that a message waits for a neighbour while there is none: longer than the service takes
 /// to close any gap.
 pub(crate) const LINK_DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);

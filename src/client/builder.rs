@@ -2,27 +2,36 @@
 
 use std::{
     path::PathBuf,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{Arc, Mutex, atomic::AtomicBool},
     time::Duration,
 };
 
 use tokio::{
-    sync::{Notify, broadcast, mpsc, oneshot, watch},
+    sync::{Semaphore, broadcast, mpsc, oneshot, watch},
     time::timeout,
 };
 
 use super::{
-    Chain, ChainSender, Congestion, JoinFailed, Node, NodeOptions, Scheme, ServiceUrl, Status,
+    BlockingNode, Chain, ChainSender, CloseMode, Congestion, JoinFailed, Node, NodeOptions,
+    NodeSender, Scheme, ServiceUrl, Status,
     core::{Core, link::LinkOptions},
     io::{
+        commands::NodeShared,
+        events::{EventQueue, ReaderSignals},
+        intake::CommandIntake,
         pacing::EVENTS_MAX,
         resolver::{Resolver, is_unknown_name},
-        task::{NodeShared, NodeTask},
+        task::NodeTask,
         tls::TlsClient,
         udp::LinkSocket,
     },
+    node::SEND_BUDGET_BYTES,
 };
-use crate::base::clock;
+use crate::base::{
+    clock,
+    ids::Sides,
+    limits::{LINK_MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX},
+};
 
 /// How long `join` waits for DNS to reject a mistyped name. A slower lookup continues in the node's
 /// task.
@@ -31,6 +40,12 @@ const NAME_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Capacity of the channel from the application to the node's task. The task sends what it finds
 /// there together, so this must hold a full batch of packets.
 const COMMANDS_MAX: usize = 96;
+
+/// Unreliable messages that may wait for the node's task. Further ones are dropped.
+const UNRELIABLE_COMMANDS_MAX: usize = 2048;
+
+/// Ends a node's task.
+type CloseHandle = Option<oneshot::Sender<(CloseMode, Duration)>>;
 
 /// The options of a node that is about to join. Created by [`Chain::builder`].
 #[derive(Clone, Debug)]
@@ -110,11 +125,40 @@ impl ChainBuilder {
     /// # Panics
     /// Outside a tokio runtime with time and IO enabled.
     pub async fn join(self) -> Result<Node, JoinFailed> {
-        self.start(true).await.map(Node::new)
+        let reader = Arc::<ReaderSignals>::default();
+        let (queue, events) = EventQueue::of_node(Arc::clone(&reader));
+        let (sender, close) = self.start(queue, reader, RELIABLE_BYTES_MAX).await?;
+        Ok(Node { sender, events, close })
     }
 
-    /// Spawns the node's task. Only a [`Node`] takes events about links.
-    pub(super) async fn start(self, reports_links: bool) -> Result<Chain, JoinFailed> {
+    /// Like [`Self::join`], for a program without an async runtime.
+    ///
+    /// # Errors
+    /// As [`Self::join`], or if no thread can be started.
+    ///
+    /// # Panics
+    /// Inside an async runtime.
+    pub fn join_blocking(self) -> Result<BlockingNode, JoinFailed> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let node = runtime.block_on(self.join())?;
+        Ok(BlockingNode::spawn(node, runtime)?)
+    }
+
+    pub(super) async fn start_chain(self) -> Result<Chain, JoinFailed> {
+        let reader = Arc::<ReaderSignals>::default();
+        let (emitter, events) = broadcast::channel(EVENTS_MAX);
+        let queue = EventQueue::of_chain(emitter, Arc::clone(&reader));
+        let (sender, close) = self.start(queue, reader, LINK_MESSAGE_BYTES_MAX).await?;
+        Ok(Chain { sender: sender.hop_by_hop, events, status: sender.status, close })
+    }
+
+    /// Spawns the node's task, which delivers messages of up to `message_bytes_max`.
+    async fn start(
+        self,
+        events: EventQueue,
+        reader: Arc<ReaderSignals>,
+        message_bytes_max: usize,
+    ) -> Result<(NodeSender, CloseHandle), JoinFailed> {
         let service: Arc<ServiceUrl> = Arc::new(self.url.parse()?);
         let identity = self.options.identity(&service.name)?;
         let tls = self.tls(service.scheme)?;
@@ -136,17 +180,21 @@ impl ChainBuilder {
         let own = (identity, clock::unix_milliseconds());
         let mut core = Core::new(ports, (*service).clone(), own, clock::now(), Box::new(rng));
         core.link_options = self.links;
+        core.multicast.limits.message = message_bytes_max;
         let (commands, command_queue) = mpsc::channel(COMMANDS_MAX);
-        let (emitter, events) = broadcast::channel(EVENTS_MAX);
+        let (reliable, reliable_queue) = mpsc::unbounded_channel();
+        let (unreliable, unreliable_queue) = mpsc::channel(UNRELIABLE_COMMANDS_MAX);
         let (changed, status) = watch::channel(Status::default());
         let (close, closed) = oneshot::channel();
-        let (finished, links) = (watch::Sender::new(false), watch::Sender::new([None; 2]));
+        let (finished, links) = (watch::Sender::new(false), watch::Sender::new(Sides::default()));
         let shared = Arc::new(NodeShared {
             undelivered: Default::default(),
+            losses: Mutex::default(),
             finished: finished.subscribe(),
             links: links.subscribe(),
             backpressure: AtomicBool::new(false),
-            event_read: Notify::new(),
+            reader,
+            send_budget: Arc::new(Semaphore::new(SEND_BUDGET_BYTES)),
         });
         let task = NodeTask {
             core,
@@ -154,9 +202,8 @@ impl ChainBuilder {
             tls,
             tail,
             head,
-            commands: command_queue,
-            events: emitter,
-            reports_links,
+            commands: CommandIntake::new(command_queue, reliable_queue, unreliable_queue),
+            events,
             status: changed,
             links,
             resolver,
@@ -165,7 +212,8 @@ impl ChainBuilder {
             shared: Arc::clone(&shared),
         };
         tokio::spawn(task.run());
-        Ok(Chain { sender: ChainSender { commands, shared }, events, status, close: Some(close) })
+        let hop_by_hop = ChainSender { commands, shared };
+        Ok((NodeSender { hop_by_hop, reliable, unreliable, status }, Some(close)))
     }
 
     fn tls(&self, scheme: Scheme) -> Result<Option<TlsClient>, JoinFailed> {

@@ -119,6 +119,7 @@ pub(crate) mod doctor;
 mod event;
 mod io;
 mod node;
+mod node_event;
 mod options;
 mod sender;
 mod url;
@@ -134,21 +135,22 @@ pub use self::{
     builder::ChainBuilder,
     core::{CloseMode, link::quic::Congestion},
     event::{Event, LinkInfo, LinkPath, Loss, Neighbour, PeerInfo, Status, Trouble},
-    node::{Node, NodeEvent},
+    node::{BlockingNode, DeliveryError, Node, NodeSender, SendError},
+    node_event::NodeEvent,
     options::NodeOptions,
     sender::{ChainSender, FlushError},
     url::{HostPort, Scheme, ServiceUrl, UrlError},
 };
-pub use crate::base::ids::Part;
+pub use crate::base::ids::{InvalidMemberId, MemberId, Part};
 
-use self::io::task::{NodeCommand, NodeNotice};
+use self::io::commands::NodeCommand;
 use crate::base::limits::{LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX};
 
 /// A handle to a node in a chain. Dropping it leaves the chain.
 #[derive(Debug)]
 pub struct Chain {
     sender: ChainSender,
-    events: broadcast::Receiver<NodeNotice>,
+    events: broadcast::Receiver<Event>,
     status: watch::Receiver<Status>,
     close: Option<oneshot::Sender<(CloseMode, Duration)>>,
 }
@@ -233,10 +235,10 @@ impl Chain {
     /// Outside a tokio runtime with time and IO enabled.
     pub async fn join_with(url: &str, options: &NodeOptions) -> Result<Self, JoinFailed> {
         // Unreliable messages were never congestion controlled for these programs.
-        Self::builder(url).options(options.clone()).unreliable_rate(u64::MAX).start(false).await
+        Self::builder(url).options(options.clone()).unreliable_rate(u64::MAX).start_chain().await
     }
 
-    /// Returns a builder, for the options and events that [`Self::join_with`] lacks.
+    /// Returns a builder for a [`Node`], which has end-to-end delivery, addressing and members.
     pub fn builder(url: &str) -> ChainBuilder {
         ChainBuilder::new(url)
     }
@@ -244,27 +246,18 @@ impl Chain {
     /// Waits for the next event. Returns `None` once the node has stopped. This method is cancel
     /// safe.
     pub async fn next(&mut self) -> Option<Event> {
-        loop {
-            if let NodeNotice::Event(event) = self.next_notice().await? {
-                return Some(event);
-            }
-        }
-    }
-
-    async fn next_notice(&mut self) -> Option<NodeNotice> {
-        let notice = self.events.recv().await;
-        self.sender.shared.event_read.notify_one();
-        match notice {
-            Ok(notice) => Some(notice),
-            Err(RecvError::Lagged(count)) => Some(NodeNotice::Event(Event::Missed { count })),
+        let event = self.events.recv().await;
+        self.sender.shared.reader.has_read.notify_one();
+        match event {
+            Ok(event) => Some(event),
+            Err(RecvError::Lagged(count)) => Some(Event::Missed { count }),
             Err(RecvError::Closed) => None,
         }
     }
 
     /// Returns how the link on one side runs, if it is up.
     pub fn link(&self, part: Part) -> Option<LinkInfo> {
-        let [tail, head] = *self.sender.shared.links.borrow();
-        if part == Part::Tail { tail } else { head }
+        self.sender.shared.links.borrow()[part]
     }
 
     /// Makes senders wait for this node's reader, which otherwise gets [`Event::Missed`] when it is

@@ -6,7 +6,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{
     SendFailed,
-    io::task::{NodeCommand, NodeShared},
+    io::commands::{NodeCommand, NodeShared},
 };
 use crate::base::{ids::Part, limits::LINK_MESSAGE_BYTES_MAX};
 
@@ -62,16 +62,20 @@ impl ChainSender {
     /// # Errors
     /// If messages were dropped since the node's last flush, by whichever sender.
     pub async fn flush(&self) -> Result<(), FlushError> {
-        let (done, flushed) = oneshot::channel();
-        if self.commands.send(NodeCommand::Flush(done)).await.is_err() || flushed.await.is_err() {
-            // The node is ending, and counts what is left.
-            let mut finished = self.shared.finished.clone();
-            finished.wait_for(|finished| *finished).await.map_err(|_| FlushError::Aborted)?;
+        // If the node is ending, it counts what is left.
+        if !self.settle().await && !self.shared.wait_until_finished().await {
+            return Err(FlushError::Aborted);
         }
         match self.shared.undelivered.each_ref().map(|count| count.swap(0, Ordering::Relaxed)) {
             [0, 0] => Ok(()),
             [tail, head] => Err(FlushError::Undelivered { tail, head }),
         }
+    }
+
+    /// Waits until the send queues are past all messages so far. Returns false if the node ends.
+    pub(super) async fn settle(&self) -> bool {
+        let (done, flushed) = oneshot::channel();
+        self.commands.send(NodeCommand::Flush(done)).await.is_ok() && flushed.await.is_ok()
     }
 
     pub(super) async fn submit(

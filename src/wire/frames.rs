@@ -10,7 +10,8 @@
 //! | `b` | broadcast | origin (8 bytes), count (8 bytes), the payload |
 //! | `a` | acknowledgement | the number of messages accepted so far, modulo 2³² (4 bytes) |
 //!
-//! A QUIC datagram is a kind and a body. `d` is an unreliable message; other kinds are ignored.
+//! A QUIC datagram is a kind and a body. `d` is an unreliable message; unknown kinds are ignored.
+//! [`super::multicast`] has the kinds of end-to-end delivery.
 
 use super::link::BroadcastId;
 use crate::base::limits::LINK_MESSAGE_BYTES_MAX;
@@ -33,10 +34,7 @@ impl<'a> StreamFrame<'a> {
     /// Appends the frame to `out`.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let mut put = |kind: u8, parts: &[&[u8]]| {
-            let length: usize = parts.iter().map(|part| part.len()).sum();
-            out.push(kind);
-            out.extend_from_slice(&(length as u32).to_be_bytes());
-            parts.iter().for_each(|part| out.extend_from_slice(part));
+            put_frame(out, kind, |out| parts.iter().for_each(|part| out.extend_from_slice(part)));
         };
         match *self {
             Self::Message { broadcast: None, bytes } => put(b'm', &[bytes]),
@@ -47,7 +45,7 @@ impl<'a> StreamFrame<'a> {
         }
     }
 
-    fn parse(kind: u8, body: &'a [u8]) -> Option<Self> {
+    pub(crate) fn parse(kind: u8, body: &'a [u8]) -> Option<Self> {
         Some(match kind {
             b'a' => Self::Ack(u32::from_be_bytes(body.try_into().ok()?)),
             b'b' => {
@@ -62,7 +60,7 @@ impl<'a> StreamFrame<'a> {
     }
 
     /// Returns the longest body of a kind, or `None` if the kind is unknown.
-    fn length_max(kind: u8) -> Option<usize> {
+    pub(crate) fn length_max(kind: u8) -> Option<usize> {
         match kind {
             b'a' => Some(4),
             b'b' => Some(BROADCAST_ID_BYTES + LINK_MESSAGE_BYTES_MAX),
@@ -72,8 +70,17 @@ impl<'a> StreamFrame<'a> {
     }
 }
 
+/// Appends a frame whose body `write` appends.
+pub(super) fn put_frame(out: &mut Vec<u8>, kind: u8, write: impl FnOnce(&mut Vec<u8>)) {
+    out.extend_from_slice(&[kind, 0, 0, 0, 0]);
+    let start = out.len();
+    write(out);
+    let length = (out.len() - start) as u32;
+    out[start - 4..start].copy_from_slice(&length.to_be_bytes());
+}
+
 /// Finds the frames in a stream, however it is segmented. If it is given input only after
-/// [`Self::next`] has returned `None`, it holds at most that input and one frame.
+/// [`Self::next_raw`] has returned `None`, it holds at most that input and one frame.
 #[derive(Debug, Default)]
 pub(crate) struct FrameDecoder {
     buffer: Vec<u8>,
@@ -90,8 +97,12 @@ impl FrameDecoder {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Returns the next frame, or `None` if it is incomplete.
-    pub(crate) fn next(&mut self) -> Result<Option<StreamFrame<'_>>, MalformedFrame> {
+    /// Returns the kind and body of the next frame, or `None` if it is incomplete. `length_max`
+    /// returns the longest body of a kind, or `None` if the kind is unknown.
+    pub(crate) fn next_raw(
+        &mut self,
+        length_max: fn(u8) -> Option<usize>,
+    ) -> Result<Option<(u8, &[u8])>, MalformedFrame> {
         loop {
             let skipped = self.skip.min(self.buffer.len() - self.consumed);
             self.skip -= skipped;
@@ -102,7 +113,7 @@ impl FrameDecoder {
                 return Ok(None);
             };
             let length = u32::from_be_bytes(length) as usize;
-            let Some(length_max) = StreamFrame::length_max(kind) else {
+            let Some(length_max) = length_max(kind) else {
                 self.consumed += HEADER_BYTES;
                 self.skip = length;
                 continue;
@@ -111,9 +122,8 @@ impl FrameDecoder {
                 return Err(MalformedFrame);
             }
             let Some(body) = rest.get(..length) else { return Ok(None) };
-            let frame = StreamFrame::parse(kind, body).ok_or(MalformedFrame)?;
             self.consumed += HEADER_BYTES + length;
-            return Ok(Some(frame));
+            return Ok(Some((kind, body)));
         }
     }
 }
@@ -136,6 +146,15 @@ mod tests {
     const KNOWN: &[u8] = b"m\0\0\0\x02hi\
         b\0\0\0\x11\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x01!\
         a\0\0\0\x04\0\0\x01\x02";
+
+    impl FrameDecoder {
+        fn next(&mut self) -> Result<Option<StreamFrame<'_>>, MalformedFrame> {
+            let Some((kind, body)) = self.next_raw(StreamFrame::length_max)? else {
+                return Ok(None);
+            };
+            StreamFrame::parse(kind, body).map(Some).ok_or(MalformedFrame)
+        }
+    }
 
     /// Decodes a stream, and encodes its frames again.
     fn recode(pieces: &[&[u8]]) -> (Vec<u8>, Result<(), MalformedFrame>) {

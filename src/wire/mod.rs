@@ -57,6 +57,8 @@ mod fuzz;
 mod golden;
 #[cfg(feature = "client")]
 pub(crate) mod link;
+#[cfg(feature = "client")]
+pub(crate) mod multicast;
 mod object;
 #[cfg(test)]
 mod properties;

@@ -36,6 +36,7 @@ impl Core {
     /// Counts all that is still queued when the node has ended.
     pub(crate) fn abandon_queues(&mut self) {
         let now = self.now;
+        self.multicast.abandon();
         for side in [&mut self.tail, &mut self.head] {
             let end = side.outgoing.end();
             let was_flushing = side.is_flushing(end, now);

@@ -6,9 +6,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Action, Core, PARTS, session::SessionPhase, side::ALONE_LINGER};
+use super::{Action, Core, PARTS, session::SessionPhase};
 use crate::{
-    base::ids::Part,
+    base::{ids::Part, limits::ALONE_LINGER},
     client::event::{Event, Trouble},
     wire::v2::client::{Beyond, NodeRequest},
 };
@@ -99,9 +99,10 @@ impl Core {
     /// Advances the shutdown as far as possible.
     pub(super) fn drive_shutdown(&mut self) {
         let now = self.now;
+        let is_settled = !self.is_running() && self.multicast.try_flush(self.multicast.accepted());
         match self.shutdown {
             ShutdownState::Flushing { mode, by, alone_by }
-                if by.is_some_and(|by| now >= by) || self.is_drained(alone_by) =>
+                if by.is_some_and(|by| now >= by) || (is_settled && self.is_drained(alone_by)) =>
             {
                 if mode == CloseMode::Detach {
                     // A leave datagram would make the neighbours close the gap before a restart.

@@ -59,6 +59,7 @@ impl Core {
             return self.refuse(Trouble::new(text));
         }
         (self.session.is_v2, self.session.phase, self.id) = (false, SessionPhase::Idle, None);
+        self.multicast.set_id(None);
         self.set_service_trouble(None);
         self.failover.succeeded();
         // This protocol has no message for an end of the chain: the side just gets no answer.

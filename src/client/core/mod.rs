@@ -19,19 +19,23 @@
 //!
 //! `stun` discovers the public addresses. `connector`, `handshake` and `failover` find a working
 //! instance, and `outage` speeds that up after a network outage. `preflight` shortens the join
-//! where UDP is blocked. `link` has the protocols between neighbours, `delivery` accounts for their
-//! messages, and `leave` shuts the node down.
+//! where UDP is blocked. `link` has the protocols between neighbours, and `delivery` accounts for
+//! their hop-by-hop messages. `multicast` delivers end to end, over the links that `forwarding`
+//! gives it, and `routing` forwards unreliable messages. `leave` shuts the node down.
 
 pub(super) mod connector;
 mod delivery;
 mod failover;
+mod forwarding;
 mod handshake;
 mod leave;
 mod legacy;
 pub(super) mod link;
+pub(super) mod multicast;
 mod outage;
 mod preflight;
 mod reachability;
+mod routing;
 mod service;
 mod session;
 mod side;
@@ -46,7 +50,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub(super) use self::delivery::FlushMark;
+use bytes::Bytes;
+
 pub use self::leave::CloseMode;
 use self::{
     connector::{Alternatives, ConnectionId, Connector},
@@ -59,20 +64,24 @@ use self::{
         quic::IdentityKey,
         turn::RelayTransport,
     },
+    multicast::{Delivery, Multicast},
     preflight::Preflight,
+    routing::MemberRoutes,
     session::ClientSession,
     side::{NodeSide, NodeSideState},
     stun::ServiceRoute,
 };
+pub(super) use self::{delivery::FlushMark, forwarding::ReaderRoom};
 use super::{
     event::{Event, LinkInfo, Status, Trouble},
     url::{HostPort, ServiceUrl},
 };
 use crate::{
-    base::ids::Part,
+    base::ids::{MemberId, Part, Sides},
     wire::{
         Object, WireError,
         link::{BroadcastId, LeaveId},
+        multicast::MessageLogId,
         v2::client::Credentials,
     },
 };
@@ -90,8 +99,12 @@ const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// An event for the state machine.
 #[derive(Debug)]
 pub(super) enum Input<'a> {
-    /// The application sends a broadcast.
+    /// The application sends a broadcast hop by hop.
     Broadcast(&'a [u8]),
+    /// The application sends a message end to end, to one member or to all.
+    Multicast { to: Option<MemberId>, bytes: Bytes },
+    /// The application sends an unreliable message to one member or to all.
+    Routed { to: Option<MemberId>, bytes: &'a [u8] },
     /// A datagram arrived on one of the two sockets.
     Datagram { part: Part, from: SocketAddr, bytes: &'a [u8] },
     /// The TLS handshake failed.
@@ -148,6 +161,8 @@ pub(super) enum Action {
     Transmit { part: Part, to: SocketAddr, bytes: Vec<u8> },
     /// Deliver an event to the application.
     Emit(Event),
+    /// Give the application a message that names its sender, or a gap.
+    Deliver(Delivery),
     /// Tell the application how a link runs.
     EmitLink { part: Part, info: LinkInfo },
     /// Send datagrams of `segment_size` bytes each, except for a shorter last one.
@@ -192,10 +207,10 @@ pub(super) struct Core {
     slow_lookup_at: Option<Instant>,
     /// Until then, a node without a link presumes that its own network is down.
     isolated_until: Option<Instant>,
-    /// While set, no messages are accepted from neighbours.
-    pub(super) is_reader_behind: bool,
-    /// The number of reliable messages that fast links may deliver before the caller raises it.
-    pub(super) reader_room: usize,
+    /// What may be delivered before the caller raises it.
+    pub(super) reader: ReaderRoom,
+    pub(super) multicast: Multicast,
+    routes: MemberRoutes,
     /// The number of replies to a legacy CONNECT, and whether one introduced a head neighbour.
     legacy_replies: u32,
     is_head_introduced: bool,
@@ -248,8 +263,9 @@ impl Core {
             prefers_v4: true,
             slow_lookup_at: None,
             isolated_until: None,
-            is_reader_behind: false,
-            reader_room: usize::MAX,
+            reader: ReaderRoom::UNLIMITED,
+            multicast: Multicast::new(MessageLogId(!origin), now),
+            routes: MemberRoutes::default(),
             legacy_replies: 0,
             is_head_introduced: false,
             session: ClientSession::new(identity.credentials, seq, now),
@@ -287,6 +303,8 @@ impl Core {
                 self.tail.enqueue(message.clone(), receipt.clone(), now);
                 self.head.enqueue(message, receipt, now);
             }
+            Input::Multicast { to, bytes } => self.multicast.send(to, bytes, now),
+            Input::Routed { to, bytes } => self.send_routed(to, bytes),
             Input::Datagram { part, from, bytes } => self.handle_datagram(part, from, bytes),
             Input::TlsFailed { connection, why } => {
                 if self.connector.connection() == Some(connection) {
@@ -324,9 +342,13 @@ impl Core {
         self.now = now;
         if self.shutdown.is_open() {
             PARTS.into_iter().for_each(|part| self.receive_from_ice_link(part));
+            self.receive_multicast();
             PARTS.into_iter().for_each(|part| self.deliver(part, false));
+            self.send_multicast();
             PARTS.into_iter().for_each(|part| self.drive_link(part));
             self.drive_service();
+            // A link may have ended, and no timeout would bring the node back here.
+            self.drive_multicast();
             self.report_dropped();
         }
         self.drive_shutdown();
@@ -346,8 +368,13 @@ impl Core {
     }
 
     /// Returns how the links of tail and head run.
-    pub(super) fn links(&self) -> [Option<LinkInfo>; 2] {
-        [self.tail.link_info(), self.head.link_info()]
+    pub(super) fn links(&self) -> Sides<Option<LinkInfo>> {
+        Sides([self.tail.link_info(), self.head.link_info()])
+    }
+
+    /// Returns the id of the neighbour on one side, or of the last one.
+    pub(super) fn neighbour_id(&self, part: Part) -> Option<MemberId> {
+        Sides([&self.tail, &self.head])[part].neighbour_id
     }
 
     /// Emits a trouble of one side. The last event always matches [`Self::status`].
@@ -365,6 +392,7 @@ impl Core {
         times.push(self.preflight.poll_timeout());
         times.extend(self.shutdown.deadlines());
         times.extend(self.session.deadlines());
+        times.extend(self.multicast.deadlines());
         for side in [&self.tail, &self.head] {
             times.push(side.stun.poll_timeout());
             times.extend(side.deadlines());

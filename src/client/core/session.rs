@@ -228,6 +228,7 @@ impl Core {
         }
         if is_new {
             (self.id, self.trouble) = (Some(id.into()), None);
+            self.multicast.set_id(id.parse().ok());
             self.actions.push(Action::Emit(Event::Status(self.status())));
         }
         self.set_service_trouble(None);

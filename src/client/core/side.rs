@@ -17,7 +17,10 @@ use super::{
     stun::StunClient,
 };
 use crate::{
-    base::limits::LINK_DELIVERY_TIMEOUT,
+    base::{
+        ids::MemberId,
+        limits::{ALONE_LINGER, LINK_DELIVERY_TIMEOUT},
+    },
     client::event::{LinkInfo, Neighbour, Trouble},
     wire::{link::LeaveId, v2::client::Beyond},
 };
@@ -26,15 +29,14 @@ use crate::{
 /// dropping messages.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The time for which a node that is alone keeps its last messages for a newcomer.
-pub(super) const ALONE_LINGER: Duration = Duration::from_secs(2);
-
 /// One side of the node.
 #[derive(Debug)]
 pub(super) struct NodeSide {
     pub(super) state: NodeSideState,
     /// When the current or last link was introduced.
     pub(super) linked_at: Instant,
+    /// The id of the last neighbour whose link came up.
+    pub(super) neighbour_id: Option<MemberId>,
     pub(super) outgoing: SendQueue,
     pub(super) beyond: Beyond,
     /// The end of the wait for the first or next neighbour: for senders, and for a flush.
@@ -72,6 +74,7 @@ impl NodeSide {
         Self {
             state,
             linked_at: now,
+            neighbour_id: None,
             outgoing,
             beyond: Beyond::Nodes,
             send_deadline: now + LINK_DELIVERY_TIMEOUT,
@@ -171,6 +174,11 @@ impl NodeSide {
         self.is_up()
             || (self.is_linked() && self.unreachable.is_none())
             || (self.beyond != Beyond::End && now < deadline)
+    }
+
+    /// Returns whether a flush would wait for a neighbour.
+    pub(super) fn awaits_neighbour(&self, now: Instant) -> bool {
+        self.expects_neighbour(self.flush_deadline, now)
     }
 
     /// Returns whether a message can be queued. That is always so while no neighbour is expected,

@@ -1,7 +1,10 @@
 //! The node's IO: a tokio task that drives [`super::core`], and the sockets, DNS lookups and TLS
 //! handshakes that it uses.
 
+pub(super) mod commands;
 mod dial;
+pub(super) mod events;
+pub(super) mod intake;
 pub(super) mod pacing;
 pub(super) mod relay;
 pub(super) mod resolver;

@@ -3,22 +3,21 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use tokio::{
-    sync::{Notify, broadcast, mpsc, oneshot, watch},
+    sync::{mpsc, oneshot, watch},
     task::AbortHandle,
     time::{Instant, sleep_until},
 };
 
 use super::{
+    commands::NodeShared,
     dial::{self, Destination},
-    pacing::{EVENTS_HIGH_WATER, ReaderPace},
+    events::EventQueue,
+    intake::CommandIntake,
     relay::{RelayChannel, RelayReport},
     resolver::Resolver,
     route,
@@ -26,10 +25,15 @@ use super::{
     udp::LinkSocket,
 };
 use crate::{
-    base::{clock, ids::Part, limits::LINK_DELIVERY_TIMEOUT},
+    base::{
+        clock,
+        ids::{Part, Sides},
+        limits::LINK_DELIVERY_TIMEOUT,
+    },
     client::{
-        core::{Action, CloseMode, Core, FlushMark, Input, connector::ConnectionId},
-        event::{Event, LinkInfo, Status},
+        core::{Action, CloseMode, Core, Input, connector::ConnectionId},
+        event::{LinkInfo, Status},
+        node_event::NodeEvent,
         url::ServiceUrl,
     },
 };
@@ -37,7 +41,7 @@ use crate::{
 /// The receive buffer, which holds a batch of coalesced datagrams.
 const BATCH_BYTES_MAX: usize = 1 << 16;
 
-/// Datagrams or commands after which the core is driven, even if more are waiting.
+/// Datagrams after which the core is driven, even if more are waiting.
 const INPUTS_PER_TURN: usize = 128;
 
 /// The hop limit of the datagram that opens a NAT. It passes a home router and a carrier's NAT.
@@ -47,33 +51,6 @@ const OPEN_NAT_TTL: u32 = 3;
 /// connection out.
 const REQUESTS_MAX: usize = 16;
 
-/// A command from the application.
-#[derive(Debug)]
-pub(crate) enum NodeCommand {
-    Broadcast(Vec<u8>),
-    Flush(oneshot::Sender<()>),
-    Send { part: Part, bytes: Vec<u8>, reliable: bool },
-}
-
-/// What the task tells the application.
-#[derive(Clone, Debug)]
-pub(crate) enum NodeNotice {
-    Event(Event),
-    Link { part: Part, info: LinkInfo },
-}
-
-/// State that the task shares with the application's handles.
-#[derive(Debug)]
-pub(crate) struct NodeShared {
-    /// Dropped messages of tail and head that no flush has reported yet.
-    pub(crate) undelivered: [AtomicU64; 2],
-    /// Set when `undelivered` is final.
-    pub(crate) finished: watch::Receiver<bool>,
-    pub(crate) links: watch::Receiver<[Option<LinkInfo>; 2]>,
-    pub(crate) backpressure: AtomicBool,
-    pub(crate) event_read: Notify,
-}
-
 /// The state and sockets of a running node.
 pub(crate) struct NodeTask {
     pub(crate) core: Core,
@@ -82,10 +59,9 @@ pub(crate) struct NodeTask {
     pub(crate) tls: Option<TlsClient>,
     pub(crate) tail: LinkSocket,
     pub(crate) head: LinkSocket,
-    pub(crate) commands: mpsc::Receiver<NodeCommand>,
-    pub(crate) events: broadcast::Sender<NodeNotice>,
-    pub(crate) reports_links: bool,
-    pub(crate) links: watch::Sender<[Option<LinkInfo>; 2]>,
+    pub(crate) commands: CommandIntake,
+    pub(crate) events: EventQueue,
+    pub(crate) links: watch::Sender<Sides<Option<LinkInfo>>>,
     pub(crate) status: watch::Sender<Status>,
     pub(crate) resolver: Resolver,
     /// Separate from the commands, which are not read while a send queue is full.
@@ -115,9 +91,7 @@ struct NodeOperations {
     connections: BTreeMap<ConnectionId, ConnectionHandle>,
     relay_reporter: mpsc::Sender<RelayReport>,
     relays: BTreeMap<u64, RelayChannel>,
-    pace: ReaderPace,
     discovery: Option<AbortOnDrop>,
-    flushes: Vec<(FlushMark, oneshot::Sender<()>)>,
 }
 
 impl NodeTask {
@@ -130,21 +104,20 @@ impl NodeTask {
             connections: BTreeMap::new(),
             relay_reporter,
             relays: BTreeMap::new(),
-            pace: ReaderPace::default(),
             discovery: None,
-            flushes: Vec::new(),
         };
         let (mut buffer, mut relayed) = (vec![0; BATCH_BYTES_MAX], Vec::new());
         self.drive(operations).await;
         while !self.core.is_closed() {
             let (is_running, deadline) = (self.core.is_running(), self.core.poll_timeout());
-            let deadline = operations.pace.poll_timeout().map_or(deadline, |at| at.min(deadline));
+            let reader_deadline = self.events.poll_timeout();
+            let deadline = reader_deadline.map_or(deadline, |at| at.min(deadline));
             tokio::select! {
-                Some(command) = self.commands.recv(), if is_running && self.core.has_capacity() => {
-                    self.handle_commands(command, operations);
+                Some(command) = self.commands.next(&self.core), if is_running => {
+                    self.commands.handle_batch(command, &mut self.core);
                 }
                 close = &mut self.close, if is_running => {
-                    self.drain_commands(operations);
+                    self.commands.drain(&mut self.core, &self.shared);
                     let (mode, linger) = close.unwrap_or((CloseMode::Leave, LINK_DELIVERY_TIMEOUT));
                     self.core.handle(Input::Close { mode, linger }, clock::now());
                 }
@@ -159,14 +132,16 @@ impl NodeTask {
                 }
                 () = self.tail.readable() => self.receive(Part::Tail, &mut buffer),
                 () = self.head.readable() => self.receive(Part::Head, &mut buffer),
-                () = self.shared.event_read.notified(), if self.core.reader_room == 0 => {}
+                () = self.shared.reader.has_read.notified(), if self.core.reader.is_full() => {
+                    self.events.handle_read();
+                }
                 () = sleep_until(Instant::from_std(deadline)) => {}
             }
             self.drive(operations).await;
         }
-        self.drain_commands(operations);
+        self.commands.drain(&mut self.core, &self.shared);
         self.core.abandon_queues();
-        self.complete_flushes(operations);
+        self.commands.complete_flushes(&mut self.core, &self.shared);
         self.finished.send_replace(true);
     }
 
@@ -196,50 +171,14 @@ impl NodeTask {
         }
     }
 
-    /// Handles a command and those waiting behind it, so that their messages share packets.
-    fn handle_commands(&mut self, first: NodeCommand, operations: &mut NodeOperations) {
-        self.handle_command(first, operations);
-        for _ in 1..INPUTS_PER_TURN {
-            let next = self.core.has_capacity().then(|| self.commands.try_recv().ok());
-            let Some(command) = next.flatten() else { break };
-            self.handle_command(command, operations);
-        }
-    }
-
-    /// Accepts no more commands, and queues the messages that have been accepted.
-    fn drain_commands(&mut self, operations: &mut NodeOperations) {
-        self.commands.close();
-        while let Ok(command) = self.commands.try_recv() {
-            self.handle_command(command, operations);
-        }
-    }
-
-    fn handle_command(&mut self, command: NodeCommand, operations: &mut NodeOperations) {
-        let now = clock::now();
-        match command {
-            NodeCommand::Broadcast(bytes) => self.core.handle(Input::Broadcast(&bytes), now),
-            NodeCommand::Flush(done) => operations.flushes.push((self.core.flush_mark(), done)),
-            NodeCommand::Send { part, bytes, reliable } => {
-                self.core.handle(Input::Send { part, bytes: &bytes, reliable }, now);
-            }
-        }
-    }
-
     /// Lets the core act on the inputs so far, and executes its actions.
     async fn drive(&mut self, operations: &mut NodeOperations) {
-        let (now, unread) = (clock::now(), self.events.len());
-        let has_backpressure = self.shared.backpressure.load(Ordering::Relaxed);
-        if has_backpressure {
-            operations.pace = ReaderPace::default();
-            self.core.reader_room = EVENTS_HIGH_WATER.saturating_sub(unread);
-        } else {
-            self.core.reader_room = operations.pace.room(unread, now);
-        }
-        self.core.is_reader_behind = has_backpressure && self.core.reader_room == 0;
+        let (now, has_backpressure) =
+            (clock::now(), self.shared.backpressure.load(Ordering::Relaxed));
+        self.core.reader = self.events.room(has_backpressure, now);
         let actions = self.core.drive(now);
-        if !has_backpressure && self.core.reader_room == 0 {
-            // Start the timeout, for a reader that never reads.
-            operations.pace.room(EVENTS_HIGH_WATER, now);
+        if self.core.reader.is_full() {
+            self.events.handle_full(has_backpressure, now);
         }
         // Publish the status first: an application may send as soon as it sees `Event::Up`.
         let (status, links) = (self.core.status(), self.core.links());
@@ -248,24 +187,11 @@ impl NodeTask {
         for action in actions {
             self.execute(action, operations).await;
         }
-        self.complete_flushes(operations);
+        self.commands.complete_flushes(&mut self.core, &self.shared);
     }
 
     fn socket(&self, part: Part) -> &LinkSocket {
         if part == Part::Tail { &self.tail } else { &self.head }
-    }
-
-    fn complete_flushes(&mut self, operations: &mut NodeOperations) {
-        let complete = operations
-            .flushes
-            .extract_if(.., |(mark, done)| done.is_closed() || self.core.try_flush(*mark));
-        let complete: Vec<_> = complete.collect();
-        for (total, count) in self.shared.undelivered.iter().zip(self.core.take_undelivered()) {
-            total.fetch_add(count, Ordering::Relaxed);
-        }
-        for (_, done) in complete {
-            let _ = done.send(());
-        }
     }
 
     async fn execute(&mut self, action: Action, operations: &mut NodeOperations) {
@@ -329,12 +255,9 @@ impl NodeTask {
                 }
             }
             Action::CloseRelay(channel) => _ = operations.relays.remove(&channel),
-            // An application that only sends has no receiver.
-            Action::Emit(event) => _ = self.events.send(NodeNotice::Event(event)),
-            Action::EmitLink { part, info } if self.reports_links => {
-                let _ = self.events.send(NodeNotice::Link { part, info });
-            }
-            Action::EmitLink { .. } => {}
+            Action::Emit(event) => self.events.emit(event, |part| self.core.neighbour_id(part)),
+            Action::Deliver(delivery) => self.events.deliver(delivery),
+            Action::EmitLink { part, info } => self.events.push(NodeEvent::Link { part, info }),
         }
     }
 }

@@ -133,6 +133,7 @@ impl Core {
     fn report_link_up(&mut self, part: Part) {
         let Some(link) = self.side(part).link() else { return };
         let (peer, info) = (Arc::clone(link.peer()), link.info());
+        self.side(part).neighbour_id = peer.id.parse().ok();
         self.actions.push(Action::Emit(Event::Up { part, peer }));
         self.actions.extend(info.map(|info| Action::EmitLink { part, info }));
         self.clear_unreachable(part);
@@ -141,6 +142,7 @@ impl Core {
     /// Delivers, forwards and acknowledges received messages as far as the queues allow.
     pub(super) fn deliver(&mut self, part: Part, must_acknowledge: bool) {
         let (now, forwards) = (self.now, self.forwards_from(part));
+        let own_origins = [self.broadcast.origin, self.multicast.own_log().0];
         let (side, other) = match part {
             Part::Tail => (&mut self.tail, &mut self.head),
             Part::Head => (&mut self.head, &mut self.tail),
@@ -151,19 +153,20 @@ impl Core {
         let mut has_accepted = false;
         // Accept a broadcast only if it can be forwarded. A slow link thus applies backpressure
         // upstream instead of losing messages.
-        while !self.is_reader_behind
-            && (!is_paced || self.reader_room > 0)
+        while !self.reader.is_behind
+            && (!is_paced || !self.reader.is_full() || self.reader.is_stalled)
             && let Some(message) = link.take_message(|message| {
                 message.broadcast.is_none() || (forwards && other.has_capacity(now))
             })
         {
-            (has_accepted, self.reader_room) = (true, self.reader_room.saturating_sub(1));
+            has_accepted = true;
+            self.reader.take(message.bytes.len());
             let bytes = message.bytes.to_vec();
             let Some(broadcast) = message.broadcast else {
                 self.actions.push(Action::Emit(Event::Message { part, bytes }));
                 continue;
             };
-            if broadcast.origin != self.broadcast.origin && is_new(&mut self.seen, broadcast) {
+            if !own_origins.contains(&broadcast.origin) && is_new(&mut self.seen, broadcast) {
                 self.actions.push(Action::Emit(Event::Broadcast { part, bytes }));
                 other.enqueue(message, None, now);
             }
@@ -259,7 +262,7 @@ impl Core {
 }
 
 /// Records a broadcast, and returns whether it is new.
-fn is_new(seen: &mut Vec<BroadcastId>, broadcast: BroadcastId) -> bool {
+pub(super) fn is_new(seen: &mut Vec<BroadcastId>, broadcast: BroadcastId) -> bool {
     let known = seen.iter().position(|known| known.origin == broadcast.origin);
     if known.is_some_and(|at| seen[at].count >= broadcast.count) {
         return false;

@@ -10,10 +10,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{base::limits::LINK_DELIVERY_TIMEOUT, wire::link::BroadcastId};
+use crate::{
+    base::limits::{LINK_DELIVERY_TIMEOUT, LINK_QUEUED_MAX},
+    wire::link::BroadcastId,
+};
 
 /// Capacity of the queue, unless a fast link needs more.
-pub(crate) const QUEUED_MAX: usize = 128;
+pub(crate) const QUEUED_MAX: usize = LINK_QUEUED_MAX;
 
 /// A neighbour that is alive but accepts nothing for this long is dropped, because it blocks the
 /// chain.

@@ -54,6 +54,7 @@ fn service() {
                     | Action::Write { .. }
                     | Action::Emit(_)
                     | Action::EmitLink { .. }
+                    | Action::Deliver(_)
                     | Action::TransmitBatch { .. }
                     | Action::OpenNat { .. }
                     | Action::OpenRelay { .. }

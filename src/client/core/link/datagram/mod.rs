@@ -71,7 +71,7 @@ impl Core {
             LinkPayload::Reliable { number, broadcast, bytes } => {
                 self.receive(part, number, ReliableMessage { broadcast, bytes: bytes.into() });
             }
-            LinkPayload::Unreliable { .. } if self.is_reader_behind => {}
+            LinkPayload::Unreliable { .. } if self.reader.is_behind => {}
             LinkPayload::Unreliable { bytes, .. } => {
                 let event = Event::Message { part, bytes: bytes.to_vec() };
                 self.actions.push(Action::Emit(event));

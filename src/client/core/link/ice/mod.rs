@@ -34,6 +34,8 @@ use crate::{
     },
     wire::{
         description::LinkDescription,
+        frames::parse_unreliable,
+        multicast::RoutedDatagram,
         v2::client::{NodeRequest, OfferedRelay, RelayRefusal},
     },
 };
@@ -148,9 +150,14 @@ impl Core {
         while let Some(count) = transport.poll_ack() {
             queue.acknowledge(count, now);
         }
-        while let Some(bytes) = transport.poll_unreliable() {
-            if !self.is_reader_behind {
-                self.actions.push(Action::Emit(Event::Message { part, bytes }));
+        let datagrams: Vec<_> = std::iter::from_fn(|| transport.poll_datagram()).collect();
+        for datagram in &datagrams {
+            if let Some(routed) = RoutedDatagram::parse(datagram) {
+                self.handle_routed(part, routed);
+            } else if let Some(bytes) =
+                parse_unreliable(datagram).filter(|_| !self.reader.is_behind)
+            {
+                self.actions.push(Action::Emit(Event::Message { part, bytes: bytes.to_vec() }));
             }
         }
     }

@@ -173,8 +173,13 @@ impl IceLink {
         (self.path.replace(path) != Some(path)).then_some(path)
     }
 
+    /// Returns the transport, if the link is up.
+    pub(crate) fn open_transport(&mut self) -> Option<&mut QuicTransport> {
+        self.path.and(self.transport.as_mut())
+    }
+
     pub(crate) fn send_unreliable(&mut self, bytes: &[u8], now: Instant) {
-        if let Some(transport) = self.path.and(self.transport.as_mut()) {
+        if let Some(transport) = self.open_transport() {
             transport.send_unreliable(bytes, now);
         }
     }
@@ -196,7 +201,7 @@ impl IceLink {
 
     /// Hands queued messages to the transport.
     pub(super) fn send_messages(&mut self, queue: &mut SendQueue, now: Instant) {
-        let Some(transport) = self.path.and(self.transport.as_mut()) else { return };
+        let Some(transport) = self.open_transport() else { return };
         // Enough to keep the path busy, and no more than it carries in a few round trips.
         let window = usize::try_from(transport.window()).unwrap_or(usize::MAX);
         queue.set_capacity((window / LINK_MESSAGE_BYTES_MAX).saturating_mul(2).min(QUEUED_MAX));

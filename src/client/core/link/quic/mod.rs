@@ -25,7 +25,7 @@ use std::{
 
 use bytes::Bytes;
 use noq_proto::{
-    ConnectionError, Event, PathId, StreamEvent, TransportErrorCode, VarInt,
+    Connection, ConnectionError, Event, PathId, StreamEvent, TransportErrorCode, VarInt,
     congestion::Controller as _, rustls::AlertDescription,
 };
 
@@ -34,11 +34,14 @@ pub(crate) use self::identity::IdentityKey;
 use self::{
     congestion::{INITIAL_ROUND_TRIP, PACKET_BYTES_MAX, SharedController},
     endpoint::{QuicAcceptor, QuicConnection},
-    streams::LinkStreams,
+    streams::{Decoded, LinkStreams},
     unreliable::UnreliableQueue,
 };
 use super::queue::ReliableMessage;
-use crate::wire::frames::parse_unreliable;
+use crate::wire::{
+    frames::encode_unreliable,
+    multicast::{ControlFrame, EntryFrame},
+};
 
 /// The number of handshakes that a server pursues at once. It cannot tell the neighbour's Initial
 /// from a delayed one of an earlier link until one of them completes.
@@ -241,11 +244,41 @@ impl QuicTransport {
 
     /// Returns the peer's latest acknowledgement, if one has arrived since the last call.
     pub(crate) fn poll_ack(&mut self) -> Option<u32> {
+        self.poll_frame(LinkStreams::poll_ack)
+    }
+
+    pub(crate) fn poll_control(&mut self) -> Option<ControlFrame> {
+        self.poll_frame(LinkStreams::poll_control)
+    }
+
+    pub(crate) fn poll_entry(&mut self) -> Option<EntryFrame> {
+        self.poll_frame(LinkStreams::poll_entry)
+    }
+
+    fn poll_frame<T>(
+        &mut self,
+        poll: fn(&mut LinkStreams, &mut Connection) -> Decoded<T>,
+    ) -> Option<T> {
         let (connection, streams) = self.established()?;
-        streams.poll_ack(&mut connection.inner).unwrap_or_else(|_| {
-            self.fail("the neighbour sent a malformed acknowledgement");
+        poll(streams, &mut connection.inner).unwrap_or_else(|_| {
+            self.fail("the neighbour sent a malformed frame");
             None
         })
+    }
+
+    /// Queues the control frames that `next` returns, while there is room.
+    pub(crate) fn send_controls(&mut self, next: impl FnMut() -> Option<ControlFrame>) {
+        if let Some((connection, streams)) = self.established() {
+            streams.send_controls(&mut connection.inner, next);
+        }
+    }
+
+    /// Queues the entries that `next` returns, while there is room.
+    pub(crate) fn send_entries(&mut self, next: impl FnMut() -> Option<EntryFrame>) {
+        let window = self.window();
+        if let Some((connection, streams)) = self.established() {
+            streams.send_entries(&mut connection.inner, window, next);
+        }
     }
 
     /// Returns the next reliable message without consuming it.
@@ -260,16 +293,19 @@ impl QuicTransport {
 
     /// Queues an unreliable message, which is dropped if it cannot be sent soon.
     pub(crate) fn send_unreliable(&mut self, bytes: &[u8], now: Instant) {
-        if let Some((connection, _)) = self.established() {
-            connection.controller.offer(bytes.len(), now);
-        }
-        self.unreliable.push(bytes, now);
+        self.send_datagram(encode_unreliable(bytes).into(), now);
     }
 
-    pub(crate) fn poll_unreliable(&mut self) -> Option<Vec<u8>> {
-        let (connection, _) = self.established()?;
-        std::iter::from_fn(|| connection.inner.datagrams().recv())
-            .find_map(|datagram| parse_unreliable(&datagram).map(<[u8]>::to_vec))
+    /// The same for a QUIC datagram of any kind.
+    pub(crate) fn send_datagram(&mut self, datagram: Bytes, now: Instant) {
+        if let Some((connection, _)) = self.established() {
+            connection.controller.offer(datagram.len(), now);
+        }
+        self.unreliable.push(datagram, now);
+    }
+
+    pub(crate) fn poll_datagram(&mut self) -> Option<Bytes> {
+        self.established()?.0.inner.datagrams().recv()
     }
 
     /// Sends a packet that the peer will acknowledge.

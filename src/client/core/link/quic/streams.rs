@@ -1,23 +1,28 @@
-//! The two unidirectional streams that each end opens: first one for acknowledgements, then one for
-//! reliable messages. They are separate so that an acknowledgement never waits behind messages that
-//! are lost, blocked or unread.
+//! The four unidirectional streams that each end opens, in this order: acknowledgements and
+//! messages of hop-by-hop delivery, then control frames and entries of end-to-end delivery. They are
+//! separate so that an acknowledgement never waits behind data that is lost, blocked or unread.
 
 use bytes::Bytes;
 use noq_proto::{Connection, Dir, ReadError, StreamId};
 
 use crate::{
     client::core::link::queue::ReliableMessage,
-    wire::frames::{FrameDecoder, MalformedFrame, StreamFrame},
+    wire::{
+        frames::{FrameDecoder, MalformedFrame, StreamFrame},
+        multicast::{ControlFrame, EntryFrame},
+    },
 };
 
-pub(super) const STREAM_COUNT: u8 = 2;
+pub(super) const STREAM_COUNT: u8 = 4;
 
 /// The flow control window of a stream, and the limit on unacknowledged data. 100 Mbit/s at a
 /// round-trip time of 200 ms needs 2.5 MB.
 pub(super) const WINDOW_BYTES: u32 = 4 << 20;
 
-/// Acknowledgements may exceed the limit on unacknowledged data by this much.
-const ACK_RESERVE_BYTES: u64 = 64 * 1024;
+/// Acknowledgements may exceed the limit on unacknowledged data, up to this.
+const URGENT_WINDOW_BYTES: u64 = WINDOW_BYTES as u64 + 64 * 1024;
+
+const ENTRY_WINDOW_BYTES_MIN: u64 = 128 * 1024;
 
 /// Messages pass to and from the library in batches of about this size.
 const BATCH_BYTES: usize = 32 * 1024;
@@ -29,6 +34,12 @@ pub(super) struct LinkStreams {
     messages_out: FrameWriter,
     acks_in: FrameReader,
     messages_in: FrameReader,
+    controls_out: FrameWriter,
+    entries_out: FrameWriter,
+    controls_in: FrameReader,
+    entries_in: FrameReader,
+    /// The limit on unacknowledged data up to which entries are written.
+    entry_window: u64,
     unsent_ack: Option<u32>,
     next_message: Option<ReliableMessage>,
 }
@@ -38,7 +49,10 @@ impl LinkStreams {
     pub(super) fn open(connection: &mut Connection) -> Option<Self> {
         let acks = connection.streams().open(Dir::Uni)?;
         let messages = connection.streams().open(Dir::Uni)?;
+        let controls = connection.streams().open(Dir::Uni)?;
+        let entries = connection.streams().open(Dir::Uni)?;
         connection.send_stream(acks).set_priority(1).ok()?;
+        connection.send_stream(controls).set_priority(1).ok()?;
         let peer = !connection.side();
         let reader = |index| FrameReader {
             id: StreamId::new(peer, Dir::Uni, index),
@@ -50,6 +64,11 @@ impl LinkStreams {
             messages_out: FrameWriter::new(messages),
             acks_in: reader(0),
             messages_in: reader(1),
+            controls_out: FrameWriter::new(controls),
+            entries_out: FrameWriter::new(entries),
+            controls_in: reader(2),
+            entries_in: reader(3),
+            entry_window: 0,
             unsent_ack: None,
             next_message: None,
         })
@@ -58,7 +77,12 @@ impl LinkStreams {
     /// Accepts the streams that the peer has opened.
     pub(super) fn accept(&mut self, connection: &mut Connection) {
         while let Some(id) = connection.streams().accept(Dir::Uni) {
-            for reader in [&mut self.acks_in, &mut self.messages_in] {
+            for reader in [
+                &mut self.acks_in,
+                &mut self.messages_in,
+                &mut self.controls_in,
+                &mut self.entries_in,
+            ] {
                 reader.is_open |= reader.id == id;
             }
         }
@@ -88,18 +112,48 @@ impl LinkStreams {
         if let Some(count) = self.unsent_ack.take_if(|_| self.acks_out.is_empty()) {
             StreamFrame::Ack(count).encode(&mut self.acks_out.batch);
         }
-        if !self.acks_out.is_empty() {
-            connection.set_send_window(u64::from(WINDOW_BYTES) + ACK_RESERVE_BYTES);
-            self.acks_out.flush(connection);
-            connection.set_send_window(WINDOW_BYTES.into());
-        }
+        self.acks_out.flush_within(connection, URGENT_WINDOW_BYTES);
+        self.controls_out.flush_within(connection, URGENT_WINDOW_BYTES);
         self.messages_out.flush(connection);
+        self.entries_out.flush_within(connection, self.entry_window);
+    }
+
+    /// Queues the frames that `next` returns, while there is room.
+    pub(super) fn send_controls(
+        &mut self,
+        connection: &mut Connection,
+        mut next: impl FnMut() -> Option<ControlFrame>,
+    ) {
+        let encode = |out: &mut Vec<u8>| next().map(|frame| frame.encode(out)).is_some();
+        self.controls_out.fill(connection, URGENT_WINDOW_BYTES, encode);
+    }
+
+    /// The same for entries. No more are queued than keep the path busy, because here they can no
+    /// longer be overtaken by the messages of other senders.
+    pub(super) fn send_entries(
+        &mut self,
+        connection: &mut Connection,
+        congestion_window: u64,
+        mut next: impl FnMut() -> Option<EntryFrame>,
+    ) {
+        let wanted = congestion_window.saturating_mul(2).max(ENTRY_WINDOW_BYTES_MIN);
+        self.entry_window = wanted.min(WINDOW_BYTES.into());
+        let encode = |out: &mut Vec<u8>| next().map(|frame| frame.encode(out)).is_some();
+        self.entries_out.fill(connection, self.entry_window, encode);
+    }
+
+    pub(super) fn poll_control(&mut self, connection: &mut Connection) -> Decoded<ControlFrame> {
+        self.controls_in.next(connection, ControlFrame::length_max, ControlFrame::parse)
+    }
+
+    pub(super) fn poll_entry(&mut self, connection: &mut Connection) -> Decoded<EntryFrame> {
+        self.entries_in.next(connection, EntryFrame::length_max, EntryFrame::parse)
     }
 
     /// Returns the latest acknowledgement that has arrived since the last call.
     pub(super) fn poll_ack(&mut self, connection: &mut Connection) -> Decoded<u32> {
         let mut latest = None;
-        while let Some(count) = self.acks_in.next(connection, |frame| match frame {
+        while let Some(count) = self.acks_in.next_hop_frame(connection, |frame| match frame {
             StreamFrame::Ack(count) => Some(count),
             StreamFrame::Message { .. } => None,
         })? {
@@ -111,12 +165,13 @@ impl LinkStreams {
     /// Decodes the next message into [`Self::next_message`], unless one is waiting there.
     pub(super) fn read_ahead(&mut self, connection: &mut Connection) -> Result<(), MalformedFrame> {
         if self.next_message.is_none() {
-            self.next_message = self.messages_in.next(connection, |frame| match frame {
-                StreamFrame::Message { broadcast, bytes } => {
-                    Some(ReliableMessage { broadcast, bytes: bytes.into() })
-                }
-                StreamFrame::Ack(_) => None,
-            })?;
+            self.next_message =
+                self.messages_in.next_hop_frame(connection, |frame| match frame {
+                    StreamFrame::Message { broadcast, bytes } => {
+                        Some(ReliableMessage { broadcast, bytes: bytes.into() })
+                    }
+                    StreamFrame::Ack(_) => None,
+                })?;
         }
         Ok(())
     }
@@ -126,7 +181,7 @@ impl LinkStreams {
     }
 }
 
-type Decoded<T> = Result<Option<T>, MalformedFrame>;
+pub(super) type Decoded<T> = Result<Option<T>, MalformedFrame>;
 
 #[derive(Debug)]
 struct FrameWriter {
@@ -144,6 +199,32 @@ impl FrameWriter {
 
     fn is_empty(&self) -> bool {
         self.blocked.is_empty() && self.batch.is_empty()
+    }
+
+    /// Adds frames until `encode` has no more, or flow control holds a whole batch back.
+    fn fill(
+        &mut self,
+        connection: &mut Connection,
+        window: u64,
+        mut encode: impl FnMut(&mut Vec<u8>) -> bool,
+    ) {
+        loop {
+            if self.batch.len() >= BATCH_BYTES {
+                self.flush_within(connection, window);
+            }
+            if self.batch.len() >= BATCH_BYTES || !encode(&mut self.batch) {
+                return;
+            }
+        }
+    }
+
+    /// Flushes under another limit on the connection's unacknowledged data.
+    fn flush_within(&mut self, connection: &mut Connection, window: u64) {
+        if !self.is_empty() {
+            connection.set_send_window(window);
+            self.flush(connection);
+            connection.set_send_window(WINDOW_BYTES.into());
+        }
     }
 
     /// Hands batches to the library without copying them.
@@ -172,14 +253,24 @@ struct FrameReader {
 
 impl FrameReader {
     /// Returns the next frame. `convert` returns `None` for one that is wrong for this stream.
-    fn next<T>(
+    fn next_hop_frame<T>(
         &mut self,
         connection: &mut Connection,
         convert: impl Fn(StreamFrame<'_>) -> Option<T>,
     ) -> Decoded<T> {
+        let parse = |kind, body: &[u8]| StreamFrame::parse(kind, body).and_then(&convert);
+        self.next(connection, StreamFrame::length_max, parse)
+    }
+
+    fn next<T>(
+        &mut self,
+        connection: &mut Connection,
+        length_max: fn(u8) -> Option<usize>,
+        parse: impl Fn(u8, &[u8]) -> Option<T>,
+    ) -> Decoded<T> {
         loop {
-            if let Some(frame) = self.decoder.next()? {
-                return convert(frame).map(Some).ok_or(MalformedFrame);
+            if let Some((kind, body)) = self.decoder.next_raw(length_max)? {
+                return parse(kind, body).map(Some).ok_or(MalformedFrame);
             }
             if !self.is_open || self.read(connection)? == 0 {
                 return Ok(None);

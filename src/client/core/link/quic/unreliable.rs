@@ -12,8 +12,6 @@ use std::{
 use bytes::Bytes;
 use noq_proto::Connection;
 
-use crate::wire::frames::encode_unreliable;
-
 /// A message that has waited this long is dropped.
 const AGE_MAX: Duration = Duration::from_millis(100);
 
@@ -41,11 +39,11 @@ pub(super) struct UnreliableQueue {
 }
 
 impl UnreliableQueue {
-    pub(super) fn push(&mut self, bytes: &[u8], now: Instant) {
+    pub(super) fn push(&mut self, datagram: Bytes, now: Instant) {
         if self.queue.len() == QUEUED_MAX {
             self.queue.pop_front();
         }
-        self.queue.push_back((now, encode_unreliable(bytes).into()));
+        self.queue.push_back((now, datagram));
     }
 
     /// Hands the library its next batch, if it has sent the last one. `window` is the congestion

@@ -12,6 +12,12 @@ use crate::{
 };
 
 /// BBR draws random numbers of its own, so most tests use CUBIC.
+impl QuicTransport {
+    fn poll_unreliable(&mut self) -> Option<Vec<u8>> {
+        crate::wire::frames::parse_unreliable(&self.poll_datagram()?).map(<[u8]>::to_vec)
+    }
+}
+
 const CUBIC: TransportOptions =
     TransportOptions { congestion: Congestion::Cubic, unreliable_rate: 0 };
 

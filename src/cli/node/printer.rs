@@ -1,0 +1,145 @@
+//! Prints a node's events as text or JSON.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::probe::RoundTripProbe;
+use crate::{
+    base::sanitise::{escaped, plain},
+    client::{Neighbour, NodeEvent, Status, Trouble},
+    platform::console::{OutputError, complain, say_on},
+};
+
+/// Moves the cursor to the start of the status line and clears it.
+const CLEAR: &str = "\r\x1b[K";
+
+/// Why a node exits before it is asked to.
+pub(super) enum EarlyExit {
+    /// The service refused the node. Already reported on stderr.
+    Refused,
+    /// The reader of standard output closed the pipe.
+    BrokenPipe,
+    /// Writing to standard output failed. Already reported on stderr.
+    WriteFailed,
+}
+
+pub(super) fn write(text: &str) -> Result<(), EarlyExit> {
+    match say_on(text) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(EarlyExit::BrokenPipe),
+        Err(OutputError) => Err(EarlyExit::WriteFailed),
+    }
+}
+
+/// Prints one line per event and, on a terminal, a status line that is redrawn in place.
+pub(super) struct Printer {
+    pub(super) name: String,
+    pub(super) is_json: bool,
+    pub(super) has_status_line: bool,
+}
+
+impl Printer {
+    fn print(&self, text: &str, json: &Value) -> Result<(), EarlyExit> {
+        let clear = if self.has_status_line { CLEAR } else { "" };
+        if self.is_json {
+            write(&format!("{}\n", escaped(json)))
+        } else {
+            write(&format!("{clear}{text}\n"))
+        }
+    }
+
+    pub(super) fn print_event(&self, event: &NodeEvent) -> Result<(), EarlyExit> {
+        match event {
+            NodeEvent::Up { part, peer } => self.print(
+                &format!("* {part} linked with {peer}"),
+                &json!({
+                    "event": "up",
+                    "part": part.as_str(),
+                    "peer": peer.socket.to_string(),
+                    "id": peer.id,
+                    "name": peer.name,
+                }),
+            ),
+            NodeEvent::Link { part, info } => self.print(
+                &format!("* {part} link: {info}"),
+                &json!({
+                    "event": "link",
+                    "part": part.as_str(),
+                    "path": info.path.to_string(),
+                    "encrypted": info.is_encrypted,
+                }),
+            ),
+            NodeEvent::Down { part, why } => self.print(
+                &format!("* {part} lost its neighbour: {why}"),
+                &json!({"event": "down", "part": part.as_str(), "why": why.to_string()}),
+            ),
+            NodeEvent::Message { from, bytes, is_broadcast: true, .. } => {
+                let text = String::from_utf8_lossy(bytes);
+                // A tab cannot overwrite or reorder what a terminal has shown.
+                let shown = Vec::from_iter(text.split('\t').map(plain)).join("\t");
+                let from = from.map(|id| id.to_string());
+                self.print(&shown, &json!({"event": "message", "text": text, "from": from}))
+            }
+            NodeEvent::Refused(trouble) => {
+                complain(&format!("the service refuses this node: {trouble}"));
+                Err(EarlyExit::Refused)
+            }
+            NodeEvent::Status(Status { id, trouble, .. }) => {
+                let text = match (id, trouble) {
+                    (_, Some(trouble)) if is_about_link(trouble) => format!("* {trouble}"),
+                    (_, Some(trouble)) => format!("* service unavailable, retrying: {trouble}"),
+                    (Some(id), None) => format!("* the service knows this node as {id}"),
+                    (None, None) => "* the service is reached".to_owned(),
+                };
+                let trouble = trouble.as_ref().map(ToString::to_string);
+                self.print(&text, &json!({"event": "service", "id": id, "trouble": trouble}))
+            }
+            NodeEvent::Gap { messages: count, .. } => self.print(
+                &format!("* missed up to {count} messages"),
+                &json!({"event": "missed", "count": count}),
+            ),
+            // Direct messages of other applications are not for us.
+            NodeEvent::Message { .. } => Ok(()),
+        }
+    }
+
+    pub(super) fn print_round(
+        &self,
+        probe: RoundTripProbe,
+        time: Duration,
+    ) -> Result<(), EarlyExit> {
+        let (nodes, ms) = (probe.hops / 2 + 1, time.as_secs_f64() * 1000.0);
+        self.print(
+            &format!("round {}: {nodes} nodes there and back in {ms:.1} ms", probe.round),
+            &json!({"event": "round", "round": probe.round, "nodes": nodes, "ms": ms}),
+        )
+    }
+
+    pub(super) fn redraw_status(&self, status: &Status) -> Result<(), EarlyExit> {
+        if !self.has_status_line || self.is_json {
+            return Ok(());
+        }
+        let side = |neighbour: &Neighbour| match neighbour {
+            Neighbour::Up { peer, round_trip } => {
+                format!("↔ {peer}, {:.1} ms", round_trip.as_secs_f64() * 1000.0)
+            }
+            Neighbour::Greeted { peer } => format!("connecting to {peer}"),
+            Neighbour::Missing => "no neighbour yet".to_owned(),
+        };
+        let trouble = status.trouble.as_ref().filter(|trouble| !is_about_link(trouble));
+        let trouble = trouble.map(|why| format!(" · no service: {why}"));
+        write(&format!(
+            "{CLEAR}{} · tail {} · head {}{}",
+            self.name,
+            side(&status.tail),
+            side(&status.head),
+            trouble.unwrap_or_default()
+        ))
+    }
+}
+
+/// Returns whether an error concerns a neighbour rather than the service.
+fn is_about_link(trouble: &Trouble) -> bool {
+    [Trouble::UNREACHABLE, Trouble::UNDELIVERED].contains(&trouble.code.as_str())
+}

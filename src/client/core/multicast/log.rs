@@ -1,0 +1,140 @@
+//! A node's copy of one sender's log, with the positions of those that read it.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    ops::{Bound, Range},
+};
+
+use crate::{
+    base::ids::{MemberId, Part, Sides},
+    wire::multicast::{LogOffset, LogProgress, LossReport, MessageChunk, MessageLogId},
+};
+
+/// What an entry takes in memory beside its payload.
+pub(super) const ENTRY_OVERHEAD_BYTES: usize = 192;
+
+/// A chunk, or a hole in the log.
+#[derive(Clone, Debug)]
+pub(super) struct StoredEntry {
+    pub(super) span: Range<LogOffset>,
+    /// When it was sent, by [`Multicast::millis`](super::Multicast::millis).
+    pub(super) sent_at: i64,
+    pub(super) chunk: Option<MessageChunk>,
+    /// Whether it was sent since this node started.
+    pub(super) is_current: bool,
+    /// For an own chunk that is worth holding back, the side on which its addressee should be.
+    pub(super) toward: Option<Part>,
+}
+
+impl StoredEntry {
+    pub(super) fn hole(span: Range<LogOffset>, sent_at: i64, is_current: bool) -> Self {
+        Self { span, sent_at, chunk: None, is_current, toward: None }
+    }
+
+    pub(super) fn cost(&self) -> usize {
+        ENTRY_OVERHEAD_BYTES + self.chunk.as_ref().map_or(0, |chunk| chunk.bytes.len())
+    }
+
+    pub(super) fn messages(&self) -> Range<u64> {
+        self.span.start.messages_until(self.span.end)
+    }
+
+    /// Returns whether it ends a message.
+    pub(super) fn is_last(&self) -> bool {
+        self.span.end.chunk() == 0
+    }
+}
+
+/// The state of a log on one side.
+#[derive(Debug, Default)]
+pub(super) struct LaneCursor {
+    /// The neighbour has, or has been sent, all entries before this.
+    pub(super) sent: LogOffset,
+    /// All nodes on this side have processed all entries before this.
+    pub(super) acked: LogOffset,
+    /// What the neighbour was last told, without `have`.
+    pub(super) reported: LogProgress,
+    /// Received chunks that the neighbour has yet to learn of.
+    pub(super) receipts: BTreeSet<LogOffset>,
+}
+
+/// One sender's log.
+#[derive(Debug, Default)]
+pub(super) struct SenderLog {
+    pub(super) sender: Option<MemberId>,
+    /// The entries that are kept, without gaps between their spans.
+    pub(super) entries: VecDeque<StoredEntry>,
+    /// The end of the newest entry.
+    pub(super) end: LogOffset,
+    /// `sent_at` and `is_current` of the newest evicted entry.
+    pub(super) evicted: (i64, bool),
+    /// The entries before this are history, and `stable_count` of them are still kept.
+    pub(super) stable: LogOffset,
+    pub(super) stable_count: usize,
+    pub(super) unstable_bytes: usize,
+    /// The application has been given, or has missed, all entries before this.
+    pub(super) delivered: LogOffset,
+    /// Gap events have covered the messages below this number.
+    pub(super) missed_until: u64,
+    pub(super) cursors: Sides<LaneCursor>,
+    pub(super) loss: LossReport,
+    /// Whether a message has been sent since this node started. All later ones have, too.
+    pub(super) is_current: bool,
+    /// The side on which the newest entry arrived, and when.
+    pub(super) arrived_on: Option<Part>,
+    pub(super) active_at: i64,
+}
+
+impl SenderLog {
+    /// Returns the entry that covers a position. Evicted entries form a hole.
+    pub(super) fn entry_at(&self, position: LogOffset) -> Option<StoredEntry> {
+        let start = self.entries.front().map_or(self.end, |entry| entry.span.start);
+        if position < start {
+            return Some(StoredEntry::hole(position..start, self.evicted.0, self.evicted.1));
+        }
+        let mut entry = self.entries.get(self.index_of(position))?.clone();
+        if entry.chunk.is_none() {
+            entry.span.start = position;
+        }
+        Some(entry)
+    }
+
+    /// Returns the chunk that starts at a position, if it is kept.
+    pub(super) fn chunk_at(&mut self, position: LogOffset) -> Option<&mut MessageChunk> {
+        let index = self.index_of(position);
+        self.entries.get_mut(index).filter(|entry| entry.span.start == position)?.chunk.as_mut()
+    }
+
+    fn index_of(&self, position: LogOffset) -> usize {
+        self.entries.partition_point(|entry| entry.span.end <= position)
+    }
+
+    /// Drops the oldest entry, which must be stable, and returns its cost.
+    pub(super) fn evict_oldest(&mut self) -> usize {
+        let Some(entry) = self.entries.pop_front() else { return 0 };
+        self.stable_count -= 1;
+        self.evicted = (entry.sent_at, entry.is_current);
+        for cursor in self.cursors.iter_mut() {
+            cursor.receipts.remove(&entry.span.start);
+        }
+        if self.entries.len() < self.entries.capacity() / 4 {
+            self.entries.shrink_to(self.entries.len() * 2);
+        }
+        entry.cost()
+    }
+}
+
+/// A set of logs with work to do, which take turns so that a busy sender starves no other.
+#[derive(Debug, Default)]
+pub(super) struct Rotation {
+    pub(super) logs: BTreeSet<MessageLogId>,
+    last: Option<MessageLogId>,
+}
+
+impl Rotation {
+    pub(super) fn next_turn(&mut self) -> Option<MessageLogId> {
+        let after = (self.last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        self.last = self.logs.range(after).next().or(self.logs.first()).copied();
+        self.last
+    }
+}

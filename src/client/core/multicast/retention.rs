@@ -1,0 +1,151 @@
+//! Decides how long entries are kept: until they are stable, and then as history for nodes that
+//! were cut off and return.
+
+use std::{collections::VecDeque, time::Duration};
+
+use super::{
+    LaneMode, Multicast, PlantedFault,
+    log::{SenderLog, StoredEntry},
+    to_millis,
+};
+use crate::{
+    base::ids::Part,
+    wire::multicast::{LogOffset, MessageLogId},
+};
+
+/// How long a stable entry is kept, unless the history is full.
+const HISTORY_TIME: Duration = Duration::from_secs(30);
+
+/// Beyond this many logs, the one that has been idle longest is forgotten.
+const LOGS_MAX: usize = 4096;
+
+/// The accounts of all kept entries.
+#[derive(Debug, Default)]
+pub(super) struct Retention {
+    /// The log of each stable entry, and when it became stable, oldest first.
+    history: VecDeque<(MessageLogId, i64)>,
+    pub(super) history_bytes: usize,
+    pub(super) unstable_bytes: usize,
+    /// The number of logs with unstable entries.
+    pub(super) active_logs: usize,
+}
+
+impl Multicast {
+    /// Returns a log, which is created if it is unknown.
+    pub(super) fn log(&mut self, id: MessageLogId) -> &mut SenderLog {
+        if self.logs.len() >= LOGS_MAX && !self.logs.contains_key(&id) {
+            self.forget_idlest_log();
+        }
+        let active_at = self.millis();
+        self.logs.entry(id).or_insert_with(|| SenderLog { active_at, ..SenderLog::default() })
+    }
+
+    /// Appends an entry that starts at the end of its log.
+    pub(super) fn append(&mut self, id: MessageLogId, entry: StoredEntry) {
+        let (now, cost) = (self.millis(), entry.cost());
+        self.note_large_message(id, &entry);
+        let log = self.log(id);
+        let was_idle = log.unstable_bytes == 0;
+        (log.end, log.active_at) = (entry.span.end, now);
+        log.unstable_bytes += cost;
+        log.entries.push_back(entry);
+        self.retention.unstable_bytes += cost;
+        self.retention.active_logs += usize::from(was_idle);
+        self.touch(id);
+        self.evict();
+    }
+
+    /// Returns how far the nodes on one side have acknowledged a log.
+    pub(super) fn acked(&self, log: &SenderLog, part: Part) -> LogOffset {
+        let is_end = self.lanes[part].mode == LaneMode::End;
+        // A node that was cut off can look like both ends at once, while its messages are nowhere.
+        if is_end && self.lanes[part.opposite()].mode.has_neighbour()
+            || self.is_planted(PlantedFault::HopByHopAck) && log.sender != self.id
+        {
+            return log.end;
+        }
+        log.cursors[part].acked
+    }
+
+    /// Schedules all that may follow from a change to a log.
+    pub(super) fn touch(&mut self, id: MessageLogId) {
+        let Some(log) = self.logs.get(&id) else { return };
+        let stable =
+            log.delivered.min(self.acked(log, Part::Tail).min(self.acked(log, Part::Head)));
+        if log.delivered < log.end {
+            self.inbox.schedule(id);
+        }
+        for part in [Part::Tail, Part::Head] {
+            self.lanes[part].schedule(id, log.cursors[part].sent < log.end);
+        }
+        if id == self.own {
+            self.count_reported_losses();
+        }
+        self.stabilise(id, stable);
+    }
+
+    /// Moves the entries before a position to the history.
+    pub(super) fn stabilise(&mut self, id: MessageLogId, until: LogOffset) {
+        let now = self.millis();
+        let Some(log) = self.logs.get_mut(&id) else { return };
+        while let Some(entry) = log.entries.get(log.stable_count).filter(|it| it.span.end <= until)
+        {
+            let cost = entry.cost();
+            if id == self.own {
+                self.outbox.handle_stable(entry, self.now);
+            }
+            (log.stable, log.stable_count) = (entry.span.end, log.stable_count + 1);
+            log.unstable_bytes -= cost;
+            self.retention.unstable_bytes -= cost;
+            self.retention.history_bytes += cost;
+            self.retention.history.push_back((id, now));
+            self.retention.active_logs -= usize::from(log.unstable_bytes == 0);
+        }
+    }
+
+    /// Stops waiting for the acknowledgement of a log's entries before a position. They count as
+    /// lost, although the history may still deliver them.
+    pub(super) fn give_up(&mut self, id: MessageLogId, until: LogOffset) {
+        let log = self.log(id);
+        if log.stable < until {
+            log.loss.add_lost(log.stable.messages_until(until));
+            self.touch(id);
+            self.stabilise(id, until);
+        }
+    }
+
+    /// Keeps the entries within their bounds.
+    pub(super) fn evict(&mut self) {
+        while self.retention.unstable_bytes > self.limits.unstable
+            && let Some((id, log)) = self.logs.iter().max_by_key(|(_, log)| log.unstable_bytes)
+        {
+            let middle = log.stable_count.midpoint(log.entries.len() - 1);
+            self.give_up(*id, log.entries[middle].span.end);
+        }
+        let oldest = self.millis() - to_millis(HISTORY_TIME);
+        let Retention { history, history_bytes, .. } = &mut self.retention;
+        while let Some((id, _)) = history
+            .pop_front_if(|(_, since)| *since <= oldest || *history_bytes > self.limits.history)
+        {
+            *history_bytes -= self.logs.get_mut(&id).map_or(0, SenderLog::evict_oldest);
+        }
+    }
+
+    fn forget_idlest_log(&mut self) {
+        let others = self.logs.iter().filter(|(id, _)| **id != self.own);
+        let Some((&id, log)) =
+            others.min_by_key(|(_, log)| (!log.entries.is_empty(), log.active_at))
+        else {
+            return;
+        };
+        if !log.entries.is_empty() {
+            self.stabilise(id, log.end);
+            self.retention.history.retain(|(log, _)| *log != id);
+        }
+        let kept = self.logs.remove(&id).into_iter().flat_map(|log| log.entries);
+        self.retention.history_bytes -= kept.map(|entry| entry.cost()).sum::<usize>();
+        self.inbox.forget(id);
+        self.outbox.large.remove(&id);
+        self.lanes.iter_mut().for_each(|lane| lane.forget(id));
+    }
+}

@@ -1,0 +1,66 @@
+//! What the application's handles send to the node's task, and the state that they share with it.
+
+use std::sync::{
+    Arc, Mutex, PoisonError,
+    atomic::{AtomicBool, AtomicU64},
+};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
+
+use super::events::ReaderSignals;
+use crate::{
+    base::ids::{MemberId, Part, Sides},
+    client::{core::multicast::LossTally, event::LinkInfo},
+};
+
+/// A command of hop-by-hop delivery. These wait while a side's send queue is full.
+#[derive(Debug)]
+pub(crate) enum NodeCommand {
+    Broadcast(Vec<u8>),
+    Flush(oneshot::Sender<()>),
+    Send { part: Part, bytes: Vec<u8>, reliable: bool },
+}
+
+/// A command of end-to-end delivery. These wait while the window is full.
+#[derive(Debug)]
+pub(crate) enum ReliableCommand {
+    Send { to: Option<MemberId>, bytes: Vec<u8> },
+    Flush(oneshot::Sender<()>),
+}
+
+/// Holds a command's share of [`NodeShared::send_budget`] until the task takes it.
+pub(crate) type BudgetedCommand = (ReliableCommand, OwnedSemaphorePermit);
+
+/// An unreliable message. These never wait behind reliable ones.
+#[derive(Debug)]
+pub(crate) struct UnreliableCommand {
+    pub(crate) to: Option<MemberId>,
+    pub(crate) bytes: Vec<u8>,
+}
+
+/// State that the task shares with the application's handles.
+#[derive(Debug)]
+pub(crate) struct NodeShared {
+    /// Dropped hop-by-hop messages of tail and head that no flush has reported yet.
+    pub(crate) undelivered: [AtomicU64; 2],
+    /// The same for end-to-end messages.
+    pub(crate) losses: Mutex<LossTally>,
+    /// Set when both are final.
+    pub(crate) finished: watch::Receiver<bool>,
+    pub(crate) links: watch::Receiver<Sides<Option<LinkInfo>>>,
+    pub(crate) backpressure: AtomicBool,
+    pub(crate) reader: Arc<ReaderSignals>,
+    /// A permit for each byte that may wait as a [`ReliableCommand`].
+    pub(crate) send_budget: Arc<Semaphore>,
+}
+
+impl NodeShared {
+    pub(crate) fn with_losses<T>(&self, act: impl FnOnce(&mut LossTally) -> T) -> T {
+        act(&mut self.losses.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Waits until the node has ended. Returns false if its runtime was shut down before that.
+    pub(crate) async fn wait_until_finished(&self) -> bool {
+        self.finished.clone().wait_for(|finished| *finished).await.is_ok()
+    }
+}

@@ -1,0 +1,136 @@
+//! Passes the application's commands to the core as it has room for them, and answers flushes.
+
+use std::sync::atomic::Ordering;
+
+use tokio::sync::{mpsc, oneshot};
+
+use super::commands::{
+    BudgetedCommand, NodeCommand, NodeShared, ReliableCommand, UnreliableCommand,
+};
+use crate::{
+    base::clock,
+    client::core::{Core, FlushMark, Input},
+};
+
+/// Commands of one kind after which the core is driven, even if more are waiting.
+const COMMANDS_PER_TURN: usize = 128;
+
+/// The task's ends of the command channels.
+#[derive(Debug)]
+pub(crate) struct CommandIntake {
+    hop_by_hop: mpsc::Receiver<NodeCommand>,
+    reliable: mpsc::UnboundedReceiver<BudgetedCommand>,
+    unreliable: mpsc::Receiver<UnreliableCommand>,
+    /// Flushes that wait for this many end-to-end messages. They then become `link_flushes`,
+    /// because some may be queued for an older neighbour.
+    chain_flushes: Vec<(u64, oneshot::Sender<()>)>,
+    link_flushes: Vec<(FlushMark, oneshot::Sender<()>)>,
+}
+
+/// A command of any kind.
+#[derive(Debug)]
+pub(super) enum AnyCommand {
+    HopByHop(NodeCommand),
+    Reliable(ReliableCommand),
+    Unreliable(UnreliableCommand),
+}
+
+impl CommandIntake {
+    pub(crate) fn new(
+        hop_by_hop: mpsc::Receiver<NodeCommand>,
+        reliable: mpsc::UnboundedReceiver<BudgetedCommand>,
+        unreliable: mpsc::Receiver<UnreliableCommand>,
+    ) -> Self {
+        let (chain_flushes, link_flushes) = (Vec::new(), Vec::new());
+        Self { hop_by_hop, reliable, unreliable, chain_flushes, link_flushes }
+    }
+
+    /// Waits for a command that the core has room for. This method is cancel safe.
+    pub(super) async fn next(&mut self, core: &Core) -> Option<AnyCommand> {
+        tokio::select! {
+            Some(it) = self.hop_by_hop.recv(), if core.has_capacity() => {
+                Some(AnyCommand::HopByHop(it))
+            }
+            Some((it, _)) = self.reliable.recv(), if core.multicast.has_capacity() => {
+                Some(AnyCommand::Reliable(it))
+            }
+            Some(it) = self.unreliable.recv() => Some(AnyCommand::Unreliable(it)),
+            else => None,
+        }
+    }
+
+    fn try_next(&mut self, core: &Core, is_forced: bool) -> Option<AnyCommand> {
+        if let Ok(command) = self.unreliable.try_recv() {
+            return Some(AnyCommand::Unreliable(command));
+        }
+        if (is_forced || core.multicast.has_capacity())
+            && let Ok((command, _)) = self.reliable.try_recv()
+        {
+            return Some(AnyCommand::Reliable(command));
+        }
+        let command = (is_forced || core.has_capacity()).then(|| self.hop_by_hop.try_recv().ok());
+        command.flatten().map(AnyCommand::HopByHop)
+    }
+
+    /// Handles a command and those waiting behind it, so that their messages share packets.
+    pub(super) fn handle_batch(&mut self, first: AnyCommand, core: &mut Core) {
+        self.handle(first, core);
+        for _ in 1..COMMANDS_PER_TURN {
+            let Some(command) = self.try_next(core, false) else { break };
+            self.handle(command, core);
+        }
+    }
+
+    /// Accepts no more commands, and queues the messages that have been accepted.
+    pub(super) fn drain(&mut self, core: &mut Core, shared: &NodeShared) {
+        shared.send_budget.close();
+        self.hop_by_hop.close();
+        self.reliable.close();
+        self.unreliable.close();
+        while let Some(command) = self.try_next(core, true) {
+            self.handle(command, core);
+        }
+    }
+
+    fn handle(&mut self, command: AnyCommand, core: &mut Core) {
+        let now = clock::now();
+        match command {
+            AnyCommand::HopByHop(NodeCommand::Broadcast(bytes)) => {
+                core.handle(Input::Broadcast(&bytes), now);
+            }
+            AnyCommand::HopByHop(NodeCommand::Flush(done)) => {
+                self.link_flushes.push((core.flush_mark(), done));
+            }
+            AnyCommand::HopByHop(NodeCommand::Send { part, bytes, reliable }) => {
+                core.handle(Input::Send { part, bytes: &bytes, reliable }, now);
+            }
+            AnyCommand::Reliable(ReliableCommand::Send { to, bytes }) => {
+                core.handle(Input::Multicast { to, bytes: bytes.into() }, now);
+            }
+            AnyCommand::Reliable(ReliableCommand::Flush(done)) => {
+                self.chain_flushes.push((core.multicast.accepted(), done));
+            }
+            AnyCommand::Unreliable(UnreliableCommand { to, bytes }) => {
+                core.handle(Input::Routed { to, bytes: &bytes }, now);
+            }
+        }
+    }
+
+    /// Publishes the losses so far, and answers the flushes that have nothing left to wait for.
+    pub(super) fn complete_flushes(&mut self, core: &mut Core, shared: &NodeShared) {
+        let mark = core.flush_mark();
+        let settled = (self.chain_flushes)
+            .extract_if(.., |(count, done)| done.is_closed() || core.multicast.try_flush(*count));
+        self.link_flushes.extend(settled.map(|(_, done)| (mark, done)));
+        let complete = (self.link_flushes)
+            .extract_if(.., |(mark, done)| done.is_closed() || core.try_flush(*mark));
+        let complete: Vec<_> = complete.collect();
+        for (total, count) in shared.undelivered.iter().zip(core.take_undelivered()) {
+            total.fetch_add(count, Ordering::Relaxed);
+        }
+        shared.with_losses(|losses| losses.add(core.multicast.take_losses()));
+        for (_, done) in complete {
+            let _ = done.send(());
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! [`NodeSender`], the cloneable half of a [`Node`](super::Node).
+
+use std::sync::{Arc, atomic::Ordering};
+
+use tokio::sync::{TryAcquireError, mpsc, oneshot, watch};
+
+use super::error::{DeliveryError, SendError};
+use crate::{
+    base::{
+        ids::{MemberId, Part},
+        limits::{RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX},
+    },
+    client::{
+        event::{LinkInfo, Status},
+        io::commands::{BudgetedCommand, NodeShared, ReliableCommand, UnreliableCommand},
+        sender::ChainSender,
+    },
+};
+
+/// Bytes of reliable messages that may wait for the node's task. A larger message takes all.
+pub(in crate::client) const SEND_BUDGET_BYTES: usize = 1 << 20;
+
+/// What a command counts beside its payload.
+const COMMAND_BYTES: usize = 256;
+
+/// Sends for a [`Node`](super::Node), from any task or thread. It does not keep the node alive.
+///
+/// A reliable message that was accepted is delivered once, in its sender's order, to each addressee
+/// that was a member then and stays one. Otherwise [`Self::flush`] fails, and an addressee that
+/// gets later messages gets [`NodeEvent::Gap`](crate::client::NodeEvent::Gap) first.
+#[derive(Clone, Debug)]
+pub struct NodeSender {
+    pub(in crate::client) hop_by_hop: ChainSender,
+    pub(in crate::client) reliable: mpsc::UnboundedSender<BudgetedCommand>,
+    pub(in crate::client) unreliable: mpsc::Sender<UnreliableCommand>,
+    pub(in crate::client) status: watch::Receiver<Status>,
+}
+
+impl NodeSender {
+    /// Sends a message of up to 16 MiB reliably to every other member. It waits while the send
+    /// buffer is full, which it never is in a node that is alone. This method is cancel safe.
+    ///
+    /// # Errors
+    /// If the message is too large, or the node has stopped.
+    pub async fn broadcast(&self, message: impl Into<Vec<u8>>) -> Result<(), SendError> {
+        self.submit(reliable(None, message.into())?).await
+    }
+
+    /// Like [`Self::broadcast`], to one member, which may be this node. The nodes between the two
+    /// forward it, and do not see it as an event.
+    ///
+    /// # Errors
+    /// If the message is too large, or the node has stopped.
+    pub async fn send_to(
+        &self,
+        to: MemberId,
+        message: impl Into<Vec<u8>>,
+    ) -> Result<(), SendError> {
+        self.submit(reliable(Some(to), message.into())?).await
+    }
+
+    /// Like [`Self::broadcast`], without waiting.
+    ///
+    /// # Errors
+    /// Also [`SendError::Full`].
+    pub fn try_broadcast(&self, message: impl Into<Vec<u8>>) -> Result<(), SendError> {
+        self.try_submit(reliable(None, message.into())?)
+    }
+
+    /// Like [`Self::send_to`], without waiting.
+    ///
+    /// # Errors
+    /// Also [`SendError::Full`].
+    pub fn try_send_to(&self, to: MemberId, message: impl Into<Vec<u8>>) -> Result<(), SendError> {
+        self.try_submit(reliable(Some(to), message.into())?)
+    }
+
+    /// Sends up to 1,180 bytes to every other member, like UDP: they may be lost or reordered, and
+    /// never wait behind reliable messages.
+    ///
+    /// # Errors
+    /// If the message is too large, or the node has stopped. Congestion drops it without an error.
+    pub fn broadcast_unreliable(&self, message: impl Into<Vec<u8>>) -> Result<(), SendError> {
+        self.submit_unreliable(None, message.into())
+    }
+
+    /// Like [`Self::broadcast_unreliable`], to one member.
+    ///
+    /// # Errors
+    /// If the message is too large, or the node has stopped.
+    pub fn send_unreliable_to(
+        &self,
+        to: MemberId,
+        message: impl Into<Vec<u8>>,
+    ) -> Result<(), SendError> {
+        self.submit_unreliable(Some(to), message.into())
+    }
+
+    /// Sends up to 1,200 bytes to whichever node is the neighbour on one side, as
+    /// [`Chain::send_reliable`](crate::client::Chain::send_reliable) does. It also reaches a
+    /// neighbour that has no id, and is not ordered with the other messages.
+    ///
+    /// # Errors
+    /// If the message is too large, or the node has stopped.
+    pub async fn send_to_neighbour(
+        &self,
+        part: Part,
+        message: impl Into<Vec<u8>>,
+    ) -> Result<(), SendError> {
+        self.hop_by_hop.send_reliable(part, message).await.map_err(SendError::of_link)
+    }
+
+    /// Waits until every addressee has the reliable messages sent so far in its event queue, or
+    /// that has failed. It waits up to 15 seconds for a repair, and in a node that is alone, two
+    /// seconds for a newcomer.
+    ///
+    /// # Errors
+    /// If a message is not known to be delivered. Each loss is reported once, to whichever clone
+    /// flushes first.
+    pub async fn flush(&self) -> Result<(), DeliveryError> {
+        if !self.settle().await {
+            return Err(DeliveryError::Aborted);
+        }
+        let mut tally = self.shared().with_losses(std::mem::take);
+        let [tail, head] =
+            self.shared().undelivered.each_ref().map(|it| it.swap(0, Ordering::Relaxed));
+        tally.lost = tally.lost.saturating_add(tail.max(head));
+        DeliveryError::check(tally)
+    }
+
+    /// Waits until the fate of all messages so far is known. Returns false if it never will be.
+    pub(super) async fn settle(&self) -> bool {
+        let (done, flushed) = oneshot::channel();
+        let is_flushed = self.submit(ReliableCommand::Flush(done)).await.is_ok()
+            && flushed.await.is_ok()
+            && self.hop_by_hop.settle().await;
+        // Otherwise the node is ending, and counts what is left.
+        is_flushed || self.shared().wait_until_finished().await
+    }
+
+    /// Waits until a link to a neighbour is up. In an empty chain, that is when a second node joins.
+    ///
+    /// # Errors
+    /// If the node stops first.
+    pub async fn linked(&self) -> Result<(), SendError> {
+        let mut links = self.shared().links.clone();
+        let linked = links.wait_for(|links| links.iter().any(Option::is_some)).await;
+        linked.map(drop).map_err(|_| SendError::Ended)
+    }
+
+    /// Waits until the service has accepted this node, and returns its id. A service that has only
+    /// the legacy protocol assigns none.
+    ///
+    /// # Errors
+    /// If the node stops first.
+    pub async fn joined(&self) -> Result<MemberId, SendError> {
+        let mut status = self.status.clone();
+        let joined = status.wait_for(|status| id_of(status).is_some()).await;
+        joined.ok().and_then(|status| id_of(&status)).ok_or(SendError::Ended)
+    }
+
+    /// Returns this node's id, once the service has accepted it.
+    pub fn id(&self) -> Option<MemberId> {
+        id_of(&self.status.borrow())
+    }
+
+    /// Returns the current state of both links and of the connection to the service.
+    pub fn status(&self) -> Status {
+        self.status.borrow().clone()
+    }
+
+    /// Returns how the link on one side runs, if it is up.
+    pub fn link(&self, part: Part) -> Option<LinkInfo> {
+        self.shared().links.borrow()[part]
+    }
+
+    /// Returns whether the node has stopped.
+    pub fn has_ended(&self) -> bool {
+        self.status.has_changed().is_err()
+    }
+
+    pub(super) fn shared(&self) -> &NodeShared {
+        &self.hop_by_hop.shared
+    }
+
+    async fn submit(&self, command: ReliableCommand) -> Result<(), SendError> {
+        let permit =
+            Arc::clone(&self.shared().send_budget).acquire_many_owned(cost(&command)).await;
+        let permit = permit.map_err(|_| SendError::Ended)?;
+        self.reliable.send((command, permit)).map_err(|_| SendError::Ended)
+    }
+
+    fn try_submit(&self, command: ReliableCommand) -> Result<(), SendError> {
+        match Arc::clone(&self.shared().send_budget).try_acquire_many_owned(cost(&command)) {
+            Ok(permit) => self.reliable.send((command, permit)).map_err(|_| SendError::Ended),
+            Err(TryAcquireError::NoPermits) => Err(SendError::Full),
+            Err(TryAcquireError::Closed) => Err(SendError::Ended),
+        }
+    }
+
+    fn submit_unreliable(&self, to: Option<MemberId>, bytes: Vec<u8>) -> Result<(), SendError> {
+        let bytes = SendError::check_size(bytes, UNRELIABLE_BYTES_MAX)?;
+        match self.unreliable.try_send(UnreliableCommand { to, bytes }) {
+            Ok(()) | Err(mpsc::error::TrySendError::Full(_)) => Ok(()),
+            Err(mpsc::error::TrySendError::Closed(_)) => Err(SendError::Ended),
+        }
+    }
+}
+
+fn reliable(to: Option<MemberId>, bytes: Vec<u8>) -> Result<ReliableCommand, SendError> {
+    SendError::check_size(bytes, RELIABLE_BYTES_MAX)
+        .map(|bytes| ReliableCommand::Send { to, bytes })
+}
+
+fn cost(command: &ReliableCommand) -> u32 {
+    let length = if let ReliableCommand::Send { bytes, .. } = command { bytes.len() } else { 0 };
+    (length + COMMAND_BYTES).min(SEND_BUDGET_BYTES) as u32
+}
+
+fn id_of(status: &Status) -> Option<MemberId> {
+    status.id.as_deref()?.parse().ok()
+}

@@ -1,0 +1,84 @@
+//! The events of a [`Node`](super::Node).
+
+use std::sync::Arc;
+
+use super::event::{Event, LinkInfo, Loss, PeerInfo, Status, Trouble};
+use crate::base::ids::{MemberId, Part};
+
+/// An event returned by [`Node::next`](super::Node::next). Later releases may add variants.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum NodeEvent {
+    /// A message for this node, or for all.
+    #[non_exhaustive]
+    Message {
+        /// The sender. It is `None` for a broadcast that was sent or forwarded hop by hop. **A node
+        /// that forwards a message can forge this**; sign messages if members distrust each other.
+        from: Option<MemberId>,
+        /// The payload.
+        bytes: Vec<u8>,
+        /// Whether it was sent to all members.
+        is_broadcast: bool,
+        /// The side on which it arrived, unless this node sent it to itself.
+        part: Option<Part>,
+    },
+    /// Reliable messages were missed here, because this node was cut off for too long, or did not
+    /// read its events. Later messages of that sender follow.
+    #[non_exhaustive]
+    Gap {
+        /// Their sender. `None` stands for hop-by-hop messages and for other events.
+        from: Option<MemberId>,
+        /// An upper bound on their number; it includes messages that were meant for others.
+        messages: u64,
+    },
+    /// A link to a neighbour is established.
+    Up {
+        /// This node's side: the head faces the later neighbour, the tail the earlier one.
+        part: Part,
+        /// The neighbour.
+        peer: Arc<PeerInfo>,
+    },
+    /// How a link runs. It follows each [`Self::Up`], and each change of path.
+    Link {
+        /// This node's side.
+        part: Part,
+        /// The path, and whether it is encrypted.
+        info: LinkInfo,
+    },
+    /// A link has ended. The repair is automatic.
+    Down {
+        /// This node's side.
+        part: Part,
+        /// The reason.
+        why: Loss,
+    },
+    /// [`Status::id`] or [`Status::trouble`] has changed.
+    Status(Status),
+    /// The service has rejected this node permanently. This is the last event.
+    Refused(Arc<Trouble>),
+}
+
+impl NodeEvent {
+    /// `neighbour` returns the id of the neighbour on a side.
+    pub(super) fn from_chain_event(
+        event: Event,
+        neighbour: impl Fn(Part) -> Option<MemberId>,
+    ) -> Self {
+        match event {
+            Event::Up { part, peer } => Self::Up { part, peer },
+            Event::Down { part, why } => Self::Down { part, why },
+            Event::Message { part, bytes } => Self::Message {
+                from: neighbour(part),
+                bytes,
+                is_broadcast: false,
+                part: Some(part),
+            },
+            Event::Broadcast { part, bytes } => {
+                Self::Message { from: None, bytes, is_broadcast: true, part: Some(part) }
+            }
+            Event::Refused(trouble) => Self::Refused(trouble),
+            Event::Status(status) => Self::Status(status),
+            Event::Missed { count } => Self::Gap { from: None, messages: count },
+        }
+    }
+}

@@ -1,0 +1,349 @@
+//! The frames of end-to-end delivery, as specified in `proto-docs/protocol/delivery.md`. They use
+//! the framing of [`super::frames`].
+
+use std::ops::Range;
+
+use bytes::{Buf, BufMut, Bytes};
+
+use super::frames::put_frame;
+use crate::base::{
+    ids::MemberId,
+    limits::{RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX},
+};
+
+/// The payload of every chunk of a message but the last.
+pub(crate) const CHUNK_BYTES: usize = 16 * 1024;
+
+/// The low bits of a position, which number the chunks of a message.
+const CHUNK_BITS: u32 = (RELIABLE_BYTES_MAX / CHUNK_BYTES).ilog2();
+
+/// Positions and message numbers stay below this, so that arithmetic on them cannot overflow.
+const COUNTER_LIMIT: u64 = 1 << 62;
+
+const ENTRY_HEADER_BYTES: usize = 28;
+const CHUNK_HEADER_BYTES: usize = 21;
+const PROGRESS_BYTES: usize = 48;
+const DATAGRAM_HEADER_BYTES: usize = 18;
+
+/// Stands for no member: an unknown sender, or all addressees.
+const NOBODY: u64 = u64::MAX;
+
+/// Names the log of one process's reliable messages. It is random.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct MessageLogId(pub(crate) u64);
+
+/// A place in a log: the number of a message, and of a chunk in it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LogOffset(u64);
+
+impl LogOffset {
+    pub(crate) fn message(self) -> u64 {
+        self.0 >> CHUNK_BITS
+    }
+
+    pub(crate) fn chunk(self) -> usize {
+        (self.0 % (1 << CHUNK_BITS)) as usize
+    }
+
+    pub(crate) fn next_message(self) -> Self {
+        Self((self.message() + 1) << CHUNK_BITS)
+    }
+
+    /// Returns the numbers of the messages that have a chunk from here up to `end`.
+    pub(crate) fn messages_until(self, end: Self) -> Range<u64> {
+        self.message()..end.message() + u64::from(end.chunk() > 0)
+    }
+
+    /// Returns the part of a message of `length` bytes that the chunk here holds.
+    pub(crate) fn span(self, length: usize) -> Range<usize> {
+        let start = self.chunk() * CHUNK_BYTES;
+        start..length.min(start + CHUNK_BYTES)
+    }
+
+    /// Returns the position after this chunk of a message of `length` bytes.
+    pub(crate) fn after(self, length: usize) -> Self {
+        if self.span(length).end == length { self.next_message() } else { Self(self.0 + 1) }
+    }
+}
+
+/// A piece of a message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct MessageChunk {
+    /// `None` for a broadcast.
+    pub(crate) to: Option<MemberId>,
+    /// The length of the whole message.
+    pub(crate) length: usize,
+    /// A Lamport timestamp, which orders the large messages of all senders.
+    pub(crate) stamp: u64,
+    /// The addressee has the chunk, so it travels on without its payload.
+    pub(crate) is_received: bool,
+    pub(crate) bytes: Bytes,
+}
+
+/// A frame of the entry stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct EntryFrame {
+    pub(crate) log: MessageLogId,
+    pub(crate) sender: Option<MemberId>,
+    pub(crate) span: Range<LogOffset>,
+    /// Milliseconds since it was sent, less the time spent in transit.
+    pub(crate) age: u32,
+    /// `None` for a hole: chunks that are no longer available. Its age is that of the newest.
+    pub(crate) chunk: Option<MessageChunk>,
+}
+
+impl EntryFrame {
+    pub(crate) fn length_max(kind: u8) -> Option<usize> {
+        match kind {
+            b'c' => Some(ENTRY_HEADER_BYTES + CHUNK_HEADER_BYTES + CHUNK_BYTES),
+            b'h' => Some(ENTRY_HEADER_BYTES + 8),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        put_frame(out, if self.chunk.is_some() { b'c' } else { b'h' }, |out| {
+            out.put_u64(self.log.0);
+            put_member(out, self.sender);
+            out.put_u64(self.span.start.0);
+            out.put_u32(self.age);
+            let Some(chunk) = &self.chunk else { return out.put_u64(self.span.end.0) };
+            put_member(out, chunk.to);
+            out.put_u32(chunk.length as u32);
+            out.put_u64(chunk.stamp);
+            out.put_u8(chunk.is_received.into());
+            if !chunk.is_received {
+                out.put_slice(&chunk.bytes);
+            }
+        });
+    }
+
+    pub(crate) fn parse(kind: u8, mut body: &[u8]) -> Option<Self> {
+        let body = &mut body;
+        let (log, sender) = (MessageLogId(body.try_get_u64().ok()?), take_member(body)?);
+        let (start, age) = (LogOffset(take_counter(body)?), body.try_get_u32().ok()?);
+        if kind == b'h' {
+            let span = start..LogOffset(take_counter(body)?);
+            return (!span.is_empty()).then_some(Self { log, sender, span, age, chunk: None });
+        }
+        let (to, length) = (take_member(body)?, body.try_get_u32().ok()? as usize);
+        let (stamp, flags) = (take_counter(body)?, body.try_get_u8().ok()?);
+        let (is_received, part) = (flags & 1 == 1, start.span(length));
+        let is_valid = length <= RELIABLE_BYTES_MAX
+            && (!part.is_empty() || start.chunk() == 0)
+            && (to.is_some() || !is_received)
+            && body.len() == if is_received { 0 } else { part.len() };
+        is_valid.then(|| {
+            let bytes = Bytes::copy_from_slice(body);
+            let chunk = Some(MessageChunk { to, length, stamp, is_received, bytes });
+            Self { log, sender, span: start..start.after(length), age, chunk }
+        })
+    }
+}
+
+/// What has gone wrong with a log anywhere in the chain, in message numbers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LossReport {
+    /// The latest run of messages that an addressee has missed, or may have.
+    pub(crate) lost: Range<u64>,
+    /// Some message below this was handed to a neighbour without end-to-end delivery.
+    pub(crate) unconfirmed: u64,
+}
+
+impl LossReport {
+    /// Keeps the later run, or both if they touch. The order of calls does not matter for its end.
+    pub(crate) fn add_lost(&mut self, run: Range<u64>) {
+        if run.is_empty() || run.end < self.lost.start {
+            return;
+        }
+        let is_apart = self.lost.is_empty() || self.lost.end < run.start;
+        let start = if is_apart { run.start } else { run.start.min(self.lost.start) };
+        self.lost = start..run.end.max(self.lost.end);
+    }
+}
+
+/// A node's state of one log, as told to a neighbour.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LogProgress {
+    /// The node has all entries before this.
+    pub(crate) have: LogOffset,
+    /// It and all nodes beyond it have processed all entries before this.
+    pub(crate) acked: LogOffset,
+    pub(crate) loss: LossReport,
+}
+
+/// A frame of the control stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ControlFrame {
+    Progress(MessageLogId, LogProgress),
+    /// The addressee has the chunk at this position.
+    Receipt(MessageLogId, LogOffset),
+    /// Ends the summary with which a link starts.
+    Synced,
+}
+
+impl ControlFrame {
+    pub(crate) fn length_max(kind: u8) -> Option<usize> {
+        match kind {
+            b'p' => Some(PROGRESS_BYTES),
+            b'r' => Some(16),
+            b's' => Some(0),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        let mut put = |kind, fields: &[u64]| {
+            put_frame(out, kind, |out| fields.iter().for_each(|field| out.put_u64(*field)));
+        };
+        match self {
+            Self::Progress(log, LogProgress { have, acked, loss }) => {
+                let LossReport { lost, unconfirmed } = loss;
+                put(b'p', &[log.0, have.0, acked.0, lost.start, lost.end, *unconfirmed]);
+            }
+            Self::Receipt(log, position) => put(b'r', &[log.0, position.0]),
+            Self::Synced => put(b's', &[]),
+        }
+    }
+
+    pub(crate) fn parse(kind: u8, mut body: &[u8]) -> Option<Self> {
+        if kind == b's' {
+            return Some(Self::Synced);
+        }
+        let log = MessageLogId(body.try_get_u64().ok()?);
+        let mut next = || take_counter(&mut body);
+        let first = LogOffset(next()?);
+        if kind == b'r' {
+            return Some(Self::Receipt(log, first));
+        }
+        let acked = LogOffset(next()?);
+        let loss = LossReport { lost: next()?..next()?, unconfirmed: next()? };
+        Some(Self::Progress(log, LogProgress { have: first, acked, loss }))
+    }
+}
+
+/// An unreliable message that nodes forward, in one QUIC datagram.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RoutedDatagram<'a> {
+    pub(crate) from: MemberId,
+    /// `None` for a broadcast.
+    pub(crate) to: Option<MemberId>,
+    /// Links that it may still cross. Stale links can close a ring for a moment.
+    pub(crate) hops_left: u16,
+    pub(crate) bytes: &'a [u8],
+}
+
+impl<'a> RoutedDatagram<'a> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(1 + DATAGRAM_HEADER_BYTES + self.bytes.len());
+        out.put_u8(b'u');
+        put_member(&mut out, Some(self.from));
+        put_member(&mut out, self.to);
+        out.put_u16(self.hops_left);
+        out.put_slice(self.bytes);
+        out
+    }
+
+    pub(crate) fn parse(datagram: &'a [u8]) -> Option<Self> {
+        let mut body = datagram.strip_prefix(b"u")?;
+        let (from, to) = (take_member(&mut body)??, take_member(&mut body)?);
+        let hops_left = body.try_get_u16().ok()?;
+        (body.len() <= UNRELIABLE_BYTES_MAX).then_some(Self { from, to, hops_left, bytes: body })
+    }
+}
+
+fn put_member(out: &mut Vec<u8>, member: Option<MemberId>) {
+    out.put_u64(member.map_or(NOBODY, |member| member.0));
+}
+
+fn take_member(body: &mut &[u8]) -> Option<Option<MemberId>> {
+    body.try_get_u64().ok().map(|id| (id != NOBODY).then_some(MemberId(id)))
+}
+
+fn take_counter(body: &mut &[u8]) -> Option<u64> {
+    body.try_get_u64().ok().filter(|counter| *counter < COUNTER_LIMIT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{fuzz::Target, wire::frames::FrameDecoder};
+
+    const CHUNK: &[u8] = b"c\0\0\0\x33\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x11\0\0\0\0\0\0\x04\0\
+        \0\0\0\x05\xff\xff\xff\xff\xff\xff\xff\xff\0\0\0\x02\0\0\0\0\0\0\0\0\0hi";
+
+    fn entries(stream: &[u8]) -> Option<Vec<EntryFrame>> {
+        let (mut decoder, mut frames) = (FrameDecoder::default(), Vec::new());
+        decoder.push(stream);
+        while let Some((kind, body)) = decoder.next_raw(EntryFrame::length_max).ok()? {
+            frames.push(EntryFrame::parse(kind, body)?);
+        }
+        Some(frames)
+    }
+
+    fn controls(stream: &[u8]) -> Option<Vec<ControlFrame>> {
+        let (mut decoder, mut frames) = (FrameDecoder::default(), Vec::new());
+        decoder.push(stream);
+        while let Some((kind, body)) = decoder.next_raw(ControlFrame::length_max).ok()? {
+            frames.push(ControlFrame::parse(kind, body)?);
+        }
+        Some(frames)
+    }
+
+    #[test]
+    fn a_chunk_has_the_specified_bytes() {
+        let bytes = Bytes::from_static(b"hi");
+        let frame = EntryFrame {
+            log: MessageLogId(7),
+            sender: Some(MemberId(17)),
+            span: LogOffset(1024)..LogOffset(2048),
+            age: 5,
+            chunk: Some(MessageChunk { to: None, length: 2, stamp: 0, is_received: false, bytes }),
+        };
+        let mut out = Vec::new();
+        frame.encode(&mut out);
+        assert_eq!((&out[..], entries(CHUNK)), (CHUNK, Some(vec![frame])));
+    }
+
+    #[test]
+    fn a_chunk_must_fit_its_message() {
+        // A second chunk of two bytes, a wrong length, and a broadcast without its payload.
+        for (at, byte) in [(28, 1), (44, 3), (41, 2), (53, 1)] {
+            let mut stream = CHUNK.to_vec();
+            stream[at] = byte;
+            assert_eq!(entries(&stream), None, "{at}");
+        }
+    }
+
+    #[test]
+    fn the_largest_message_ends_at_the_next() {
+        let last = LogOffset(1023);
+        assert_eq!(last.span(RELIABLE_BYTES_MAX).len(), CHUNK_BYTES);
+        assert_eq!(last.after(RELIABLE_BYTES_MAX).message(), 1);
+        assert_eq!(LogOffset(0).after(0).message(), 1);
+        assert_eq!(last.messages_until(LogOffset(2049)), 0..3);
+    }
+
+    /// What is decoded encodes to the same frames.
+    #[test]
+    fn fuzz() {
+        let (log, mut control, mut hole) = (MessageLogId(7), Vec::new(), Vec::new());
+        ControlFrame::Progress(log, LogProgress::default()).encode(&mut control);
+        ControlFrame::Receipt(log, LogOffset(3)).encode(&mut control);
+        ControlFrame::Synced.encode(&mut control);
+        let span = LogOffset(1)..LogOffset(9);
+        EntryFrame { log, sender: None, span, age: 0, chunk: None }.encode(&mut hole);
+        let routed = RoutedDatagram { from: MemberId(1), to: None, hops_left: 9, bytes: b"x" };
+        let corpus = [CHUNK.to_vec(), control, hole, routed.encode()];
+        Target::new("multicast", 1 << 20).with(corpus).run(5000, |input, _| {
+            let (mut first, mut second) = (Vec::new(), Vec::new());
+            let found = (entries(input).unwrap_or_default(), controls(input).unwrap_or_default());
+            found.0.iter().for_each(|frame| frame.encode(&mut first));
+            found.1.iter().for_each(|frame| frame.encode(&mut second));
+            assert_eq!(entries(&first).zip(controls(&second)), Some(found));
+            let datagram = RoutedDatagram::parse(input);
+            assert!(datagram.is_none_or(|datagram| datagram.encode() == input));
+            !first.is_empty() || !second.is_empty() || datagram.is_some()
+        });
+    }
+}
