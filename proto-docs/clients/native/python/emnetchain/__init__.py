@@ -1,0 +1,50 @@
+"""A node of a peer-to-peer chain, on the Rust client's engine.
+
+    import asyncio, emnetchain
+
+    async def main():
+        async with emnetchain.Node("emnet://chain.example", name="ada") as node:
+            await node.linked()
+            await node.broadcast(b"hello, all")
+            async for event in node:
+                if isinstance(event, emnetchain.Received):
+                    print(event.sender, emnetchain.plain(event.data))
+
+    asyncio.run(main())
+
+`BlockingNode` has the same calls without asyncio. `join` is the API of the one-file client.
+
+Each node runs on a thread of its own that needs no GIL, so its links stay up while Python is busy.
+Links are encrypted hop by hop: a node that forwards a message can read it and forge its sender.
+"""
+
+from ._chain import Chain, join
+from ._errors import DeliveryError, NoNeighbour, Undelivered
+from ._events import (
+    Broadcast,
+    Down,
+    Event,
+    Gap,
+    Link,
+    Message,
+    Missed,
+    NodeEvent,
+    Peer,
+    Received,
+    Refused,
+    Status,
+    Up,
+)
+from ._native import MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX
+from ._node import BlockingNode, Node
+from ._text import plain
+
+HEAD = "head"
+TAIL = "tail"
+
+__all__ = [
+    "HEAD", "MESSAGE_BYTES_MAX", "RELIABLE_BYTES_MAX", "TAIL", "UNRELIABLE_BYTES_MAX",
+    "BlockingNode", "Broadcast", "Chain", "DeliveryError", "Down", "Event", "Gap", "Link",
+    "Message", "Missed", "NoNeighbour", "Node", "NodeEvent", "Peer", "Received", "Refused",
+    "Status", "Undelivered", "Up", "join", "plain",
+]  # fmt: skip

@@ -1,0 +1,121 @@
+"""`join` and `Chain`: the API of the one-file client."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator
+from time import monotonic
+
+from ._events import Event, Peer
+from ._exit import OPEN
+from ._native import ChainHandle, Options
+from ._waiting import TimeSlice, complete
+
+
+def join(
+    url: str,
+    *,
+    name: str = "",
+    data: str = "",
+    token: str = "",
+    secret_file: str | os.PathLike[str] | None = None,
+    ca: str | os.PathLike[str] | None = None,
+) -> Chain:
+    """Return a `Chain` for `async with`. The arguments are those of `Node`.
+
+    Its messages have at most 1,200 bytes, and are acknowledged hop by hop. Prefer `Node`.
+    """
+    return Chain(url, {"token": token, "name": name, "data": data}, secret_file, ca)
+
+
+class Chain:
+    """A node with hop-by-hop delivery: an async context manager, and an iterator of events."""
+
+    def __init__(
+        self,
+        url: str,
+        card: dict[str, str] | None = None,
+        secret_file: str | os.PathLike[str] | None = None,
+        ca: str | os.PathLike[str] | None = None,
+    ) -> None:
+        name, data, token = ((card or {}).get(key) or "" for key in ("name", "data", "token"))
+        self._options = Options(url, name, data, token, secret_file, ca)
+        self._handle: ChainHandle | None = None
+        self._slice = TimeSlice()
+
+    async def __aenter__(self) -> Chain:  # noqa: PYI034 (Python 3.9 lacks Self)
+        if self._handle is not None:
+            raise RuntimeError("a node joins only once")
+        self._handle = await complete(ChainHandle.join(self._options))
+        OPEN.add(self._handle)
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        # A program that is interrupted should end soon.
+        await self._close(detach=False, hurry=bool(error and error[0]))
+
+    def __aiter__(self) -> AsyncIterator[Event]:
+        return self
+
+    async def __anext__(self) -> Event:
+        """Wait for the next event. Cancelling this loses none."""
+        handle = self._joined()
+        if monotonic() > self._slice.ends_at:
+            await self._slice.renew()
+        event = handle.try_next() or await complete(handle.next())
+        if event is None:
+            raise StopAsyncIteration
+        return event
+
+    def neighbour(self, part: str) -> Peer | None:
+        """Return the neighbour on one side, if its link is up."""
+        return self._handle.neighbour(part) if self._handle else None
+
+    async def send(
+        self, part: str, data: bytes | bytearray | memoryview, *, reliable: bool = False
+    ) -> None:
+        """Send a message to the neighbour on one side; it may be lost unless `reliable`."""
+        await self._send(str(part), data, bool(reliable))
+
+    async def broadcast(self, data: bytes | bytearray | memoryview) -> None:
+        """Send a message to all other nodes of the chain."""
+        await self._send(None, data, True)
+
+    async def flush(self) -> None:
+        """Wait until the neighbours have acknowledged all broadcasts and reliable messages so far.
+
+        Raise `Undelivered` if any were dropped since the last call. A message waits 15 seconds at
+        most for a neighbour, and as long as it takes for one that keeps acknowledging.
+        """
+        if self._handle:
+            await complete(self._handle.flush())
+
+    async def leave(self) -> None:
+        """Leave the chain. The neighbours are linked with each other at once.
+
+        Queued messages are sent first. Call `flush`, before or after, to learn whether all arrived.
+        """
+        await self._close(detach=False, hurry=False)
+
+    async def detach(self) -> None:
+        """Close like `leave`, but stay known to the service: `secret_file` resumes this node."""
+        await self._close(detach=True, hurry=False)
+
+    def _joined(self) -> ChainHandle:
+        if self._handle is None:
+            raise RuntimeError("join the chain first: async with emnetchain.join(url) as chain")
+        return self._handle
+
+    async def _send(
+        self, part: str | None, data: bytes | bytearray | memoryview, reliable: bool
+    ) -> None:
+        if monotonic() > self._slice.ends_at:
+            await self._slice.renew()
+        if waiting := self._joined().send(part, data, reliable):
+            await complete(waiting)
+
+    async def _close(self, *, detach: bool, hurry: bool) -> None:
+        if self._handle:
+            self._handle.close(detach, hurry)
+            await complete(self._handle.closed())
+            OPEN.discard(self._handle)

@@ -1,0 +1,125 @@
+"""The events of a node. The native module creates them by name, with positional arguments."""
+
+from __future__ import annotations
+
+import ipaddress
+from dataclasses import dataclass
+from typing import Union
+
+#: The service names an address in this network if it could not verify the neighbour's.
+_PLACEHOLDERS = ipaddress.ip_network("100::/64")
+
+
+@dataclass(frozen=True)
+class Peer:
+    """A neighbour, as it describes itself. Of a legacy one only the address is known."""
+
+    address: tuple[str, int]
+    #: It stays the same if the neighbour moves, or restarts with its secret.
+    id: str = ""
+    name: str = ""
+    data: str = ""
+
+    def __str__(self) -> str:
+        host, port = self.address
+        where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        if host.startswith("100:") and ipaddress.ip_address(host) in _PLACEHOLDERS:
+            where = self.id
+        return f"{self.name} ({where})" if self.name else where
+
+
+@dataclass(frozen=True)
+class Up:
+    """The link to the neighbour on one side is established."""
+
+    part: str
+    peer: Peer
+
+
+@dataclass(frozen=True)
+class Down:
+    """A link has ended. The repair is automatic."""
+
+    part: str
+    why: str
+
+
+@dataclass(frozen=True)
+class Status:
+    """The service has accepted the node, or there is a temporary problem. Links are not affected.
+
+    A trouble that ends in `(UNREACHABLE)` or `(UNDELIVERED)` is about a neighbour or messages.
+    """
+
+    trouble: str | None
+    #: This node's id, once the service has assigned one.
+    id: str = ""
+
+
+@dataclass(frozen=True)
+class Refused:
+    """The service has rejected this node permanently. This is the last event."""
+
+    code: str
+    field: str
+    text: str
+
+
+@dataclass(frozen=True)
+class Received:
+    """A message for this `Node`, or for all."""
+
+    #: None for a broadcast that has passed an older client. A forwarding node can forge it.
+    sender: str | None
+    data: bytes
+    is_broadcast: bool
+
+
+@dataclass(frozen=True)
+class Gap:
+    """This `Node` has missed reliable messages, because it was cut off or did not read."""
+
+    #: None stands for messages of older clients, and for other events.
+    sender: str | None
+    #: An upper bound, which includes messages that were meant for others.
+    messages: int
+
+
+@dataclass(frozen=True)
+class Link:
+    """How a link of a `Node` runs. It follows each `Up`, and each change of path."""
+
+    part: str
+    #: "direct" or "relayed".
+    path: str
+    is_encrypted: bool
+
+
+@dataclass(frozen=True)
+class Message:
+    """A neighbour sent this to a `Chain`; reply with `send(event.part, ...)`."""
+
+    part: str
+    data: bytes
+
+
+@dataclass(frozen=True)
+class Broadcast:
+    """A `Chain` has received a broadcast, and has forwarded it already."""
+
+    part: str
+    data: bytes
+
+
+@dataclass(frozen=True)
+class Missed:
+    """The reader of a `Chain` was too slow, and this many events were dropped."""
+
+    count: int
+
+
+#: What a `Chain` yields.
+Event = Union[Up, Down, Message, Broadcast, Status, Refused, Missed]
+
+#: What a `Node` or a `BlockingNode` yields. Later releases may add to it.
+NodeEvent = Union[Received, Gap, Up, Down, Link, Status, Refused]

@@ -1,0 +1,270 @@
+"""`Node` and `BlockingNode`: end-to-end delivery, addressing and members."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import AsyncIterator, Iterator
+from time import monotonic
+from typing import Union
+
+from ._errors import DeliveryError
+from ._events import Link, NodeEvent, Peer, Status
+from ._exit import LOG, OPEN
+from ._native import NodeHandle, Operation, Options
+from ._waiting import TimeSlice, block_on, complete
+
+Data = Union[bytes, bytearray, memoryview]
+
+
+class _NodeBase:
+    """What both forms share: the options, and the calls that never wait."""
+
+    def __init__(
+        self,
+        url: str,
+        *,
+        name: str = "",
+        data: str = "",
+        token: str = "",
+        ca: str | os.PathLike[str] | None = None,
+        secret_file: str | os.PathLike[str] | None = None,
+        require_encryption: bool = False,
+        unreliable_rate: int = 0,
+    ) -> None:
+        """Describe a node. It joins the chain as its newest member when `with` is entered.
+
+        `url` is `emnet://HOST[:PORT][/CHAIN]`, or `emnets://` for TLS to the service.
+        `name` (32 bytes) and `data` (256) are shown to other members.
+        `token` admits the node to a private chain.
+        `ca` is a PEM file of CAs for `emnets://`, in place of the system's.
+        `secret_file` keeps the node's id across restarts, and is created if missing.
+        `require_encryption` refuses links to older clients.
+        `unreliable_rate`, in bits per second, exempts unreliable messages from congestion control.
+        """
+        if not 0 <= unreliable_rate < 2**64:
+            raise ValueError(f"unreliable_rate is in bits per second, not {unreliable_rate}")
+        self._options = Options(url, name, data, token, secret_file, ca)
+        self._settings = bool(require_encryption), int(unreliable_rate)
+        self._handle: NodeHandle | None = None
+        self._slice = TimeSlice()
+
+    @property
+    def id(self) -> str | None:
+        """This node's id, such as "n17", once the service has accepted it: see `joined`."""
+        return self._handle.id() if self._handle else None
+
+    def status(self) -> Status:
+        """Return this node's id and its current problem, if any."""
+        return self._joined().status()
+
+    def neighbour(self, part: str) -> Peer | None:
+        """Return the neighbour on one side, if its link is up."""
+        return self._joined().neighbour(part)
+
+    def link(self, part: str) -> Link | None:
+        """Return how the link on one side runs, if it is up."""
+        return self._joined().link(part)
+
+    def poll(self) -> NodeEvent | None:
+        """Return the next event if there is one now. Raise `ConnectionError` after the last."""
+        return self._joined().try_next()
+
+    def _join(self) -> Operation[NodeHandle]:
+        if self._handle is not None:
+            raise RuntimeError("a node joins only once")
+        return NodeHandle.join(self._options, *self._settings)
+
+    def _joined(self) -> NodeHandle:
+        if self._handle is None:
+            raise RuntimeError("the node has not joined yet: use it in a `with` statement")
+        return self._handle
+
+    @contextlib.contextmanager
+    def _closing(self, *, detach: bool, hurry: bool) -> Iterator[Operation[object]]:
+        handle = self._joined()
+        handle.close(detach, hurry)
+        try:
+            yield handle.closed()
+        except DeliveryError:
+            OPEN.discard(handle)
+            raise
+        except BaseException:
+            # The caller was interrupted. The engine goes on leaving, and the exit waits for it.
+            handle.close(detach, hurry=True)
+            raise
+        OPEN.discard(handle)
+
+    @contextlib.contextmanager
+    def _exiting(self, error: object) -> Iterator[Operation[object]]:
+        """Raise a loss, unless that would hide the block's own exception. Log all else."""
+        try:
+            with self._closing(detach=False, hurry=error is not None) as closed:
+                yield closed
+        except DeliveryError as found:
+            if error is None and found.reason not in ("alone", "unconfirmed"):
+                raise
+            LOG.warning("emnetchain: on leaving: %s", found)
+
+
+class Node(_NodeBase):
+    """A member of a chain: an async context manager, and an async iterator of events.
+
+    A reliable message is delivered once, in its sender's order, to each addressee that was a member
+    when it was sent and stays one. Otherwise `flush` raises, and the addressee gets a `Gap`.
+
+    Keep reading events: a node that leaves 1 MiB unread slows the senders, and after 8 seconds
+    misses messages. Every call may be cancelled, without losing an event or sending its message.
+    The end of `async with` flushes and leaves, and raises `DeliveryError` if messages were lost.
+    """
+
+    async def __aenter__(self) -> Node:  # noqa: PYI034 (Python 3.9 lacks Self)
+        self._handle = await complete(self._join())
+        OPEN.add(self._handle)
+        return self
+
+    async def __aexit__(self, kind: object, *_: object) -> None:
+        with self._exiting(kind) as closed:
+            await complete(closed)
+
+    def __aiter__(self) -> AsyncIterator[NodeEvent]:
+        return self
+
+    async def __anext__(self) -> NodeEvent:
+        if monotonic() > self._slice.ends_at:
+            await self._slice.renew()
+        handle = self._handle or self._joined()
+        try:
+            return handle.try_next() or await complete(handle.next())
+        except ConnectionError:
+            raise StopAsyncIteration from None
+
+    async def recv(self) -> NodeEvent:
+        """Wait for the next event. Raise `ConnectionError` after the last."""
+        if monotonic() > self._slice.ends_at:
+            await self._slice.renew()
+        return self.poll() or await complete(self._joined().next())
+
+    async def joined(self) -> str:
+        """Wait until the service has accepted this node, and return its id."""
+        return await complete(self._joined().joined())
+
+    async def linked(self) -> None:
+        """Wait until a link to a neighbour is up. The first node waits for a second one."""
+        await complete(self._joined().linked())
+
+    async def broadcast(self, data: Data, *, reliable: bool = True) -> None:
+        """Send up to 16 MiB to every other member. Wait while the send buffer is full.
+
+        An unreliable message has at most 1,180 bytes, never waits, and may be lost or reordered.
+        """
+        if monotonic() > self._slice.ends_at:
+            await self._slice.renew()
+        if waiting := (self._handle or self._joined()).send(None, data, reliable):
+            await complete(waiting)
+
+    async def send_to(self, id: str, data: Data, *, reliable: bool = True) -> None:
+        """Like `broadcast`, to one member, which may be this node."""
+        if monotonic() > self._slice.ends_at:
+            await self._slice.renew()
+        # `str`, because None would mean all.
+        if waiting := (self._handle or self._joined()).send(str(id), data, reliable):
+            await complete(waiting)
+
+    async def send_to_neighbour(self, part: str, data: Data) -> None:
+        """Send up to 1,200 bytes reliably to the neighbour on one side, even one without an id."""
+        if monotonic() > self._slice.ends_at:
+            await self._slice.renew()
+        if waiting := self._joined().send_to_neighbour(part, data):
+            await complete(waiting)
+
+    async def flush(self) -> None:
+        """Wait until every addressee has the reliable messages so far, or raise `DeliveryError`.
+
+        Each loss is reported once.
+        """
+        await complete(self._joined().flush())
+
+    async def leave(self) -> None:
+        """Flush and leave; unread events are discarded. Raise as `flush` does, after leaving."""
+        with self._closing(detach=False, hurry=False) as closed:
+            await complete(closed)
+
+    async def detach(self) -> None:
+        """Like `leave`, but a node with the same `secret_file` resumes with this id."""
+        with self._closing(detach=True, hurry=False) as closed:
+            await complete(closed)
+
+
+class BlockingNode(_NodeBase):
+    """A `Node` without asyncio: a context manager, and an iterator of events.
+
+    Any thread may use it, and Ctrl-C interrupts its calls. A call that exceeds its `timeout`, in
+    seconds, raises `TimeoutError` and has sent nothing. A game loop calls `poll` until that returns
+    None, and sends with `reliable=False` or `timeout=0`.
+    """
+
+    def __enter__(self) -> BlockingNode:  # noqa: PYI034 (Python 3.9 lacks Self)
+        self._handle = block_on(self._join())
+        OPEN.add(self._handle)
+        return self
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        with self._exiting(kind) as closed:
+            block_on(closed)
+
+    def __iter__(self) -> Iterator[NodeEvent]:
+        return self
+
+    def __next__(self) -> NodeEvent:
+        handle = self._handle or self._joined()
+        try:
+            return handle.try_next() or block_on(handle.next())
+        except ConnectionError:
+            raise StopIteration from None
+
+    def recv(self, timeout: float | None = None) -> NodeEvent | None:
+        """Wait for an event; return None on timeout. Raise `ConnectionError` after the last."""
+        try:
+            return self.poll() or block_on(self._joined().next(), timeout)
+        except TimeoutError:
+            return None
+
+    def joined(self, timeout: float | None = None) -> str:
+        """See `Node.joined`."""
+        return block_on(self._joined().joined(), timeout)
+
+    def linked(self, timeout: float | None = None) -> None:
+        """See `Node.linked`."""
+        block_on(self._joined().linked(), timeout)
+
+    def broadcast(self, data: Data, *, reliable: bool = True, timeout: float | None = None) -> None:
+        """See `Node.broadcast`."""
+        if waiting := self._joined().send(None, data, reliable):
+            block_on(waiting, timeout)
+
+    def send_to(
+        self, id: str, data: Data, *, reliable: bool = True, timeout: float | None = None
+    ) -> None:
+        """See `Node.send_to`."""
+        if waiting := self._joined().send(str(id), data, reliable):
+            block_on(waiting, timeout)
+
+    def send_to_neighbour(self, part: str, data: Data, *, timeout: float | None = None) -> None:
+        """See `Node.send_to_neighbour`."""
+        if waiting := self._joined().send_to_neighbour(part, data):
+            block_on(waiting, timeout)
+
+    def flush(self, timeout: float | None = None) -> None:
+        """See `Node.flush`."""
+        block_on(self._joined().flush(), timeout)
+
+    def leave(self) -> None:
+        """See `Node.leave`."""
+        with self._closing(detach=False, hurry=False) as closed:
+            block_on(closed)
+
+    def detach(self) -> None:
+        """See `Node.detach`."""
+        with self._closing(detach=True, hurry=False) as closed:
+            block_on(closed)

@@ -1,0 +1,108 @@
+"""Waits for a native operation, in an event loop or by blocking."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import math
+import socket
+import threading
+import time
+import weakref
+from typing import TypeVar
+
+from ._native import Operation, Wakeup
+
+T = TypeVar("T")
+
+#: Python handles signals such as Ctrl-C only between native calls, so each waits at most this long.
+_WAIT_SLICE = 0.05
+
+#: How long calls that need not wait may keep the event loop from its other tasks.
+_TIME_SLICE = 0.002
+
+
+class _LoopSocket(socket.socket):
+    """Lasts as long as its event loop, which has no hook for closing it."""
+
+    def __del__(self) -> None:
+        self.close()
+
+
+class _Waiters:
+    """The operations that wait in one event loop. It must not keep the loop alive."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.wakeup, descriptor = Wakeup.open()
+        self.tokens = itertools.count()
+        self.futures: dict[int, asyncio.Future[None]] = {}
+        self._socket = _LoopSocket(fileno=descriptor)
+        try:
+            loop.add_reader(descriptor, self._read)
+            self._socket.setblocking(False)
+        except NotImplementedError:  # the default loop on Windows
+            self._socket.setblocking(True)
+            weakref.finalize(loop, self._socket.shutdown, socket.SHUT_RDWR).atexit = False
+            threading.Thread(target=self._forward, args=[weakref.ref(loop)], daemon=True).start()
+
+    def _read(self) -> None:
+        with contextlib.suppress(BlockingIOError):
+            self._socket.recv(64)
+        self._wake()
+
+    def _forward(self, loop: weakref.ref[asyncio.AbstractEventLoop]) -> None:
+        with contextlib.suppress(OSError, RuntimeError):  # the loop is closed
+            while self._socket.recv(64) and (alive := loop()):
+                alive.call_soon_threadsafe(self._wake)
+                del alive
+
+    def _wake(self) -> None:
+        for token in self.wakeup.take():
+            future = self.futures.get(token)
+            if future is not None and not future.done():
+                future.set_result(None)
+
+
+_WAITERS: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Waiters]
+_WAITERS = weakref.WeakKeyDictionary()
+
+
+async def complete(operation: Operation[T]) -> T:
+    """Await an operation. If this is cancelled, it has taken no event and sent no message."""
+    loop = asyncio.get_running_loop()
+    waiters = _WAITERS.get(loop) or _WAITERS.setdefault(loop, _Waiters(loop))
+    token = next(waiters.tokens)
+    try:
+        while (result := operation.poll(waiters.wakeup, token)) is None:
+            future = waiters.futures[token] = loop.create_future()
+            await future
+        return result[0]
+    finally:
+        waiters.futures.pop(token, None)
+        operation.cancel()
+
+
+def block_on(operation: Operation[T], timeout: float | None = None) -> T:
+    """Wait for an operation without the GIL. Raise `TimeoutError` after `timeout` seconds."""
+    try:
+        left = math.inf if timeout is None else timeout
+        deadline = time.monotonic() + left
+        while (result := operation.wait(min(left, _WAIT_SLICE))) is None:
+            if not left > 0:
+                raise TimeoutError(f"timed out after {timeout} s")
+            left = deadline - time.monotonic()
+        return result[0]
+    finally:
+        operation.cancel()
+
+
+class TimeSlice:
+    """Makes a loop of calls that never have to wait yield to other tasks, and to cancellation."""
+
+    def __init__(self) -> None:
+        self.ends_at = 0.0
+
+    async def renew(self) -> None:
+        await asyncio.sleep(0)
+        self.ends_at = time.monotonic() + _TIME_SLICE

@@ -1,0 +1,75 @@
+//! Turns the client's errors into Python exceptions.
+
+use std::error::Error as _;
+
+use emnetchain::client::{DeliveryError, FlushError, JoinFailed, Part, Trouble};
+use pyo3::{
+    exceptions::{PyConnectionError, PyOSError, PyValueError},
+    import_exception,
+    prelude::*,
+};
+
+mod class {
+    use super::import_exception;
+
+    import_exception!(emnetchain._errors, DeliveryError);
+    import_exception!(emnetchain._errors, NoNeighbour);
+    import_exception!(emnetchain._errors, Undelivered);
+    import_exception!(socket, gaierror);
+}
+
+/// Appends the node's trouble, which is often the cause.
+fn explain(text: &str, trouble: Option<&Trouble>) -> String {
+    trouble.map_or_else(|| text.to_owned(), |trouble| format!("{text}; {trouble}"))
+}
+
+pub(crate) fn ended(trouble: Option<&Trouble>) -> PyErr {
+    PyConnectionError::new_err(explain("this node has left its chain", trouble))
+}
+
+pub(crate) fn no_neighbour(part: Part) -> PyErr {
+    class::NoNeighbour::new_err(format!("there is no neighbour at the {part}"))
+}
+
+pub(crate) fn join_failed(error: JoinFailed) -> PyErr {
+    let text = error.source().map_or_else(|| error.to_string(), |why| format!("{error}: {why}"));
+    match error {
+        JoinFailed::Url(_) | JoinFailed::TooMuch(_) | JoinFailed::Trust(_) => {
+            PyValueError::new_err(error.to_string())
+        }
+        JoinFailed::Name { .. } => Python::attach(|py| {
+            let code = py.import("socket").and_then(|socket| socket.getattr("EAI_NONAME"));
+            code.map_or_else(|error| error, |code| class::gaierror::new_err((code.unbind(), text)))
+        }),
+        // The number selects the subclass, such as `PermissionError`.
+        JoinFailed::Secret { source, .. } | JoinFailed::System(source) => {
+            match source.raw_os_error() {
+                Some(number) if cfg!(unix) => PyOSError::new_err((number, text)),
+                Some(_) | None => std::io::Error::new(source.kind(), text).into(),
+            }
+        }
+    }
+}
+
+pub(crate) fn undelivered(error: FlushError, trouble: Option<&Trouble>) -> PyErr {
+    let FlushError::Undelivered { tail, head, .. } = error else {
+        return class::Undelivered::new_err((error.to_string(),));
+    };
+    // A broadcast counts on both sides.
+    let count = tail.max(head);
+    let subject = if count == 1 { "message was" } else { "messages were" };
+    let text =
+        format!("{count} {subject} not delivered: not acknowledged by a neighbour (limit: 15 s)");
+    class::Undelivered::new_err((explain(&text, trouble), count))
+}
+
+pub(crate) fn delivery(error: DeliveryError, trouble: Option<&Trouble>) -> PyErr {
+    let (reason, count) = match error {
+        DeliveryError::Lost { messages, .. } => ("lost", messages),
+        DeliveryError::NotReceived { messages, .. } => ("not_received", messages),
+        DeliveryError::Alone { messages, .. } => ("alone", messages),
+        DeliveryError::Unconfirmed => ("unconfirmed", 0),
+        DeliveryError::Aborted | _ => ("aborted", 0),
+    };
+    class::DeliveryError::new_err((explain(&error.to_string(), trouble), count, reason))
+}

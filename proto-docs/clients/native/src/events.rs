@@ -1,0 +1,115 @@
+//! Turns the client's events into the data classes of `emnetchain._events`.
+
+use emnetchain::client::{
+    Event, LinkInfo, MemberId, Neighbour, NodeEvent, Part, PeerInfo, Status, Trouble,
+};
+use pyo3::{
+    call::PyCallArgs,
+    exceptions::PyNotImplementedError,
+    prelude::*,
+    sync::PyOnceLock,
+    types::{PyBytes, PyType},
+};
+
+type Object<'py> = PyResult<Bound<'py, PyAny>>;
+
+/// Calls a class, which is looked up once.
+macro_rules! new {
+    ($py:expr, $class:ident($($argument:expr),*)) => {{
+        static CLASS: PyOnceLock<Py<PyType>> = PyOnceLock::new();
+        construct($py, &CLASS, stringify!($class), ($($argument,)*))
+    }};
+}
+
+fn construct<'py>(
+    py: Python<'py>,
+    class: &PyOnceLock<Py<PyType>>,
+    name: &str,
+    arguments: impl PyCallArgs<'py>,
+) -> Object<'py> {
+    class.import(py, "emnetchain._events", name)?.call1(arguments)
+}
+
+/// Gives one of the client's types a conversion to Python.
+pub(crate) struct Converted<T>(pub(crate) T);
+
+macro_rules! convert {
+    ($type:ty, $function:ident) => {
+        impl<'py> IntoPyObject<'py> for Converted<$type> {
+            type Target = PyAny;
+            type Output = Bound<'py, PyAny>;
+            type Error = PyErr;
+
+            fn into_pyobject(self, py: Python<'py>) -> Object<'py> {
+                $function(py, &self.0)
+            }
+        }
+    };
+}
+
+convert!(Event, chain_event);
+convert!(NodeEvent, node_event);
+convert!(Status, status);
+convert!((Part, LinkInfo), link);
+convert!(PeerInfo, peer);
+
+fn chain_event<'py>(py: Python<'py>, event: &Event) -> Object<'py> {
+    match event {
+        Event::Up { part, peer: info } => new!(py, Up(side(*part), peer(py, info)?)),
+        Event::Down { part, why } => new!(py, Down(side(*part), why.to_string())),
+        Event::Message { part, bytes } => new!(py, Message(side(*part), PyBytes::new(py, bytes))),
+        Event::Broadcast { part, bytes } => {
+            new!(py, Broadcast(side(*part), PyBytes::new(py, bytes)))
+        }
+        Event::Refused(trouble) => refused(py, trouble),
+        Event::Status(now) => status(py, now),
+        Event::Missed { count } => new!(py, Missed(count)),
+    }
+}
+
+fn node_event<'py>(py: Python<'py>, event: &NodeEvent) -> Object<'py> {
+    let text = |id: &Option<MemberId>| id.map(|id| id.to_string());
+    match event {
+        NodeEvent::Message { from, bytes, is_broadcast, .. } => {
+            new!(py, Received(text(from), PyBytes::new(py, bytes), is_broadcast))
+        }
+        NodeEvent::Gap { from, messages, .. } => new!(py, Gap(text(from), messages)),
+        NodeEvent::Up { part, peer: info } => new!(py, Up(side(*part), peer(py, info)?)),
+        NodeEvent::Link { part, info } => link(py, &(*part, *info)),
+        NodeEvent::Down { part, why } => new!(py, Down(side(*part), why.to_string())),
+        NodeEvent::Status(now) => status(py, now),
+        NodeEvent::Refused(trouble) => refused(py, trouble),
+        // Clippy fails here when the client gains an event.
+        _ => Err(PyNotImplementedError::new_err(format!("no Python class for {event:?}"))),
+    }
+}
+
+fn side(part: Part) -> &'static str {
+    if part == Part::Head { "head" } else { "tail" }
+}
+
+fn peer<'py>(py: Python<'py>, peer: &PeerInfo) -> Object<'py> {
+    let address = (peer.socket.ip().to_canonical().to_string(), peer.socket.port());
+    new!(py, Peer(address, &peer.id, &peer.name, &peer.data))
+}
+
+fn link<'py>(py: Python<'py>, (part, info): &(Part, LinkInfo)) -> Object<'py> {
+    new!(py, Link(side(*part), info.path.to_string(), info.is_encrypted))
+}
+
+fn status<'py>(py: Python<'py>, status: &Status) -> Object<'py> {
+    let trouble = status.trouble.as_ref().map(ToString::to_string);
+    new!(py, Status(trouble, status.id.as_deref().unwrap_or_default()))
+}
+
+fn refused<'py>(py: Python<'py>, trouble: &Trouble) -> Object<'py> {
+    new!(py, Refused(&trouble.code, &trouble.field, &trouble.text))
+}
+
+/// Returns the neighbour on one side, if its link is up.
+pub(crate) fn neighbour(status: &Status, part: Part) -> Option<Converted<PeerInfo>> {
+    match if part == Part::Head { &status.head } else { &status.tail } {
+        Neighbour::Up { peer, .. } => Some(Converted(PeerInfo::clone(peer))),
+        Neighbour::Greeted { .. } | Neighbour::Missing => None,
+    }
+}

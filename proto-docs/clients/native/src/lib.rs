@@ -1,0 +1,32 @@
+//! `emnetchain._native`, on which the package in `python/` builds its API.
+//!
+//! Each node runs on a thread of its own ([`engine`]), which never calls Python. So it needs no
+//! GIL, and cannot disturb the interpreter's shutdown. A call that has to wait is a future that the
+//! calling Python thread polls ([`operation`]); the engine only wakes that thread ([`wakeup`]).
+
+mod arguments;
+mod chain;
+mod engine;
+mod errors;
+mod events;
+mod node;
+mod operation;
+mod wakeup;
+
+#[pyo3::pymodule]
+mod _native {
+    use emnetchain::limits;
+
+    #[pymodule_export]
+    const MESSAGE_BYTES_MAX: usize = limits::LINK_MESSAGE_BYTES_MAX;
+    #[pymodule_export]
+    const RELIABLE_BYTES_MAX: usize = limits::RELIABLE_BYTES_MAX;
+    #[pymodule_export]
+    const UNRELIABLE_BYTES_MAX: usize = limits::UNRELIABLE_BYTES_MAX;
+
+    #[pymodule_export]
+    use crate::{
+        arguments::Options, chain::ChainHandle, node::NodeHandle, operation::Operation,
+        wakeup::Wakeup,
+    };
+}

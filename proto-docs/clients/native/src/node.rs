@@ -1,0 +1,286 @@
+//! The native half of `Node` and `BlockingNode`.
+
+use std::{
+    collections::VecDeque,
+    future::poll_fn,
+    pin::pin,
+    sync::{Arc, Mutex},
+    task::{Context, Poll, Waker, ready},
+    time::Duration,
+};
+
+use emnetchain::client::{
+    DeliveryError, LinkInfo, Node, NodeEvent, NodeSender, Part, PeerInfo, SendError, Status,
+    Trouble,
+};
+use emnetchain::limits::{LINK_MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX};
+use pyo3::{exceptions::PyValueError, prelude::*};
+use tokio::sync::watch;
+
+use crate::{
+    arguments::{self, Options},
+    engine::{self, CloseRequest, HURRIED_LINGER, lock},
+    errors,
+    events::{self, Converted},
+    operation::Operation,
+};
+
+/// How long a node that has flushed goes on forwarding what others have sent meanwhile.
+const LINGER: Duration = Duration::from_secs(15);
+
+/// A running node. Dropping it leaves the chain.
+#[pyclass(frozen, weakref, module = "emnetchain._native")]
+pub(crate) struct NodeHandle {
+    shared: Arc<SharedNode>,
+    close: watch::Sender<Option<CloseRequest>>,
+    /// Its sender is dropped when the node has ended.
+    ended: watch::Receiver<()>,
+}
+
+struct SharedNode {
+    sender: NodeSender,
+    reader: Mutex<Reader>,
+    /// Queues the waiting readers, because the node wakes only one.
+    turn: tokio::sync::Mutex<()>,
+    /// What the flush before leaving has found, until it is reported.
+    last_error: Mutex<Option<DeliveryError>>,
+}
+
+#[derive(Default)]
+struct Reader {
+    /// The engine takes it in order to leave.
+    node: Option<Node>,
+    waker: Option<Waker>,
+    /// Events that were taken from an ended node in search of its refusal.
+    unread: VecDeque<NodeEvent>,
+    refusal: Option<Arc<Trouble>>,
+}
+
+#[pymethods]
+impl NodeHandle {
+    #[staticmethod]
+    fn join(
+        options: &Options,
+        require_encryption: bool,
+        unreliable_rate: u64,
+    ) -> PyResult<Operation> {
+        let builder = options
+            .builder()
+            .require_encryption(require_encryption)
+            .unreliable_rate(unreliable_rate);
+        Ok(engine::start(async {
+            let node = builder.join().await?;
+            let shared = Arc::new(SharedNode {
+                sender: node.sender(),
+                reader: Mutex::new(Reader { node: Some(node), ..Reader::default() }),
+                turn: tokio::sync::Mutex::default(),
+                last_error: Mutex::default(),
+            });
+            let ((close, requests), (alive, ended)) = (watch::channel(None), watch::channel(()));
+            let handle = Self { shared: Arc::clone(&shared), close, ended };
+            Ok((handle, async move {
+                shared.close_on_request(requests).await;
+                drop(alive);
+            }))
+        })?)
+    }
+
+    fn try_next(&self) -> PyResult<Option<Converted<NodeEvent>>> {
+        // Read first, so that no event can arrive between an empty queue and the end.
+        let has_ended = self.shared.sender.has_ended();
+        let event = lock(&self.shared.reader).try_next();
+        match event {
+            None if has_ended => Err(self.shared.send_error(SendError::Ended)),
+            event => Ok(event.map(Converted)),
+        }
+    }
+
+    fn next(&self) -> Operation {
+        let shared = Arc::clone(&self.shared);
+        Operation::new(async move {
+            let _turn = shared.turn.lock().await;
+            let event = poll_fn(|context| lock(&shared.reader).poll_next(context)).await;
+            event.map(Converted).ok_or_else(|| shared.send_error(SendError::Ended))
+        })
+    }
+
+    /// Sends to one member, or to all.
+    fn send(
+        &self,
+        to: Option<&str>,
+        data: &Bound<'_, PyAny>,
+        reliable: bool,
+    ) -> PyResult<Option<Operation>> {
+        let (to, shared) = (to.map(arguments::member_id).transpose()?, self.running()?);
+        let limit = if reliable { RELIABLE_BYTES_MAX } else { UNRELIABLE_BYTES_MAX };
+        let bytes = arguments::payload(data, limit)?;
+        Operation::unless_ready(async move {
+            let sent = match (to, reliable) {
+                (None, true) => shared.sender.broadcast(bytes).await,
+                (None, false) => shared.sender.broadcast_unreliable(bytes),
+                (Some(to), true) => shared.sender.send_to(to, bytes).await,
+                (Some(to), false) => shared.sender.send_unreliable_to(to, bytes),
+            };
+            sent.map_err(|error| shared.send_error(error))
+        })
+    }
+
+    fn send_to_neighbour(
+        &self,
+        part: &str,
+        data: &Bound<'_, PyAny>,
+    ) -> PyResult<Option<Operation>> {
+        let (part, shared) = (arguments::part(part)?, self.running()?);
+        let bytes = arguments::payload(data, LINK_MESSAGE_BYTES_MAX)?;
+        Operation::unless_ready(async move {
+            let sent = shared.sender.send_to_neighbour(part, bytes).await;
+            sent.map_err(|error| shared.send_error(error))
+        })
+    }
+
+    fn flush(&self) -> Operation {
+        let shared = Arc::clone(&self.shared);
+        Operation::new(async move { shared.flush().await })
+    }
+
+    fn linked(&self) -> Operation {
+        let shared = Arc::clone(&self.shared);
+        Operation::new(async move {
+            shared.sender.linked().await.map_err(|error| shared.send_error(error))
+        })
+    }
+
+    fn joined(&self) -> Operation {
+        let shared = Arc::clone(&self.shared);
+        Operation::new(async move {
+            let id = shared.sender.joined().await.map_err(|error| shared.send_error(error))?;
+            Ok(id.to_string())
+        })
+    }
+
+    fn id(&self) -> Option<String> {
+        self.shared.sender.id().map(|id| id.to_string())
+    }
+
+    fn status(&self) -> Converted<Status> {
+        Converted(self.shared.sender.status())
+    }
+
+    fn neighbour(&self, part: &str) -> PyResult<Option<Converted<PeerInfo>>> {
+        Ok(events::neighbour(&self.shared.sender.status(), arguments::part(part)?))
+    }
+
+    fn link(&self, part: &str) -> PyResult<Option<Converted<(Part, LinkInfo)>>> {
+        let part = arguments::part(part)?;
+        Ok(self.shared.sender.link(part).map(|info| Converted((part, info))))
+    }
+
+    /// Starts to leave or detach. A later call can only hurry it.
+    fn close(&self, detach: bool, hurry: bool) {
+        self.close.send_modify(|request| {
+            request.get_or_insert(CloseRequest::new(detach, hurry)).is_hurried |= hurry;
+        });
+    }
+
+    /// Waits until the node has closed, and reports losses as `flush` does.
+    fn closed(&self) -> Operation {
+        let (shared, mut ended) = (Arc::clone(&self.shared), self.ended.clone());
+        Operation::new(async move {
+            let _ = ended.changed().await;
+            shared.flush().await
+        })
+    }
+}
+
+impl NodeHandle {
+    fn running(&self) -> PyResult<Arc<SharedNode>> {
+        if self.close.borrow().is_some() {
+            return Err(errors::ended(None));
+        }
+        Ok(Arc::clone(&self.shared))
+    }
+}
+
+impl SharedNode {
+    async fn flush(&self) -> PyResult<()> {
+        let latest = self.sender.flush().await.err();
+        let errors = [lock(&self.last_error).take(), latest];
+        let is_loss = |error: &DeliveryError| {
+            !matches!(error, DeliveryError::Alone { .. } | DeliveryError::Unconfirmed)
+        };
+        match errors.into_iter().flatten().min_by_key(|error| !is_loss(error)) {
+            Some(error) => Err(errors::delivery(error, self.sender.status().trouble.as_deref())),
+            None => Ok(()),
+        }
+    }
+
+    fn send_error(&self, error: SendError) -> PyErr {
+        if error == SendError::Ended {
+            let refusal = lock(&self.reader).find_refusal();
+            errors::ended(refusal.as_deref())
+        } else {
+            PyValueError::new_err(error.to_string())
+        }
+    }
+
+    /// Like `Node::leave`, but it can be hurried. It runs on the engine's thread, so that it
+    /// completes whatever becomes of the caller.
+    async fn close_on_request(&self, mut requests: watch::Receiver<Option<CloseRequest>>) {
+        let request = requests.wait_for(Option::is_some).await.ok().and_then(|request| *request);
+        let Reader { node, waker, .. } = std::mem::take(&mut *lock(&self.reader));
+        waker.into_iter().for_each(Waker::wake);
+        let Some(mut node) = node else { return };
+
+        let mut flush = pin!(self.sender.flush());
+        let linger = loop {
+            tokio::select! {
+                result = &mut flush => {
+                    *lock(&self.last_error) = result.err();
+                    break LINGER;
+                }
+                true = is_hurried(&mut requests) => break HURRIED_LINGER,
+                // Two nodes that leave together would otherwise wait for each other to read.
+                Some(_) = node.next() => {}
+            }
+        };
+        node.close(request.unwrap_or(CloseRequest::DROPPED).mode, linger);
+        while node.next().await.is_some() {}
+    }
+}
+
+async fn is_hurried(requests: &mut watch::Receiver<Option<CloseRequest>>) -> bool {
+    requests.wait_for(|request| request.is_some_and(|request| request.is_hurried)).await.is_ok()
+}
+
+impl Reader {
+    fn try_next(&mut self) -> Option<NodeEvent> {
+        let event = self.unread.pop_front().or_else(|| self.node.as_mut()?.try_next());
+        event.inspect(|event| self.note(event))
+    }
+
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<NodeEvent>> {
+        if let Some(event) = self.unread.pop_front() {
+            return Poll::Ready(Some(event));
+        }
+        let Some(node) = &mut self.node else { return Poll::Ready(None) };
+        self.waker = Some(context.waker().clone());
+        // This future has no state: the waker stays with the node.
+        let event = ready!(pin!(node.next()).poll(context));
+        Poll::Ready(event.inspect(|event| self.note(event)))
+    }
+
+    fn note(&mut self, event: &NodeEvent) {
+        if let NodeEvent::Refused(trouble) = event {
+            self.refusal = Some(Arc::clone(trouble));
+        }
+    }
+
+    /// Returns why the service has ended the node, even if the program has not read that far.
+    fn find_refusal(&mut self) -> Option<Arc<Trouble>> {
+        while let Some(event) = self.node.as_mut().and_then(Node::try_next) {
+            self.note(&event);
+            self.unread.push_back(event);
+        }
+        self.refusal.clone()
+    }
+}
