@@ -2,23 +2,29 @@
 //! neighbours in the background.
 //!
 //! ```no_run
-//! use emnetchain::client::{Chain, Event};
+//! use emnetchain::client::{Chain, NodeEvent};
 //!
 //! # async fn chat() -> Result<(), Box<dyn std::error::Error>> {
-//! let mut chain = Chain::join("emnet://chain.example").await?;
-//! while let Some(event) = chain.next().await {
-//!     match event {
-//!         Event::Up { part, peer } => {
-//!             println!("{part}: linked with {peer}");
-//!             chain.broadcast("hello, all").await?;
-//!         }
-//!         Event::Broadcast { bytes, .. } => println!("{}", String::from_utf8_lossy(&bytes)),
-//!         _ => {}
+//! let mut node = Chain::builder("emnet://chain.example/blue").name("ada").join().await?;
+//! node.linked().await?;
+//! node.broadcast("hello, all").await?;
+//! while let Some(event) = node.next().await {
+//!     if let NodeEvent::Message { from: Some(id), is_broadcast: true, .. } = event {
+//!         node.send_to(id, "hello, you").await?;
+//!         break;
 //!     }
 //! }
+//! node.leave().await?;
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! | type | purpose |
+//! |---|---|
+//! | [`Node`] | a stream of [`NodeEvent`]s; ends the membership |
+//! | [`NodeSender`] | sends, flushes and reads the members, from any task; has the delivery promise |
+//! | [`BlockingNode`] | the same without async, for game loops and scripts |
+//! | [`Chain`] | the earlier API: 1,200 bytes, delivered hop by hop |
 //!
 //! A node has two sides: its *tail* faces the neighbour that joined before it, and its *head* the
 //! one that joined after it. The first node of a chain has no tail neighbour, and the newest has no
@@ -33,33 +39,8 @@
 //! restart or be down for hours. If the service has several instances, the node and its relayed
 //! links fail over between them.
 //!
-//! With [`NodeOptions::secret_file`], a program that crashed or called [`Chain::detach`] resumes as
-//! the same node, in the same position:
-//!
-//! ```no_run
-//! # async fn join() -> Result<(), Box<dyn std::error::Error>> {
-//! use emnetchain::client::{Chain, NodeOptions};
-//!
-//! let options = NodeOptions {
-//!     name: "ada".into(),
-//!     secret_file: Some("ada.secret".into()),
-//!     ..NodeOptions::default()
-//! };
-//! let chain = Chain::join_with("emnet://chain.example/blue", &options).await?;
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! # Events
-//!
-//! | event | when |
-//! |---|---|
-//! | [`Event::Up`] | a link is established; [`PeerInfo`] describes the neighbour |
-//! | [`Event::Down`] | a link has ended, and [`Loss`] gives the reason; repair is automatic |
-//! | [`Event::Message`], [`Event::Broadcast`] | a message arrived |
-//! | [`Event::Status`] | the service has accepted the node, or there is [`Trouble`] |
-//! | [`Event::Refused`] | the service has rejected the node permanently; the node stops |
-//! | [`Event::Missed`] | the application read too slowly, and events were dropped |
+//! With [`ChainBuilder::secret_file`], a program that crashed or called [`Node::detach`] resumes as
+//! the same member, in the same position.
 //!
 //! # Two protocols
 //!
@@ -69,39 +50,18 @@
 //! same API. Named chains require protocol 2, as does `emnets://`, which is protocol 2 over TLS.
 //! `emnet+seed://` forces the legacy protocol.
 //!
-//! # Messages
-//!
-//! A message is at most 1,200 bytes ([`LINK_MESSAGE_BYTES_MAX`](crate::limits)).
-//!
-//! | method | destination | delivery |
-//! |---|---|---|
-//! | [`Chain::send`] | one neighbour | best effort, like UDP |
-//! | [`Chain::send_reliable`] | one neighbour | once and in order |
-//! | [`Chain::broadcast`] | every other node | once, and in order per sender |
-//!
-//! The last two are acknowledged hop by hop. Each side queues 128 messages, or more on a fast link,
-//! and keeps them for up to 15 seconds while it has no neighbour.
-//!
-//! When a queue is full, the sender waits if that side has a neighbour or expects one: during the
-//! first 15 seconds after joining, and for five seconds after a loss, so that a typical repair
-//! loses nothing. Otherwise, and at an end of the chain, the oldest message is dropped.
-//! [`Chain::flush`] and [`Trouble::UNDELIVERED`] report undelivered messages. Flush or leave before
-//! `main` returns, because the node stops with its runtime.
-//!
-//! A message is lost if a neighbour acknowledges it and crashes before forwarding it. A message to
-//! a single neighbour arrives twice if the link breaks before the acknowledgement and is then
-//! re-established.
-//!
 //! # Security
 //!
 //! Links are encrypted by QUIC, with public keys that the service distributes. **Encryption is hop
-//! by hop:** every node can read and modify what it forwards, so encrypt and sign sensitive data in
-//! your application. Neighbours learn your public address. Over `emnet://`, an attacker on the path
+//! by hop:** every node can read and modify what it forwards, and forge its sender, so encrypt and
+//! sign sensitive data in your application.
+//!
+//! Neighbours learn your public address. Over `emnet://`, an attacker on the path
 //! to the service can read the node's secret and token, and replace the keys; `emnets://` prevents
 //! this. It trusts the system's certificate authorities, or those in [`NodeOptions::ca`].
 //!
 //! If the neighbour or the service is older, **the link is not encrypted**, and cannot be relayed.
-//! [`Chain::link`] tells, and [`ChainBuilder::require_encryption`] refuses such links. Between
+//! [`NodeSender::link`] tells, and [`ChainBuilder::require_encryption`] refuses such links. Between
 //! protocol 2 nodes, their datagrams carry a MAC.
 //!
 //! Datagrams to and from a legacy neighbour are not authenticated. They carry a random tag, which
@@ -109,8 +69,8 @@
 //!
 //! # Other languages
 //!
-//! `proto-docs/clients/` has a dependency-free Python client. `proto-docs/protocol/` specifies the
-//! protocols for writing another.
+//! `proto-docs/clients/` has a Python package with this engine, and a dependency-free Python
+//! client. `proto-docs/protocol/` specifies the protocols for writing another.
 
 mod builder;
 mod core;
@@ -146,7 +106,34 @@ pub use crate::base::ids::{InvalidMemberId, MemberId, Part};
 use self::io::commands::NodeCommand;
 use crate::base::limits::{LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX};
 
-/// A handle to a node in a chain. Dropping it leaves the chain.
+/// A handle to a node with hop-by-hop delivery. Dropping it leaves the chain. New programs should
+/// use [`Self::builder`].
+///
+/// It shares a chain with [`Node`]s, and forwards all their messages. It gets those of up to 1,200
+/// bytes, and [`Event::Missed`] for larger ones.
+///
+/// # Messages
+///
+/// A message is at most 1,200 bytes ([`LINK_MESSAGE_BYTES_MAX`](crate::limits)).
+///
+/// | method | destination | delivery |
+/// |---|---|---|
+/// | [`Chain::send`] | one neighbour | best effort, like UDP |
+/// | [`Chain::send_reliable`] | one neighbour | once and in order |
+/// | [`Chain::broadcast`] | every other node | once, and in order per sender |
+///
+/// The last two are acknowledged hop by hop. Each side queues 128 messages, or more on a fast link,
+/// and keeps them for up to 15 seconds while it has no neighbour.
+///
+/// When a queue is full, the sender waits if that side has a neighbour or expects one: during the
+/// first 15 seconds after joining, and for five seconds after a loss, so that a typical repair
+/// loses nothing. Otherwise, and at an end of the chain, the oldest message is dropped.
+/// [`Chain::flush`] and [`Trouble::UNDELIVERED`] report undelivered messages. Flush or leave before
+/// `main` returns, because the node stops with its runtime.
+///
+/// A message is lost if a neighbour acknowledges it and crashes before forwarding it. A message to
+/// a single neighbour arrives twice if the link breaks before the acknowledgement and is then
+/// re-established.
 #[derive(Debug)]
 pub struct Chain {
     sender: ChainSender,
@@ -311,7 +298,7 @@ impl Chain {
     /// Each side queues 128 messages or more. If a queue is full and that side has or expects a
     /// neighbour, this waits for space. Otherwise, for example in a node that the service has
     /// reported to be alone in its chain, it returns at once and the oldest queued message is
-    /// dropped. See [Messages](self#messages) for the time limits, and use [`Self::flush`] to
+    /// dropped. See [Messages](Self#messages) for the time limits, and use [`Self::flush`] to
     /// confirm delivery.
     ///
     /// # Errors

@@ -74,12 +74,16 @@ impl Printer {
                 &format!("* {part} lost its neighbour: {why}"),
                 &json!({"event": "down", "part": part.as_str(), "why": why.to_string()}),
             ),
-            NodeEvent::Message { from, bytes, is_broadcast: true, .. } => {
-                let text = String::from_utf8_lossy(bytes);
+            NodeEvent::Message { from, bytes, is_broadcast, .. } => {
+                let (text, from) = (String::from_utf8_lossy(bytes), from.map(|id| id.to_string()));
                 // A tab cannot overwrite or reorder what a terminal has shown.
                 let shown = Vec::from_iter(text.split('\t').map(plain)).join("\t");
-                let from = from.map(|id| id.to_string());
-                self.print(&shown, &json!({"event": "message", "text": text, "from": from}))
+                let (event, shown) = match &from {
+                    _ if *is_broadcast => ("message", shown),
+                    Some(from) => ("private", format!("* from {from}: {shown}")),
+                    None => ("private", format!("* from a neighbour: {shown}")),
+                };
+                self.print(&shown, &json!({"event": event, "text": text, "from": from}))
             }
             NodeEvent::Refused(trouble) => {
                 complain(&format!("the service refuses this node: {trouble}"));
@@ -99,8 +103,6 @@ impl Printer {
                 &format!("* missed up to {count} messages"),
                 &json!({"event": "missed", "count": count}),
             ),
-            // Direct messages of other applications are not for us.
-            NodeEvent::Message { .. } => Ok(()),
         }
     }
 

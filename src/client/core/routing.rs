@@ -90,7 +90,8 @@ impl Core {
     fn route(&mut self, part: Part, datagram: RoutedDatagram<'_>) {
         let now = self.now;
         if let LaneMode::Bridged(neighbour) = self.multicast.mode(part) {
-            // An older client takes it for a message from its neighbour, and passes it on to nobody.
+            // An older client takes it for a message from its neighbour, and passes it on to
+            // nobody.
             let is_own = Some(datagram.from) == self.multicast.id();
             if is_own && (datagram.to.is_none() || datagram.to == neighbour) {
                 self.send_unreliable(part, datagram.bytes);

@@ -138,7 +138,8 @@ impl NodeSender {
         is_flushed || self.shared().wait_until_finished().await
     }
 
-    /// Waits until a link to a neighbour is up. In an empty chain, that is when a second node joins.
+    /// Waits until a link to a neighbour is up. In an empty chain, that is when a second node
+    /// joins.
     ///
     /// # Errors
     /// If the node stops first.

@@ -53,9 +53,9 @@ fn piped_lines_pass_a_forwarder_and_wait_for_a_slow_reader() {
     let output = reader.lines.lock().unwrap().clone();
     assert!(output.iter().filter_map(|line| line.strip_prefix("seq: ")).eq(&lines));
 
-    let (code, stderr) = pipe(&url, &format!("short\n{}\n", "x".repeat(5000)));
+    let (code, stderr) = pipe(&url, &format!("short\n{}\n", "x".repeat(17 << 20)));
     assert!(code == Some(69) && stderr.contains("line 2 was not delivered"), "{stderr}");
-    assert!(stderr.contains("exceeds 1200 bytes"), "{stderr}");
+    assert!(stderr.contains("exceeds 16777216 bytes"), "{stderr}");
 }
 
 #[test]

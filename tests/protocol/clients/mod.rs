@@ -4,6 +4,7 @@
 #![expect(clippy::print_stderr, reason = "a test that fails shows what its nodes read")]
 
 mod delivery;
+mod messaging;
 #[cfg(target_os = "linux")]
 mod network;
 
@@ -29,7 +30,7 @@ use crate::support::{
     python::{PAGES, python},
 };
 
-/// The Rust program of `proto-docs/guide.md`.
+/// The Rust program with hop-by-hop delivery.
 #[allow(clippy::print_stdout, clippy::wildcard_enum_match_arm, reason = "it is a user's program")]
 mod hello {
     include!("../../../proto-docs/clients/examples/hello.rs");

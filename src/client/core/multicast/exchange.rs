@@ -119,7 +119,8 @@ impl Multicast {
             has_changed = true;
             let summary = mode.is_linked().then(|| self.summary());
             self.lanes[part] = Lane { mode, summary, ..Lane::default() };
-            // Other nodes may be on this side now, so the acknowledgements of the old ones are void.
+            // Other nodes may be on this side now, so the acknowledgements of the old ones are
+            // void.
             for log in self.logs.values_mut() {
                 let sent = if mode.is_linked() { LogOffset::default() } else { log.stable };
                 log.cursors[part] = LaneCursor { sent, acked: log.stable, ..LaneCursor::default() };

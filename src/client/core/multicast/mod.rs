@@ -54,7 +54,9 @@ pub(crate) struct MulticastLimits {
     unstable: usize,
     /// Stable entries kept for nodes that return.
     history: usize,
-    /// Large messages that senders have in progress at once.
+    /// Messages above `large_min` take turns, because every receiver holds each until it is whole.
+    /// Senders keep those in progress within `large`.
+    large_min: usize,
     large: usize,
     /// Incomplete messages beyond which the stalest is given up.
     reassembly: usize,
@@ -70,6 +72,7 @@ impl Default for MulticastLimits {
             window_initial: 256 * 1024,
             unstable: 48 * MIB,
             history: 8 * MIB,
+            large_min: 256 * 1024,
             large: 2 * RELIABLE_BYTES_MAX,
             reassembly: 3 * RELIABLE_BYTES_MAX,
             message: RELIABLE_BYTES_MAX,

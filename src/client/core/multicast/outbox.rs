@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::{
     LaneMode, Multicast,
     log::{ENTRY_OVERHEAD_BYTES, StoredEntry},
+    to_millis,
 };
 use crate::{
     base::{
@@ -31,9 +32,6 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The pause after which the window starts small again.
 const IDLE_TIME: Duration = Duration::from_secs(1);
-
-/// Messages above this size take turns, because every receiver must hold each until it is whole.
-const LARGE_BYTES: usize = 256 * 1024;
 
 /// A large message without a new chunk for this long no longer holds up others.
 const LARGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -81,9 +79,6 @@ pub(super) struct OwnMessages {
     /// Messages that are not yet wholly in the log.
     queue: VecDeque<WaitingMessage>,
     pub(super) queued_bytes: usize,
-    /// The numbers of messages that were accepted, and of those dropped before they began.
-    accepted: u64,
-    dropped: u64,
     /// Bytes acknowledged since the last pause, by which the window has grown.
     growth: usize,
     /// When an entry last became stable, or the first unstable one was appended.
@@ -104,8 +99,6 @@ impl OwnMessages {
         Self {
             queue: VecDeque::new(),
             queued_bytes: 0,
-            accepted: 0,
-            dropped: 0,
             growth: 0,
             progress_at: now,
             alone_since: None,
@@ -144,7 +137,6 @@ impl Multicast {
         if to.is_some() && to == self.id {
             return self.inbox.push_loopback(bytes);
         }
-        self.outbox.accepted += 1;
         self.outbox.queued_bytes += bytes.len() + ENTRY_OVERHEAD_BYTES;
         self.outbox.queue.push_back(WaitingMessage { to, bytes, since: now });
         self.admit();
@@ -166,7 +158,7 @@ impl Multicast {
             && self.is_own_turn()
         {
             let (to, length, start) = (*to, bytes.len(), self.logs[&self.own].end);
-            let is_large = length > LARGE_BYTES;
+            let is_large = length > self.limits.large_min;
             let stamp = match self.outbox.large.get(&self.own) {
                 Some(message) if start.chunk() > 0 => message.stamp,
                 Some(_) | None => u64::from(is_large) * (self.outbox.clock + 1),
@@ -220,7 +212,11 @@ impl Multicast {
     }
 
     pub(super) fn note_large_message(&mut self, id: MessageLogId, entry: &StoredEntry) {
-        match entry.chunk.as_ref().filter(|chunk| chunk.length > LARGE_BYTES && !entry.is_last()) {
+        match entry
+            .chunk
+            .as_ref()
+            .filter(|chunk| chunk.length > self.limits.large_min && !entry.is_last())
+        {
             Some(&MessageChunk { stamp, length, .. }) => {
                 let expires_at = self.now + LARGE_TIMEOUT;
                 self.outbox.clock = self.outbox.clock.max(stamp).min(u64::MAX >> 3);
@@ -230,19 +226,31 @@ impl Multicast {
         }
     }
 
-    /// Drops the oldest waiting message. If it has begun, a hole ends it.
+    /// Drops the oldest waiting message. A hole takes its place, so that a member that gets later
+    /// ones learns of it.
     fn drop_oldest(&mut self) {
-        let (end, sent_at) = (self.logs[&self.own].end, self.millis());
+        let Some(since) = self.outbox.queue.front().map(|message| message.since) else { return };
+        let (start, sent_at) = (self.logs[&self.own].end, to_millis(since - self.started_at));
+        let end = start.next_message();
+        self.give_up(self.own, start);
         self.outbox.pop();
-        if end.chunk() > 0 {
-            self.append_own(StoredEntry::hole(end..end.next_message(), sent_at, true));
-            return self.give_up(self.own, end.next_message());
+        if self.outbox.counted_lost < end.message() {
+            self.outbox.counted_lost = end.message();
+            let is_end = self.lanes.iter().all(|lane| lane.mode == LaneMode::End);
+            let tally = &mut self.outbox.tally;
+            *if is_end { &mut tally.alone } else { &mut tally.lost } += 1;
         }
-        self.outbox.dropped += 1;
-        if self.lanes.iter().all(|lane| lane.mode == LaneMode::End) {
-            self.outbox.tally.alone += 1;
-        } else {
-            self.outbox.tally.lost += 1;
+        let log = self.log(self.own);
+        match log.entries.back_mut().filter(|last| last.chunk.is_none()) {
+            Some(hole) => {
+                (hole.span.end, hole.sent_at) = (end, sent_at);
+                (log.end, log.delivered, log.stable) = (end, end, end);
+                self.touch(self.own);
+            }
+            None => {
+                self.append_own(StoredEntry::hole(start..end, sent_at, true));
+                self.stabilise(self.own, end);
+            }
         }
     }
 
@@ -295,25 +303,20 @@ impl Multicast {
 
     /// Returns the number of messages accepted so far, which marks a flush.
     pub(crate) fn accepted(&self) -> u64 {
-        self.outbox.accepted
-    }
-
-    fn settled(&self) -> u64 {
-        self.logs[&self.own].stable.message() + self.outbox.dropped
+        self.logs[&self.own].end.message() + self.outbox.queue.len() as u64
     }
 
     /// Returns whether the fate of the first `count` messages is known. A node that is alone waits
     /// briefly for a newcomer, and then drops them, so that they do not arrive after the error.
     pub(crate) fn try_flush(&mut self, count: u64) -> bool {
-        let first = self.outbox.accepted - self.outbox.queue.len() as u64;
-        let waiting = count.saturating_sub(first) as usize;
+        let waiting = count.saturating_sub(self.logs[&self.own].end.message()) as usize;
         if self.outbox.alone_since.is_some()
             && let Some(newest) = waiting.checked_sub(1).map(|at| &self.outbox.queue[at])
             && newest.since + ALONE_LINGER <= self.now
         {
             (0..waiting).for_each(|_| self.drop_oldest());
         }
-        self.settled() >= count
+        self.logs[&self.own].stable.message() >= count
     }
 
     /// Gives up all that is unsettled, because the node has ended.

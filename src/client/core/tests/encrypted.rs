@@ -14,7 +14,7 @@ fn linked(nodes: usize, seed: u64) -> World {
 #[test]
 fn only_the_links_of_a_legacy_node_are_unencrypted() {
     let world = five(SERVICES[2], 1, 0);
-    let head = |node: &Option<Core>| node.as_ref().unwrap().links()[1];
+    let head = |node: &Option<Core>| node.as_ref().unwrap().links()[Part::Head];
     let links = Vec::from_iter(world.nodes.iter().filter_map(head));
     assert!(links.iter().all(|link| link.path == LinkPath::Direct));
     assert_eq!(Vec::from_iter(links.iter().map(|it| it.is_encrypted)), [true, true, false, false]);

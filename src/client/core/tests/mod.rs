@@ -218,6 +218,7 @@ impl World {
                 bytes.chunks(segment_size).for_each(|it| self.transmit(socket(node, part), to, it));
             }
             Action::EmitLink { .. } => {}
+            Action::Deliver(delivery) => panic!("these nodes send hop by hop: {delivery:?}"),
             Action::OpenNat { .. }
             | Action::OpenRelay { .. }
             | Action::WriteRelay { .. }

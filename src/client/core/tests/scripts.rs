@@ -169,6 +169,7 @@ impl Script {
                 }
                 Action::Emit(event) => _ = writeln!(output, "tells {}", describe(&event)),
                 Action::EmitLink { .. }
+                | Action::Deliver(_)
                 | Action::TransmitBatch { .. }
                 | Action::OpenNat { .. }
                 | Action::OpenRelay { .. }

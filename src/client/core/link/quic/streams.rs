@@ -1,6 +1,6 @@
 //! The four unidirectional streams that each end opens, in this order: acknowledgements and
-//! messages of hop-by-hop delivery, then control frames and entries of end-to-end delivery. They are
-//! separate so that an acknowledgement never waits behind data that is lost, blocked or unread.
+//! messages of hop-by-hop delivery, then control frames and entries of end-to-end delivery. They
+//! are separate so that an acknowledgement never waits behind data that is lost, blocked or unread.
 
 use bytes::Bytes;
 use noq_proto::{Connection, Dir, ReadError, StreamId};

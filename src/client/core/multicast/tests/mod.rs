@@ -1,1 +1,177 @@
+//! The delivery simulator. `EMNETCHAIN_DELIVERY_SEEDS=10000` selects the long form.
 
+mod ledger;
+mod world;
+
+use self::world::{Life, SECOND, World};
+use super::*;
+use crate::wire::multicast::CHUNK_BYTES;
+
+/// Limits that a few dozen messages reach.
+const TIGHT: MulticastLimits = MulticastLimits {
+    window: 6 * CHUNK_BYTES,
+    window_min: 2048,
+    window_initial: 2 * CHUNK_BYTES,
+    unstable: 12 * CHUNK_BYTES,
+    history: 2 * CHUNK_BYTES,
+    large_min: CHUNK_BYTES,
+    large: 8 * CHUNK_BYTES,
+    reassembly: 12 * CHUNK_BYTES,
+    message: 4 * CHUNK_BYTES,
+};
+
+/// Runs 20 s of traffic and faults. Even seeds have only faults that must lose nothing between
+/// survivors; odd ones have tight limits, long pauses, stalled readers and outages too.
+fn simulate(seed: u64, planted: Option<PlantedFault>) -> World {
+    let is_benign = seed.is_multiple_of(2);
+    let mut world =
+        World::new(seed, if is_benign { MulticastLimits::default() } else { TIGHT }, planted);
+    world.loss = world.chance.between(0, 10);
+    (0..world.chance.between(2, 6)).for_each(|_| world.join());
+    for _ in 0..20 * SECOND {
+        let last = world.nodes.len() as u64 - 1;
+        let [node, other] = [(); 2].map(|()| world.chance.between(0, last) as usize);
+        if world.chance.between(0, 1) == 0 {
+            let to = (other != node && world.chance.between(0, 3) == 0).then_some(other);
+            let longest = if world.chance.between(0, 15) == 0 { TIGHT.message } else { 500 };
+            let length = world.chance.between(0, longest as u64) as usize;
+            world.send(node, to, length);
+        }
+        if world.chance.between(0, 2 * SECOND) == 0 && world.nodes[other].life == Life::Running {
+            inject_fault(&mut world, other, is_benign);
+        }
+        world.pass(1);
+    }
+    world.settle();
+    world.ledger.check_losses(is_benign);
+    world
+}
+
+fn inject_fault(world: &mut World, node: usize, is_benign: bool) {
+    let until = world.tick + world.chance.between(1, if is_benign { 7 } else { 25 } * SECOND);
+    match world.chance.between(0, 8) {
+        0 => world.end(node),
+        1 => world.nodes[node].life = Life::Leaving,
+        2 => world.nodes[node].life = Life::Paused { until },
+        3 => world.break_link(node, Part::Tail),
+        4 => world.break_link(node, Part::Head),
+        5 if world.nodes[node].busy.end < world.tick => world.nodes[node].busy = world.tick..until,
+        6 if !is_benign => world.service_down_until = until,
+        _ if world.tick >= world.service_down_until => world.join(),
+        _ => {}
+    }
+}
+
+#[test]
+fn the_promise_holds_under_crashes_leaves_pauses_and_loss() {
+    let seeds = std::env::var("EMNETCHAIN_DELIVERY_SEEDS").map_or(150, |it| it.parse().unwrap());
+    let (mut deliveries, mut gaps, mut violations) = (0, 0, Vec::new());
+    for seed in 0..seeds {
+        let ledger = simulate(seed, None).ledger;
+        (deliveries, gaps) = (deliveries + ledger.deliveries, gaps + ledger.gaps);
+        violations.extend(ledger.violation.map(|what| format!("seed {seed}: {what}")));
+    }
+    assert_eq!(violations, [""; 0]);
+    assert!(deliveries > 100 * seeds && gaps > seeds / 10, "{deliveries} messages, {gaps} gaps");
+}
+
+#[test]
+fn planted_faults_are_found() {
+    for (fault, symptom) in [
+        (PlantedFault::HopByHopAck, "is lost at"),
+        (PlantedFault::NoDeduplication, "a duplicate"),
+        (PlantedFault::SilentHole, "without a gap event"),
+    ] {
+        let mut violations =
+            (0..3000).filter_map(|seed| simulate(seed, Some(fault)).ledger.violation);
+        assert!(violations.any(|what| what.contains(symptom)), "{fault:?}");
+    }
+}
+
+fn linked_chain(nodes: usize, limits: MulticastLimits) -> World {
+    let mut world = World::new(1, limits, None);
+    (0..nodes).for_each(|_| world.join());
+    world.settle();
+    world
+}
+
+#[track_caller]
+fn expect_no_loss(world: &mut World) {
+    world.settle();
+    world.ledger.check_losses(true);
+    assert_eq!((&world.ledger.violation, world.ledger.gaps), (&None, 0));
+    assert!(world.ledger.nodes.iter().all(|node| node.losses == LossTally::default()));
+}
+
+#[test]
+fn large_messages_of_many_senders_take_turns() {
+    let length = 40 * CHUNK_BYTES;
+    let limits = MulticastLimits {
+        window: 16 * CHUNK_BYTES,
+        unstable: 48 * CHUNK_BYTES,
+        large: 2 * length,
+        reassembly: 3 * length,
+        message: length,
+        ..TIGHT
+    };
+    let mut world = linked_chain(8, limits);
+    (0..8).for_each(|node| assert!(world.send(node, None, length)));
+    expect_no_loss(&mut world);
+    assert_eq!(world.ledger.deliveries, 8 * 7);
+    assert!(world.ledger.nodes.iter().any(|node| node.partial_bytes_max > length));
+}
+
+#[test]
+fn a_large_message_for_a_neighbour_crosses_one_link() {
+    let (mut world, length) = (linked_chain(5, MulticastLimits::default()), 20 * CHUNK_BYTES);
+    world.send(2, Some(3), length);
+    expect_no_loss(&mut world);
+    assert!(world.ledger.deliveries == 1 && world.entry_bytes < length + length / 10);
+}
+
+#[test]
+fn a_full_reader_slows_the_sender() {
+    let mut world = linked_chain(3, TIGHT);
+    world.nodes[2].busy = world.tick..world.tick + 7 * SECOND;
+    let accepted = (0..6 * SECOND).filter(|_| {
+        world.pass(1);
+        world.send(0, None, CHUNK_BYTES)
+    });
+    assert!((4..16).contains(&accepted.count()));
+    expect_no_loss(&mut world);
+}
+
+#[test]
+fn a_sender_learns_why_a_message_was_not_delivered() {
+    let mut world = linked_chain(1, TIGHT);
+    (0..1000).for_each(|_| assert!(world.send(0, None, 8), "a node that is alone never blocks"));
+    world.settle();
+    assert_eq!(world.ledger.nodes[0].losses, LossTally { alone: 1000, ..LossTally::default() });
+    assert_eq!(world.nodes[0].engine.retention.history_bytes, log::ENTRY_OVERHEAD_BYTES);
+
+    let mut world = linked_chain(3, TIGHT);
+    world.send(0, Some(9), 8);
+    world.settle();
+    world.nodes[2].busy = world.tick..world.tick + 10 * SECOND;
+    (0..5).for_each(|_| assert!(world.send(0, None, 8)));
+    world.settle();
+    let expected = LossTally { lost: 5, not_received: 1, ..LossTally::default() };
+    assert_eq!((world.ledger.nodes[0].losses, world.ledger.gaps), (expected, 1));
+}
+
+#[test]
+fn a_neighbour_that_invents_logs_fills_no_memory() {
+    let mut world = linked_chain(2, TIGHT);
+    let engine = &mut world.nodes[0].engine;
+    for log in 0..5000 {
+        let start = crate::wire::multicast::LogOffset::default();
+        let (log, span) = (MessageLogId(log), start..start.next_message());
+        let hole =
+            crate::wire::multicast::EntryFrame { log, sender: None, span, age: 0, chunk: None };
+        engine.handle_entry(Part::Head, hole);
+    }
+    let kept = engine.logs.values().flat_map(|log| &log.entries).map(|entry| entry.cost());
+    let Retention { unstable_bytes, history_bytes, .. } = engine.retention;
+    assert_eq!(kept.sum::<usize>(), unstable_bytes + history_bytes);
+    assert!(engine.logs.len() <= 4096 && unstable_bytes <= TIGHT.unstable);
+}
