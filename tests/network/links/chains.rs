@@ -18,7 +18,7 @@ use crate::{
 const NODES: u8 = 10;
 
 /// Waits until the nodes are one chain, sorts them in its order, and returns since when they are.
-fn wait_until_whole(nodes: &mut [Node]) -> Instant {
+pub(super) fn wait_until_whole(nodes: &mut [Node]) -> Instant {
     eventually("the chain is whole", || {
         let first = nodes.iter_mut().position(|node| node.neighbour("tail").is_none())?;
         nodes.swap(0, first);

@@ -7,6 +7,7 @@
 mod autonomy;
 mod chains;
 mod coturn;
+mod delivery;
 mod matrix;
 mod mtu;
 mod node;

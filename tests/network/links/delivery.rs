@@ -1,0 +1,68 @@
+//! End-to-end delivery over slow lines, and how long a broadcast takes.
+
+use std::time::Duration;
+
+use emnetchain::clock;
+
+use super::{
+    FIRST_SITE,
+    chains::wait_until_whole,
+    node::{Node, converse, new_chain},
+    print_times, start_service,
+};
+use crate::{
+    hosted::Hosted,
+    is_soak,
+    support::net::{Access, Bottleneck},
+};
+
+/// Starts a node behind each of these many home routers, and returns them in chain order.
+fn start_chain(hosted: &mut Hosted, first_site: u8, count: u8) -> Vec<Node> {
+    let url = new_chain();
+    let nodes = (first_site..first_site + count).map(|site| {
+        hosted.add_client(site, Access::Home);
+        let mut node = Node::start(hosted.net.host(site), &[&url]);
+        node.wait_joined().expect("it joins");
+        node
+    });
+    let mut nodes: Vec<_> = nodes.collect();
+    wait_until_whole(&mut nodes);
+    nodes
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn a_forwarder_leaves_while_lines_queue_for_a_slow_node() {
+    let mut hosted = start_service(&[]);
+    let [mut a, mut b, mut c] = start_chain(&mut hosted, FIRST_SITE, 3).try_into().ok().unwrap();
+    let queue = Duration::from_millis(100);
+    hosted
+        .net
+        .throttle(FIRST_SITE + 2, Bottleneck { bits_per_second: 2_000_000, queue, loss: 0.0 });
+    let lines = Vec::from_iter((0..2000).map(|_| a.say(&"x".repeat(1000))));
+    c.hear(&lines[100]).unwrap();
+    assert!(b.terminal.close().success());
+    lines.iter().step_by(500).chain(lines.last()).for_each(|line| _ = c.hear(line).unwrap());
+    assert!(c.events().iter().filter_map(|(_, event)| event["text"].as_str()).eq(&lines));
+    assert!(a.terminal.close().success(), "the sender reports no loss");
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn a_broadcast_crosses_one_link_after_another() {
+    let (mut hosted, mut first_site) = (start_service(&[]), FIRST_SITE);
+    for count in if is_soak() { &[10, 100][..] } else { &[4] } {
+        let mut nodes = start_chain(&mut hosted, first_site, *count);
+        first_site += count;
+        converse(&mut nodes, "");
+        for (place, sender) in [("first", 0), ("middle", nodes.len() / 2)] {
+            let times = (0..if is_soak() { 20 } else { 2 }).map(|_| {
+                let (sent, line) = (clock::now(), nodes[sender].say(""));
+                let others = (0..nodes.len()).filter(|other| *other != sender);
+                others.map(|other| nodes[other].hear(&line).unwrap() - sent).max().unwrap()
+            });
+            let what = format!("{count} nodes, from the {place} until all have it");
+            print_times(&what, &times.collect::<Vec<_>>());
+        }
+    }
+}
