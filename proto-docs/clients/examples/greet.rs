@@ -1,0 +1,19 @@
+use emnetchain::client::{Chain, NodeEvent, Status};
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let url = std::env::args().nth(1).ok_or("which service?")?;
+    let mut node = Chain::builder(&url).join().await?;
+    while let Some(event) = node.next().await {
+        match event {
+            NodeEvent::Up { .. } => node.broadcast("hello, all").await?,
+            NodeEvent::Message { from: Some(id), bytes, .. } => {
+                println!("{id}: {:?}", String::from_utf8_lossy(&bytes));
+            }
+            NodeEvent::Status(Status { trouble: Some(trouble), .. }) => eprintln!("{trouble}"),
+            NodeEvent::Refused(trouble) => return Err(format!("refused: {trouble}").into()),
+            _ => {}
+        }
+    }
+    Ok(())
+}
