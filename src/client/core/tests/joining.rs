@@ -89,6 +89,7 @@ impl Newcomer {
                 | Action::OpenNat { .. }
                 | Action::OpenRelay { .. }
                 | Action::WriteRelay { .. }
+                | Action::Deliver(_)
                 | Action::CloseRelay(_) => {}
             }
         }
