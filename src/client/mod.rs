@@ -22,7 +22,7 @@
 //! | type | purpose |
 //! |---|---|
 //! | [`Node`] | a stream of [`NodeEvent`]s; ends the membership |
-//! | [`NodeSender`] | sends, flushes and reads the members, from any task; has the delivery promise |
+//! | [`NodeSender`] | sends, flushes and reads the members, from any task |
 //! | [`BlockingNode`] | the same without async, for game loops and scripts |
 //! | [`Chain`] | the earlier API: 1,200 bytes, delivered hop by hop |
 //!

@@ -144,7 +144,7 @@ async fn the_largest_message_arrives_and_holds_up_no_unreliable_one() {
             event = StreamExt::next(&mut receiver) => match event {
                 Some(NodeEvent::Message { bytes, .. }) if bytes == b"quick" => overtaking += 1,
                 Some(NodeEvent::Message { bytes, .. }) => break bytes,
-                event => assert!(!matches!(event, None | Some(NodeEvent::Down { .. })), "{event:?}"),
+                event => assert!(!matches!(event.unwrap(), NodeEvent::Down { .. })),
             },
         }
     };

@@ -70,7 +70,7 @@ pub(crate) struct BridgedMessage {
 
 /// The pending work of one side.
 #[derive(Debug, Default)]
-pub(super) struct Lane {
+pub(super) struct LaneState {
     pub(super) mode: LaneMode,
     /// Whether the neighbour's summary has arrived, which says where to continue each log.
     is_synced: bool,
@@ -83,7 +83,7 @@ pub(super) struct Lane {
     next_batch_at: Option<Instant>,
 }
 
-impl Lane {
+impl LaneState {
     pub(super) fn schedule(&mut self, id: MessageLogId, has_unsent: bool) {
         if self.mode.is_linked() {
             self.changed.insert(id);
@@ -118,7 +118,7 @@ impl Multicast {
             }
             has_changed = true;
             let summary = mode.is_linked().then(|| self.summary());
-            self.lanes[part] = Lane { mode, summary, ..Lane::default() };
+            self.lanes[part] = LaneState { mode, summary, ..LaneState::default() };
             // Other nodes may be on this side now, so the acknowledgements of the old ones are
             // void.
             for log in self.logs.values_mut() {

@@ -24,13 +24,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use self::{
-    exchange::Lane, inbox::Inbox, log::SenderLog, outbox::OwnMessages, retention::Retention,
-};
 pub(crate) use self::{
     exchange::LaneMode,
     inbox::{Delivery, ReaderState},
     outbox::LossTally,
+};
+use self::{
+    exchange::LaneState, inbox::Inbox, log::SenderLog, outbox::OwnMessages, retention::Retention,
 };
 use crate::{
     base::{
@@ -98,7 +98,7 @@ pub(crate) struct Multicast {
     own: MessageLogId,
     id: Option<MemberId>,
     logs: BTreeMap<MessageLogId, SenderLog>,
-    lanes: Sides<Lane>,
+    lanes: Sides<LaneState>,
     outbox: OwnMessages,
     inbox: Inbox,
     retention: Retention,
