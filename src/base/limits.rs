@@ -58,6 +58,28 @@ pub const SIGNAL_INTERVAL: Duration = Duration::from_millis(500);
 /// The burst of signals that a session may send; setting up both links takes about eight.
 pub const SIGNAL_BURST: u32 = 32;
 
+/// The members in one page of a member list.
+pub(crate) const MEMBER_PAGE_MAX: usize = 1000;
+
+/// The size at which a page takes no further member, so that it delays a PONG only briefly on a
+/// slow line.
+#[cfg(feature = "server")]
+pub(crate) const MEMBER_PAGE_BYTES_MAX: usize = 64 * 1024;
+
+/// The members in one page while the instance is serving too many long ones.
+#[cfg(feature = "server")]
+pub(crate) const MEMBER_SHORT_PAGE_MAX: usize = 32;
+
+/// The least time between two pages that are pushed to one subscriber. Changes in between are
+/// combined.
+#[cfg(feature = "server")]
+pub(crate) const MEMBER_PUSH_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The departures that are kept for the subscribers of one chain; their messages fit into a page. A
+/// subscriber that falls further behind reads the list again.
+#[cfg(feature = "server")]
+pub(crate) const MEMBER_DEPARTURES_MAX: usize = 1024;
+
 /// Pings that a client of protocol 2 may leave out: networks lose packets for some seconds, and
 /// phones sleep.
 pub const SESSION_PINGS_MISSED: u32 = 3;

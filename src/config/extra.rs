@@ -7,7 +7,7 @@ use super::{
     Config, Key, Preset, Setting,
     raw::{RawConfig, key},
     relay::RelaySettings,
-    value::{days, within},
+    value::{choose, days, within},
 };
 use crate::{base::limits::ABANDONED_RETENTION, registry::Policy};
 
@@ -24,12 +24,26 @@ pub(super) const ABANDONED_RETENTION_KEY: Key = Key {
     preset: Preset::Default("auto"),
 };
 
+pub(super) const MEMBER_LIST_KEY: Key = Key {
+    name: "member_list",
+    section: "Registry",
+    help: "Whether a node may read the member list and the host of its own chain. With `off` it\n\
+           learns only its neighbours. Give all instances the same value. Requires rules\n\
+           version 5.\n",
+    placeholder: "on|off",
+    is_switch: false,
+    is_list: false,
+    is_live: true,
+    preset: Preset::Default("on"),
+};
+
 /// The values of these keys.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ExtraSettings {
     /// `None` for `auto`.
     abandoned_retention: Option<Duration>,
     is_client_retention_set: bool,
+    pub(super) is_member_list_off: bool,
     pub(super) relay: RelaySettings,
 }
 
@@ -44,9 +58,16 @@ impl ExtraSettings {
             within(&time, &(Duration::ZERO..=days(3650)))?;
             Ok(Some(time))
         });
+        let is_member_list_off =
+            raw.read(MEMBER_LIST_KEY.name, |text| choose(text, &[("on", false), ("off", true)]));
         let relay = RelaySettings::read(raw)?;
         let is_client_retention_set = raw.text(key("client_retention")).is_some();
-        Some(Self { abandoned_retention: abandoned_retention?, is_client_retention_set, relay })
+        Some(Self {
+            abandoned_retention: abandoned_retention?,
+            is_client_retention_set,
+            is_member_list_off: is_member_list_off?,
+            relay,
+        })
     }
 
     /// An explicit `client_retention` applied to all clients before this key existed, and an

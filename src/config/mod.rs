@@ -133,6 +133,7 @@ macro_rules! settings {
                 preset: $preset,
             },)+)+
                 extra::ABANDONED_RETENTION_KEY,
+                extra::MEMBER_LIST_KEY,
                 relay::MODE,
                 relay::ADDRESSES,
                 relay::SECRET_FILE,

@@ -98,6 +98,11 @@ impl Sources {
         self.extra.lock().unwrap_or_else(PoisonError::into_inner).abandoned_retention(config)
     }
 
+    /// Returns whether `member_list` is on in the configuration that was read last.
+    pub(crate) fn member_list(&self) -> bool {
+        !self.extra.lock().unwrap_or_else(PoisonError::into_inner).is_member_list_off
+    }
+
     /// Returns the relay's settings in the configuration that was read last.
     pub(crate) fn relay(&self) -> RelaySettings {
         self.extra.lock().unwrap_or_else(PoisonError::into_inner).relay.clone()

@@ -30,6 +30,7 @@ pub(super) struct Reload {
     token: watch::Sender<AdminToken>,
     automatic: watch::Sender<Automatic>,
     abandoned_retention: watch::Sender<Duration>,
+    member_list: watch::Sender<bool>,
     relay: watch::Sender<RelayOptions>,
 }
 
@@ -58,6 +59,7 @@ pub(super) struct LiveSettings {
     pub(super) token: watch::Receiver<AdminToken>,
     pub(super) automatic: watch::Receiver<Automatic>,
     pub(super) abandoned_retention: watch::Receiver<Duration>,
+    pub(super) member_list: watch::Receiver<bool>,
     pub(super) relay: watch::Receiver<RelayOptions>,
 }
 
@@ -79,6 +81,7 @@ impl Reload {
         let (token, live_token) = watch::channel(token);
         let automatic = watch::Sender::new(sources.automatic());
         let abandoned_retention = watch::Sender::new(sources.abandoned_retention(&config));
+        let member_list = watch::Sender::new(sources.member_list());
         let relay = watch::Sender::new(sources.relay().load().map_err(ReloadError::RelaySecret)?);
         let live = LiveSettings {
             options: live_options,
@@ -86,6 +89,7 @@ impl Reload {
             token: live_token,
             automatic: automatic.subscribe(),
             abandoned_retention: abandoned_retention.subscribe(),
+            member_list: member_list.subscribe(),
             relay: relay.subscribe(),
         };
         Ok((
@@ -98,6 +102,7 @@ impl Reload {
                 token,
                 automatic,
                 abandoned_retention,
+                member_list,
                 relay,
             },
             live,
@@ -170,6 +175,7 @@ impl Reload {
         for (name, is_same) in [
             ("admin_token_file", *self.token.borrow() == token),
             ("abandoned_retention", *self.abandoned_retention.borrow() == retention),
+            ("member_list", *self.member_list.borrow() == self.sources.member_list()),
             ("client_tls_cert", is_same_tls),
             ("client_servers", before.client_servers == wanted.client_servers),
             ("client_reflectors", before.client_reflectors == wanted.client_reflectors),
@@ -183,6 +189,7 @@ impl Reload {
         self.automatic.send_replace(automatic);
         self.policy.send_replace(self.config.policy());
         self.abandoned_retention.send_replace(retention);
+        self.member_list.send_replace(self.sources.member_list());
         self.relay.send_replace(relay);
         self.token.send_replace(token);
         Ok(changes)

@@ -31,7 +31,7 @@ use crate::{
     ops::{Running, counters, http::HttpSources, readiness::ReadinessMonitor},
     platform::console::Exit,
     registry::{ApplyOutcome, Rules},
-    server::{Outbox, Phase},
+    server::{MemberLists, Outbox, Phase},
     storage::{Stores, fault},
     telemetry::metrics::Metrics,
 };
@@ -58,7 +58,9 @@ impl Instance {
 
         let outbox = Arc::new(Outbox::new(config.node_id, metrics.clone()));
         let mut background = JoinSet::new();
-        background.spawn(tasks::dispatch(effects, Arc::clone(&outbox), metrics.clone()));
+        let members = Arc::new(MemberLists::new(view.clone(), live.member_list, metrics.clone()));
+        listeners.servers.offer_members(Arc::clone(&members));
+        background.spawn(tasks::dispatch(effects, Arc::clone(&outbox), members, metrics.clone()));
         security::watch_client_certificate(&mut background, live.options, &metrics);
         let raft_addr = listeners.raft_address();
         let bootstrap = config.founding(raft_addr);

@@ -20,7 +20,7 @@ use crate::{
         http::{HttpServer, HttpSources},
     },
     registry::ApplyOutcome,
-    server::Outbox,
+    server::{MemberLists, Outbox},
     storage::fault,
     telemetry::metrics::Metrics,
 };
@@ -103,12 +103,14 @@ pub(super) async fn shed_clients(
 pub(super) async fn dispatch(
     mut effects: mpsc::Receiver<ApplyOutcome>,
     outbox: Arc<Outbox>,
+    members: Arc<MemberLists>,
     metrics: Metrics,
 ) -> String {
-    while let Some(ApplyOutcome { applied, ice_effects }) = effects.recv().await {
+    while let Some(ApplyOutcome { applied, ice_effects, member_changes }) = effects.recv().await {
         counters::count(&applied.notes, &metrics);
         outbox.dispatch(&applied.effects);
         outbox.dispatch_ice(&ice_effects);
+        members.publish(&member_changes);
     }
     "the state machine stopped unexpectedly".to_owned()
 }

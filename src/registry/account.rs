@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Serial, collections::sorted::SortedSet};
+use super::{ChainMembership, Serial, collections::sorted::SortedSet};
 use crate::base::ids::{
     ChainName, HeadAddr, Incarnation, InstanceId, Part, SessionId, Socket, Source, TailAddr,
 };
@@ -37,6 +37,9 @@ pub struct Account {
     /// Whether its session answers probes, and whether one is outstanding.
     #[serde(with = "crate::base::codec::Since::<3>")]
     pub probe: ProbeState,
+    /// Its place in the member list, while it is a member.
+    #[serde(with = "crate::base::codec::Since::<5>")]
+    pub membership: Option<ChainMembership>,
 }
 
 /// The probe state of a protocol 2 session.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Applied, Serial};
+use super::{Applied, MemberChange, Serial};
 use crate::base::ids::{Part, SessionId};
 
 /// A SIGNAL at one end of a link: the sender's in a command, the recipient's in an effect.
@@ -77,6 +77,8 @@ pub struct ApplyOutcome {
     pub applied: Applied,
     /// Executed after [`Applied::effects`], so that no signal overtakes its link's introduction.
     pub ice_effects: Vec<IceEffect>,
+    /// The memberships that began or ended, in order.
+    pub member_changes: Vec<MemberChange>,
 }
 
 /// An effect of the `ice` capability on one session.

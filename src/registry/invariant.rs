@@ -2,7 +2,7 @@
 //! when it loads stored state; tests run it after every command.
 
 use super::{
-    ConnectionState, Index, ProbeState, Record, Registry, Serial, Side, UnlinkedReason,
+    ConnectionState, Index, ProbeState, Record, Registry, Rules, Serial, Side, UnlinkedReason,
     index::sockets::Sockets,
 };
 use crate::base::ids::Part;
@@ -153,6 +153,14 @@ impl Registry {
             };
             let is_probed = account.probe == ProbeState::Pending;
             require(!is_probed || known.is_silent(), "a probed client does not ask", client)?;
+            let is_running = account.session.is_some() && !is_probed;
+            let is_certain = account.membership.is_some_and(|it| it.until.is_none());
+            let is_right = is_certain == (is_running && self.rules() >= Rules::V5);
+            require(
+                is_right,
+                "exactly the running clients are members without a deadline",
+                client,
+            )?;
             let is_current = known.is_abandoned == self.should_be_abandoned(client);
             require(is_current, "abandoned clients are marked", client)?;
             for part in [Part::Tail, Part::Head] {

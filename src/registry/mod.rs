@@ -46,6 +46,7 @@ mod effect;
 mod ice;
 mod index;
 mod invariant;
+mod members;
 mod policy;
 pub(crate) mod query;
 #[cfg(feature = "server")]
@@ -68,6 +69,7 @@ pub use effect::{
 };
 pub use ice::{ApplyOutcome, IceEffect, LinkSignal, LinkTransport, PathReport};
 pub use invariant::Violation;
+pub use members::{ChainMembership, MemberChange};
 pub use policy::{JoinPolicy, Policy, Rules};
 pub use query::event_log::{Event, EventLog, RegistryAndLog};
 pub use query::window::{CutOff, Window, WindowEntry};
@@ -107,6 +109,7 @@ pub struct Registry {
     abandonment_checks: BTreeSet<Serial>,
     applied: Applied,
     ice_effects: Vec<IceEffect>,
+    member_changes: Vec<MemberChange>,
 }
 
 /// Two registries are equal if their images are: the rest is derived or passing.
@@ -164,7 +167,7 @@ impl Registry {
         Ok(registry)
     }
 
-    /// Like [`Self::apply_all`], but discards the effects of the `ice` capability.
+    /// Like [`Self::apply_all`], but returns only [`ApplyOutcome::applied`].
     pub fn apply(&mut self, proposal: &Proposal) -> Applied {
         self.apply_all(proposal).applied
     }
@@ -187,7 +190,8 @@ impl Registry {
         self.index.rank_changed();
         self.applied.verdict = verdict;
         let ice_effects = std::mem::take(&mut self.ice_effects);
-        ApplyOutcome { applied: std::mem::take(&mut self.applied), ice_effects }
+        let member_changes = std::mem::take(&mut self.member_changes);
+        ApplyOutcome { applied: std::mem::take(&mut self.applied), ice_effects, member_changes }
     }
 
     /// Returns the records that changed since the last call, each as it was before; `None` stands
@@ -332,6 +336,7 @@ impl Registry {
     /// instances stay known, so that none of them is used again; the one that goes on is named by
     /// the next [`Self::members_changed`].
     pub fn leave_history(&mut self) {
+        self.end_all_memberships();
         // Protocol 2 clients may have seen higher numbers since the backup, and would discard lower
         // ones as stale.
         self.image.meta.next_serial.0 += SERIALS_SKIPPED;
@@ -370,6 +375,9 @@ impl Registry {
         if before < Rules::V3 && rules >= Rules::V3 {
             self.mark_all_abandoned();
         }
+        if before < Rules::V5 && rules >= Rules::V5 {
+            self.begin_all_memberships();
+        }
     }
 
     /// Changes settings or rules. Deadlines follow from them and from the records; such a change is
@@ -399,8 +407,10 @@ impl Registry {
         let record = self.image.records.remove(serial)?;
         self.index.update(serial, Some(&record), None);
         self.touch(serial, Some(&record));
-        if let Some(account) = self.index.accounts.of(serial) {
-            self.remove(account);
+        if let Some(account) = self.index.accounts.of(serial)
+            && let Some(Record::Account(account)) = self.remove(account)
+        {
+            self.member_changes.extend(account.departure());
         }
         Some(record)
     }

@@ -68,6 +68,8 @@ impl Rules {
     pub const V3: Self = Self(3);
     /// Brings the `ice` capability: signalling, placeholder addresses and required encryption.
     pub const V4: Self = Self(4);
+    /// Brings the member list and the host.
+    pub const V5: Self = Self(5);
     /// The newest version that this binary can apply.
     pub const NEWEST: Self = Self(codec::NEWEST);
 }

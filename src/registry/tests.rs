@@ -3,7 +3,7 @@
 //! chain as it then is: `a=b` are linked, `a b` are not, `?` marks a socket that asks.
 //!
 //! The scripts of `testscripts/` run under every rules version. Those of `testscripts/rules-2/`
-//! show what only version 2 does, and those of `rules-3/` and `rules-4/` raise the rules
+//! show what only version 2 does, and those of `rules-3/` to `rules-5/` raise the rules
 //! themselves, often after showing the old behaviour.
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test registry` writes the outputs again; read the difference.
@@ -269,6 +269,23 @@ impl Script {
         Ok(self.apply(Command::SetTerms(Box::new(terms))))
     }
 
+    /// `restore`: a new cluster starts from a backup of the present state.
+    fn restore(&mut self) -> Result<Applied, Violation> {
+        self.start();
+        self.registry.leave_history();
+        self.restart()
+    }
+
+    /// `members [CHAIN]`: each with its rank. The first is the host, and its rank the epoch.
+    fn members(&self, chain: &str) -> String {
+        let mut text = "members:".to_owned();
+        for (rank, account) in self.registry.chain_members(&ChainName(chain.into()), Serial(0)) {
+            let head = self.name(&self.registry.client(account.client).unwrap().head.0);
+            let _ = write!(text, " {}({})", head.trim_end_matches(".head"), rank.0);
+        }
+        text + "\n"
+    }
+
     fn totals(&self) -> String {
         let Totals { clients, broken_links, .. } = self.registry.totals();
         let abandoned = self.registry.abandoned_clients();
@@ -403,6 +420,8 @@ impl goldenscript::Runner for Script {
                 self.apply(operator_command(&line.name, args.next_pos().ok_or("operand?")?)?)
             }
             "transports" => return Ok(self.transports()),
+            "members" => return Ok(self.members(args.next_pos().unwrap_or_default())),
+            "restore" => self.restore()?,
             "totals" => return Ok(self.totals()),
             "policy" => {
                 let policy = settings(*self.registry.policy(), &mut args)?;
@@ -476,12 +495,50 @@ fn run_scripts(folder: &str, rules: Rules) -> usize {
 #[test]
 fn scripts() {
     // One after the other, because an update rewrites the files.
+    assert!(run_scripts(".", Rules::V5) > 80);
     assert!(run_scripts(".", Rules::V4) > 80);
     assert!(run_scripts(".", Rules::V3) > 80);
     assert!(run_scripts(".", Rules::FIRST) > 80);
     assert!(run_scripts("rules-2", Rules::FIRST) > 0);
     assert!(run_scripts("rules-3", Rules::FIRST) > 10);
     assert!(run_scripts("rules-4", Rules::V3) > 5);
+    assert!(run_scripts("rules-5", Rules::V4) > 4);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_chain_of_100_000_members_is_read_from_any_rank() {
+    let mut registry = Script::new(Rules::V5).registry;
+    let sign_in = |number: u32| {
+        let [_, a, b, c] = number.to_be_bytes();
+        let socket = |port| Socket::parse(&format!("10.{a}.{b}.{c}:{port}")).unwrap();
+        let (instance, incarnation) = (InstanceId(1), Incarnation(1));
+        Command::SignIn(Box::new(SignIn {
+            session: SessionId { instance, incarnation, connection: number.into() },
+            source: Source::of([10, 0, 0, 1].into()),
+            chain: ChainName::default(),
+            token: None,
+            needs_terms: false,
+            head: HeadAddr(socket(1)),
+            tail: TailAddr(socket(2)),
+            secret: hash(&number.to_string()),
+            seq: 1,
+            profile: Profile::default(),
+        }))
+    };
+    for first in (0..100_000).step_by(100) {
+        let commands = (first..first + 100).map(sign_in).collect();
+        registry.apply(&Proposal { at: Timestamp(0), batch: None, commands });
+    }
+    let (mut from, mut connections) = (Serial(0), Vec::new());
+    for _ in 0..100 {
+        for (rank, account) in registry.chain_members(&ChainName::default(), from).take(1000) {
+            connections.push(account.session.unwrap().connection);
+            from = Serial(rank.0 + 1);
+        }
+    }
+    assert!(connections.into_iter().eq(0..100_000));
+    assert_eq!(registry.chain_members(&ChainName::default(), from).count(), 0);
 }
 
 #[test]

@@ -16,6 +16,7 @@ use super::{
     connection::Connection,
     counters::SessionCounters,
     lookup_limit::LookupLimiter,
+    members::MemberLists,
     relay::RelayService,
     session::{ServerContext, Session},
     stream::ClientStream,
@@ -60,8 +61,15 @@ impl SessionFactory {
             chain,
             directory,
             relay: None,
+            members: None,
         };
         Self { server: Arc::new(server), outbox, admission }
+    }
+
+    /// Lets its sessions read these member lists.
+    pub(super) fn with_members(mut self, members: Option<Arc<MemberLists>>) -> Self {
+        Arc::make_mut(&mut self.server).members = members;
+        self
     }
 
     /// Returns a factory for the same instance whose clients default to `chain`, are sent the

@@ -11,6 +11,7 @@
 //!   several messages on one connection.
 //! - `reflector` answers EMUDP and STUN. `relay` serves TURN on its sockets, and on the connections
 //!   that `turn` hands over.
+//! - `members` serves the member lists and their subscriptions.
 //! - `counters` holds the session metrics.
 //!
 //! This module makes no decisions about chains, does not time out pending requests (the registry
@@ -24,6 +25,7 @@ mod emnet;
 mod factory;
 mod listener;
 mod lookup_limit;
+mod members;
 mod options;
 mod outbox;
 mod proxy;
@@ -50,6 +52,7 @@ use tokio::{
 
 pub use compat::*;
 pub use factory::SessionFactory;
+pub(crate) use members::MemberLists;
 pub use options::{Addresses, LiveOptions, ServerOptions};
 pub use outbox::Outbox;
 pub use requests::hash_of;
@@ -141,6 +144,7 @@ pub struct Servers {
     reflectors: Vec<Datagrams>,
     directory: watch::Sender<Directory>,
     relay: Option<Arc<RelayService>>,
+    members: Option<Arc<MemberLists>>,
 }
 
 impl Servers {
@@ -188,6 +192,7 @@ impl Servers {
             options,
             directory: watch::Sender::default(),
             relay: None,
+            members: None,
         })
     }
 
@@ -214,6 +219,11 @@ impl Servers {
         self.reflectors = sockets.collect::<io::Result<_>>()?;
         self.relay = Some(Arc::new(relay));
         Ok(())
+    }
+
+    /// Serves these member lists. Without this call, they count as switched off.
+    pub(crate) fn offer_members(&mut self, members: Arc<MemberLists>) {
+        self.members = Some(members);
     }
 
     /// Returns the listeners that clients of protocol 2 use.
@@ -283,7 +293,8 @@ impl Servers {
             self.options,
             metrics.clone(),
             phase.clone(),
-        );
+        )
+        .with_members(self.members);
         let acceptors = self.acceptors.into_iter().map(|(protocol, listener, chain)| Acceptor {
             listener,
             protocol,

@@ -33,6 +33,7 @@ use super::{
     connection::{Connection, SessionCommand},
     counters::{SessionCounters, SessionLabels, SessionProtocol},
     lookup_limit::LookupLimiter,
+    members::MemberLists,
     outbox::Registration,
     proxy,
     reader::{Read, RequestReader, readable, receive},
@@ -72,6 +73,7 @@ pub(super) struct ServerContext {
     pub(super) chain: ChainName,
     pub(super) directory: watch::Receiver<Directory>,
     pub(super) relay: Option<Arc<RelayService>>,
+    pub(super) members: Option<Arc<MemberLists>>,
 }
 
 /// One client connection, with its outbox registration and its admission permit.

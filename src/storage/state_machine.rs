@@ -186,8 +186,9 @@ impl StateMachine {
         }
         let verdict = outcome.applied.verdict;
         self.options.metrics.raft_applied_index.set(gauge(log_id));
-        let ApplyOutcome { applied, ice_effects } = &outcome;
-        if !(applied.effects.is_empty() && applied.notes.is_empty() && ice_effects.is_empty()) {
+        let ApplyOutcome { applied, ice_effects, member_changes } = &outcome;
+        let is_silent = applied.effects.is_empty() && ice_effects.is_empty();
+        if !(is_silent && applied.notes.is_empty() && member_changes.is_empty()) {
             // Without a receiver the instance is shutting down; clients get the missed responses
             // when they reconnect.
             match &self.outcomes {

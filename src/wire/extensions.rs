@@ -7,9 +7,10 @@ use serde::Serialize;
 
 use super::{
     AddressPolicy, Object, Value,
+    members::PageRequest,
     v2::{
-        ClientMessage, Connect, ErrorReply, ICE_CAPABILITY, PROBE_CAPABILITY, ServerMessage, bad,
-        link_end,
+        ClientMessage, Connect, ErrorReply, ICE_CAPABILITY, MEMBERS_CAPABILITY, PROBE_CAPABILITY,
+        ServerMessage, bad, link_end,
     },
 };
 use crate::base::{ids::Part, limits::SIGNAL_BYTES_MAX};
@@ -36,6 +37,8 @@ pub(crate) enum V2Request {
     Path { part: Part, link: u64, is_relayed: bool },
     /// Issue credentials for the relay.
     Relay { part: Part, link: u64 },
+    /// Send a page of the member list.
+    Members(PageRequest),
 }
 
 impl V2Request {
@@ -64,6 +67,7 @@ impl V2Request {
                 Self::Path { part, link, is_relayed }
             }
             Some("RELAY") => link_end(object).map(|(part, link)| Self::Relay { part, link })?,
+            Some("MEMBERS") => Self::Members(PageRequest::parse(object)?),
             Some(_) | None => Self::Basic(ClientMessage::parse(object, policy, source)?),
         })
     }
@@ -87,6 +91,7 @@ fn signal_data(object: &Object) -> Result<String, ErrorReply> {
 pub(crate) struct Capabilities {
     pub(crate) probe: bool,
     pub(crate) ice: bool,
+    pub(crate) members: bool,
 }
 
 impl Capabilities {
@@ -95,7 +100,11 @@ impl Capabilities {
     pub(crate) fn announced_in(message: &Object) -> Option<Self> {
         let Some(Value::Texts(names)) = message.get("caps") else { return None };
         let has = |capability: &str| names.iter().any(|name| name == capability);
-        Some(Self { probe: has(PROBE_CAPABILITY), ice: has(ICE_CAPABILITY) })
+        Some(Self {
+            probe: has(PROBE_CAPABILITY),
+            ice: has(ICE_CAPABILITY),
+            members: has(MEMBERS_CAPABILITY),
+        })
     }
 
     /// Encodes a HELLO that confirms them.
@@ -106,7 +115,11 @@ impl Capabilities {
             hello: &'a ServerMessage<'a>,
             caps: Vec<&'a str>,
         }
-        let caps = [self.probe.then_some(PROBE_CAPABILITY), self.ice.then_some(ICE_CAPABILITY)];
+        let caps = [
+            self.probe.then_some(PROBE_CAPABILITY),
+            self.ice.then_some(ICE_CAPABILITY),
+            self.members.then_some(MEMBERS_CAPABILITY),
+        ];
         line(&Hello { hello, caps: caps.into_iter().flatten().collect() })
     }
 }

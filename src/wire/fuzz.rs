@@ -224,6 +224,10 @@ fn ice() {
             V2Request::Relay { part, link } => {
                 serde_json::json!({"msg": "RELAY", "part": part.as_str(), "link": link})
             }
+            V2Request::Members(request) => {
+                assert!(request.limit <= crate::base::limits::MEMBER_PAGE_MAX);
+                return Some(request.encode());
+            }
             V2Request::Basic(_) => return None,
         };
         Some(json.to_string())

@@ -58,6 +58,8 @@ mod golden;
 #[cfg(feature = "client")]
 pub(crate) mod link;
 #[cfg(feature = "client")]
+pub(crate) mod members;
+#[cfg(feature = "client")]
 pub(crate) mod multicast;
 mod object;
 #[cfg(test)]

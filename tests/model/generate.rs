@@ -61,7 +61,7 @@ pub(crate) struct Weights {
     joined: u64,
     /// Whether two of three clients speak protocol 2.
     keyed: bool,
-    /// Whether the rules are raised to version 4, and most protocol 2 clients have `ice`.
+    /// Whether the rules are raised to version 4 or 5, and most protocol 2 clients have `ice`.
     ice: bool,
 }
 
@@ -229,6 +229,8 @@ pub(crate) struct Generator {
     /// The rules are raised when this many steps are left; `None` if they stay at version 2.
     raise_at: Option<u64>,
     is_raised: bool,
+    /// Whether a sequence with `ice` stays at the frozen version 4.
+    is_frozen: bool,
     /// Commands that come next, beside the counted steps.
     pending: Vec<Command>,
 }
@@ -255,6 +257,7 @@ impl Generator {
             extra,
             raise_at,
             is_raised: false,
+            is_frozen: seed % 3 == 2,
             pending: Vec::new(),
             random,
             weights,
@@ -309,7 +312,8 @@ impl Generator {
     pub(crate) fn step(&mut self) -> Option<Step> {
         if self.raise_at.take_if(|at| *at == self.left).is_some() {
             self.is_raised = true;
-            let rules = if self.weights.ice { Rules::V4 } else { Rules::V3 };
+            let newest = if self.is_frozen { Rules::V4 } else { Rules::V5 };
+            let rules = if self.weights.ice { newest } else { Rules::V3 };
             self.pending.push(Command::Raise { rules });
         }
         if let Some(command) = self.pending.pop() {

@@ -8,10 +8,10 @@ use std::{
 
 use emnetchain::{
     codec,
-    ids::Timestamp,
+    ids::{ChainName, Timestamp},
     registry::{
-        Applied, Command, Effect, IceEffect, Image, LinkedBy, Message, Meta, News, PartnerNews,
-        PathReport, Proposal, Record, Registry, Serial, Table,
+        Applied, Command, Effect, IceEffect, Image, LinkedBy, MemberChange, Message, Meta, News,
+        PartnerNews, PathReport, Proposal, Record, Registry, Serial, Table,
     },
     storage::{RunningDigest, digest},
 };
@@ -30,6 +30,8 @@ struct Run {
     told: Told,
     /// The numbers that name clients and links: the registry's, by the model's.
     numbers: BTreeMap<u64, u64>,
+    /// The latest host of each chain that ever had one: its epoch and its number.
+    hosts: BTreeMap<ChainName, (Serial, Serial)>,
     /// Rebuilt from the image at rest, now and then.
     replica: Registry,
     /// The image as the changed records alone write it.
@@ -64,6 +66,7 @@ impl Run {
         let proposal = Proposal { at, batch: None, commands };
         let before = self.registry.totals().clients;
         let outcome = self.registry.apply_all(&proposal);
+        self.follow_hosts(&outcome.member_changes)?;
         let applied = outcome.applied.clone();
         let mut expected = self.model.apply(at, &self.in_the_models_words(&step.command));
         self.rename(&applied.effects, &mut expected.effects)?;
@@ -106,6 +109,21 @@ impl Run {
         let effects = applied.effects.clone();
         self.log.push((proposal, applied));
         Ok(effects)
+    }
+
+    /// I9: an epoch has one host, and a chain's epoch never falls.
+    fn follow_hosts(&mut self, changes: &[MemberChange]) -> Result<(), String> {
+        for chain in changes.iter().map(|change| &change.chain) {
+            let Some((epoch, host)) = self.registry.chain_members(chain, Serial(0)).next() else {
+                continue;
+            };
+            let new = (epoch, host.client);
+            let old = self.hosts.insert(chain.clone(), new);
+            if old.is_some_and(|old| old != new && old.0 >= epoch) {
+                return Err(format!("the epoch and host {new:?} follow {old:?}"));
+            }
+        }
+        Ok(())
     }
 
     /// The model numbers links in its own way.

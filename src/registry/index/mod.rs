@@ -62,6 +62,8 @@ pub(super) struct Index {
     pub(super) peers: BTreeMap<PeerId, Serial>,
     /// The clients of protocol 2.
     pub(super) accounts: Accounts,
+    /// The members by their ranks, but for the many whose rank is their own number.
+    pub(super) rejoined: BTreeMap<Serial, Serial>,
     /// The join policies of the chains that operators have created.
     pub(super) terms: BTreeMap<ChainName, Serial>,
     /// The clients by their owners.

@@ -24,6 +24,8 @@ pub(in crate::registry) struct Chain {
     pub(in crate::registry) doubts: u64,
     /// The clients that count as first.
     pub(in crate::registry) marked: CountedSet,
+    /// The ranks of its members.
+    pub(in crate::registry) ranks: CountedSet,
     pub(in crate::registry) sections: Sections,
     /// The last clients of detached runs, if their heads are waiting.
     pub(in crate::registry) waiting_runs: BTreeSet<Serial>,

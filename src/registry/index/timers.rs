@@ -11,7 +11,7 @@ use crate::{
 pub(in crate::registry) enum Timer {
     /// A pending request times out. For a client, the tail's stands for the earlier of its two.
     Ask(PendingRef),
-    /// A record is forgotten.
+    /// A record is forgotten; for an account, its membership ends.
     Forget(Serial),
     /// The silent clients after the head of this one are cut off.
     Gather(Serial),

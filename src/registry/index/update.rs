@@ -5,8 +5,8 @@ use super::{Index, path::Presence, sockets::sockets_of};
 use crate::{
     base::ids::{ChainName, Part, RepairId},
     registry::{
-        Caller, Client, ConnectionState, Past, PendingRef, PendingRequest, Record, Request,
-        Section, Serial,
+        Account, Caller, Client, ConnectionState, Past, PendingRef, PendingRequest, Record,
+        Request, Section, Serial,
     },
 };
 
@@ -63,6 +63,7 @@ impl Index {
                     Some(_) | None => None,
                 });
                 self.accounts.change(serial, old, new);
+                self.change_rank(old, new);
             }
             // These never change: they come and go.
             Some(Record::Answer(answer)) => {
@@ -86,6 +87,21 @@ impl Index {
                 };
             }
             None => {}
+        }
+    }
+
+    fn change_rank(&mut self, old: Option<&Account>, new: Option<&Account>) {
+        let rank_of = |account: Option<&Account>| Some(account?.membership?.rank);
+        let (was, is) = moved(rank_of(old), rank_of(new));
+        if let Some((rank, account)) = was.zip(old) {
+            self.chains.get_or_make(&account.chain).ranks.remove(rank);
+            self.rejoined.remove(&rank);
+        }
+        if let Some((rank, account)) = is.zip(new) {
+            self.chains.get_or_make(&account.chain).ranks.insert(rank);
+            if rank != account.client {
+                self.rejoined.insert(rank, account.client);
+            }
         }
     }
 

@@ -218,6 +218,7 @@ impl Registry {
             }
             if is_report {
                 self.begin_probe(other);
+                self.doubt_reported_member(other);
             }
         }
     }

@@ -7,6 +7,7 @@ pub(super) mod eviction;
 mod ice;
 pub(super) mod join_policy;
 pub(super) mod late;
+mod members;
 pub(super) mod pending;
 pub(super) mod probe;
 pub(super) mod repair;

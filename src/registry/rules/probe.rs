@@ -44,6 +44,7 @@ impl Registry {
             return;
         }
         self.edit_account(client, |account| account.probe = ProbeState::Idle);
+        self.confirm_membership(client);
         self.mark_active(client, session);
         for part in [Part::Tail, Part::Head] {
             if self.partner(client, part).is_none() {

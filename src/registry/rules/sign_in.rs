@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use super::members::DISCONNECTED_GRACE_MS;
 use crate::{
     base::ids::{ChainName, Part, SessionId, Source},
     registry::{
@@ -132,6 +133,7 @@ impl Registry {
             head_word: LastSent::default(),
             tail_word: LastSent::default(),
             probe: ProbeState::default(),
+            membership: None,
         })));
         Some(client)
     }
@@ -140,6 +142,7 @@ impl Registry {
         let SignIn { session, source, chain, head, tail, secret, seq, profile, .. } = request;
         let gap = self.open_gap(chain);
         let client = self.join((*session, *source), chain, (head, tail), [None, None]);
+        let membership = self.first_membership(client);
         self.insert(Record::Account(Box::new(Account {
             client,
             chain: self.index.chains.name(chain),
@@ -150,6 +153,7 @@ impl Registry {
             head_word: LastSent::default(),
             tail_word: LastSent::default(),
             probe: ProbeState::default(),
+            membership,
         })));
         self.welcome(client, *session, false);
         self.close_gap(chain, gap, client);
@@ -169,6 +173,7 @@ impl Registry {
             account.probe = if answers { ProbeState::Idle } else { ProbeState::Unsupported };
             (account.session, account.seq) = (Some(session), request.seq);
         });
+        self.resume_membership(client, &profile, &request.profile);
         self.check_abandonment_around(client);
         self.mark_active(client, session);
         self.note_client(client, Some(session), EventKind::CameBack);
@@ -231,6 +236,7 @@ impl Registry {
     pub(in crate::registry) fn hang_up(&mut self, session: SessionId) {
         let Some(client) = self.index.accounts.at(session) else { return };
         self.end_session(client, session);
+        self.limit_membership(client, DISCONNECTED_GRACE_MS);
         for part in PARTS {
             let other = self.linked_with(client, part);
             if let Some(account) = other.and_then(|other| self.account_of(other))

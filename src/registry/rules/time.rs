@@ -1,6 +1,7 @@
 //! Advances log time and expires deadlines, and detaches the sessions of an instance that starts a
 //! new incarnation.
 
+use super::members::FAILOVER_GRACE_MS;
 use crate::{
     base::ids::{Incarnation, InstanceId, Part, SessionId, Timestamp},
     registry::{
@@ -77,11 +78,9 @@ impl Registry {
             }
             Some(Record::Answer(answer)) => ([Some(answer.socket), None], Forgotten::Answer),
             Some(Record::Peer(_)) => ([None, None], Forgotten::Peer),
+            Some(Record::Account(account)) => return self.end_membership(account.client),
             // They have no end of their own.
-            Some(
-                Record::Account(_) | Record::Caller(_) | Record::Section(_) | Record::Terms(_),
-            )
-            | None => return,
+            Some(Record::Caller(_) | Record::Section(_) | Record::Terms(_)) | None => return,
         };
         self.remove(serial);
         self.note(RegistryEvent { about, session: None, what: EventKind::Forgotten(what) });
@@ -110,6 +109,7 @@ impl Registry {
         let gone = self.index.accounts.sessions_of(instance, known_life);
         for (session, client) in gone.collect::<Vec<_>>() {
             self.end_session(client, session);
+            self.limit_membership(client, FAILOVER_GRACE_MS);
         }
     }
 }

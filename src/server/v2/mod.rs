@@ -4,6 +4,7 @@
 //! Unlike the legacy protocols, protocol 2 reports errors to the client. An ERROR is always the
 //! last message before the connection closes.
 
+mod members;
 mod messages;
 mod probe;
 mod relay;
@@ -11,6 +12,7 @@ mod state;
 
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tokio::{
     select,
     time::{sleep_until, timeout},
@@ -78,6 +80,8 @@ enum V2Event {
     Readable,
     /// The instance is draining.
     Drained,
+    /// The member list that the client watches may have changed.
+    Members,
     /// A timeout has expired, or the rate limit allows reading again.
     Timeout,
 }
@@ -165,6 +169,9 @@ impl Session {
         // In this order, a pause that ends between the two calls leaves reading enabled.
         let (deadline, may_read) = (state.deadline(ping), state.may_read());
         let mut phase = self.server.phase.clone();
+        // Boxed, so that other sessions do not pay for its state.
+        let members =
+            OptionFuture::from(state.subscription.as_mut().map(|it| Box::pin(it.changed())));
         let event = select! {
             biased;
             command = self.connection.next_command() => V2Event::Command(command),
@@ -174,6 +181,7 @@ impl Session {
                 Err(_) => return Next::Lost,
             },
             () = sleep_until(deadline.into()) => V2Event::Timeout,
+            Some(()) = members => V2Event::Members,
         };
         match event {
             V2Event::Command(command) => Box::pin(self.handle_v2_command(command, state)).await,
@@ -181,6 +189,7 @@ impl Session {
                 state.is_moved = true;
                 Box::pin(self.send_move()).await
             }
+            V2Event::Members => Box::pin(self.push_members(state)).await,
             V2Event::Readable => match receive(&self.connection, |bytes| reader.push(bytes)) {
                 Ok(Read::Bytes(count)) => {
                     (state.last_received, state.junk_bytes) =
@@ -311,6 +320,7 @@ impl Session {
                 Command::Lose { session, part, link: Serial(link) }
             }
             Ok(V2Request::Basic(ClientMessage::Status)) => Command::Count { session },
+            Ok(V2Request::Members(request)) => return self.answer_members(request, state).await,
             Ok(V2Request::Relay { part, link }) => return self.send_grant(part, link, state).await,
             Ok(V2Request::Signal { part, link, data }) => {
                 if !state.admit_signal() {

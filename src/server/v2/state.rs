@@ -19,6 +19,7 @@ use crate::{
         Command,
         queue::{Claim, Queued},
     },
+    server::members::Subscription,
 };
 
 /// What a protocol 2 session keeps in addition to its `Session`.
@@ -41,6 +42,7 @@ pub(super) struct V2Session {
     /// Whether HELLO has confirmed the `ice` capability.
     pub(super) is_ice_confirmed: bool,
     pub(super) prober: Prober,
+    pub(super) subscription: Option<Box<Subscription>>,
 }
 
 impl V2Session {
@@ -58,6 +60,7 @@ impl V2Session {
             is_moved: false,
             is_ice_confirmed,
             prober: Prober::default(),
+            subscription: None,
         }
     }
 

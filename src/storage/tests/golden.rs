@@ -154,6 +154,7 @@ fn account(session: Option<SessionId>) -> Record {
         head_word: LastSent { link: Serial(10), lack: Some(UnlinkedReason::Tip), is_relayed: None },
         tail_word: LastSent { link: Serial(11), lack: None, is_relayed: None },
         probe: ProbeState::Unsupported,
+        membership: None,
     }))
 }
 
@@ -235,6 +236,21 @@ fn golden_bytes_of_version_3() {
         "meta",
         &crate::registry::Meta { rules, abandoned_retention_ms, ..Default::default() },
     );
+    page.close();
+}
+
+#[test]
+fn golden_bytes_of_version_5() {
+    use crate::registry::{ChainMembership, Meta};
+
+    let mut page = crate::base::codec::golden::Page::open("../rules-5/storage.txt");
+    let Record::Account(mut account) = account(Some(session())) else { unreachable!("an account") };
+    for (name, until) in [("member", None), ("member-in-doubt", Some(Timestamp(5000)))] {
+        account.membership = Some(ChainMembership { rank: Serial(12), until });
+        let record = Record::Account(account.clone());
+        page.holds(&format!("record-account-{name}"), &(Serial(300), record));
+    }
+    page.holds("meta", &Meta { rules: Rules::V5, ..Meta::default() });
     page.close();
 }
 

@@ -188,6 +188,12 @@ metrics! {
     v2_paths: IntCounterVec = "emnetchain_v2_paths_total" ["path"];
     /// CONNECTs of `ice` clients in which a placeholder replaced a refused address.
     v2_unverified: IntCounter = "emnetchain_v2_unverified_total";
+    /// Pages of member lists, by outcome: answered or pushed; shortened (also counted as one of
+    /// those) by the instance's limit on long pages; or refused: off, not_joined, old_rules,
+    /// unavailable, or lagged for a subscriber that fell behind.
+    member_pages: IntCounterVec = "emnetchain_member_pages_total" ["outcome"];
+    /// Sessions that watch the member list of their chain.
+    member_subscriptions: IntGauge = "emnetchain_member_subscriptions";
     /// MOVE messages sent: this instance is draining or cannot reach a leader.
     v2_moves: IntCounter = "emnetchain_v2_moves_total";
     /// Protocol 2 ERROR messages sent, by their code, such as `BAD_ADDRESS`.

@@ -92,6 +92,10 @@ pub(super) const PROBE_CAPABILITY: &str = "probe";
 #[cfg(feature = "client")]
 pub(super) const ICE_CAPABILITY: &str = "ice";
 
+/// The capability of reading the member list.
+#[cfg(feature = "client")]
+pub(super) const MEMBERS_CAPABILITY: &str = "members";
+
 /// Returns whether a first message asks for protocol 2.
 pub fn is_asked_for(object: &Object) -> bool {
     object.is_json() && object.number("v") == Some(VERSION.into())

@@ -8,7 +8,10 @@ use emnetchain::{
     },
 };
 
-use super::{By, Client, Model, Name, PARTS, Partner, Past, Planted, Run, at, same};
+use super::{
+    By, Client, Model, Name, PARTS, Partner, Past, Planted, Run, at, same,
+    version5::{DISCONNECTED_MS, FAILOVER_MS},
+};
 
 /// What only such a client has.
 #[derive(Clone, Debug)]
@@ -178,12 +181,17 @@ impl Model {
         let is_there =
             PARTS.into_iter().all(|part| same(&client.sockets[at(part)], &sockets[at(part)]));
         let has_moved = !is_there || keyed.profile != request.profile;
+        let [old, new] = [&keyed.profile, &request.profile].map(|it| (&it.key, &it.name, &it.data));
+        let is_restarted = old != new;
         (keyed.seq, keyed.again) = (request.seq, true);
         if has_moved {
             keyed.profile = request.profile.clone();
         }
         if has_moved || client.source != request.source {
             (client.source, client.sockets) = (request.source, sockets);
+        }
+        if is_restarted {
+            self.end_member(name); // 28
         }
         if let Some(before) = before.filter(|before| *before != session) {
             self.effects.push(Effect::Release { session: before, why: Why::Superseded });
@@ -236,6 +244,7 @@ impl Model {
         client.refreshed = now;
         let keyed = client.keyed.as_mut().expect("it listens");
         (keyed.session, keyed.probe) = (None, ProbeState::Unsupported);
+        self.limit_member(name, if is_suspect { DISCONNECTED_MS } else { FAILOVER_MS }); // 28
         for part in PARTS.into_iter().filter(|_| is_suspect) {
             if let Some((other, part)) = self.partner_client(name, part)
                 && let Some(session) = self.listens(other)

@@ -8,6 +8,7 @@ mod room;
 mod rules;
 mod version3;
 mod version4;
+mod version5;
 mod view;
 
 pub(crate) use planted::Planted;
@@ -122,6 +123,7 @@ struct Answer {
 enum Due {
     Ask(Order, Name),
     Forget(Name),
+    Member(Name),
     Gap(Name),
     Front(Name),
     Free(Order),
@@ -147,6 +149,8 @@ pub(crate) struct Model {
     terms: BTreeMap<ChainName, Terms>,
     /// Whether a link is relayed, by its number.
     paths: BTreeMap<u64, bool>,
+    /// The members of all chains in order, each with its deadline.
+    members: Vec<(Name, Option<Timestamp>)>,
     effects: Vec<Effect>,
     ice_effects: Vec<IceEffect>,
     /// A mistake, for a test of the sequences.
@@ -182,6 +186,7 @@ impl Model {
         self.advance(at);
         self.execute(command);
         self.settle();
+        self.update_members();
         let effects = std::mem::take(&mut self.effects);
         let pairs = std::mem::take(&mut self.pairs).into_iter();
         let pairs = pairs.map(|(a, b)| (effects[a].clone(), effects[b].clone())).collect();
@@ -217,6 +222,7 @@ impl Model {
             self.now = self.now.max(due_at);
             self.expire(due);
             self.settle();
+            self.update_members();
         }
         self.now = at;
     }
@@ -231,6 +237,7 @@ impl Model {
         all.extend(self.asks.iter().map(|ask| (ask.until, Due::Ask(order(ask), ask.name))));
         all.extend(self.answers.iter().map(|answer| (answer.until, Due::Forget(answer.name))));
         all.extend(self.peers.values().map(|(name, _, _, until)| (*until, Due::Forget(*name))));
+        all.extend(self.members.iter().filter_map(|(it, end)| Some(((*end)?, Due::Member(*it)))));
         all.into_iter().min()
     }
 
@@ -270,9 +277,10 @@ impl Model {
                 self.answers.retain(|answer| answer.name != name);
                 self.peers.retain(|_, (other, _, _, _)| *other != name);
             }
-            Due::Gap(head) => self.close_gap(head),   // 9
-            Due::Front(client) => self.front(client), // 10 and 12
-            Due::Free(_) => {}                        // 11
+            Due::Member(name) => self.end_member(name), // 28
+            Due::Gap(head) => self.close_gap(head),     // 9
+            Due::Front(client) => self.front(client),   // 10 and 12
+            Due::Free(_) => {}                          // 11
         }
     }
 

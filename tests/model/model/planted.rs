@@ -51,6 +51,8 @@ pub(crate) enum Planted {
     FrontsHold,
     /// A newcomer always joins at the tip.
     GapsStay,
+    /// A member that returns gets its old place in the list.
+    HostsComeBack,
     /// A socket that an id gave a partner asks for another one when its client joins.
     JoinersForget,
     /// Clients whose partners went count as lone.
@@ -126,8 +128,9 @@ impl Planted {
         Self::WorkingLinksDoubted,
     ];
 
-    /// Those about what rules version 4 adds.
-    pub(crate) const OF_ICE: [Self; 2] = [Self::GapsStay, Self::StaleSignalsPass];
+    /// Those about what rules versions 4 and 5 add.
+    pub(crate) const OF_ICE: [Self; 3] =
+        [Self::GapsStay, Self::HostsComeBack, Self::StaleSignalsPass];
 
     /// Those about rule 21.
     pub(crate) const OF_SECRETS: [Self; 4] =

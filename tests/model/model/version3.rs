@@ -5,7 +5,9 @@ use emnetchain::{
     registry::{Command, Effect, LateRequest, Message, ProbeState, Rules, Then, Why},
 };
 
-use super::{Ask, By, Model, Name, PARTS, Partner, Past, Planted, at, is_same, same};
+use super::{
+    Ask, By, Model, Name, PARTS, Partner, Past, Planted, at, is_same, same, version5::REPORTED_MS,
+};
 
 /// The default retention of abandoned clients (24).
 const ABANDONED_MS: u64 = 3_600_000;
@@ -30,7 +32,9 @@ impl Model {
 
     /// A reported client stops asking until it answers (23).
     pub(super) fn begin_probe(&mut self, name: Name) {
-        if !self.advance_probe(name, ProbeState::Idle, ProbeState::Pending) {
+        let is_probed = self.advance_probe(name, ProbeState::Idle, ProbeState::Pending);
+        self.limit_member(name, REPORTED_MS); // 28
+        if !is_probed {
             return;
         }
         for ask in self.asks_of(name) {
@@ -46,6 +50,7 @@ impl Model {
             && self.advance_probe(name, ProbeState::Pending, ProbeState::Idle)
         {
             self.client_mut(name).refreshed = self.now;
+            self.update_members(); // 28
         }
     }
 

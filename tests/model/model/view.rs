@@ -7,12 +7,13 @@ use emnetchain::{
     registry::{self, AskRef, Line, Past, Place, Record, Registry, Serial, Totals},
 };
 
-use super::{Ask, By, Model, Name, PARTS, Partner, Run, at};
+use super::{Ask, By, Model, Name, PARTS, Partner, Run, at, version5::MemberLists};
 
 /// All that is known at rest.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct View {
     totals: Totals,
+    members: MemberLists,
     paths: BTreeMap<ChainName, Vec<ClientView>>,
     cut_off: BTreeSet<Vec<ClientView>>,
     strangers: BTreeSet<(Endpoint, Source, AskView)>,
@@ -71,6 +72,7 @@ impl Model {
         };
         View {
             totals: self.totals(),
+            members: self.member_lists(),
             paths: self.runs.iter().filter(path).map(|r| (r.chain.clone(), all(r))).collect(),
             cut_off: self.runs.iter().filter(|run| !path(run)).map(all).collect(),
             strangers: self.asks.iter().filter_map(stranger).collect(),
@@ -162,6 +164,11 @@ pub(crate) fn view_of(registry: &Registry) -> View {
         run.into_iter().map(|serial| client_of(registry, serial)).collect()
     };
     for chain in chains {
+        for (_, account) in registry.chain_members(&chain, Serial(0)) {
+            let head = client_of(registry, account.client).head;
+            let until = account.membership.expect("it is a member").until;
+            view.members.entry(chain.clone()).or_default().push((head, until));
+        }
         let window = registry.window(&chain, Place::Start, usize::MAX).expect("it has clients");
         for run in window.cut_off {
             let next = |serial: &Serial| registry.neighbour(*serial, Part::Head);

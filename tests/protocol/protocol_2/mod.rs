@@ -4,6 +4,7 @@
 mod churn;
 mod defaults;
 mod joins;
+mod members;
 mod signals;
 
 use std::{

@@ -1,0 +1,53 @@
+//! The members of a chain and its host, as they are stored and read (rule 28).
+
+use serde::{Deserialize, Serialize};
+
+use super::{Account, Registry, Serial};
+use crate::base::ids::{ChainName, SessionId, Timestamp};
+
+/// One unbroken period in which a protocol 2 client is a member of its chain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ChainMembership {
+    /// Its place in the member list. A new rank is above all earlier ones, and the lowest is the
+    /// host's. So the host's rank is its epoch, and no chain has to store a counter.
+    pub rank: Serial,
+    /// When it ends unless the client shows that it is running; `None` while nothing is in doubt.
+    pub until: Option<Timestamp>,
+}
+
+/// A membership that began or ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberChange {
+    /// The chain.
+    pub chain: ChainName,
+    /// The client.
+    pub client: Serial,
+    /// The rank of the membership.
+    pub rank: Serial,
+    /// Whether it ended.
+    pub has_ended: bool,
+}
+
+impl Registry {
+    /// Returns the members of a chain from a rank on, in order, each with its rank. The first of
+    /// all is the host. Each step takes O(log n).
+    pub fn chain_members(
+        &self,
+        chain: &ChainName,
+        from: Serial,
+    ) -> impl Iterator<Item = (Serial, &Account)> + use<'_> {
+        let ranks = self.index.chains.get(chain).map(|chain| &chain.ranks);
+        let next = move |from: Serial| ranks?.first_in(from..Serial(u64::MAX));
+        std::iter::successors(next(from), move |rank| next(Serial(rank.0 + 1))).filter_map(|rank| {
+            let client = self.index.rejoined.get(&rank).copied().unwrap_or(rank);
+            Some((rank, self.account_of(client)?))
+        })
+    }
+
+    /// Returns the account of the client that a session represents.
+    pub fn account_at(&self, session: SessionId) -> Option<&Account> {
+        self.account_of(self.index.accounts.at(session)?)
+    }
+}

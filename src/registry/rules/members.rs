@@ -1,0 +1,116 @@
+//! Begins and ends memberships (rule 28).
+//!
+//! A membership never resumes: a client that comes back gets a new rank, behind all others. So the
+//! lowest rank of a chain only rises, and a former host does not take its role back.
+
+use crate::registry::{
+    Account, ChainMembership, MemberChange, ProbeState, Profile, Record, Registry, Rules, Serial,
+};
+
+/// How long a reported member has to answer its probe, or to resume.
+const REPORTED_GRACE_MS: u64 = 2_000;
+
+/// How long a member whose connection has closed has to resume. Most have exited.
+pub(in crate::registry) const DISCONNECTED_GRACE_MS: u64 = 3_000;
+
+/// How long the members of a failed instance have to resume. One that froze or lost power closes no
+/// connection, and its clients notice only after a ping interval and a timeout: 25 s.
+pub(in crate::registry) const FAILOVER_GRACE_MS: u64 = 30_000;
+
+impl Registry {
+    /// Returns the membership of a client that is just joining. Its own number serves as its rank.
+    pub(in crate::registry) fn first_membership(
+        &mut self,
+        client: Serial,
+    ) -> Option<ChainMembership> {
+        let chain = self.client(client).filter(|_| self.rules() >= Rules::V5)?.chain.clone();
+        self.member_changes.push(MemberChange { chain, client, rank: client, has_ended: false });
+        Some(ChainMembership { rank: client, until: None })
+    }
+
+    /// A client has shown that it is running: it stays a member, or becomes the newest one.
+    pub(in crate::registry) fn confirm_membership(&mut self, client: Serial) {
+        let Some(account) = self.account_of(client).filter(|_| self.rules() >= Rules::V5) else {
+            return;
+        };
+        let rank = match account.membership {
+            Some(ChainMembership { until: None, .. }) => return,
+            Some(ChainMembership { rank, .. }) => rank,
+            None => {
+                let (chain, rank) = (account.chain.clone(), self.next_serial());
+                self.member_changes.push(MemberChange { chain, client, rank, has_ended: false });
+                rank
+            }
+        };
+        self.edit_account(client, |it| it.membership = Some(ChainMembership { rank, until: None }));
+    }
+
+    /// A client has resumed. With another key, name or data it is a restarted program, which has
+    /// lost what it knew as a member or as the host.
+    pub(in crate::registry) fn resume_membership(
+        &mut self,
+        client: Serial,
+        old: &Profile,
+        new: &Profile,
+    ) {
+        if (&old.key, &old.name, &old.data) != (&new.key, &new.name, &new.data) {
+            self.end_membership(client);
+        }
+        self.confirm_membership(client);
+    }
+
+    /// Shortens the grace of a client that was just reported, unless its session vouches for it.
+    pub(in crate::registry) fn doubt_reported_member(&mut self, client: Serial) {
+        let is_silent = |it: &Account| it.session.is_none() || it.probe == ProbeState::Pending;
+        if self.account_of(client).is_some_and(is_silent) {
+            self.limit_membership(client, REPORTED_GRACE_MS);
+        }
+    }
+
+    /// Has a membership end after `grace_ms` at the latest.
+    pub(in crate::registry) fn limit_membership(&mut self, client: Serial, grace_ms: u64) {
+        let Some(old) = self.account_of(client).and_then(|it| it.membership) else { return };
+        let end = self.now().plus_ms(grace_ms);
+        let until = Some(old.until.map_or(end, |until| until.min(end)));
+        self.edit_account(client, |it| it.membership = Some(ChainMembership { until, ..old }));
+    }
+
+    pub(in crate::registry) fn end_membership(&mut self, client: Serial) {
+        if let Some(change) = self.account_of(client).and_then(Account::departure) {
+            self.member_changes.push(change);
+            self.edit_account(client, |account| account.membership = None);
+        }
+    }
+
+    /// Makes members of the clients that an upgrade finds running, in the order of joining.
+    pub(in crate::registry) fn begin_all_memberships(&mut self) {
+        let is_running = |it: &Account| it.session.is_some() && it.probe != ProbeState::Pending;
+        for client in self.clients_where(is_running) {
+            let membership = ChainMembership { rank: client, until: None };
+            self.edit_account(client, |account| account.membership = Some(membership));
+        }
+    }
+
+    /// Ends the memberships of a backup, whose epochs may be lower than clients have seen since.
+    pub(in crate::registry) fn end_all_memberships(&mut self) {
+        for client in self.clients_where(|account| account.membership.is_some()) {
+            self.edit_account(client, |account| account.membership = None);
+        }
+        self.reorder();
+    }
+
+    fn clients_where(&self, is_wanted: impl Fn(&Account) -> bool) -> Vec<Serial> {
+        let accounts = self.image.records.iter().filter_map(|(_, record)| {
+            if let Record::Account(account) = record { Some(account) } else { None }
+        });
+        accounts.filter(|account| is_wanted(account)).map(|account| account.client).collect()
+    }
+}
+
+impl Account {
+    /// Returns the change that the end of its membership is, if it has one.
+    pub(in crate::registry) fn departure(&self) -> Option<MemberChange> {
+        let (rank, client) = (self.membership?.rank, self.client);
+        Some(MemberChange { chain: self.chain.clone(), client, rank, has_ended: true })
+    }
+}

@@ -1,0 +1,204 @@
+//! Both directions of the `members` capability (`proto-docs/protocol/members.md`). Each member is
+//! a message of its own, so that a page of any length keeps to flat objects of bounded size.
+
+use serde::Serialize;
+
+use super::Object;
+#[cfg(feature = "server")]
+use super::{
+    extensions::line,
+    v2::{ErrorReply, bad},
+};
+#[cfg(feature = "server")]
+use crate::base::limits::MEMBER_PAGE_MAX;
+
+/// A request for one page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(tag = "msg", rename = "MEMBERS")]
+pub(crate) struct PageRequest {
+    /// The lowest rank that is wanted.
+    pub(crate) from: u64,
+    /// The most members that are wanted; 0 for the host alone.
+    pub(crate) limit: usize,
+    /// Whether changes are to follow.
+    pub(crate) watch: bool,
+}
+
+/// Why there is no page. It also ends a subscription.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PageRefusal {
+    /// The subscriber has missed departures.
+    Lagged,
+    /// The session represents no client.
+    NotJoined,
+    /// The operator has switched the list off.
+    Off,
+    /// The cluster is not upgraded to rules version 5 yet.
+    OldRules,
+    /// The instance has no leader, so its list may be stale.
+    Unavailable,
+}
+
+/// The message that ends a page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PageEnd {
+    /// The `from` of the next page.
+    pub(crate) next: u64,
+    pub(crate) has_more: bool,
+    /// The host's number and its epoch, unless the chain has no member.
+    pub(crate) host: Option<(u64, u64)>,
+}
+
+/// A message of the service. A `node` is the number in an id such as `n17`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PageMessage<'a> {
+    Member { node: u64, rank: u64, name: &'a str, data: &'a str },
+    Left { node: u64, rank: u64 },
+    End(PageEnd),
+    Refused(PageRefusal),
+}
+
+impl PageRefusal {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Lagged => "lagged",
+            Self::NotJoined => "not_joined",
+            Self::Off => "off",
+            Self::OldRules => "old_rules",
+            Self::Unavailable => "unavailable",
+        }
+    }
+
+    /// A reason of a later version counts as temporary.
+    fn parse(why: &str) -> Self {
+        let known = [Self::Lagged, Self::NotJoined, Self::Off, Self::OldRules];
+        known.into_iter().find(|it| it.as_str() == why).unwrap_or(Self::Unavailable)
+    }
+}
+
+impl PageRequest {
+    /// Returns the request as one line, newline included.
+    pub(crate) fn encode(&self) -> String {
+        serde_json::to_string(self).expect("numbers encode") + "\n"
+    }
+
+    #[cfg(feature = "server")]
+    pub(super) fn parse(object: &Object) -> Result<Self, ErrorReply> {
+        let integer = |field: &'static str, default| match object.get(field) {
+            Some(_) => {
+                object.integer(field).ok_or_else(|| bad(field, "must be a whole number from 0 on"))
+            }
+            None => Ok(default),
+        };
+        let watch = match object.get("watch") {
+            Some(_) => object.truth("watch").ok_or_else(|| bad("watch", "must be a boolean"))?,
+            None => false,
+        };
+        let limit = usize::try_from(integer("limit", u64::MAX)?).unwrap_or(usize::MAX);
+        Ok(Self { from: integer("from", 0)?, limit: limit.min(MEMBER_PAGE_MAX), watch })
+    }
+}
+
+impl<'a> PageMessage<'a> {
+    /// Decodes a message. Returns `None` for other messages and incomplete ones.
+    pub(crate) fn parse(object: &'a Object) -> Option<Self> {
+        let node = |key| object.text(key)?.strip_prefix('n')?.parse::<u64>().ok();
+        Some(match (object.text("msg")?, object.text("why")) {
+            ("MEMBER", _) => {
+                let [name, data] = ["name", "data"].map(|key| object.text(key).unwrap_or_default());
+                Self::Member { node: node("node")?, rank: object.integer("rank")?, name, data }
+            }
+            ("LEFT", _) => Self::Left { node: node("node")?, rank: object.integer("rank")? },
+            ("MEMBERS", Some(why)) => Self::Refused(PageRefusal::parse(why)),
+            ("MEMBERS", None) => Self::End(PageEnd {
+                next: object.integer("next")?,
+                has_more: object.truth("more")?,
+                host: node("host").zip(object.integer("epoch")),
+            }),
+            _ => return None,
+        })
+    }
+
+    /// Returns the message as one line, newline included.
+    #[cfg(feature = "server")]
+    pub(crate) fn encode(self) -> Vec<u8> {
+        #[derive(Serialize)]
+        #[serde(tag = "msg", rename_all = "UPPERCASE")]
+        enum Fields<'a> {
+            Member {
+                node: String,
+                rank: u64,
+                #[serde(skip_serializing_if = "str::is_empty")]
+                name: &'a str,
+                #[serde(skip_serializing_if = "str::is_empty")]
+                data: &'a str,
+            },
+            Left {
+                node: String,
+                rank: u64,
+            },
+            Members {
+                next: u64,
+                more: bool,
+                #[serde(skip_serializing_if = "Option::is_none")]
+                host: Option<String>,
+                #[serde(skip_serializing_if = "Option::is_none")]
+                epoch: Option<u64>,
+            },
+            #[serde(rename = "MEMBERS")]
+            Refused {
+                why: &'a str,
+            },
+        }
+        let id = |node: u64| format!("n{node}");
+        line(&match self {
+            Self::Member { node, rank, name, data } => {
+                Fields::Member { node: id(node), rank, name, data }
+            }
+            Self::Left { node, rank } => Fields::Left { node: id(node), rank },
+            Self::End(PageEnd { next, has_more, host }) => {
+                let (host, epoch) = host.unzip();
+                Fields::Members { next, more: has_more, host: host.map(id), epoch }
+            }
+            Self::Refused(why) => Fields::Refused { why: why.as_str() },
+        })
+    }
+}
+
+#[cfg(all(test, feature = "server"))]
+mod tests {
+    use super::*;
+
+    fn request(text: &str) -> Result<PageRequest, Option<&'static str>> {
+        PageRequest::parse(&serde_json::from_str(text).unwrap()).map_err(|error| error.field)
+    }
+
+    #[test]
+    fn a_request_has_defaults_and_a_bound_and_names_an_invalid_field() {
+        let whole = PageRequest { from: 0, limit: MEMBER_PAGE_MAX, watch: false };
+        assert_eq!([request("{}"), request(r#"{"limit":1e9}"#)], [Ok(whole); 2]);
+        let given = PageRequest { from: 7, limit: 0, watch: true };
+        assert_eq!(given.encode(), "{\"msg\":\"MEMBERS\",\"from\":7,\"limit\":0,\"watch\":true}\n");
+        assert_eq!(request(&given.encode()), Ok(given));
+        for (field, value) in [("from", "-1"), ("from", "\"n7\""), ("limit", "0.5"), ("watch", "1")]
+        {
+            assert_eq!(request(&format!(r#"{{"{field}":{value}}}"#)), Err(Some(field)));
+        }
+    }
+
+    #[test]
+    fn messages_round_trip() {
+        for message in [
+            PageMessage::Member { node: 3, rank: 9, name: "ada", data: "}\n\u{1}é" },
+            PageMessage::Member { node: 3, rank: 3, name: "", data: "" },
+            PageMessage::Left { node: 3, rank: 9 },
+            PageMessage::End(PageEnd { next: 10, has_more: true, host: Some((3, 9)) }),
+            PageMessage::End(PageEnd { next: 0, has_more: false, host: None }),
+            PageMessage::Refused(PageRefusal::Off),
+            PageMessage::Refused(PageRefusal::Unavailable),
+        ] {
+            let object = serde_json::from_slice(&message.encode()).unwrap();
+            assert_eq!(PageMessage::parse(&object), Some(message));
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! What rules version 5 adds: members and the host (28).
+
+use std::collections::BTreeMap;
+
+use emnetchain::{
+    ids::{ChainName, Endpoint, Part, Timestamp},
+    registry::{ProbeState, Rules},
+};
+
+use super::{Model, Name, Planted, at};
+
+pub(super) const REPORTED_MS: u64 = 2_000;
+pub(super) const DISCONNECTED_MS: u64 = 3_000;
+pub(super) const FAILOVER_MS: u64 = 30_000;
+
+/// The members of each chain in order: the head of each, and when its membership ends.
+pub(super) type MemberLists = BTreeMap<ChainName, Vec<(Endpoint, Option<Timestamp>)>>;
+
+impl Model {
+    fn is_running(&self, name: Name) -> bool {
+        self.listens(name).is_some() && self.probe(name) != ProbeState::Pending
+    }
+
+    /// Removed clients are no members, and running ones are, without a deadline.
+    pub(super) fn update_members(&mut self) {
+        let names: Vec<Name> = self.clients.iter().map(|client| client.name).collect();
+        self.members.retain(|(name, _)| names.contains(name));
+        for name in names {
+            if self.rules < Rules::V5 || !self.is_running(name) {
+                continue;
+            }
+            match self.members.iter_mut().find(|(member, _)| *member == name) {
+                Some((_, until)) => *until = None,
+                None => self.members.push((name, None)),
+            }
+        }
+        if self.planted == Planted::HostsComeBack {
+            self.members.sort_unstable();
+        }
+    }
+
+    /// A member that is not running has so much time left, at most.
+    pub(super) fn limit_member(&mut self, name: Name, ms: u64) {
+        let (end, is_running) = (self.now.plus_ms(ms), self.is_running(name));
+        for (_, until) in self.members.iter_mut().filter(|it| it.0 == name && !is_running) {
+            *until = Some(until.map_or(end, |until| until.min(end)));
+        }
+    }
+
+    pub(super) fn end_member(&mut self, name: Name) {
+        self.members.retain(|(member, _)| *member != name);
+    }
+
+    pub(super) fn member_lists(&self) -> MemberLists {
+        let mut lists = MemberLists::new();
+        for (name, until) in &self.members {
+            let client = self.client(*name);
+            let head = client.sockets[at(Part::Head)].endpoint();
+            lists.entry(client.chain.clone()).or_default().push((head, *until));
+        }
+        lists
+    }
+}
