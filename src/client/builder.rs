@@ -19,6 +19,7 @@ use super::{
         commands::NodeShared,
         events::{EventQueue, ReaderSignals},
         intake::CommandIntake,
+        members::MemberQueries,
         pacing::EVENTS_MAX,
         resolver::{Resolver, is_unknown_name},
         task::NodeTask,
@@ -54,11 +55,17 @@ pub struct ChainBuilder {
     url: String,
     options: NodeOptions,
     links: LinkOptions,
+    watches_members: bool,
 }
 
 impl ChainBuilder {
     pub(super) fn new(url: &str) -> Self {
-        Self { url: url.to_owned(), options: NodeOptions::default(), links: LinkOptions::default() }
+        Self {
+            url: url.to_owned(),
+            options: NodeOptions::default(),
+            links: LinkOptions::default(),
+            watches_members: false,
+        }
     }
 
     /// Sets the name, data, token, certificate authority and secret file at once.
@@ -115,6 +122,18 @@ impl ChainBuilder {
     pub fn unreliable_rate(mut self, bits_per_second: u64) -> Self {
         self.links.transport.unreliable_rate = bits_per_second;
         self
+    }
+
+    /// Subscribes to the chain's members and its host: [`NodeEvent::Joined`], [`NodeEvent::Left`]
+    /// and [`NodeEvent::Host`], or [`NodeEvent::WatchFailed`]. After a reconnect, or while the
+    /// reader is behind, only the net changes are reported. Off by default.
+    ///
+    /// [`NodeEvent::Joined`]: super::NodeEvent::Joined
+    /// [`NodeEvent::Left`]: super::NodeEvent::Left
+    /// [`NodeEvent::Host`]: super::NodeEvent::Host
+    /// [`NodeEvent::WatchFailed`]: super::NodeEvent::WatchFailed
+    pub fn watch_members(self, watches_members: bool) -> Self {
+        Self { watches_members, ..self }
     }
 
     /// Joins the chain as its newest node. Returns as soon as the sockets are open.
@@ -180,6 +199,8 @@ impl ChainBuilder {
         let own = (identity, clock::unix_milliseconds());
         let mut core = Core::new(ports, (*service).clone(), own, clock::now(), Box::new(rng));
         core.link_options = self.links;
+        core.members.is_watching = self.watches_members;
+        let (queries, query_queue) = MemberQueries::channel();
         core.multicast.limits.message = message_bytes_max;
         let (commands, command_queue) = mpsc::channel(COMMANDS_MAX);
         let (reliable, reliable_queue) = mpsc::unbounded_channel();
@@ -203,6 +224,7 @@ impl ChainBuilder {
             tail,
             head,
             commands: CommandIntake::new(command_queue, reliable_queue, unreliable_queue),
+            queries: query_queue,
             events,
             status: changed,
             links,
@@ -213,7 +235,7 @@ impl ChainBuilder {
         };
         tokio::spawn(task.run());
         let hop_by_hop = ChainSender { commands, shared };
-        Ok((NodeSender { hop_by_hop, reliable, unreliable, status }, Some(close)))
+        Ok((NodeSender { hop_by_hop, reliable, unreliable, queries, status }, Some(close)))
     }
 
     fn tls(&self, scheme: Scheme) -> Result<Option<TlsClient>, JoinFailed> {

@@ -78,6 +78,7 @@ mod core;
 pub(crate) mod doctor;
 mod event;
 mod io;
+mod members;
 mod node;
 mod node_event;
 mod options;
@@ -95,6 +96,7 @@ pub use self::{
     builder::ChainBuilder,
     core::{CloseMode, link::quic::Congestion},
     event::{Event, LinkInfo, LinkPath, Loss, Neighbour, PeerInfo, Status, Trouble},
+    members::{Host, Member, MembersError},
     node::{BlockingNode, DeliveryError, Node, NodeSender, SendError},
     node_event::NodeEvent,
     options::NodeOptions,

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use super::event::{Event, LinkInfo, Loss, PeerInfo, Status, Trouble};
+use super::{
+    event::{Event, LinkInfo, Loss, PeerInfo, Status, Trouble},
+    members::{Host, Member, MembersError},
+};
 use crate::base::ids::{MemberId, Part};
 
 /// An event returned by [`Node::next`](super::Node::next). Later releases may add variants.
@@ -52,6 +55,18 @@ pub enum NodeEvent {
         /// The reason.
         why: Loss,
     },
+    /// A node has become a member. With [`watch_members`](super::ChainBuilder::watch_members) it
+    /// comes for each existing member first, in order and including this node.
+    Joined(Member),
+    /// A member has left, crashed or lost the service. It may join again with the same id, and
+    /// that may be this node. Its last messages may still follow.
+    Left(MemberId),
+    /// The host is known, or has changed. Its [`Self::Joined`] has come before; the first one
+    /// follows the whole list.
+    Host(Host),
+    /// The members cannot be watched, because the list is switched off or the service is too old.
+    /// The node keeps trying; if it succeeds, the changes and a [`Self::Host`] follow.
+    WatchFailed(MembersError),
     /// [`Status::id`] or [`Status::trouble`] has changed.
     Status(Status),
     /// The service has rejected this node permanently. This is the last event.

@@ -1,4 +1,4 @@
-//! Connects the cluster's main loop to the client-facing servers.
+//! Connects the cluster's main loop, and the replica of the registry, to the client-facing servers.
 
 use std::sync::Arc;
 
@@ -7,8 +7,9 @@ use tokio::sync::watch;
 use crate::{
     base::ids::Incarnation,
     cluster::ClientSessions,
-    registry::Rules,
-    server::{Outbox, Phase},
+    registry::{Registry, Rules},
+    server::{Outbox, Phase, RegistryReader},
+    storage::RegistryView,
 };
 
 /// The sessions of this process's servers.
@@ -50,5 +51,11 @@ impl ClientSessions for ServerSessions {
     async fn stopping(&self) {
         // Cannot fail: `self` holds a sender.
         let _ = self.phase.subscribe().wait_for(|phase| *phase >= Phase::Stopping).await;
+    }
+}
+
+impl RegistryReader for RegistryView {
+    fn read_registry(&self, look: &mut dyn FnMut(&Registry)) {
+        self.read(look);
     }
 }

@@ -58,7 +58,8 @@ impl Instance {
 
         let outbox = Arc::new(Outbox::new(config.node_id, metrics.clone()));
         let mut background = JoinSet::new();
-        let members = Arc::new(MemberLists::new(view.clone(), live.member_list, metrics.clone()));
+        let members =
+            Arc::new(MemberLists::new(Box::new(view.clone()), live.member_list, metrics.clone()));
         listeners.servers.offer_members(Arc::clone(&members));
         background.spawn(tasks::dispatch(effects, Arc::clone(&outbox), members, metrics.clone()));
         security::watch_client_certificate(&mut background, live.options, &metrics);

@@ -9,9 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{ChainMembership, Serial, collections::sorted::SortedSet};
+use super::{Serial, collections::sorted::SortedSet};
 use crate::base::ids::{
     ChainName, HeadAddr, Incarnation, InstanceId, Part, SessionId, Socket, Source, TailAddr,
+    Timestamp,
 };
 
 /// The state that only a protocol 2 client has. It is a separate record, so that legacy clients do
@@ -40,6 +41,17 @@ pub struct Account {
     /// Its place in the member list, while it is a member.
     #[serde(with = "crate::base::codec::Since::<5>")]
     pub membership: Option<ChainMembership>,
+}
+
+/// One unbroken period in which a protocol 2 client is a member of its chain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ChainMembership {
+    /// Its place in the member list. A new rank is above all earlier ones, and the lowest is the
+    /// host's. So the host's rank is its epoch, and no chain has to store a counter.
+    pub rank: Serial,
+    /// When it ends unless the client shows that it is running; `None` while nothing is in doubt.
+    pub until: Option<Timestamp>,
 }
 
 /// The probe state of a protocol 2 session.

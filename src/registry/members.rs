@@ -1,20 +1,7 @@
-//! The members of a chain and its host, as they are stored and read (rule 28).
-
-use serde::{Deserialize, Serialize};
+//! The members of a chain and its host, as they are read (rule 28).
 
 use super::{Account, Registry, Serial};
-use crate::base::ids::{ChainName, SessionId, Timestamp};
-
-/// One unbroken period in which a protocol 2 client is a member of its chain.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct ChainMembership {
-    /// Its place in the member list. A new rank is above all earlier ones, and the lowest is the
-    /// host's. So the host's rank is its epoch, and no chain has to store a counter.
-    pub rank: Serial,
-    /// When it ends unless the client shows that it is running; `None` while nothing is in doubt.
-    pub until: Option<Timestamp>,
-}
+use crate::base::ids::{ChainName, SessionId};
 
 /// A membership that began or ended.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -58,7 +58,9 @@ mod test_version;
 #[cfg(test)]
 mod tests;
 
-pub use account::{Account, LastSent, ProbeState, Profile, SecretHash, SignIn, UnlinkedReason};
+pub use account::{
+    Account, ChainMembership, LastSent, ProbeState, Profile, SecretHash, SignIn, UnlinkedReason,
+};
 pub use census::{Census, ChainOrder, ChainTotals};
 pub use collections::table::{Serial, Table};
 pub use command::{BatchId, Command, LateRequest, Proposal};
@@ -69,7 +71,7 @@ pub use effect::{
 };
 pub use ice::{ApplyOutcome, IceEffect, LinkSignal, LinkTransport, PathReport};
 pub use invariant::Violation;
-pub use members::{ChainMembership, MemberChange};
+pub use members::MemberChange;
 pub use policy::{JoinPolicy, Policy, Rules};
 pub use query::event_log::{Event, EventLog, RegistryAndLog};
 pub use query::window::{CutOff, Window, WindowEntry};

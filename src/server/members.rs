@@ -9,6 +9,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    fmt::Debug,
     future::pending,
     sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
@@ -27,7 +28,6 @@ use crate::{
     },
     net::ratelimit::{Rate, TokenBucket},
     registry::{MemberChange, Registry, Rules, Serial},
-    storage::RegistryView,
     telemetry::metrics::{GaugeGuard, Metrics},
     wire::members::{PageEnd, PageMessage, PageRefusal, PageRequest},
 };
@@ -36,10 +36,16 @@ use crate::{
 /// read, so all readers together get only a small share of the time.
 const LONG_PAGE_RATE: (Duration, u32) = (Duration::from_millis(10), 50);
 
+/// This instance's replica of the registry.
+pub(crate) trait RegistryReader: Debug + Send + Sync {
+    /// Calls `look` once. No entry is applied meanwhile.
+    fn read_registry(&self, look: &mut dyn FnMut(&Registry));
+}
+
 /// The member lists of one instance.
 #[derive(Debug)]
 pub(crate) struct MemberLists {
-    view: RegistryView,
+    replica: Box<dyn RegistryReader>,
     is_enabled: watch::Receiver<bool>,
     metrics: Metrics,
     /// Of the chains that have a subscriber here.
@@ -76,12 +82,12 @@ pub(super) struct Subscription {
 
 impl MemberLists {
     pub(crate) fn new(
-        view: RegistryView,
+        replica: Box<dyn RegistryReader>,
         is_enabled: watch::Receiver<bool>,
         metrics: Metrics,
     ) -> Self {
         let long_pages = Mutex::new(TokenBucket::new(clock::now()));
-        Self { view, is_enabled, metrics, feeds: Mutex::default(), long_pages }
+        Self { replica, is_enabled, metrics, feeds: Mutex::default(), long_pages }
     }
 
     /// Wakes the subscribers of the chains that an entry has changed.
@@ -116,7 +122,7 @@ impl MemberLists {
     }
 
     fn subscribe(self: &Arc<Self>, session: SessionId) -> Result<Box<Subscription>, PageRefusal> {
-        let (client, chain) = self.view.read(|registry| self.admit(registry, session))?;
+        let (client, chain) = self.with_registry(|registry| self.admit(registry, session))?;
         let feed = self.feeds().entry(chain.clone()).or_default().subscribe();
         let position = feed.borrow().count;
         Ok(Box::new(Subscription {
@@ -157,7 +163,7 @@ impl MemberLists {
         limit: usize,
         page: &mut Vec<u8>,
     ) -> Result<(Serial, PageEnd), PageRefusal> {
-        self.view.read(|registry| {
+        self.with_registry(|registry| {
             let (client, chain) = self.admit(registry, session)?;
             let host = registry.chain_members(&chain, Serial(0)).next();
             let host = host.map(|(rank, account)| (account.client.0, rank.0));
@@ -177,6 +183,15 @@ impl MemberLists {
             }
             Ok((client, end))
         })
+    }
+
+    fn with_registry<T>(
+        &self,
+        mut look: impl FnMut(&Registry) -> Result<T, PageRefusal>,
+    ) -> Result<T, PageRefusal> {
+        let mut result = Err(PageRefusal::Unavailable);
+        self.replica.read_registry(&mut |registry| result = look(registry));
+        result
     }
 
     fn admit_long_page(&self) -> bool {

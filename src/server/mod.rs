@@ -52,7 +52,7 @@ use tokio::{
 
 pub use compat::*;
 pub use factory::SessionFactory;
-pub(crate) use members::MemberLists;
+pub(crate) use members::{MemberLists, RegistryReader};
 pub use options::{Addresses, LiveOptions, ServerOptions};
 pub use outbox::Outbox;
 pub use requests::hash_of;

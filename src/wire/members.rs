@@ -5,10 +5,7 @@ use serde::Serialize;
 
 use super::Object;
 #[cfg(feature = "server")]
-use super::{
-    extensions::line,
-    v2::{ErrorReply, bad},
-};
+use super::v2::{ErrorReply, bad};
 #[cfg(feature = "server")]
 use crate::base::limits::MEMBER_PAGE_MAX;
 
@@ -79,7 +76,7 @@ impl PageRefusal {
 impl PageRequest {
     /// Returns the request as one line, newline included.
     pub(crate) fn encode(&self) -> String {
-        serde_json::to_string(self).expect("numbers encode") + "\n"
+        to_line(self)
     }
 
     #[cfg(feature = "server")]
@@ -151,7 +148,7 @@ impl<'a> PageMessage<'a> {
             },
         }
         let id = |node: u64| format!("n{node}");
-        line(&match self {
+        let fields = match self {
             Self::Member { node, rank, name, data } => {
                 Fields::Member { node: id(node), rank, name, data }
             }
@@ -161,8 +158,13 @@ impl<'a> PageMessage<'a> {
                 Fields::Members { next, more: has_more, host: host.map(id), epoch }
             }
             Self::Refused(why) => Fields::Refused { why: why.as_str() },
-        })
+        };
+        to_line(&fields).into_bytes()
     }
+}
+
+fn to_line(message: &impl Serialize) -> String {
+    serde_json::to_string(message).expect("strings and numbers encode") + "\n"
 }
 
 #[cfg(all(test, feature = "server"))]

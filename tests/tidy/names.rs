@@ -11,6 +11,7 @@ const TWICE: &[(&str, usize, &str)] = &[
     ("Event", 3, "what happened: to a node, in the registry, and in a session"),
     ("Inner", 4, "an idiom: the part behind an Arc"),
     ("Instance", 2, "an instance that runs, and its record"),
+    ("Member", 2, "of a chain, as its nodes see it, and of a cluster: both are public"),
     ("State", 9, "an idiom: the state behind a lock"),
 ];
 

@@ -103,6 +103,11 @@ impl Printer {
                 &format!("* missed up to {count} messages"),
                 &json!({"event": "missed", "count": count}),
             ),
+            // The command does not watch the members.
+            NodeEvent::Joined(_)
+            | NodeEvent::Left(_)
+            | NodeEvent::Host(_)
+            | NodeEvent::WatchFailed(_) => Ok(()),
         }
     }
 

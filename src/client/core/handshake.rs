@@ -138,6 +138,7 @@ impl Core {
                  leave /{name} out of the URL"
             )
         } else {
+            self.members.handle_silence(self.now);
             self.session.phase = match self.failover.schedule_recheck() {
                 Some(after) => SessionPhase::PresumedLegacy { recheck_at: self.now + after },
                 None => SessionPhase::Idle,

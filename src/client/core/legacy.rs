@@ -60,6 +60,7 @@ impl Core {
         }
         (self.session.is_v2, self.session.phase, self.id) = (false, SessionPhase::Idle, None);
         self.multicast.set_id(None);
+        self.members.handle_legacy_reply(self.now);
         self.set_service_trouble(None);
         self.failover.succeeded();
         // This protocol has no message for an end of the chain: the side just gets no answer.

@@ -21,7 +21,8 @@
 //! instance, and `outage` speeds that up after a network outage. `preflight` shortens the join
 //! where UDP is blocked. `link` has the protocols between neighbours, and `delivery` accounts for
 //! their hop-by-hop messages. `multicast` delivers end to end, over the links that `forwarding`
-//! gives it, and `routing` forwards unreliable messages. `leave` shuts the node down.
+//! gives it, and `routing` forwards unreliable messages. `members` reads the member list, and
+//! `leave` shuts the node down.
 
 pub(super) mod connector;
 mod delivery;
@@ -31,6 +32,7 @@ mod handshake;
 mod leave;
 mod legacy;
 pub(super) mod link;
+pub(super) mod members;
 pub(super) mod multicast;
 mod outage;
 mod preflight;
@@ -64,6 +66,7 @@ use self::{
         quic::IdentityKey,
         turn::RelayTransport,
     },
+    members::{MemberQueryId, MemberQueryResult, MemberTracker},
     multicast::{Delivery, Multicast},
     preflight::Preflight,
     routing::MemberRoutes,
@@ -74,6 +77,7 @@ use self::{
 pub(super) use self::{delivery::FlushMark, forwarding::ReaderRoom};
 use super::{
     event::{Event, LinkInfo, Status, Trouble},
+    node_event::NodeEvent,
     url::{HostPort, ServiceUrl},
 };
 use crate::{
@@ -163,6 +167,10 @@ pub(super) enum Action {
     Emit(Event),
     /// Give the application a message that names its sender, or a gap.
     Deliver(Delivery),
+    /// Tell the application of a change of the members or the host.
+    EmitMembers(NodeEvent),
+    /// End a query about the members or the host.
+    AnswerQuery { id: MemberQueryId, result: MemberQueryResult },
     /// Tell the application how a link runs.
     EmitLink { part: Part, info: LinkInfo },
     /// Send datagrams of `segment_size` bytes each, except for a shorter last one.
@@ -211,6 +219,7 @@ pub(super) struct Core {
     pub(super) reader: ReaderRoom,
     pub(super) multicast: Multicast,
     routes: MemberRoutes,
+    pub(super) members: MemberTracker,
     /// The number of replies to a legacy CONNECT, and whether one introduced a head neighbour.
     legacy_replies: u32,
     is_head_introduced: bool,
@@ -266,6 +275,7 @@ impl Core {
             reader: ReaderRoom::UNLIMITED,
             multicast: Multicast::new(MessageLogId(!origin), now),
             routes: MemberRoutes::default(),
+            members: MemberTracker::new(),
             legacy_replies: 0,
             is_head_introduced: false,
             session: ClientSession::new(identity.credentials, seq, now),
@@ -341,6 +351,8 @@ impl Core {
     pub(super) fn drive(&mut self, now: Instant) -> Vec<Action> {
         self.now = now;
         if self.shutdown.is_open() {
+            // First, so that messages cannot crowd a change of host out of the event queue.
+            self.drive_members();
             PARTS.into_iter().for_each(|part| self.receive_from_ice_link(part));
             self.receive_multicast();
             PARTS.into_iter().for_each(|part| self.deliver(part, false));
@@ -392,6 +404,7 @@ impl Core {
         times.push(self.preflight.poll_timeout());
         times.extend(self.shutdown.deadlines());
         times.extend(self.session.deadlines());
+        times.extend(self.members.deadlines());
         times.extend(self.multicast.deadlines());
         for side in [&self.tail, &self.head] {
             times.push(side.stun.poll_timeout());

@@ -18,6 +18,7 @@ use crate::{
     },
     wire::{
         Object, WireError,
+        members::PageMessage,
         v2::{
             Secret,
             client::{Beyond, Credentials, IntroducedPeer, NodeRequest, ServerUpdate},
@@ -121,6 +122,11 @@ impl ClientSession {
         (self.phase, self.pong_by, self.move_at) = (SessionPhase::Idle, None, None);
     }
 
+    /// Gives up the connection unless some message arrives soon.
+    pub(super) fn expect_reply(&mut self, now: Instant) {
+        self.pong_by.get_or_insert(now + PONG_TIMEOUT);
+    }
+
     /// Returns the session's pending deadlines.
     pub(super) fn deadlines(&self) -> [Option<Instant>; 3] {
         let of_phase = match self.phase {
@@ -148,14 +154,20 @@ impl Core {
         };
         self.session.pong_by = None;
         match ServerUpdate::parse(&object) {
-            Some(ServerUpdate::Hello { ping, servers, reflectors, .. })
+            Some(ServerUpdate::Hello { ping, servers, reflectors, has_members, .. })
                 if self.service.scheme != Scheme::Legacy =>
             {
-                self.session.ping_interval = Duration::from_secs_f64(ping).max(PING_INTERVAL_MIN);
+                let interval = Duration::from_secs_f64(ping).max(PING_INTERVAL_MIN);
+                self.session.ping_interval = self.members.ping_interval(interval);
+                self.members.handle_hello(has_members);
                 self.handle_hello(parse_advertised(servers), parse_advertised(reflectors));
             }
             Some(update) if has_hello => self.handle_update(update),
-            None if has_hello => {}
+            None if has_hello => {
+                if let Some(message) = PageMessage::parse(&object) {
+                    self.members.handle_message(message, self.now);
+                }
+            }
             Some(_) | None => self.handle_connect_reply(&object),
         }
     }
@@ -323,7 +335,7 @@ impl Core {
         }
         if self.session.ping_at <= now {
             self.session.ping_at = now + self.session.ping_interval;
-            self.session.pong_by.get_or_insert(now + PONG_TIMEOUT);
+            self.session.expect_reply(now);
             self.send_request(NodeRequest::Ping.encode());
         }
     }

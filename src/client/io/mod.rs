@@ -5,6 +5,7 @@ pub(super) mod commands;
 mod dial;
 pub(super) mod events;
 pub(super) mod intake;
+pub(super) mod members;
 pub(super) mod pacing;
 pub(super) mod relay;
 pub(super) mod resolver;

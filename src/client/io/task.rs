@@ -18,6 +18,7 @@ use super::{
     dial::{self, Destination},
     events::EventQueue,
     intake::CommandIntake,
+    members::MemberQueries,
     relay::{RelayChannel, RelayReport},
     resolver::Resolver,
     route,
@@ -60,6 +61,7 @@ pub(crate) struct NodeTask {
     pub(crate) tail: LinkSocket,
     pub(crate) head: LinkSocket,
     pub(crate) commands: CommandIntake,
+    pub(crate) queries: MemberQueries,
     pub(crate) events: EventQueue,
     pub(crate) links: watch::Sender<Sides<Option<LinkInfo>>>,
     pub(crate) status: watch::Sender<Status>,
@@ -115,6 +117,9 @@ impl NodeTask {
             tokio::select! {
                 Some(command) = self.commands.next(&self.core), if is_running => {
                     self.commands.handle_batch(command, &mut self.core);
+                }
+                Some(query) = self.queries.next() => {
+                    self.queries.start(query, &mut self.core.members);
                 }
                 close = &mut self.close, if is_running => {
                     self.commands.drain(&mut self.core, &self.shared);
@@ -257,6 +262,8 @@ impl NodeTask {
             Action::CloseRelay(channel) => _ = operations.relays.remove(&channel),
             Action::Emit(event) => self.events.emit(event, |part| self.core.neighbour_id(part)),
             Action::Deliver(delivery) => self.events.deliver(delivery),
+            Action::EmitMembers(event) => self.events.push(event),
+            Action::AnswerQuery { id, result } => self.queries.complete(id, result),
             Action::EmitLink { part, info } => self.events.push(NodeEvent::Link { part, info }),
         }
     }

@@ -11,7 +11,11 @@ use tokio::{
 use super::{DeliveryError, Node, NodeSender, SendError};
 use crate::{
     base::ids::MemberId,
-    client::{event::Status, node_event::NodeEvent},
+    client::{
+        event::Status,
+        members::{Host, Member, MembersError},
+        node_event::NodeEvent,
+    },
 };
 
 /// A [`Node`] that runs on a thread of its own, for game loops and scripts. Created by
@@ -74,6 +78,22 @@ impl BlockingNode {
     /// Waits up to `time` for a link to a neighbour, and returns whether one is up.
     pub fn linked(&self, time: Duration) -> bool {
         self.runtime.block_on(async { timeout(time, self.node.linked()).await == Ok(Ok(())) })
+    }
+
+    /// See [`NodeSender::members`].
+    ///
+    /// # Errors
+    /// If the service does not list members or cannot be reached, or the node has stopped.
+    pub fn members(&self) -> Result<Vec<Member>, MembersError> {
+        self.runtime.block_on(self.node.members())
+    }
+
+    /// See [`NodeSender::host`]. A loop that must not wait uses [`NodeEvent::Host`] instead.
+    ///
+    /// # Errors
+    /// As [`Self::members`].
+    pub fn host(&self) -> Result<Host, MembersError> {
+        self.runtime.block_on(self.node.host())
     }
 
     /// See [`NodeSender::broadcast`].

@@ -11,8 +11,11 @@ use crate::{
         limits::{RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX},
     },
     client::{
+        core::members::{MemberQueryKind, MemberQueryResult},
         event::{LinkInfo, Status},
         io::commands::{BudgetedCommand, NodeShared, ReliableCommand, UnreliableCommand},
+        io::members::MemberQuery,
+        members::{Host, Member, MembersError},
         sender::ChainSender,
     },
 };
@@ -33,6 +36,7 @@ pub struct NodeSender {
     pub(in crate::client) hop_by_hop: ChainSender,
     pub(in crate::client) reliable: mpsc::UnboundedSender<BudgetedCommand>,
     pub(in crate::client) unreliable: mpsc::Sender<UnreliableCommand>,
+    pub(in crate::client) queries: mpsc::Sender<MemberQuery>,
     pub(in crate::client) status: watch::Receiver<Status>,
 }
 
@@ -158,6 +162,37 @@ impl NodeSender {
         let mut status = self.status.clone();
         let joined = status.wait_for(|status| id_of(status).is_some()).await;
         joined.ok().and_then(|status| id_of(&status)).ok_or(SendError::Ended)
+    }
+
+    /// Returns the members in the order in which they joined, this node included. That is the order
+    /// of the chain, unless a repair has moved a node. The first is the [host](Self::host).
+    ///
+    /// It waits until the node has joined. With
+    /// [`watch_members`](crate::client::ChainBuilder::watch_members) the node's own copy answers,
+    /// which may be ahead of unread events. Otherwise each call reads the list from the service,
+    /// which answers ten requests of up to 1,000 members a second.
+    ///
+    /// # Errors
+    /// If the service does not list members or cannot be reached, or the node has stopped.
+    pub async fn members(&self) -> Result<Vec<Member>, MembersError> {
+        self.query(MemberQueryKind::Members).await.map(|(_, members)| members)
+    }
+
+    /// Returns the member that has been present the longest, and its epoch. A host that crashes is
+    /// replaced after 3 seconds, and one that freezes after about 7.
+    ///
+    /// Any protocol 2 client can be the host, even one that runs another program.
+    ///
+    /// # Errors
+    /// As [`Self::members`].
+    pub async fn host(&self) -> Result<Host, MembersError> {
+        self.query(MemberQueryKind::Host).await.map(|(host, _)| host)
+    }
+
+    async fn query(&self, kind: MemberQueryKind) -> MemberQueryResult {
+        let (reply, answer) = oneshot::channel();
+        self.queries.send((kind, reply)).await.map_err(|_| MembersError::Ended)?;
+        answer.await.unwrap_or(Err(MembersError::Ended))
     }
 
     /// Returns this node's id, once the service has accepted it.

@@ -9,7 +9,7 @@ use std::{io, net::SocketAddr};
 use serde::{Deserialize as _, Serialize, Serializer, de::value::StrDeserializer};
 use serde_json::ser::Formatter;
 
-use super::{Code, ICE_CAPABILITY, PROBE_CAPABILITY, VERSION};
+use super::{Code, ICE_CAPABILITY, MEMBERS_CAPABILITY, PROBE_CAPABILITY, VERSION};
 use crate::{
     base::ids::Part,
     wire::{Object, Value, link::LeaveId, object::INTEGER_MAX},
@@ -53,7 +53,7 @@ pub(crate) enum NodeRequest<'a> {
         tail: SocketAddr,
         v: u8,
         seq: u64,
-        caps: [&'static str; 2],
+        caps: [&'static str; 3],
         #[serde(flatten)]
         credentials: &'a Credentials,
     },
@@ -88,7 +88,7 @@ impl<'a> NodeRequest<'a> {
             tail,
             v: VERSION,
             seq,
-            caps: [PROBE_CAPABILITY, ICE_CAPABILITY],
+            caps: [PROBE_CAPABILITY, ICE_CAPABILITY, MEMBERS_CAPABILITY],
             credentials,
         }
     }
@@ -206,7 +206,13 @@ pub(crate) enum ServerUpdate<'a> {
     /// A request failed. `retry_after` is set if the same request may succeed later.
     Error { code: &'a str, field: &'a str, text: &'a str, retry_after: Option<f64> },
     /// The server speaks protocol 2.
-    Hello { ping: f64, servers: &'a [String], reflectors: &'a [String], has_ice: bool },
+    Hello {
+        ping: f64,
+        servers: &'a [String],
+        reflectors: &'a [String],
+        has_ice: bool,
+        has_members: bool,
+    },
     /// CONNECT or NONE: the current neighbour of a side, if it has one.
     Link { part: Part, link: u64, peer: Option<IntroducedPeer<'a>>, beyond: Beyond },
     /// This instance is shutting down.
@@ -246,6 +252,7 @@ impl<'a> ServerUpdate<'a> {
                 servers: strings(object, "servers"),
                 reflectors: strings(object, "udp"),
                 has_ice: strings(object, "caps").iter().any(|name| name == ICE_CAPABILITY),
+                has_members: strings(object, "caps").iter().any(|name| name == MEMBERS_CAPABILITY),
             },
             "MOVE" => Self::Move {
                 servers: strings(object, "servers"),
@@ -324,7 +331,7 @@ mod tests {
         let start = r#"{"msg":"CONNECT","head":"[fe80::1%3]:6","tail":"10.0.0.1:5","v":2,"seq":7"#;
         assert_eq!(
             NodeRequest::connect(sockets, 7, &credentials).encode(),
-            format!("{start},\"caps\":[\"probe\",\"ice\"]{fields}}}\n")
+            format!("{start},\"caps\":[\"probe\",\"ice\",\"members\"]{fields}}}\n")
         );
         assert_eq!(credentials.encoded_len(), fields.len());
         assert_eq!(NodeRequest::Leave.encode(), "{\"msg\":\"LEAVE\"}\n");
@@ -350,7 +357,7 @@ mod tests {
         let text = connect.encode();
         assert!(is_asked_for(&object(text.as_bytes())));
         assert_eq!(text.find('}'), Some(text.len() - 2), "{text}");
-        assert_eq!(text.matches(',').count(), 10, "only between fields and caps: {text}");
+        assert_eq!(text.matches(',').count(), 11, "only between fields and caps: {text}");
         let ClientMessage::Connect(sent) = as_received(&connect) else { panic!("{text}") };
         assert_eq!(
             [&sent.tail.0, &sent.head.0].map(Socket::to_string),
@@ -392,7 +399,13 @@ mod tests {
             (connect, ServerUpdate::Link { part, link, peer, beyond: Beyond::Nodes }),
             (
                 ServerMessage::Hello { v: 2, ping: 20, seen, servers, udp: &[] },
-                ServerUpdate::Hello { ping: 20.0, servers, reflectors: &[], has_ice: false },
+                ServerUpdate::Hello {
+                    ping: 20.0,
+                    servers,
+                    reflectors: &[],
+                    has_ice: false,
+                    has_members: false,
+                },
             ),
             (
                 ServerMessage::Move { servers, within: 5 },

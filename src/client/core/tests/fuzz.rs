@@ -59,6 +59,8 @@ fn service() {
                     | Action::OpenNat { .. }
                     | Action::OpenRelay { .. }
                     | Action::WriteRelay { .. }
+                    | Action::EmitMembers(_)
+                    | Action::AnswerQuery { .. }
                     | Action::CloseRelay(_) => {}
                 }
             }

@@ -145,7 +145,9 @@ impl Service for Instance {
                 return self.apply(Command::Signal(Box::new(signal)));
             }
             V2Request::Basic(message) => message,
-            V2Request::Path { .. } | V2Request::Relay { .. } => return Vec::new(),
+            V2Request::Members(_) | V2Request::Path { .. } | V2Request::Relay { .. } => {
+                return Vec::new();
+            }
         };
         match message {
             ClientMessage::Leave => self.apply(Command::Leave { session }),

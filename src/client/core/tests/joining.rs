@@ -90,6 +90,8 @@ impl Newcomer {
                 | Action::OpenRelay { .. }
                 | Action::WriteRelay { .. }
                 | Action::Deliver(_)
+                | Action::EmitMembers(_)
+                | Action::AnswerQuery { .. }
                 | Action::CloseRelay(_) => {}
             }
         }

@@ -217,7 +217,7 @@ impl World {
             Action::TransmitBatch { part, to, bytes, segment_size } => {
                 bytes.chunks(segment_size).for_each(|it| self.transmit(socket(node, part), to, it));
             }
-            Action::EmitLink { .. } => {}
+            Action::EmitLink { .. } | Action::EmitMembers(_) | Action::AnswerQuery { .. } => {}
             Action::Deliver(delivery) => panic!("these nodes send hop by hop: {delivery:?}"),
             Action::OpenNat { .. }
             | Action::OpenRelay { .. }

@@ -174,6 +174,8 @@ impl Script {
                 | Action::OpenNat { .. }
                 | Action::OpenRelay { .. }
                 | Action::WriteRelay { .. }
+                | Action::EmitMembers(_)
+                | Action::AnswerQuery { .. }
                 | Action::CloseRelay(_) => {}
             }
         }

@@ -1,0 +1,115 @@
+//! A node's copy of the member list, and how it differs from what the application has been told.
+//!
+//! Events are derived from that difference as the reader has room. So none is dropped, a slow
+//! reader costs no more memory than the list, and reading the list again reports only what changed.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::RangeBounds,
+};
+
+use crate::{
+    base::ids::MemberId,
+    client::{
+        members::{Host, Member},
+        node_event::NodeEvent,
+    },
+    wire::members::PageEnd,
+};
+
+#[derive(Debug, Default)]
+pub(super) struct MemberList {
+    by_rank: BTreeMap<u64, Member>,
+    ranks: BTreeMap<MemberId, u64>,
+    /// The current connection has confirmed the ranks below this one.
+    cursor: u64,
+    host: Option<Host>,
+    /// Whether it has ever been read to its end.
+    was_complete: bool,
+    /// The ranks of the members that the application has yet to be told of.
+    arrivals: BTreeSet<u64>,
+    /// Those that it was told of, and that have left.
+    departures: VecDeque<MemberId>,
+    reported_host: Option<Host>,
+}
+
+impl MemberList {
+    pub(super) fn members(&self) -> impl Iterator<Item = &Member> {
+        self.by_rank.values()
+    }
+
+    pub(super) fn host(&self) -> Option<Host> {
+        self.host
+    }
+
+    pub(super) fn cursor(&self) -> u64 {
+        self.cursor
+    }
+
+    /// Starts to compare the list with the service's, from its beginning.
+    pub(super) fn rewind(&mut self) {
+        self.cursor = 0;
+    }
+
+    /// Takes the next member of a page. Those that the page has skipped have left.
+    pub(super) fn insert(&mut self, rank: u64, member: Member) {
+        if rank < self.cursor {
+            return;
+        }
+        self.remove_all(self.cursor..rank);
+        self.cursor = rank + 1;
+        if self.by_rank.get(&rank) == Some(&member) {
+            return;
+        }
+        // A service that has lost its data gives the ranks to others.
+        self.remove(rank);
+        if let Some(earlier) = self.ranks.get(&member.id).copied() {
+            self.remove(earlier);
+        }
+        self.ranks.insert(member.id, rank);
+        self.by_rank.insert(rank, member);
+        self.arrivals.insert(rank);
+    }
+
+    pub(super) fn remove(&mut self, rank: u64) {
+        let Some(Member { id, .. }) = self.by_rank.remove(&rank) else { return };
+        self.ranks.remove(&id);
+        if !self.arrivals.remove(&rank) {
+            self.departures.push_back(id);
+        }
+    }
+
+    fn remove_all(&mut self, ranks: impl RangeBounds<u64> + Clone) {
+        while let Some((rank, _)) = self.by_rank.range(ranks.clone()).next() {
+            self.remove(*rank);
+        }
+    }
+
+    pub(super) fn end_page(&mut self, end: PageEnd) {
+        if !end.has_more {
+            self.remove_all(self.cursor..);
+            self.was_complete = true;
+        }
+        self.host = end.host.map(|(node, epoch)| Host { id: MemberId(node), epoch });
+        // No member ranks below the host, although its LEFT may still be on its way.
+        self.remove_all(..self.host.map_or(u64::MAX, |host| host.epoch));
+    }
+
+    /// Has the next page's host reported even if it is the same, to show that watching works again.
+    pub(super) fn forget_host(&mut self) {
+        (self.host, self.reported_host) = (None, None);
+    }
+
+    /// Returns departures, then arrivals in order, then the host, which is thus a known member.
+    pub(super) fn next_event(&mut self) -> Option<NodeEvent> {
+        if let Some(id) = self.departures.pop_front() {
+            return Some(NodeEvent::Left(id));
+        }
+        if let Some(rank) = self.arrivals.pop_first() {
+            return self.by_rank.get(&rank).cloned().map(NodeEvent::Joined);
+        }
+        let is_listed = |host: &Host| self.ranks.get(&host.id) == Some(&host.epoch);
+        let host = self.host.filter(|host| self.was_complete && is_listed(host))?;
+        (self.reported_host.replace(host) != Some(host)).then_some(NodeEvent::Host(host))
+    }
+}

@@ -1,0 +1,301 @@
+//! Reads the member list from the service (`proto-docs/protocol/members.md`).
+//!
+//! A node that watches keeps a copy of the list, and answers queries from it. Any other reads the
+//! pages for each round of queries, and keeps nothing.
+
+mod list;
+#[cfg(test)]
+mod tests;
+
+use std::time::{Duration, Instant};
+
+use self::list::MemberList;
+use super::{Action, Core, session::SessionPhase};
+use crate::{
+    base::{ids::MemberId, limits::MEMBER_PAGE_MAX, sanitise::plain},
+    client::{
+        members::{Host, Member, MembersError, QUERY_TIMEOUT},
+        node_event::NodeEvent,
+        url::Scheme,
+    },
+    wire::members::{PageEnd, PageMessage, PageRefusal, PageRequest},
+};
+
+/// The delay after a temporary refusal.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// How often a node that watches asks whether the list has been switched on, or upgraded to.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How long a service that looks like a legacy server may take to send HELLO after all.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The longest ping interval of a node that watches. A frozen instance pushes no changes, and only
+/// a ping reveals that.
+const WATCH_PING_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Identifies a query.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct MemberQueryId(u64);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MemberQueryKind {
+    Host,
+    Members,
+}
+
+/// The host, and the members if the query was for them.
+pub(crate) type MemberQueryResult = Result<(Host, Vec<Member>), MembersError>;
+
+/// What the connection to the service allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ListAccess {
+    Connecting,
+    Unsupported,
+    Ready,
+}
+
+/// How far the list has been read on the current connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ReadPhase {
+    /// Nothing is requested, and will not be before this time.
+    Idle(Option<Instant>),
+    /// The next page is to be requested.
+    PageDue,
+    Reading,
+    /// A subscriber's list is complete, and changes are pushed.
+    Current,
+}
+
+#[derive(Debug)]
+struct PendingQuery {
+    id: MemberQueryId,
+    kind: MemberQueryKind,
+    deadline: Instant,
+    /// Whether the pages being read were requested after it, and so are recent enough.
+    is_in_round: bool,
+}
+
+/// The state of reading the member list.
+#[derive(Debug)]
+pub(crate) struct MemberTracker {
+    pub(crate) is_watching: bool,
+    /// Whether the instance has confirmed the capability.
+    is_supported: bool,
+    /// From when the service counts as a legacy server, unless it sends HELLO.
+    legacy_from: Option<Instant>,
+    phase: ReadPhase,
+    /// Whether the pages being read are to list members, and not only the host.
+    lists_members: bool,
+    list: MemberList,
+    /// Why a subscription is impossible at present, and whether the application knows.
+    failure: Option<(MembersError, bool)>,
+    queries: Vec<PendingQuery>,
+    last_query: MemberQueryId,
+    answers: Vec<(MemberQueryId, MemberQueryResult)>,
+}
+
+impl MemberTracker {
+    pub(super) fn new() -> Self {
+        Self {
+            is_watching: false,
+            is_supported: false,
+            legacy_from: None,
+            phase: ReadPhase::Idle(None),
+            lists_members: false,
+            list: MemberList::default(),
+            failure: None,
+            queries: Vec::new(),
+            last_query: MemberQueryId::default(),
+            answers: Vec::new(),
+        }
+    }
+
+    /// Starts a query, which [`Action::AnswerQuery`] ends.
+    pub(crate) fn query(&mut self, kind: MemberQueryKind, now: Instant) -> MemberQueryId {
+        self.last_query.0 += 1;
+        let (id, deadline) = (self.last_query, now + QUERY_TIMEOUT);
+        self.queries.push(PendingQuery { id, kind, deadline, is_in_round: false });
+        id
+    }
+
+    /// A new connection has begun, on which the list is read from its start.
+    pub(super) fn handle_hello(&mut self, is_supported: bool) {
+        (self.is_supported, self.phase) = (is_supported, ReadPhase::Idle(None));
+        self.legacy_from = None;
+    }
+
+    /// No instance has sent HELLO, which may only mean that all are slow.
+    pub(super) fn handle_silence(&mut self, now: Instant) {
+        self.legacy_from.get_or_insert(now + SILENCE_TIMEOUT);
+    }
+
+    pub(super) fn handle_legacy_reply(&mut self, now: Instant) {
+        self.legacy_from = Some(now);
+    }
+
+    pub(super) fn handle_message(&mut self, message: PageMessage<'_>, now: Instant) {
+        if !matches!(self.phase, ReadPhase::Reading | ReadPhase::Current) {
+            return;
+        }
+        match message {
+            PageMessage::Member { node, rank, name, data } => {
+                self.list.insert(
+                    rank,
+                    Member { id: MemberId(node), name: plain(name), data: data.into() },
+                );
+            }
+            PageMessage::Left { rank, .. } => self.list.remove(rank),
+            PageMessage::End(end) => return self.handle_end(end, now),
+            PageMessage::Refused(why) => return self.handle_refusal(why, now),
+        }
+        // Within a pushed page, the list and the host may disagree.
+        self.phase = ReadPhase::Reading;
+    }
+
+    fn handle_end(&mut self, end: PageEnd, now: Instant) {
+        self.failure = None;
+        self.list.end_page(end);
+        if end.has_more && self.lists_members {
+            self.phase = ReadPhase::PageDue;
+            // A long list may take longer than the timeout.
+            self.queries.iter_mut().for_each(|query| query.deadline = now + QUERY_TIMEOUT);
+        } else if self.is_watching {
+            self.phase = ReadPhase::Current;
+        } else {
+            self.answer(|query| query.is_in_round);
+            // There is no host only while this node has yet to answer a probe.
+            self.phase = ReadPhase::Idle(end.host.is_none().then(|| now + RETRY_DELAY));
+            self.list = MemberList::default();
+        }
+    }
+
+    fn handle_refusal(&mut self, why: PageRefusal, now: Instant) {
+        let (failure, delay) = match why {
+            PageRefusal::Off => (Some(MembersError::Disabled), RECHECK_INTERVAL),
+            PageRefusal::OldRules => (Some(MembersError::Unsupported), RECHECK_INTERVAL),
+            PageRefusal::Lagged | PageRefusal::NotJoined | PageRefusal::Unavailable => {
+                (None, RETRY_DELAY)
+            }
+        };
+        self.phase = ReadPhase::Idle(Some(now + delay));
+        match failure {
+            Some(error) => self.fail(error),
+            None => self.failure = None,
+        }
+    }
+
+    fn fail(&mut self, error: MembersError) {
+        self.answers.extend(self.queries.drain(..).map(|query| (query.id, Err(error))));
+        if self.failure.is_none_or(|(known, _)| known != error) {
+            self.failure = Some((error, false));
+            self.list.forget_host();
+        }
+    }
+
+    /// Answers the queries that `is_due` selects, if there is a host.
+    fn answer(&mut self, is_due: impl Fn(&PendingQuery) -> bool) {
+        let Some(host) = self.list.host() else { return };
+        for query in self.queries.extract_if(.., |query| is_due(query)) {
+            let members = match query.kind {
+                MemberQueryKind::Host => Vec::new(),
+                MemberQueryKind::Members => self.list.members().cloned().collect(),
+            };
+            self.answers.push((query.id, Ok((host, members))));
+        }
+    }
+
+    /// Ends the queries that can be ended, and returns the request that is due.
+    fn drive(&mut self, access: ListAccess, now: Instant) -> Option<PageRequest> {
+        match access {
+            ListAccess::Connecting => self.phase = ReadPhase::Idle(None),
+            ListAccess::Unsupported => self.fail(MembersError::Unsupported),
+            ListAccess::Ready if self.phase == ReadPhase::Current => self.answer(|_| true),
+            ListAccess::Ready => {}
+        }
+        let expired = self.queries.extract_if(.., |query| query.deadline <= now);
+        self.answers.extend(expired.map(|query| (query.id, Err(MembersError::Unavailable))));
+        if access != ListAccess::Ready {
+            return None;
+        }
+        match self.phase {
+            ReadPhase::Idle(retry_at) if self.is_round_due(retry_at, now) => self.begin_round(),
+            ReadPhase::PageDue => {}
+            ReadPhase::Idle(_) | ReadPhase::Reading | ReadPhase::Current => return None,
+        }
+        self.phase = ReadPhase::Reading;
+        let limit = if self.lists_members { MEMBER_PAGE_MAX } else { 0 };
+        Some(PageRequest { from: self.list.cursor(), limit, watch: self.is_watching })
+    }
+
+    fn is_round_due(&self, retry_at: Option<Instant>, now: Instant) -> bool {
+        let (is_asked, is_time) = (!self.queries.is_empty(), retry_at.is_none_or(|at| at <= now));
+        // A query does not wait for the next recheck.
+        (is_time && (is_asked || self.is_watching)) || (is_asked && self.failure.is_some())
+    }
+
+    fn begin_round(&mut self) {
+        let wants_members = |query: &PendingQuery| query.kind == MemberQueryKind::Members;
+        self.lists_members = self.is_watching || self.queries.iter().any(wants_members);
+        self.queries.iter_mut().for_each(|query| query.is_in_round = true);
+        self.list.rewind();
+    }
+
+    /// Returns the next event for an application that watches.
+    fn next_event(&mut self) -> Option<NodeEvent> {
+        if !self.is_watching {
+            return None;
+        }
+        if let Some((error, is_reported)) = &mut self.failure {
+            return (!std::mem::replace(is_reported, true))
+                .then_some(NodeEvent::WatchFailed(*error));
+        }
+        self.list.next_event()
+    }
+
+    pub(super) fn deadlines(&self) -> [Option<Instant>; 3] {
+        let is_wanted = self.is_watching || !self.queries.is_empty();
+        let retry_at = if let ReadPhase::Idle(at) = self.phase { at } else { None };
+        let timeout = self.queries.iter().map(|query| query.deadline).min();
+        [retry_at, timeout, self.legacy_from].map(|at| at.filter(|_| is_wanted))
+    }
+
+    /// Returns the ping interval to use, given the one that the service has set.
+    pub(super) fn ping_interval(&self, of_service: Duration) -> Duration {
+        if self.is_watching { of_service.min(WATCH_PING_INTERVAL) } else { of_service }
+    }
+}
+
+impl Core {
+    /// Requests pages, answers queries, and emits as many events as the reader has room for.
+    pub(super) fn drive_members(&mut self) {
+        if !self.members.is_watching
+            && self.members.queries.is_empty()
+            && self.members.answers.is_empty()
+        {
+            return;
+        }
+        if let Some(request) = self.members.drive(self.list_access(), self.now) {
+            self.send_request(request.encode());
+            self.session.expect_reply(self.now);
+        }
+        let answers = self.members.answers.drain(..);
+        self.actions.extend(answers.map(|(id, result)| Action::AnswerQuery { id, result }));
+        while !self.reader.is_full()
+            && let Some(event) = self.members.next_event()
+        {
+            self.reader.take(0);
+            self.actions.push(Action::EmitMembers(event));
+        }
+    }
+
+    fn list_access(&self) -> ListAccess {
+        let is_legacy = self.service.scheme == Scheme::Legacy
+            || self.members.legacy_from.is_some_and(|from| from <= self.now);
+        match self.session.phase == SessionPhase::Established {
+            true if self.members.is_supported => ListAccess::Ready,
+            false if !is_legacy => ListAccess::Connecting,
+            true | false => ListAccess::Unsupported,
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! The tracker against pages that the tests write.
+
+use super::*;
+use crate::base::clock;
+
+struct Reader {
+    tracker: MemberTracker,
+    now: Instant,
+}
+
+fn member(node: u64) -> Member {
+    Member { id: MemberId(node), name: String::new(), data: String::new() }
+}
+
+fn joined(node: u64) -> NodeEvent {
+    NodeEvent::Joined(member(node))
+}
+
+fn left(node: u64) -> NodeEvent {
+    NodeEvent::Left(MemberId(node))
+}
+
+fn host(node: u64, epoch: u64) -> Host {
+    Host { id: MemberId(node), epoch }
+}
+
+impl Reader {
+    fn new(is_watching: bool) -> Self {
+        Self { tracker: MemberTracker { is_watching, ..MemberTracker::new() }, now: clock::now() }
+    }
+
+    /// A subscriber that has been told of the members 1, 2 and 3.
+    fn of_three() -> Self {
+        let mut reader = Self::new(true);
+        assert_eq!(reader.request(), Some(PageRequest { from: 0, limit: 1000, watch: true }));
+        reader.page(&[(1, 1), (2, 2)], true, (1, 1));
+        assert_eq!(reader.events(), [joined(1), joined(2)], "the host follows the whole list");
+        assert_eq!(reader.request().unwrap().from, 3);
+        reader.page(&[(3, 3)], false, (1, 1));
+        assert_eq!(reader.events(), [joined(3), NodeEvent::Host(host(1, 1))]);
+        assert_eq!(reader.request(), None);
+        reader
+    }
+
+    fn request(&mut self) -> Option<PageRequest> {
+        self.tracker.drive(ListAccess::Ready, self.now)
+    }
+
+    fn receive(&mut self, message: PageMessage<'_>) {
+        self.tracker.handle_message(message, self.now);
+    }
+
+    /// Receives these nodes with their ranks.
+    fn page(&mut self, members: &[(u64, u64)], has_more: bool, host: (u64, u64)) {
+        for &(node, rank) in members {
+            self.receive(PageMessage::Member { node, rank, name: "", data: "" });
+        }
+        let next = self.tracker.list.cursor();
+        self.receive(PageMessage::End(PageEnd { next, has_more, host: Some(host) }));
+    }
+
+    fn events(&mut self) -> Vec<NodeEvent> {
+        std::iter::from_fn(|| self.tracker.next_event()).collect()
+    }
+
+    fn query(&mut self, kind: MemberQueryKind) {
+        self.tracker.query(kind, self.now);
+    }
+
+    fn answers(&mut self) -> Vec<MemberQueryResult> {
+        self.tracker.answers.drain(..).map(|(_, result)| result).collect()
+    }
+}
+
+#[test]
+fn after_a_failover_only_the_differences_are_reported() {
+    let mut reader = Reader::of_three();
+    reader.tracker.handle_hello(true);
+    assert_eq!(reader.request().unwrap().from, 0);
+    reader.page(&[(1, 1), (2, 2), (3, 3)], false, (1, 1));
+    assert_eq!(reader.events(), []);
+
+    // 1 has slept and come back, 3 has left, and 4 is new.
+    reader.tracker.handle_hello(true);
+    reader.request();
+    reader.page(&[(2, 2), (4, 4), (1, 5)], false, (2, 2));
+    let expected = [left(1), left(3), joined(4), joined(1), NodeEvent::Host(host(2, 2))];
+    assert_eq!(reader.events(), expected);
+}
+
+#[test]
+fn a_late_departure_is_implied_by_the_epoch_or_a_new_rank() {
+    let mut reader = Reader::of_three();
+    reader.page(&[(3, 9)], false, (2, 2));
+    assert_eq!(reader.events(), [left(3), left(1), joined(3), NodeEvent::Host(host(2, 2))]);
+    reader.receive(PageMessage::Left { node: 1, rank: 1 });
+    reader.receive(PageMessage::Left { node: 3, rank: 3 });
+    reader.page(&[], false, (2, 2));
+    assert_eq!(reader.events(), []);
+    reader.query(MemberQueryKind::Members);
+    assert_eq!(reader.request(), None, "the copy answers");
+    assert_eq!(reader.answers(), [Ok((host(2, 2), vec![member(2), member(3)]))]);
+}
+
+#[test]
+fn changes_that_a_slow_reader_has_not_seen_cancel_out() {
+    let mut reader = Reader::of_three();
+    for node in 4..1000 {
+        reader.receive(PageMessage::Left { node: node - 1, rank: node - 1 });
+        reader.page(&[(node, node)], false, (1, 1));
+    }
+    assert_eq!(reader.events(), [left(3), joined(999)]);
+}
+
+#[test]
+fn a_refusal_is_reported_once_and_the_subscription_is_tried_again() {
+    let mut reader = Reader::of_three();
+    for expected in [&[NodeEvent::WatchFailed(MembersError::Disabled)][..], &[]] {
+        reader.receive(PageMessage::Refused(PageRefusal::Off));
+        assert_eq!((reader.request(), &reader.events()[..]), (None, expected));
+        reader.now = reader.tracker.deadlines()[0].unwrap();
+        assert_eq!(reader.request().unwrap().from, 0);
+    }
+    reader.page(&[(1, 1), (3, 3)], false, (1, 1));
+    assert_eq!(reader.events(), [left(2), NodeEvent::Host(host(1, 1))]);
+
+    reader.receive(PageMessage::Refused(PageRefusal::Lagged));
+    reader.now += RETRY_DELAY;
+    assert_eq!((reader.request().unwrap().from, reader.events()), (0, Vec::new()));
+
+    reader.query(MemberQueryKind::Host);
+    reader.tracker.drive(ListAccess::Unsupported, reader.now);
+    assert_eq!(reader.answers(), [Err(MembersError::Unsupported)]);
+    assert_eq!(reader.events(), [NodeEvent::WatchFailed(MembersError::Unsupported)]);
+}
+
+#[test]
+fn a_query_is_answered_by_pages_that_were_requested_after_it() {
+    let mut reader = Reader::new(false);
+    assert_eq!(reader.request(), None);
+    reader.query(MemberQueryKind::Host);
+    assert_eq!(reader.request(), Some(PageRequest { from: 0, limit: 0, watch: false }));
+    reader.query(MemberQueryKind::Members);
+    reader.page(&[], true, (1, 1));
+    assert_eq!(reader.answers(), [Ok((host(1, 1), Vec::new()))]);
+
+    assert_eq!(reader.request(), Some(PageRequest { from: 0, limit: 1000, watch: false }));
+    for (node, has_more) in [(1, true), (2, true), (3, false)] {
+        // Each page renews the timeout. The host leaves before the last one.
+        reader.now += QUERY_TIMEOUT / 2;
+        reader.page(&[(node, node)], has_more, if has_more { (1, 1) } else { (2, 2) });
+        assert_eq!(reader.request().map(|request| request.from), has_more.then_some(node + 1));
+    }
+    assert_eq!(reader.answers(), [Ok((host(2, 2), vec![member(2), member(3)]))]);
+    assert_eq!((reader.events(), reader.tracker.list.members().count()), (Vec::new(), 0));
+}
+
+#[test]
+fn a_query_waits_for_the_service_until_its_timeout() {
+    let mut reader = Reader::of_three();
+    reader.query(MemberQueryKind::Host);
+    reader.tracker.drive(ListAccess::Connecting, reader.now);
+    assert_eq!(reader.answers(), [], "the copy may be stale");
+    assert_eq!(reader.tracker.deadlines(), [None, Some(reader.now + QUERY_TIMEOUT), None]);
+    reader.tracker.drive(ListAccess::Connecting, reader.now + QUERY_TIMEOUT);
+    assert_eq!(reader.answers(), [Err(MembersError::Unavailable)]);
+}

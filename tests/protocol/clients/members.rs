@@ -1,0 +1,177 @@
+//! The Rust client's members and host, while nodes and instances fail.
+
+use emnetchain::client::{BlockingNode, Chain, Host, MemberId, MembersError, NodeEvent};
+
+use super::*;
+use crate::support::PATIENCE;
+
+/// A node that watches, and what its events have told it.
+struct Watcher {
+    node: BlockingNode,
+    members: Vec<(MemberId, String)>,
+    hosts: Vec<Host>,
+    departures: usize,
+    failures: Vec<MembersError>,
+}
+
+impl Watcher {
+    fn join(url: &str, name: &str) -> Self {
+        let node = Chain::builder(url).name(name).watch_members(true).join_blocking().unwrap();
+        Self { node, members: Vec::new(), hosts: Vec::new(), departures: 0, failures: Vec::new() }
+    }
+
+    /// Joins, and waits until it is a member.
+    fn member(url: &str, name: &str) -> Self {
+        let mut watcher = Self::join(url, name);
+        watcher.until(|it| !it.hosts.is_empty());
+        watcher
+    }
+
+    /// Reads events until the condition holds. Each must fit the earlier ones.
+    fn until(&mut self, holds: impl Fn(&Self) -> bool) {
+        while !holds(self) {
+            let event = self.node.next_timeout(PATIENCE);
+            let event = event.unwrap_or_else(|| panic!("{:?} {:?}", self.members, self.hosts));
+            let place = |id| self.members.iter().position(|(known, _)| *known == id);
+            if let NodeEvent::Joined(member) = event {
+                assert_eq!(place(member.id), None, "{member:?} joins once");
+                self.members.push((member.id, member.name));
+            } else if let NodeEvent::Left(id) = event {
+                self.members.remove(place(id).expect("it had joined"));
+                self.departures += 1;
+            } else if let NodeEvent::Host(host) = event {
+                assert_eq!(place(host.id), Some(0), "the host is the first member");
+                self.hosts.push(host);
+            } else if let NodeEvent::WatchFailed(error) = event {
+                self.failures.push(error);
+            }
+        }
+    }
+
+    /// Waits for this list and its host, which the queries must confirm.
+    fn sees(&mut self, names: &[&str]) -> Host {
+        self.until(|it| {
+            it.members.iter().map(|(_, name)| name).eq(names)
+                && it.hosts.last().is_some_and(|host| host.id == it.members[0].0)
+        });
+        assert_eq!(names_of(&self.node), names);
+        assert_eq!(self.node.host().as_ref(), Ok(self.hosts.last().unwrap()));
+        self.node.host().unwrap()
+    }
+}
+
+fn names_of(node: &BlockingNode) -> Vec<String> {
+    node.members().unwrap().into_iter().map(|member| member.name).collect()
+}
+
+/// A member in a process of its own.
+fn process(url: &str, name: &str) -> Node {
+    let node = Node::command(url, &["--name", name]);
+    node.hears("knows this node");
+    node
+}
+
+fn signal(node: &Node, name: &str) {
+    let status = Command::new("kill").args([name, &node.child.id().to_string()]).status();
+    assert!(status.unwrap().success());
+}
+
+#[test]
+fn all_nodes_agree_on_the_host_after_a_kill_and_a_leave() {
+    let cluster = Cluster::start(&[]);
+    let url = |id| format!("emnet://{}/game", cluster.at(id).chain());
+    let mut a = process(&url(1), "a");
+    let mut b = Watcher::member(&url(2), "b");
+    let mut c = Watcher::member(&url(3), "c");
+    // This one does not watch, and its first call waits for the join.
+    let d = Chain::builder(&url(1)).name("d").data("blue").join_blocking().unwrap();
+    let own = d.members().unwrap().pop().unwrap();
+    assert_eq!((Some(own.id), &own.name[..], &own.data[..]), (d.id(), "d", "blue"));
+    let first = d.host().unwrap();
+    assert_eq!([b.sees(&["a", "b", "c", "d"]), c.sees(&["a", "b", "c", "d"])], [first; 2]);
+
+    a.kill();
+    let second = b.sees(&["b", "c", "d"]);
+    assert_eq!((Some(second.id), c.sees(&["b", "c", "d"])), (b.node.id(), second));
+    eventually("it reads the same", || (d.host() == Ok(second)).then_some(()));
+
+    b.node.leave().unwrap();
+    let third = c.sees(&["c", "d"]);
+    eventually("it reads the same", || (d.host() == Ok(third)).then_some(()));
+    assert_eq!(names_of(&d), ["c", "d"]);
+
+    // The epoch outlives the chain.
+    assert_eq!(std::mem::take(&mut c.hosts), [first, second, third]);
+    let sender = d.sender().clone();
+    [d, c.node].into_iter().for_each(|node| node.leave().unwrap());
+    let fourth = Watcher::member(&url(2), "e").sees(&["e"]);
+    assert!([first, second, third, fourth].is_sorted_by(|one, next| one.epoch < next.epoch));
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    assert_eq!(runtime.block_on(sender.host()), Err(MembersError::Ended));
+    cluster.assert_equal_registries();
+}
+
+#[test]
+fn a_subscription_and_the_host_outlast_their_instance() {
+    let mut cluster = Cluster::start(&[]);
+    let (leader, other) = (cluster.leader(), cluster.followers()[0]);
+    let [dying, staying] =
+        [leader, other].map(|id| format!("emnet://{}/game", cluster.at(id).chain()));
+    let mut a = Watcher::member(&dying, "a");
+    let mut b = Watcher::member(&staying, "b");
+    let mut c = process(&staying, "c");
+    let host = a.sees(&["a", "b", "c"]);
+    assert_eq!(b.sees(&["a", "b", "c"]), host);
+
+    cluster.kill(leader);
+    c.kill();
+    let _d = process(&staying, "d");
+    for watcher in [&mut a, &mut b] {
+        assert_eq!(watcher.sees(&["a", "b", "d"]), host);
+        assert_eq!((&watcher.hosts[..], watcher.departures), (&[host][..], 1));
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn a_frozen_host_is_replaced_and_returns_as_the_newest_member() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &[]);
+    let url = service.chain().to_string();
+    let a = process(&url, "a");
+    let mut b = Watcher::member(&url, "b");
+    assert!(b.node.linked(PATIENCE));
+    let first = b.sees(&["a", "b"]);
+    signal(&a, "-STOP");
+    let second = b.sees(&["b"]);
+    signal(&a, "-CONT");
+    assert_eq!(b.sees(&["b", "a"]), second);
+    assert!(second.epoch > first.epoch && b.members[1].0 == first.id);
+}
+
+#[test]
+fn a_list_that_is_switched_off_is_an_error_and_an_event() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &["--member-list", "off"]);
+    let url = service.chain().to_string();
+    let mut watcher = Watcher::join(&url, "a");
+    watcher.until(|it| it.failures == [MembersError::Disabled]);
+    let other = Chain::builder(&url).join_blocking().unwrap();
+    for node in [&watcher.node, &other] {
+        assert_eq!(node.members(), Err(MembersError::Disabled));
+        assert_eq!(node.host(), Err(MembersError::Disabled));
+        assert!(node.linked(PATIENCE), "the chain itself works");
+    }
+}
+
+#[test]
+fn the_legacy_protocol_has_no_members() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &[]);
+    let url = format!("emnet+seed://{}?dis={}", service.chain(), service.repair());
+    let mut legacy = Watcher::join(&url, "legacy");
+    legacy.until(|it| it.failures == [MembersError::Unsupported]);
+    assert_eq!(legacy.node.host(), Err(MembersError::Unsupported));
+    eventually("it has joined", || (service.metric("emnetchain_clients") == 1.0).then_some(()));
+    Watcher::member(&service.chain().to_string(), "a").sees(&["a"]);
+}
