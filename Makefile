@@ -11,7 +11,7 @@ SEED ?= $(shell date +%s)
 PIECE ?= 0/1
 MUTATED ?= src/cluster src/registry src/server src/storage src/wire
 # Of `protocol`, only the transcripts are quick enough to run for every mutant.
-MUTANT_SKIPS ?= clients compat nodes protocol_2 python_client
+MUTANT_SKIPS ?= clients compat nodes protocol_2 python_client python_wheel
 MUTANT_TESTS ?= --lib --test model --test protocol -- --include-ignored $(MUTANT_SKIPS:%=--skip=%::)
 
 .PHONY: verify fmt clippy test test-all stages compat soak matrix links doc deny advisories fix bench instructions mutants run help
@@ -67,6 +67,7 @@ advisories:
 fix:
 	$(CARGO) clippy --fix --allow-dirty --allow-staged --all-targets
 	$(CARGO) fmt
+	$(CARGO) fmt --manifest-path proto-docs/clients/native/Cargo.toml
 	$(CARGO) run --quiet -- config print -chain-addr '[::]:8081' -dis-addr '[::]:8080' > $(EXAMPLE).new
 	mv $(EXAMPLE).new $(EXAMPLE)
 

@@ -11,4 +11,5 @@ mod compat;
 mod nodes;
 mod protocol_2;
 mod python_client;
+mod python_wheel;
 mod transcripts;

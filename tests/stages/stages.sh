@@ -44,11 +44,19 @@ stage() {
 # On a terminal, `timeout` would keep Ctrl-C from the tests.
 bounded() { if [ -t 0 ]; then "$@"; else timeout --kill-after=30 30m "$@"; fi; }
 
-stage_fmt() { cargo fmt --check; }
+# The crate of the Python wheel, which is not a member of the root package.
+WHEEL_MANIFEST=proto-docs/clients/native/Cargo.toml
+
+stage_fmt() {
+    cargo fmt --check
+    cargo fmt --check --manifest-path "$WHEEL_MANIFEST"
+}
 
 stage_clippy() {
     cargo clippy --locked --quiet --all-targets --all-features -- -D warnings
     cargo clippy --locked --quiet --lib --no-default-features --features client -- -D warnings
+    cargo clippy --locked --quiet --all-targets --manifest-path "$WHEEL_MANIFEST" \
+        --target-dir "${CARGO_TARGET_DIR:-target}" -- -D warnings
 }
 
 stage_doc() {
@@ -67,12 +75,13 @@ stage_python() {
     local files file status=0
     ruff --version
     mypy --version
-    files=$(git ls-files --cached --others --exclude-standard '*.py' "${UNLINTED_PYTHON[@]/#/:!}")
+    files=$(git ls-files --cached --others --exclude-standard '*.py' '*.pyi' \
+        "${UNLINTED_PYTHON[@]/#/:!}")
     for file in $files; do
         echo "$file"
         ruff check --quiet --no-cache "$file" || status=1
-        [[ $file == tests/* ]] || MYPYPATH=proto-docs/clients mypy --strict --allow-untyped-calls \
-            --follow-imports=silent --cache-dir target/mypy "$file" || status=1
+        [[ $file == tests/* ]] || MYPYPATH=proto-docs/clients/native/python mypy --strict \
+            --allow-untyped-calls --follow-imports=silent --cache-dir target/mypy "$file" || status=1
     done
     return "$status"
 }

@@ -1,6 +1,10 @@
-//! Programs in Python that use the client of the pages.
+//! Python programs that use the one-file client or the wheel.
 
-use std::process::Command;
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+    sync::LazyLock,
+};
 
 /// The folder with the client and the programs of its page.
 pub const PAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/proto-docs/clients");
@@ -10,4 +14,41 @@ pub fn python() -> Command {
     let mut command = Command::new("python3");
     command.env("PYTHONPATH", PAGES).env("PYTHONDONTWRITEBYTECODE", "1");
     command
+}
+
+/// Returns the interpreter of an environment that has the wheel, which is built on first use. Run
+/// it with `-I`, so that the one-file client cannot take the wheel's place.
+pub fn wheel_python() -> &'static Path {
+    static PYTHON: LazyLock<PathBuf> = LazyLock::new(|| {
+        super::privileged::require(&["python3", "flock"]);
+        let mut build = Command::new(Path::new(PAGES).join("native/build"));
+        // Cargo's variables for this test would make build scripts that watch them run again.
+        for (name, _) in std::env::vars_os() {
+            let is_for_test = |name: &str| {
+                ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"].iter().any(|it| name.starts_with(it))
+            };
+            if name.to_str().is_some_and(is_for_test) {
+                build.env_remove(name);
+            }
+        }
+        // The script takes a file lock, so other test programs may run it too.
+        let output = build.output().expect("the script starts");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).trim_end().into()
+    });
+    &PYTHON
+}
+
+/// Runs a `unittest` program, and fails unless all of its tests have run and passed.
+#[track_caller]
+pub fn assert_unittest_passes(command: &mut Command) {
+    let output =
+        command.env("EMNETCHAIN_BINARY", env!("CARGO_BIN_EXE_EMNetChain")).output().unwrap();
+    let report = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{report}");
+    // Skips and expected failures turn the verdict into "OK (skipped=1)".
+    assert!(report.lines().any(|line| line == "OK"), "not all tests ran:\n{report}");
+    let count = report.lines().find_map(|line| line.strip_prefix("Ran ")?.split(' ').next());
+    assert!(count.is_some_and(|count| count != "0"), "no test ran:\n{report}");
+    assert!(!report.contains("ResourceWarning"), "something was left open:\n{report}");
 }

@@ -1,0 +1,32 @@
+//! Runs the `unittest` files of this directory, which test the wheel. They mostly wait, so each is
+//! a test of its own.
+//!
+//! To run some of them by hand, set `EMNETCHAIN_BINARY=target/debug/EMNetChain` and run
+//! `$(proto-docs/clients/native/build) -B tests/protocol/python_wheel/run.py test_node.Leaving`.
+
+use std::process::Command;
+
+use crate::support::python::{assert_unittest_passes, wheel_python};
+
+fn run(file: &str) {
+    let run = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/protocol/python_wheel/run.py");
+    assert_unittest_passes(Command::new(wheel_python()).args(["-IB", "-Wdefault", run, file]));
+}
+
+#[test]
+#[ignore = "needs python3, maturin"]
+fn programs_for_the_one_file_client_run_on_the_wheel() {
+    run("test_superset");
+}
+
+#[test]
+#[ignore = "needs python3, maturin"]
+fn nodes_work_with_asyncio() {
+    run("test_node");
+}
+
+#[test]
+#[ignore = "needs python3, maturin"]
+fn blocking_nodes_work_with_threads_and_signals() {
+    run("test_blocking");
+}
