@@ -25,7 +25,8 @@ class Blocking(WheelCase):
                 self.assertIsNone(a.poll())
                 with BlockingNode(url) as b:
                     b.linked(TIMEOUT)
-                    b.send_to(a.id, b"hello")
+                    self.assertEqual([it.id for it in b.members(TIMEOUT)], [a.id, b.id])
+                    b.send_to(b.host(TIMEOUT).id, b"hello")
                     b.flush(TIMEOUT)
                     self.assertIn(Received(b.id, b"hello", False), list(iter(a.poll, None)))
                     count = 0

@@ -7,8 +7,8 @@ import random
 import time
 
 import emnetchain
-from emnetchain import DeliveryError, Received
-from harness import HELLO, TIMEOUT, bounded, error, expect, until
+from emnetchain import DeliveryError, Member, Received
+from harness import HELLO, SERVES, TIMEOUT, bounded, error, expect, until
 from wheel_case import WheelCase, one_file
 
 
@@ -155,6 +155,33 @@ class Messages(WheelCase):
             await a.broadcast(data)
             self.assertEqual(await received(a, 1), [data])
         await bounded(echoing)
+
+
+class Members(WheelCase):
+    async def test_a_watcher_sees_the_members_and_the_change_of_host(self):
+        (a,) = await self.nodes(1, name="ada", data="{}")
+        b = await self.node(self.url, watch_members=True)
+        both = [Member(a.id, "ada", "{}"), Member(await bounded(b.joined()), "", "")]
+        self.assertEqual([(await expect(b, emnetchain.Joined)).member for _ in both], both)
+        host = await expect(b, emnetchain.Host)
+        self.assertEqual(host.id, a.id)
+        for node in (a, b):
+            self.assertEqual((await node.members(), await node.host()), (both, host))
+        await bounded(a.leave())
+        self.assertEqual(await expect(b, emnetchain.Left), emnetchain.Left(both[0].id))
+        successor = await expect(b, emnetchain.Host)
+        self.assertEqual(successor.id, b.id)
+        self.assertGreater(successor.epoch, host.epoch)
+        with self.assertRaisesRegex(ConnectionError, "has left"):
+            await a.members()
+
+    async def test_an_older_service_is_named_as_the_cause(self):
+        service = await self.instances(SERVES)
+        node = await self.node(f"127.0.0.1:{service.port}", watch_members=True)
+        self.assertEqual((await expect(node, emnetchain.WatchFailed)).reason, "unsupported")
+        with self.assertRaises(emnetchain.MembersError) as caught:
+            await bounded(node.host())
+        self.assertEqual(caught.exception.reason, "unsupported")
 
 
 class Leaving(WheelCase):

@@ -2,7 +2,7 @@
 
 use std::error::Error as _;
 
-use emnetchain::client::{DeliveryError, FlushError, JoinFailed, Part, Trouble};
+use emnetchain::client::{DeliveryError, FlushError, JoinFailed, MembersError, Part, Trouble};
 use pyo3::{
     exceptions::{PyConnectionError, PyOSError, PyValueError},
     import_exception,
@@ -13,6 +13,7 @@ mod class {
     use super::import_exception;
 
     import_exception!(emnetchain._errors, DeliveryError);
+    import_exception!(emnetchain._errors, MembersError);
     import_exception!(emnetchain._errors, NoNeighbour);
     import_exception!(emnetchain._errors, Undelivered);
     import_exception!(socket, gaierror);
@@ -48,6 +49,18 @@ pub(crate) fn join_failed(error: JoinFailed) -> PyErr {
                 Some(_) | None => std::io::Error::new(source.kind(), text).into(),
             }
         }
+    }
+}
+
+pub(crate) fn members(error: MembersError) -> PyErr {
+    class::MembersError::new_err((error.to_string(), members_reason(error)))
+}
+
+pub(crate) fn members_reason(error: MembersError) -> &'static str {
+    match error {
+        MembersError::Disabled => "disabled",
+        MembersError::Unsupported => "unsupported",
+        MembersError::Unavailable | MembersError::Ended | _ => "unavailable",
     }
 }
 

@@ -1,7 +1,7 @@
 //! Turns the client's events into the data classes of `emnetchain._events`.
 
 use emnetchain::client::{
-    Event, LinkInfo, MemberId, Neighbour, NodeEvent, Part, PeerInfo, Status, Trouble,
+    Event, Host, LinkInfo, Member, MemberId, Neighbour, NodeEvent, Part, PeerInfo, Status, Trouble,
 };
 use pyo3::{
     call::PyCallArgs,
@@ -10,6 +10,8 @@ use pyo3::{
     sync::PyOnceLock,
     types::{PyBytes, PyType},
 };
+
+use crate::errors::members_reason;
 
 type Object<'py> = PyResult<Bound<'py, PyAny>>;
 
@@ -52,6 +54,8 @@ convert!(NodeEvent, node_event);
 convert!(Status, status);
 convert!((Part, LinkInfo), link);
 convert!(PeerInfo, peer);
+convert!(Member, member);
+convert!(Host, host);
 
 fn chain_event<'py>(py: Python<'py>, event: &Event) -> Object<'py> {
     match event {
@@ -77,6 +81,12 @@ fn node_event<'py>(py: Python<'py>, event: &NodeEvent) -> Object<'py> {
         NodeEvent::Up { part, peer: info } => new!(py, Up(side(*part), peer(py, info)?)),
         NodeEvent::Link { part, info } => link(py, &(*part, *info)),
         NodeEvent::Down { part, why } => new!(py, Down(side(*part), why.to_string())),
+        NodeEvent::Joined(who) => new!(py, Joined(member(py, who)?)),
+        NodeEvent::Left(id) => new!(py, Left(id.to_string())),
+        NodeEvent::Host(who) => host(py, who),
+        NodeEvent::WatchFailed(error) => {
+            new!(py, WatchFailed(members_reason(*error), error.to_string()))
+        }
         NodeEvent::Status(now) => status(py, now),
         NodeEvent::Refused(trouble) => refused(py, trouble),
         // Clippy fails here when the client gains an event.
@@ -91,6 +101,14 @@ fn side(part: Part) -> &'static str {
 fn peer<'py>(py: Python<'py>, peer: &PeerInfo) -> Object<'py> {
     let address = (peer.socket.ip().to_canonical().to_string(), peer.socket.port());
     new!(py, Peer(address, &peer.id, &peer.name, &peer.data))
+}
+
+fn member<'py>(py: Python<'py>, member: &Member) -> Object<'py> {
+    new!(py, Member(member.id.to_string(), &member.name, &member.data))
+}
+
+fn host<'py>(py: Python<'py>, host: &Host) -> Object<'py> {
+    new!(py, Host(host.id.to_string(), host.epoch))
 }
 
 fn link<'py>(py: Python<'py>, (part, info): &(Part, LinkInfo)) -> Object<'py> {

@@ -10,8 +10,8 @@ use std::{
 };
 
 use emnetchain::client::{
-    DeliveryError, LinkInfo, Node, NodeEvent, NodeSender, Part, PeerInfo, SendError, Status,
-    Trouble,
+    DeliveryError, LinkInfo, MembersError, Node, NodeEvent, NodeSender, Part, PeerInfo, SendError,
+    Status, Trouble,
 };
 use emnetchain::limits::{LINK_MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX};
 use pyo3::{exceptions::PyValueError, prelude::*};
@@ -63,11 +63,13 @@ impl NodeHandle {
         options: &Options,
         require_encryption: bool,
         unreliable_rate: u64,
+        watch_members: bool,
     ) -> PyResult<Operation> {
         let builder = options
             .builder()
             .require_encryption(require_encryption)
-            .unreliable_rate(unreliable_rate);
+            .unreliable_rate(unreliable_rate)
+            .watch_members(watch_members);
         Ok(engine::start(async {
             let node = builder.join().await?;
             let shared = Arc::new(SharedNode {
@@ -90,7 +92,7 @@ impl NodeHandle {
         let has_ended = self.shared.sender.has_ended();
         let event = lock(&self.shared.reader).try_next();
         match event {
-            None if has_ended => Err(self.shared.send_error(SendError::Ended)),
+            None if has_ended => Err(self.shared.ended()),
             event => Ok(event.map(Converted)),
         }
     }
@@ -100,7 +102,7 @@ impl NodeHandle {
         Operation::new(async move {
             let _turn = shared.turn.lock().await;
             let event = poll_fn(|context| lock(&shared.reader).poll_next(context)).await;
-            event.map(Converted).ok_or_else(|| shared.send_error(SendError::Ended))
+            event.map(Converted).ok_or_else(|| shared.ended())
         })
     }
 
@@ -155,6 +157,21 @@ impl NodeHandle {
         Operation::new(async move {
             let id = shared.sender.joined().await.map_err(|error| shared.send_error(error))?;
             Ok(id.to_string())
+        })
+    }
+
+    fn members(&self) -> Operation {
+        let shared = Arc::clone(&self.shared);
+        Operation::new(async move {
+            let members = shared.sender.members().await.map_err(|it| shared.members_error(it))?;
+            Ok(Vec::from_iter(members.into_iter().map(Converted)))
+        })
+    }
+
+    fn host(&self) -> Operation {
+        let shared = Arc::clone(&self.shared);
+        Operation::new(async move {
+            shared.sender.host().await.map(Converted).map_err(|error| shared.members_error(error))
         })
     }
 
@@ -214,10 +231,18 @@ impl SharedNode {
         }
     }
 
+    fn ended(&self) -> PyErr {
+        let refusal = lock(&self.reader).find_refusal();
+        errors::ended(refusal.as_deref())
+    }
+
+    fn members_error(&self, error: MembersError) -> PyErr {
+        if error == MembersError::Ended { self.ended() } else { errors::members(error) }
+    }
+
     fn send_error(&self, error: SendError) -> PyErr {
         if error == SendError::Ended {
-            let refusal = lock(&self.reader).find_refusal();
-            errors::ended(refusal.as_deref())
+            self.ended()
         } else {
             PyValueError::new_err(error.to_string())
         }

@@ -19,13 +19,17 @@ Links are encrypted hop by hop: a node that forwards a message can read it and f
 """
 
 from ._chain import Chain, join
-from ._errors import DeliveryError, NoNeighbour, Undelivered
+from ._errors import DeliveryError, MembersError, NoNeighbour, Undelivered
 from ._events import (
     Broadcast,
     Down,
     Event,
     Gap,
+    Host,
+    Joined,
+    Left,
     Link,
+    Member,
     Message,
     Missed,
     NodeEvent,
@@ -34,6 +38,7 @@ from ._events import (
     Refused,
     Status,
     Up,
+    WatchFailed,
 )
 from ._native import MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX
 from ._node import BlockingNode, Node
@@ -44,7 +49,8 @@ TAIL = "tail"
 
 __all__ = [
     "HEAD", "MESSAGE_BYTES_MAX", "RELIABLE_BYTES_MAX", "TAIL", "UNRELIABLE_BYTES_MAX",
-    "BlockingNode", "Broadcast", "Chain", "DeliveryError", "Down", "Event", "Gap", "Link",
-    "Message", "Missed", "NoNeighbour", "Node", "NodeEvent", "Peer", "Received", "Refused",
-    "Status", "Undelivered", "Up", "join", "plain",
+    "BlockingNode", "Broadcast", "Chain", "DeliveryError", "Down", "Event", "Gap", "Host", "Joined",
+    "Left", "Link", "Member", "MembersError", "Message", "Missed", "NoNeighbour", "Node",
+    "NodeEvent", "Peer", "Received", "Refused", "Status", "Undelivered", "Up", "WatchFailed",
+    "join", "plain",
 ]  # fmt: skip

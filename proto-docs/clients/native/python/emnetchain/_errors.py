@@ -28,3 +28,16 @@ class DeliveryError(Undelivered):
     def __init__(self, text: str, count: int = 0, reason: str = "lost") -> None:
         super().__init__(text, count)
         self.reason = reason
+
+
+class MembersError(ConnectionError):
+    """The members or the host are not known. `reason` is one of:
+
+    - "disabled": the service's operator has switched the member list off.
+    - "unsupported": the service is too old.
+    - "unavailable": the service has not answered for 15 seconds.
+    """
+
+    def __init__(self, text: str, reason: str = "unavailable") -> None:
+        super().__init__(text)
+        self.reason = reason

@@ -96,6 +96,55 @@ class Link:
 
 
 @dataclass(frozen=True)
+class Member:
+    """A node that the service counts as present in the chain. Legacy clients are not members."""
+
+    id: str
+    #: Neither unique nor verified.
+    name: str
+    data: str
+
+
+@dataclass(frozen=True)
+class Joined:
+    """A node has become a member. It comes for each existing member first, including this node."""
+
+    member: Member
+
+
+@dataclass(frozen=True)
+class Left:
+    """A member, possibly this node, has left, crashed or lost the service.
+
+    Its last messages may still follow, and it may join again with the same id.
+    """
+
+    id: str
+
+
+@dataclass(frozen=True)
+class Host:
+    """The member that has been present the longest. All nodes get the same host for one epoch.
+
+    A host that was cut off learns of its successor last. So put the epoch into the host's messages,
+    and ignore those of a lower one than you have seen.
+    """
+
+    id: str
+    #: Rises with each change of host, by any amount.
+    epoch: int
+
+
+@dataclass(frozen=True)
+class WatchFailed:
+    """The members cannot be watched. The node keeps trying; if it succeeds, a `Host` follows."""
+
+    #: As in `MembersError`.
+    reason: str
+    text: str
+
+
+@dataclass(frozen=True)
 class Message:
     """A neighbour sent this to a `Chain`; reply with `send(event.part, ...)`."""
 
@@ -122,4 +171,4 @@ class Missed:
 Event = Union[Up, Down, Message, Broadcast, Status, Refused, Missed]
 
 #: What a `Node` or a `BlockingNode` yields. Later releases may add to it.
-NodeEvent = Union[Received, Gap, Up, Down, Link, Status, Refused]
+NodeEvent = Union[Received, Gap, Joined, Left, Host, WatchFailed, Up, Down, Link, Status, Refused]

@@ -9,7 +9,7 @@ from time import monotonic
 from typing import Union
 
 from ._errors import DeliveryError
-from ._events import Link, NodeEvent, Peer, Status
+from ._events import Host, Link, Member, NodeEvent, Peer, Status
 from ._exit import LOG, OPEN
 from ._native import NodeHandle, Operation, Options
 from ._waiting import TimeSlice, block_on, complete
@@ -31,6 +31,7 @@ class _NodeBase:
         secret_file: str | os.PathLike[str] | None = None,
         require_encryption: bool = False,
         unreliable_rate: int = 0,
+        watch_members: bool = False,
     ) -> None:
         """Describe a node. It joins the chain as its newest member when `with` is entered.
 
@@ -41,11 +42,12 @@ class _NodeBase:
         `secret_file` keeps the node's id across restarts, and is created if missing.
         `require_encryption` refuses links to older clients.
         `unreliable_rate`, in bits per second, exempts unreliable messages from congestion control.
+        `watch_members` adds the events `Joined`, `Left` and `Host`.
         """
         if not 0 <= unreliable_rate < 2**64:
             raise ValueError(f"unreliable_rate is in bits per second, not {unreliable_rate}")
         self._options = Options(url, name, data, token, secret_file, ca)
-        self._settings = bool(require_encryption), int(unreliable_rate)
+        self._settings = bool(require_encryption), int(unreliable_rate), bool(watch_members)
         self._handle: NodeHandle | None = None
         self._slice = TimeSlice()
 
@@ -185,6 +187,18 @@ class Node(_NodeBase):
         """
         await complete(self._joined().flush())
 
+    async def members(self) -> list[Member]:
+        """Return the members in the order in which they joined, or raise `MembersError`.
+
+        With `watch_members` the node's own copy answers, which may be ahead of unread events.
+        Otherwise each call asks the service.
+        """
+        return await complete(self._joined().members())
+
+    async def host(self) -> Host:
+        """Return the first of `members`, and its epoch."""
+        return await complete(self._joined().host())
+
     async def leave(self) -> None:
         """Flush and leave; unread events are discarded. Raise as `flush` does, after leaving."""
         with self._closing(detach=False, hurry=False) as closed:
@@ -258,6 +272,14 @@ class BlockingNode(_NodeBase):
     def flush(self, timeout: float | None = None) -> None:
         """See `Node.flush`."""
         block_on(self._joined().flush(), timeout)
+
+    def members(self, timeout: float | None = None) -> list[Member]:
+        """See `Node.members`."""
+        return block_on(self._joined().members(), timeout)
+
+    def host(self, timeout: float | None = None) -> Host:
+        """See `Node.host`."""
+        return block_on(self._joined().host(), timeout)
 
     def leave(self) -> None:
         """See `Node.leave`."""
