@@ -21,6 +21,7 @@ mod faults;
 mod fleet;
 mod hosted;
 mod joining;
+mod ledger;
 mod links;
 mod manual;
 mod readme;
