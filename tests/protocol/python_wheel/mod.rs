@@ -30,3 +30,9 @@ fn nodes_work_with_asyncio() {
 fn blocking_nodes_work_with_threads_and_signals() {
     run("test_blocking");
 }
+
+#[test]
+#[ignore = "needs python3, maturin"]
+fn the_example_ledger_is_safe_under_random_schedules() {
+    run("test_ledger");
+}
