@@ -75,10 +75,10 @@ pub(crate) const MEMBER_SHORT_PAGE_MAX: usize = 32;
 #[cfg(feature = "server")]
 pub(crate) const MEMBER_PUSH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The departures that are kept for the subscribers of one chain; their messages fit into a page. A
-/// subscriber that falls further behind reads the list again.
+/// The departures that are kept for the subscribers of one chain, in 4 KiB. A subscriber that falls
+/// further behind reads the list again.
 #[cfg(feature = "server")]
-pub(crate) const MEMBER_DEPARTURES_MAX: usize = 1024;
+pub(crate) const MEMBER_DEPARTURES_MAX: usize = 256;
 
 /// Pings that a client of protocol 2 may leave out: networks lose packets for some seconds, and
 /// phones sleep.

@@ -5,7 +5,7 @@
 //!
 //! Subscribers pull. Arrivals need no record, because they have the highest ranks and a cursor
 //! finds them. Departures are kept once for each watched chain. So the dispatcher writes to no
-//! subscriber, and a slow one holds no memory and delays no other.
+//! subscriber, and a slow one delays no other.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -23,7 +23,7 @@ use crate::{
         ids::{ChainName, SessionId},
         limits::{
             MEMBER_DEPARTURES_MAX, MEMBER_PAGE_BYTES_MAX, MEMBER_PUSH_INTERVAL,
-            MEMBER_SHORT_PAGE_MAX,
+            MEMBER_SHORT_PAGE_MAX, UNSENT_BYTES_MAX,
         },
     },
     net::ratelimit::{Rate, TokenBucket},
@@ -35,6 +35,10 @@ use crate::{
 /// The interval between an instance's long pages, and their burst. Entries wait while a page is
 /// read, so all readers together get only a small share of the time.
 const LONG_PAGE_RATE: (Duration, u32) = (Duration::from_millis(10), 50);
+
+/// A page is read and written in chunks that take no further message beyond this size. So a client
+/// that does not read holds little memory, and half of its send buffer stays free for link updates.
+const CHUNK_BYTES: usize = UNSENT_BYTES_MAX / 4;
 
 /// This instance's replica of the registry.
 pub(crate) trait RegistryReader: Debug + Send + Sync {
@@ -60,6 +64,19 @@ struct Departures {
     count: u64,
     /// Client and rank, the oldest first.
     kept: VecDeque<(Serial, Serial)>,
+}
+
+/// A page that is being sent.
+#[derive(Debug)]
+pub(super) struct PageProgress {
+    /// Its end, if it ended here.
+    end: PageEnd,
+    limit: usize,
+    listed: usize,
+    bytes: usize,
+    /// For a pushed page, the end of the one before it.
+    previous_end: Option<PageEnd>,
+    pub(super) is_complete: bool,
 }
 
 /// A session's subscription to its chain.
@@ -99,26 +116,51 @@ impl MemberLists {
         }
     }
 
-    /// Answers a request, and starts, continues or ends the session's subscription.
-    pub(super) fn answer(
+    /// Begins the answer to a request, and starts, continues or ends the session's subscription.
+    pub(super) fn begin_page(
         self: &Arc<Self>,
         session: SessionId,
         request: PageRequest,
         subscription: &mut Option<Box<Subscription>>,
-    ) -> Result<Vec<u8>, PageRefusal> {
+    ) -> Result<PageProgress, PageRefusal> {
         let previous = subscription.take().filter(|_| request.watch && request.from > 0);
-        let mut page = Vec::new();
         if request.watch {
-            let mut current = previous.map_or_else(|| self.subscribe(session), Ok)?;
-            (current.end.next, current.limit) = (request.from, request.limit);
-            current.read(session, &mut page)?;
-            page.extend(PageMessage::End(current.end).encode());
-            *subscription = Some(current);
-        } else {
-            let (_, end) = self.read(session, request.from, request.limit, &mut page)?;
-            page.extend(PageMessage::End(end).encode());
+            let current =
+                subscription.insert(previous.map_or_else(|| self.subscribe(session), Ok)?);
+            current.limit = request.limit;
         }
-        Ok(page)
+        Ok(PageProgress::new(request.from, request.limit, None))
+    }
+
+    /// Returns the next messages of a page. Departures come before the members behind the cursor:
+    /// in this order none is missed, because the feed is never ahead of the registry.
+    pub(super) fn next_chunk(
+        &self,
+        session: SessionId,
+        page: &mut PageProgress,
+        mut subscription: Option<&mut Subscription>,
+    ) -> Result<Vec<u8>, PageRefusal> {
+        let mut chunk = Vec::new();
+        if let Some(subscription) = &mut subscription {
+            subscription.read_departures(page.end.next, &mut chunk)?;
+        }
+        let subscriber = subscription.as_ref().map(|it| it.client);
+        self.with_registry(|registry| {
+            let (client, chain) = self.admit(registry, session)?;
+            if subscriber.is_some_and(|subscriber| subscriber != client) {
+                return Err(PageRefusal::NotJoined);
+            }
+            self.read_members(registry, &chain, page, &mut chunk);
+            Ok(())
+        })?;
+        page.bytes += chunk.len();
+        if page.is_complete {
+            subscription.into_iter().for_each(|subscription| subscription.end = page.end);
+            if page.bytes > 0 || page.previous_end != Some(page.end) {
+                chunk.extend(PageMessage::End(page.end).encode());
+            }
+        }
+        Ok(chunk)
     }
 
     fn subscribe(self: &Arc<Self>, session: SessionId) -> Result<Box<Subscription>, PageRefusal> {
@@ -155,34 +197,36 @@ impl MemberLists {
         Ok((account.client, account.chain.clone()))
     }
 
-    /// Appends the MEMBER messages of a page. Returns the session's client, and the page's end.
-    fn read(
+    /// Appends members until the chunk is full or the page is complete.
+    fn read_members(
         &self,
-        session: SessionId,
-        from: u64,
-        limit: usize,
-        page: &mut Vec<u8>,
-    ) -> Result<(Serial, PageEnd), PageRefusal> {
-        self.with_registry(|registry| {
-            let (client, chain) = self.admit(registry, session)?;
-            let host = registry.chain_members(&chain, Serial(0)).next();
-            let host = host.map(|(rank, account)| (account.client.0, rank.0));
-            let mut end = PageEnd { next: from, has_more: false, host };
-            for (count, (rank, account)) in registry.chain_members(&chain, Serial(from)).enumerate()
-            {
-                end.has_more = count == limit
-                    || page.len() >= MEMBER_PAGE_BYTES_MAX
-                    || (count == MEMBER_SHORT_PAGE_MAX && !self.admit_long_page());
-                if end.has_more {
-                    break;
-                }
-                let (name, data) = (&account.profile.name, &account.profile.data);
-                let (node, rank) = (account.client.0, rank.0);
-                page.extend(PageMessage::Member { node, rank, name, data }.encode());
-                end.next = rank + 1;
+        registry: &Registry,
+        chain: &ChainName,
+        page: &mut PageProgress,
+        chunk: &mut Vec<u8>,
+    ) {
+        let host = registry.chain_members(chain, Serial(0)).next();
+        page.end.host = host.map(|(rank, account)| (account.client.0, rank.0));
+        let mut members = registry.chain_members(chain, Serial(page.end.next));
+        page.end.has_more = loop {
+            if page.bytes + chunk.len() >= MEMBER_PAGE_BYTES_MAX {
+                break true;
             }
-            Ok((client, end))
-        })
+            if chunk.len() >= CHUNK_BYTES {
+                return;
+            }
+            let Some((rank, account)) = members.next() else { break false };
+            if page.listed == page.limit
+                || (page.listed == MEMBER_SHORT_PAGE_MAX && !self.admit_long_page())
+            {
+                break true;
+            }
+            let (name, data) = (&account.profile.name, &account.profile.data);
+            let (node, rank) = (account.client.0, rank.0);
+            chunk.extend(PageMessage::Member { node, rank, name, data }.encode());
+            (page.end.next, page.listed) = (rank + 1, page.listed + 1);
+        };
+        page.is_complete = true;
     }
 
     fn with_registry<T>(
@@ -229,7 +273,7 @@ impl Departures {
 }
 
 impl Subscription {
-    /// Waits until [`Self::push`] is due. While there are more pages, the client asks for each, so
+    /// Waits until [`Self::begin_push`] is due. While there are more pages, the client asks for each, so
     /// that a long list does not queue up in front of its other messages. Cancel safe.
     pub(super) async fn changed(&mut self) {
         if self.end.has_more {
@@ -244,31 +288,32 @@ impl Subscription {
         }
     }
 
-    /// Returns a page with the changes since the last one; it is empty if there are none.
-    pub(super) fn push(&mut self, session: SessionId) -> Result<Vec<u8>, PageRefusal> {
-        let (before, mut page) = (self.end, Vec::new());
+    /// Begins a page with the changes since the last one. It has no bytes if there are none.
+    pub(super) fn begin_push(&mut self) -> PageProgress {
         self.next_push_at = clock::now() + MEMBER_PUSH_INTERVAL;
-        self.read(session, &mut page)?;
-        if !page.is_empty() || self.end != before {
-            page.extend(PageMessage::End(self.end).encode());
-        }
-        Ok(page)
+        PageProgress::new(self.end.next, self.limit, Some(self.end))
     }
 
-    /// Appends the departures of listed members, and then the members behind the cursor. In this
-    /// order none is missed, because the feed is never ahead of the registry.
-    fn read(&mut self, session: SessionId, page: &mut Vec<u8>) -> Result<(), PageRefusal> {
-        {
-            let departures = self.feed.borrow_and_update();
-            let new = departures.since(self.position).ok_or(PageRefusal::Lagged)?;
-            for (client, rank) in new.filter(|(_, rank)| rank.0 < self.end.next) {
-                page.extend(PageMessage::Left { node: client.0, rank: rank.0 }.encode());
+    /// Appends the new departures of members below `cursor`, until the chunk is full.
+    fn read_departures(&mut self, cursor: u64, chunk: &mut Vec<u8>) -> Result<(), PageRefusal> {
+        let departures = self.feed.borrow_and_update();
+        for (client, rank) in departures.since(self.position).ok_or(PageRefusal::Lagged)? {
+            if chunk.len() >= CHUNK_BYTES {
+                break;
             }
-            self.position = departures.count;
+            if rank.0 < cursor {
+                chunk.extend(PageMessage::Left { node: client.0, rank: rank.0 }.encode());
+            }
+            self.position += 1;
         }
-        let (client, end) = self.lists.read(session, self.end.next, self.limit, page)?;
-        self.end = end;
-        if client == self.client { Ok(()) } else { Err(PageRefusal::NotJoined) }
+        Ok(())
+    }
+}
+
+impl PageProgress {
+    fn new(from: u64, limit: usize, previous_end: Option<PageEnd>) -> Self {
+        let end = PageEnd { next: from, has_more: true, host: None };
+        Self { end, limit, listed: 0, bytes: 0, previous_end, is_complete: false }
     }
 }
 

@@ -134,7 +134,7 @@ fn a_subscriber_that_falls_behind_is_told_and_starts_over() {
     let service = Service::start(dir.path(), &[]);
     let mut reader = Reader::join(&service, 0, "blue", "");
     let stalled = reader.ask(json!({"watch": true, "limit": 0}));
-    // Each CONNECT with other data ends a membership: 19 for each of 55 clients.
+    // Each CONNECT with other data ends a membership: 19 for each of 15 clients.
     let restart = |number| {
         let mut other = Reader::join(&service, number, "blue", "");
         for seq in 2..=20 {
@@ -145,12 +145,30 @@ fn a_subscriber_that_falls_behind_is_told_and_starts_over() {
         (2..=20).for_each(|_| drop(other.next_of(&["WELCOME"])));
         other
     };
-    let _others: Vec<_> = (1..=55).map(restart).collect();
+    let _others: Vec<_> = (1..=15).map(restart).collect();
     let page =
         reader.ask(json!({"watch": true, "from": stalled.end["next"].as_u64().unwrap() + 1}));
     assert_eq!(page.end, json!({"msg": "MEMBERS", "why": "lagged"}));
-    assert_eq!(reader.ask(json!({"watch": true})).entries.len(), 56);
+    assert_eq!(reader.ask(json!({"watch": true})).entries.len(), 16);
     assert_eq!(service.metric(r#"emnetchain_member_pages_total{outcome="lagged"}"#), 1.0);
+}
+
+#[test]
+fn many_departures_at_once_all_reach_a_subscriber() {
+    let dir = tempfile::tempdir().unwrap();
+    let service = Service::start(dir.path(), &[]);
+    let others: Vec<_> = (1..=120).map(|it| Reader::join(&service, it, "blue", "")).collect();
+    let mut reader = Reader::join(&service, 0, "blue", "");
+    // While a page is outstanding nothing is pushed, so the departures pile up.
+    let listed = reader.ask(json!({"watch": true, "limit": 120}));
+    assert_eq!((listed.entries.len(), &listed.end["more"]), (120, &json!(true)));
+    others.into_iter().for_each(Reader::leave);
+    let mut entries = reader.ask(json!({"watch": true, "from": listed.end["next"]})).entries;
+    while entries.len() < 121 {
+        entries.extend(reader.page().entries);
+    }
+    let left = entries.iter().filter(|entry| entry["msg"] == "LEFT");
+    assert_eq!(Vec::from_iter(left.map(|entry| &entry["node"])), listed.nodes());
 }
 
 #[test]
