@@ -167,7 +167,8 @@ fn to_line(message: &impl Serialize) -> String {
     serde_json::to_string(message).expect("strings and numbers encode") + "\n"
 }
 
-#[cfg(all(test, feature = "server"))]
+#[cfg(test)]
+#[cfg(feature = "server")]
 mod tests {
     use super::*;
 

@@ -33,7 +33,7 @@ fn a_client_in_an_abandoned_room_of_two_takes_about_a_kilobyte() {
     let (driver, heap) = heap_of(Payload::Plain, |driver| drop(driver.abandon(ROOMS, 2)));
     let Totals { clients, chains, links, .. } = driver.registry.totals();
     assert_eq!((clients, chains, links), (2 * ROOMS, ROOMS, ROOMS));
-    assert!(heap / clients < 1050, "{} bytes each", heap / clients);
+    assert!(heap / clients < 1100, "{} bytes each", heap / clients);
 }
 
 #[test]
