@@ -273,8 +273,8 @@ impl Departures {
 }
 
 impl Subscription {
-    /// Waits until [`Self::begin_push`] is due. While there are more pages, the client asks for each, so
-    /// that a long list does not queue up in front of its other messages. Cancel safe.
+    /// Waits until [`Self::begin_push`] is due. While there are more pages, the client asks for
+    /// each, so that a long list does not queue up in front of its other messages. Cancel safe.
     pub(super) async fn changed(&mut self) {
         if self.end.has_more {
             return pending().await;
