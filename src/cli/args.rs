@@ -107,17 +107,9 @@ pub(super) struct FormatArgs {
     pub(super) json: bool,
 }
 
+/// What a client needs for a private chain, or a service with a private CA.
 #[derive(Debug, Args)]
-pub(super) struct NodeArgs {
-    /// URL of the service, such as emnet://chain.example
-    pub(super) url: OsString,
-    /// Name shown to other nodes [default: node-PID]
-    #[arg(long)]
-    pub(super) name: Option<OsString>,
-    /// Keep the node's identity in this file across restarts
-    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
-    #[arg(value_parser = parse::path(), long_help = help::SECRET_FILE)]
-    pub(super) secret_file: Option<PathBuf>,
+pub(super) struct AccessArgs {
     /// File with the chain's access token
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     #[arg(value_parser = parse::path(), long_help = help::NODE_TOKEN_FILE)]
@@ -126,9 +118,31 @@ pub(super) struct NodeArgs {
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     #[arg(value_parser = parse::path())]
     pub(super) ca: Option<PathBuf>,
+}
+
+/// The arguments of every command that joins a chain.
+#[derive(Debug, Args)]
+pub(super) struct JoinArgs {
+    /// URL of the service, such as emnet://chain.example
+    pub(super) url: OsString,
+    /// Name shown to other nodes [default: node-PID]
+    #[arg(long)]
+    pub(super) name: Option<OsString>,
+    #[command(flatten)]
+    pub(super) access: AccessArgs,
     /// Refuse links that would not be encrypted
     #[arg(long)]
     pub(super) require_encryption: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct NodeArgs {
+    #[command(flatten)]
+    pub(super) join: JoinArgs,
+    /// Keep the node's identity in this file across restarts
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    #[arg(value_parser = parse::path(), long_help = help::SECRET_FILE)]
+    pub(super) secret_file: Option<PathBuf>,
     /// Broadcast each line of stdin; leave the chain at EOF
     #[arg(long, long_help = help::STDIN)]
     pub(super) stdin: bool,
@@ -147,14 +161,8 @@ pub(super) struct DoctorArgs {
     /// Join the URL's chain instead of a temporary one; its members notice
     #[arg(long)]
     pub(super) join: bool,
-    /// File with the chain's access token, for --join
-    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
-    #[arg(value_parser = parse::path(), long_help = help::NODE_TOKEN_FILE)]
-    pub(super) token_file: Option<PathBuf>,
-    /// CA certificate to trust (PEM) [default: the system's CAs]
-    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
-    #[arg(value_parser = parse::path())]
-    pub(super) ca: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) access: AccessArgs,
     #[command(flatten)]
     pub(super) format: FormatArgs,
 }

@@ -4,24 +4,20 @@ use std::fmt::Write as _;
 
 use serde_json::json;
 
-use super::{args::DoctorArgs, failure::Failure, join_policy::read_token_file, node};
+use super::{args::DoctorArgs, failure::Failure, joining};
 use crate::{
     base::sanitise::{escaped, plain},
-    client::{
-        NodeOptions,
-        doctor::{CheckStatus, Diagnosis, diagnose},
-    },
-    platform::console::{Exit, complain, try_say},
+    client::doctor::{CheckStatus, Diagnosis, diagnose},
+    platform::console::{Exit, try_say},
 };
 
 /// Prints the findings. The exit code is 69 if one of them is a failure.
 pub(super) fn run(args: &DoctorArgs) -> Result<Exit, Failure> {
     let url = args.url.to_string_lossy();
-    let token = args.token_file.as_deref().map(read_token_file).transpose()?.unwrap_or_default();
-    if args.join && !token.is_empty() && node::is_plaintext_remote(&url) {
-        complain(&format!("the token is sent to {url} in plaintext; use emnets:// to protect it"));
+    let options = joining::options(&args.access)?;
+    if args.join {
+        joining::warn_of_plaintext_token(&url, &options);
     }
-    let options = NodeOptions { token, ca: args.ca.clone(), ..NodeOptions::default() };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::internal(format!("cannot start: {error}")))?;
     let findings = runtime.block_on(Box::pin(diagnose(&url, &options, args.join)));

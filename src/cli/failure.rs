@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use crate::{
+    client::JoinFailed,
     config::{ConfigErrors, ValueError},
     platform::console::{Exit, OutputError, complain},
     storage::StorageError,
@@ -63,6 +64,19 @@ impl From<ConfigErrors> for Failure {
 impl From<ValueError> for Failure {
     fn from(error: ValueError) -> Self {
         Self::usage(error)
+    }
+}
+
+impl From<JoinFailed> for Failure {
+    fn from(error: JoinFailed) -> Self {
+        let source = std::error::Error::source(&error).map(|source| format!(": {source}"));
+        let exit = match error {
+            JoinFailed::TooMuch(_) | JoinFailed::Trust(_) | JoinFailed::Url(_) => Exit::Usage,
+            JoinFailed::Secret { .. } => Exit::Disk,
+            JoinFailed::Name { .. } => Exit::Unavailable,
+            JoinFailed::System(_) => Exit::Lacking,
+        };
+        Self { message: format!("{error}{}", source.unwrap_or_default()), exit }
     }
 }
 

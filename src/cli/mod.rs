@@ -16,6 +16,7 @@ mod flags;
 mod help;
 mod inspect;
 mod join_policy;
+mod joining;
 mod manual;
 mod migrate;
 mod node;
@@ -115,7 +116,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<Task, Failure> {
             }
             return Ok(Task::Serve { config: Box::new(sources.read()?), sources });
         }
-        CliCommand::Node(args) => return Ok(Task::Nothing(node::run(&args))),
+        CliCommand::Node(args) => return node::run(&args).map(Task::Nothing),
         CliCommand::Doctor(args) => return doctor::run(&args).map(Task::Nothing),
         CliCommand::Backup { file } if sources.is_flag(key("data_dir")) => {
             return Ok(Task::Backup { data_dir: sources.read_key("data_dir")?, file });

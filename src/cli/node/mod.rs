@@ -8,7 +8,6 @@ mod probe;
 use std::{
     cell::Cell,
     io::{self, IsTerminal as _},
-    net::IpAddr,
     pin::pin,
     time::Duration,
 };
@@ -20,55 +19,26 @@ use self::{
     printer::{EarlyExit, Printer, write},
     probe::{PROBE_INTERVAL, ProbeProgress, RoundTripMeter, RoundTripProbe},
 };
-use super::{args::NodeArgs, failure::Failure, join_policy::read_token_file};
+use super::{
+    args::NodeArgs,
+    failure::Failure,
+    joining::{self, STOP_LINGER},
+};
 use crate::{
     base::limits::LINK_DELIVERY_TIMEOUT,
-    client::{
-        Chain, CloseMode, DeliveryError, JoinFailed, Node, NodeOptions, NodeSender, Part, Scheme,
-        ServiceUrl, Status,
-    },
+    client::{CloseMode, DeliveryError, Node, NodeSender, Part, Status},
     platform::{
         console::{Exit, complain},
         signals,
     },
 };
 
-/// The time to flush after a signal.
-const STOP_LINGER: Duration = Duration::from_secs(2);
-
-/// The time after a signal at which a node exits even if its output is blocked.
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// Runs a node until a signal stops it, or its standard input ends.
-pub(super) fn run(args: &NodeArgs) -> Exit {
-    // The node gets a thread of its own, so that its links survive while standard output blocks.
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    let runtime = match runtime {
-        Ok(runtime) => runtime,
-        Err(error) => return Failure::internal(format!("the node cannot start: {error}")).report(),
-    };
-    let exit = runtime.block_on(async {
-        let options = match options(args) {
-            Ok(options) => options,
-            Err(failure) => return failure.report(),
-        };
-        let url = args.url.to_string_lossy();
-        if !options.token.is_empty() && is_plaintext_remote(&url) {
-            complain(&format!(
-                "the token is sent to {url} in plaintext; use emnets:// to protect it"
-            ));
-        }
-        let builder = Chain::builder(&url).options(options.clone());
-        let mut chain = match builder.require_encryption(args.require_encryption).join().await {
-            Ok(chain) => chain,
-            Err(error) => return report_join_error(&error),
-        };
-        tokio::spawn(exit_if_stuck());
-        let on_stop =
-            if options.secret_file.is_some() { CloseMode::Detach } else { CloseMode::Leave };
+pub(super) fn run(args: &NodeArgs) -> Result<Exit, Failure> {
+    joining::run_node(&args.join, args.secret_file.clone(), async |chain, name| {
+        let on_stop = if args.secret_file.is_some() { CloseMode::Detach } else { CloseMode::Leave };
         let printer = Printer {
-            name: options.name,
+            name,
             is_json: args.json,
             has_status_line: io::stdout().is_terminal() && !args.stdin,
         };
@@ -76,7 +46,7 @@ pub(super) fn run(args: &NodeArgs) -> Exit {
         // Process ids are not unique across containers.
         let origin = getrandom::u32().unwrap_or_else(|_| std::process::id());
         let meter = args.pass.then(|| RoundTripMeter::new(origin));
-        let exit = match event_loop(&mut chain, &printer, lines, meter, on_stop).await {
+        let exit = match event_loop(chain, &printer, lines, meter, on_stop).await {
             Ok(exit) => exit,
             Err(EarlyExit::BrokenPipe) => Exit::Clean,
             Err(EarlyExit::WriteFailed) => Exit::Disk,
@@ -84,52 +54,8 @@ pub(super) fn run(args: &NodeArgs) -> Exit {
         };
         // After a failed write the node is still running.
         chain.close(on_stop, STOP_LINGER);
-        while chain.next().await.is_some() {}
-        exit
-    });
-    // The thread that reads standard input may block forever.
-    runtime.shutdown_background();
-    exit
-}
-
-/// Ends the process at a second stop signal, or some time after the first. The main thread cannot
-/// while it is blocked in a write.
-async fn exit_if_stuck() {
-    signals::stopped().await;
-    let _ = tokio::time::timeout(STOP_TIMEOUT, signals::stopped()).await;
-    std::process::exit(Exit::Unavailable as i32);
-}
-
-/// Returns whether traffic to the service crosses a network without TLS.
-pub(super) fn is_plaintext_remote(url: &str) -> bool {
-    url.parse::<ServiceUrl>().is_ok_and(|url| {
-        let host = &url.chain.host;
-        let is_local = host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());
-        url.scheme != Scheme::Secure && !is_local
+        Ok(exit)
     })
-}
-
-fn options(args: &NodeArgs) -> Result<NodeOptions, Failure> {
-    let token = args.token_file.as_deref().map(read_token_file).transpose()?;
-    let name = args.name.as_ref().map(|name| name.to_string_lossy().into_owned());
-    Ok(NodeOptions {
-        name: name.unwrap_or_else(|| format!("node-{}", std::process::id())),
-        data: String::new(),
-        token: token.unwrap_or_default(),
-        ca: args.ca.clone(),
-        secret_file: args.secret_file.clone(),
-    })
-}
-
-fn report_join_error(error: &JoinFailed) -> Exit {
-    let source = std::error::Error::source(error).map(|source| format!(": {source}"));
-    complain(&format!("{error}{}", source.unwrap_or_default()));
-    match error {
-        JoinFailed::TooMuch(_) | JoinFailed::Trust(_) | JoinFailed::Url(_) => Exit::Usage,
-        JoinFailed::Secret { .. } => Exit::Disk,
-        JoinFailed::Name { .. } => Exit::Unavailable,
-        JoinFailed::System(_) => Exit::Lacking,
-    }
 }
 
 /// Prints events and sends lines, concurrently, until the node has ended.
@@ -220,19 +146,4 @@ async fn handle_probe(
         Some(ProbeProgress::Halfway) | None => probe.forward(chain, ingress).await,
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_token_is_safe_with_tls_and_on_this_machine() {
-        for url in ["emnet://chain.example", "chain.example/blue", "emnet://192.0.2.7:1"] {
-            assert!(is_plaintext_remote(url), "{url}");
-        }
-        for url in ["emnets://chain.example", "127.0.0.1", "emnet://localhost", "emnet://[::1]:9"] {
-            assert!(!is_plaintext_remote(url), "{url}");
-        }
-    }
 }

@@ -1,0 +1,97 @@
+//! Joins a chain for the commands that are nodes, and leaves it when they are done.
+
+use std::{net::IpAddr, path::PathBuf, time::Duration};
+
+use super::{
+    args::{AccessArgs, JoinArgs},
+    failure::Failure,
+    join_policy::read_token_file,
+};
+use crate::{
+    client::{Chain, CloseMode, Node, NodeOptions, Scheme, ServiceUrl},
+    platform::{
+        console::{Exit, complain},
+        signals,
+    },
+};
+
+/// The time to flush after a signal.
+pub(super) const STOP_LINGER: Duration = Duration::from_secs(2);
+
+/// The time after a signal at which a node exits even if its output is blocked.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Joins, runs a command with the node and its name, and leaves unless the command has closed the
+/// node. The node has a thread of its own, so the command may block on its output or on the disk.
+pub(super) fn run_node(
+    args: &JoinArgs,
+    secret_file: Option<PathBuf>,
+    command: impl AsyncFnOnce(&mut Node, String) -> Result<Exit, Failure>,
+) -> Result<Exit, Failure> {
+    let url = args.url.to_string_lossy();
+    let name = args.name.as_ref().map(|name| name.to_string_lossy().into_owned());
+    let name = name.unwrap_or_else(|| format!("node-{}", std::process::id()));
+    let options = NodeOptions { name: name.clone(), secret_file, ..options(&args.access)? };
+    warn_of_plaintext_token(&url, &options);
+    let builder = Chain::builder(&url).options(options).require_encryption(args.require_encryption);
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::internal(format!("the node cannot start: {error}")))?;
+    let outcome = runtime.block_on(async {
+        let mut node = builder.join().await?;
+        tokio::spawn(exit_if_stuck());
+        let outcome = command(&mut node, name).await;
+        node.close(CloseMode::Leave, STOP_LINGER);
+        while node.next().await.is_some() {}
+        outcome
+    });
+    // A thread that reads standard input or looks up a name may block forever.
+    runtime.shutdown_background();
+    outcome
+}
+
+/// Returns options with the token and the certificate authority.
+pub(super) fn options(args: &AccessArgs) -> Result<NodeOptions, Failure> {
+    let token = args.token_file.as_deref().map(read_token_file).transpose()?.unwrap_or_default();
+    Ok(NodeOptions { token, ca: args.ca.clone(), ..NodeOptions::default() })
+}
+
+pub(super) fn warn_of_plaintext_token(url: &str, options: &NodeOptions) {
+    if !options.token.is_empty() && is_plaintext_remote(url) {
+        complain(&format!("the token is sent to {url} in plaintext; use emnets:// to protect it"));
+    }
+}
+
+/// Returns whether traffic to the service crosses a network without TLS.
+fn is_plaintext_remote(url: &str) -> bool {
+    url.parse::<ServiceUrl>().is_ok_and(|url| {
+        let host = &url.chain.host;
+        let is_local = host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());
+        url.scheme != Scheme::Secure && !is_local
+    })
+}
+
+/// Ends the process at a second stop signal, or some time after the first. The main thread cannot
+/// while it is blocked in a write.
+async fn exit_if_stuck() {
+    signals::stopped().await;
+    let _ = tokio::time::timeout(STOP_TIMEOUT, signals::stopped()).await;
+    std::process::exit(Exit::Unavailable as i32);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_safe_with_tls_and_on_this_machine() {
+        for url in ["emnet://chain.example", "chain.example/blue", "emnet://192.0.2.7:1"] {
+            assert!(is_plaintext_remote(url), "{url}");
+        }
+        for url in ["emnets://chain.example", "127.0.0.1", "emnet://localhost", "emnet://[::1]:9"] {
+            assert!(!is_plaintext_remote(url), "{url}");
+        }
+    }
+}
