@@ -237,8 +237,13 @@ impl Controller for SharedController {
         state.earlier_in_flight = state.earlier_in_flight.min(in_flight);
         if last.is_none_or(|packet| packet >= state.first_packet) {
             let in_flight = in_flight - state.earlier_in_flight;
-            let app_limited = state.is_between_probes(now) || app_limited;
-            state.inner.on_end_acks(now, in_flight, app_limited, last);
+            let is_marked = state.is_between_probes(now) || app_limited;
+            state.inner.on_end_acks(now, in_flight, is_marked, last);
+            // In one call, noq-proto 1.6 ends an application-limited phase or begins one, but not
+            // both. BBR would take every other message of a quiet link for the path's capacity.
+            if app_limited && state.algorithm == Congestion::Bbr {
+                state.inner.on_end_acks(now, in_flight, true, last);
+            }
         }
     }
 

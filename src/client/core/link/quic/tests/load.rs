@@ -183,3 +183,25 @@ fn bbr_fills_a_long_path_soon() {
     let megabits = goodput(shape, 3000, 1500);
     assert!(megabits > 5.0, "{megabits}");
 }
+
+#[test]
+fn a_quiet_spell_does_not_slow_the_next_transfer() {
+    let shape = LineShape { megabits: 10, delay: ms(10), ..CLEAN };
+    let mut pair = TransportPair::established(shape, BBR);
+    let mut traffic = Traffic::default();
+    for when in ["before the first transfer", "between two"] {
+        for _ in 0..100 {
+            pair.ends[CLIENT].send_unreliable(b"small", pair.now);
+            pair.run(100);
+            assert!(pair.ends[SERVER].poll_unreliable().is_some());
+        }
+        let before = traffic.transferred;
+        traffic.has_transfer = true;
+        traffic.run(&mut pair, 500);
+        // The line carries 490 full packets in that time.
+        assert!(traffic.transferred > before + 250, "{when}: {before}, {}", traffic.transferred);
+        while traffic.transferred < traffic.sent {
+            traffic.finish(&mut pair);
+        }
+    }
+}
