@@ -217,6 +217,10 @@ pub const RELIABLE_BYTES_MAX: usize = 16 << 20;
 /// and addressee, it fits where a message between two neighbours does.
 pub const UNRELIABLE_BYTES_MAX: usize = 1180;
 
+/// The receivers that `EMNetChain send` keeps track of.
+#[cfg(feature = "server")]
+pub(crate) const TRANSFER_RECEIVERS_MAX: usize = 1000;
+
 /// The messages that a node keeps for a neighbour that it does not have yet.
 pub(crate) const LINK_QUEUED_MAX: usize = 128;
 

@@ -29,6 +29,12 @@ pub(super) enum CliCommand {
     /// Join a chain as a client, to chat or measure round trips
     #[command(long_about = help::NODE, after_long_help = help::NODE_APPENDIX)]
     Node(NodeArgs),
+    /// Send a file to all receivers in a chain
+    #[command(long_about = help::SEND)]
+    Send(SendArgs),
+    /// Save the files that are sent in a chain
+    #[command(long_about = help::RECEIVE)]
+    Receive(ReceiveArgs),
     /// Check a service from this host, and say what to change
     #[command(long_about = help::DOCTOR)]
     Doctor(DoctorArgs),
@@ -152,6 +158,50 @@ pub(super) struct NodeArgs {
     /// Print one JSON object per event, for scripts
     #[arg(long)]
     pub(super) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct TransferArgs {
+    #[command(flatten)]
+    pub(super) join: JoinArgs,
+    /// Give up on a peer that is silent for this long
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse::silence)]
+    #[arg(allow_negative_numbers = true)]
+    pub(super) timeout: Duration,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct SendArgs {
+    #[command(flatten)]
+    pub(super) transfer: TransferArgs,
+    /// File to send
+    #[arg(value_parser = parse::path(), value_hint = ValueHint::FilePath)]
+    pub(super) file: PathBuf,
+    /// Name of the file at the receivers [default: its own]
+    #[arg(long, value_name = "NAME")]
+    pub(super) save_as: Option<String>,
+    /// Start when this many receivers have answered
+    #[arg(long, value_name = "COUNT", default_value = "1", value_parser = parse::receivers)]
+    #[arg(allow_negative_numbers = true)]
+    pub(super) receivers: u64,
+    /// Fail if they have not answered by then [default: no limit]
+    #[arg(long, value_name = "TIME", value_parser = Duration::parse, allow_negative_numbers = true)]
+    pub(super) wait: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ReceiveArgs {
+    #[command(flatten)]
+    pub(super) transfer: TransferArgs,
+    /// Directory for the files; created if missing
+    #[arg(value_parser = parse::output_path(), value_hint = ValueHint::DirPath)]
+    pub(super) dir: PathBuf,
+    /// Exit after one file, with 0 only if it was saved
+    #[arg(long)]
+    pub(super) once: bool,
+    /// Refuse files over this size, such as 500MB or 2GiB
+    #[arg(long, value_name = "SIZE", value_parser = parse::size, allow_negative_numbers = true)]
+    pub(super) max_size: Option<u64>,
 }
 
 #[derive(Debug, Args)]

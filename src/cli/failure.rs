@@ -33,6 +33,11 @@ impl Failure {
         Self { message: message.to_string(), exit: Exit::Internal }
     }
 
+    /// A file cannot be read or written.
+    pub(super) fn disk(message: impl Display) -> Self {
+        Self { message: message.to_string(), exit: Exit::Disk }
+    }
+
     /// Appends the consequence of the failure to the message.
     pub(super) fn with_outcome(mut self, outcome: &str) -> Self {
         if !self.message.is_empty() {

@@ -11,7 +11,7 @@ Usage: EMNetChain [OPTIONS] [COMMAND]
 
 Commands:
   serve                            Run an instance (the default)
-  node, doctor                     Join a chain; check a service as a client
+  node, send, receive, doctor      Chat, transfer files, check a service
   chain, explain                   Inspect and manage chains
   cluster, health                  Inspect and manage a running cluster
   backup, restore, check, migrate  Save, restore, verify and migrate data
@@ -69,6 +69,9 @@ const EXAMPLES: &str = "  \
       Show members, leader and lag. Scripts can read http://127.0.0.1:9180/status.
   EMNetChain node 127.0.0.1 --stdin
       Join that instance's chain and chat.
+  EMNetChain receive 127.0.0.1/files ./inbox
+  EMNetChain send 127.0.0.1/files photos.zip
+      Send a file to every receiver in the chain `files`.
   EMNetChain chain show
   EMNetChain explain 203.0.113.7:4000
       Show a chain, and why a socket is or is not linked.
@@ -79,7 +82,7 @@ const EXAMPLES: &str = "  \
 const EXIT_CODES: &str = "   \
    0  success, or stopped on request
    2  invalid command line or configuration
-  69  the instance is unreachable, or refused the command
+  69  the instance is unreachable or refused the command, or a transfer failed
   70  internal error
   71  an address or port is not available yet; retry
   74  the disk failed or is full, or the output cannot be written
@@ -149,6 +152,25 @@ With a secret file, a restarted node keeps its identity. It also keeps its posit
 neighbours have closed the gap, which takes about two seconds.
 
 Links are encrypted hop by hop, except those to older clients: see --require-encryption.";
+
+pub(super) const SEND: &str = "\
+Send a file to every `EMNetChain receive` in a chain. It is uploaded once: each node forwards it
+while it receives it.
+
+The command waits for a receiver, and runs until each one that has answered has verified and saved
+the file, refused it, or gone. A receiver that joins late or is cut off gets what it lacks.
+
+Exits with 0 if all of them have confirmed the file, and otherwise with 69; with 74 if FILE cannot
+be read.";
+
+pub(super) const RECEIVE: &str = "\
+Save the files that `EMNetChain send` offers in a chain, and forward them, until Ctrl-C.
+
+A file gets its name once its SHA-256 digest is verified. It never leaves DIR or replaces a file.
+Any member of the chain can send, so use a chain with a token.
+
+With --once, exits with 0 if the file was saved, with 74 if the disk is full or fails, and otherwise
+with 69.";
 
 pub(super) const DOCTOR: &str = "\
 Check a service as a node on this host would use it, and say what to change.

@@ -23,6 +23,7 @@ mod node;
 mod parse;
 mod replace;
 mod table;
+mod transfer;
 mod usage;
 
 use std::{
@@ -117,6 +118,8 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<Task, Failure> {
             return Ok(Task::Serve { config: Box::new(sources.read()?), sources });
         }
         CliCommand::Node(args) => return node::run(&args).map(Task::Nothing),
+        CliCommand::Send(args) => return transfer::send::run(&args).map(Task::Nothing),
+        CliCommand::Receive(args) => return transfer::receive::run(&args).map(Task::Nothing),
         CliCommand::Doctor(args) => return doctor::run(&args).map(Task::Nothing),
         CliCommand::Backup { file } if sources.is_flag(key("data_dir")) => {
             return Ok(Task::Backup { data_dir: sources.read_key("data_dir")?, file });

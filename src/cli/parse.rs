@@ -1,14 +1,14 @@
 //! Parsers for the arguments of commands. An invalid argument is a usage error, reported before
 //! any instance is contacted.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 
 use crate::{
     base::{
         ids::{ChainName, InstanceId, Socket},
-        limits::VIEW_ITEMS_MAX,
+        limits::{TRANSFER_RECEIVERS_MAX, VIEW_ITEMS_MAX},
     },
     config::{Setting as _, ValueError, parse_member},
     storage::raft_types::Member,
@@ -57,6 +57,34 @@ pub(super) fn serial(text: &str) -> Result<u64, ValueError> {
     positive(text, u64::MAX)
 }
 
+pub(super) fn receivers(text: &str) -> Result<u64, ValueError> {
+    positive(text, TRANSFER_RECEIVERS_MAX as u64)
+}
+
+/// Parses a time after which a peer counts as dead, although it should speak every second.
+pub(super) fn silence(text: &str) -> Result<Duration, ValueError> {
+    let time = Some(Duration::parse(text)?).filter(|time| time.as_secs() >= 3);
+    time.ok_or_else(|| ValueError(format!("{text:?} is too short; write at least 3s")))
+}
+
+/// Parses a number of bytes, with an optional decimal or binary unit.
+pub(super) fn size(text: &str) -> Result<u64, ValueError> {
+    let (number, unit) =
+        text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let is_unit = |name: &str| name.eq_ignore_ascii_case(unit.trim_start());
+    let factor = (1..).zip(["k", "M", "G", "T"]).find_map(|(power, prefix)| {
+        let decimal = is_unit(&format!("{prefix}B")).then(|| 1000_u64.pow(power));
+        decimal.or_else(|| is_unit(&format!("{prefix}iB")).then(|| 1024_u64.pow(power)))
+    });
+    let factor = if is_unit("") || is_unit("B") { Some(1) } else { factor };
+    let bytes = number.parse::<u64>().ok().zip(factor).and_then(|(n, it)| n.checked_mul(it));
+    bytes.ok_or_else(|| {
+        ValueError(format!(
+            "{text:?} is not a size; write a whole number and a unit, as 500MB or 2GiB"
+        ))
+    })
+}
+
 fn positive(text: &str, max: u64) -> Result<u64, ValueError> {
     let number = text.parse().ok().filter(|number| (1..=max).contains(number));
     number.ok_or_else(|| ValueError(format!("{text:?} is not an integer from 1 to {max}")))
@@ -86,5 +114,19 @@ pub(super) fn id_and_address(text: &str) -> Result<(InstanceId, Option<String>),
         member(text).map(|(id, member)| (id, Some(member.raft_addr)))
     } else {
         instance_id(text).map(|id| (id, None))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_have_decimal_and_binary_units() {
+        let sizes = ["0", "7B", "2kB", "500 MB", "2GiB", "1tib"].map(|text| size(text).unwrap());
+        assert_eq!(sizes, [0, 7, 2000, 500_000_000, 2 << 30, 1 << 40]);
+        for text in ["", "MB", "-1", "1.5GB", "1G", "99999999TB"] {
+            assert!(size(text).is_err(), "{text}");
+        }
     }
 }

@@ -28,6 +28,7 @@ mod readme;
 mod regions;
 mod terminal;
 mod timeline;
+mod uses;
 
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 

@@ -166,10 +166,19 @@ impl Terminal {
         let _ = Command::new("kill").args(["-s", name, "--", &group]).output();
     }
 
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// Ends the input, and returns the exit status if the program has exited.
+    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.child.stdin = None;
+        self.child.try_wait().unwrap()
+    }
+
     /// Ends the input, and waits for the exit.
     pub(crate) fn close(&mut self) -> ExitStatus {
-        self.child.stdin = None;
-        eventually(&format!("{} exits", self.title), || self.child.try_wait().unwrap())
+        eventually(&format!("{} exits", self.title), || self.exit_status())
     }
 
     /// Ends the input, and expects success.

@@ -18,4 +18,5 @@ mod otlp;
 mod recovery;
 mod relay;
 mod service_bench;
+mod transfer;
 mod views;

@@ -170,6 +170,14 @@ impl Net {
         self.lines().set_bottleneck(to, bottleneck);
     }
 
+    /// Limits a site's line in both directions, with a queue of 50 ms. Unlike [`Self::throttle`],
+    /// it costs little processor time, but needs a kernel with the `tbf` queueing discipline.
+    pub fn shape(&self, site: u8, bits_per_second: u64) {
+        let limit = format!("root tbf rate {bits_per_second}bit burst 32k latency 50ms");
+        self.core.shell(&format!("tc qdisc replace dev site{site} {limit}"));
+        self.sites[&site][0].shell(&format!("tc qdisc replace dev wan {limit}"));
+    }
+
     /// Records the packets between a site and all others, as they are outside its routers.
     pub fn capture(&self, site: u8) -> Capture {
         self.lines().capture(site)

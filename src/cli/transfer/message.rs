@@ -1,0 +1,138 @@
+//! The messages of a transfer: a prefix, a header in postcard's encoding, and a block's bytes.
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+/// Tells these messages from those of other programs in the chain. The last byte is the version.
+const PREFIX: &[u8] = b"EMFT\x01";
+
+/// Bounds all texts and lists, and what decoding them allocates.
+const HEADER_BYTES_MAX: usize = 4096;
+
+/// The most ranges in one request. A receiver asks for further ones in later rounds.
+pub(super) const REQUEST_RANGES_MAX: usize = 64;
+
+/// A SHA-256 digest.
+pub(super) type FileDigest = [u8; 32];
+
+/// A message about one transfer, which its sender identifies by a random number.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct TransferMessage<'a> {
+    pub(super) transfer: u64,
+    pub(super) header: TransferHeader,
+    /// Empty, except after [`TransferHeader::Block`].
+    pub(super) payload: &'a [u8],
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum TransferHeader {
+    /// Broadcast. All blocks of earlier rounds precede it.
+    Offer { round: u64, sender: String, file: OfferedFile },
+    /// Broadcast.
+    Block { index: u64 },
+    /// Broadcast. The sender has finished or given up.
+    End,
+    /// From a receiver to the sender.
+    Report { receiver: String, state: ReceiverState },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct OfferedFile {
+    pub(super) name: String,
+    pub(super) size: u64,
+    pub(super) digest: FileDigest,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum ReceiverState {
+    /// It has `blocks` blocks and asks for `missing`, having seen the offer of `round`.
+    Receiving { round: u64, blocks: u64, missing: Vec<Range<u64>> },
+    /// It has the whole file under its name, and the digest matches.
+    Confirmed,
+    /// It will not have the file.
+    Refused { reason: String },
+    /// It is leaving the chain without the file.
+    Stopped,
+}
+
+impl<'a> TransferMessage<'a> {
+    pub(super) fn new(transfer: u64, header: TransferHeader) -> Self {
+        Self { transfer, header, payload: &[] }
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let header = postcard::to_stdvec(&(self.transfer, &self.header));
+        [PREFIX, &header.expect("every header can be encoded"), self.payload].concat()
+    }
+
+    /// Returns `None` for anything but a valid message.
+    pub(super) fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let bytes = bytes.strip_prefix(PREFIX)?;
+        let start = &bytes[..bytes.len().min(HEADER_BYTES_MAX)];
+        let ((transfer, header), rest) = postcard::take_from_bytes(start).ok()?;
+        if let TransferHeader::Report { state: ReceiverState::Receiving { missing, .. }, .. } =
+            &header
+            && missing.len() > REQUEST_RANGES_MAX
+        {
+            return None;
+        }
+        Some(Self { transfer, header, payload: &bytes[start.len() - rest.len()..] })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fuzz::Target;
+
+    fn report(state: ReceiverState) -> TransferMessage<'static> {
+        TransferMessage::new(7, TransferHeader::Report { receiver: "b".into(), state })
+    }
+
+    fn request(ranges: usize) -> TransferMessage<'static> {
+        report(ReceiverState::Receiving { round: 1, blocks: 2, missing: vec![2..300; ranges] })
+    }
+
+    fn examples() -> [(TransferMessage<'static>, Vec<u8>); 7] {
+        let file = OfferedFile { name: "f".into(), size: 128, digest: [9; 32] };
+        let offer = TransferHeader::Offer { round: 1, sender: "a".into(), file };
+        let block = TransferHeader::Block { index: 3 };
+        [
+            (TransferMessage::new(7, offer), [&b"\0\x01\x01a\x01f\x80\x01"[..], &[9; 32]].concat()),
+            (TransferMessage { transfer: 7, header: block, payload: b"xy" }, b"\x01\x03xy".into()),
+            (TransferMessage::new(7, TransferHeader::End), b"\x02".into()),
+            (request(1), b"\x03\x01b\0\x01\x02\x01\x02\xac\x02".into()),
+            (report(ReceiverState::Confirmed), b"\x03\x01b\x01".into()),
+            (report(ReceiverState::Refused { reason: "no".into() }), b"\x03\x01b\x02\x02no".into()),
+            (report(ReceiverState::Stopped), b"\x03\x01b\x03".into()),
+        ]
+    }
+
+    #[test]
+    fn the_encoding_is_the_documented_one() {
+        for (message, body) in examples() {
+            let bytes = [&b"EMFT\x01\x07"[..], &body].concat();
+            assert_eq!(message.encode(), bytes);
+            assert_eq!(TransferMessage::decode(&bytes), Some(message));
+        }
+    }
+
+    #[test]
+    fn lists_and_texts_are_bounded() {
+        let is_valid = |it: TransferMessage<'_>| TransferMessage::decode(&it.encode()).is_some();
+        assert!(is_valid(request(REQUEST_RANGES_MAX)));
+        assert!(!is_valid(request(REQUEST_RANGES_MAX + 1)));
+        assert!(!is_valid(report(ReceiverState::Refused { reason: "x".repeat(HEADER_BYTES_MAX) })));
+    }
+
+    #[test]
+    fn fuzz_transfer_messages() {
+        let target = Target::new("transfer", 256 * 1024).with(examples().map(|it| it.0.encode()));
+        target.run(20_000, |bytes, _| {
+            let Some(message) = TransferMessage::decode(bytes) else { return false };
+            assert_eq!(TransferMessage::decode(&message.encode()), Some(message));
+            true
+        });
+    }
+}

@@ -1,0 +1,68 @@
+//! `EMNetChain send` and `EMNetChain receive`, on the public API of [`crate::client`].
+//! `proto-docs/transfer.md` has the protocol.
+//!
+//! The sender broadcasts an offer, and then the blocks that receivers ask for. Both sides repeat
+//! their state every second, so the first pass, a late start and a resumption are the same case.
+//!
+//! - `message`, `blocks`, `name`: the messages, sets of blocks, and which names are safe.
+//! - `send`, with the file (`source`) and the state of its receivers (`upload`).
+//! - `receive`, with each file that is arriving (`download`) under a temporary name (`draft`).
+//! - `screen`: result lines and progress bars.
+
+mod blocks;
+mod download;
+mod draft;
+mod message;
+mod name;
+pub(super) mod receive;
+mod screen;
+pub(super) mod send;
+mod source;
+mod upload;
+
+use std::time::Duration;
+
+use tokio::time::{Interval, MissedTickBehavior};
+
+use self::{message::TransferMessage, screen::TransferScreen};
+use super::failure::Failure;
+use crate::{
+    base::sanitise::plain,
+    client::{MemberId, NodeEvent, Status},
+};
+
+/// The interval of offers and reports.
+const HEARTBEAT: Duration = Duration::from_secs(1);
+
+/// Returns a timer that skips missed ticks. Silence is counted in its ticks, so a process that was
+/// suspended does not take its peers for dead.
+fn heartbeats() -> Interval {
+    let mut interval = tokio::time::interval(HEARTBEAT);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    interval
+}
+
+/// Returns the transfer message in an event, with its sender. Reports trouble with the service.
+///
+/// # Errors
+/// If the node has ended.
+fn message_of<'a>(
+    event: Option<&'a NodeEvent>,
+    screen: &TransferScreen,
+) -> Result<Option<(MemberId, TransferMessage<'a>)>, Failure> {
+    match event {
+        Some(NodeEvent::Message { from, bytes, .. }) => {
+            Ok(from.zip(TransferMessage::decode(bytes)))
+        }
+        Some(NodeEvent::Status(Status { trouble: Some(trouble), .. })) => {
+            screen.warn(&plain(&format!("{trouble}; retrying")));
+            Ok(None)
+        }
+        Some(NodeEvent::Refused(trouble)) => {
+            Err(Failure::unavailable(format!("the service refuses this node: {trouble}")))
+        }
+        // A gap needs no action: the next report asks for whatever is missing.
+        Some(_) => Ok(None),
+        None => Err(Failure::internal("the node has ended")),
+    }
+}
