@@ -2,6 +2,7 @@
 
 mod figures;
 mod transfer;
+mod vpn;
 
 use std::time::Duration;
 
