@@ -155,6 +155,9 @@ pub(super) struct NodeArgs {
     /// Send a probe through the whole chain every second
     #[arg(long, conflicts_with = "stdin", long_help = help::PASS)]
     pub(super) pass: bool,
+    /// Print the members of the chain and its host as they change
+    #[arg(long)]
+    pub(super) members: bool,
     /// Print one JSON object per event, for scripts
     #[arg(long)]
     pub(super) json: bool,

@@ -1,6 +1,6 @@
 //! Joins a chain for the commands that are nodes, and leaves it when they are done.
 
-use std::{net::IpAddr, path::PathBuf, time::Duration};
+use std::{net::IpAddr, time::Duration};
 
 use super::{
     args::{AccessArgs, JoinArgs},
@@ -8,7 +8,7 @@ use super::{
     join_policy::read_token_file,
 };
 use crate::{
-    client::{Chain, CloseMode, Node, NodeOptions, Scheme, ServiceUrl},
+    client::{Chain, ChainBuilder, CloseMode, Node, NodeOptions, Scheme, ServiceUrl},
     platform::{
         console::{Exit, complain},
         signals,
@@ -25,13 +25,13 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// node. The node has a thread of its own, so the command may block on its output or on the disk.
 pub(super) fn run_node(
     args: &JoinArgs,
-    secret_file: Option<PathBuf>,
+    configure: impl FnOnce(ChainBuilder) -> ChainBuilder,
     command: impl AsyncFnOnce(&mut Node, String) -> Result<Exit, Failure>,
 ) -> Result<Exit, Failure> {
     let url = args.url.to_string_lossy();
     let name = args.name.as_ref().map(|name| name.to_string_lossy().into_owned());
     let name = name.unwrap_or_else(|| format!("node-{}", std::process::id()));
-    let options = NodeOptions { name: name.clone(), secret_file, ..options(&args.access)? };
+    let options = NodeOptions { name: name.clone(), ..options(&args.access)? };
     warn_of_plaintext_token(&url, &options);
     let builder = Chain::builder(&url).options(options).require_encryption(args.require_encryption);
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -40,7 +40,7 @@ pub(super) fn run_node(
         .build()
         .map_err(|error| Failure::internal(format!("the node cannot start: {error}")))?;
     let outcome = runtime.block_on(async {
-        let mut node = builder.join().await?;
+        let mut node = configure(builder).join().await?;
         tokio::spawn(exit_if_stuck());
         let outcome = command(&mut node, name).await;
         node.close(CloseMode::Leave, STOP_LINGER);

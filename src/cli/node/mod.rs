@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     base::limits::LINK_DELIVERY_TIMEOUT,
-    client::{CloseMode, DeliveryError, Node, NodeSender, Part, Status},
+    client::{ChainBuilder, CloseMode, DeliveryError, Node, NodeSender, Part, Status},
     platform::{
         console::{Exit, complain},
         signals,
@@ -35,7 +35,11 @@ use crate::{
 
 /// Runs a node until a signal stops it, or its standard input ends.
 pub(super) fn run(args: &NodeArgs) -> Result<Exit, Failure> {
-    joining::run_node(&args.join, args.secret_file.clone(), async |chain, name| {
+    let configure = |builder: ChainBuilder| {
+        let builder = builder.watch_members(args.members);
+        args.secret_file.iter().fold(builder, ChainBuilder::secret_file)
+    };
+    joining::run_node(&args.join, configure, async |chain, name| {
         let on_stop = if args.secret_file.is_some() { CloseMode::Detach } else { CloseMode::Leave };
         let printer = Printer {
             name,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::probe::RoundTripProbe;
 use crate::{
     base::sanitise::{escaped, plain},
-    client::{Neighbour, NodeEvent, Status, Trouble},
+    client::{Host, Member, MemberId, Neighbour, NodeEvent, Status, Trouble},
     platform::console::{OutputError, complain, say_on},
 };
 
@@ -75,15 +75,7 @@ impl Printer {
                 &json!({"event": "down", "part": part.as_str(), "why": why.to_string()}),
             ),
             NodeEvent::Message { from, bytes, is_broadcast, .. } => {
-                let (text, from) = (String::from_utf8_lossy(bytes), from.map(|id| id.to_string()));
-                // A tab cannot overwrite or reorder what a terminal has shown.
-                let shown = Vec::from_iter(text.split('\t').map(plain)).join("\t");
-                let (event, shown) = match &from {
-                    _ if *is_broadcast => ("message", shown),
-                    Some(from) => ("private", format!("* from {from}: {shown}")),
-                    None => ("private", format!("* from a neighbour: {shown}")),
-                };
-                self.print(&shown, &json!({"event": event, "text": text, "from": from}))
+                self.print_message(*from, bytes, *is_broadcast)
             }
             NodeEvent::Refused(trouble) => {
                 complain(&format!("the service refuses this node: {trouble}"));
@@ -103,12 +95,40 @@ impl Printer {
                 &format!("* missed up to {count} messages"),
                 &json!({"event": "missed", "count": count}),
             ),
-            // The command does not watch the members.
-            NodeEvent::Joined(_)
-            | NodeEvent::Left(_)
-            | NodeEvent::Host(_)
-            | NodeEvent::WatchFailed(_) => Ok(()),
+            NodeEvent::Joined(Member { id, name, .. }) => self.print(
+                &format!("* {id} ({name}) is a member"),
+                &json!({"event": "joined", "id": id.to_string(), "name": name}),
+            ),
+            NodeEvent::Left(id) => self.print(
+                &format!("* {id} has left"),
+                &json!({"event": "left", "id": id.to_string()}),
+            ),
+            NodeEvent::Host(Host { id, epoch }) => self.print(
+                &format!("* {id} is the host, in epoch {epoch}"),
+                &json!({"event": "host", "id": id.to_string(), "epoch": epoch}),
+            ),
+            NodeEvent::WatchFailed(error) => self.print(
+                &format!("* {error}"),
+                &json!({"event": "no_members", "why": error.to_string()}),
+            ),
         }
+    }
+
+    fn print_message(
+        &self,
+        from: Option<MemberId>,
+        bytes: &[u8],
+        is_broadcast: bool,
+    ) -> Result<(), EarlyExit> {
+        let (text, from) = (String::from_utf8_lossy(bytes), from.map(|id| id.to_string()));
+        // A tab cannot overwrite or reorder what a terminal has shown.
+        let shown = Vec::from_iter(text.split('\t').map(plain)).join("\t");
+        let (event, shown) = match &from {
+            _ if is_broadcast => ("message", shown),
+            Some(from) => ("private", format!("* from {from}: {shown}")),
+            None => ("private", format!("* from a neighbour: {shown}")),
+        };
+        self.print(&shown, &json!({"event": event, "text": text, "from": from}))
     }
 
     pub(super) fn print_round(

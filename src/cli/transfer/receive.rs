@@ -32,16 +32,20 @@ pub(in crate::cli) fn run(args: &ReceiveArgs) -> Result<Exit, Failure> {
     fs::create_dir_all(&args.dir)
         .and_then(|()| DraftName::create(&args.dir))
         .map_err(|error| Failure::disk(format!("cannot save files in {:?}: {error}", args.dir)))?;
-    joining::run_node(&args.transfer.join, None, async |node, name| {
-        let mut receiver = FileReceiver {
-            args,
-            reporter: TransferReporter { node: node.sender(), name: shown(&name) },
-            screen: TransferScreen::default(),
-            transfers: BTreeMap::new(),
-        };
-        let outcome = receiver.listen(node).await;
-        receiver.stop(outcome)
-    })
+    joining::run_node(
+        &args.transfer.join,
+        |builder| builder,
+        async |node, name| {
+            let mut receiver = FileReceiver {
+                args,
+                reporter: TransferReporter { node: node.sender(), name: shown(&name) },
+                screen: TransferScreen::default(),
+                transfers: BTreeMap::new(),
+            };
+            let outcome = receiver.listen(node).await;
+            receiver.stop(outcome)
+        },
+    )
 }
 
 struct TransferReporter {

@@ -35,21 +35,25 @@ pub(in crate::cli) fn run(args: &SendArgs) -> Result<Exit, Failure> {
     let source = SourceFile::open(&args.file, args.save_as.as_deref(), &screen)?;
     let transfer = getrandom::u64()
         .map_err(|error| Failure::internal(format!("cannot generate random bytes: {error}")))?;
-    joining::run_node(&args.transfer.join, None, async |node, name| {
-        let sender = FileSender {
-            args,
-            name,
-            transfer,
-            node: node.sender(),
-            upload: RefCell::new(Upload::new(block_count(source.offer.size))),
-            source,
-            screen,
-            has_news: Notify::new(),
-            earliest_end: Cell::new(None),
-            uploaded: Cell::new(0),
-        };
-        sender.run(node).await
-    })
+    joining::run_node(
+        &args.transfer.join,
+        |builder| builder,
+        async |node, name| {
+            let sender = FileSender {
+                args,
+                name,
+                transfer,
+                node: node.sender(),
+                upload: RefCell::new(Upload::new(block_count(source.offer.size))),
+                source,
+                screen,
+                has_news: Notify::new(),
+                earliest_end: Cell::new(None),
+                uploaded: Cell::new(0),
+            };
+            sender.run(node).await
+        },
+    )
 }
 
 /// Sends and listens concurrently, because a broadcast may wait for long.
