@@ -14,7 +14,7 @@ MUTATED ?= src/cluster src/registry src/server src/storage src/wire
 MUTANT_SKIPS ?= clients compat nodes protocol_2 python_client python_wheel
 MUTANT_TESTS ?= --lib --test model --test protocol -- --include-ignored $(MUTANT_SKIPS:%=--skip=%::)
 
-.PHONY: verify fmt clippy test test-all stages compat soak matrix links transfers doc deny advisories fix bench instructions mutants run help
+.PHONY: verify fmt clippy test test-all stages compat soak matrix links messages transfers doc deny advisories fix bench instructions mutants run help
 
 help:
 	@echo 'make verify       format, lints, tests, documentation, dependencies; changes nothing'
@@ -24,6 +24,7 @@ help:
 	@echo 'make soak         long runs of the test network (root) and the simulation; SIM_SECONDS=3600'
 	@echo 'make matrix       which pairs of networks link, and how fast, as Markdown (root)'
 	@echo 'make links        the same, and the times of chains and of recovery (root)'
+	@echo 'make messages     five minutes of broadcasts under crashes, and their latency (root)'
 	@echo 'make transfers    time and memory of `send` to one and to eight receivers (root)'
 	@echo 'make advisories   known faults of dependencies; needs the network'
 	@echo 'make fix          format, apply the lints, write the example configuration'
@@ -55,12 +56,13 @@ soak:
 
 # Long forms in tests/network. They print times, so the machine should be idle.
 matrix: LINK_TESTS = links::matrix::all_pairs
-links: LINK_TESTS = links::
+links: LINK_TESTS = links:: --skip links::delivery:: --skip links::soak::
+messages: LINK_TESTS = links::delivery:: links::soak::
 transfers: LINK_TESTS = uses::figures::
-matrix links transfers:
+matrix links messages transfers:
 	$(CARGO) build --locked --release
 	EMNETCHAIN_SOAK=1 EMNETCHAIN_TEST_PROGRAM=$(abspath $(or $(CARGO_TARGET_DIR),target))/release/EMNetChain \
-		$(CARGO) test --locked --test network $(LINK_TESTS) -- --ignored --nocapture --test-threads 1
+		$(CARGO) test --locked --test network -- $(LINK_TESTS) --ignored --nocapture --test-threads 1
 
 # Known faults of dependencies; it fetches the list of them, so it is not part of verify.
 advisories:

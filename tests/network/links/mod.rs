@@ -13,6 +13,7 @@ mod mtu;
 mod node;
 mod privacy;
 mod recovery;
+mod soak;
 mod third_host;
 mod unreachable;
 

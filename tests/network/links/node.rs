@@ -1,6 +1,7 @@
 //! An `EMNetChain node --json` process, and what it has reported.
 
 use std::{
+    process::Command,
     sync::atomic::{AtomicU32, Ordering},
     time::{Duration, Instant},
 };
@@ -46,9 +47,18 @@ pub(super) struct Node {
 impl Node {
     /// Starts a node. The arguments begin with the URL.
     pub(super) fn start(host: &Host, arguments: &[&str]) -> Self {
-        let (name, mut command) = (unique("node"), host.command(program()));
-        command.arg("node").args(arguments).args(["--json", "--stdin", "--name", &name]);
-        Self { name, terminal: Terminal::start(command), events: Vec::new(), bytes_read: 0 }
+        Self::start_as(|name| {
+            let mut command = host.command(program());
+            command.arg("node").args(arguments).args(["--json", "--stdin", "--name", name]);
+            command
+        })
+    }
+
+    /// Starts another program with the same input and output, given the node's name.
+    pub(super) fn start_as(command: impl FnOnce(&str) -> Command) -> Self {
+        let name = unique("node");
+        let terminal = Terminal::start(command(&name));
+        Self { name, terminal, events: Vec::new(), bytes_read: 0 }
     }
 
     /// Returns its events so far, with their times.
