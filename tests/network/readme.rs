@@ -9,9 +9,10 @@ use crate::{
         eventually,
         net::{Access, Host, Net},
         privileged::require,
+        python::{PAGES, wheel_python},
         repaired, told,
     },
-    terminal::{Language, Terminal, python},
+    terminal::{Language, Terminal},
 };
 
 const GUIDE: &str = "proto-docs/guide.md";
@@ -24,9 +25,10 @@ fn wait_for_clients(host: &Host, count: u32) {
 }
 
 #[test]
-#[ignore = "needs root, nft, dnsmasq, python3, nc"]
+#[ignore = "needs root, nft, dnsmasq, python3, maturin, nc"]
 fn the_readme_works_from_top_to_bottom() {
     require(&["nc", "curl"]);
+    wheel_python();
     let (_exclusive, mut net, dir) = (exclusive(), Net::new(), TempDir::new().unwrap());
     let host = net.add(1, Access::Server);
     let open = |typed: &str| Terminal::shell(host, dir.path(), typed);
@@ -67,11 +69,20 @@ fn follow_chat(host: &Host, open: impl Fn(&str) -> Terminal, readme: &str, chat:
 
     let [snippet] = blocks(readme, "python");
     let body = snippet.replace('\n', "\n ");
-    let mut command = python(host);
+    let mut command = host.command(wheel_python());
     let program = format!("import asyncio, emnetchain\nasync def main():\n {body}");
-    command.arg("-c").arg(program + "\nasyncio.run(main())");
+    command.args(["-I", "-c"]).arg(program + "\nasyncio.run(main())");
     let mut program = Terminal::start(command);
     first.expect("hello, all");
+    program.signal("INT");
+    program.close();
+
+    let mut command = host.command(wheel_python());
+    command.args(["-I", &format!("{PAGES}/examples/greet.py"), "emnet://127.0.0.1"]);
+    let mut program = Terminal::start(command);
+    first.expect_times("hello, all", 2);
+    first.type_line("welcome");
+    program.expect("b'ada: welcome'");
     program.signal("INT");
     program.close();
 

@@ -42,6 +42,17 @@ mod hello {
     }
 }
 
+/// The Rust program of `proto-docs/guide.md`.
+#[allow(clippy::print_stdout, clippy::wildcard_enum_match_arm, reason = "it is a user's program")]
+mod greet {
+    include!("../../../proto-docs/clients/examples/greet.rs");
+
+    pub(super) fn run() -> ! {
+        let result = main().inspect_err(|error| eprintln!("{error}"));
+        std::process::exit(result.is_err().into())
+    }
+}
+
 /// Runs a Python program whose nodes join with a token and an authority, the last two arguments.
 const WITH_PROOFS: &str = "
 import emnetchain, functools, runpy, sys
@@ -473,18 +484,22 @@ fn a_token_goes_to_both_ends_and_comes_home() {
 #[test]
 fn the_programs_of_the_page_are_whole() {
     let page = std::fs::read_to_string(format!("{PAGES}/../guide.md")).unwrap();
-    for (language, program) in [("rust", "hello.rs"), ("python", "hello.py")] {
+    for (language, program) in [("rust", "greet.rs"), ("python", "greet.py")] {
         let text = std::fs::read_to_string(format!("{PAGES}/examples/{program}")).unwrap();
         assert!(page.contains(&format!("```{language}\n{text}```\n")), "{program} is another one");
         assert!(text.lines().count() <= 20, "{program} has more than 20 lines");
     }
 }
 
-/// Runs `hello.rs`: this executable again, in which the test below finds a URL as its argument.
 fn hello_rs(url: &str) -> Command {
+    example(url, "hello_rs_greets_and_fails_when_refused")
+}
+
+/// Runs a Rust example: this executable again, in which that test finds a URL as its argument.
+fn example(url: &str, test: &str) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
     let (_crate, module) = module_path!().split_once("::").unwrap();
-    let test = format!("{module}::hello_rs_greets_and_fails_when_refused");
+    let test = format!("{module}::{test}");
     // For the harness, the URL is the name of a test that it does not have.
     command.args([url, &test, "--exact", "--nocapture"]);
     command
@@ -499,6 +514,18 @@ fn greet_hello_rs(service: &Service, start_other: impl FnOnce(&str) -> Node) {
     rust.hears("head: linked with");
     other.kill();
     rust.hears("head: it does not answer");
+}
+
+#[test]
+fn greet_rs_names_the_sender() {
+    if std::env::args().nth(1).is_some_and(|first| first.starts_with("emnet://")) {
+        greet::run();
+    }
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &[]);
+    let url = format!("emnet://{}", service.chain());
+    let nodes = [(); 2].map(|()| Node::start(example(&url, "greet_rs_names_the_sender")));
+    assert!(nodes.iter().all(|node| node.hears(r#": "hello, all""#).starts_with('n')));
 }
 
 #[test]
