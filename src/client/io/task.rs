@@ -152,11 +152,12 @@ impl NodeTask {
 
     fn receive(&mut self, part: Part, buffer: &mut [u8]) {
         let socket = if part == Part::Tail { &self.tail } else { &self.head };
-        let (now, mut count) = (clock::now(), 0);
+        let mut count = 0;
         while count < INPUTS_PER_TURN
             && socket.try_receive(buffer, |from, bytes| {
                 count += 1;
-                self.core.handle(Input::Datagram { part, from, bytes }, now);
+                // A time from before a preemption would understate the round trip.
+                self.core.handle(Input::Datagram { part, from, bytes }, clock::now());
             })
         {
             // An empty datagram counts too.

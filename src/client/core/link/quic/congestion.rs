@@ -25,8 +25,12 @@ pub(super) const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(50);
 const DELAY_ALLOWANCE: Duration = Duration::from_millis(60);
 
 /// The library's pacer saves up only 2 ms of its rate, so a task that is woken late would fall
-/// short of the floor. This much of the floor's unused rate may be sent without pacing.
+/// short of its rate. This much of the unused rate may be sent without pacing.
 const CATCH_UP: Duration = Duration::from_millis(40);
+
+/// What the library's pacer saves up: ten packets, within these times at its rate.
+const PACER_BYTES: f64 = 10.0 * PACKET_BYTES_MAX as f64;
+const PACER_TIMES: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(10)];
 
 /// The congestion control algorithm of a node's encrypted links. It affects only what the node
 /// sends, so neighbours need not agree.
@@ -64,6 +68,8 @@ struct ControllerState {
     /// The bytes by which transmission was behind the floor at `floor_updated`, less those since.
     arrears: f64,
     floor_updated: Instant,
+    /// The bytes by which a late wake-up has left this transmission behind the algorithm's rate.
+    late_bytes: f64,
     /// The minimum round-trip time on the current path, and the smoothed one.
     min_round_trip: Option<Duration>,
     round_trip: Duration,
@@ -129,6 +135,7 @@ impl SharedController {
             floor_rate: 0,
             arrears: 0.0,
             floor_updated: now,
+            late_bytes: 0.0,
             min_round_trip: None,
             round_trip: INITIAL_ROUND_TRIP,
             next_packet: 0,
@@ -154,6 +161,15 @@ impl SharedController {
         let bound = rate * CATCH_UP.as_secs_f64();
         state.arrears = (state.arrears + rate * elapsed.as_secs_f64()).clamp(-bound, bound);
         state.floor_updated = now;
+    }
+
+    /// Makes up for a transmission that starts this long after it was due; zero ends that. BBR
+    /// would take the shortfall for the path's capacity, and slow down further in every round.
+    pub(super) fn set_lateness(&self, late: Duration) {
+        let mut state = self.state();
+        let rate = state.inner.metrics().pacing_rate.unwrap_or(0) as f64;
+        let [least, most] = PACER_TIMES.map(|time| rate * time.as_secs_f64());
+        state.late_bytes = rate * late.min(CATCH_UP).as_secs_f64() - PACER_BYTES.clamp(least, most);
     }
 
     /// Forgets what was learnt about the path. Must not be called during the handshake, whose
@@ -199,6 +215,7 @@ impl Controller for SharedController {
         state.next_packet = packet + 1;
         state.in_flight += u64::from(bytes);
         state.arrears -= f64::from(bytes);
+        state.late_bytes -= f64::from(bytes);
         state.inner.on_packet_sent(now, bytes, packet);
     }
 
@@ -293,7 +310,7 @@ impl Controller for SharedController {
         let rate = metrics.pacing_rate.unwrap_or_else(|| {
             (metrics.congestion_window as f64 / state.round_trip.as_secs_f64()) as u64
         });
-        if !state.is_paced || state.arrears >= PACKET_BYTES_MAX.into() {
+        if !state.is_paced || state.arrears.max(state.late_bytes) >= PACKET_BYTES_MAX.into() {
             // The library does not pace a window of this size.
             (metrics.pacing_rate, metrics.congestion_window) = (None, 1 << 32);
             metrics.send_quantum = None;

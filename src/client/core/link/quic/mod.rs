@@ -124,6 +124,8 @@ pub(crate) struct QuicTransport {
     unreliable: UnreliableQueue,
     frames_received: u64,
     end: Option<TransportEnd>,
+    /// When the next transmission was due at the end of the last one.
+    due_at: Option<Instant>,
     /// The buffer that the library writes packets to.
     buffer: Vec<u8>,
 }
@@ -148,6 +150,7 @@ impl QuicTransport {
             unreliable: UnreliableQueue::default(),
             frames_received: 0,
             end: None,
+            due_at: None,
             buffer: Vec::new(),
         }
     }
@@ -197,6 +200,9 @@ impl QuicTransport {
             }
             streams.flush(&mut connection.inner);
             connection.controller.update_floor(now);
+            if let Some(due_at) = self.due_at.take().filter(|at| *at < now) {
+                connection.controller.set_lateness(now - due_at);
+            }
             self.unreliable.feed(&mut connection.inner, connection.controller.window(), now);
         }
         let segments = NonZeroUsize::new(segments_max).unwrap_or(NonZeroUsize::MIN);
@@ -206,7 +212,12 @@ impl QuicTransport {
             }
             self.buffer.clear();
             connection.inner.poll_transmit(now, segments, &mut self.buffer)
-        })?;
+        });
+        let Some(transmit) = transmit else {
+            self.connections.iter().for_each(|it| it.controller.set_lateness(Duration::ZERO));
+            self.due_at = self.poll_timeout();
+            return None;
+        };
         debug_assert!(transmit.segment_size.unwrap_or(transmit.size) <= PACKET_BYTES_MAX.into());
         self.unreliable.handle_transmitted();
         // The buffer has room for a full batch, which is wasted on a single packet.

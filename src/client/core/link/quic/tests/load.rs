@@ -205,3 +205,16 @@ fn a_quiet_spell_does_not_slow_the_next_transfer() {
         }
     }
 }
+
+#[test]
+fn bbr_keeps_its_rate_when_the_task_is_woken_late() {
+    let shape = LineShape { megabits: 10, delay: ms(10), ..CLEAN };
+    let mut pair = TransportPair::established(shape, BBR);
+    pair.wake_interval = ms(20);
+    let mut traffic = Traffic { has_transfer: true, ..Traffic::default() };
+    traffic.run(&mut pair, 3000);
+    let before = traffic.transferred;
+    traffic.run(&mut pair, 3000);
+    // The line carries 2,930 full packets in that time.
+    assert!(traffic.transferred > before + 2000, "{before}, {}", traffic.transferred);
+}
