@@ -199,7 +199,7 @@ pub(super) struct ReceiveArgs {
     /// Directory for the files; created if missing
     #[arg(value_parser = parse::output_path(), value_hint = ValueHint::DirPath)]
     pub(super) dir: PathBuf,
-    /// Exit after one file, with 0 only if it was saved
+    /// Exit when the first sender is done, with 0 only if its file was saved
     #[arg(long)]
     pub(super) once: bool,
     /// Refuse files over this size, such as 500MB or 2GiB

@@ -214,7 +214,7 @@ fn mistakes_are_reported_with_their_exit_codes() {
         ("send abc --save-as ../abc", 2, "choose another with --save-as"),
         ("send abc --receivers 0", 2, "--receivers"),
         ("send abc --timeout 1s", 2, "at least 3s"),
-        ("send abc --wait 1s", 69, "1 receiver did not answer within 1s"),
+        ("send abc --wait 1s", 69, "0 of 1 receiver answered within 1s"),
         ("receive abc", 74, "cannot save files in \"abc\""),
         ("receive in --max-size 1G", 2, "is not a size"),
     ] {

@@ -1,11 +1,13 @@
 //! An IPv4 VPN for Linux, between hosts that may all be behind NATs. As root, on each host, with an
-//! address of its own:
+//! address of its own in one /24:
 //!
 //! ```sh
 //! cargo build --release --example vpn
 //! VPN_TOKEN=... target/release/examples/vpn emnets://chain.example/vpn 10.77.0.1
 //! ping 10.77.0.2
 //! ```
+//!
+//! To try it on a service without TLS and tokens, use `emnet://` and no `VPN_TOKEN`.
 //!
 //! Each IP packet is one unreliable message, so TCP inside the VPN sees loss as on any line. Like a
 //! learning switch, a host sends a packet to the member that last used its destination address, and
@@ -30,7 +32,8 @@ async fn main() -> Result<(), Error> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [url, address] = &arguments[..] else { return Err("usage: vpn URL ADDRESS".into()) };
     let token = std::env::var("VPN_TOKEN").unwrap_or_default();
-    linux::run(url, &token, address.parse()?, tokio::signal::ctrl_c()).await
+    let address = address.parse().map_err(|_| "ADDRESS must look like 10.77.0.1")?;
+    linux::run(url, &token, address, tokio::signal::ctrl_c()).await
 }
 
 #[cfg(target_os = "linux")]

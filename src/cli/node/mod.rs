@@ -121,7 +121,7 @@ fn describe_loss(error: DeliveryError, deadline: Duration, status: &Status) -> S
     let (count, cause) = match error {
         DeliveryError::Alone { messages } => (messages, "the node was alone"),
         DeliveryError::Lost { messages } | DeliveryError::NotReceived { messages } => {
-            (messages, "a node did not answer or read them, or is too old for their size")
+            (messages, "a node did not answer or read, or takes only 1,200 bytes")
         }
         DeliveryError::Unconfirmed | DeliveryError::Aborted => return error.to_string(),
     };

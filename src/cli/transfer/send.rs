@@ -146,8 +146,9 @@ impl FileSender<'_> {
     fn check_wait(&self, began_at: Instant) -> Result<(), Failure> {
         match self.args.wait {
             Some(wait) if clock::now() - began_at >= wait && !self.has_enough_receivers() => {
-                let wanted = receivers(self.args.receivers);
-                Err(Failure::unavailable(format!("{wanted} did not answer within {wait:?}")))
+                let (answered, wanted) = (self.upload.borrow().answered(), self.args.receivers);
+                let who = format!("{answered} of {}", receivers(wanted));
+                Err(Failure::unavailable(format!("{who} answered within {wait:?}")))
             }
             Some(_) | None => Ok(()),
         }

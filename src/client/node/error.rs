@@ -46,15 +46,16 @@ impl SendError {
 #[non_exhaustive]
 pub enum DeliveryError {
     /// An addressee has missed messages, or may have: it did not read them, it was cut off for too
-    /// long, or a gap in the chain stayed open.
+    /// long, a gap in the chain stayed open, or it uses the earlier API, which takes 1,200 bytes.
     #[error("messages that have not reached every addressee: {messages}")]
     #[non_exhaustive]
     Lost {
         /// How many.
         messages: u64,
     },
-    /// Messages for one member have passed the whole chain without meeting it.
-    #[error("messages whose addressee is not in the chain: {messages}")]
+    /// Messages for one member have not met it: it is not in the chain, or cannot be reached
+    /// because an older client or an open gap is in between.
+    #[error("messages whose addressee is absent, or beyond an older client: {messages}")]
     #[non_exhaustive]
     NotReceived {
         /// How many.

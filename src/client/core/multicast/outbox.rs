@@ -41,7 +41,7 @@ const LARGE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct LossTally {
     /// An addressee has missed them, or may have.
     pub(crate) lost: u64,
-    /// Their addressee is not in the chain.
+    /// They have not met their addressee.
     pub(crate) not_received: u64,
     /// There was no other node.
     pub(crate) alone: u64,

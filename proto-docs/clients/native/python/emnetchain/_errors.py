@@ -19,7 +19,7 @@ class DeliveryError(Undelivered):
     """A `Node` cannot confirm that `count` messages were delivered. `reason` is one of:
 
     - "lost": an addressee has missed them, or may have.
-    - "not_received": their addressee is not in the chain.
+    - "not_received": their addressee is not in the chain, or is beyond an older client.
     - "alone": there was no other node.
     - "unconfirmed": no loss is known, but nothing is confirmed beyond an older client.
     - "aborted": the engine has failed.
