@@ -29,7 +29,7 @@ type TransferKey = (MemberId, u64);
 
 pub(in crate::cli) fn run(args: &ReceiveArgs) -> Result<Exit, Failure> {
     if args.dir.is_file() {
-        return Err(Failure::disk(format!("{:?} is not a directory", args.dir)));
+        return Err(Failure::disk(format!("cannot save files in {:?}: not a directory", args.dir)));
     }
     // A directory that cannot be written should fail now, not at the first offer.
     fs::create_dir_all(&args.dir)
