@@ -117,5 +117,5 @@ fn the_leader_raises_the_rules_by_itself_when_all_have_known_them_for_long_enoug
     service.stop();
     let service = Service::try_start_through(&hurried, &dir.path().join("1"), Vec::new()).unwrap();
     eventually("they are raised", || (status(&service)["rules"] == 6).then_some(()));
-    assert!(service.log().contains("rules raised"), "{}", service.log());
+    eventually("that is logged", || service.log().contains("rules raised").then_some(()));
 }

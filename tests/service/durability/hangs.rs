@@ -101,11 +101,11 @@ fn an_idle_instance_on_a_frozen_disk_says_so_and_ends() {
     }
     eprintln!("gone after {:?}", clock::now() - began);
     assert!(TcpStream::connect(service.chain()).is_err(), "no client finds a dead instance");
-    assert!(service.log().contains("the disk has not answered for 30 s"), "{}", service.log());
     assert_eq!(newcomer.rest(), "", "a client that waits is sent away untold");
     // No process with a thread that waits there can end before.
     drop(frozen);
     assert_eq!(service.wait().code(), Some(74), "{}", service.log());
+    assert!(service.log().contains("the disk has not answered for 30 s"), "{}", service.log());
 
     let service = start();
     let mut back = Client::say(service.chain(), members[1].connect());
