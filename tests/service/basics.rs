@@ -264,14 +264,19 @@ fn a_hangup_signal_reads_the_configuration_again() {
 
     // Limits of the edge and settings of the registry hold from now on; others need a restart.
     let mut patient = Client::connect(service.chain());
+    // Connections are accepted in order, so the first has its deadline once this one is served.
+    junk();
     let text =
         "ask_max = \"77s\"\nfirst_message_deadline = \"150ms\"\nshutdown_deadline = \"1s\"\n";
     fs::write(&config, text).unwrap();
     hang_up_until("these keys have changed too, and need a restart keys=\"shutdown_deadline\"");
     assert_eq!(times("changed=\"log_level first_message_deadline ask_max\""), 1);
-    let overdue = Client::connect(service.chain());
-    expect_figures(&service, &[("rejected_total{reason=\"overdue\"}", 1.0)]);
-    drop(overdue);
+    // The listener may take the new limits a moment after the log has them.
+    eventually("a silent connection is overdue", || {
+        let _silent = Client::connect(service.chain());
+        std::thread::sleep(crate::support::SILENCE);
+        (service.metric("emnetchain_rejected_total{reason=\"overdue\"}") >= 1.0).then_some(())
+    });
     patient.expect_silence();
     let left_ms = |member: Member| {
         let path = format!("/api/v1/explain?address={}", member.head());
