@@ -1,6 +1,6 @@
 //! [`ChainSender`], a cloneable handle for sending while another task reads the events.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 
@@ -66,7 +66,7 @@ impl ChainSender {
         if !self.settle().await && !self.shared.wait_until_finished().await {
             return Err(FlushError::Aborted);
         }
-        match self.shared.undelivered.each_ref().map(|count| count.swap(0, Ordering::Relaxed)) {
+        match self.shared.take_undelivered() {
             [0, 0] => Ok(()),
             [tail, head] => Err(FlushError::Undelivered { tail, head }),
         }

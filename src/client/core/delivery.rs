@@ -56,10 +56,8 @@ impl Core {
         for part in PARTS {
             let is_in_chain = self.side(part.opposite()).is_up();
             let side = self.side(part);
-            // When the outermost node crashes, its gap never closes. So broadcasts into a gap only
-            // count once a node turns out to be behind it.
-            let may_be_end = side.beyond == Beyond::Gap && side.unreachable.is_none();
-            side.count_dropped(!(may_be_end && is_in_chain));
+            // Broadcasts into such a gap only count once a node turns out to be behind it.
+            side.count_dropped(!(side.may_be_end() && is_in_chain));
         }
     }
 

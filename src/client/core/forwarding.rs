@@ -55,7 +55,7 @@ impl Core {
         self.drive_multicast();
         for part in PARTS {
             let side = if part == Part::Tail { &mut self.tail } else { &mut self.head };
-            let Some(transport) = side.ice_link().and_then(|it| it.open_transport()) else {
+            let Some(transport) = side.open_transport() else {
                 continue;
             };
             while let Some(frame) = transport.poll_entry() {
@@ -103,7 +103,7 @@ impl Core {
         }
         for part in PARTS {
             let side = if part == Part::Tail { &mut self.tail } else { &mut self.head };
-            let Some(transport) = side.ice_link().and_then(|it| it.open_transport()) else {
+            let Some(transport) = side.open_transport() else {
                 continue;
             };
             transport.send_controls(|| self.multicast.poll_control(part, is_closing));
@@ -128,9 +128,7 @@ fn lane_mode(side: &NodeSide, now: Instant) -> LaneMode {
         Some(info) if info.is_encrypted => LaneMode::Linked(side.neighbour_id),
         Some(_) => LaneMode::Bridged(side.neighbour_id),
         None if side.awaits_neighbour(now) => LaneMode::Waiting,
-        None if side.beyond == Beyond::End => LaneMode::End,
-        // The service closes any gap in this time, unless the outermost node has crashed.
-        None if side.beyond == Beyond::Gap && side.unreachable.is_none() => LaneMode::End,
+        None if side.beyond == Beyond::End || side.may_be_end() => LaneMode::End,
         None => LaneMode::Broken,
     }
 }

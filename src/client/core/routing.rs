@@ -45,9 +45,7 @@ impl Core {
             return self.deliver_unreliable(to, bytes, false, None);
         }
         let toward = to.and_then(|to| {
-            let neighbour =
-                PARTS.into_iter().find(|it| self.multicast.mode(*it).neighbour() == Some(to));
-            neighbour.or_else(|| self.routes.side_of(to, self.now))
+            self.multicast.side_of_neighbour(to).or_else(|| self.routes.side_of(to, self.now))
         });
         for part in PARTS.into_iter().filter(|part| toward.is_none_or(|toward| toward == *part)) {
             match self.multicast.id() {
@@ -96,9 +94,7 @@ impl Core {
             if is_own && (datagram.to.is_none() || datagram.to == neighbour) {
                 self.send_unreliable(part, datagram.bytes);
             }
-        } else if let Some(transport) =
-            self.side(part).ice_link().and_then(|it| it.open_transport())
-        {
+        } else if let Some(transport) = self.side(part).open_transport() {
             transport.send_datagram(datagram.encode().into(), now);
         }
     }

@@ -13,6 +13,7 @@ use super::{
         datagram::state::PeerLink,
         ice::IceLink,
         queue::{DeliveryReceipt, ReliableMessage, SendQueue},
+        quic::QuicTransport,
     },
     stun::StunClient,
 };
@@ -122,6 +123,11 @@ impl NodeSide {
         Some((link, &mut self.outgoing))
     }
 
+    /// Returns the transport, if an encrypted link is up.
+    pub(super) fn open_transport(&mut self) -> Option<&mut QuicTransport> {
+        self.ice_link()?.open_transport()
+    }
+
     pub(super) fn link_info(&self) -> Option<LinkInfo> {
         let NodeSideState::Linked(link) = &self.state else { return None };
         link.info()
@@ -181,6 +187,12 @@ impl NodeSide {
         self.expects_neighbour(self.flush_deadline, now)
     }
 
+    /// Returns whether the gap on this side may be where the chain ends. When the outermost node
+    /// crashes, its gap never closes.
+    pub(super) fn may_be_end(&self) -> bool {
+        self.beyond == Beyond::Gap && self.unreachable.is_none()
+    }
+
     /// Returns whether a message can be queued. That is always so while no neighbour is expected,
     /// because the oldest is then dropped.
     pub(super) fn has_capacity(&self, now: Instant) -> bool {
@@ -205,7 +217,7 @@ impl NodeSide {
         if self.is_up() {
             return self.outgoing.holds(end);
         }
-        self.outgoing.is_pending(end) && self.expects_neighbour(self.flush_deadline, now)
+        self.outgoing.is_pending(end) && self.awaits_neighbour(now)
             || self.newcomer_deadline(end).is_some_and(|at| now < at)
     }
 

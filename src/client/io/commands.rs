@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc, Mutex, PoisonError,
-    atomic::{AtomicBool, AtomicU64},
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
@@ -55,6 +55,11 @@ pub(crate) struct NodeShared {
 }
 
 impl NodeShared {
+    /// Returns the dropped hop-by-hop messages of tail and head since the last call.
+    pub(crate) fn take_undelivered(&self) -> [u64; 2] {
+        self.undelivered.each_ref().map(|count| count.swap(0, Ordering::Relaxed))
+    }
+
     pub(crate) fn with_losses<T>(&self, act: impl FnOnce(&mut LossTally) -> T) -> T {
         act(&mut self.losses.lock().unwrap_or_else(PoisonError::into_inner))
     }

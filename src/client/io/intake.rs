@@ -12,7 +12,7 @@ use crate::{
     client::core::{Core, FlushMark, Input},
 };
 
-/// Commands of one kind after which the core is driven, even if more are waiting.
+/// Commands after which the core is driven, even if more are waiting.
 const COMMANDS_PER_TURN: usize = 128;
 
 /// The task's ends of the command channels.

@@ -1,6 +1,6 @@
 //! [`NodeSender`], the cloneable half of a [`Node`](super::Node).
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
 use tokio::sync::{TryAcquireError, mpsc, oneshot, watch};
 
@@ -126,8 +126,7 @@ impl NodeSender {
             return Err(DeliveryError::Aborted);
         }
         let mut tally = self.shared().with_losses(std::mem::take);
-        let [tail, head] =
-            self.shared().undelivered.each_ref().map(|it| it.swap(0, Ordering::Relaxed));
+        let [tail, head] = self.shared().take_undelivered();
         tally.lost = tally.lost.saturating_add(tail.max(head));
         DeliveryError::check(tally)
     }

@@ -53,7 +53,7 @@ impl LaneMode {
         matches!(self, Self::Linked(_))
     }
 
-    pub(crate) fn neighbour(self) -> Option<MemberId> {
+    fn neighbour(self) -> Option<MemberId> {
         match self {
             Self::Linked(id) | Self::Bridged(id) => id,
             Self::Waiting | Self::End | Self::Broken => None,
@@ -140,10 +140,13 @@ impl Multicast {
         logs.iter().rev().take(SUMMARY_LOGS_MAX).map(|(_, id)| *id).collect()
     }
 
+    pub(crate) fn side_of_neighbour(&self, member: MemberId) -> Option<Part> {
+        [Part::Tail, Part::Head].into_iter().find(|it| self.mode(*it).neighbour() == Some(member))
+    }
+
     /// Returns the side on which a member was last heard from.
     pub(super) fn side_of(&self, member: MemberId) -> Option<Part> {
-        let mut sides = [Part::Tail, Part::Head].into_iter();
-        sides.find(|part| self.mode(*part).neighbour() == Some(member)).or_else(|| {
+        self.side_of_neighbour(member).or_else(|| {
             let logs = self.logs.values().filter(|log| log.sender == Some(member));
             logs.max_by_key(|log| log.active_at)?.arrived_on
         })
