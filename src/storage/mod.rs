@@ -40,6 +40,7 @@ mod contradictions;
 mod data_dir;
 mod disk;
 mod error;
+mod file_lock;
 mod guard;
 mod image;
 mod image_store;

@@ -1,7 +1,7 @@
 //! The production [`Disk`]: the operating system's file system.
 
 use std::{
-    fs::{self, File, OpenOptions, TryLockError},
+    fs::{self, File, OpenOptions},
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -14,6 +14,7 @@ use super::{
         files::{failed, parent},
     },
     fault::DiskFault,
+    file_lock::FileLock,
     image::{self, SledStore},
     image_store::ImageStore,
 };
@@ -81,11 +82,8 @@ impl Disk for RealDisk {
         let options = options.read(true).write(write).create(write).truncate(false);
         let file = platform::private::for_owner_only(options).open(path);
         let file = file.map_err(failed("open", path))?;
-        match file.try_lock() {
-            Ok(()) => Ok(Some(Arc::new(file))),
-            Err(TryLockError::WouldBlock) => Ok(None),
-            Err(TryLockError::Error(error)) => Err(failed("lock", path)(error)),
-        }
+        let lock = FileLock::try_acquire(file).map_err(failed("lock", path))?;
+        Ok(lock.map(|lock| Arc::new(lock) as DiskLock))
     }
 
     fn image_store(&self, path: &Path, cluster: ClusterId) -> Arc<dyn ImageStore> {

@@ -32,6 +32,7 @@ use crate::{
         StorageError,
         error::Unusable,
         fault::failed,
+        file_lock::FileLock,
         image_store::{FoundImage, Intact, Stamp, Tally, read_page},
     },
 };
@@ -101,7 +102,7 @@ fn load(path: &Path, cluster: ClusterId, options: &Options) -> Result<Intact, Un
 /// file for an error. The directory is ours, so no other process can hold it.
 fn await_release(path: &Path) -> io::Result<()> {
     match File::open(path.join("db")) {
-        Ok(data) => data.lock(),
+        Ok(data) => FileLock::acquire(data).map(drop),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }

@@ -2,9 +2,19 @@
 //! line what is wrong with which file, ends with its exit code, and has told no client anything
 //! that it cannot keep.
 
-use std::{fs, path::Path, process::ExitStatus, time::Duration};
+use std::{
+    fs,
+    path::Path,
+    process::{Command, ExitStatus},
+    thread,
+    time::Duration,
+};
 
-use emnetchain::clock;
+use emnetchain::{
+    clock,
+    ids::{ClusterId, InstanceId},
+    storage::DataDir,
+};
 use tempfile::TempDir;
 
 use super::{
@@ -104,6 +114,20 @@ fn a_directory_in_use_is_refused() {
     assert_eq!(code, 78);
     assert_one_line(&said, dir.path(), "another process holds this data directory");
     assert_eq!(service.get("/readyz").0, 200, "the first one goes on");
+}
+
+/// A child process shares its parent's descriptors, and so their locks, until it calls `exec`.
+#[test]
+fn a_directory_reopens_while_another_thread_spawns_processes() {
+    let dir = TempDir::new().unwrap();
+    thread::scope(|scope| {
+        let spawner = scope.spawn(|| {
+            (0..50).for_each(|_| assert!(Command::new("true").status().unwrap().success()));
+        });
+        while !spawner.is_finished() {
+            DataDir::open(dir.path(), InstanceId(1), Some(ClusterId(7))).unwrap();
+        }
+    });
 }
 
 #[test]
