@@ -334,6 +334,19 @@ impl<T> Sides<T> {
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.0.iter_mut()
     }
+
+    pub(crate) fn map<U>(&self, convert: impl FnMut(&T) -> U) -> Sides<U> {
+        Sides(self.0.each_ref().map(convert))
+    }
+
+    /// Returns the value of one side, and that of the other.
+    pub(crate) fn with_opposite_mut(&mut self, part: Part) -> (&mut T, &mut T) {
+        let [tail, head] = &mut self.0;
+        match part {
+            Part::Tail => (tail, head),
+            Part::Head => (head, tail),
+        }
+    }
 }
 
 impl<T> Index<Part> for Sides<T> {

@@ -5,29 +5,32 @@
 use std::{sync::Arc, time::Duration};
 
 use super::{Core, PARTS};
-use crate::{base::ids::Part, client::event::Trouble, wire::v2::client::Beyond};
+use crate::{
+    base::ids::{Part, Sides},
+    client::event::Trouble,
+    wire::v2::client::Beyond,
+};
 
 /// Least time between two events about dropped messages.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A position in the send queues of tail and head. A flush does not wait for later messages.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct FlushMark([u64; 2]);
+pub(crate) struct FlushMark(Sides<u64>);
 
 impl Core {
     pub(crate) fn flush_mark(&self) -> FlushMark {
-        FlushMark([self.tail.outgoing.end(), self.head.outgoing.end()])
+        FlushMark(self.sides.map(|side| side.outgoing.end()))
     }
 
     /// Returns whether nothing before the mark is worth waiting for. What is left is then dropped,
     /// so that a message that was reported as undelivered does not arrive later.
-    pub(crate) fn try_flush(&mut self, mark: FlushMark) -> bool {
-        let FlushMark([tail, head]) = mark;
-        if self.tail.is_flushing(tail, self.now) || self.head.is_flushing(head, self.now) {
+    pub(crate) fn try_flush(&mut self, FlushMark(ends): FlushMark) -> bool {
+        if PARTS.into_iter().any(|part| self.sides[part].is_flushing(ends[part], self.now)) {
             return false;
         }
-        for (part, end) in PARTS.into_iter().zip(mark.0) {
-            self.side(part).outgoing.abandon(end);
+        for part in PARTS {
+            self.sides[part].outgoing.abandon(ends[part]);
         }
         self.count_dropped();
         true
@@ -37,7 +40,7 @@ impl Core {
     pub(crate) fn abandon_queues(&mut self) {
         let now = self.now;
         self.multicast.abandon();
-        for side in [&mut self.tail, &mut self.head] {
+        for side in self.sides.iter_mut() {
             let end = side.outgoing.end();
             let was_flushing = side.is_flushing(end, now);
             side.outgoing.restart();
@@ -49,13 +52,13 @@ impl Core {
 
     /// Returns the undelivered messages of tail and head since the last call.
     pub(crate) fn take_undelivered(&mut self) -> [u64; 2] {
-        PARTS.map(|part| std::mem::take(&mut self.side(part).undelivered))
+        PARTS.map(|part| std::mem::take(&mut self.sides[part].undelivered))
     }
 
     fn count_dropped(&mut self) {
         for part in PARTS {
-            let is_in_chain = self.side(part.opposite()).is_up();
-            let side = self.side(part);
+            let is_in_chain = self.sides[part.opposite()].is_up();
+            let side = &mut self.sides[part];
             // Broadcasts into such a gap only count once a node turns out to be behind it.
             side.count_dropped(!(side.may_be_end() && is_in_chain));
         }
@@ -66,7 +69,7 @@ impl Core {
         self.count_dropped();
         let now = self.now;
         for part in PARTS {
-            let side = self.side(part);
+            let side = &mut self.sides[part];
             if side.unreported == 0 || side.report_at.is_some_and(|at| now < at) {
                 continue;
             }
@@ -79,9 +82,9 @@ impl Core {
 
     /// Records what the service knows about the chain beyond a side.
     pub(super) fn set_beyond(&mut self, part: Part, beyond: Beyond) {
-        self.side(part).beyond = beyond;
+        self.sides[part].beyond = beyond;
         if beyond == Beyond::End {
-            self.side(part).outgoing.release_broadcasts();
+            self.sides[part].outgoing.release_broadcasts();
             self.clear_unreachable(part);
         }
     }

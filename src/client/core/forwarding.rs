@@ -9,10 +9,7 @@ use super::{
     side::NodeSide,
 };
 use crate::{
-    base::{
-        ids::{Part, Sides},
-        limits::LINK_MESSAGE_BYTES_MAX,
-    },
+    base::{ids::Part, limits::LINK_MESSAGE_BYTES_MAX},
     wire::{link::BroadcastId, v2::client::Beyond},
 };
 
@@ -54,8 +51,7 @@ impl Core {
     pub(super) fn receive_multicast(&mut self) {
         self.drive_multicast();
         for part in PARTS {
-            let side = if part == Part::Tail { &mut self.tail } else { &mut self.head };
-            let Some(transport) = side.open_transport() else {
+            let Some(transport) = self.sides[part].open_transport() else {
                 continue;
             };
             while let Some(frame) = transport.poll_entry() {
@@ -89,7 +85,7 @@ impl Core {
 
     /// Tells end-to-end delivery the time, and the state of both sides.
     pub(super) fn drive_multicast(&mut self) {
-        let modes = Sides([&self.tail, &self.head].map(|side| lane_mode(side, self.now)));
+        let modes = self.sides.map(|side| lane_mode(side, self.now));
         self.multicast.drive(modes, self.now);
     }
 
@@ -102,8 +98,7 @@ impl Core {
             PARTS.into_iter().for_each(|part| self.bridge(part, now));
         }
         for part in PARTS {
-            let side = if part == Part::Tail { &mut self.tail } else { &mut self.head };
-            let Some(transport) = side.open_transport() else {
+            let Some(transport) = self.sides[part].open_transport() else {
                 continue;
             };
             transport.send_controls(|| self.multicast.poll_control(part, is_closing));
@@ -114,11 +109,11 @@ impl Core {
     /// Feeds a side that has an older neighbour, or none in reach.
     fn bridge(&mut self, part: Part, now: Instant) {
         while matches!(self.multicast.mode(part), LaneMode::Bridged(_) | LaneMode::Broken)
-            && self.side(part).has_capacity(now)
+            && self.sides[part].has_capacity(now)
             && let Some(message) = self.multicast.poll_bridged(part)
         {
             let (broadcast, bytes) = (message.broadcast, message.bytes[..].into());
-            self.side(part).enqueue(ReliableMessage { broadcast, bytes }, None, now);
+            self.sides[part].enqueue(ReliableMessage { broadcast, bytes }, None, now);
         }
     }
 }

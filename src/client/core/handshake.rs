@@ -52,9 +52,9 @@ impl Core {
         let (now, is_isolated) = (self.now, self.is_isolated());
         for part in PARTS {
             if is_isolated {
-                self.side(part).stun.retry_now(now);
+                self.sides[part].stun.retry_now(now);
             }
-            let pending = self.side(part).connector.reset();
+            let pending = self.sides[part].connector.reset();
             self.actions.extend(pending.map(Action::Disconnect));
         }
     }
@@ -92,13 +92,13 @@ impl Core {
     }
 
     pub(super) fn handle_rebound(&mut self, part: Part, port: u16) {
-        self.side(part).stun = StunClient::new(port);
+        self.sides[part].stun = StunClient::new(port);
         self.discover_at = self.now;
     }
 
     /// Returns whether STUN has confirmed the addresses of both sockets.
     pub(super) fn is_address_confirmed(&self) -> bool {
-        self.tail.stun.is_confirmed() && self.head.stun.is_confirmed()
+        self.sides.iter().all(|side| side.stun.is_confirmed())
     }
 
     pub(super) fn handle_handshake_timeout(&mut self) {
@@ -176,8 +176,8 @@ impl Core {
             // keep their mappings alive, so only another socket ends the conflict.
             Some(Code::AddressTaken) => {
                 if let Some(part) = PARTS.into_iter().find(|part| part.as_str() == trouble.field)
-                    && self.side(part).link().is_none()
-                    && self.side(part).stun.is_confirmed()
+                    && self.sides[part].link().is_none()
+                    && self.sides[part].stun.is_confirmed()
                 {
                     self.actions.push(Action::Rebind(part));
                     retry_after = Some(BAD_ADDRESS_BACKOFF);

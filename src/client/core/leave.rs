@@ -72,14 +72,14 @@ impl Core {
     /// Returns whether broadcasts from this side are accepted. A closing node must drain its
     /// queues, so it leaves new ones with their sender, which resends them to its next neighbour.
     pub(super) fn forwards_from(&self, part: Part) -> bool {
-        let onward = if part == Part::Tail { &self.head } else { &self.tail };
+        let onward = &self.sides[part.opposite()];
         // Two closing neighbours would wait for each other, so the later one yields.
-        let yields = part == Part::Tail && !self.tail.outgoing.is_empty();
+        let yields = part == Part::Tail && !self.sides[Part::Tail].outgoing.is_empty();
         self.is_running() || onward.beyond == Beyond::End || yields
     }
 
     fn is_drained(&self, alone_by: Instant) -> bool {
-        let sides = [&self.tail, &self.head];
+        let sides = &self.sides;
         let awaits_newcomer = self.now < alone_by
             && sides.iter().all(|side| !side.is_up())
             && sides.iter().any(|side| !side.outgoing.is_empty());

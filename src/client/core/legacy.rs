@@ -18,25 +18,27 @@ impl Core {
     /// Sends any request that is needed and not yet pending.
     pub(super) fn drive_legacy(&mut self, sockets: [SocketAddr; 2]) {
         let now = self.now;
-        let is_waiting = !self.tail.is_linked() || !self.head.is_linked();
+        let is_waiting = self.sides.iter().any(|side| !side.is_linked());
         let is_moved = self.announced.is_some_and(|announced| announced != sockets);
-        let connected_at =
-            self.tail.connector.connected_at().zip(self.head.connector.connected_at());
+        let connected_at = self.sides[Part::Tail]
+            .connector
+            .connected_at()
+            .zip(self.sides[Part::Head].connector.connected_at());
         let is_alone = connected_at.is_some_and(|(one, two)| now >= one.max(two) + REJOIN_TIMEOUT);
         if (is_moved && is_waiting) || is_alone {
             self.rejoin();
         }
         let is_joining =
-            [&self.tail, &self.head].map(|side| matches!(side.state, NodeSideState::Joining));
+            self.sides.0.each_ref().map(|side| matches!(side.state, NodeSideState::Joining));
         if is_joining != [false; 2] && self.connector.is_ready(now) {
             self.connect(sockets);
         }
         for (part, socket) in PARTS.into_iter().zip(sockets) {
-            let side = self.side(part);
+            let side = &mut self.sides[part];
             let NodeSideState::Lost(id) = side.state else { continue };
             if side.connector.is_ready(now) {
                 let (connection, jitter) = (self.next_connection_id(), self.jitter());
-                self.side(part).connector.begin(connection, now, jitter);
+                self.sides[part].connector.begin(connection, now, jitter);
                 let (to, request) = (vec![self.service.dis.clone()], repair::request(id, socket));
                 let (tried, is_v4) = (Vec::new(), self.is_v4);
                 self.actions.push(Action::Connect { connection, to, tried, is_v4, request });
@@ -64,13 +66,13 @@ impl Core {
         self.set_service_trouble(None);
         self.failover.succeeded();
         // This protocol has no message for an end of the chain: the side just gets no answer.
-        if matches!(self.side(part.opposite()).state, NodeSideState::Joining) {
+        if matches!(self.sides[part.opposite()].state, NodeSideState::Joining) {
             self.set_beyond(part.opposite(), Beyond::End);
         }
         let is_usable = self.start_link(part, socket.into());
         self.is_head_introduced |= is_usable && part == Part::Head;
         if is_usable {
-            let pending = self.side(part).connector.reset();
+            let pending = self.sides[part].connector.reset();
             self.actions.extend(pending.map(Action::Disconnect));
         }
         self.legacy_replies += 1;
@@ -85,7 +87,7 @@ impl Core {
         let Some(socket) = repair::parse_reply(reply) else { return };
         self.start_link(part, socket.into());
         let (now, jitter) = (self.now, self.jitter());
-        let connector = &mut self.side(part).connector;
+        let connector = &mut self.sides[part].connector;
         let pending = connector.connection();
         connector.end(now, jitter);
         self.actions.extend(pending.map(Action::Disconnect));
@@ -95,7 +97,8 @@ impl Core {
     /// the first of its chain. Its tail then needs RECONNECT, because another CONNECT would not
     /// request one.
     pub(super) fn handle_legacy_close(&mut self) {
-        let is_first = self.is_head_introduced && matches!(self.tail.state, NodeSideState::Joining);
+        let is_first = self.is_head_introduced
+            && matches!(self.sides[Part::Tail].state, NodeSideState::Joining);
         if is_first && !self.session.is_v2 {
             self.mark_lost(Part::Tail);
         }
@@ -105,7 +108,7 @@ impl Core {
     fn rejoin(&mut self) {
         for part in PARTS {
             self.close_link(part, Loss::Moved, None);
-            let side = self.side(part);
+            let side = &mut self.sides[part];
             side.state = NodeSideState::Joining;
             let pending = side.connector.reset();
             self.actions.extend(pending.map(Action::Disconnect));

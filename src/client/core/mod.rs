@@ -167,12 +167,10 @@ pub(super) enum Action {
     Emit(Event),
     /// Give the application a message that names its sender, or a gap.
     Deliver(Delivery),
-    /// Tell the application of a change of the members or the host.
-    EmitMembers(NodeEvent),
+    /// Deliver an event that only a [`Node`](super::Node) gets.
+    EmitToNode(NodeEvent),
     /// End a query about the members or the host.
     AnswerQuery { id: MemberQueryId, result: MemberQueryResult },
-    /// Tell the application how a link runs.
-    EmitLink { part: Part, info: LinkInfo },
     /// Send datagrams of `segment_size` bytes each, except for a shorter last one.
     TransmitBatch { part: Part, to: SocketAddr, bytes: Vec<u8>, segment_size: usize },
     /// Send a datagram that passes this node's NATs, and expires before it reaches the neighbour's.
@@ -195,8 +193,7 @@ pub(super) struct NodeIdentity {
 
 /// The state of one node.
 pub(super) struct Core {
-    tail: NodeSide,
-    head: NodeSide,
+    sides: Sides<NodeSide>,
     service: ServiceUrl,
     key: NodeKey,
     identity: IdentityKey,
@@ -249,7 +246,7 @@ impl Core {
     /// Creates a node that is about to join, given the ports of its two sockets. Its first CONNECT
     /// uses `seq + 1`.
     pub(super) fn new(
-        [tail, head]: [u16; 2],
+        ports: [u16; 2],
         service: ServiceUrl,
         (identity, seq): (NodeIdentity, u64),
         now: Instant,
@@ -257,8 +254,7 @@ impl Core {
     ) -> Self {
         let origin = rng() as u64;
         Self {
-            tail: NodeSide::new(tail, now),
-            head: NodeSide::new(head, now),
+            sides: Sides(ports.map(|port| NodeSide::new(port, now))),
             service,
             key: identity.key,
             identity: IdentityKey::new(random_bytes(&mut rng)),
@@ -310,8 +306,9 @@ impl Core {
                 let message =
                     ReliableMessage { broadcast: Some(self.broadcast), bytes: bytes.into() };
                 let receipt = Some(DeliveryReceipt::default());
-                self.tail.enqueue(message.clone(), receipt.clone(), now);
-                self.head.enqueue(message, receipt, now);
+                for side in self.sides.iter_mut() {
+                    side.enqueue(message.clone(), receipt.clone(), now);
+                }
             }
             Input::Multicast { to, bytes } => self.multicast.send(to, bytes, now),
             Input::Routed { to, bytes } => self.send_routed(to, bytes),
@@ -331,7 +328,7 @@ impl Core {
             Input::Received { connection, decoded } => self.handle_received(connection, decoded),
             Input::Send { part, bytes, reliable: true } => {
                 let message = ReliableMessage { broadcast: None, bytes: bytes.into() };
-                self.side(part).enqueue(message, None, now);
+                self.sides[part].enqueue(message, None, now);
             }
             Input::Send { part, bytes, reliable: false } => self.send_unreliable(part, bytes),
             Input::Discovered(route) => self.handle_discovered(route),
@@ -369,24 +366,24 @@ impl Core {
 
     /// Returns whether the application may send one more message.
     pub(super) fn has_capacity(&self) -> bool {
-        self.tail.has_capacity(self.now) && self.head.has_capacity(self.now)
+        self.sides.iter().all(|side| side.has_capacity(self.now))
     }
 
     pub(super) fn status(&self) -> Status {
-        let (head, tail) = (self.head.neighbour(), self.tail.neighbour());
-        let troubles = [&self.trouble, &self.tail.unreachable, &self.head.unreachable];
-        let trouble = troubles.into_iter().find_map(Clone::clone);
+        let Sides([tail, head]) = self.sides.map(NodeSide::neighbour);
+        let unreachable = || self.sides.iter().find_map(|side| side.unreachable.clone());
+        let trouble = self.trouble.clone().or_else(unreachable);
         Status { head, tail, id: self.id.clone(), trouble }
     }
 
     /// Returns how the links of tail and head run.
     pub(super) fn links(&self) -> Sides<Option<LinkInfo>> {
-        Sides([self.tail.link_info(), self.head.link_info()])
+        self.sides.map(NodeSide::link_info)
     }
 
     /// Returns the id of the neighbour on one side, or of the last one.
     pub(super) fn neighbour_id(&self, part: Part) -> Option<MemberId> {
-        Sides([&self.tail, &self.head])[part].neighbour_id
+        self.sides[part].neighbour_id
     }
 
     /// Emits a trouble of one side. The last event always matches [`Self::status`].
@@ -406,7 +403,7 @@ impl Core {
         times.extend(self.session.deadlines());
         times.extend(self.members.deadlines());
         times.extend(self.multicast.deadlines());
-        for side in [&self.tail, &self.head] {
+        for side in self.sides.iter() {
             times.push(side.stun.poll_timeout());
             times.extend(side.deadlines());
             times.push(side.needs_discovery().then_some(self.discover_at));
@@ -422,13 +419,6 @@ impl Core {
         // A past deadline was either handled or is waiting for another input.
         let ahead = times.into_iter().flatten().filter(|at| *at > self.now);
         ahead.min().unwrap_or(self.now + DISCOVERY_INTERVAL)
-    }
-
-    fn side(&mut self, part: Part) -> &mut NodeSide {
-        match part {
-            Part::Tail => &mut self.tail,
-            Part::Head => &mut self.head,
-        }
     }
 
     /// Returns a random factor from 0 to 1.

@@ -60,8 +60,7 @@ impl Preflight {
 impl Core {
     pub(super) fn drive_preflight(&mut self) {
         let is_needed = self.service.scheme != Scheme::Legacy
-            && self.tail.stun.is_unanswered()
-            && self.head.stun.is_unanswered();
+            && self.sides.iter().all(|side| side.stun.is_unanswered());
         match self.preflight {
             Preflight::Idle if is_needed => {
                 self.preflight = Preflight::Scheduled(self.now + PREFLIGHT_DELAY);
@@ -98,6 +97,6 @@ impl Core {
         self.learn_reflectors(parse_advertised(reflectors), instance);
         let now = self.now;
         let deadline = now + (now - since).max(LAST_ATTEMPT_MIN);
-        PARTS.into_iter().for_each(|part| self.side(part).stun.hurry(deadline, now));
+        PARTS.into_iter().for_each(|part| self.sides[part].stun.hurry(deadline, now));
     }
 }

@@ -17,9 +17,9 @@ impl Core {
     pub(super) fn report_unreachable(&mut self, part: Part, peer: &PeerInfo, cause: &str) {
         let text = format!("the {part} neighbour {peer} is unreachable: {cause}");
         let trouble = Trouble::of_side(Trouble::UNREACHABLE, part, text);
-        if self.side(part).unreachable.as_deref() != Some(&trouble) {
+        if self.sides[part].unreachable.as_deref() != Some(&trouble) {
             let trouble = Arc::new(trouble);
-            self.side(part).unreachable = Some(Arc::clone(&trouble));
+            self.sides[part].unreachable = Some(Arc::clone(&trouble));
             self.report(trouble);
         }
     }
@@ -33,7 +33,7 @@ impl Core {
     /// the link before our own timeout, so this is the only chance to report it.
     pub(super) fn withdraw_introduction(&mut self, part: Part, beyond: Beyond) {
         self.release_link(part);
-        let side = self.side(part);
+        let side = &mut self.sides[part];
         let state = std::mem::replace(&mut side.state, NodeSideState::Joining);
         let (NodeSideState::Linked(link), Some(own)) = (state, side.stun.address()) else {
             return;
@@ -53,7 +53,7 @@ impl Core {
     }
 
     pub(super) fn clear_unreachable(&mut self, part: Part) {
-        if self.side(part).unreachable.take().is_some() {
+        if self.sides[part].unreachable.take().is_some() {
             self.actions.push(Action::Emit(Event::Status(self.status())));
         }
     }

@@ -94,7 +94,7 @@ impl Core {
             if is_own && (datagram.to.is_none() || datagram.to == neighbour) {
                 self.send_unreliable(part, datagram.bytes);
             }
-        } else if let Some(transport) = self.side(part).open_transport() {
+        } else if let Some(transport) = self.sides[part].open_transport() {
             transport.send_datagram(datagram.encode().into(), now);
         }
     }

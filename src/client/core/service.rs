@@ -53,7 +53,7 @@ impl Core {
         }
         for part in PARTS {
             let (now, random) = (self.now, (self.rng)());
-            let side = self.side(part);
+            let side = &mut self.sides[part];
             if !side.is_up() || side.needs_discovery() {
                 side.stun.start(&route, random, now);
             }
@@ -70,19 +70,19 @@ impl Core {
     fn try_use_family(&mut self, is_v4: bool) -> bool {
         if self.is_v4 != is_v4 && !self.has_link() {
             self.is_v4 = is_v4;
-            PARTS.into_iter().for_each(|part| self.side(part).stun.reset());
+            PARTS.into_iter().for_each(|part| self.sides[part].stun.reset());
         }
         self.is_v4 == is_v4
     }
 
     pub(super) fn has_link(&self) -> bool {
-        self.tail.is_up() || self.head.is_up()
+        self.sides.iter().any(|side| side.is_up())
     }
 
     /// Runs address discovery and the protocol in use.
     pub(super) fn drive_service(&mut self) {
         let now = self.now;
-        let is_waiting = self.tail.needs_discovery() || self.head.needs_discovery();
+        let is_waiting = self.sides.iter().any(|side| side.needs_discovery());
         if is_waiting && self.discover_at <= now {
             // Jitter of up to a third keeps nodes from querying in step.
             self.discover_at = now + DISCOVERY_INTERVAL.mul_f64(1.0 + self.jitter() / 3.0);
@@ -97,7 +97,7 @@ impl Core {
         }
         self.handle_handshake_timeout();
         self.drive_preflight();
-        let sockets = [&self.tail, &self.head].map(|side| side.stun.address());
+        let sockets = self.sides.0.each_ref().map(|side| side.stun.address());
         let [Some(tail), Some(head)] = sockets else { return };
         if self.session.is_v2 {
             self.drive_session([tail, head]);
@@ -137,13 +137,14 @@ impl Core {
     ) {
         let now = self.now;
         self.preflight.handle_connected(connection, at);
-        let all = [&mut self.connector, &mut self.tail.connector, &mut self.head.connector];
+        let [tail, head] = &mut self.sides.0;
+        let all = [&mut self.connector, &mut tail.connector, &mut head.connector];
         all.into_iter().for_each(|connector| connector.handle_connected(connection, now));
         if self.connector.connection() == Some(connection) {
             return self.start_handshake(at, alternatives);
         }
         for part in PARTS {
-            let side = self.side(part);
+            let side = &mut self.sides[part];
             if side.connector.connection() == Some(connection) {
                 if side.beyond == Beyond::Nodes {
                     side.beyond = Beyond::Gap;
@@ -166,7 +167,7 @@ impl Core {
             return self.handle_preflight_reply(decoded.ok());
         }
         for part in PARTS {
-            if let (Some(pending), Ok(reply)) = (self.side(part).connector.connection(), &decoded)
+            if let (Some(pending), Ok(reply)) = (self.sides[part].connector.connection(), &decoded)
                 && pending == connection
             {
                 self.handle_reconnect_reply(part, reply);
@@ -195,7 +196,7 @@ impl Core {
             return self.handle_legacy_close();
         }
         for part in PARTS {
-            let connector = &mut self.side(part).connector;
+            let connector = &mut self.sides[part].connector;
             if connector.connection() != Some(connection) {
                 continue;
             }
@@ -237,13 +238,13 @@ impl Core {
             Some(likely_cause(head.ip(), socket.ip()))
         };
         if let Some(cause) = obstacle {
-            if !self.side(part).is_up() {
+            if !self.sides[part].is_up() {
                 self.report_unreachable(part, &peer, cause);
             }
             return false;
         }
         let peer = Arc::new(peer);
-        if let Some(link) = self.side(part).datagram_link()
+        if let Some(link) = self.sides[part].datagram_link()
             && link.peer.socket == socket
             && (link.peer.key == peer.key || link.link_key.is_none() || peer.key.0.is_empty())
         {
@@ -256,7 +257,7 @@ impl Core {
         // 0 stands for an unknown tag.
         let (now, local_tag) = (self.now, Tag((self.rng)() as u64 | 1));
         let link = PeerLink::new(peer, local_tag, &self.key, now);
-        self.side(part).start_link(NeighbourLink::Datagram(Box::new(link)), now);
+        self.sides[part].start_link(NeighbourLink::Datagram(Box::new(link)), now);
         true
     }
 
@@ -264,6 +265,6 @@ impl Core {
     pub(super) fn mark_lost(&mut self, part: Part) {
         let id = LeaveId((self.rng)());
         self.release_link(part);
-        self.side(part).state = NodeSideState::Lost(id);
+        self.sides[part].state = NodeSideState::Lost(id);
     }
 }

@@ -207,15 +207,15 @@ impl Core {
                 let peer = peer.map(|peer| (peer_info(peer), peer.has_ice));
                 self.handle_link_update(part, link, peer, beyond);
             }
-            ServerUpdate::Relay { part, link, offer } if self.side(part).link_number == link => {
+            ServerUpdate::Relay { part, link, offer } if self.sides[part].link_number == link => {
                 self.handle_relay_offer(part, offer);
             }
-            ServerUpdate::Signal { part, link, data } if self.side(part).link_number == link => {
+            ServerUpdate::Signal { part, link, data } if self.sides[part].link_number == link => {
                 self.handle_signal(part, data);
             }
             ServerUpdate::Relay { .. } | ServerUpdate::Signal { .. } => {}
             ServerUpdate::Suspect { part, link } => {
-                let side = self.side(part);
+                let side = &mut self.sides[part];
                 if side.link_number == link {
                     side.link().into_iter().for_each(|link| link.suspect(now));
                 }
@@ -232,7 +232,7 @@ impl Core {
             (self.now + self.session.ping_interval, None);
         self.actions.extend(self.session.previous.take().map(Action::Disconnect));
         let is_new = self.id.as_deref() != Some(id);
-        for side in [&mut self.tail, &mut self.head] {
+        for side in self.sides.iter_mut() {
             side.awaits_update = true;
             side.ice_link().into_iter().for_each(|link| link.handle_new_session(self.now));
             // A service that assigned a new id has its own link numbers.
@@ -255,7 +255,7 @@ impl Core {
         beyond: Beyond,
     ) {
         let now = self.now;
-        let side = self.side(part);
+        let side = &mut self.sides[part];
         // Accept the first update on a connection whatever its number, because a service restored
         // from a backup restarts from an older one. After that, a lower number is stale.
         let is_first = std::mem::take(&mut side.awaits_update);
@@ -269,10 +269,10 @@ impl Core {
             Some((peer, has_ice)) => {
                 if has_ice {
                     self.start_ice_link(part, peer);
-                } else if !self.start_link(part, peer) && !self.side(part).is_up() {
+                } else if !self.start_link(part, peer) && !self.sides[part].is_up() {
                     self.mark_lost(part);
                 }
-                self.side(part).link().into_iter().for_each(|it| it.reintroduce(!is_known, now));
+                self.sides[part].link().into_iter().for_each(|it| it.reintroduce(!is_known, now));
             }
             // Keep a working link until a new neighbour replaces it.
             None if side.is_up() => side.link().into_iter().for_each(|it| it.suspect(now)),
@@ -314,7 +314,7 @@ impl Core {
             self.send_request(request);
         }
         for part in PARTS {
-            let side = self.side(part);
+            let side = &mut self.sides[part];
             let may_report = side.next_lost_at.is_none_or(|at| at <= now);
             if matches!(side.state, NodeSideState::Lost(_)) && may_report {
                 (side.state, side.next_lost_at) =

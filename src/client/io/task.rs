@@ -34,7 +34,6 @@ use crate::{
     client::{
         core::{Action, CloseMode, Core, Input, connector::ConnectionId},
         event::{LinkInfo, Status},
-        node_event::NodeEvent,
         url::ServiceUrl,
     },
 };
@@ -263,9 +262,8 @@ impl NodeTask {
             Action::CloseRelay(channel) => _ = operations.relays.remove(&channel),
             Action::Emit(event) => self.events.emit(event, |part| self.core.neighbour_id(part)),
             Action::Deliver(delivery) => self.events.deliver(delivery),
-            Action::EmitMembers(event) => self.events.push(event),
+            Action::EmitToNode(event) => self.events.push(event),
             Action::AnswerQuery { id, result } => self.queries.complete(id, result),
-            Action::EmitLink { part, info } => self.events.push(NodeEvent::Link { part, info }),
         }
     }
 }

@@ -24,7 +24,10 @@ use self::{
 use super::{Action, Core, connector::STABLE_AFTER};
 use crate::{
     base::ids::Part,
-    client::event::{Event, LinkInfo, LinkPath, Loss, PeerInfo},
+    client::{
+        event::{Event, LinkInfo, LinkPath, Loss, PeerInfo},
+        node_event::NodeEvent,
+    },
     wire::link::{BroadcastId, LeaveId, LinkPayload},
 };
 
@@ -110,7 +113,7 @@ impl NeighbourLink {
 impl Core {
     pub(super) fn handle_datagram(&mut self, part: Part, from: SocketAddr, bytes: &[u8]) {
         let now = self.now;
-        let side = self.side(part);
+        let side = &mut self.sides[part];
         if side.stun.handle_datagram(from, bytes) {
             return;
         }
@@ -123,7 +126,7 @@ impl Core {
 
     pub(super) fn send_unreliable(&mut self, part: Part, bytes: &[u8]) {
         let now = self.now;
-        match self.side(part).link() {
+        match self.sides[part].link() {
             Some(NeighbourLink::Datagram(_)) => self.send_unreliable_datagram(part, bytes),
             Some(NeighbourLink::Ice(link)) => link.send_unreliable(bytes, now),
             None => {}
@@ -131,22 +134,24 @@ impl Core {
     }
 
     fn report_link_up(&mut self, part: Part) {
-        let Some(link) = self.side(part).link() else { return };
-        let (peer, info) = (Arc::clone(link.peer()), link.info());
-        self.side(part).neighbour_id = peer.id.parse().ok();
+        let Some(link) = self.sides[part].link() else { return };
+        let peer = Arc::clone(link.peer());
+        self.sides[part].neighbour_id = peer.id.parse().ok();
         self.actions.push(Action::Emit(Event::Up { part, peer }));
-        self.actions.extend(info.map(|info| Action::EmitLink { part, info }));
+        self.report_link_info(part);
         self.clear_unreachable(part);
+    }
+
+    fn report_link_info(&mut self, part: Part) {
+        let event = self.sides[part].link_info().map(|info| NodeEvent::Link { part, info });
+        self.actions.extend(event.map(Action::EmitToNode));
     }
 
     /// Delivers, forwards and acknowledges received messages as far as the queues allow.
     pub(super) fn deliver(&mut self, part: Part, must_acknowledge: bool) {
         let (now, forwards) = (self.now, self.forwards_from(part));
         let own_origins = [self.broadcast.origin, self.multicast.own_log().0];
-        let (side, other) = match part {
-            Part::Tail => (&mut self.tail, &mut self.head),
-            Part::Head => (&mut self.head, &mut self.tail),
-        };
+        let (side, other) = self.sides.with_opposite_mut(part);
         let Some(link) = side.link() else { return };
         // The datagram protocol's small window cannot overrun a reader in one burst.
         let is_paced = matches!(link, NeighbourLink::Ice(_));
@@ -184,7 +189,7 @@ impl Core {
     /// Tells the neighbour that the link is closed. The datagram protocol passes it the repair id.
     pub(super) fn send_leave(&mut self, part: Part, id: LeaveId) {
         let now = self.now;
-        let side = if part == Part::Tail { &mut self.tail } else { &mut self.head };
+        let side = &mut self.sides[part];
         match side.link() {
             Some(NeighbourLink::Datagram(_)) => self.transmit(part, LinkPayload::Leave(id)),
             Some(NeighbourLink::Ice(link)) => link.close(now, &mut self.actions),
@@ -194,7 +199,7 @@ impl Core {
 
     /// Frees what the link holds at a relay. Every link passes through here before it is dropped.
     pub(super) fn release_link(&mut self, part: Part) {
-        let side = if part == Part::Tail { &mut self.tail } else { &mut self.head };
+        let side = &mut self.sides[part];
         if let Some(link) = side.ice_link() {
             link.release_relays(self.now, &mut self.actions);
         }
@@ -205,7 +210,7 @@ impl Core {
     pub(super) fn close_link(&mut self, part: Part, why: Loss, id: Option<LeaveId>) {
         let now = self.now;
         let random_id = LeaveId((self.rng)());
-        let side = self.side(part);
+        let side = &mut self.sides[part];
         if !side.is_linked() {
             return;
         }
@@ -216,7 +221,7 @@ impl Core {
             self.send_leave(part, id);
         }
         self.release_link(part);
-        let side = self.side(part);
+        let side = &mut self.sides[part];
         side.handle_link_lost(id, now);
         // A neighbour that leaves right after joining may be an attacker causing churn, so only a
         // stable link resets the backoff.
@@ -235,7 +240,7 @@ impl Core {
     /// neighbours must hold the same one.
     fn renew_leave_id(&mut self) {
         self.leave_id = LeaveId((self.rng)());
-        for side in [&mut self.tail, &mut self.head] {
+        for side in self.sides.iter_mut() {
             side.datagram_link().into_iter().for_each(|link| link.send_hello_now(self.now));
         }
     }
@@ -243,8 +248,8 @@ impl Core {
     /// Sends what is due on one side, and handles its timeouts.
     pub(super) fn drive_link(&mut self, part: Part) {
         let now = self.now;
-        let stun_request = self.side(part).stun.poll_transmit(now);
-        match self.side(part).link() {
+        let stun_request = self.sides[part].stun.poll_transmit(now);
+        match self.sides[part].link() {
             Some(NeighbourLink::Datagram(_)) => self.drive_datagram_link(part),
             Some(NeighbourLink::Ice(_)) => self.drive_ice_link(part),
             None => {}
@@ -252,7 +257,7 @@ impl Core {
         if let Some((to, bytes)) = stun_request {
             self.actions.push(Action::Transmit { part, to, bytes });
         }
-        let side = self.side(part);
+        let side = &mut self.sides[part];
         if !side.is_up() {
             side.outgoing.expire(now);
         } else if side.outgoing.is_stalled(now) {

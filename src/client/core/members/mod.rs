@@ -285,7 +285,7 @@ impl Core {
             && let Some(event) = self.members.next_event()
         {
             self.reader.take(0);
-            self.actions.push(Action::EmitMembers(event));
+            self.actions.push(Action::EmitToNode(event));
         }
     }
 

@@ -4,10 +4,6 @@ use super::*;
 use crate::base::limits::LINK_DELIVERY_TIMEOUT;
 
 impl World {
-    fn core(&mut self, node: usize) -> &mut Core {
-        self.nodes[node].as_mut().unwrap()
-    }
-
     /// Has each of these nodes broadcast the numbers, as fast as it may.
     fn pipe(&mut self, nodes: &[usize], numbers: std::ops::Range<u16>) {
         for number in numbers {

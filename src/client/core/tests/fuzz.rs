@@ -53,13 +53,12 @@ fn service() {
                     Action::Disconnect(_)
                     | Action::Write { .. }
                     | Action::Emit(_)
-                    | Action::EmitLink { .. }
                     | Action::Deliver(_)
                     | Action::TransmitBatch { .. }
                     | Action::OpenNat { .. }
                     | Action::OpenRelay { .. }
                     | Action::WriteRelay { .. }
-                    | Action::EmitMembers(_)
+                    | Action::EmitToNode(_)
                     | Action::AnswerQuery { .. }
                     | Action::CloseRelay(_) => {}
                 }

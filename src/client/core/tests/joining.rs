@@ -84,13 +84,12 @@ impl Newcomer {
                 | Action::Write { .. }
                 | Action::Transmit { .. }
                 | Action::Emit(_)
-                | Action::EmitLink { .. }
                 | Action::TransmitBatch { .. }
                 | Action::OpenNat { .. }
                 | Action::OpenRelay { .. }
                 | Action::WriteRelay { .. }
                 | Action::Deliver(_)
-                | Action::EmitMembers(_)
+                | Action::EmitToNode(_)
                 | Action::AnswerQuery { .. }
                 | Action::CloseRelay(_) => {}
             }
@@ -225,7 +224,7 @@ fn a_node_that_requires_encryption_sends_nothing_to_an_older_neighbour() {
     node.core.link_options.requires_encryption = true;
     node.accept(1, Alternatives::None, &[HELLO, WELCOME]);
     node.reply(r#"{"msg":"CONNECT","part":"tail","link":1,"ip":"198.51.100.1:99"}"#);
-    assert!(!node.core.tail.is_linked());
+    assert!(!node.core.sides[Part::Tail].is_linked());
     assert!(matches!(&node.troubles[..], [only] if only.contains("requires encryption")));
 }
 

@@ -4,6 +4,7 @@
 
 mod delivery;
 mod encrypted;
+mod end_to_end;
 mod fuzz;
 mod instance;
 mod joining;
@@ -92,6 +93,9 @@ struct World {
     nodes: Vec<Option<Core>>,
     flying: Vec<Flying>,
     events: Vec<(usize, Event)>,
+    deliveries: Vec<(usize, Delivery)>,
+    /// The node that speaks the legacy protocol with each service.
+    legacy_node: Option<usize>,
 }
 
 fn socket(node: usize, part: Part) -> SocketAddr {
@@ -112,7 +116,13 @@ impl World {
             nodes: Vec::new(),
             flying: Vec::new(),
             events: Vec::new(),
+            deliveries: Vec::new(),
+            legacy_node: Some(3),
         }
+    }
+
+    fn core(&mut self, node: usize) -> &mut Core {
+        self.nodes[node].as_mut().unwrap()
     }
 
     fn join(&mut self) {
@@ -128,8 +138,8 @@ impl World {
         let key = NodeKey::new([node as u8; 32]);
         let mut identity = identity(&format!("{owner:022}"), key);
         identity.credentials.key = identity.key.public.clone();
-        // One speaks the legacy protocol with each service.
-        let url = if node == 3 { "emnet+seed://127.0.0.1" } else { "127.0.0.1" };
+        let is_legacy = self.legacy_node == Some(node);
+        let url = if is_legacy { "emnet+seed://127.0.0.1" } else { "127.0.0.1" };
         let (url, seq) = (url.parse().unwrap(), 1000 * node as u64);
         let mut core = Core::new(ports, url, (identity, seq), self.now, chance);
         // BBR draws random numbers of its own.
@@ -217,8 +227,8 @@ impl World {
             Action::TransmitBatch { part, to, bytes, segment_size } => {
                 bytes.chunks(segment_size).for_each(|it| self.transmit(socket(node, part), to, it));
             }
-            Action::EmitLink { .. } | Action::EmitMembers(_) | Action::AnswerQuery { .. } => {}
-            Action::Deliver(delivery) => panic!("these nodes send hop by hop: {delivery:?}"),
+            Action::EmitToNode(_) | Action::AnswerQuery { .. } => {}
+            Action::Deliver(delivery) => self.deliveries.push((node, delivery)),
             Action::OpenNat { .. }
             | Action::OpenRelay { .. }
             | Action::WriteRelay { .. }
@@ -668,7 +678,7 @@ fn a_neighbour_that_never_stops_beginning_hurts_no_other_link() {
     let mut world = five(SERVICES[1], 3, 0);
     let keys = [0, 1].map(|byte| NodeKey::new([byte; 32]));
     let (key, before) = (LinkKey::new(&keys[0], &keys[1].public).unwrap(), world.events.len());
-    let to = world.nodes[0].as_mut().unwrap().side(Part::Head).datagram_link().unwrap().tag();
+    let to = world.nodes[0].as_mut().unwrap().sides[Part::Head].datagram_link().unwrap().tag();
     for number in 1..2000 {
         let (from, leave_id) = (Tag(number), LeaveId(number.into()));
         let payload =

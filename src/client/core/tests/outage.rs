@@ -10,11 +10,11 @@ fn link(node: &mut Newcomer, part: Part) {
     let from = SocketAddr::from(([198, 51, 100, 1], 1 + part as u16));
     node.reply(&format!(r#"{{"msg":"CONNECT","part":"{part}","ip":"{from}","link":5}}"#));
     let micros = node.core.micros();
-    let link = node.core.side(part).datagram_link().unwrap();
+    let link = node.core.sides[part].datagram_link().unwrap();
     let (to, time) = (link.local_tag, link.stamp(micros));
     let payload = LinkPayload::HelloAck(HelloBody { from: Tag(7), leave_id: LeaveId(9), time });
     node.input(Input::Datagram { part, from, bytes: &Datagram { to, payload }.to_bytes() });
-    assert!(node.core.side(part).is_up());
+    assert!(node.core.sides[part].is_up());
 }
 
 fn joined() -> Newcomer {
@@ -59,9 +59,9 @@ fn a_node_with_a_link_waits_longer_for_its_instance() {
     for _ in 0..55 {
         node.wait(100);
         let now = node.core.now;
-        node.core.head.datagram_link().unwrap().mark_alive(now);
+        node.core.sides[Part::Head].datagram_link().unwrap().mark_alive(now);
     }
-    assert!(!node.core.tail.is_up() && node.core.status().trouble.is_none());
+    assert!(!node.core.sides[Part::Tail].is_up() && node.core.status().trouble.is_none());
 }
 
 /// The tests' jitter is always one half.
@@ -87,6 +87,6 @@ fn a_changed_address_is_found_as_soon_as_the_network_is_back() {
     node.wait(12_000);
     (node.reflector, node.ports) = (instance(3, 3478), [6000, 6001]);
     node.accept(1, Alternatives::None, &[HELLO]);
-    let ports = PARTS.map(|part| node.core.side(part).stun.address().unwrap().port());
+    let ports = PARTS.map(|part| node.core.sides[part].stun.address().unwrap().port());
     assert_eq!(ports, [6000, 6001]);
 }

@@ -168,13 +168,12 @@ impl Script {
                     }
                 }
                 Action::Emit(event) => _ = writeln!(output, "tells {}", describe(&event)),
-                Action::EmitLink { .. }
-                | Action::Deliver(_)
+                Action::Deliver(_)
                 | Action::TransmitBatch { .. }
                 | Action::OpenNat { .. }
                 | Action::OpenRelay { .. }
                 | Action::WriteRelay { .. }
-                | Action::EmitMembers(_)
+                | Action::EmitToNode(_)
                 | Action::AnswerQuery { .. }
                 | Action::CloseRelay(_) => {}
             }

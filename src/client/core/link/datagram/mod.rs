@@ -27,8 +27,8 @@ use crate::{
 impl Core {
     pub(super) fn handle_link_datagram(&mut self, part: Part, from: SocketAddr, bytes: &[u8]) {
         let (now, micros, leave_id) = (self.now, self.micros(), self.leave_id);
-        let own = self.side(part).stun.address().map(|own| own.ip());
-        let Some(link) = self.side(part).datagram_link().filter(|it| it.is_source(from, own))
+        let own = self.sides[part].stun.address().map(|own| own.ip());
+        let Some(link) = self.sides[part].datagram_link().filter(|it| it.is_source(from, own))
         else {
             return;
         };
@@ -77,7 +77,7 @@ impl Core {
                 self.actions.push(Action::Emit(event));
             }
             LinkPayload::Ack(next) => {
-                if let Some((link, queue)) = self.side(part).datagram_link_and_queue()
+                if let Some((link, queue)) = self.sides[part].datagram_link_and_queue()
                     && let Some(remote) = link.remote
                 {
                     link.window.acknowledge(queue, next, now, remote.round_trip);
@@ -90,7 +90,7 @@ impl Core {
     /// the link is up.
     fn confirm_link(&mut self, part: Part, body: HelloBody, round_trip: Option<Duration>) {
         let now = self.now;
-        let side = self.side(part);
+        let side = &mut self.sides[part];
         let was_up = side.is_up();
         let Some(link) = side.datagram_link() else { return };
         if !link.confirm(body, round_trip, now) {
@@ -110,8 +110,8 @@ impl Core {
     fn receive(&mut self, part: Part, number: u32, message: ReliableMessage) {
         let now = self.now;
         // After leaving, acknowledge nothing, so that the sender keeps it for its next neighbour.
-        let is_accepting = self.side(part).is_up() && self.shutdown.is_open();
-        let Some(link) = self.side(part).datagram_link().filter(|_| is_accepting) else { return };
+        let is_accepting = self.sides[part].is_up() && self.shutdown.is_open();
+        let Some(link) = self.sides[part].datagram_link().filter(|_| is_accepting) else { return };
         if link.received.put(number, message) {
             link.mark_alive(now);
         }
@@ -120,7 +120,7 @@ impl Core {
 
     /// Sends a datagram to this side's neighbour, if the link speaks this protocol.
     pub(super) fn transmit(&mut self, part: Part, payload: LinkPayload<'_>) {
-        let Some(link) = self.side(part).datagram_link() else { return };
+        let Some(link) = self.sides[part].datagram_link() else { return };
         // Until the neighbour's tag is known, it would accept only hellos and their replies.
         if link.remote.is_some()
             || matches!(payload, LinkPayload::HelloAck(_) | LinkPayload::Hello(_))
@@ -132,7 +132,7 @@ impl Core {
     }
 
     pub(super) fn send_unreliable_datagram(&mut self, part: Part, bytes: &[u8]) {
-        let link = self.side(part).datagram_link().filter(|link| !link.is_congested());
+        let link = self.sides[part].datagram_link().filter(|link| !link.is_congested());
         if let Some(number) = link.map(PeerLink::next_unreliable_number) {
             self.transmit(part, LinkPayload::Unreliable { number, bytes });
         }
@@ -141,7 +141,7 @@ impl Core {
     /// Sends the hellos and reliable messages that are due, and handles a silent neighbour.
     pub(super) fn drive_datagram_link(&mut self, part: Part) {
         let (now, micros, leave_id) = (self.now, self.micros(), self.leave_id);
-        let side = self.side(part);
+        let side = &mut self.sides[part];
         let own = side.stun.address();
         let Some(link) = side.datagram_link() else { return };
         match link.handle_timeout(now) {
@@ -156,7 +156,7 @@ impl Core {
             LinkTimer::Pending => {}
             LinkTimer::Expired => return self.close_link(part, Loss::Silent, None),
         }
-        let Some((link, queue)) = self.side(part).datagram_link_and_queue() else { return };
+        let Some((link, queue)) = self.sides[part].datagram_link_and_queue() else { return };
         let Some(remote) = link.remote else { return };
         for (number, ReliableMessage { broadcast, bytes }) in
             link.window.poll_transmit(queue, now, remote.round_trip)

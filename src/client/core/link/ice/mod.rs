@@ -29,7 +29,7 @@ use crate::{
     base::{ids::Part, sanitise::plain},
     client::{
         core::{Action, Core, random_bytes},
-        event::{Event, LinkInfo, LinkPath, Loss, PeerInfo},
+        event::{Event, LinkPath, Loss, PeerInfo},
         url::Scheme,
     },
     wire::{
@@ -42,11 +42,11 @@ use crate::{
 
 impl Core {
     pub(in crate::client::core) fn ice_links(&mut self) -> impl Iterator<Item = &mut IceLink> {
-        [&mut self.tail, &mut self.head].into_iter().filter_map(|side| side.ice_link())
+        self.sides.iter_mut().filter_map(|side| side.ice_link())
     }
 
     fn local_network(&mut self, part: Part) -> Option<LocalNetwork> {
-        let stun = if part == Part::Tail { &self.tail.stun } else { &self.head.stun };
+        let stun = &self.sides[part].stun;
         Some(LocalNetwork {
             announced: stun.address()?,
             is_confirmed: stun.is_confirmed(),
@@ -61,7 +61,7 @@ impl Core {
         let peer = Arc::new(peer);
         // The same process, whose addresses may have changed. Its next description shows whether
         // it still has the link.
-        if let Some(link) = self.side(part).ice_link()
+        if let Some(link) = self.sides[part].ice_link()
             && (&link.peer.id, &link.peer.key) == (&peer.id, &peer.key)
         {
             link.peer = peer;
@@ -77,14 +77,14 @@ impl Core {
         self.close_link(part, why, None);
         let Some(local) = self.local_network(part) else { return self.mark_lost(part) };
         let (now, link) = (self.now, IceLink::new(part, peer, local, credentials, self.now));
-        self.side(part).start_link(NeighbourLink::Ice(Box::new(link)), now);
+        self.sides[part].start_link(NeighbourLink::Ice(Box::new(link)), now);
     }
 
     /// Handles the neighbour's description of its end.
     pub(in crate::client::core) fn handle_signal(&mut self, part: Part, data: &str) {
         let (now, random) = (self.now, (self.rng)());
         let Some(remote) = LinkDescription::parse(data) else { return };
-        let Some(link) = self.side(part).ice_link() else { return };
+        let Some(link) = self.sides[part].ice_link() else { return };
         if let Some(known) = &link.paths.remote
             && (&known.ufrag, known.identity) != (&remote.ufrag, remote.identity)
         {
@@ -92,7 +92,7 @@ impl Core {
             let (peer, credentials) = (Arc::clone(&link.peer), link.paths.local.clone());
             self.replace_link(part, peer, credentials, Loss::Restarted);
         }
-        if let Some(link) = self.side(part).ice_link() {
+        if let Some(link) = self.sides[part].ice_link() {
             link.paths.handle_description(remote, random, now);
         }
         self.start_transport(part);
@@ -104,15 +104,16 @@ impl Core {
         offer: Result<OfferedRelay<'_>, RelayRefusal<'_>>,
     ) {
         let (now, random, local) = (self.now, (self.rng)(), self.local_network(part));
-        let (Some(link), Some(local)) = (self.side(part).ice_link(), local) else { return };
+        let (Some(link), Some(local)) = (self.sides[part].ice_link(), local) else { return };
         let paths = &mut link.paths;
         paths.set_addresses(local, link.peer.socket, now);
         paths.has_news |= paths.relays.handle_offer(offer, random, &paths.scope);
     }
 
     fn start_transport(&mut self, part: Part) {
-        let side = if part == Part::Tail { &mut self.tail } else { &mut self.head };
-        let Some(link) = side.ice_link().filter(|link| link.transport.is_none()) else { return };
+        let Some(link) = self.sides[part].ice_link().filter(|link| link.transport.is_none()) else {
+            return;
+        };
         let is_client = part == Part::Tail;
         if let Some(remote) = &link.paths.remote
             && (!is_client || link.paths.selected.is_some())
@@ -127,10 +128,9 @@ impl Core {
     /// Advances the paths, and takes all that has arrived except reliable messages.
     pub(in crate::client::core) fn receive_from_ice_link(&mut self, part: Part) {
         let now = self.now;
-        let is_settled = self.side(part).ice_link().is_none_or(|it| it.paths.is_direct());
+        let is_settled = self.sides[part].ice_link().is_none_or(|it| it.paths.is_direct());
         let local = if is_settled { None } else { self.local_network(part) };
-        let side = if part == Part::Tail { &mut self.tail } else { &mut self.head };
-        let Some(link) = side.ice_link() else { return };
+        let Some(link) = self.sides[part].ice_link() else { return };
         if let Some(local) = local {
             link.paths.set_addresses(local, link.peer.socket, now);
         }
@@ -138,14 +138,10 @@ impl Core {
         link.transport.iter_mut().for_each(|transport| transport.handle_timeout(now));
         match (link.path.is_some(), link.poll_path(now)) {
             (false, Some(_)) => self.report_link_up(part),
-            (true, Some(path)) => {
-                let info = LinkInfo { path, is_encrypted: true };
-                self.actions.push(Action::EmitLink { part, info });
-            }
+            (true, Some(_)) => self.report_link_info(part),
             (_, None) => self.start_transport(part),
         }
-        let side = if part == Part::Tail { &mut self.tail } else { &mut self.head };
-        let Some((link, queue)) = side.ice_link_and_queue() else { return };
+        let Some((link, queue)) = self.sides[part].ice_link_and_queue() else { return };
         let Some(transport) = link.path.and(link.transport.as_mut()) else { return };
         while let Some(count) = transport.poll_ack() {
             queue.acknowledge(count, now);
@@ -165,8 +161,7 @@ impl Core {
     /// Sends queued messages, and ends a link that is closed or silent.
     pub(super) fn drive_ice_link(&mut self, part: Part) {
         let now = self.now;
-        let side = if part == Part::Tail { &mut self.tail } else { &mut self.head };
-        let Some((link, queue)) = side.ice_link_and_queue() else { return };
+        let Some((link, queue)) = self.sides[part].ice_link_and_queue() else { return };
         let silence = link.poll_silence(now);
         link.send_messages(queue, now);
         link.transmit(now, &mut self.actions);
@@ -195,11 +190,11 @@ impl Core {
     pub(in crate::client::core) fn send_link_requests(&mut self, part: Part) {
         let (now, identity) = (self.now, self.identity.public());
         // Until the session has delivered the link's number, the service would drop them.
-        while !self.side(part).awaits_update
-            && let Some(link) = self.side(part).ice_link()
+        while !self.sides[part].awaits_update
+            && let Some(link) = self.sides[part].ice_link()
             && let Some(request) = link.poll_request(identity, now)
         {
-            let (link, part) = (self.side(part).link_number, part.as_str());
+            let (link, part) = (self.sides[part].link_number, part.as_str());
             let request = match &request {
                 LinkRequest::Signal(data) => NodeRequest::Signal { part, link, data },
                 LinkRequest::Relay => NodeRequest::Relay { part, link },

@@ -1,0 +1,124 @@
+//! End-to-end delivery through whole nodes: QUIC links, and repairs by the real registry. The
+//! simulator in `multicast` covers far more schedules, but models both.
+
+use super::*;
+use crate::client::core::multicast::LossTally;
+
+const SEND_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A chain in which some nodes broadcast consecutive numbers.
+struct Traffic {
+    world: World,
+    senders: Vec<usize>,
+    /// When each number was sent.
+    sent_at: Vec<Instant>,
+    /// The longest time that a flush of the first sender would have taken.
+    longest_flush: Duration,
+    flushed: usize,
+}
+
+impl Traffic {
+    fn new(nodes: usize, senders: &[usize], seed: u64, loss: u64) -> Self {
+        let mut world = World { legacy_node: None, ..World::new(SERVICES[2](), seed, loss) };
+        (0..nodes).for_each(|_| world.join());
+        world.until("they are one chain", World::is_whole);
+        let (senders, sent_at) = (senders.to_vec(), Vec::new());
+        Self { world, senders, sent_at, longest_flush: Duration::ZERO, flushed: 0 }
+    }
+
+    fn send_for(&mut self, time: Duration) {
+        let end = self.world.now + time;
+        while self.world.now < end {
+            let bytes = Bytes::copy_from_slice(&self.sent_at.len().to_be_bytes());
+            self.sent_at.push(self.world.now);
+            for &node in &self.senders {
+                self.world.give(node, Input::Multicast { to: None, bytes: bytes.clone() });
+            }
+            self.world.pass(SEND_INTERVAL);
+            self.time_flushes();
+        }
+    }
+
+    fn time_flushes(&mut self) {
+        while let Some(&sent_at) = self.sent_at.get(self.flushed) {
+            self.longest_flush = self.longest_flush.max(self.world.now - sent_at);
+            if !self.world.core(self.senders[0]).multicast.try_flush(self.flushed as u64 + 1) {
+                break;
+            }
+            self.flushed += 1;
+        }
+    }
+
+    /// Flushes all senders, and verifies that each receiver has every number once and in order.
+    fn assert_delivered(&mut self, receivers: &[usize]) {
+        let count = self.sent_at.len();
+        for sender in self.senders.clone() {
+            let deadline = self.world.now + Duration::from_secs(60);
+            while !self.world.core(sender).multicast.try_flush(count as u64) {
+                assert!(self.world.now < deadline, "the flush of node {sender} does not end");
+                self.world.step();
+                self.time_flushes();
+            }
+            let multicast = &mut self.world.core(sender).multicast;
+            assert_eq!(multicast.take_losses(), LossTally::default(), "node {sender}");
+            let id = multicast.id();
+            for &receiver in receivers.iter().filter(|it| **it != sender) {
+                let numbers = self.numbers(receiver, id);
+                assert!(
+                    numbers.iter().copied().eq(0..count),
+                    "{sender} to {receiver}: {numbers:?}"
+                );
+            }
+        }
+    }
+
+    fn numbers(&self, receiver: usize, sender: Option<MemberId>) -> Vec<usize> {
+        let deliveries = self.world.deliveries.iter().filter(|(node, _)| *node == receiver);
+        let numbers = deliveries.filter_map(|(_, delivery)| match delivery {
+            Delivery::Message { from, bytes, .. } => {
+                (*from == sender).then(|| usize::from_be_bytes(bytes[..].try_into().unwrap()))
+            }
+            Delivery::Gap { .. } => panic!("node {receiver}: {delivery:?}"),
+        });
+        numbers.collect()
+    }
+}
+
+#[test]
+fn a_node_that_leaves_delays_no_flush_by_a_second() {
+    for (leaver, staying) in [(0, [1, 2, 3]), (2, [0, 1, 3]), (3, [0, 1, 2])] {
+        let mut traffic = Traffic::new(4, &[1], 1, 0);
+        traffic.send_for(Duration::from_secs(1));
+        traffic.world.give(leaver, close(CloseMode::Leave));
+        traffic.send_for(Duration::from_secs(2));
+        traffic.assert_delivered(&staying);
+        let longest = traffic.longest_flush;
+        println!("node {leaver} leaves: {longest:?}");
+        assert!(traffic.world.nodes[leaver].is_none());
+        assert!(longest < Duration::from_secs(1), "node {leaver} leaves: {longest:?}");
+    }
+}
+
+#[test]
+fn survivors_miss_nothing_while_others_crash_leave_and_join() {
+    let seeds = std::env::var("EMNETCHAIN_CHURN_SEEDS").map_or(2, |it| it.parse().unwrap());
+    for seed in 0..seeds {
+        println!("seed {seed}");
+        let survivors = [1, 3, 5];
+        let mut traffic = Traffic::new(7, &[1, 5], seed, 2);
+        let mut others = vec![0, 2, 4, 6];
+        for _ in 0..6 {
+            let world = &mut traffic.world;
+            let at = world.chance.below(others.len());
+            let node = std::mem::replace(&mut others[at], world.nodes.len());
+            match world.chance.percent(50) {
+                true => world.kill(node),
+                false => world.give(node, close(CloseMode::Leave)),
+            }
+            world.join();
+            let time = Duration::from_millis(world.chance.between(10, 1500));
+            traffic.send_for(time);
+        }
+        traffic.assert_delivered(&survivors);
+    }
+}
