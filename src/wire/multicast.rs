@@ -1,9 +1,9 @@
 //! The frames of end-to-end delivery, as specified in `proto-docs/protocol/delivery.md`. They use
 //! the framing of [`super::frames`].
 
-use std::ops::Range;
+use std::{ops::Range, sync::Arc};
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut};
 
 use super::frames::put_frame;
 use crate::base::{
@@ -77,7 +77,7 @@ pub(crate) struct MessageChunk {
     pub(crate) stamp: u64,
     /// The addressee has the chunk, so it travels on without its payload.
     pub(crate) is_received: bool,
-    pub(crate) bytes: Bytes,
+    pub(crate) bytes: Arc<[u8]>,
 }
 
 /// A frame of the entry stream.
@@ -134,7 +134,7 @@ impl EntryFrame {
             && (to.is_some() || !is_received)
             && body.len() == if is_received { 0 } else { part.len() };
         is_valid.then(|| {
-            let bytes = Bytes::copy_from_slice(body);
+            let bytes = Arc::from(*body);
             let chunk = Some(MessageChunk { to, length, stamp, is_received, bytes });
             Self { log, sender, span: start..start.after(length), age, chunk }
         })
@@ -292,7 +292,7 @@ mod tests {
 
     #[test]
     fn a_chunk_has_the_specified_bytes() {
-        let bytes = Bytes::from_static(b"hi");
+        let bytes = Arc::from(*b"hi");
         let frame = EntryFrame {
             log: MessageLogId(7),
             sender: Some(MemberId(17)),

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::{
     Action, Core, PARTS,
-    link::{is_new, queue::ReliableMessage},
+    link::is_new,
     multicast::{Delivery, LaneMode, ReaderState},
     side::NodeSide,
 };
@@ -112,8 +112,7 @@ impl Core {
             && self.sides[part].has_capacity(now)
             && let Some(message) = self.multicast.poll_bridged(part)
         {
-            let (broadcast, bytes) = (message.broadcast, message.bytes[..].into());
-            self.sides[part].enqueue(ReliableMessage { broadcast, bytes }, None, now);
+            self.sides[part].enqueue(message, None, now);
         }
     }
 }

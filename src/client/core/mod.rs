@@ -52,8 +52,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
-
 pub use self::leave::CloseMode;
 use self::{
     connector::{Alternatives, ConnectionId, Connector},
@@ -106,7 +104,7 @@ pub(super) enum Input<'a> {
     /// The application sends a broadcast hop by hop.
     Broadcast(&'a [u8]),
     /// The application sends a message end to end, to one member or to all.
-    Multicast { to: Option<MemberId>, bytes: Bytes },
+    Multicast { to: Option<MemberId>, bytes: Vec<u8> },
     /// The application sends an unreliable message to one member or to all.
     Routed { to: Option<MemberId>, bytes: &'a [u8] },
     /// A datagram arrived on one of the two sockets.

@@ -105,7 +105,7 @@ impl CommandIntake {
                 core.handle(Input::Send { part, bytes: &bytes, reliable }, now);
             }
             AnyCommand::Reliable(ReliableCommand::Send { to, bytes }) => {
-                core.handle(Input::Multicast { to, bytes: bytes.into() }, now);
+                core.handle(Input::Multicast { to, bytes }, now);
             }
             AnyCommand::Reliable(ReliableCommand::Flush(done)) => {
                 self.chain_flushes.push((core.multicast.accepted(), done));

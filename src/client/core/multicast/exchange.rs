@@ -5,8 +5,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
-
 use super::{
     Multicast, PlantedFault,
     log::{LaneCursor, Rotation, StoredEntry},
@@ -16,6 +14,7 @@ use crate::{
         ids::{MemberId, Part, Sides},
         limits::LINK_MESSAGE_BYTES_MAX,
     },
+    client::core::link::queue::ReliableMessage,
     wire::{
         link::BroadcastId,
         multicast::{ControlFrame, EntryFrame, LogOffset, LogProgress, MessageLogId},
@@ -59,13 +58,6 @@ impl LaneMode {
             Self::Waiting | Self::End | Self::Broken => None,
         }
     }
-}
-
-/// A message for an older neighbour.
-#[derive(Debug)]
-pub(crate) struct BridgedMessage {
-    pub(crate) broadcast: Option<BroadcastId>,
-    pub(crate) bytes: Bytes,
 }
 
 /// The pending work of one side.
@@ -180,7 +172,7 @@ impl Multicast {
 
     pub(crate) fn handle_entry(&mut self, part: Part, frame: EntryFrame) {
         let EntryFrame { log: id, sender, span, age, mut chunk } = frame;
-        let (sent_at, joined_at) = (self.millis() - i64::from(age), self.joined_at);
+        let (sent_at, joined_at) = (self.millis - i64::from(age), self.joined_at);
         let (own_id, is_own) = (self.id, id == self.own);
         let takes_duplicates = self.is_planted(PlantedFault::NoDeduplication);
         let log = self.log(id);
@@ -284,14 +276,14 @@ impl Multicast {
             return None;
         }
         let (id, entry) = self.next_unsent(part)?;
-        let age = u32::try_from((self.millis() - entry.sent_at).max(0)).unwrap_or(u32::MAX);
+        let age = u32::try_from((self.millis - entry.sent_at).max(0)).unwrap_or(u32::MAX);
         let (sender, StoredEntry { span, chunk, .. }) = (self.log(id).sender, entry);
         Some(EntryFrame { log: id, sender, span, age, chunk })
     }
 
     /// Passes over the entries for a side that cannot acknowledge them, and returns the next that
     /// an older neighbour can take.
-    pub(crate) fn poll_bridged(&mut self, part: Part) -> Option<BridgedMessage> {
+    pub(crate) fn poll_bridged(&mut self, part: Part) -> Option<ReliableMessage> {
         let mode = self.mode(part);
         while let Some((id, entry)) = self.next_unsent(part) {
             let (messages, log) = (entry.messages(), self.log(id));
@@ -315,7 +307,7 @@ impl Multicast {
             if !chunk.is_received {
                 let broadcast = BroadcastId { origin: id.0, count: messages.end };
                 let broadcast = to.is_none().then_some(broadcast);
-                return Some(BridgedMessage { broadcast, bytes: chunk.bytes });
+                return Some(ReliableMessage { broadcast, bytes: chunk.bytes });
             }
         }
         None

@@ -3,10 +3,9 @@
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     ops::Range,
+    sync::Arc,
     time::Duration,
 };
-
-use bytes::Bytes;
 
 use super::{
     Multicast, PlantedFault,
@@ -49,7 +48,7 @@ pub(crate) enum Delivery {
 #[derive(Debug)]
 struct PartialMessage {
     number: u64,
-    chunks: Vec<Bytes>,
+    chunks: Vec<Arc<[u8]>>,
     bytes: usize,
     updated_at: i64,
 }
@@ -65,7 +64,7 @@ pub(super) struct Inbox {
     /// Missed messages that the reader has not been told of.
     gaps: BTreeMap<MessageLogId, u64>,
     /// This node's messages to itself, which need no log.
-    loopback: VecDeque<Bytes>,
+    loopback: VecDeque<Vec<u8>>,
     pub(super) loopback_bytes: usize,
 }
 
@@ -74,12 +73,12 @@ impl Inbox {
         self.pending.logs.insert(id);
     }
 
-    pub(super) fn push_loopback(&mut self, bytes: Bytes) {
+    pub(super) fn push_loopback(&mut self, bytes: Vec<u8>) {
         self.loopback_bytes += bytes.len() + ENTRY_OVERHEAD_BYTES;
         self.loopback.push_back(bytes);
     }
 
-    fn pop_loopback(&mut self) -> Option<Bytes> {
+    fn pop_loopback(&mut self) -> Option<Vec<u8>> {
         let bytes = self.loopback.pop_front();
         bytes.inspect(|bytes| self.loopback_bytes -= bytes.len() + ENTRY_OVERHEAD_BYTES)
     }
@@ -116,7 +115,7 @@ impl Multicast {
                 && let Some(bytes) = self.inbox.pop_loopback()
             {
                 if reader == ReaderState::Ready {
-                    let (from, bytes) = (self.id, bytes.into());
+                    let from = self.id;
                     let message =
                         Delivery::Message { from, bytes, is_broadcast: false, part: None };
                     return Some((self.own, 0, message));
@@ -156,7 +155,7 @@ impl Multicast {
         reader: ReaderState,
     ) -> Option<Delivery> {
         let (messages, is_last, start) = (entry.messages(), entry.is_last(), entry.span.start);
-        let (number, updated_at) = (messages.start, self.millis());
+        let (number, updated_at) = (messages.start, self.millis);
         let partial = self.inbox.take_partial(id).filter(|partial| partial.number == number);
         let mut partial =
             partial.unwrap_or(PartialMessage { number, chunks: Vec::new(), bytes: 0, updated_at });
@@ -170,13 +169,14 @@ impl Multicast {
             return None;
         };
         (partial.bytes, partial.updated_at) = (partial.bytes + chunk.bytes.len(), updated_at);
-        partial.chunks.push(chunk.bytes);
         if is_last {
+            let mut bytes = Vec::with_capacity(partial.bytes);
+            partial.chunks.iter().chain([&chunk.bytes]).for_each(|it| bytes.extend_from_slice(it));
             let log = self.log(id);
-            let (from, part) = (log.sender, log.arrived_on);
-            let (bytes, is_broadcast) = (partial.chunks.concat(), chunk.to.is_none());
+            let (from, part, is_broadcast) = (log.sender, log.arrived_on, chunk.to.is_none());
             return Some(Delivery::Message { from, bytes, is_broadcast, part });
         }
+        partial.chunks.push(chunk.bytes);
         self.inbox.partial_bytes += partial.bytes;
         self.inbox.partial.insert(id, partial);
         self.expire_partial_messages();
@@ -197,7 +197,7 @@ impl Multicast {
 
     /// Gives up the stalest incomplete messages while they are too old or too many.
     pub(super) fn expire_partial_messages(&mut self) {
-        let oldest = self.millis() - to_millis(REASSEMBLY_TIMEOUT);
+        let oldest = self.millis - to_millis(REASSEMBLY_TIMEOUT);
         while let Some((&id, partial)) = self.inbox.partial.iter().min_by_key(|it| it.1.updated_at)
             && (partial.updated_at <= oldest || self.inbox.partial_bytes > self.limits.reassembly)
         {

@@ -106,6 +106,15 @@ impl SenderLog {
     }
 
     fn index_of(&self, position: LogOffset) -> usize {
+        if position >= self.end {
+            return self.entries.len();
+        }
+        // Most messages have one chunk, which spares a search through cold memory.
+        let behind = self.end.message() - position.message();
+        let guess = (self.entries.len() as u64).saturating_sub(behind) as usize;
+        if self.entries.get(guess).is_some_and(|entry| entry.span.contains(&position)) {
+            return guess;
+        }
         self.entries.partition_point(|entry| entry.span.end <= position)
     }
 

@@ -106,6 +106,8 @@ pub(crate) struct Multicast {
     /// When the service first accepted this node, in the unit of [`Self::millis`].
     joined_at: i64,
     now: Instant,
+    /// `now` in milliseconds since the start. Messages from before it have negative times.
+    millis: i64,
     /// Set only by the simulator.
     planted: Option<PlantedFault>,
 }
@@ -124,6 +126,7 @@ impl Multicast {
             started_at: now,
             joined_at: i64::MAX,
             now,
+            millis: 0,
             planted: None,
         }
     }
@@ -139,14 +142,14 @@ impl Multicast {
     /// Records the id that the service has assigned.
     pub(crate) fn set_id(&mut self, id: Option<MemberId>) {
         if id.is_some() {
-            self.joined_at = self.joined_at.min(self.millis());
+            self.joined_at = self.joined_at.min(self.millis);
         }
         self.id = id;
     }
 
     /// Advances the time, notes the state of both sides, and handles the timeouts that are due.
     pub(crate) fn drive(&mut self, modes: Sides<LaneMode>, now: Instant) {
-        self.now = now;
+        self.set_time(now);
         self.set_modes(modes);
         self.expire_own_messages();
         self.expire_partial_messages();
@@ -159,9 +162,8 @@ impl Multicast {
         lanes.into_iter().chain(self.outbox_deadlines())
     }
 
-    /// Returns the milliseconds since the start. Messages from before it have negative times.
-    fn millis(&self) -> i64 {
-        to_millis(self.now - self.started_at)
+    fn set_time(&mut self, now: Instant) {
+        (self.now, self.millis) = (now, to_millis(now - self.started_at));
     }
 
     fn is_planted(&self, fault: PlantedFault) -> bool {

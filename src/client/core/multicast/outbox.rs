@@ -5,8 +5,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
-
 use super::{
     LaneMode, Multicast,
     log::{ENTRY_OVERHEAD_BYTES, StoredEntry},
@@ -61,7 +59,7 @@ impl LossTally {
 #[derive(Debug)]
 struct WaitingMessage {
     to: Option<MemberId>,
-    bytes: Bytes,
+    bytes: Vec<u8>,
     since: Instant,
 }
 
@@ -132,8 +130,8 @@ impl Multicast {
     }
 
     /// Accepts a message for one member, or for all.
-    pub(crate) fn send(&mut self, to: Option<MemberId>, bytes: Bytes, now: Instant) {
-        self.now = now;
+    pub(crate) fn send(&mut self, to: Option<MemberId>, bytes: Vec<u8>, now: Instant) {
+        self.set_time(now);
         if to.is_some() && to == self.id {
             return self.inbox.push_loopback(bytes);
         }
@@ -163,11 +161,11 @@ impl Multicast {
                 Some(message) if start.chunk() > 0 => message.stamp,
                 Some(_) | None => u64::from(is_large) * (self.outbox.clock + 1),
             };
-            // A slice would keep the whole message in memory for as long as one chunk is history.
-            let bytes = Bytes::copy_from_slice(&bytes[start.span(length)]);
+            // A shared buffer would stay in memory for as long as one of its chunks is history.
+            let bytes = bytes[start.span(length)].into();
             let entry = StoredEntry {
                 span: start..start.after(length),
-                sent_at: self.millis(),
+                sent_at: self.millis,
                 chunk: Some(MessageChunk { to, length, stamp, is_received: false, bytes }),
                 is_current: true,
                 toward: to

@@ -36,13 +36,13 @@ impl Multicast {
         if self.logs.len() >= LOGS_MAX && !self.logs.contains_key(&id) {
             self.forget_idlest_log();
         }
-        let active_at = self.millis();
+        let active_at = self.millis;
         self.logs.entry(id).or_insert_with(|| SenderLog { active_at, ..SenderLog::default() })
     }
 
     /// Appends an entry that starts at the end of its log.
     pub(super) fn append(&mut self, id: MessageLogId, entry: StoredEntry) {
-        let (now, cost) = (self.millis(), entry.cost());
+        let (now, cost) = (self.millis, entry.cost());
         self.note_large_message(id, &entry);
         let log = self.log(id);
         let was_idle = log.unstable_bytes == 0;
@@ -86,7 +86,7 @@ impl Multicast {
 
     /// Moves the entries before a position to the history.
     pub(super) fn stabilise(&mut self, id: MessageLogId, until: LogOffset) {
-        let now = self.millis();
+        let now = self.millis;
         let Some(log) = self.logs.get_mut(&id) else { return };
         while let Some(entry) = log.entries.get(log.stable_count).filter(|it| it.span.end <= until)
         {
@@ -122,7 +122,7 @@ impl Multicast {
             let middle = log.stable_count.midpoint(log.entries.len() - 1);
             self.give_up(*id, log.entries[middle].span.end);
         }
-        let oldest = self.millis() - to_millis(HISTORY_TIME);
+        let oldest = self.millis - to_millis(HISTORY_TIME);
         let Retention { history, history_bytes, .. } = &mut self.retention;
         while let Some((id, _)) = history
             .pop_front_if(|(_, since)| *since <= oldest || *history_bytes > self.limits.history)

@@ -29,7 +29,7 @@ impl Traffic {
     fn send_for(&mut self, time: Duration) {
         let end = self.world.now + time;
         while self.world.now < end {
-            let bytes = Bytes::copy_from_slice(&self.sent_at.len().to_be_bytes());
+            let bytes = self.sent_at.len().to_be_bytes().to_vec();
             self.sent_at.push(self.world.now);
             for &node in &self.senders {
                 self.world.give(node, Input::Multicast { to: None, bytes: bytes.clone() });

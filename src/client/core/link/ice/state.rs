@@ -132,26 +132,23 @@ impl IceLink {
 
     pub(crate) fn handle_datagram(&mut self, from: SocketAddr, bytes: &[u8], now: Instant) {
         let Some(checks) = &mut self.paths.direct.checks else { return };
-        let is_alive = if is_stun(bytes) {
-            checks.handle_stun(from, bytes, now) == CheckOutcome::Answer
-        } else {
-            let transport = self.transport.as_mut().filter(|_| checks.knows(from));
-            transport.is_some_and(|transport| transport.handle_packet(bytes, now))
-        };
-        if is_alive {
-            self.mark_alive(now);
+        if is_stun(bytes) {
+            if checks.handle_stun(from, bytes, now) == CheckOutcome::Answer {
+                self.mark_alive(now);
+            }
+        } else if let Some(transport) = self.transport.as_mut().filter(|_| checks.knows(from)) {
+            transport.handle_packet(bytes, now);
         }
     }
 
     pub(crate) fn handle_relay_bytes(&mut self, channel: u64, bytes: &[u8], now: Instant) {
-        let (mut is_answered, mut is_authentic) = (false, false);
+        let mut is_answered = false;
         for route in &mut self.paths.relays.routes {
             is_answered |= route.handle_bytes(channel, bytes, now, |packet| {
-                let transport = self.transport.as_mut();
-                is_authentic |= transport.is_some_and(|it| it.handle_packet(packet, now));
+                self.transport.iter_mut().for_each(|it| it.handle_packet(packet, now));
             });
         }
-        if is_answered || is_authentic {
+        if is_answered {
             self.mark_alive(now);
         }
     }
@@ -212,6 +209,9 @@ impl IceLink {
 
     /// Advances the failure detector, and probes a quiet neighbour.
     pub(super) fn poll_silence(&mut self, now: Instant) -> LinkSilence {
+        if self.transport.as_mut().is_some_and(QuicTransport::poll_activity) {
+            self.mark_alive(now);
+        }
         let has_relay = self.paths.remote.is_some() && !self.paths.relays.routes.is_empty();
         let stage = match self.path {
             Some(LinkPath::Direct) => LinkStage::Direct,

@@ -155,11 +155,10 @@ impl QuicTransport {
         }
     }
 
-    /// Processes a UDP payload. Returns true if it is new and provably from the peer, which no
-    /// packet is until the handshake has completed.
-    pub(crate) fn handle_packet(&mut self, bytes: &[u8], now: Instant) -> bool {
+    /// Processes a UDP payload.
+    pub(crate) fn handle_packet(&mut self, bytes: &[u8], now: Instant) {
         if !endpoint::is_expected(bytes) {
-            return false;
+            return;
         }
         let mut is_known = false;
         for connection in &mut self.connections {
@@ -173,6 +172,11 @@ impl QuicTransport {
             self.connections.insert(0, connection);
         }
         self.handle_events(now);
+    }
+
+    /// Returns whether a packet since the last call was new and provably from the peer, which none
+    /// is until the handshake has completed. This costs too much to ask for every packet.
+    pub(crate) fn poll_activity(&mut self) -> bool {
         let Some((connection, _)) = self.established() else { return false };
         let frames = connection.frames_received();
         std::mem::replace(&mut self.frames_received, frames) < frames

@@ -147,7 +147,7 @@ impl World {
             let mut bytes = vec![0; length.max(8)];
             let number = self.ledger.send(node, to, bytes.len());
             bytes[..8].copy_from_slice(&(number as u64).to_be_bytes());
-            engine.send(to.map(|to| MemberId(to as u64)), bytes.into(), now);
+            engine.send(to.map(|to| MemberId(to as u64)), bytes, now);
         }
         is_accepted
     }

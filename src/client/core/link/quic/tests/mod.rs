@@ -56,6 +56,13 @@ fn assert_works(pair: &mut TransportPair) {
     }
 }
 
+/// Returns whether the packet counts as a sign of life.
+fn is_authentic(end: &mut QuicTransport, packet: &[u8], now: Instant) -> bool {
+    end.poll_activity();
+    end.handle_packet(packet, now);
+    end.poll_activity()
+}
+
 #[test]
 fn the_handshake_takes_two_round_trips() {
     let mut pair = unconnected(1);
@@ -126,12 +133,12 @@ fn only_a_new_and_authentic_packet_is_a_sign_of_life() {
     let mut forged = ping.clone();
     *forged.last_mut().unwrap() ^= 1;
     assert_eq!(
-        [&forged, &ping, &ping].map(|it| server.handle_packet(it, now)),
+        [&forged, &ping, &ping].map(|it| is_authentic(server, it, now)),
         [false, true, false]
     );
     server.handle_timeout(now + ms(30));
     let (ack, _) = server.poll_transmit(now + ms(30), 1).unwrap();
-    assert!(client.handle_packet(&ack, now + ms(30)));
+    assert!(is_authentic(client, &ack, now + ms(30)));
 }
 
 #[test]
@@ -142,7 +149,7 @@ fn packets_of_earlier_links_are_ignored_at_every_stage() {
         pair.run(stage);
         for [from_client, from_server] in &stale {
             for (to, packets) in [(SERVER, from_client), (CLIENT, from_server)] {
-                assert!(!packets.iter().any(|it| pair.ends[to].handle_packet(it, pair.now)));
+                assert!(!packets.iter().any(|it| is_authentic(&mut pair.ends[to], it, pair.now)));
             }
         }
         assert_works(&mut pair);
@@ -181,7 +188,7 @@ fn fuzz() {
     let mut pairs = [unconnected(1), TransportPair::established(CLEAN, CUBIC)];
     Target::new("quic", 1 << 20).with(earlier_link(7).concat()).run(1000, |input, _| {
         for pair in &mut pairs {
-            assert!(!pair.ends.iter_mut().any(|end| end.handle_packet(input, pair.now)));
+            assert!(!pair.ends.iter_mut().any(|end| is_authentic(end, input, pair.now)));
         }
         endpoint::is_expected(input)
     });
