@@ -9,6 +9,7 @@ const SEND_INTERVAL: Duration = Duration::from_millis(10);
 /// A chain in which some nodes broadcast consecutive numbers.
 struct Traffic {
     world: World,
+    seed: u64,
     senders: Vec<usize>,
     /// When each number was sent.
     sent_at: Vec<Instant>,
@@ -23,7 +24,7 @@ impl Traffic {
         (0..nodes).for_each(|_| world.join());
         world.until("they are one chain", World::is_whole);
         let (senders, sent_at) = (senders.to_vec(), Vec::new());
-        Self { world, senders, sent_at, longest_flush: Duration::ZERO, flushed: 0 }
+        Self { world, seed, senders, sent_at, longest_flush: Duration::ZERO, flushed: 0 }
     }
 
     fn send_for(&mut self, time: Duration) {
@@ -51,22 +52,22 @@ impl Traffic {
 
     /// Flushes all senders, and verifies that each receiver has every number once and in order.
     fn assert_delivered(&mut self, receivers: &[usize]) {
-        let count = self.sent_at.len();
+        let (count, seed) = (self.sent_at.len(), self.seed);
         for sender in self.senders.clone() {
             let deadline = self.world.now + Duration::from_secs(60);
             while !self.world.core(sender).multicast.try_flush(count as u64) {
-                assert!(self.world.now < deadline, "the flush of node {sender} does not end");
+                assert!(self.world.now < deadline, "seed {seed}: node {sender} never flushes");
                 self.world.step();
                 self.time_flushes();
             }
             let multicast = &mut self.world.core(sender).multicast;
-            assert_eq!(multicast.take_losses(), LossTally::default(), "node {sender}");
+            assert_eq!(multicast.take_losses(), LossTally::default(), "seed {seed}, node {sender}");
             let id = multicast.id();
             for &receiver in receivers.iter().filter(|it| **it != sender) {
                 let numbers = self.numbers(receiver, id);
                 assert!(
                     numbers.iter().copied().eq(0..count),
-                    "{sender} to {receiver}: {numbers:?}"
+                    "seed {seed}, {sender} to {receiver}: {numbers:?}"
                 );
             }
         }
@@ -78,7 +79,7 @@ impl Traffic {
             Delivery::Message { from, bytes, .. } => {
                 (*from == sender).then(|| usize::from_be_bytes(bytes[..].try_into().unwrap()))
             }
-            Delivery::Gap { .. } => panic!("node {receiver}: {delivery:?}"),
+            Delivery::Gap { .. } => panic!("seed {}, node {receiver}: {delivery:?}", self.seed),
         });
         numbers.collect()
     }
@@ -93,7 +94,6 @@ fn a_node_that_leaves_delays_no_flush_by_a_second() {
         traffic.send_for(Duration::from_secs(2));
         traffic.assert_delivered(&staying);
         let longest = traffic.longest_flush;
-        println!("node {leaver} leaves: {longest:?}");
         assert!(traffic.world.nodes[leaver].is_none());
         assert!(longest < Duration::from_secs(1), "node {leaver} leaves: {longest:?}");
     }
@@ -103,10 +103,9 @@ fn a_node_that_leaves_delays_no_flush_by_a_second() {
 fn survivors_miss_nothing_while_others_crash_leave_and_join() {
     let seeds = std::env::var("EMNETCHAIN_CHURN_SEEDS").map_or(2, |it| it.parse().unwrap());
     for seed in 0..seeds {
-        println!("seed {seed}");
         let survivors = [1, 3, 5];
         let mut traffic = Traffic::new(7, &[1, 5], seed, 2);
-        let mut others = vec![0, 2, 4, 6];
+        let mut others = [0, 2, 4, 6];
         for _ in 0..6 {
             let world = &mut traffic.world;
             let at = world.chance.below(others.len());
