@@ -20,7 +20,8 @@ struct Traffic {
 
 impl Traffic {
     fn new(nodes: usize, senders: &[usize], seed: u64, loss: u64) -> Self {
-        let mut world = World { legacy_node: None, ..World::new(SERVICES[2](), seed, loss) };
+        let mut world = World::new(SERVICES[2](), seed, loss);
+        (world.legacy_node, world.deliveries) = (None, Some(Vec::new()));
         (0..nodes).for_each(|_| world.join());
         world.until("they are one chain", World::is_whole);
         let (senders, sent_at) = (senders.to_vec(), Vec::new());
@@ -74,7 +75,8 @@ impl Traffic {
     }
 
     fn numbers(&self, receiver: usize, sender: Option<MemberId>) -> Vec<usize> {
-        let deliveries = self.world.deliveries.iter().filter(|(node, _)| *node == receiver);
+        let deliveries =
+            self.world.deliveries.iter().flatten().filter(|(node, _)| *node == receiver);
         let numbers = deliveries.filter_map(|(_, delivery)| match delivery {
             Delivery::Message { from, bytes, .. } => {
                 (*from == sender).then(|| usize::from_be_bytes(bytes[..].try_into().unwrap()))

@@ -93,7 +93,8 @@ struct World {
     nodes: Vec<Option<Core>>,
     flying: Vec<Flying>,
     events: Vec<(usize, Event)>,
-    deliveries: Vec<(usize, Delivery)>,
+    /// `None` if all nodes send hop by hop, so that an end-to-end delivery is a fault.
+    deliveries: Option<Vec<(usize, Delivery)>>,
     /// The node that speaks the legacy protocol with each service.
     legacy_node: Option<usize>,
 }
@@ -116,7 +117,7 @@ impl World {
             nodes: Vec::new(),
             flying: Vec::new(),
             events: Vec::new(),
-            deliveries: Vec::new(),
+            deliveries: None,
             legacy_node: Some(3),
         }
     }
@@ -228,7 +229,10 @@ impl World {
                 bytes.chunks(segment_size).for_each(|it| self.transmit(socket(node, part), to, it));
             }
             Action::EmitToNode(_) | Action::AnswerQuery { .. } => {}
-            Action::Deliver(delivery) => self.deliveries.push((node, delivery)),
+            Action::Deliver(delivery) => match &mut self.deliveries {
+                Some(deliveries) => deliveries.push((node, delivery)),
+                None => panic!("these nodes send hop by hop: {delivery:?}"),
+            },
             Action::OpenNat { .. }
             | Action::OpenRelay { .. }
             | Action::WriteRelay { .. }
