@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use super::{Action, Core, NodeSideState, PARTS, REJOIN_TIMEOUT, session::SessionPhase};
 use crate::{
-    base::ids::Part,
+    base::ids::{Part, Sides},
     client::{
         event::{Loss, Trouble},
         url::Scheme,
@@ -20,17 +20,14 @@ impl Core {
         let now = self.now;
         let is_waiting = self.sides.iter().any(|side| !side.is_linked());
         let is_moved = self.announced.is_some_and(|announced| announced != sockets);
-        let connected_at = self.sides[Part::Tail]
-            .connector
-            .connected_at()
-            .zip(self.sides[Part::Head].connector.connected_at());
-        let is_alone = connected_at.is_some_and(|(one, two)| now >= one.max(two) + REJOIN_TIMEOUT);
+        let Sides([tail, head]) = self.sides.map(|side| side.connector.connected_at());
+        let is_alone =
+            tail.zip(head).is_some_and(|(one, two)| now >= one.max(two) + REJOIN_TIMEOUT);
         if (is_moved && is_waiting) || is_alone {
             self.rejoin();
         }
-        let is_joining =
-            self.sides.0.each_ref().map(|side| matches!(side.state, NodeSideState::Joining));
-        if is_joining != [false; 2] && self.connector.is_ready(now) {
+        let is_joining = self.sides.iter().any(|side| matches!(side.state, NodeSideState::Joining));
+        if is_joining && self.connector.is_ready(now) {
             self.connect(sockets);
         }
         for (part, socket) in PARTS.into_iter().zip(sockets) {

@@ -12,7 +12,7 @@ use super::{
     stun::ServiceRoute,
 };
 use crate::{
-    base::ids::{Endpoint, Part},
+    base::ids::{Endpoint, Part, Sides},
     client::{
         event::{Event, Loss, PeerInfo, Trouble},
         url::Scheme,
@@ -97,8 +97,8 @@ impl Core {
         }
         self.handle_handshake_timeout();
         self.drive_preflight();
-        let sockets = self.sides.0.each_ref().map(|side| side.stun.address());
-        let [Some(tail), Some(head)] = sockets else { return };
+        let sockets = self.sides.map(|side| side.stun.address());
+        let Sides([Some(tail), Some(head)]) = sockets else { return };
         if self.session.is_v2 {
             self.drive_session([tail, head]);
         } else {

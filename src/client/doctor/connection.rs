@@ -16,7 +16,7 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use super::finding::quote;
 use crate::{
     client::io::tls::{TlsClient, TlsConnectError},
-    wire::{Decoder, Dialect, Object, Value},
+    wire::{Decoder, Dialect, Object},
 };
 
 /// Timeout for one step: a lookup, a handshake, or a request that needs no quorum.
@@ -127,9 +127,4 @@ impl DoctorConnection {
         }
         Err(StepError::Closed { awaited })
     }
-}
-
-/// Returns a message's array of strings, or an empty one.
-pub(super) fn strings<'a>(object: &'a Object, key: &str) -> &'a [String] {
-    if let Some(Value::Texts(texts)) = object.get(key) { texts } else { &[] }
 }

@@ -6,12 +6,13 @@ use serde_json::json;
 use tokio_rustls::rustls::{self, CertificateError, pki_types::CertificateDer};
 
 use super::{
-    connection::{DoctorConnection, InstanceAddress, STEP_TIMEOUT, StepError, strings},
+    connection::{DoctorConnection, InstanceAddress, STEP_TIMEOUT, StepError},
     finding::{Diagnosis, DoctorCheck},
 };
 use crate::{
     base::clock,
     client::{io::tls::TlsConnectError, url::HostPort},
+    wire::v2::client::strings,
 };
 
 /// The most entries that are taken from each list in HELLO.

@@ -10,7 +10,7 @@ use serde_json::json;
 use tokio::{sync::mpsc, time::timeout_at};
 
 use super::{
-    connection::{DoctorConnection, STEP_TIMEOUT, strings},
+    connection::{DoctorConnection, STEP_TIMEOUT},
     finding::{Diagnosis, DoctorCheck, excuse_if_any_works, quote},
     instance::GreetedInstance,
 };
@@ -20,7 +20,7 @@ use crate::{
         core::link::turn::{Allocation, RelayTransport},
         io::relay::{RelayChannel, RelayReport},
     },
-    wire::Object,
+    wire::{Object, v2::client::strings},
 };
 
 /// The payload has the size of QUIC's first packets.

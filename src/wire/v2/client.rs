@@ -281,7 +281,8 @@ fn seconds(object: &Object, key: &str) -> f64 {
     seconds.clamp(0.0, SECONDS_MAX)
 }
 
-fn strings<'a>(object: &'a Object, key: &str) -> &'a [String] {
+/// Returns a message's array of strings, or an empty one.
+pub(crate) fn strings<'a>(object: &'a Object, key: &str) -> &'a [String] {
     if let Some(Value::Texts(texts)) = object.get(key) { texts } else { &[] }
 }
 

@@ -136,10 +136,10 @@ impl Core {
         }
         link.paths.drive(now, &mut self.actions);
         link.transport.iter_mut().for_each(|transport| transport.handle_timeout(now));
-        match (link.path.is_some(), link.poll_path(now)) {
-            (false, Some(_)) => self.report_link_up(part),
-            (true, Some(_)) => self.report_link_info(part),
-            (_, None) => self.start_transport(part),
+        match (link.path.is_some(), link.update_path(now)) {
+            (false, true) => self.report_link_up(part),
+            (true, true) => self.report_link_info(part),
+            (_, false) => self.start_transport(part),
         }
         let Some((link, queue)) = self.sides[part].ice_link_and_queue() else { return };
         let Some(transport) = link.path.and(link.transport.as_mut()) else { return };

@@ -157,17 +157,18 @@ impl IceLink {
         self.paths.relays.routes.iter_mut().for_each(|route| route.handle_closed(channel, why));
     }
 
-    /// Returns the kind of path if it is news to the application: the link is up, or has moved.
-    pub(super) fn poll_path(&mut self, now: Instant) -> Option<LinkPath> {
-        self.transport.as_ref().filter(|it| it.is_established())?;
-        let path = match self.paths.selected? {
-            SelectedPath::Direct(_) => LinkPath::Direct,
-            SelectedPath::Relayed(_) => LinkPath::Relayed,
+    /// Returns whether the link has come up, or has moved to another kind of path.
+    pub(super) fn update_path(&mut self, now: Instant) -> bool {
+        let is_established = self.transport.as_ref().is_some_and(QuicTransport::is_established);
+        let path = match self.paths.selected.filter(|_| is_established) {
+            Some(SelectedPath::Direct(_)) => LinkPath::Direct,
+            Some(SelectedPath::Relayed(_)) => LinkPath::Relayed,
+            None => return false,
         };
         if self.path.is_none() {
             self.liveness.mark_alive(now);
         }
-        (self.path.replace(path) != Some(path)).then_some(path)
+        self.path.replace(path) != Some(path)
     }
 
     /// Returns the transport, if the link is up.
