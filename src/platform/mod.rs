@@ -7,7 +7,6 @@
 //! | [`files`]: names in a directory are synced | yes | yes | if the file system can |
 //! | [`notify`]: readiness is reported to | systemd | nothing | nothing |
 //! | [`offload`]: received datagrams are coalesced | yes | no | no |
-//! | [`poller`]: the sockets of clients are watched by | an epoll of their own | tokio | tokio |
 //! | [`private`]: only the owner reads a file | modes | modes | rights of the directory |
 //! | [`sockets`]: bytes not acknowledged | `SIOCOUTQ` | `SO_NWRITE` | unknown |
 //! | [`sockets`]: a timeout for them | `TCP_USER_TIMEOUT` | the system's | the system's |
@@ -27,8 +26,6 @@ pub(crate) mod files;
 #[cfg(feature = "server")]
 pub(crate) mod notify;
 pub(crate) mod offload;
-#[cfg(feature = "server")]
-pub(crate) mod poller;
 pub(crate) mod private;
 #[cfg(feature = "server")]
 pub(crate) mod process;

@@ -15,14 +15,10 @@ use super::{
 use crate::{
     base::clock,
     net::listen,
-    platform::{
-        poller::{ClientListener, ClientSocket, Poller},
-        sockets::{AcceptFailure, accept_failure, give_up_after, keep_alive},
-    },
+    platform::sockets::{AcceptFailure, accept_failure, give_up_after, keep_alive},
 };
-use futures_util::FutureExt as _;
 use tokio::{
-    net::TcpListener,
+    net::{TcpListener, TcpStream},
     pin, select,
     sync::{MutexGuard, watch},
     task::{JoinError, JoinSet},
@@ -51,30 +47,10 @@ pub(super) fn bind(address: SocketAddr, options: &ServerOptions) -> io::Result<T
     })
 }
 
-/// Starts the TCP servers among `tasks`, and the poller of their sockets until the last of them has
-/// ended. Each is a task there, so an instance that fails can wait until its ports are closed.
-pub(super) fn start_all(
-    acceptors: impl Iterator<Item = Acceptor>,
-    poller: Poller,
-    tasks: &mut JoinSet<Result<(), ServerError>>,
-) {
-    let running = watch::Sender::new(());
-    for acceptor in acceptors {
-        let runs = running.subscribe();
-        tasks.spawn(acceptor.run().inspect(|_| drop(runs)));
-    }
-    tasks.spawn(async move {
-        select! {
-            () = running.closed() => Ok(()),
-            source = poller.run() => Err(ServerError::Poller { source }),
-        }
-    });
-}
-
 /// One TCP server: its listener and its sessions.
 #[derive(Debug)]
 pub(super) struct Acceptor {
-    pub(super) listener: ClientListener,
+    pub(super) listener: TcpListener,
     pub(super) protocol: Protocol,
     pub(super) factory: SessionFactory,
     pub(super) phase: watch::Receiver<Phase>,
@@ -85,7 +61,7 @@ impl Acceptor {
     ///
     /// # Errors
     /// If the listener fails or a session panics; the instance must not run with a server missing.
-    async fn run(mut self) -> Result<(), ServerError> {
+    pub(super) async fn run(mut self) -> Result<(), ServerError> {
         let mut sessions = JoinSet::new();
         // The kernel completes connections from the start. They can wait out an ordinary start in
         // its backlog; beyond that they must be refused, so that clients try another instance.
@@ -139,13 +115,13 @@ impl Acceptor {
     /// Accepts a connection and then waits for capacity: capacity found before the accept could
     /// have gone to another listener. Not cancel safe: cancelling that wait closes the connection,
     /// so the accept loop keeps this future while it reaps finished sessions.
-    async fn next(&self) -> io::Result<(ClientSocket, SocketAddr, MutexGuard<'_, ()>)> {
+    async fn next(&self) -> io::Result<(TcpStream, SocketAddr, MutexGuard<'_, ()>)> {
         let (stream, peer) = self.listener.accept().await?;
         Ok((stream, peer, self.factory.admission.wait_for_capacity().await))
     }
 
     /// Wraps the socket for its session, with TLS detection if a certificate is configured.
-    fn wrap(&self, stream: ClientSocket) -> Box<dyn ClientStream> {
+    fn wrap(&self, stream: TcpStream) -> Box<dyn ClientStream> {
         match &self.factory.server.options.borrow().tls {
             Some(tls) => Box::new(MaybeTls::new(stream, Arc::clone(tls))),
             None => Box::new(stream),
@@ -211,7 +187,6 @@ impl AcceptBackoff {
 #[cfg(test)]
 mod tests {
     use socket2::SockRef;
-    use tokio::net::TcpStream;
 
     use super::*;
     use crate::platform::sockets::times_of;

@@ -45,6 +45,7 @@ use std::{io, net::SocketAddr, sync::Arc};
 
 use futures_util::FutureExt as _;
 use tokio::{
+    net::TcpListener,
     runtime::Handle,
     sync::{mpsc, watch},
     task::{JoinError, JoinSet},
@@ -74,7 +75,6 @@ use crate::{
         directory::{ClientAddrs, Directory},
         listen::Datagrams,
     },
-    platform::poller::{ClientListener, Poller},
     registry::{Message, Refusal, queue::Queued},
     relay::RelayOptions,
     telemetry::metrics::{Metrics, labels::REJECTION_REASONS},
@@ -120,7 +120,7 @@ pub enum ServerError {
         /// The cause.
         source: io::Error,
     },
-    /// Polling the client sockets for readiness failed.
+    /// Never returned: the runtime polls the client sockets.
     #[error("cannot poll client connections")]
     Poller {
         /// The cause.
@@ -139,8 +139,7 @@ pub enum ServerError {
 pub struct Servers {
     options: LiveOptions,
     addresses: Addresses,
-    poller: Poller,
-    acceptors: Vec<(Protocol, ClientListener, ChainName)>,
+    acceptors: Vec<(Protocol, TcpListener, ChainName)>,
     reflectors: Vec<Datagrams>,
     directory: watch::Sender<Directory>,
     relay: Option<Arc<RelayService>>,
@@ -153,12 +152,10 @@ impl Servers {
     /// # Errors
     /// If an address is in use, not local or not permitted.
     pub fn bind(wanted: &Addresses, options: LiveOptions) -> Result<Self, ServerError> {
-        let poller = Poller::new().map_err(|source| ServerError::Poller { source })?;
         let tcp = |protocol: Protocol, address, chain: ChainName| {
             let failed = |source| ServerError::Bind { server: protocol.as_str(), address, source };
             let listener = listener::bind(address, &options.borrow()).map_err(failed)?;
             let bound = listener.local_addr().map_err(failed)?;
-            let listener = poller.listen(listener).map_err(failed)?;
             Ok::<_, ServerError>((bound, (protocol, listener, chain)))
         };
         let chains = wanted.chains.iter().map(|(address, chain)| {
@@ -186,7 +183,6 @@ impl Servers {
                 emnet,
                 reflectors: reflectors.iter().map(Datagrams::address).collect(),
             },
-            poller,
             acceptors,
             reflectors,
             options,
@@ -295,13 +291,10 @@ impl Servers {
             phase.clone(),
         )
         .with_members(self.members);
-        let acceptors = self.acceptors.into_iter().map(|(protocol, listener, chain)| Acceptor {
-            listener,
-            protocol,
-            factory: factory.for_chain(chain, self.directory.subscribe(), self.relay.clone()),
-            phase: phase.clone(),
-        });
-        listener::start_all(acceptors, self.poller, &mut tasks);
+        for (protocol, listener, chain) in self.acceptors {
+            let factory = factory.for_chain(chain, self.directory.subscribe(), self.relay.clone());
+            tasks.spawn(Acceptor { listener, protocol, factory, phase: phase.clone() }.run());
+        }
         tasks
     }
 }

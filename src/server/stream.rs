@@ -2,20 +2,17 @@
 //! implementation. The simulation provides its own.
 
 use std::{
-    fmt,
-    io::{self, Read as _},
+    fmt, io,
     net::{IpAddr, Shutdown},
     task::{Context, Poll},
     time::Duration,
 };
 
 use futures_util::future::BoxFuture;
-use tokio::io::Interest;
+use socket2::SockRef;
+use tokio::{io::Interest, net::TcpStream};
 
-use crate::platform::{
-    poller::ClientSocket,
-    sockets::{enlarge_buffers, send_held, time_since_last_data, unacknowledged},
-};
+use crate::platform::sockets::{enlarge_buffers, send_held, time_since_last_data, unacknowledged};
 
 /// The kernel buffers of a connection that carries relayed traffic (Linux doubles them).
 const BULK_BUFFER_BYTES: usize = 128 * 1024;
@@ -104,28 +101,18 @@ pub trait ClientStream: fmt::Debug + Send + Sync + 'static {
     fn is_acknowledged(&self) -> io::Result<bool>;
 }
 
-impl ClientStream for ClientSocket {
-    /// A short read has emptied the socket, so it clears readiness and saves a second system call.
+impl ClientStream for TcpStream {
     fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut last = None;
-        let read = self.try_io(Interest::READABLE, || {
-            let count = (&*self.socket()).read(buffer)?;
-            if (1..buffer.len()).contains(&count) && self.short_read_empties() {
-                last = Some(count);
-                return Err(io::ErrorKind::WouldBlock.into());
-            }
-            Ok(count)
-        });
-        last.map_or(read, Ok)
+        Self::try_read(self, buffer)
     }
 
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
-        self.try_io(Interest::WRITABLE, || self.socket().send(bytes))
+        Self::try_write(self, bytes)
     }
 
     /// The answer and the FIN share one packet, which spares both ends a second one.
     fn try_write_last(&self, bytes: &[u8]) -> io::Result<usize> {
-        let taken = self.try_io(Interest::WRITABLE, || send_held(&self.socket(), bytes))?;
+        let taken = self.try_io(Interest::WRITABLE, || send_held(&SockRef::from(self), bytes))?;
         if taken == bytes.len() {
             self.finish()?;
         }
@@ -133,46 +120,46 @@ impl ClientStream for ClientSocket {
     }
 
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_ready(Interest::READABLE, context)
+        self.poll_read_ready(context)
     }
 
     fn poll_writable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_ready(Interest::WRITABLE, context)
+        self.poll_write_ready(context)
     }
 
     fn broken(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.failed())
+        Box::pin(async { drop(self.ready(Interest::ERROR).await) })
     }
 
     fn finish(&self) -> io::Result<()> {
-        self.socket().shutdown(Shutdown::Write)
+        SockRef::from(self).shutdown(Shutdown::Write)
     }
 
     /// A socket that does not linger discards what it has not sent.
     fn abort(&self) {
-        let _ = self.socket().set_linger(Some(Duration::ZERO)); // it is broken already
+        let _ = SockRef::from(self).set_linger(Some(Duration::ZERO)); // it is broken already
     }
 
     fn local_ip(&self) -> Option<IpAddr> {
-        Some(self.socket().local_addr().ok()?.as_socket()?.ip().to_canonical())
+        Some(self.local_addr().ok()?.ip().to_canonical())
     }
 
     fn peer_port(&self) -> Option<u16> {
-        Some(self.socket().peer_addr().ok()?.as_socket()?.port())
+        Some(self.peer_addr().ok()?.port())
     }
 
     fn enlarge_buffers(&self) {
-        enlarge_buffers(&self.socket(), BULK_BUFFER_BYTES);
+        enlarge_buffers(&SockRef::from(self), BULK_BUFFER_BYTES);
     }
 
     fn time_since_last_data(&self) -> Duration {
-        time_since_last_data(&self.socket())
+        time_since_last_data(&SockRef::from(self))
     }
 
     /// A reset also empties the send queue, so the error is checked last.
     fn is_acknowledged(&self) -> io::Result<bool> {
-        let bytes = unacknowledged(&self.socket())?;
-        match self.socket().take_error()? {
+        let bytes = unacknowledged(&SockRef::from(self))?;
+        match self.take_error()? {
             Some(error) => Err(error),
             None => Ok(bytes.is_none_or(|bytes| bytes == 0)),
         }

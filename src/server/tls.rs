@@ -16,15 +16,13 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
+use tokio::net::TcpStream;
 use tokio_rustls::rustls::{
     self, ServerConfig, ServerConnection, crypto::ring, pki_types::CertificateDer, version::TLS13,
 };
 
 use super::{proxy, stream::ClientStream};
-use crate::{
-    net::certificates::{CertificateFileError, Dates, read_certificates, read_key},
-    platform::poller::ClientSocket,
-};
+use crate::net::certificates::{CertificateFileError, Dates, read_certificates, read_key};
 
 /// The first byte of a handshake.
 const HANDSHAKE: u8 = 22;
@@ -79,7 +77,7 @@ impl fmt::Debug for ClientTls {
 /// A client connection that uses TLS or plaintext, depending on its first byte.
 #[derive(Debug)]
 pub(super) struct MaybeTls {
-    tcp: ClientSocket,
+    tcp: TcpStream,
     tls: Arc<ClientTls>,
     /// Whether a PROXY header was skipped; a second one is junk.
     is_proxied: AtomicBool,
@@ -100,7 +98,7 @@ struct TlsState {
 }
 
 /// The TCP connection as rustls reads and writes it.
-struct TcpIo<'a>(&'a ClientSocket);
+struct TcpIo<'a>(&'a TcpStream);
 
 impl io::Read for TcpIo<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -119,7 +117,7 @@ impl io::Write for TcpIo<'_> {
 }
 
 impl MaybeTls {
-    pub(super) fn new(tcp: ClientSocket, tls: Arc<ClientTls>) -> Self {
+    pub(super) fn new(tcp: TcpStream, tls: Arc<ClientTls>) -> Self {
         Self { tcp, tls, is_proxied: AtomicBool::new(false), secure: OnceLock::new() }
     }
 
@@ -169,7 +167,7 @@ impl MaybeTls {
 
 impl TlsState {
     /// Reads decrypted bytes, fetching more from the socket if there are none.
-    fn read(&mut self, buffer: &mut [u8], tcp: &ClientSocket) -> io::Result<usize> {
+    fn read(&mut self, buffer: &mut [u8], tcp: &TcpStream) -> io::Result<usize> {
         loop {
             match self.connection.reader().read(buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -185,7 +183,7 @@ impl TlsState {
     }
 
     /// Processes encrypted bytes and sends any handshake response.
-    fn take(&mut self, bytes: &mut dyn io::Read, tcp: &ClientSocket) -> io::Result<()> {
+    fn take(&mut self, bytes: &mut dyn io::Read, tcp: &TcpStream) -> io::Result<()> {
         self.connection.read_tls(bytes)?;
         let taken = self.connection.process_new_packets();
         // On failure this sends the alert. A write error is ignored: input may remain to be read.
@@ -198,7 +196,7 @@ impl TlsState {
     }
 
     /// Writes buffered records, then the FIN if it is due. Returns true if nothing is left.
-    fn send(&mut self, tcp: &ClientSocket) -> io::Result<bool> {
+    fn send(&mut self, tcp: &TcpStream) -> io::Result<bool> {
         while self.connection.wants_write() {
             match self.connection.write_tls(&mut TcpIo(tcp)) {
                 Ok(_) => {}
@@ -212,7 +210,7 @@ impl TlsState {
         Ok(true)
     }
 
-    fn end(&mut self, tcp: &ClientSocket) -> io::Result<()> {
+    fn end(&mut self, tcp: &TcpStream) -> io::Result<()> {
         self.connection.send_close_notify();
         self.is_ending = true;
         self.send(tcp).map(drop)

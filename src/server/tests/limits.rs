@@ -1,13 +1,7 @@
 //! The limits on the harm that a client can do to others.
 
 use super::*;
-use crate::{
-    platform::{
-        poller::{ClientSocket, tests::Port},
-        process::of::resident_kib,
-    },
-    wire::AddressPolicy,
-};
+use crate::{platform::process::of::resident_kib, wire::AddressPolicy};
 
 #[tokio::test]
 async fn silent_connections_hold_up_no_other_and_the_oldest_go_first() {
@@ -144,7 +138,7 @@ impl Anywhere {
         client
     }
 
-    fn let_in(&mut self, protocol: Protocol, stream: ClientSocket, from: &str) {
+    fn let_in(&mut self, protocol: Protocol, stream: TcpStream, from: &str) {
         let stream = Box::new(stream);
         let from = SocketAddr::new(from.parse().unwrap(), 5000);
         self.sessions.spawn(self.factory.enter(protocol, stream, from));

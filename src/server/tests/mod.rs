@@ -136,6 +136,20 @@ impl Bench {
     }
 }
 
+/// A listener on loopback.
+struct Port(TcpListener);
+
+impl Port {
+    fn open() -> Self {
+        Self(listener::bind("127.0.0.1:0".parse().unwrap(), &ServerOptions::default()).unwrap())
+    }
+
+    /// Returns the client's end of a new connection, and the service's.
+    async fn connect(&self) -> (TcpStream, TcpStream) {
+        (connect(self.0.local_addr().unwrap()).await, self.0.accept().await.unwrap().0)
+    }
+}
+
 fn link(session: SessionId, part: Part, then: AfterSend) -> Effect {
     let ip = Socket::parse("127.0.0.1:9").unwrap();
     Effect::Tell { session, message: Message::Link { part, ip }, then }

@@ -21,7 +21,6 @@ use crate::{
         ids::{PeerId, Source},
         limits::DISCARDED_BYTES_MAX,
     },
-    platform::poller::{ClientSocket, tests::Port},
     registry::CloseReason,
 };
 
@@ -418,7 +417,7 @@ async fn a_waiting_session_is_small() {
 
 /// A connection whose far end gets nothing.
 #[derive(Debug)]
-struct Cut(ClientSocket, Arc<AtomicBool>);
+struct Cut(TcpStream, Arc<AtomicBool>);
 
 impl ClientStream for Cut {
     fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
