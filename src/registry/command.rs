@@ -162,9 +162,9 @@ pub enum Command {
     /// Protocol 2's PATH: record whether a link is relayed.
     #[serde(with = "crate::base::codec::Only::<4>")]
     ReportPath(PathReport),
-    /// The made-up version 6 counts these.
+    /// The made-up version 7 counts these.
     #[cfg(feature = "rules-3")]
-    #[serde(with = "crate::base::codec::Only::<6>")]
+    #[serde(with = "crate::base::codec::Only::<7>")]
     Mark(super::Mark),
 }
 
@@ -229,7 +229,7 @@ impl Command {
     pub fn rules(&self) -> Rules {
         #[cfg(feature = "rules-3")]
         if matches!(self, Self::Mark(_)) {
-            return Rules(6);
+            return Rules(7);
         }
         let is_v4 = matches!(self, Self::ReportPath(_) | Self::Signal(_))
             || matches!(self, Self::SignIn(request) if request.profile.has_ice)

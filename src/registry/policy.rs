@@ -70,6 +70,8 @@ impl Rules {
     pub const V4: Self = Self(4);
     /// Brings the member list and the host.
     pub const V5: Self = Self(5);
+    /// Keeps chains unchanged through a failure of the service, and probes past silent clients.
+    pub const V6: Self = Self(6);
     /// The newest version that this binary can apply.
     pub const NEWEST: Self = Self(codec::NEWEST);
 }

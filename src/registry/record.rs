@@ -201,9 +201,9 @@ pub struct Peer {
     pub address: String,
     /// When it is forgotten.
     pub until: Timestamp,
-    /// The rules by which it was made, from the made-up version 6 on.
+    /// The rules by which it was made, from the made-up version 7 on.
     #[cfg(feature = "rules-3")]
-    #[serde(with = "codec::Since::<6>")]
+    #[serde(with = "codec::Since::<7>")]
     pub made_by: Option<Rules>,
 }
 
@@ -251,9 +251,9 @@ pub struct Meta {
     /// See [`super::Command::SetAbandonedRetention`]; `None` for the default.
     #[serde(with = "codec::Since::<3>")]
     pub abandoned_retention_ms: Option<u64>,
-    /// Counters of the made-up version 6.
+    /// Counters of the made-up version 7.
     #[cfg(feature = "rules-3")]
-    #[serde(with = "codec::Since::<6>")]
+    #[serde(with = "codec::Since::<7>")]
     pub marks: super::Marks,
 }
 

@@ -107,7 +107,7 @@ pub enum RpcRequest {
     Digests,
     /// The made-up version 4: I know it too. For the leader.
     #[cfg(feature = "rules-3")]
-    #[serde(with = "crate::base::codec::Only::<6>")]
+    #[serde(with = "crate::base::codec::Only::<7>")]
     Mark(crate::registry::Mark),
 }
 
