@@ -25,6 +25,7 @@ ENV EMNETCHAIN_CHAIN_ADDR=[::]:8081 \
     EMNETCHAIN_DIS_ADDR=[::]:8080 \
     EMNETCHAIN_UDP_ADDR=[::]:3478 \
     EMNETCHAIN_HTTP_ADDR=[::]:9180 \
+    EMNETCHAIN_METRICS_CHAIN_NAMES=off \
     EMNETCHAIN_DATA_DIR=/data/emnetchain
 # Chain server and relay, repair server, STUN and relay, raft, HTTP.
 EXPOSE 8081 8080 3478/udp 7000 9180

@@ -37,6 +37,19 @@ pub(super) const MEMBER_LIST_KEY: Key = Key {
     preset: Preset::Default("on"),
 };
 
+pub(super) const METRICS_CHAIN_NAMES_KEY: Key = Key {
+    name: "metrics_chain_names",
+    section: "Registry",
+    help: "Whether /metrics labels the 50 largest chains by name. A name is enough to join an open\n\
+           chain, and every new one creates series in Prometheus. With `off`, all chains are\n\
+           summed as `_other`.\n",
+    placeholder: "on|off",
+    is_switch: false,
+    is_list: false,
+    is_live: true,
+    preset: Preset::Default("on"),
+};
+
 /// The values of these keys.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ExtraSettings {
@@ -44,6 +57,7 @@ pub(super) struct ExtraSettings {
     abandoned_retention: Option<Duration>,
     is_client_retention_set: bool,
     pub(super) is_member_list_off: bool,
+    pub(super) hides_chain_names: bool,
     pub(super) relay: RelaySettings,
 }
 
@@ -58,14 +72,16 @@ impl ExtraSettings {
             within(&time, &(Duration::ZERO..=days(3650)))?;
             Ok(Some(time))
         });
-        let is_member_list_off =
-            raw.read(MEMBER_LIST_KEY.name, |text| choose(text, &[("on", false), ("off", true)]));
+        let is_off = |text: &str| choose(text, &[("on", false), ("off", true)]);
+        let is_member_list_off = raw.read(MEMBER_LIST_KEY.name, is_off);
+        let hides_chain_names = raw.read(METRICS_CHAIN_NAMES_KEY.name, is_off);
         let relay = RelaySettings::read(raw)?;
         let is_client_retention_set = raw.text(key("client_retention")).is_some();
         Some(Self {
             abandoned_retention: abandoned_retention?,
             is_client_retention_set,
             is_member_list_off: is_member_list_off?,
+            hides_chain_names: hides_chain_names?,
             relay,
         })
     }

@@ -134,6 +134,7 @@ macro_rules! settings {
             },)+)+
                 extra::ABANDONED_RETENTION_KEY,
                 extra::MEMBER_LIST_KEY,
+                extra::METRICS_CHAIN_NAMES_KEY,
                 relay::MODE,
                 relay::ADDRESSES,
                 relay::SECRET_FILE,

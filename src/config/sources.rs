@@ -103,6 +103,11 @@ impl Sources {
         !self.extra.lock().unwrap_or_else(PoisonError::into_inner).is_member_list_off
     }
 
+    /// Returns whether `metrics_chain_names` is on in the configuration that was read last.
+    pub(crate) fn metrics_chain_names(&self) -> bool {
+        !self.extra.lock().unwrap_or_else(PoisonError::into_inner).hides_chain_names
+    }
+
     /// Returns the relay's settings in the configuration that was read last.
     pub(crate) fn relay(&self) -> RelaySettings {
         self.extra.lock().unwrap_or_else(PoisonError::into_inner).relay.clone()

@@ -31,6 +31,7 @@ pub(super) struct Reload {
     automatic: watch::Sender<Automatic>,
     abandoned_retention: watch::Sender<Duration>,
     member_list: watch::Sender<bool>,
+    chain_names: watch::Sender<bool>,
     relay: watch::Sender<RelayOptions>,
 }
 
@@ -60,6 +61,7 @@ pub(super) struct LiveSettings {
     pub(super) automatic: watch::Receiver<Automatic>,
     pub(super) abandoned_retention: watch::Receiver<Duration>,
     pub(super) member_list: watch::Receiver<bool>,
+    pub(super) chain_names: watch::Receiver<bool>,
     pub(super) relay: watch::Receiver<RelayOptions>,
 }
 
@@ -82,6 +84,7 @@ impl Reload {
         let automatic = watch::Sender::new(sources.automatic());
         let abandoned_retention = watch::Sender::new(sources.abandoned_retention(&config));
         let member_list = watch::Sender::new(sources.member_list());
+        let chain_names = watch::Sender::new(sources.metrics_chain_names());
         let relay = watch::Sender::new(sources.relay().load().map_err(ReloadError::RelaySecret)?);
         let live = LiveSettings {
             options: live_options,
@@ -90,6 +93,7 @@ impl Reload {
             automatic: automatic.subscribe(),
             abandoned_retention: abandoned_retention.subscribe(),
             member_list: member_list.subscribe(),
+            chain_names: chain_names.subscribe(),
             relay: relay.subscribe(),
         };
         Ok((
@@ -103,6 +107,7 @@ impl Reload {
                 automatic,
                 abandoned_retention,
                 member_list,
+                chain_names,
                 relay,
             },
             live,
@@ -176,6 +181,10 @@ impl Reload {
             ("admin_token_file", *self.token.borrow() == token),
             ("abandoned_retention", *self.abandoned_retention.borrow() == retention),
             ("member_list", *self.member_list.borrow() == self.sources.member_list()),
+            (
+                "metrics_chain_names",
+                *self.chain_names.borrow() == self.sources.metrics_chain_names(),
+            ),
             ("client_tls_cert", is_same_tls),
             ("client_servers", before.client_servers == wanted.client_servers),
             ("client_reflectors", before.client_reflectors == wanted.client_reflectors),
@@ -190,6 +199,7 @@ impl Reload {
         self.policy.send_replace(self.config.policy());
         self.abandoned_retention.send_replace(retention);
         self.member_list.send_replace(self.sources.member_list());
+        self.chain_names.send_replace(self.sources.metrics_chain_names());
         self.relay.send_replace(relay);
         self.token.send_replace(token);
         Ok(changes)

@@ -98,7 +98,8 @@ impl Instance {
         background.spawn(Advertiser::new(&servers, &cluster, resolver, live.automatic).run());
         let watching = ReadinessMonitor::new(&cluster, &watch_phase, watch_progress);
         let readiness = watching.begin(&metrics, &mut background);
-        let running = Arc::new(Running::new(&cluster, &image, &metrics, &phase));
+        let running = Running::new(&cluster, &image, &metrics, &phase);
+        let running = Arc::new(running.with_chain_names(live.chain_names));
         let sources = HttpSources::new(running, &metrics, &readiness, live.token);
         tasks::serve_http(&mut background, http, sources);
         background.spawn(tasks::shed_clients(readiness.clone(), Arc::clone(&outbox)));

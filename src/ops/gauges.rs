@@ -25,9 +25,19 @@ const OTHER_CHAINS: &str = "_other";
 
 /// Sets the gauges that are derived from the registry and from raft.
 pub fn refresh(cluster: &Cluster, image: &ImageProgress, metrics: &Metrics) {
+    refresh_with(cluster, image, metrics, true);
+}
+
+/// As [`refresh`]. Without `names_chains`, all chains are summed under one label.
+pub(super) fn refresh_with(
+    cluster: &Cluster,
+    image: &ImageProgress,
+    metrics: &Metrics,
+    names_chains: bool,
+) {
     // One read, so that all gauges describe the same log entry.
     let (totals, census, policy, abandoned) = cluster.view().read(|registry| {
-        let census = registry.census(CHAIN_LABELS_MAX);
+        let census = registry.census(if names_chains { CHAIN_LABELS_MAX } else { 0 });
         (registry.totals(), census, *registry.policy(), registry.abandoned_clients())
     });
     metrics.clients.set(signed(totals.clients));

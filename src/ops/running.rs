@@ -35,11 +35,14 @@ pub struct Running {
     image: ImageProgress,
     metrics: Metrics,
     phase: watch::Sender<Phase>,
+    /// Whether metrics may show the names of chains.
+    chain_names: watch::Receiver<bool>,
 }
 
 impl Backend for Running {
     fn refresh(&self) {
-        gauges::refresh(&self.cluster, &self.image, &self.metrics);
+        let names_chains = *self.chain_names.borrow();
+        gauges::refresh_with(&self.cluster, &self.image, &self.metrics, names_chains);
     }
 
     fn status(&self) -> Status {
@@ -85,7 +88,13 @@ impl Running {
             image: image.clone(),
             metrics: metrics.clone(),
             phase: phase.clone(),
+            chain_names: watch::channel(true).1,
         }
+    }
+
+    /// Lets metrics show the names of chains only while this is true.
+    pub(crate) fn with_chain_names(self, chain_names: watch::Receiver<bool>) -> Self {
+        Self { chain_names, ..self }
     }
 
     async fn start_drain(&self) -> String {

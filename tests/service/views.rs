@@ -304,3 +304,20 @@ fn the_id_of_a_request_leads_to_its_lines_in_the_log() {
         assert_eq!(log.contains(request), told, "{log}");
     }
 }
+
+#[test]
+fn metrics_name_no_chain_while_that_is_switched_off() {
+    let dir = TempDir::new().unwrap();
+    let file = dir.path().join("emnetchain.toml");
+    std::fs::write(&file, "metrics_chain_names = \"off\"\n").unwrap();
+    let service = Service::start(&dir.path().join("data"), &["--config", file.to_str().unwrap()]);
+    let _client = Client::say(service.chain(), Member(0).connect());
+    wait_for_clients(&service, 1);
+    assert_eq!(service.metric("emnetchain_chain_clients{chain=\"_other\"}"), 1.0);
+    assert!(!service.get("/metrics").1.contains("chain=\"default\""));
+
+    std::fs::write(&file, "").unwrap();
+    service.signal("HUP");
+    let is_named = || service.get("/metrics").1.contains("chain_clients{chain=\"default\"} 1");
+    eventually("the default names chains", || is_named().then_some(()));
+}
