@@ -197,6 +197,6 @@ fn a_removed_member_that_starts_again_says_so() {
     assert!(why.contains("is never used again"), "{why}");
     let (_, status) = operate(&again, &["status"]);
     assert!(status.contains("was removed from the cluster by entry"), "{status}");
-    assert!(again.log().contains("was removed from the cluster by entry"), "{}", again.log());
+    again.expect_log("was removed from the cluster by entry");
     cluster.wait_ready();
 }

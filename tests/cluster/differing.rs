@@ -22,12 +22,12 @@ fn expect_out_of_service(cluster: &Cluster, id: usize, why: &str) {
         let (status, said) = cluster.at(id).get("/readyz");
         (status == 503 && said.contains(why) && said.contains("at entry")).then_some(())
     });
-    assert_eq!(cluster.at(id).metric(DIFFERS), 1.0);
+    cluster.at(id).expect_metric(DIFFERS, 1.0);
 }
 
 fn expect_in_service(cluster: &Cluster, id: usize) {
     eventually("it is in service", || cluster.is_ready(id).then_some(()));
-    assert_eq!(cluster.at(id).metric(DIFFERS), 0.0);
+    cluster.at(id).expect_metric(DIFFERS, 0.0);
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn one_that_differs_from_the_majority_tells_no_client_anything() {
     damage(&mut cluster, wrong, [192, 0, 2, 1]);
     cluster.start_these(&[wrong]);
     expect_out_of_service(&cluster, wrong, "differs from that of a majority");
-    let log = cluster.at(wrong).log();
+    let log = cluster.at(wrong).expect_log("leaving service");
     assert_eq!(log.matches("leaving service").count(), 1, "{log}");
 
     // It is still a voter: with it and one more, entries are written and clients are told.

@@ -151,12 +151,12 @@ fn syncs_of_700_ms_elect() {
 }
 
 fn says_that_it_hangs(service: &Service) {
-    let why = eventually("it is not ready", || {
+    eventually("it says that its disk hangs", || {
         let (code, why) = service.get("/readyz");
-        (code == 503).then_some(why)
+        let is_named = why.contains("raft log has been pending") || why.contains("waited for");
+        (code == 503 && is_named).then_some(())
     });
-    assert!(why.contains("raft log has been pending") || why.contains("waited for"), "{why}");
-    assert_eq!(service.metric("emnetchain_ready"), 0.0);
+    service.expect_metric("emnetchain_ready", 0.0);
 }
 
 /// Waits for the end of an instance whose disk does not answer since then.

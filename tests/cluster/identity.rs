@@ -227,7 +227,7 @@ fn two_histories_under_one_cluster_id_do_not_mix() {
     assert_eq!(code, Some(78), "{log}");
     assert!(log.contains("under the same cluster id"), "{log}");
     let first = &services[0];
-    assert!(first.log().contains("another history"), "{}", first.log());
+    first.expect_log("another history");
     eventually("the refusal is counted", || {
         (first.metric("emnetchain_raft_refused_total{reason=\"history\"}") > 0.0).then_some(())
     });
@@ -272,8 +272,10 @@ fn an_older_copy_of_a_data_directory_is_refused_by_those_that_remember_more() {
         assert_eq!(code, Some(78), "leader: {leads}: {log}");
         assert!(log.contains("is an older copy") && log.contains("acknowledged"), "{log}");
         cluster.wait_ready();
-        let logs = cluster.at(leader).log() + &cluster.at(other).log();
-        assert!(logs.contains("its data directory is an older copy"), "{logs}");
+        eventually("a member logs why", || {
+            let logs = cluster.at(leader).log() + &cluster.at(other).log();
+            logs.contains("its data directory is an older copy").then_some(())
+        });
         // Those that remember it may be gone by the next start.
         cluster.ids().filter(|id| *id != goes_back).for_each(|id| cluster.kill(id));
         let (code, log) = start_and_end(&cluster, goes_back);

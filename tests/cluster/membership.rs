@@ -6,7 +6,7 @@ use std::{net::TcpStream, path::Path, process::Command};
 use tempfile::TempDir;
 
 use crate::support::{
-    self, Client, Finish as _, Member, Service, chain, eventually, free_address,
+    self, Client, Finish as _, Member, Service, chain, eventually, eventually_eq, free_address,
     operator::{done, is_ready, operate, read_status, refused},
     repaired, told,
 };
@@ -71,7 +71,7 @@ fn one_grows_to_three_and_five_and_loses_its_first_with_all_its_data() {
     };
     for service in [&alone, &second, &third, &fourth, &fifth] {
         eventually("all know of five", || (voters(service) == 5).then_some(()));
-        assert_eq!(status(service)["chains"]["clients"], 7);
+        eventually_eq("the number of clients", || status(service)["chains"]["clients"].take(), 7);
     }
 
     // The first one is taken out and stopped; its number is gone for good.
@@ -87,7 +87,7 @@ fn one_grows_to_three_and_five_and_loses_its_first_with_all_its_data() {
     );
     assert_eq!(left.rest(), repaired(&members[4].tail()));
     assert_eq!(right.rest(), repaired(&members[2].head()));
-    assert_eq!(voters(&fifth), 4);
+    eventually_eq("the number of voters", || voters(&fifth), 4);
 }
 
 #[test]
@@ -155,8 +155,10 @@ fn a_drained_instance_takes_no_clients_and_keeps_the_data() {
     let members = [Member(0), Member(1)];
     let tip = chain(&first, &members);
     assert!(done(&first, &["drain"]).contains("accepts no new clients"));
-    let (code, why) = first.get("/readyz");
-    assert!(code == 503 && why.contains("drained"), "{code} {why}");
+    eventually("it says that it is drained", || {
+        let (code, why) = first.get("/readyz");
+        (code == 503 && why.contains("drained")).then_some(())
+    });
     eventually("it is closed", || TcpStream::connect(first.chain()).is_err().then_some(()));
     // It gave the leadership away, and goes on replicating; a client that waits there is told.
     eventually("another leads", || (status(&second)["leader"] != 1).then_some(()));

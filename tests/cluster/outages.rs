@@ -21,6 +21,7 @@ fn after_an_outage_of_all_each_client_gets_its_place_again() {
     let half = reconnect("half", "127.0.0.9:2000");
     let _half = Client::say(cluster.at(2).repair(), &half);
     wait_for_asks(cluster.at(1), 2);
+    cluster.assert_equal_registries();
     let before = cluster.status(1);
 
     let mut order = [1, 2, 3];
@@ -47,6 +48,7 @@ fn after_an_outage_of_all_each_client_gets_its_place_again() {
         Client::say(cluster.at(order[2]).repair(), &half).rest(),
         repaired("127.0.0.9:2001")
     );
+    cluster.assert_equal_registries();
     for id in cluster.ids() {
         let now = cluster.status(id);
         assert_eq!(now["cluster"], before["cluster"]);
@@ -55,7 +57,6 @@ fn after_an_outage_of_all_each_client_gets_its_place_again() {
         let index = |status: &Value| status["applied_index"].as_u64().unwrap();
         assert!(index(&now) > index(&before), "the log goes on; it did not begin again");
     }
-    cluster.assert_equal_registries();
 }
 
 /// Number and address of those that vote.

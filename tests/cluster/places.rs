@@ -41,8 +41,7 @@ fn a_member_at_another_address_says_so_does_not_lead_and_serves_once_the_cluster
     let looked_for = format!("the members look for this instance at {old}");
     let way_out = format!("EMNetChain cluster add {moved}={new}");
     wait_until_it_says(cluster.at(moved), &[&looked_for, &way_out]);
-    let log = cluster.at(moved).log();
-    assert!(log.contains("no member has called this instance yet"), "{log}");
+    let log = cluster.at(moved).expect_log("no member has called this instance yet");
     assert!(
         !log.contains("is reachable but sends no heartbeats"),
         "nor does another sentence: {log}"

@@ -99,7 +99,7 @@ fn the_figures_agree_with_what_happened() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &["--emnet-addr", "127.0.0.1:0"]);
     assert_eq!(service.get("/livez"), (200, "alive\n".to_owned()));
-    assert_eq!(service.get("/readyz"), (200, "ready\n".to_owned()));
+    service.wait_ready();
     assert_eq!(service.get("/nowhere").0, 404);
 
     let members = five();
@@ -165,10 +165,7 @@ fn the_figures_agree_with_what_happened() {
 /// Waits until the figures are all so; what is told to a client is counted a moment later.
 fn expect_figures(service: &Service, figures: &[(&str, f64)]) {
     for (name, value) in figures {
-        let name = format!("emnetchain_{name}");
-        eventually(&format!("{name} is {value}"), || {
-            (service.metric(&name) == *value).then_some(())
-        });
+        service.expect_metric(&format!("emnetchain_{name}"), *value);
     }
 }
 
@@ -256,7 +253,8 @@ fn a_hangup_signal_reads_the_configuration_again() {
         client.expect_silence();
     };
     junk();
-    assert_eq!(times("DEBUG"), 0);
+    hang_up_until("the configuration was reloaded; nothing has changed");
+    assert_eq!(times("DEBUG"), 0, "the lines before that one have arrived");
     fs::write(&config, "log_level = \"debug\"\n").unwrap();
     hang_up_until("the configuration was reloaded changed=\"log_level\"");
     junk();
@@ -270,7 +268,8 @@ fn a_hangup_signal_reads_the_configuration_again() {
         "ask_max = \"77s\"\nfirst_message_deadline = \"150ms\"\nshutdown_deadline = \"1s\"\n";
     fs::write(&config, text).unwrap();
     hang_up_until("these keys have changed too, and need a restart keys=\"shutdown_deadline\"");
-    assert_eq!(times("changed=\"log_level first_message_deadline ask_max\""), 1);
+    let changed = "changed=\"log_level first_message_deadline ask_max\"";
+    assert_eq!(service.expect_log(changed).matches(changed).count(), 1);
     // The listener may take the new limits a moment after the log has them.
     eventually("a silent connection is overdue", || {
         let _silent = Client::connect(service.chain());
@@ -308,7 +307,7 @@ fn a_hangup_signal_reads_the_configuration_again() {
     // A slip in the file changes nothing and ends nothing.
     fs::write(&config, "log_level = \"loud\"\n").unwrap();
     hang_up_until("the configuration was not reloaded");
-    assert_eq!(service.get("/readyz").0, 200);
+    service.wait_ready();
 }
 
 #[test]
@@ -336,5 +335,5 @@ fn a_data_directory_belongs_to_one_process() {
     let (status, log) = Service::try_start(dir.path(), Vec::new()).expect_err("it is taken");
     assert_eq!(status.code(), Some(78), "{log}");
     assert!(log.contains("another process"), "{log}");
-    assert_eq!(service.get("/readyz").0, 200);
+    service.wait_ready();
 }

@@ -284,7 +284,7 @@ fn thirty_percent_of_two_hundred_are_killed_at_once() {
     }
     // The first survivor missed its neighbour alone: of those before that one none has heard.
     let links = (path.len() - 1) + unheard.saturating_sub(2);
-    assert_eq!(service.metric("emnetchain_links"), links as f64);
+    service.expect_metric("emnetchain_links", links as f64);
 }
 
 /// Everything that clients were ever told, by client and socket.

@@ -165,20 +165,19 @@ impl Cluster {
 
     /// Waits until all that run can answer clients, and agree on their leader.
     pub fn wait_ready(&self) {
-        eventually("all that run are ready", || {
+        self.leader();
+    }
+
+    /// As [`Self::wait_ready`]; returns the leader that they agreed on.
+    pub fn leader(&self) -> usize {
+        let id = eventually("all that run are ready", || {
             let mut leaders = self.running().into_iter().map(|id| {
                 let status = self.status(id);
                 self.is_ready(id).then(|| status["leader"].as_u64()).flatten()
             });
             let first = leaders.next().flatten()?;
-            leaders.all(|leader| leader == Some(first)).then_some(())
+            leaders.all(|leader| leader == Some(first)).then_some(first)
         });
-    }
-
-    /// Waits until those that run agree on a leader that runs.
-    pub fn leader(&self) -> usize {
-        self.wait_ready();
-        let id = self.status(self.running()[0])["leader"].as_u64().expect("there is one");
         usize::try_from(id).unwrap()
     }
 
@@ -208,16 +207,12 @@ pub fn assert_equal_registries(services: &[&Service]) {
 
 /// Waits until an instance counts this number of clients.
 pub fn wait_for_clients(service: &Service, count: usize) {
-    eventually(&format!("{count} clients are registered"), || {
-        (service.metric("emnetchain_clients") == count as f64).then_some(())
-    });
+    service.expect_metric("emnetchain_clients", count as f64);
 }
 
 /// Waits until an instance counts this number of asks.
 pub fn wait_for_asks(service: &Service, count: usize) {
-    eventually(&format!("{count} sockets ask"), || {
-        (service.metric("emnetchain_asks") == count as f64).then_some(())
-    });
+    service.expect_metric("emnetchain_asks", count as f64);
 }
 
 /// As [`chain`], each member through the instance that is picked for it.

@@ -441,6 +441,6 @@ pub(crate) fn assert_totals(service: &Service, history: &History, when: &str) {
         ("repairs_pending", 0),
     ];
     for (name, expected) in expected {
-        assert_eq!(figure(name), expected as f64, "{when}: {name}");
+        super::eventually_eq(&format!("{when}: {name}"), || figure(name), expected as f64);
     }
 }

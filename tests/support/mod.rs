@@ -36,6 +36,7 @@ pub use finish::{Finish, output_of};
 
 use std::{
     collections::BTreeSet,
+    fmt::Debug,
     io::{BufRead, BufReader, ErrorKind, Read, Write},
     net::{SocketAddr, TcpListener, TcpStream},
     os::unix::process::ExitStatusExt,
@@ -273,6 +274,9 @@ impl Service {
         let deadline = clock::now() + time;
         loop {
             let status = self.child.try_wait().expect("it can be waited for");
+            if status.is_some() {
+                self.hear_out();
+            }
             if status.is_some() || clock::now() >= deadline {
                 return status;
             }
@@ -295,6 +299,25 @@ impl Service {
         let (_, text) = self.get("/metrics");
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         line.map_or(0.0, |value| value.parse().expect("a number"))
+    }
+
+    /// Waits until a sample of `/metrics` has this value. A client may hear of an event before it
+    /// is counted.
+    #[track_caller]
+    pub fn expect_metric(&self, name: &str, expected: f64) {
+        eventually_eq(name, || self.metric(name), expected);
+    }
+
+    /// Waits until it has logged this text, and returns the log. Lines keep their order, so all
+    /// earlier ones are there too.
+    pub fn expect_log(&self, text: &str) -> String {
+        eventually(&format!("it logs {text:?}"), || Some(self.log()).filter(|it| it.contains(text)))
+    }
+
+    /// Waits until `/readyz` says that it serves, which is a moment after it does.
+    #[track_caller]
+    pub fn wait_ready(&self) {
+        eventually_eq("/readyz", || self.get("/readyz"), (200, "ready\n".to_owned()));
     }
 
     /// Resident memory, in KiB.
@@ -615,14 +638,34 @@ pub fn cpu_time(process: u32) -> Duration {
 }
 
 /// Polls until there is an answer; panics after [`PATIENCE`].
-pub fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+#[track_caller]
+pub fn eventually<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
+    let Some(found) = poll(look) else { panic!("it never came true that {what}") };
+    found
+}
+
+/// `assert_eq!` for a value that another thread or process updates: polls until it is as expected,
+/// and panics with the last one after [`PATIENCE`].
+#[track_caller]
+pub fn eventually_eq<T: PartialEq<U> + Debug, U: Debug>(
+    what: &str,
+    mut look: impl FnMut() -> T,
+    expected: U,
+) {
+    let mut last = None;
+    if poll(|| (*last.insert(look()) == expected).then_some(())).is_none() {
+        panic!("{what} is {:?}, and never became {expected:?}", last.unwrap());
+    }
+}
+
+fn poll<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = clock::now() + PATIENCE;
     let mut pause = Duration::from_millis(2);
     loop {
-        if let Some(found) = look() {
+        let found = look();
+        if found.is_some() || clock::now() >= deadline {
             return found;
         }
-        assert!(clock::now() < deadline, "it never came true that {what}");
         thread::sleep(pause);
         pause = (pause * 2).min(Duration::from_millis(50)); // to look costs the service time
     }

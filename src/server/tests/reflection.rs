@@ -35,5 +35,6 @@ async fn the_reflector_tells_text_and_stun() {
     client.send_to(&request, reflector).await.unwrap();
     let length = timeout(PATIENCE, client.recv(&mut answer)).await.unwrap().unwrap();
     assert_eq!((length, &answer[..2]), (32, &[1, 1][..]));
-    assert_eq!(bench.metrics.udp_answered.with_label_values(&["stun"]).get(), 1);
+    let answered = bench.metrics.udp_answered.with_label_values(&["stun"]);
+    eventually("the answer is counted", || answered.get() == 1).await;
 }

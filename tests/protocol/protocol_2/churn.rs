@@ -37,11 +37,6 @@ fn room(service: &Service, chain: &str, number: u16) -> (Talker, Talker, u64) {
     (first, second, link)
 }
 
-fn wait_for_metric(service: &Service, name: &str, value: f64) {
-    let name = format!("emnetchain_{name}");
-    eventually(&format!("{name} is {value}"), || (service.metric(&name) == value).then_some(()));
-}
-
 /// The first client reports the second, which is linked again only when it answers its probe.
 fn assert_probed(first: &mut Talker, second: &mut Talker, link: u64, number: u16) {
     first.lose("head", link);
@@ -61,7 +56,7 @@ fn a_reported_client_is_probed() {
     let (mut first, mut second, link) = room(&service, "red", 0);
     // The capability is announced right behind CONNECT, so it is in the log before the report.
     assert_probed(&mut first, &mut second, link, 0);
-    wait_for_metric(&service, "v2_probes_answered_total", 1.0);
+    service.expect_metric("emnetchain_v2_probes_answered_total", 1.0);
 }
 
 #[test]
@@ -79,8 +74,11 @@ fn an_upgrade_enables_probes_for_open_sessions_and_dropping_chains() {
     assert!(code == 69 && refusal.contains("cluster upgrade"), "{refusal}");
 
     done(&service, &["upgrade"]);
-    // The instance looks for new rules ten times a second, and a PING then announces the client.
-    std::thread::sleep(std::time::Duration::from_millis(1000));
+    // Sessions learn of new rules a moment later, and a PING then announces the client.
+    eventually("HELLO confirms what only the new rules offer", || {
+        let ping = json!({"msg": "PING", "v": 2, "caps": ["ice"]});
+        Client::say(service.chain(), format!("{ping}\n")).object().contains("\"ice\"").then_some(())
+    });
     for message in ["PING", "STATUS"] {
         second.say(&json!({"msg": message}));
     }
@@ -99,9 +97,9 @@ fn abandoned_rooms_expire_and_a_client_with_a_live_neighbour_stays() {
         for number in 1..=3 {
             room(&service, &format!("dead{number}"), 2 * number);
         }
-        wait_for_metric(&service, "expired_total{what=\"client\"}", 6.0);
-        assert_eq!(service.metric("emnetchain_clients"), 2.0, "{flag}");
-        assert_eq!(service.metric("emnetchain_links"), 1.0, "{flag}");
+        service.expect_metric("emnetchain_expired_total{what=\"client\"}", 6.0);
+        service.expect_metric("emnetchain_clients", 2.0);
+        service.expect_metric("emnetchain_links", 1.0);
     }
 }
 
@@ -111,7 +109,7 @@ fn explain_gives_the_shorter_of_two_retentions() {
     let flags = ["--abandoned-retention", "2h", "--client-retention", "10min"];
     let service = Service::start(dir.path(), &flags);
     room(&service, "red", 0);
-    wait_for_metric(&service, "abandoned_clients", 2.0);
+    service.expect_metric("emnetchain_abandoned_clients", 2.0);
     let (_, page) = service.get(&format!("/api/v1/explain?address={}", Member(0).head()));
     assert!(page.contains("expires in 9 min") || page.contains("expires in 10 min"), "{page}");
 }
@@ -122,11 +120,11 @@ fn abandoned_clients_are_evicted_before_connected_ones() {
     let service = Service::start(dir.path(), &["--clients-max", "20"]);
     for number in 0..15 {
         room(&service, &format!("dead{number}"), 2 * number);
-        wait_for_metric(&service, "abandoned_clients", f64::from(2 * number + 2).min(20.0));
+        service.expect_metric("emnetchain_abandoned_clients", f64::from(2 * number + 2).min(20.0));
     }
     let _connected = [100, 101, 102, 103].map(|number| join(&service, "live", number));
-    assert_eq!(service.metric("emnetchain_chain_clients{chain=\"live\"}"), 4.0);
-    assert_eq!(service.metric("emnetchain_abandoned_clients"), 16.0);
+    service.expect_metric("emnetchain_chain_clients{chain=\"live\"}", 4.0);
+    service.expect_metric("emnetchain_abandoned_clients", 16.0);
 }
 
 #[test]
@@ -134,12 +132,12 @@ fn a_newcomer_behind_abandoned_clients_becomes_first() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &["--gather", "200ms"]);
     drop((0..50).map(|number| join(&service, "red", number)).collect::<Vec<_>>());
-    wait_for_metric(&service, "abandoned_clients", 50.0);
+    service.expect_metric("emnetchain_abandoned_clients", 50.0);
     let mut newcomer = join(&service, "red", 50);
     newcomer.hear_none("tail", "waiting");
     newcomer.hear_none("head", "tip");
     newcomer.hear_none("tail", "first");
-    assert_eq!(service.metric("emnetchain_broken_links"), 0.0);
+    service.expect_metric("emnetchain_broken_links", 0.0);
 }
 
 #[test]
@@ -156,7 +154,7 @@ fn drop_removes_the_clients_and_delete_warns_that_the_token_is_gone() {
     let (code, output) = operate(&["drop", "red"]);
     assert!(code == 0 && output.contains("removed 2 clients"), "{output}");
     assert_eq!([first.client, second.client].map(error_of), ["CHAIN_DROPPED"; 2]);
-    assert_eq!(service.metric("emnetchain_clients"), 1.0);
+    service.expect_metric("emnetchain_clients", 1.0);
     let (code, output) = operate(&["drop", "red"]);
     assert!(code == 69 && output.contains("has no clients"), "{output}");
     let (code, output) = operate(&["delete", "blue"]);

@@ -79,7 +79,9 @@ fn an_instance_that_cannot_start_refuses_clients_until_it_can() {
     legacy.expect_end();
 
     cluster.start_these(&[2, 3]);
-    eventually("it serves", || (cluster.at(1).get("/readyz").0 == 200).then_some(()));
-    Talker::join(cluster.at(1), Member(3));
-    assert_eq!(cluster.at(1).metric("emnetchain_clients"), 1.0, "refused requests left no trace");
+    cluster.wait_ready();
+    // Kept open: a client without a neighbour is forgotten as soon as it disconnects.
+    let _newcomer = Talker::join(cluster.at(1), Member(3));
+    // Its request is behind the refused ones, which must have left no trace.
+    cluster.at(1).expect_metric("emnetchain_clients", 1.0);
 }

@@ -121,7 +121,7 @@ fn a_subscriber_that_pages_under_churn_ends_with_the_list() {
             false => reader.page(),
         };
     }
-    assert_eq!(service.metric("emnetchain_member_subscriptions"), 1.0);
+    service.expect_metric("emnetchain_member_subscriptions", 1.0);
     drop(reader);
     eventually("the subscription ends with its session", || {
         (service.metric("emnetchain_member_subscriptions") == 0.0).then_some(())
@@ -150,7 +150,7 @@ fn a_subscriber_that_falls_behind_is_told_and_starts_over() {
         reader.ask(json!({"watch": true, "from": stalled.end["next"].as_u64().unwrap() + 1}));
     assert_eq!(page.end, json!({"msg": "MEMBERS", "why": "lagged"}));
     assert_eq!(reader.ask(json!({"watch": true})).entries.len(), 16);
-    assert_eq!(service.metric(r#"emnetchain_member_pages_total{outcome="lagged"}"#), 1.0);
+    service.expect_metric(r#"emnetchain_member_pages_total{outcome="lagged"}"#, 1.0);
 }
 
 #[test]

@@ -305,7 +305,8 @@ fn a_certificate_for_clients_is_read_again() {
     let ping = "{\"msg\":\"PING\",\"v\":2}\n";
     assert!(ask_with_tls(&service, &old, ping).unwrap().contains("HELLO"));
     assert!(Client::say(service.chain(), ping).object().contains("HELLO"), "without TLS as well");
-    assert!(service.metric("emnetchain_client_certificate_expiry_timestamp_seconds") > 0.0);
+    let expiry = || service.metric("emnetchain_client_certificate_expiry_timestamp_seconds");
+    eventually("the expiry is exported", || (expiry() > 0.0).then_some(()));
 
     // A key that others can read is refused, and what was read before stays.
     make_certificate(dir.path());

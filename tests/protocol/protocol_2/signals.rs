@@ -44,6 +44,6 @@ fn signals_cross_instances_and_follow_a_session_that_moves() {
     first.say(&json!({"msg": "PATH", "part": "head", "link": link, "relayed": true}));
     first.say(&signal("head", link, "answer"));
     assert_eq!(moved.hear("SIGNAL"), signal("tail", link, "answer"));
-    assert_eq!(cluster.at(3).metric(r#"emnetchain_v2_signals_total{outcome="delivered"}"#), 1.0);
+    cluster.at(3).expect_metric(r#"emnetchain_v2_signals_total{outcome="delivered"}"#, 1.0);
     cluster.assert_equal_registries();
 }

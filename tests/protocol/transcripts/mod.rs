@@ -261,10 +261,7 @@ impl Host for Here {
     }
 
     fn wait(&self, figure: &str, value: u32) {
-        let name = format!("emnetchain_{figure}");
-        eventually(&format!("{name} is {value}"), || {
-            (self.0.metric(&name) == f64::from(value)).then_some(())
-        });
+        self.0.expect_metric(&format!("emnetchain_{figure}"), f64::from(value));
     }
 
     fn restart(&mut self) {

@@ -2,7 +2,6 @@
 
 use tempfile::TempDir;
 
-use super::honest::expect_metric;
 use crate::support::{Client, Service, reconnect, repaired, told};
 
 const GOOD: &str = "127.0.0.1:1000";
@@ -76,13 +75,13 @@ fn what_no_client_may_announce_is_met_with_silence_and_counted() {
         repair.send(reconnect("1", socket));
         let name = format!("emnetchain_rejected_total{{reason=\"{reason}\"}}");
         println!("{socket:?} is refused");
-        expect_metric(&service, &name, before + 3.0);
+        service.expect_metric(&name, before + 3.0);
     }
     for spelled in [GOOD, "[::ffff:127.0.0.1]:1000"] {
         let before = counted(&service, "head_is_tail");
         chain.send(connect(GOOD, spelled));
         let name = "emnetchain_rejected_total{reason=\"head_is_tail\"}";
-        expect_metric(&service, name, before + 1.0);
+        service.expect_metric(name, before + 1.0);
     }
     for nothing in ["emnetchain_clients", "emnetchain_asks", "emnetchain_repairs_pending"] {
         assert_eq!(service.metric(nothing), 0.0, "{nothing}");
@@ -91,7 +90,7 @@ fn what_no_client_may_announce_is_met_with_silence_and_counted() {
     repair.expect_silence();
     // Both connections may still make a good request.
     chain.send(connect(GOOD, "127.0.0.1:1001"));
-    expect_metric(&service, "emnetchain_clients", 1.0);
+    service.expect_metric("emnetchain_clients", 1.0);
     let mut next = Client::say(service.chain(), connect("127.0.0.1:2000", "127.0.0.1:2001"));
     assert_eq!(chain.rest(), told("head", "127.0.0.1:2001"));
     assert_eq!(next.object(), told("tail", GOOD));
@@ -124,8 +123,8 @@ fn under_source_ip_only_the_clients_own_address_is_allowed() {
         client.send(connect(stranger, GOOD));
     }
     let name = "emnetchain_rejected_total{reason=\"address_not_source\"}";
-    expect_metric(&service, name, strangers.len() as f64);
+    service.expect_metric(name, strangers.len() as f64);
     client.expect_silence();
     client.send(connect(GOOD, "[::ffff:127.0.0.1]:1001"));
-    expect_metric(&service, "emnetchain_clients", 1.0);
+    service.expect_metric("emnetchain_clients", 1.0);
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, thread};
 use tempfile::TempDir;
 
 use super::{
-    honest::{Honest, expect_metric},
+    honest::Honest,
     kernel::{Cost, crowd_turn},
 };
 use crate::support::{Client, Member, Service, reconnect};
@@ -58,7 +58,7 @@ fn all_gone(service: &Service, open_files: &BTreeSet<PathBuf>) {
         "emnetchain_clients",
         "emnetchain_chains",
     ] {
-        expect_metric(service, gauge, 0.0);
+        service.expect_metric(gauge, 0.0);
     }
     service.expect_no_leak(open_files);
 }

@@ -12,7 +12,7 @@ use emnetchain::clock;
 use tempfile::TempDir;
 
 use super::{
-    honest::{Honest, expect_metric, waiting},
+    honest::{Honest, waiting},
     kernel::{Cost, crowd_turn, has_ended, room_for},
 };
 use crate::support::{Client, Member, Service, eventually, told};
@@ -32,13 +32,13 @@ fn a_thousand_silent_connections_hold_up_no_client() {
     let count = room_for(1000);
     let silent = honest.beside("silent connections", || {
         let silent: Vec<_> = (0..count).map(|_| connect(&service)).collect();
-        expect_metric(&service, CHAIN, count as f64 + 1.0);
+        service.expect_metric(CHAIN, count as f64 + 1.0);
         silent
     });
     cost.expect_kib(&service, "silent connections", 4096 + 4 * count as u64);
     assert!(!silent.iter().any(has_ended), "there is room for all of them");
     drop(silent);
-    expect_metric(&service, CHAIN, 1.0);
+    service.expect_metric(CHAIN, 1.0);
     honest.rounds(1);
 }
 
@@ -84,7 +84,7 @@ fn a_client_without_a_request_by_the_deadline_is_closed() {
     });
     assert!(clock::now() - began >= DEADLINE, "no client is closed early");
     let overdue = "emnetchain_rejected_total{reason=\"overdue\"}";
-    expect_metric(&service, overdue, late.len() as f64);
+    service.expect_metric(overdue, late.len() as f64);
     honest.rounds(1); // its tip has waited for longer than the deadline
 }
 
@@ -120,7 +120,7 @@ fn a_client_that_drips_has_until_the_deadline() {
         println!("{count} endless drip-feeders were gone after {endless:?}");
         assert!(endless >= DEADLINE, "no client is closed early");
     });
-    expect_metric(&service, CHAIN, 1.0);
+    service.expect_metric(CHAIN, 1.0);
 }
 
 /// A CONNECT, byte by byte, that is linked with the tip. Should this machine be too busy to drip
@@ -164,8 +164,8 @@ fn a_thousand_clients_that_never_read_hold_up_no_other() {
             (Member(n), stream)
         });
         let members = members.collect();
-        expect_metric(&service, "emnetchain_links", f64::from(count) - 1.0);
-        expect_metric(&service, CHAIN, 1.0);
+        service.expect_metric("emnetchain_links", f64::from(count) - 1.0);
+        service.expect_metric(CHAIN, 1.0);
         members
     });
     cost.expect_kib(&service, "clients that never read", 16 * 1024);

@@ -5,7 +5,7 @@ use std::{net::TcpStream, path::Path, process::Command, thread, time::Duration};
 use tempfile::TempDir;
 
 use super::{
-    honest::{expect_linked, expect_metric, waiting},
+    honest::{expect_linked, waiting},
     kernel::{Cost, crowd_turn, has_ended},
 };
 use crate::support::{Client, Finish as _, Member, Service, eventually, reconnect, repaired, told};
@@ -25,8 +25,8 @@ fn without_descriptors_those_that_are_there_are_served() {
     let mut tip = waiting(&service, Member(1));
     let mut early: Vec<_> = (0..3).map(|_| Client::connect(service.chain())).collect();
     let [mut a, mut b] = [(); 2].map(|()| Client::connect(service.repair()));
-    expect_metric(&service, "emnetchain_connections{listener=\"chain\"}", 4.0);
-    expect_metric(&service, "emnetchain_connections{listener=\"repair\"}", 2.0);
+    service.expect_metric("emnetchain_connections{listener=\"chain\"}", 4.0);
+    service.expect_metric("emnetchain_connections{listener=\"repair\"}", 2.0);
 
     let crowd: Vec<_> = (0..100).map(|_| TcpStream::connect(service.chain()).unwrap()).collect();
     eventually("descriptors run out", || (service.descriptors() >= FILES_MAX).then_some(()));
@@ -130,7 +130,7 @@ fn many_listeners_leave_descriptors_to_the_disk() {
     let limited = ["/bin/sh", "-c", r#"ulimit -n 256; exec "$@""#, "sh"];
     let service = Service::try_start_at(addresses, &limited, dir.path(), Vec::new()).unwrap();
     let _crowd: Vec<_> = (0..200).map(|_| TcpStream::connect(service.chain()).unwrap()).collect();
-    expect_metric(&service, "emnetchain_accepted_total{listener=\"chain\"}", 200.0);
+    service.expect_metric("emnetchain_accepted_total{listener=\"chain\"}", 200.0);
     // Operators and other instances may take 64.
     let left = 256 - service.descriptors();
     assert!(left >= 64 + LISTENERS, "{left} descriptors are left");
@@ -152,11 +152,11 @@ fn at_the_cap_silence_gives_way_and_then_the_oldest_request() {
     let arguments = ["--connections-max", "8", "--connections-per-address-max", "1"];
     let service = Service::start(dir.path(), &arguments);
     let silent: Vec<_> = (0..4).map(|_| TcpStream::connect(service.chain()).unwrap()).collect();
-    expect_metric(&service, "emnetchain_connections{listener=\"chain\"}", 4.0);
+    service.expect_metric("emnetchain_connections{listener=\"chain\"}", 4.0);
     let ask = |n: usize, asks: usize| {
         let client =
             Client::say(service.repair(), reconnect(&n.to_string(), &format!("10.0.0.{n}:1")));
-        expect_metric(&service, "emnetchain_asks", asks as f64);
+        service.expect_metric("emnetchain_asks", asks as f64);
         client
     };
     let mut waiters: Vec<_> = (1..=4).map(|n| ask(n, n)).collect();
@@ -177,6 +177,6 @@ fn at_the_cap_silence_gives_way_and_then_the_oldest_request() {
     assert_eq!(waiters.last_mut().unwrap().rest(), repaired("10.0.0.9:1"));
     for (reason, count) in [("silent", 7.0), ("displaced", 2.0)] {
         let name = format!("emnetchain_rejected_total{{reason=\"{reason}\"}}");
-        assert_eq!(service.metric(&name), count, "{reason}");
+        service.expect_metric(&name, count);
     }
 }

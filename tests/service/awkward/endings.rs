@@ -2,7 +2,7 @@
 
 use tempfile::TempDir;
 
-use super::honest::{expect_linked, expect_metric, waiting};
+use super::honest::{expect_linked, waiting};
 use crate::support::{Client, Member, Service, eventually, reconnect, repaired, told};
 
 const ASKS: &str = "emnetchain_asks";
@@ -37,9 +37,9 @@ fn a_client_that_goes_before_its_request_is_complete_leaves_nothing_behind() {
     }
     for listener in ["chain", "repair"] {
         let name = format!("emnetchain_connections{{listener=\"{listener}\"}}");
-        expect_metric(&service, &name, 0.0);
+        service.expect_metric(&name, 0.0);
     }
-    expect_metric(&service, CLIENTS, 0.0);
+    service.expect_metric(CLIENTS, 0.0);
     service.expect_no_leak(&open_files);
 }
 
@@ -86,8 +86,8 @@ fn a_client_that_resets_while_it_waits_is_told_to_no_other() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     waiting(&service, Member(1)).reset();
-    expect_metric(&service, CLIENTS, 0.0);
-    expect_metric(&service, ASKS, 0.0);
+    service.expect_metric(CLIENTS, 0.0);
+    service.expect_metric(ASKS, 0.0);
     next_two_are_linked(&service);
 }
 
@@ -101,7 +101,7 @@ fn a_tip_that_resets_is_told_to_no_other_until_it_is_back() {
     let mut tip = waiting(&service, Member(2));
     expect_linked((Member(1), &mut first), (Member(2), &mut tip));
     tip.reset();
-    expect_metric(&service, ASKS, 0.0);
+    service.expect_metric(ASKS, 0.0);
     let mut third = waiting(&service, Member(3));
     third.expect_silence();
     let mut fourth = Client::say(service.chain(), Member(4).connect());
@@ -147,7 +147,7 @@ fn any_number_of_exited_tips_is_told_to_no_other() {
 fn next_two_are_linked(service: &Service) {
     let mut second = Client::say(service.chain(), Member(2).connect());
     second.expect_silence();
-    expect_metric(service, ASKS, 1.0);
+    service.expect_metric(ASKS, 1.0);
     let mut third = Client::say(service.chain(), Member(3).connect());
     expect_linked((Member(2), &mut second), (Member(3), &mut third));
     third.expect_silence();
@@ -164,7 +164,7 @@ fn a_waiter_that_is_gone_poisons_no_repair_id() {
         until_applied(&service, || if id == "reset" { waiter.reset() } else { drop(waiter) });
         let mut second = Client::say(service.repair(), reconnect(id, b));
         second.expect_silence();
-        expect_metric(&service, ASKS, 1.0);
+        service.expect_metric(ASKS, 1.0);
         let mut third = Client::say(service.repair(), reconnect(id, c));
         assert_eq!((second.rest(), third.rest()), (repaired(c), repaired(b)), "{id}");
     }
@@ -191,7 +191,7 @@ fn bytes_behind_the_request_destroy_no_answer() {
     let mut second = Client::say(service.repair(), reconnect("1", b) + "more");
     first.send("and more");
     assert_eq!((first.rest(), second.rest()), (repaired(b), repaired(a)));
-    expect_metric(&service, CLIENTS, 6.0);
+    service.expect_metric(CLIENTS, 6.0);
 }
 
 /// Proves that a client which is told and does not close is let go all the same, and that one which
@@ -205,7 +205,7 @@ fn a_told_client_may_end_as_it_likes() {
     first.reset();
     let mut third = waiting(&service, Member(3));
     assert_eq!(third.object(), told("tail", &Member(2).head()));
-    expect_metric(&service, "emnetchain_connections{listener=\"chain\"}", 1.0);
+    service.expect_metric("emnetchain_connections{listener=\"chain\"}", 1.0);
     drop(second);
     third.expect_silence();
 }

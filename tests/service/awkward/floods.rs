@@ -11,7 +11,7 @@ use socket2::{Domain, SockRef, Socket, Type};
 use tempfile::TempDir;
 
 use super::{
-    honest::{Honest, expect_metric, waiting},
+    honest::{Honest, waiting},
     kernel::{Cost, crowd_turn},
 };
 use crate::support::{Client, Member, PATIENCE, Service, eventually, told};
@@ -84,7 +84,7 @@ fn endless_junk_is_cut_off() {
     honest.beside("endless junk", flood_all);
     cost.expect_kib(&service, "endless junk", GROWTH_KIB_MAX);
     let cut = 2.0 * (servers.len() * floods.len()) as f64;
-    expect_metric(&service, "emnetchain_rejected_total{reason=\"flood\"}", cut);
+    service.expect_metric("emnetchain_rejected_total{reason=\"flood\"}", cut);
     assert!(cost.cpu(&service) < PATIENCE, "{:?} of the processor", cost.cpu(&service));
 }
 
@@ -100,7 +100,7 @@ fn an_endless_stream_behind_a_request_is_left_to_the_client() {
     let waiting_flood = |number| {
         let mut stream = TcpStream::connect(service.chain()).unwrap();
         stream.write_all(Member(number).connect().as_bytes()).unwrap();
-        expect_metric(&service, "emnetchain_clients", 1.0);
+        service.expect_metric("emnetchain_clients", 1.0);
         let sent = flood(&stream, "", "{\"msg\":\"CONNECT\"} ");
         assert!(sent < SENT_BYTES_MAX, "{sent} bytes behind a request");
         stream
@@ -109,7 +109,7 @@ fn an_endless_stream_behind_a_request_is_left_to_the_client() {
         let stream = waiting_flood(1);
         SockRef::from(&stream).set_linger(Some(Duration::ZERO)).unwrap();
         drop(stream);
-        expect_metric(&service, "emnetchain_clients", 0.0);
+        service.expect_metric("emnetchain_clients", 0.0);
 
         let mut stream = waiting_flood(2);
         let mut next = waiting(&service, Member(3));
@@ -121,7 +121,7 @@ fn an_endless_stream_behind_a_request_is_left_to_the_client() {
         assert_eq!(String::from_utf8(answer).unwrap(), expected);
     });
     cost.expect_kib(&service, "streams behind requests", GROWTH_KIB_MAX);
-    expect_metric(&service, "emnetchain_connections{listener=\"chain\"}", 1.0);
+    service.expect_metric("emnetchain_connections{listener=\"chain\"}", 1.0);
 }
 
 /// Proves that EMNet clients which ask without end and never read are cut off, with no more than a
@@ -156,7 +156,7 @@ fn a_client_that_asks_without_end_and_never_reads_is_cut_off() {
         });
     });
     cost.expect_kib(&service, "clients that ask and never read", GROWTH_KIB_MAX);
-    expect_metric(&service, "emnetchain_rejected_total{reason=\"slow_reader\"}", CROWD as f64);
+    service.expect_metric("emnetchain_rejected_total{reason=\"slow_reader\"}", CROWD as f64);
 }
 
 /// A connection whose own side takes very little before it is read.

@@ -116,16 +116,3 @@ pub(super) fn expect_linked(first: (Member, &mut Client), second: (Member, &mut 
     first.1.expect_end();
     assert_eq!(second.1.object(), told("tail", &first.0.head()));
 }
-
-/// Waits until a figure of `/metrics` is what it should be.
-pub(super) fn expect_metric(service: &Service, name: &str, wanted: f64) {
-    let mut seen = f64::NAN;
-    eventually(&format!("{name} is {wanted}"), || {
-        let now = service.metric(name);
-        if now != seen {
-            println!("{name} is {now}");
-        }
-        seen = now;
-        (now == wanted).then_some(())
-    });
-}

@@ -6,7 +6,7 @@ use std::{net::SocketAddr, thread};
 use tempfile::TempDir;
 
 use super::{
-    honest::{expect_linked, expect_metric, waiting},
+    honest::{expect_linked, waiting},
     kernel::expect_read,
 };
 use crate::support::{Client, Member, Service, reconnect, repaired, told};
@@ -177,7 +177,7 @@ fn a_request_is_read_behind_foreign_bytes() {
         }
     }
     let joined = members.next().unwrap().0;
-    expect_metric(&service, "emnetchain_clients", f64::from(joined));
+    service.expect_metric("emnetchain_clients", f64::from(joined));
 }
 
 /// Proves that no client is heard whose first bytes are an HTTP request: a browser can be made to
@@ -192,8 +192,8 @@ fn a_browser_is_not_heard() {
     let messages = lines.iter().flat_map(|line| [0, 2, line.len()].map(|at| (text(line), at)));
     let browsers: Vec<_> = Cut::begin(service.chain(), messages).finish().collect();
     expect_read(service.chain());
-    expect_metric(&service, "emnetchain_rejected_total{reason=\"http\"}", 9.0);
-    expect_metric(&service, "emnetchain_connections{listener=\"chain\"}", 10.0);
+    service.expect_metric("emnetchain_rejected_total{reason=\"http\"}", 9.0);
+    service.expect_metric("emnetchain_connections{listener=\"chain\"}", 10.0);
     drop(browsers);
     let mut next = Client::say(service.chain(), Member(2).connect());
     assert_eq!(tip.object(), told("head", &Member(2).tail()));

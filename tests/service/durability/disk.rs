@@ -113,7 +113,7 @@ fn a_directory_in_use_is_refused() {
     let (code, said) = check(dir.path());
     assert_eq!(code, 78);
     assert_one_line(&said, dir.path(), "another process holds this data directory");
-    assert_eq!(service.get("/readyz").0, 200, "the first one goes on");
+    service.wait_ready(); // the first one goes on
 }
 
 /// A child process shares its parent's descriptors, and so their locks, until it calls `exec`.
@@ -139,7 +139,7 @@ fn another_nodes_directory_is_refused() {
     let (status, log) = Service::try_start(dir.path(), arguments).expect_err("it is node 1's");
     assert_eq!(status.code(), Some(78), "{log}");
     assert_one_line(&log, dir.path(), "belongs to node 1, not to node 2");
-    assert_eq!(service.start_again().get("/readyz").0, 200);
+    service.start_again().wait_ready();
 }
 
 #[test]

@@ -41,8 +41,9 @@ fn says_that_it_hangs(service: &Service, frozen: Instant) {
     let took = clock::now() - frozen;
     eprintln!("not ready after {took:?}: {why}");
     assert!(took < SAID_WITHIN, "{took:?}");
-    assert_eq!(service.metric("emnetchain_ready"), 0.0);
-    assert!(service.metric("emnetchain_disk_pending_seconds{what=\"log\"}") > 1.0);
+    service.expect_metric("emnetchain_ready", 0.0);
+    let pending = || service.metric("emnetchain_disk_pending_seconds{what=\"log\"}");
+    eventually("the wait is exported", || (pending() > 1.0).then_some(()));
 }
 
 #[test]

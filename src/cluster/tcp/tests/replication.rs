@@ -100,7 +100,7 @@ async fn a_learner_gets_a_snapshot_while_writes_go_on_and_the_leadership_is_hand
         purged.is_some_and(|purged| purged.index > 50)
     })
     .await;
-    assert!(nodes[leads].metrics.snapshot_bytes.get() > 2_000_000, "several frames");
+    until("it has several frames", || nodes[leads].metrics.snapshot_bytes.get() > 2_000_000).await;
 
     let learner = world.start(4, dirs[3].path()).await;
     let write = nodes[leads].write(100..160);
