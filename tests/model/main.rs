@@ -7,9 +7,8 @@
 //! seed and the shortest sequence that shows it. A quarter of the sequences stay at rules version
 //! 2, a quarter are raised to version 3 (4 or 5 with `ICE`) at a random step, and the rest at once.
 //!
-//! - `EMNETCHAIN_SEED=7 cargo test --test model` runs the sequences of one seed;
-//! - `EMNETCHAIN_SEQUENCES=1000000 cargo test --test model` runs this number of each kind;
-//! - `EMNETCHAIN_TEST_SHORT=1`, which CI sets, shortens the `full` tests.
+//! - `EMNETCHAIN_TEST_SEED=7 cargo test --test model` starts at that seed instead of 0;
+//! - `EMNETCHAIN_SEQUENCES=1000000 cargo test --test model` runs this number of each kind.
 
 mod generate;
 mod liveness;
@@ -40,7 +39,7 @@ macro_rules! properties {
             #[test]
             #[ignore = "long"]
             fn full() {
-                seeds(long_run($seeds)).for_each($check);
+                seeds($seeds).for_each($check);
             }
         }
     )*};
@@ -119,7 +118,7 @@ fn assert_found(weights: Weights, mistakes: &[Planted]) {
 fn assert_agrees(seed: u64, weights: Weights) {
     if let Err(failure) = run::run_seed(seed, weights) {
         panic!(
-            "seed {seed} fails, replay with\n  EMNETCHAIN_SEED={seed} cargo test --test \
+            "seed {seed} fails, replay with\n  EMNETCHAIN_TEST_SEED={seed} cargo test --test \
              model sample\n{failure}"
         );
     }
@@ -133,16 +132,8 @@ fn assert_plots_hold(seed: u64) {
     }
 }
 
-/// Returns the number of seeds of a `full` test: a quarter of them in the short form.
-fn long_run(seeds: u64) -> u64 {
-    let is_short = std::env::var_os("EMNETCHAIN_TEST_SHORT").is_some_and(|value| value == "1");
-    if is_short { seeds / 4 } else { seeds }
-}
-
-fn seeds(count: u64) -> std::ops::Range<u64> {
+fn seeds(count: u64) -> impl Iterator<Item = u64> {
     let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
-    match number("EMNETCHAIN_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("EMNETCHAIN_SEQUENCES").unwrap_or(count),
-    }
+    let first = number("EMNETCHAIN_TEST_SEED").unwrap_or(0);
+    (0..number("EMNETCHAIN_SEQUENCES").unwrap_or(count)).map(move |at| first.wrapping_add(at))
 }

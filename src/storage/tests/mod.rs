@@ -51,14 +51,14 @@ const NODE: InstanceId = InstanceId(1);
 struct Random(u64);
 
 impl Random {
-    /// The seed is `EMNETCHAIN_SEED` if it is set.
+    /// The seed is `EMNETCHAIN_TEST_SEED` if it is set.
     #[expect(clippy::print_stdout, reason = "the test harness shows it when a test fails")]
     fn new(test: &str) -> Self {
-        let seed = match std::env::var("EMNETCHAIN_SEED") {
+        let seed = match std::env::var("EMNETCHAIN_TEST_SEED") {
             Ok(text) => text.parse().unwrap(),
             Err(_) => getrandom::u64().unwrap(),
         };
-        println!("replay with EMNETCHAIN_SEED={seed} cargo test --lib {test}");
+        println!("replay with EMNETCHAIN_TEST_SEED={seed} cargo test --lib {test}");
         Self(seed)
     }
 

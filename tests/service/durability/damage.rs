@@ -77,11 +77,8 @@ fn damage_is_healed_or_refused_but_never_served() {
     let purged = with_snapshot(&base);
 
     let mut outcomes = BTreeMap::new();
-    // The short form gives each file every third harm, starting with another for the next file.
-    let is_short = std::env::var_os("EMNETCHAIN_TEST_SHORT").is_some_and(|value| value == "1");
-    let (step, outcomes_min) = if is_short { (3, 2) } else { (1, 5) };
-    for (index, file) in files_below(purged.path()).into_iter().enumerate() {
-        for harm in HARMS.into_iter().skip(index % step).step_by(step) {
+    for file in files_below(purged.path()) {
+        for harm in HARMS {
             let copy = copy_of(purged.path());
             if !damage(copy.path(), &file, harm, &mut chance, other.dir.path()) {
                 continue;
@@ -110,7 +107,7 @@ fn damage_is_healed_or_refused_but_never_served() {
     }
     eprintln!("{outcomes:?}");
     for outcome in [Outcome::Healed, Outcome::Refused] {
-        assert!(outcomes.get(&outcome) >= Some(&outcomes_min), "too weak a test: {outcomes:?}");
+        assert!(outcomes.get(&outcome) >= Some(&5), "too weak a test: {outcomes:?}");
     }
 }
 

@@ -438,13 +438,13 @@ async fn parts_of_another_history_of_the_same_log_are_refused() {
 #[tokio::test]
 async fn random_damage_is_refused_or_healed_and_never_silent() {
     const DAMAGES: u64 = 300;
-    let only = std::env::var("EMNETCHAIN_SEED").ok().and_then(|seed| seed.parse().ok());
+    let only = std::env::var("EMNETCHAIN_TEST_SEED").ok().and_then(|seed| seed.parse().ok());
     let seeds = only.map_or(0..DAMAGES, |seed: u64| seed..seed + 1);
     let fixtures = [Fixture::new().await, Fixture::sized(FILLED).await];
     let mut verdicts = BTreeMap::new();
     for seed in seeds {
         let mut rng = Rng(seed);
-        let what = format!("replay with EMNETCHAIN_SEED={seed}");
+        let what = format!("replay with EMNETCHAIN_TEST_SEED={seed}");
         let fixture = &fixtures[(seed % 2) as usize];
         let verdict = fixture.judge(&what, |dir| damage_at_random(dir, &mut rng)).await;
         *verdicts.entry(verdict).or_insert(0) += 1;

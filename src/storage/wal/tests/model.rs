@@ -6,14 +6,14 @@ use crate::storage::sim_disk::{Rng, SimDisk, Survives};
 const RUNS: u64 = 40;
 const STEPS: u64 = 60;
 
-/// `EMNETCHAIN_SEED=n cargo test -q --lib storage::wal::tests::model` runs one seed.
+/// `EMNETCHAIN_TEST_SEED=n cargo test -q --lib storage::wal::tests::model` runs one seed.
 #[tokio::test]
 async fn random_calls_kills_and_power_cuts_do_what_the_model_does() {
-    let only = std::env::var("EMNETCHAIN_SEED").ok().and_then(|seed| seed.parse().ok());
+    let only = std::env::var("EMNETCHAIN_TEST_SEED").ok().and_then(|seed| seed.parse().ok());
     let seeds = only.map_or(0..RUNS, |seed| seed..seed + 1);
     for seed in seeds {
         let run = tokio::spawn(run(seed));
-        assert!(run.await.is_ok(), "replay with EMNETCHAIN_SEED={seed}");
+        assert!(run.await.is_ok(), "replay with EMNETCHAIN_TEST_SEED={seed}");
     }
 }
 
