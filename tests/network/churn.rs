@@ -121,7 +121,7 @@ fn report(what: &str, mut times: Vec<(Duration, String)>, percent: usize) -> Dur
 #[ignore = "needs root, nft, dnsmasq, python3"]
 fn the_chain_heals_and_nodes_return_under_random_pauses_and_outages() {
     let (nodes, seconds) = if is_soak() { (50, 600) } else { (16, 15) };
-    let (mut hosted, mut chance) = (Hosted::new(ROUND_TRIP_MS), Chance::new());
+    let (mut hosted, mut chance) = (Hosted::shared(ROUND_TRIP_MS), Chance::new());
     let language = |index| if index % 5 == 2 { Language::Python } else { Language::Rust };
     let mut fleet = Fleet::start(&mut hosted, 100..100 + nodes, language);
     let history = inject(&mut fleet, &hosted.net, Duration::from_secs(seconds), &mut chance);
@@ -152,7 +152,7 @@ fn assert_in_both_languages(
     idle_max: Duration,
     scenario: impl Fn(&mut Fleet, &Net) -> Duration + Sync,
 ) {
-    let mut hosted = Hosted::new(ROUND_TRIP_MS);
+    let mut hosted = Hosted::shared(ROUND_TRIP_MS);
     let fleets = [0, 1].map(|index| {
         let (first, language) = (first_site + index * nodes, Language::BOTH[usize::from(index)]);
         (language, Fleet::start(&mut hosted, first..first + nodes, |_| language))

@@ -3,19 +3,28 @@
 use std::{thread, time::Duration};
 
 use crate::{
+    exclusive,
     hosted::{Hosted, INSTANCES},
     is_soak,
     support::{
         eventually,
         net::{Access, SERVICE_NAME},
     },
-    terminal::{Language, Terminal, python},
+    terminal::{Language, Terminal},
 };
 
 const HOME: u8 = 10;
 
 /// From the start of a newcomer's process to its WELCOME.
 const JOIN_TIME_MAX: Duration = Duration::from_secs(3);
+
+impl Hosted {
+    /// As [`Self::new`], for a scenario that mostly waits. Only its long form checks tight
+    /// deadlines, and so has the machine to itself.
+    pub(crate) fn shared(round_trip_ms: u64) -> Self {
+        Self::with(round_trip_ms, &[], is_soak().then(exclusive))
+    }
+}
 
 #[derive(Clone, Copy, Debug)]
 enum Outage {
@@ -66,7 +75,7 @@ impl Outage {
 #[ignore = "needs root, nft, dnsmasq, python3"]
 fn newcomers_join_while_each_instance_is_out() {
     use Outage::{Frozen, Killed, Partitioned, RestartedPartitioned, Unplugged};
-    let mut hosted = Hosted::new(100);
+    let mut hosted = Hosted::shared(100);
     hosted.add_client(HOME, Access::Home);
     // Fills the cache of bytecode, as an installation does.
     hosted.chat(HOME, Language::Python, SERVICE_NAME, "first").succeed();
@@ -95,38 +104,6 @@ fn newcomers_join_while_each_instance_is_out() {
     assert!(!is_soak() || slowest <= JOIN_TIME_MAX, "the slowest took {slowest:?}");
 }
 
-/// Starts 100 nodes in one process, so that the interpreter's start does not spread them out.
-const PYTHON_CROWD: &str = "
-import asyncio, sys, emnetchain
-async def node():
-    async with emnetchain.join(sys.argv[1]) as chain:
-        joined = False
-        async for event in chain:
-            if not joined and getattr(event, 'id', None):
-                joined = True
-                print('joined')
-async def main():
-    await asyncio.gather(*(node() for _ in range(100)))
-asyncio.run(main())
-";
-
-#[test]
-#[ignore = "needs root, nft, dnsmasq, python3"]
-fn two_hundred_nodes_start_at_once_behind_one_nat() {
-    let mut hosted = Hosted::new(100);
-    hosted.add_client(HOME, Access::Home);
-    let mut command = python(hosted.net.host(HOME));
-    command.args(["-c", PYTHON_CROWD, SERVICE_NAME]);
-    let crowd = Terminal::start(command);
-    let nodes = [(); 100].map(|()| hosted.chat(HOME, Language::Rust, SERVICE_NAME, "one"));
-    let times = nodes.iter().map(|node| node.expect(Language::Rust.welcomed()));
-    let slowest = times.fold(crowd.expect_times("joined", 100), Duration::max);
-    eprintln!("200 nodes joined; the slowest after {slowest:.1?}");
-    for id in INSTANCES {
-        assert_eq!(hosted.metric(id, "udp_dropped_total{reason=\"rate\"}"), 0.0);
-    }
-}
-
 /// Starts a node of each language at two new sites, and waits until they have exchanged lines.
 fn assert_chat(hosted: &mut Hosted, site: u8, kinds: [Access; 2], url: &str) {
     let mut chats = [0, 1].map(|index| {
@@ -149,7 +126,7 @@ pub(crate) fn assert_linked(chats: &mut [Terminal; 2]) {
 #[ignore = "needs root, nft, dnsmasq, python3"]
 fn one_name_serves_both_address_families() {
     use Access::{Carrier, DualStack, Home, Ipv6Only};
-    let mut hosted = Hosted::new(100);
+    let mut hosted = Hosted::shared(100);
     let pairs = [[Ipv6Only, Ipv6Only], [DualStack, Home], [Carrier, DualStack]];
     for (site, kinds) in (HOME..).step_by(2).zip(pairs) {
         assert_chat(&mut hosted, site, kinds, &format!("emnet://{SERVICE_NAME}/room{site}"));
@@ -159,7 +136,7 @@ fn one_name_serves_both_address_families() {
 #[test]
 #[ignore = "needs root, nft, dnsmasq, python3"]
 fn neighbours_that_cannot_link_both_say_so() {
-    let mut hosted = Hosted::new(0);
+    let mut hosted = Hosted::shared(0);
     hosted.add_client(11, Access::Home);
     hosted.add_client(12, Access::Symmetric);
     let ada = hosted.chat(11, Language::Rust, SERVICE_NAME, "ada");
@@ -173,7 +150,7 @@ fn neighbours_that_cannot_link_both_say_so() {
 #[test]
 #[ignore = "needs root, nft, dnsmasq, python3"]
 fn nodes_with_tls_fail_over_to_addresses_that_the_instances_learned() {
-    let mut hosted = Hosted::new(100);
+    let mut hosted = Hosted::shared(100);
     let authority = hosted.enable_tls();
     hosted.net.name(&[1]);
     let mut chats = [(11, Language::Rust), (12, Language::Python)].map(|(site, language)| {

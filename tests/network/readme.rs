@@ -1,9 +1,8 @@
-//! The README and the application guide, followed from top to bottom.
+//! The README from top to bottom, and the manual's other walk-throughs on one machine.
 
 use tempfile::TempDir;
 
 use crate::{
-    exclusive,
     manual::{blocks, page},
     support::{
         eventually,
@@ -29,13 +28,22 @@ fn wait_for_clients(host: &Host, count: u32) {
 fn the_readme_works_from_top_to_bottom() {
     require(&["nc", "curl"]);
     wheel_python();
-    let (_exclusive, mut net, dir) = (exclusive(), Net::new(), TempDir::new().unwrap());
+    let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
     let host = net.add(1, Access::Server);
     let open = |typed: &str| Terminal::shell(host, dir.path(), typed);
     let readme = page("README.md");
     let [install, run, chat, test] = blocks(&readme, "shell");
-    // The first two blocks install the clients, which this test takes from the checkout.
-    let [_, _, by_hand @ .., cluster, at_first, failover] = blocks::<10>(&page(GUIDE), "shell");
+    // They install the clients, which this test takes from the checkout.
+    blocks::<2>(&page(GUIDE), "shell");
+    let by_hand = blocks(&page("proto-docs/protocol/messages.md"), "shell");
+    let operations = page("deploy/README.md");
+    let section = operations
+        .split(
+            "
+## ",
+        )
+        .find(|it| it.starts_with("A cluster on one machine"));
+    let [cluster, at_first, failover] = blocks(section.unwrap(), "shell");
     // CI runs the second; the first would only build the program under test again.
     assert_eq!([install, test], ["cargo install --locked --path .\n", "cargo test\n"]);
     let service = open(&run);
@@ -117,7 +125,7 @@ fn the_first_command_serves_nodes_behind_nats_even_if_the_stun_port_is_taken() {
     let [_, run, ..] = blocks::<4>(&page("README.md"), "shell");
     let run = run.replace("127.0.0.1", "0.0.0.0");
     for taken in [0, 3478] {
-        let (_exclusive, mut net, dir) = (exclusive(), Net::new(), TempDir::new().unwrap());
+        let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
         let host = net.add(1, Access::Server);
         let _other = host.within(|| std::net::UdpSocket::bind(("0.0.0.0", taken))).unwrap();
         let service = Terminal::shell(host, dir.path(), &run);

@@ -13,6 +13,9 @@ use crate::{exclusive, is_soak, terminal::Terminal};
 
 const RECEIVERS: usize = 8;
 
+/// The time for all receivers, over that for one. Without pipelining it would be their number.
+const TIME_RATIO_MAX: f64 = 1.25;
+
 const MEMORY_MAX: u64 = 100 * MB;
 
 /// Returns the size of the long form's file: 200 MB, or `EMNETCHAIN_TEST_FILE_MB`.
@@ -77,6 +80,8 @@ fn eight_receivers_against_one() {
     lab.sites.iter().for_each(|site| lab.net.shape(*site, 50 * MB));
     let file = lab.random_file(file_bytes());
     let [one, all] = [1, RECEIVERS].map(|count| measure(&lab, &file, count, None));
-    eprintln!("{RECEIVERS} receivers take {:.2} times as long as one", all.div_duration_f64(one));
+    let ratio = all.div_duration_f64(one);
+    eprintln!("{RECEIVERS} receivers take {ratio:.2} times as long as one");
+    assert!(ratio <= TIME_RATIO_MAX, "{all:?} against {one:?}");
     measure(&lab, &file, RECEIVERS, Some(RECEIVERS / 2));
 }

@@ -1,5 +1,6 @@
-//! Applications on a chain whose nodes are behind NATs: file transfer, and the example VPN.
+//! Applications on a chain whose nodes are behind NATs: file transfer, the example VPN, a crowd.
 
+mod crowd;
 mod figures;
 mod transfer;
 mod vpn;
