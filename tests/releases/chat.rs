@@ -1,88 +1,56 @@
 //! Released and current nodes, in Rust and Python, are neighbours in one chain.
 
-use std::{
-    fs,
-    io::Write as _,
-    process::{Child, Stdio},
-};
-
-use tempfile::{NamedTempFile, TempDir};
-
 use crate::{
-    Version::{self, Current, Released},
-    support::{eventually, operator::is_ready, privileged::require, python::python},
+    Version::{self, Current, Earlier, Released},
+    node::Node,
+    support::{privileged::require, python::python},
 };
 
 #[derive(Clone, Copy, Debug)]
 enum Program {
     Rust(Version),
-    /// The released `chat.py`, on this version of `emnetchain.py`.
-    Python(Version),
+    /// The `chat.py` of a release, on the `emnetchain.py` of the second version.
+    Python(Version, Version),
 }
 
 use Program::{Python, Rust};
 
-/// In this order each released client has each current one as a neighbour.
-const CHAIN: [Program; 5] =
-    [Rust(Released), Rust(Current), Python(Released), Python(Current), Rust(Released)];
-
-struct Node {
-    name: String,
-    child: Child,
-    output: NamedTempFile,
-}
-
-impl Node {
-    fn start(program: Program, url: &str, name: String) -> Self {
-        let mut command;
-        match program {
-            Rust(version) => {
-                command = version.command();
-                command.args(["node", url, "--stdin", "--name", &name]);
-            }
-            Python(version) => {
-                command = python();
-                command.env("PYTHONPATH", version.python_dir());
-                command.arg(Released.python_dir().join("examples/chat.py")).args([url, &name]);
+impl Program {
+    /// Starts it as the node with this number.
+    fn start(self, url: &str, number: usize) -> Node {
+        let name = format!("node{number}");
+        match self {
+            Rust(version) => Node::start(
+                &name,
+                version.command().args(["node", url, "--stdin", "--name", &name]),
+            ),
+            Python(release, client) => {
+                let mut command = python();
+                command.env("PYTHONPATH", client.python_dir()).arg(release.example("chat.py"));
+                Node::start(&name, command.args([url, &name]))
             }
         }
-        let output = NamedTempFile::new().unwrap();
-        let child = command.stdin(Stdio::piped()).stdout(output.reopen().unwrap()).spawn().unwrap();
-        Self { name, child, output }
-    }
-
-    fn wait_for(&self, text: &str) {
-        eventually(&format!("{} prints {text:?}", self.name), || {
-            fs::read_to_string(&self.output).unwrap().contains(text).then_some(())
-        });
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
 fn assert_all_reach_all(nodes: &[Node], text: &str) {
     for sender in nodes {
-        writeln!(sender.child.stdin.as_ref().unwrap(), "{text}").unwrap();
+        sender.type_line(text);
         for receiver in nodes.iter().filter(|node| node.name != sender.name) {
             receiver.wait_for(&format!("{}: {text}", sender.name));
         }
     }
 }
 
-fn chat_through(server: Version) {
+pub(crate) fn chat_through(server: Version, old: Version) {
     require(&["python3"]);
-    let dir = TempDir::new().unwrap();
-    let service = server.serve(dir.path(), Vec::new());
-    eventually("the service is ready", || is_ready(&service));
+    let (service, _dir) = server.serve_alone();
     let url = format!("emnet://{}", service.chain());
+    // In this order each released client has each current one as a neighbour.
+    let chain = [Rust(old), Rust(Current), Python(old, old), Python(old, Current), Rust(old)];
     let mut nodes = Vec::new();
-    for (index, program) in CHAIN.into_iter().enumerate() {
-        let node = Node::start(program, &url, format!("node{index}"));
+    for (index, program) in chain.into_iter().enumerate() {
+        let node = program.start(&url, index);
         node.wait_for(if index == 0 { "knows this node" } else { "tail" });
         nodes.push(node);
     }
@@ -94,42 +62,77 @@ fn chat_through(server: Version) {
     assert_all_reach_all(&nodes, "repaired");
 }
 
+/// Current nodes encrypt every link that they can, and fall back for the other neighbours.
+pub(crate) fn link_with_every_kind_of_neighbour(old: Version) {
+    const ENCRYPTED: &str = "direct, encrypted";
+    const PLAIN: &str = "direct, not encrypted";
+    require(&["python3"]);
+    let (service, _dir) = Current.serve_alone();
+    let url = format!("emnet://{}", service.chain());
+    let legacy_url = format!("emnet+seed://{}?dis={}", service.chain(), service.repair());
+    let mut nodes = vec![Rust(Current).start(&url, 0)];
+    nodes[0].wait_for("knows this node");
+    let neighbours = [
+        (Rust(Current), &url, ENCRYPTED),
+        (Rust(old), &url, if old == Earlier { PLAIN } else { ENCRYPTED }),
+        (Python(old, Current), &url, PLAIN),
+        (Rust(old), &legacy_url, PLAIN),
+    ];
+    for (program, its_url, link) in neighbours {
+        let index = nodes.len();
+        nodes.push(program.start(its_url, index));
+        nodes[index - 1].wait_for(&format!("head link: {link}"));
+        nodes.push(Rust(Current).start(&url, index + 1));
+        nodes[index + 1].wait_for(&format!("tail link: {link}"));
+    }
+    assert_all_reach_all(&nodes, "hello");
+}
+
 #[test]
 #[ignore = "needs python3 and the released binary: make compat"]
 fn mixed_nodes_chat_through_the_current_service() {
-    chat_through(Current);
+    chat_through(Current, Released);
 }
 
 #[test]
 #[ignore = "needs python3 and the released binary: make compat"]
 fn mixed_nodes_chat_through_the_released_service() {
-    chat_through(Released);
+    chat_through(Released, Released);
 }
 
-/// Current nodes encrypt their link with each other, and fall back for every older neighbour.
 #[test]
 #[ignore = "needs python3 and the released binary: make compat"]
 fn current_nodes_link_with_every_kind_of_neighbour_in_one_chain() {
-    require(&["python3"]);
-    let dir = TempDir::new().unwrap();
-    let service = Current.serve(dir.path(), Vec::new());
-    eventually("the service is ready", || is_ready(&service));
-    let url = format!("emnet://{}", service.chain());
-    let legacy_url = format!("emnet+seed://{}?dis={}", service.chain(), service.repair());
-    let mut nodes = vec![Node::start(Rust(Current), &url, "node0".to_owned())];
-    nodes[0].wait_for("knows this node");
-    let neighbours = [
-        (Rust(Current), &url, "direct, encrypted"),
-        (Rust(Released), &url, "direct, not encrypted"),
-        (Python(Current), &url, "direct, not encrypted"),
-        (Rust(Released), &legacy_url, "direct, not encrypted"),
-    ];
-    for (program, its_url, link) in neighbours {
-        let index = nodes.len();
-        nodes.push(Node::start(program, its_url, format!("node{index}")));
-        nodes[index - 1].wait_for(&format!("head link: {link}"));
-        nodes.push(Node::start(Rust(Current), &url, format!("node{}", index + 1)));
-        nodes[index + 1].wait_for(&format!("tail link: {link}"));
+    link_with_every_kind_of_neighbour(Released);
+}
+
+/// Every pair of versions is linked, and each version forwards between two nodes of the other.
+#[test]
+#[ignore = "needs the released binary: make compat"]
+fn released_nodes_keep_encryption_long_messages_and_members() {
+    for server in [Released, Current] {
+        let (service, _dir) = server.serve_alone();
+        let url = format!("emnet://{}", service.chain());
+        let mut nodes = Vec::new();
+        for (index, version) in
+            [Released, Released, Current, Released, Current, Current].into_iter().enumerate()
+        {
+            let (name, mut command) = (format!("node{index}"), version.command());
+            command.args(["node", &url, "--stdin", "--members", "--require-encryption"]);
+            let node = Node::start(&name, command.args(["--name", &name]));
+            node.wait_for(if index == 0 { "is the host" } else { "tail link: direct, encrypted" });
+            nodes.push(node);
+        }
+        for node in &nodes {
+            nodes.iter().for_each(|it| node.wait_for(&format!("({}) is a member", it.name)));
+            node.wait_for("is the host");
+        }
+        // Only end-to-end delivery carries more than 1,200 bytes.
+        assert_all_reach_all(&nodes, &"long".repeat(1000));
+
+        nodes.remove(3);
+        nodes[2].wait_for("head linked with node4");
+        nodes.iter().for_each(|node| node.wait_for("has left"));
+        assert_all_reach_all(&nodes, &"repaired".repeat(500));
     }
-    assert_all_reach_all(&nodes, "hello");
 }

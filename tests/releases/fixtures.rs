@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::{
     Version::{self, Current, Released},
-    support::{Finish as _, eventually, operator::is_ready},
+    support::{Finish as _, operator::read_status},
 };
 
 fn fixture(name: &str) -> PathBuf {
@@ -31,27 +31,48 @@ fn restored_clients(version: Version, backup: &Path) -> f64 {
     let node = ["--node-id", "9"];
     succeed(version.command().arg("restore").arg(backup).arg("--data-dir").arg(&data).args(node));
     let service = version.serve(&data, node.map(str::to_owned).into());
-    eventually("the service is ready", || is_ready(&service));
+    service.wait_ready();
     service.metric("emnetchain_clients")
 }
 
 #[test]
 #[ignore = "needs the released binary: make compat"]
-fn the_backups_of_both_releases_are_served() {
-    for backup in ["v0.2.0/chain.backup", "rules-2/chain.backup"].map(fixture) {
+fn the_backups_of_all_releases_are_served() {
+    for backup in ["v0.2.0", "rules-2", "3048b80"].map(|it| fixture(it).join("chain.backup")) {
         let clients = restored_clients(Current, &backup);
         assert!(clients > 0.0, "{backup:?}");
         assert_eq!(clients, restored_clients(Released, &backup), "{backup:?}");
     }
 }
 
-#[test]
-fn the_released_data_directory_opens_whole() {
+/// Returns a folder whose `data` is a copy of a release's data directory.
+fn copy_of(release: &str) -> TempDir {
     let dir = TempDir::new().unwrap();
-    let (data, backup) = (dir.path().join("data"), dir.path().join("backup"));
-    succeed(Command::new("cp").arg("-r").arg(fixture("rules-2/data")).arg(&data));
-    succeed(Current.command().args(["check", "--data-dir"]).arg(&data));
-    succeed(Current.command().arg("backup").arg(&backup).arg("--data-dir").arg(&data));
-    let [now, then] = [backup, fixture("rules-2/chain.backup")].map(std::fs::read);
-    assert!(now.unwrap() == then.unwrap(), "its backup differs from the one the release made");
+    succeed(Command::new("cp").arg("-r").arg(fixture(release).join("data")).arg(dir.path()));
+    dir
+}
+
+#[test]
+fn the_released_data_directories_open_whole() {
+    for release in ["rules-2", "3048b80"] {
+        let dir = copy_of(release);
+        let (data, backup) = (dir.path().join("data"), dir.path().join("backup"));
+        succeed(Current.command().args(["check", "--data-dir"]).arg(&data));
+        succeed(Current.command().arg("backup").arg(&backup).arg("--data-dir").arg(&data));
+        let [now, then] = [backup, fixture(release).join("chain.backup")].map(std::fs::read);
+        assert!(now.unwrap() == then.unwrap(), "its backup differs from the one {release} made");
+    }
+}
+
+/// `tests/fixtures/3048b80/make` says what it holds.
+#[test]
+fn the_data_directory_of_3048b80_is_served_under_its_own_rules() {
+    let dir = copy_of("3048b80");
+    let service = Current.serve(&dir.path().join("data"), Vec::new());
+    service.wait_ready();
+    let status = read_status(&service, "/status");
+    assert_eq!(status["rules"], 5, "an operator may still roll back");
+    for (figure, count) in [("count", 3), ("clients", 8), ("links", 4), ("cut_off", 1)] {
+        assert_eq!(status["chains"][figure], count, "{figure}");
+    }
 }

@@ -1,5 +1,6 @@
 //! Today's programs beside those of the last release, and on the data of every release.
-//! `make compat` builds the released binary from this repository's history and runs all of this.
+//! `make compat` builds the released binary from this repository's history and runs all of this
+//! but [`earlier`].
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -7,10 +8,14 @@
 mod support;
 
 mod chat;
+mod earlier;
 mod fixtures;
 mod legacy;
+mod node;
 mod paths;
 mod rolling;
+mod transfer;
+mod wheel;
 
 use std::{
     path::{Path, PathBuf},
@@ -18,38 +23,55 @@ use std::{
 };
 
 use support::Service;
+use tempfile::TempDir;
 
 /// The version of a program.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Version {
+    /// The commit in `./earlier`.
+    Earlier,
+    /// The commit in `./baseline`.
     Released,
     Current,
 }
 
-/// Returns the path of something that `tests/releases/run` has prepared.
-fn prepared(path: &str) -> PathBuf {
-    let baseline = include_str!("baseline").trim();
-    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(baseline).join(path);
-    assert!(path.exists(), "{} is missing: run `make compat`", path.display());
-    path
-}
-
 impl Version {
-    fn command(self) -> Command {
-        let mut command = match self {
-            Self::Released => Command::new(prepared("target/debug/EMNetChain")),
-            Self::Current => Command::new(env!("CARGO_BIN_EXE_EMNetChain")),
+    /// Returns the path of something that `tests/releases/run` has prepared for a release.
+    fn prepared(self, path: &str) -> Option<PathBuf> {
+        let commit = match self {
+            Self::Earlier => include_str!("earlier"),
+            Self::Released => include_str!("baseline"),
+            Self::Current => return None,
         };
+        let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(commit.trim()).join(path);
+        assert!(path.exists(), "{} is missing: tests/releases/run makes it", path.display());
+        Some(path)
+    }
+
+    fn command(self) -> Command {
+        let released = self.prepared("target/debug/EMNetChain");
+        let mut command =
+            Command::new(released.unwrap_or_else(|| env!("CARGO_BIN_EXE_EMNetChain").into()));
         command.env_clear();
         command
     }
 
     /// Returns the folder of `emnetchain.py`.
     fn python_dir(self) -> PathBuf {
-        match self {
-            Self::Released => prepared("released/baseline/proto-docs/clients"),
-            Self::Current => support::python::PAGES.into(),
-        }
+        let released = self.prepared("released/baseline/proto-docs/clients");
+        released.unwrap_or_else(|| support::python::PAGES.into())
+    }
+
+    fn example(self, file: &str) -> PathBuf {
+        self.python_dir().join("examples").join(file)
+    }
+
+    /// Starts a new single instance, with its data in the returned folder's `data`.
+    fn serve_alone(self) -> (Service, TempDir) {
+        let dir = TempDir::new().unwrap();
+        let service = self.serve(&dir.path().join("data"), Vec::new());
+        service.wait_ready();
+        (service, dir)
     }
 
     fn serve(self, data_dir: &Path, arguments: Vec<String>) -> Service {

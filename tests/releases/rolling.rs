@@ -32,15 +32,15 @@ fn operate(version: Version, cluster: &Cluster, id: usize, words: &[&str]) -> bo
 }
 
 /// Has each instance lead in turn, so that each version replicates to the other.
-fn rotate_leadership(cluster: &Cluster, load: &Load) {
+fn rotate_leadership(cluster: &Cluster, load: &Load, old: Version) {
     for id in cluster.ids() {
         eventually(&format!("instance {id} leads"), || {
-            operate(Released, cluster, id, &["transfer-leader", &id.to_string()]);
+            operate(old, cluster, id, &["transfer-leader", &id.to_string()]);
             (cluster.status(id)["leader"] == id).then_some(())
         });
         load.wait_for(5);
         compare(cluster, load);
-        for version in [Released, Current] {
+        for version in [old, Current] {
             eventually(&format!("{version:?} reads the status of instance {id}"), || {
                 operate(version, cluster, id, &["status"]).then_some(())
             });
@@ -51,28 +51,35 @@ fn rotate_leadership(cluster: &Cluster, load: &Load) {
 #[test]
 #[ignore = "needs the released binary: make compat"]
 fn a_released_cluster_is_upgraded_under_load() {
+    upgrade_under_load(Released, 5);
+}
+
+pub(crate) fn upgrade_under_load(old: Version, old_rules: u32) {
     let mut cluster = Cluster::new(&["--emnet-addr", "127.0.0.1:0"]);
     cluster.make_certificates();
     for id in cluster.ids() {
-        start(&mut cluster, id, Released);
+        start(&mut cluster, id, old);
     }
     cluster.wait_ready();
     let load = Load::begin(&cluster);
     load.wait_for(10);
 
     // The first instance is rolled back once, as an operator may do until the rules are raised.
-    for (id, version) in [(1, Current), (1, Released), (1, Current), (2, Current), (3, Current)] {
+    for (id, version) in [(1, Current), (1, old), (1, Current), (2, Current), (3, Current)] {
         restart_as(&mut cluster, &load, id, version);
-        rotate_leadership(&cluster, &load);
+        rotate_leadership(&cluster, &load, old);
     }
     let rules = |id| cluster.status(id)["rules"].clone();
-    assert!(cluster.ids().all(|id| rules(id) == 2), "only an operator or an hour raises them");
+    assert!(
+        cluster.ids().all(|id| rules(id) == old_rules),
+        "only an operator or an hour raises them"
+    );
     eventually("the rules are raised", || {
         operate(Current, &cluster, 2, &["upgrade"]).then_some(())
     });
     let newest = emnetchain::registry::Rules::NEWEST.0;
     eventually("all apply them", || cluster.ids().all(|id| rules(id) == newest).then_some(()));
-    rotate_leadership(&cluster, &load);
+    rotate_leadership(&cluster, &load, old);
     // From here on the instance depends on what it has stored under both versions.
     restart_as(&mut cluster, &load, 1, Current);
     let (joined, kept) = load.end();

@@ -1,0 +1,50 @@
+//! `send` of one version reaches `receive` of the other, through a service of either.
+
+use std::fs;
+
+use crate::{
+    Version::{self, Current, Released},
+    node::Node,
+    support::Chance,
+};
+
+/// The first receiver gets the file through the second, which is of the other version.
+fn transfer(server: Version, sender: Version, receivers: [Version; 2]) {
+    let (service, dir) = server.serve_alone();
+    let url = format!("emnet://{}/files", service.chain());
+    let start = |name, version: Version, arguments: &[&str]| {
+        Node::start(name, version.command().current_dir(&dir).args(arguments))
+    };
+    let mut chance = Chance::new();
+    // Several blocks, of which the last is short.
+    let bytes: Vec<u8> = (0..300_000).map(|_| chance.next() as u8).collect();
+    fs::write(dir.path().join("file"), &bytes).unwrap();
+
+    let receivers = [("far", receivers[0]), ("near", receivers[1])].map(|(name, version)| {
+        let receiver = start(name, version, &["receive", &url, name, "--once"]);
+        receiver.wait_for("waiting for files");
+        receiver
+    });
+    let mut sender = start("sender", sender, &["send", &url, "file", "--receivers", "2"]);
+    assert!(sender.wait().success());
+    for mut receiver in receivers {
+        assert!(receiver.wait().success());
+        assert!(fs::read(dir.path().join(&receiver.name).join("file")).unwrap() == bytes);
+    }
+}
+
+#[test]
+#[ignore = "needs the released binary: make compat"]
+fn a_released_sender_reaches_both_versions() {
+    for server in [Released, Current] {
+        transfer(server, Released, [Released, Current]);
+    }
+}
+
+#[test]
+#[ignore = "needs the released binary: make compat"]
+fn a_current_sender_reaches_both_versions() {
+    for server in [Released, Current] {
+        transfer(server, Current, [Current, Released]);
+    }
+}

@@ -1,0 +1,44 @@
+//! The release's Python examples run unchanged on today's wheel.
+
+use std::process::Command;
+
+use crate::{
+    Version::{Current, Released},
+    node::Node,
+    support::python::wheel_python,
+};
+
+fn example(file: &str, arguments: &[&str]) -> Node {
+    let mut command = Command::new(wheel_python());
+    Node::start(file, command.arg("-IBu").arg(Released.example(file)).args(arguments))
+}
+
+#[test]
+#[ignore = "needs python3, maturin and the released binary: make compat"]
+fn the_released_examples_talk_with_a_released_node() {
+    let (service, _dir) = Current.serve_alone();
+    for (file, more) in [("greet.py", &[][..]), ("hello.py", &[]), ("chat.py", &["bob"])] {
+        let url = format!("emnet://{}/{}", service.chain(), file.trim_end_matches(".py"));
+        let arguments = ["node", &url, "--stdin", "--name", "ada"];
+        let ada = Node::start("ada", Released.command().args(arguments));
+        ada.wait_for("knows this node");
+        let program = example(file, &[&[&url[..]], more].concat());
+        // The others say that by themselves, and read no input.
+        program.type_line("hello, all");
+        ada.wait_for("hello, all");
+        ada.type_line("welcome");
+        program.wait_for("ada: welcome");
+    }
+}
+
+#[test]
+#[ignore = "needs python3, maturin and the released binary: make compat"]
+fn the_released_ledger_commits_the_entries_of_each_node() {
+    let (service, _dir) = Current.serve_alone();
+    let url = format!("emnet://{}", service.chain());
+    let nodes = [(); 2].map(|()| example("ledger.py", &[&url]));
+    for (node, entry) in nodes.iter().zip(["first entry", "second entry"]) {
+        node.type_line(entry);
+        nodes.iter().for_each(|node| node.wait_for(entry));
+    }
+}
