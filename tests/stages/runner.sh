@@ -3,7 +3,7 @@
 # `stage NAME`. A stage that is named in WAIVE still runs, but its failure does not fail the run.
 
 read -ra waived <<<"${WAIVE:-}"
-failed=() results=()
+failed=() results=() started=()
 
 # contains WORD LIST...
 contains() { [[ " ${*:2} " == *" $1 "* ]]; }
@@ -18,31 +18,95 @@ check_names() {
     done
 }
 
+# run_stage NAME: sets `status` and `seconds`.
+run_stage() {
+    local start=$SECONDS
+    # Not `stage || ...`: bash would ignore `set -e` inside the stage.
+    set +e
+    (set -e; stage "$1")
+    status=$?
+    set -e
+    seconds=$((SECONDS - start))
+}
+
+# record NAME [REMARK]: judges `status`.
+record() {
+    local result=FAILED
+    if [ "$status" = 0 ]; then
+        result=ok
+    elif contains "$1" "${waived[@]}"; then
+        result="FAILED, waived"
+    else
+        failed+=("$1")
+    fi
+    results+=("$(printf '%-32s %5d s  %s' "$1" "$seconds" "$result${2:-}")")
+}
+
 run_stages() {
-    local name start status result
+    local name status seconds
     for name; do
-        printf '\n== %s (at %s s)\n' "$name" "$SECONDS"
-        start=$SECONDS
-        # Not `stage || ...`: bash would ignore `set -e` inside the stage.
-        set +e
-        (set -e; stage "$name")
-        status=$?
-        set -e
-        if [ "$status" = 0 ]; then
-            result=ok
-        elif contains "$name" "${waived[@]}"; then
-            result="FAILED, waived"
-        else
-            result=FAILED
-            failed+=("$name")
-        fi
-        results+=("$(printf '%-26s %5d s  %s' "$name" $((SECONDS - start)) "$result")")
+        printf '
+== %s (at %s s)
+' "$name" "$SECONDS"
+        run_stage "$name"
+        record "$name"
+    done
+}
+
+# Starts stages in the background, with the processor time that the others leave.
+start_stages() {
+    local name log
+    for name; do
+        log=$(mktemp)
+        set -m # a process group of its own, which can be ended as a whole
+        (
+            set +m
+            renice -n 19 -p "$BASHPID" >/dev/null
+            # shellcheck disable=SC2329 # called by the stages
+            bounded() { "$@"; } # `timeout` would leave the process group
+            run_stage "$name"
+            echo "$status $seconds" >"$log.result"
+        ) >"$log" 2>&1 </dev/null &
+        set +m
+        started+=("$name $! $log")
+    done
+}
+
+# Waits for the stages in the background, and prints their output.
+join_stages() {
+    local entry name pid log status seconds start
+    for entry in "${started[@]}"; do
+        read -r name pid log <<<"$entry"
+        printf '
+== %s, from the background (at %s s)
+' "$name" "$SECONDS"
+        start=$SECONDS status=1 seconds=0 # if it was killed
+        wait "$pid" || true
+        [ ! -s "$log.result" ] || read -r status seconds <"$log.result"
+        cat "$log"
+        rm -f "$log" "$log.result"
+        record "$name" " (in the background; $((SECONDS - start)) s of waiting for it)"
+    done
+    started=()
+}
+
+# Ends the stages that are still in the background.
+stop_stages() {
+    local entry pid log
+    for entry in "${started[@]}"; do
+        read -r _ pid log <<<"$entry"
+        kill -- "-$pid" 2>/dev/null || true
+        rm -f "$log" "$log.result"
     done
 }
 
 report() {
-    printf '\n== summary (%s s)\n' "$SECONDS"
-    printf '%s\n' "${results[@]}"
+    join_stages
+    printf '
+== summary (%s s)
+' "$SECONDS"
+    printf '%s
+' "${results[@]}"
     echo "failed stages: ${failed[*]:-none}"
     echo "waived stages: ${waived[*]:-none}"
     [ ${#failed[@]} = 0 ]

@@ -11,27 +11,37 @@ mapfile -t PROGRAMS < <(
     shopt -s nullglob
     printf '%s\n' tests/*.rs tests/*/main.rs | cut -d/ -f2 | sed 's/\.rs$//' | sort
 )
-# The stage `compat` runs this one whole.
+# The `compat` stages run this one whole.
 COMPAT_PROGRAM=releases
-# These measure deadlines, so nothing heavy may run beside them.
-TIMED_PROGRAMS=(network)
-# These compute so much that optimising our own code saves more time than it takes.
-OPTIMISED_PROGRAMS=(model network sim)
 
-STATIC_STAGES=(fmt clippy doc python deny)
-# CI prepares the builds of the late stages in the background of the early ones.
-EARLY_STAGES=(test ignored-lib)
-LATE_STAGES=(features instructions compat packages)
+STAGES=(fmt python deny clippy doc test ignored-lib)
 for program in "${PROGRAMS[@]}"; do
-    mapfile -t names < <(ignored_stages "$program")
-    if contains "$program" "${TIMED_PROGRAMS[@]}"; then
-        LATE_STAGES+=("${names[@]}")
-    elif [ "$program" != "$COMPAT_PROGRAM" ]; then
-        EARLY_STAGES+=("${names[@]}")
-    fi
+    [ "$program" != "$COMPAT_PROGRAM" ] || continue
+    mapfile -t -O "${#STAGES[@]}" STAGES < <(ignored_stages "$program")
 done
-LATE_STAGES+=(platforms)
-STAGES=("${STATIC_STAGES[@]}" "${EARLY_STAGES[@]}" "${LATE_STAGES[@]}")
+STAGES+=(compat-api compat-processes compat-earlier features instructions packages platforms)
+
+# The stages that only `make test-all` runs. CI runs all others, new ones included.
+LONG_STAGES=(
+    ignored-{lib,model,sim} 'ignored-cluster*' 'ignored-service*' 'ignored-system*'
+    ignored-network-{faults,uses} compat-earlier features instructions packages platforms
+)
+# These compute so much that optimising our own code saves more time than it takes. That is another
+# build of the crate, so all of them are long stages.
+OPTIMISED_STAGES=(ignored-{model,sim} ignored-network-{faults,uses})
+
+# The first random case of the ignored tests, unless EMNETCHAIN_TEST_SEED names one.
+default_seed=$((RANDOM << 15 | RANDOM))
+
+# matches NAME PATTERN...
+matches() {
+    local pattern
+    for pattern in "${@:2}"; do
+        # shellcheck disable=SC2053 # a pattern
+        [[ $1 != $pattern ]] || return 0
+    done
+    return 1
+}
 
 stage() {
     case $1 in
@@ -99,18 +109,19 @@ run_ignored() {
     IFS=- read -r program suite <<<"$1"
     local command=(cargo test --locked --no-fail-fast)
     if [ "$program" = lib ]; then command+=(--lib --bins); else command+=(--test "$program"); fi
-    if contains "$program" "${OPTIMISED_PROGRAMS[@]}"; then
+    if matches "ignored-$1" "${OPTIMISED_STAGES[@]}"; then
         command+=(--config profile.dev.package.EMNetChain.opt-level=1) # as `make instructions`
     fi
-    if contains "$program" "${TIMED_PROGRAMS[@]}"; then
-        unset RUST_TEST_THREADS
-    fi
+    # Most of these tests only wait. Those that need the machine to themselves take a lock.
+    export RUST_TEST_THREADS=${RUST_TEST_THREADS:-4}
+    export EMNETCHAIN_TEST_SEED=${EMNETCHAIN_TEST_SEED:-$default_seed}
+    echo "EMNETCHAIN_TEST_SEED=$EMNETCHAIN_TEST_SEED"
     names=$(list_tests "${command[@]}" --quiet -- --ignored | select_tests "$program" "$suite")
     # shellcheck disable=SC2086 # a list of names
     [ -z "$names" ] || bounded "${command[@]}" -- --ignored --exact $names
 }
 
-# A folder of its own, because this build may run while tests use target/debug/EMNetChain.
+# A folder of its own, so that target/debug/EMNetChain never has the made-up rules.
 test_all_features() {
     local target=${CARGO_TARGET_DIR:-target}
     tests/stages/copy-dependencies "$target/debug" "$target/features/debug"
@@ -147,7 +158,11 @@ stage_instructions() {
     make instructions
 }
 
-stage_compat() { bounded tests/releases/run; }
+stage_compat-api() { bounded tests/releases/run api programs; }
+
+stage_compat-processes() { bounded tests/releases/run processes; }
+
+stage_compat-earlier() { bounded tests/releases/run --earlier; }
 
 stage_packages() { bounded tests/packages/run; }
 

@@ -1,0 +1,68 @@
+# The two tiers of CONTRIBUTING.md: `.ci/run` for every change; the rest weekly, and on request.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 2 * * 6"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  change:
+    if: github.event_name == 'push' || github.event_name == 'pull_request'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: rust:1.95-bookworm
+      # The tests make network namespaces and mounts.
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the releases are built from the history
+      - uses: actions/cache@v4
+        with:
+          path: ~/.cache/emnetchain
+          key: ci-${{ hashFiles('Cargo.lock', '.ci/install') }}
+          restore-keys: ci-
+      - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
+      - run: .ci/run
+
+  # Neither is given a seed, so each run draws new ones and prints them.
+  long:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    name: make ${{ matrix.target }}
+    strategy:
+      fail-fast: false
+      matrix:
+        target: [test-all, soak]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    container:
+      image: rust:1.95-bookworm
+      # Also loop devices, which appear in the host's /dev.
+      options: --privileged --init --volume /dev:/dev
+    env:
+      # To fit the runner's disk.
+      CARGO_INCREMENTAL: 0
+      CARGO_PROFILE_DEV_DEBUG: 0
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
+      - run: .ci/install
+      - run: make ${{ matrix.target }}
