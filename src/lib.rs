@@ -5,7 +5,7 @@
 //! messages directly.
 //!
 //! **To write an application, use [`client`].** With `default-features = false, features =
-//! ["client"]`, none of the server is built. `proto-docs/guide.md` is the guide.
+//! ["client"]`, none of the server is built.
 //!
 //! The other modules implement the service, a raft cluster that syncs every change to a quorum
 //! before it responds. Their public items stay compatible between releases, but exist for the

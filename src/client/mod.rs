@@ -44,10 +44,10 @@
 //!
 //! # Two protocols
 //!
-//! The node prefers protocol 2 (`proto-docs/protocol/protocol-2.md`), which adds neighbour names
-//! and error messages. If no address of the service replies with HELLO, it may be the original
-//! implementation or an older release. The node then falls back to the legacy protocol, with the
-//! same API. Named chains require protocol 2, as does `emnets://`, which is protocol 2 over TLS.
+//! The node prefers protocol 2, which adds neighbour names and error messages. If no address of
+//! the service replies with HELLO, it may be the original implementation or an older release. The
+//! node then falls back to the legacy protocol, with the same API. Named chains require protocol 2,
+//! as does `emnets://`, which is protocol 2 over TLS.
 //! `emnet+seed://` forces the legacy protocol.
 //!
 //! # Security
@@ -69,8 +69,8 @@
 //!
 //! # Other languages
 //!
-//! `proto-docs/clients/` has a Python package with this engine, and a dependency-free Python
-//! client. `proto-docs/protocol/` specifies the protocols for writing another.
+//! The Python package `emnetchain-native` has this engine, and `emnetchain` is a Python client
+//! without dependencies. Their nodes share a chain with these.
 
 mod builder;
 mod core;
