@@ -1,9 +1,9 @@
 //! Mixed versions with real processes: instances of an older and of a newer version side by side,
 //! under load, before, during and after the rules are raised. The newer version is the made-up
-//! version 7 of the feature `rules-3`; an environment variable, which only builds with that feature
-//! have, makes a process the older one.
+//! version 7 of the feature `test-rules`; an environment variable, which only builds with that
+//! feature have, makes a process the older one.
 //!
-//! `cargo test --features rules-3 --test cluster upgrade::`
+//! `cargo test --features test-rules --test cluster upgrade::`
 
 use std::{path::Path, process::ExitStatus};
 
@@ -30,12 +30,13 @@ fn operate(service: &Service, words: &[&str]) -> (bool, String) {
     (code == 0, said)
 }
 
-/// The rules in force, which must be the same at all instances.
+/// The rules in force, once they are the same at all instances.
 fn rules(cluster: &Cluster) -> u64 {
-    let all = cluster.running().into_iter().map(|id| cluster.status(id)["rules"].as_u64().unwrap());
-    let all: Vec<u64> = all.collect();
-    assert!(all.iter().all(|rules| *rules == all[0]), "{all:?}");
-    all[0]
+    eventually("all instances have the same rules", || {
+        let of = |id| cluster.status(id)["rules"].as_u64().unwrap();
+        let all: Vec<u64> = cluster.running().into_iter().map(of).collect();
+        all.iter().all(|rules| *rules == all[0]).then_some(all[0])
+    })
 }
 
 #[test]

@@ -13,6 +13,10 @@ fn run(command: &mut Command) -> (i32, String) {
 }
 
 fn run_stages(stages: &str, waived: &str) -> (i32, String) {
+    run_stages_by("run_stages", stages, waived)
+}
+
+fn run_stages_by(function: &str, stages: &str, waived: &str) -> (i32, String) {
     let script = r#"
         set -euo pipefail
         source tests/stages/runner.sh
@@ -25,9 +29,10 @@ fn run_stages(stages: &str, waived: &str) -> (i32, String) {
             esac
         }
         check_names $0
-        run_stages $0
+        $1 $0
         report"#;
-    run(Command::new("bash").args(["-c", script, stages]).env("WAIVE", waived).current_dir(root()))
+    let mut bash = Command::new("bash");
+    run(bash.args(["-c", script, stages, function]).env("WAIVE", waived).current_dir(root()))
 }
 
 #[test]
@@ -38,6 +43,46 @@ fn a_failed_stage_fails_the_run_after_the_other_stages() {
     assert!(output.contains("good ran") && !output.contains("continued"), "{output}");
     assert!(output.contains("failed stages: bad no-tool\nwaived stages: none\n"), "{output}");
     assert_eq!(run_stages("good", "").0, 0);
+}
+
+#[test]
+#[ignore = "needs bash, renice"]
+fn a_stage_in_the_background_is_judged_like_the_others() {
+    let (code, output) = run_stages_by("start_stages", "bad no-tool good", "no-tool");
+    assert_eq!(code, 1, "{output}");
+    assert!(output.contains("good ran") && !output.contains("continued"), "{output}");
+    assert!(output.contains("failed stages: bad\n"), "{output}");
+    assert_eq!(run_stages_by("start_stages", "good", "").0, 0);
+}
+
+#[test]
+#[ignore = "needs bash"]
+fn mutants_fail_below_85_percent_or_without_a_result() {
+    const CARGO: &str = r#"
+        cargo() {
+            [ "$2" != --list ] || { echo 'src/relay/mod.rs:1:1: replace it'; return; }
+            local out=$CARGO_TARGET_DIR/mutants/mutants.out
+            mkdir "$out"
+            seq "$CAUGHT" >"$out/caught.txt"
+            seq "$MISSED" >"$out/missed.txt"
+            touch "$out/timeout.txt"
+            return "$STATUS"
+        }
+        export -f cargo
+        tests/stages/mutants"#;
+    let dir = TempDir::new().unwrap();
+    let passes = |caught: u8, missed: u8, status: u8| {
+        let mut bash = Command::new("bash");
+        bash.args(["-c", CARGO]).env("CARGO_TARGET_DIR", dir.path()).current_dir(root());
+        bash.envs(
+            [("CAUGHT", caught), ("MISSED", missed), ("STATUS", status)]
+                .map(|(name, number)| (name, number.to_string())),
+        );
+        run(&mut bash).0 == 0
+    };
+    assert!(passes(85, 15, 2) && passes(1, 0, 0));
+    assert!(!passes(84, 16, 2) && !passes(0, 0, 0));
+    assert!(!passes(100, 0, 4), "the tests fail without any mutant");
 }
 
 #[test]

@@ -27,7 +27,7 @@ use replay::{Host, replay};
 use tempfile::TempDir;
 use transcript::{Script, Server};
 
-use crate::support::{Service, eventually, privileged::require, python::PAGES};
+use crate::support::{Service, privileged::require, python::PAGES};
 
 /// Transcripts replayed at one time; most of their time they listen to silence.
 const AT_ONE_TIME: usize = 8;
