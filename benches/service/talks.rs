@@ -1,6 +1,5 @@
-//! Clients of protocol 2 beside legacy ones, at one instance as it is shipped: how fast they join,
-//! come back, and are linked past one that leaves; what one costs that waits; and what TLS costs.
-//! `benches/README.md` tells more.
+//! Clients of protocol 2 beside legacy ones, at one instance as it is shipped: how fast they come
+//! back, and are linked past one that leaves. `benches/README.md` tells more.
 
 #![expect(clippy::print_stderr, reason = "progress is printed as it is made")]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot go on ends")]
@@ -19,7 +18,6 @@ use std::{
     io,
     net::SocketAddr,
     rc::Rc,
-    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -29,21 +27,12 @@ use emnetchain::{
     clock,
 };
 use report::{Table, median, milliseconds, ratio, whole};
-use support::{Service, proofs::make_certificate};
+use support::Service;
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
     net::{TcpStream, UdpSocket},
     task::{LocalSet, spawn_local},
-};
-use tokio_rustls::{
-    TlsConnector,
-    rustls::{
-        ClientConfig, RootCertStore,
-        client::Resumption,
-        crypto::ring,
-        pki_types::{CertificateDer, pem::PemObject as _},
-    },
 };
 
 /// Measures clients of protocol 2 beside legacy ones.
@@ -62,9 +51,6 @@ struct Options {
     /// How long one figure is measured, in seconds.
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
-    /// How many clients the job `hold` lets wait.
-    #[arg(long, default_value_t = 10_000)]
-    hold: usize,
     /// Passed by `cargo bench`.
     #[arg(long, hide = true)]
     bench: bool,
@@ -72,16 +58,10 @@ struct Options {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Job {
-    /// Newcomers to one chain, until each is told the one before.
-    Joins,
     /// Clients that ask again, until they are told both neighbours.
     Returns,
     /// Two that lost the one between them, until both are told each other.
     Repairs,
-    /// Clients that wait.
-    Hold,
-    /// Handshakes.
-    Tls,
     /// Messages between two nodes of the client kit, beside plain datagrams.
     Link,
 }
@@ -103,9 +83,7 @@ fn main() -> io::Result<()> {
 
 async fn measure(options: &Options, job: Job) -> io::Result<()> {
     match job {
-        Job::Joins | Job::Repairs | Job::Returns => rates(options, job).await,
-        Job::Hold => hold(options).await,
-        Job::Tls => handshakes(options).await,
+        Job::Repairs | Job::Returns => rates(options, job).await,
         Job::Link => messages(options).await,
     }
 }
@@ -235,9 +213,8 @@ async fn rate(
         async move {
             match (job, protocol) {
                 (Job::Returns, _) => come_back(chain, protocol, &run, (worker, clients), end).await,
-                (Job::Repairs, Protocol::Legacy) => pair(repair, &run, end).await,
-                (Job::Repairs, Protocol::Second) => leave(chain, &run, worker, end).await,
-                _ => join(chain, protocol, &run, end).await,
+                (_, Protocol::Legacy) => pair(repair, &run, end).await,
+                (_, Protocol::Second) => leave(chain, &run, worker, end).await,
             }
         }
     })
@@ -263,19 +240,6 @@ async fn work<F: Future<Output = io::Result<()>> + 'static>(
     took.sort_unstable_by(f64::total_cmp);
     let rank = |share: f64| took[(took.len() as f64 * share) as usize];
     Ok([took.len() as f64 / seconds, rank(0.5), rank(0.99)])
-}
-
-async fn join(door: SocketAddr, protocol: Protocol, run: &Run, end: Instant) -> io::Result<()> {
-    while clock::now() < end {
-        let begun = clock::now();
-        let request = connect(run.number(), protocol, "", 1);
-        let mut client = Client::open(door, &request).await?;
-        client.told("tail").await?;
-        run.record(begun);
-        // It goes when the next one has come.
-        spawn_local(async move { client.told("head").await });
-    }
-    Ok(())
 }
 
 /// Has this many clients join behind the first one.
@@ -354,83 +318,6 @@ async fn leave(door: SocketAddr, run: &Run, worker: usize, end: Instant) -> io::
         run.record(begun);
         middle = last;
     }
-    Ok(())
-}
-
-async fn hold(options: &Options) -> io::Result<()> {
-    let mut table = Table::new(&["job", "protocol", "clients", "bytes each"]);
-    for protocol in PROTOCOLS {
-        let directory = TempDir::new()?;
-        let service = Service::start(directory.path(), &["--silent-connections-max", "1000000"]);
-        let run = Run::default();
-        // The first ones cost what all share.
-        let mut open = Vec::new();
-        let mut before = 0;
-        for number in 0..options.hold + 1000 {
-            if number == 1000 {
-                before = service.resident_kib();
-            }
-            open.push(match protocol {
-                Protocol::Legacy => {
-                    let request = protocol::reconnect(&format!("hold-{number}"), run.number());
-                    Client::open(service.repair(), &request).await?
-                }
-                Protocol::Second => {
-                    let request = connect(run.number(), protocol, "", 1);
-                    let mut client = Client::open(service.chain(), &request).await?;
-                    client.told("tail").await?;
-                    client
-                }
-            });
-        }
-        let asks = || service.metric("emnetchain_connections{listener=\"repair\"}");
-        while protocol == Protocol::Legacy && asks() < open.len() as f64 {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-        let each = (service.resident_kib() - before) as f64 * 1024.0 / options.hold as f64;
-        let name = format!("{protocol:?}").to_lowercase();
-        table.row(vec!["hold".to_owned(), name, options.hold.to_string(), whole(each)]);
-    }
-    table.print();
-    Ok(())
-}
-
-async fn handshakes(options: &Options) -> io::Result<()> {
-    let directory = TempDir::new()?;
-    let [certificate, key] = make_certificate(directory.path());
-    let [certificate, key] = [certificate, key].map(|path| path.display().to_string());
-    let flags = ["--client-tls-cert", &certificate, "--client-tls-key", &key];
-    let service = Service::start(&directory.path().join("data"), &flags);
-    let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_file(&certificate).unwrap()).unwrap();
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
-    let config = config.with_safe_default_protocol_versions().unwrap();
-    let mut config = config.with_root_certificates(roots).with_no_client_auth();
-    config.resumption = Resumption::disabled();
-    let connector = TlsConnector::from(Arc::new(config));
-    let mut table = Table::new(&["job", "", "clients", "per s", "p50 ms"]);
-    for clients in &options.clients {
-        let run = Rc::new(Run::default());
-        let door = service.chain();
-        let [per_second, p50, _] = work(*clients, options, &run, |_, end| {
-            let (connector, run) = (connector.clone(), Rc::clone(&run));
-            async move {
-                while clock::now() < end {
-                    let begun = clock::now();
-                    let stream = TcpStream::connect(door).await?;
-                    let mut stream =
-                        connector.connect("localhost".try_into().unwrap(), stream).await?;
-                    run.record(begun);
-                    stream.shutdown().await?;
-                }
-                Ok(())
-            }
-        })
-        .await?;
-        let (per_second, p50) = (whole(per_second), milliseconds(p50));
-        table.row(vec!["tls".to_owned(), String::new(), clients.to_string(), per_second, p50]);
-    }
-    table.print();
     Ok(())
 }
 

@@ -1,12 +1,13 @@
 //! Clients that wait: what each costs in memory, and what they cost in processor time.
 
-use std::{io, time::Duration};
+use std::{io, rc::Rc, time::Duration};
 
 use tokio::time::sleep;
 
 use super::{
     ledger::{Wrong, Wrongs},
     load::{Extent, Line, Plan, repairs},
+    nodes::{Entrance, rooms},
     process::Server,
     protocol,
 };
@@ -50,11 +51,7 @@ pub(crate) async fn hold(
     }
     // Once these later ones are answered, the earlier ones have been taken in too.
     wrongs.merge(&repairs(&plan, &server.repair, &mut || ()).await.wrongs);
-    sleep(Duration::from_secs(1)).await;
-    let after = server.resident_bytes()?;
-    let cpu = server.cpu()?;
-    sleep(idle).await;
-    let cpu = server.cpu()? - cpu;
+    let held = watch(server, before, count, idle).await?;
     for (number, mut line) in waiting {
         let answered = async {
             let mut second = ask(server, count, count + number).await?;
@@ -67,11 +64,42 @@ pub(crate) async fn hold(
             Err(_) => wrongs.add(Wrong::Untold),
         }
     }
+    Ok(Held { wrongs, ..held })
+}
+
+/// Links `count` nodes in rooms of two, watches the server for `idle`, then checks their sessions.
+///
+/// # Errors
+/// If the server ends.
+pub(crate) async fn sessions(
+    server: &Server,
+    entrance: &Entrance,
+    count: usize,
+    idle: Duration,
+    patience: Duration,
+) -> io::Result<Held> {
+    let plan = |count| Plan { clients: WINDOW, rate: None, extent: Extent::Count(count), patience };
+    let mut wrongs = rooms(&plan(10 * WINDOW), entrance, count, None, &mut || ()).await.wrongs;
+    let (before, nodes) = (server.resident_bytes()?, Rc::default());
+    wrongs.merge(&rooms(&plan(count), entrance, 0, Some(&nodes), &mut || ()).await.wrongs);
+    let held = watch(server, before, count, idle).await?;
+    for mut node in nodes.take() {
+        let answered = tokio::time::timeout(patience, node.ping()).await;
+        answered.unwrap_or(Err(Wrong::Untold)).unwrap_or_else(|wrong| wrongs.add(wrong));
+    }
+    Ok(Held { wrongs, ..held })
+}
+
+/// Measures a server that had `before` resident bytes, and has gained `count` clients since.
+async fn watch(server: &Server, before: u64, count: usize, idle: Duration) -> io::Result<Held> {
+    sleep(Duration::from_secs(1)).await;
+    let (after, cpu) = (server.resident_bytes()?, server.cpu()?);
+    sleep(idle).await;
     Ok(Held {
         bytes_each: after.saturating_sub(before) as f64 / count as f64,
         bytes_before: before as f64,
-        idle_percent: 100.0 * cpu.as_secs_f64() / idle.as_secs_f64(),
-        wrongs,
+        idle_percent: 100.0 * (server.cpu()? - cpu).as_secs_f64() / idle.as_secs_f64(),
+        wrongs: Wrongs::default(),
     })
 }
 

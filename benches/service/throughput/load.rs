@@ -62,6 +62,18 @@ pub(crate) struct Plan {
     pub(crate) patience: Duration,
 }
 
+impl Plan {
+    /// Returns the plan for pairs that amounts to this one for clients.
+    pub(crate) fn in_pairs(&self) -> Self {
+        let extent = match self.extent {
+            Extent::Count(count) => Extent::Count(count.div_ceil(2)),
+            time @ Extent::Time { .. } => time,
+        };
+        let (clients, rate) = (self.clients.div_ceil(2), self.rate.map(|rate| rate / 2.0));
+        Self { clients, rate, extent, ..*self }
+    }
+}
+
 /// When a run ends.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Extent {
@@ -299,7 +311,7 @@ async fn repair_all(plan: &Plan, repair: &Doors, edge: &mut dyn FnMut()) -> Outc
 }
 
 /// Has many do the same, each of them for itself. Each returns its place when it is done.
-async fn each<F>(
+pub(crate) async fn each<F>(
     plan: &Plan,
     edge: &mut dyn FnMut(),
     one: impl Fn(usize, Turn, Rc<RefCell<Meter>>) -> F,
@@ -408,10 +420,10 @@ async fn run(plan: &Plan, meter: &RefCell<Meter>, edge: &mut dyn FnMut(), begin:
 
 /// The turn of one more link or repair.
 #[derive(Debug)]
-struct Turn {
-    place: OwnedSemaphorePermit,
+pub(crate) struct Turn {
+    pub(crate) place: OwnedSemaphorePermit,
     /// When it was due, at a fixed rate.
-    due: Option<Instant>,
+    pub(crate) due: Option<Instant>,
 }
 
 /// Returns the moments at which clients are due at this rate, each as it comes. They come from a
@@ -433,7 +445,7 @@ fn arrivals(per_second: f64) -> mpsc::UnboundedReceiver<Instant> {
 
 /// Collects how long links and repairs took while it measures.
 #[derive(Debug, Default)]
-struct Meter {
+pub(crate) struct Meter {
     begun: Option<Instant>,
     span: Duration,
     took_us: Vec<u32>,
@@ -444,7 +456,7 @@ impl Meter {
         self.begun = Some(clock::now());
     }
 
-    fn record(&mut self, took: Duration) {
+    pub(crate) fn record(&mut self, took: Duration) {
         if self.begun.is_some() {
             self.took_us.push(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
         }

@@ -1,5 +1,6 @@
-//! The service from outside: links, repairs and waiting clients over TCP, against a null server
-//! that does nothing but speak the protocol. `benches/README.md` tells how to read the figures.
+//! The service from outside: nodes, legacy links, repairs and waiting clients over TCP, beside a
+//! null server that does nothing but speak the legacy protocol.
+//! `benches/README.md` tells how to read the figures.
 //!
 //! Three processes on one machine: this one, which is the load on one thread; the null server,
 //! which is this program again; and the service. Null server and service take turns, with a fresh
@@ -13,11 +14,13 @@ mod hold;
 mod large;
 mod ledger;
 mod load;
+mod nodes;
 mod null;
 mod peers;
 mod process;
 #[path = "../../support/protocol.rs"]
 mod protocol;
+mod rates;
 #[path = "../../support/report.rs"]
 mod report;
 
@@ -25,13 +28,12 @@ use std::{io, path::PathBuf, process::ExitCode, time::Duration};
 
 use clap::{Parser, ValueEnum};
 use fill::fill;
-use hold::{Held, hold};
+use hold::{Held, hold, sessions};
 use large::{CASES, large};
 use ledger::Wrongs;
 use load::{Extent, Outcome, Plan};
 use null::Defect;
-use peers::Peer;
-use process::{Program, Server};
+use process::Program;
 use report::{Table, median, milliseconds, ratio, whole};
 use tokio::task::LocalSet;
 
@@ -49,9 +51,9 @@ const SAMPLES_MIN: f64 = 100.0;
 #[command(name = "service")]
 struct Options {
     /// What to measure.
-    #[arg(value_enum, default_values_t = [Job::Links, Job::Repairs, Job::Hold])]
+    #[arg(value_enum, default_values_t = [Job::Links, Job::Nodes, Job::Repairs, Job::Sessions, Job::Hold])]
     jobs: Vec<Job>,
-    /// Links or repairs under way at once; one figure for each.
+    /// Links, nodes or repairs under way at once; one figure for each.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64, 1024], value_parser = count)]
     clients: Vec<usize>,
     /// Links or repairs begun in a second, whether earlier ones are done or not. Then p50 and p99
@@ -67,10 +69,10 @@ struct Options {
     /// How long one figure is measured, in seconds, after a warm-up of a third of that or 1.5 s.
     #[arg(long, default_value_t = 3.0, value_parser = seconds)]
     seconds: f64,
-    /// How many clients the job `hold` lets wait.
+    /// How many clients the jobs `hold` and `sessions` keep connected.
     #[arg(long, value_name = "CLIENTS", default_value_t = 10_000, value_parser = count)]
     hold: usize,
-    /// How long the job `hold` watches them wait, in seconds.
+    /// How long they are watched, in seconds.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     idle_seconds: f64,
     /// How many links the jobs `fill` and `large` begin with.
@@ -82,6 +84,9 @@ struct Options {
     /// The server's executable, or `null` to measure the null server against itself.
     #[arg(long, default_value = env!("CARGO_BIN_EXE_EMNetChain"))]
     server: PathBuf,
+    /// Another executable, such as the last release, which takes turns with the server.
+    #[arg(long, value_name = "PATH")]
+    baseline: Option<PathBuf>,
     /// A further argument for the server; may be given more than once.
     #[arg(long, value_name = "ARGUMENT", allow_hyphen_values = true)]
     server_argument: Vec<String>,
@@ -100,14 +105,32 @@ struct Options {
 enum Job {
     /// A full registry, killed and started again (not by default: it takes minutes).
     Fill,
-    /// Clients that wait.
+    /// Legacy clients that wait.
     Hold,
     /// Links of a full registry, also beside scrapes and snapshots (not by default either).
     Large,
-    /// Newcomers to one chain.
+    /// Legacy newcomers to one chain.
     Links,
+    /// Rooms of two nodes that join, signal, report their path and leave.
+    Nodes,
+    /// The same over TLS.
+    NodesTls,
     /// Pairs of orphans with a common id.
     Repairs,
+    /// Nodes that stay connected.
+    Sessions,
+    /// The same over TLS.
+    SessionsTls,
+}
+
+impl Job {
+    fn name(self) -> String {
+        self.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default()
+    }
+
+    fn is_of_nodes(self) -> bool {
+        matches!(self, Self::Nodes | Self::NodesTls | Self::Sessions | Self::SessionsTls)
+    }
 }
 
 fn count(text: &str) -> Result<usize, &'static str> {
@@ -150,13 +173,16 @@ fn measure(options: &Options) -> io::Result<bool> {
         let why = format!("--rate {rate} for {seconds} s is not {least} or more in all");
         return Err(io::Error::other(why));
     }
-    let timed: Vec<Job> =
-        [Job::Links, Job::Repairs].into_iter().filter(|job| options.jobs.contains(job)).collect();
+    let wanted = |jobs: &[Job]| -> Vec<Job> {
+        jobs.iter().copied().filter(|job| options.jobs.contains(job)).collect()
+    };
+    let timed = wanted(&[Job::Links, Job::Nodes, Job::NodesTls, Job::Repairs]);
     if !timed.is_empty() {
-        bench.timed(&timed)?.print();
+        bench.rates(&timed)?.print();
     }
-    if options.jobs.contains(&Job::Hold) {
-        bench.held()?.print();
+    let held = wanted(&[Job::Sessions, Job::SessionsTls, Job::Hold]);
+    if !held.is_empty() {
+        bench.held(&held)?.print();
     }
     if options.jobs.contains(&Job::Fill) {
         bench.filled()?.print();
@@ -175,13 +201,6 @@ struct Bench<'a> {
     wrongs: Wrongs,
 }
 
-/// One figure of one server, with the processor time of both sides in percent of one core.
-struct Figure {
-    outcome: Outcome,
-    load_percent: f64,
-    server_percent: f64,
-}
-
 impl Bench<'_> {
     /// Null server first.
     fn programs(&self) -> Vec<(&'static str, Program)> {
@@ -196,6 +215,21 @@ impl Bench<'_> {
         if options.three {
             programs.push(("three", Program::Cluster { path, arguments }));
         }
+        if let Some(path) = &options.baseline {
+            let (path, arguments) = (path.clone(), options.server_argument.clone());
+            let service = Program::Service { path: path.clone(), arguments: arguments.clone() };
+            programs.push(("baseline service", service));
+            if options.three {
+                programs.push(("baseline three", Program::Cluster { path, arguments }));
+            }
+        }
+        programs
+    }
+
+    /// The null server speaks only the legacy protocol.
+    fn programs_for(&self, job: Job) -> Vec<(&'static str, Program)> {
+        let mut programs = self.programs();
+        programs.retain(|(_, it)| !(job.is_of_nodes() && matches!(it, Program::Null(_))));
         programs
     }
 
@@ -211,91 +245,6 @@ impl Bench<'_> {
         }
     }
 
-    /// Returns the other stores that can do a job, and says which are missing.
-    fn peers(&self, job: Job) -> Vec<(&'static str, Program)> {
-        let wanted = Peer::ALL.into_iter().filter(|_| self.options.peers && job == Job::Links);
-        let is_there = |peer: &Peer| {
-            let is_there = peer.is_installed();
-            if !is_there {
-                println!("{} is not installed, and is left out", peer.program());
-            }
-            is_there
-        };
-        wanted.filter(is_there).map(|peer| (peer.program(), Program::Peer(peer))).collect()
-    }
-
-    fn timed(&mut self, jobs: &[Job]) -> io::Result<Table> {
-        let mut table = Table::new(&[
-            "job",
-            "server",
-            "clients",
-            "per s",
-            "p50 ms",
-            "p99 ms",
-            "CPU load",
-            "CPU server",
-            "µs each",
-            "wrong",
-            "null/it",
-        ]);
-        for job in jobs {
-            for clients in &self.options.clients {
-                self.timed_rows(*job, *clients, &mut table)?;
-            }
-        }
-        Ok(table)
-    }
-
-    /// The rows of one job at one size of the window.
-    fn timed_rows(&mut self, job: Job, clients: usize, table: &mut Table) -> io::Result<()> {
-        check_files(2 * clients)?;
-        let label = if job == Job::Links { "links" } else { "repairs" };
-        let programs = [self.programs(), self.peers(job)].concat();
-        let mut figures: Vec<Vec<Figure>> = programs.iter().map(|_| Vec::new()).collect();
-        for round in 1..=self.options.rounds {
-            for ((name, program), figures) in programs.iter().zip(&mut figures) {
-                let figure = self.figure(job, clients, program)?;
-                let per_second = whole(figure.outcome.per_second);
-                println!(
-                    "{label} {clients:>5} clients, round {round}: {name:10} {per_second:>8}/s"
-                );
-                self.note(name, &figure.outcome.wrongs);
-                figures.push(figure);
-            }
-        }
-        let null: Vec<f64> = figures[0].iter().map(|figure| figure.outcome.per_second).collect();
-        for (place, ((name, program), figures)) in programs.iter().zip(&figures).enumerate() {
-            let instances = match program {
-                Program::Cluster { .. } | Program::Peer(Peer::Etcd) => 3.0,
-                Program::Null(_) | Program::Peer(Peer::Redis) | Program::Service { .. } => 1.0,
-            };
-            let microseconds = figures.iter().map(|figure| {
-                let all = figure.server_percent / 100.0 * 1e6;
-                all / figure.outcome.per_second / instances
-            });
-            let rates = null.iter().zip(figures);
-            let slower: Vec<f64> = rates.map(|(null, it)| null / it.outcome.per_second).collect();
-            let ratio = if place == 0 { "1".to_owned() } else { ratio(&slower) };
-            let middle =
-                |of: fn(&Figure) -> f64| median(figures.iter().map(of).collect::<Vec<_>>());
-            let wrong: u64 = figures.iter().map(|figure| figure.outcome.wrongs.total()).sum();
-            table.row(vec![
-                label.to_owned(),
-                (*name).to_owned(),
-                clients.to_string(),
-                whole(middle(|figure| figure.outcome.per_second)),
-                milliseconds(middle(|figure| figure.outcome.p50_ms)),
-                milliseconds(middle(|figure| figure.outcome.p99_ms)),
-                whole(middle(|figure| figure.load_percent)),
-                whole(middle(|figure| figure.server_percent)),
-                whole(median(microseconds.collect())),
-                wrong.to_string(),
-                ratio,
-            ]);
-        }
-        Ok(())
-    }
-
     /// Returns the plan of one figure.
     fn plan(&self, clients: usize) -> Plan {
         let measured = Duration::from_secs_f64(self.options.seconds);
@@ -303,59 +252,39 @@ impl Bench<'_> {
         Plan { clients, rate: self.options.rate, extent, patience: self.patience() }
     }
 
-    /// One figure, of a fresh server.
-    fn figure(&self, job: Job, clients: usize, program: &Program) -> io::Result<Figure> {
-        let plan = self.plan(clients);
-        let directory = process::fresh_directory()?;
-        let server = Server::start(program, directory.path())?;
-        let mut cpu = Vec::new();
-        let mut edge = || cpu.push((process::own_cpu(), server.cpu()));
-        let outcome = self.runtime.block_on(async {
-            if let Program::Peer(peer) = *program {
-                let request = move |number| peer.request(number);
-                let read = move |answer: &[u8]| peer.read(answer);
-                load::swaps(&plan, &server.chain, request, read, &mut edge).await
-            } else if job == Job::Links {
-                load::links(&plan, &server.chain, &mut edge).await.0
-            } else {
-                load::repairs(&plan, &server.repair, &mut edge).await
-            }
-        });
-        let (mut load_percent, mut server_percent) = (0.0, 0.0);
-        for (sign, (load, server)) in [-1.0, 1.0].into_iter().zip(cpu) {
-            let percent = |cpu: Duration| sign * 100.0 * cpu.as_secs_f64() / self.options.seconds;
-            load_percent += percent(load?);
-            server_percent += percent(server?);
-        }
-        Ok(Figure { outcome, load_percent, server_percent })
-    }
-
-    fn held(&mut self) -> io::Result<Table> {
+    fn held(&mut self, jobs: &[Job]) -> io::Result<Table> {
         let options = self.options;
         check_files(options.hold)?;
         let idle = Duration::from_secs_f64(options.idle_seconds);
         let mut table = Table::new(&[
             "job",
             "server",
-            "waiting",
+            "clients",
             "MB before",
             "bytes each",
             "CPU idle",
             "wrong",
         ]);
-        for (name, program) in self.programs() {
+        let of_job = |job: &Job| self.programs_for(*job).into_iter().map(|it| (*job, it)).collect();
+        let cases: Vec<Vec<_>> = jobs.iter().map(of_job).collect();
+        for (job, (name, program)) in cases.concat() {
             let mut rounds = Vec::new();
             for _ in 0..options.rounds {
                 let directory = process::fresh_directory()?;
-                let server = Server::start(&program, directory.path())?;
-                let run = hold(&server, options.hold, idle, self.patience());
-                let held = self.runtime.block_on(run)?;
+                let (server, entrance) = rates::start(job, &program, directory.path())?;
+                let (count, patience) = (options.hold, self.patience());
+                let held = self.runtime.block_on(async {
+                    match job.is_of_nodes() {
+                        true => sessions(&server, &entrance, count, idle, patience).await,
+                        false => hold(&server, count, idle, patience).await,
+                    }
+                })?;
                 self.note(name, &held.wrongs);
                 rounds.push(held);
             }
             let middle = |of: fn(&Held) -> f64| median(rounds.iter().map(of).collect::<Vec<_>>());
             table.row(vec![
-                "hold".to_owned(),
+                job.name(),
                 name.to_owned(),
                 whole(options.hold as f64),
                 format!("{:.1}", middle(|held| held.bytes_before) / 1e6),
@@ -370,7 +299,12 @@ impl Bench<'_> {
     /// Measures three instances if they are asked for, else one.
     fn large(&mut self) -> io::Result<Table> {
         let Options { clients, fill, rounds, .. } = self.options;
-        let (name, program) = self.programs().pop().expect("there are two or three");
+        let (name, program) = self
+            .programs()
+            .into_iter()
+            .take(2 + usize::from(self.options.three))
+            .next_back()
+            .expect("there are some");
         if matches!(program, Program::Null(_)) {
             return Err(io::Error::other("a null server keeps nothing: `large` needs the service"));
         }

@@ -1,0 +1,209 @@
+//! Nodes as the client libraries speak: protocol 2, in rooms of two. They join, exchange two
+//! signals each way, report their path and leave. Every message from the server is checked.
+
+use std::{
+    cell::RefCell,
+    fs,
+    io::{self, Write as _},
+    os::unix::fs::OpenOptionsExt as _,
+    path::Path,
+    rc::Rc,
+    sync::Arc,
+};
+
+use emnetchain::clock;
+use serde::Deserialize;
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader},
+    net::TcpStream,
+    task::LocalSet,
+    try_join,
+};
+use tokio_rustls::{
+    TlsConnector,
+    rustls::{ClientConfig, RootCertStore, crypto::ring},
+};
+
+use super::{
+    ledger::Wrong,
+    load::{Doors, Outcome, Plan, Turn, each},
+    protocol,
+};
+
+/// The size of a description with a few candidates and a relay ticket.
+const SIGNAL_BYTES: usize = 300;
+
+/// Where nodes connect, and how.
+#[derive(Clone)]
+pub(crate) struct Entrance {
+    pub(crate) doors: Doors,
+    pub(crate) tls: Option<TlsConnector>,
+}
+
+/// Writes a certificate. Returns the server's arguments for it, and a client that trusts it.
+///
+/// # Errors
+/// If the files cannot be written.
+pub(crate) fn certificate(directory: &Path) -> io::Result<(Vec<String>, TlsConnector)> {
+    let made =
+        rcgen::generate_simple_self_signed(["localhost".to_owned()]).map_err(io::Error::other)?;
+    let mut arguments = Vec::new();
+    for (flag, pem) in [
+        ("--client-tls-cert", made.cert.pem()),
+        ("--client-tls-key", made.signing_key.serialize_pem()),
+    ] {
+        let path = directory.join(flag.trim_start_matches('-'));
+        let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(&path)?;
+        file.write_all(pem.as_bytes())?;
+        arguments.extend([flag.to_owned(), path.display().to_string()]);
+    }
+    let mut roots = RootCertStore::empty();
+    roots.add(made.cert.der().clone()).map_err(io::Error::other)?;
+    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let config = config.with_safe_default_protocol_versions().map_err(io::Error::other)?;
+    let config = config.with_root_certificates(roots).with_no_client_auth();
+    Ok((arguments, TlsConnector::from(Arc::new(config))))
+}
+
+/// Runs rooms, numbered from `first`. The plan and the outcome count nodes, not rooms. With `held`,
+/// the nodes stay connected there and do not leave. `edge` is called when measuring begins and ends.
+pub(crate) async fn rooms(
+    plan: &Plan,
+    entrance: &Entrance,
+    first: usize,
+    held: Option<&Rc<RefCell<Vec<Node>>>>,
+    edge: &mut dyn FnMut(),
+) -> Outcome {
+    let plan = plan.in_pairs();
+    let running = each(&plan, edge, |number, Turn { place, due }, meter| {
+        let (entrance, held) = (entrance.clone(), held.cloned());
+        async move {
+            let begun = due.unwrap_or_else(clock::now);
+            let room = first + number;
+            let (one, other) =
+                try_join!(Node::link(&entrance, room, 0), Node::link(&entrance, room, 1))?;
+            let took = clock::now() - begun;
+            if one.link != other.link || one.part == other.part {
+                return Err(Wrong::Contradiction);
+            }
+            match held {
+                Some(held) => held.borrow_mut().extend([one, other]),
+                None => try_join!(one.leave(), other.leave()).map(drop)?,
+            }
+            (0..2).for_each(|_| meter.borrow_mut().record(took));
+            Ok(place)
+        }
+    });
+    LocalSet::new().run_until(running).await
+}
+
+trait Stream: AsyncRead + AsyncWrite + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
+
+/// A node's session.
+pub(crate) struct Node {
+    stream: BufReader<Box<dyn Stream>>,
+    line: Vec<u8>,
+    /// Its socket that faces the other node, and their link's number.
+    part: String,
+    link: u64,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Message<'a> {
+    msg: &'a str,
+    part: &'a str,
+    link: u64,
+    key: &'a str,
+    data: &'a str,
+}
+
+impl Node {
+    /// Joins as one of the two nodes of a room, and sets the link up.
+    async fn link(entrance: &Entrance, room: usize, side: usize) -> Result<Self, Wrong> {
+        let (own, other) = (2 * room + side, 2 * room + 1 - side);
+        let mut node = Self::open(entrance, own).await.map_err(|_| Wrong::NoConnection)?;
+        let legacy = protocol::connect(own);
+        let sockets = legacy.trim_end_matches('}');
+        node.send(&format!(
+            r#"{sockets},"v":2,"seq":1,"caps":["probe","ice","members"],"secret":"{own:022}","chain":"room-{room}","key":"{own:043}"}}"#
+        ))
+        .await?;
+        let introduction = node.expect("CONNECT", &["HELLO", "WELCOME", "NONE"]).await?;
+        if introduction.key.parse() != Ok(other) {
+            return Err(Wrong::Unknown);
+        }
+        let (part, link) = (introduction.part.to_owned(), introduction.link);
+        let on_link = format!(r#""part":"{part}","link":{link}"#);
+        for step in 0..2 {
+            let data = |from: usize| format!("{step}{from:0SIGNAL_BYTES$}");
+            node.send(&format!(r#"{{"msg":"SIGNAL",{on_link},"data":"{}"}}"#, data(own))).await?;
+            let signal = node.expect("SIGNAL", &["NONE"]).await?;
+            if (signal.part, signal.link, signal.data) != (&part, link, &data(other)) {
+                return Err(Wrong::Bytes);
+            }
+        }
+        node.send(&format!(r#"{{"msg":"PATH",{on_link},"relayed":false}}"#)).await?;
+        Ok(Self { part, link, ..node })
+    }
+
+    async fn open(entrance: &Entrance, number: usize) -> io::Result<Self> {
+        let tcp = TcpStream::connect(entrance.doors.at(number)).await?;
+        tcp.set_nodelay(true)?;
+        let stream: Box<dyn Stream> = match &entrance.tls {
+            Some(tls) => {
+                Box::new(tls.connect("localhost".try_into().map_err(io::Error::other)?, tcp).await?)
+            }
+            None => Box::new(tcp),
+        };
+        let stream = BufReader::with_capacity(1024, stream);
+        Ok(Self { stream, line: Vec::new(), part: String::new(), link: 0 })
+    }
+
+    /// Checks that the session is still served.
+    ///
+    /// # Errors
+    /// If anything else than PONG arrives.
+    pub(crate) async fn ping(&mut self) -> Result<(), Wrong> {
+        self.send(r#"{"msg":"PING"}"#).await?;
+        self.expect("PONG", &[]).await.map(drop)
+    }
+
+    async fn leave(mut self) -> Result<(), Wrong> {
+        self.send(r#"{"msg":"LEAVE"}"#).await?;
+        self.expect("BYE", &["NONE"]).await?;
+        match self.stream.fill_buf().await {
+            Ok([]) => Ok(()),
+            Ok(_) => Err(Wrong::Bytes),
+            Err(_) => Err(Wrong::Reset),
+        }
+    }
+
+    async fn send(&mut self, message: &str) -> Result<(), Wrong> {
+        let line = [message, "\n"].concat();
+        self.stream.write_all(line.as_bytes()).await.map_err(|_| Wrong::NoConnection)?;
+        self.stream.flush().await.map_err(|_| Wrong::NoConnection)
+    }
+
+    /// Reads up to a message of the wanted kind. Only the `skipped` kinds may precede it.
+    async fn expect(&mut self, wanted: &str, skipped: &[&str]) -> Result<Message<'_>, Wrong> {
+        loop {
+            self.line.clear();
+            match self.stream.read_until(b'\n', &mut self.line).await {
+                Ok(0) => return Err(Wrong::ClosedEarly),
+                Ok(_) => {}
+                Err(_) => return Err(Wrong::Reset),
+            }
+            let kind = self.line.split(|byte| *byte == b'"').nth(3).unwrap_or_default();
+            if !skipped.iter().any(|it| it.as_bytes() == kind) {
+                let message = serde_json::from_slice(&self.line).ok();
+                return message.filter(|it: &Message<'_>| it.msg == wanted).ok_or_else(|| {
+                    eprintln!("  instead of {wanted}: {}", self.line.escape_ascii());
+                    Wrong::Bytes
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! The jobs that measure a rate. All jobs and servers take turns within each round, so that every
+//! ratio compares figures of the same minute.
+
+use std::{io, path::Path, time::Duration};
+
+use super::{
+    Bench, Job, check_files,
+    load::{self, Outcome},
+    nodes::{self, Entrance},
+    peers::Peer,
+    process::{self, Program, Server},
+    report::{Table, median, milliseconds, ratio, whole},
+};
+
+/// One job at one server, with a figure for each round.
+struct Case {
+    job: Job,
+    name: &'static str,
+    program: Program,
+    figures: Vec<Figure>,
+}
+
+/// One measurement, with the processor time of both sides in percent of one core.
+struct Figure {
+    outcome: Outcome,
+    load_percent: f64,
+    server_percent: f64,
+}
+
+impl Bench<'_> {
+    pub(super) fn rates(&mut self, jobs: &[Job]) -> io::Result<Table> {
+        let mut table = Table::new(&[
+            "job",
+            "server",
+            "clients",
+            "per s",
+            "p50 ms",
+            "p99 ms",
+            "CPU load",
+            "CPU server",
+            "µs each",
+            "wrong",
+            "÷ null",
+            "÷ links",
+            "÷ baseline",
+        ]);
+        for clients in &self.options.clients {
+            check_files(2 * clients)?;
+            let mut cases = self.cases(jobs);
+            for round in 1..=self.options.rounds {
+                for Case { job, name, program, figures } in &mut cases {
+                    let figure = self.figure(*job, *clients, program)?;
+                    let (job, rate) = (job.name(), whole(figure.outcome.per_second));
+                    println!("{job:9} {clients:>5} clients, round {round}: {name:14} {rate:>8}/s");
+                    self.note(name, &figure.outcome.wrongs);
+                    figures.push(figure);
+                }
+            }
+            cases.iter().for_each(|case| table.row(case.row(*clients, &cases)));
+        }
+        Ok(table)
+    }
+
+    fn cases(&self, jobs: &[Job]) -> Vec<Case> {
+        let of_job = |job: &Job| {
+            let (job, programs) = (*job, [self.programs_for(*job), self.peers(*job)].concat());
+            let case = move |(name, program)| Case { job, name, program, figures: Vec::new() };
+            programs.into_iter().map(case)
+        };
+        jobs.iter().flat_map(of_job).collect()
+    }
+
+    /// Returns the other stores that can do a job, and says which are missing.
+    fn peers(&self, job: Job) -> Vec<(&'static str, Program)> {
+        let wanted = Peer::ALL.into_iter().filter(|_| self.options.peers && job == Job::Links);
+        let is_there = |peer: &Peer| {
+            let is_there = peer.is_installed();
+            if !is_there {
+                println!("{} is not installed, and is left out", peer.program());
+            }
+            is_there
+        };
+        wanted.filter(is_there).map(|peer| (peer.program(), Program::Peer(peer))).collect()
+    }
+
+    /// Measures a fresh server.
+    fn figure(&self, job: Job, clients: usize, program: &Program) -> io::Result<Figure> {
+        let plan = self.plan(clients);
+        let directory = process::fresh_directory()?;
+        let (server, entrance) = start(job, program, directory.path())?;
+        let mut cpu = Vec::new();
+        let mut edge = || cpu.push((process::own_cpu(), server.cpu()));
+        let outcome = self.runtime.block_on(async {
+            if let Program::Peer(peer) = *program {
+                let request = move |number| peer.request(number);
+                let read = move |answer: &[u8]| peer.read(answer);
+                load::swaps(&plan, &server.chain, request, read, &mut edge).await
+            } else if job.is_of_nodes() {
+                nodes::rooms(&plan, &entrance, 0, None, &mut edge).await
+            } else if job == Job::Links {
+                load::links(&plan, &server.chain, &mut edge).await.0
+            } else {
+                load::repairs(&plan, &server.repair, &mut edge).await
+            }
+        });
+        let (mut load_percent, mut server_percent) = (0.0, 0.0);
+        for (sign, (load, server)) in [-1.0, 1.0].into_iter().zip(cpu) {
+            let percent = |cpu: Duration| sign * 100.0 * cpu.as_secs_f64() / self.options.seconds;
+            load_percent += percent(load?);
+            server_percent += percent(server?);
+        }
+        Ok(Figure { outcome, load_percent, server_percent })
+    }
+}
+
+/// Starts a server for a job, with a certificate if the job uses TLS.
+pub(super) fn start(
+    job: Job,
+    program: &Program,
+    directory: &Path,
+) -> io::Result<(Server, Entrance)> {
+    let (mut program, mut tls) = (program.clone(), None);
+    if let (
+        Job::NodesTls | Job::SessionsTls,
+        Program::Service { arguments, .. } | Program::Cluster { arguments, .. },
+    ) = (job, &mut program)
+    {
+        let (more, connector) = nodes::certificate(directory)?;
+        arguments.extend(more);
+        tls = Some(connector);
+    }
+    let server = Server::start(&program, directory)?;
+    let doors = server.chain.clone();
+    Ok((server, Entrance { doors, tls }))
+}
+
+impl Case {
+    fn row(&self, clients: usize, all: &[Self]) -> Vec<String> {
+        let instances = match self.program {
+            Program::Cluster { .. } | Program::Peer(Peer::Etcd) => 3.0,
+            Program::Null(_) | Program::Peer(Peer::Redis) | Program::Service { .. } => 1.0,
+        };
+        let middle = |of: &dyn Fn(&Figure) -> f64| median(self.figures.iter().map(of).collect());
+        let relative_to = |job: Job, name: &str| {
+            let is_other = (job, name) != (self.job, self.name);
+            let Some(other) = all.iter().find(|it| is_other && (it.job, it.name) == (job, name))
+            else {
+                return String::new();
+            };
+            let pairs = self.figures.iter().zip(&other.figures);
+            let by_round =
+                pairs.map(|(own, other)| own.outcome.per_second / other.outcome.per_second);
+            ratio(&by_round.collect::<Vec<_>>())
+        };
+        let wrong: u64 = self.figures.iter().map(|figure| figure.outcome.wrongs.total()).sum();
+        vec![
+            self.job.name(),
+            self.name.to_owned(),
+            clients.to_string(),
+            whole(middle(&|it| it.outcome.per_second)),
+            milliseconds(middle(&|it| it.outcome.p50_ms)),
+            milliseconds(middle(&|it| it.outcome.p99_ms)),
+            whole(middle(&|it| it.load_percent)),
+            whole(middle(&|it| it.server_percent)),
+            whole(middle(&|it| it.server_percent * 1e4 / it.outcome.per_second / instances)),
+            wrong.to_string(),
+            relative_to(self.job, "null"),
+            relative_to(Job::Links, self.name),
+            relative_to(self.job, &format!("baseline {}", self.name)),
+        ]
+    }
+}
