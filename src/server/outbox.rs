@@ -1,27 +1,33 @@
 //! Routes the registry's effects to the sessions of this instance.
 //!
-//! One dispatcher task passes effects in order, and each message is written before the next effect
-//! is handled. So the head of a link is answered before its tail, if both clients are connected
-//! here.
+//! One dispatcher task passes effects in order, and each legacy message is written before the next
+//! effect is handled. So the head of a link is answered before its tail, if both clients are
+//! connected here. The updates of one entry for a protocol 2 client share a write.
 //!
 //! A session belongs to the incarnation in which it began, and is closed when that incarnation
 //! ends.
 
-use std::sync::{
-    Arc, Mutex, MutexGuard,
-    atomic::{AtomicBool, AtomicU32, Ordering},
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, AtomicU32, Ordering},
+    },
 };
 
 use tokio::sync::Notify;
 
 use super::{
     Rejection,
-    connection::{Connection, SessionCommand},
+    connection::{Connection, Overflow, SessionCommand},
     counters::count_notification,
     encode,
 };
 use crate::{
-    base::ids::{Incarnation, InstanceId, SessionId},
+    base::{
+        ids::{Incarnation, InstanceId, SessionId},
+        limits::UNSENT_BYTES_MAX,
+    },
     net::sequence_map::SequenceMap,
     registry::{AfterSend, Effect, IceEffect, LinkSignal, Message, Notification, Rules},
     telemetry::metrics::Metrics,
@@ -46,6 +52,21 @@ struct Sessions {
     incarnation: Incarnation,
     /// By connection number, each with the incarnation in which it began.
     connections: SequenceMap<(Incarnation, Arc<Connection>)>,
+}
+
+/// Updates for one client that wait for the rest of their entry: a packet costs both ends more than
+/// all else in a join.
+struct Corked {
+    connection: Arc<Connection>,
+    bytes: Vec<u8>,
+    /// Whether it begins with WELCOME, which the session's task waits for.
+    is_answer: bool,
+}
+
+impl Corked {
+    fn has_room_for(&self, next: &Self) -> bool {
+        !next.is_answer && self.bytes.len() + next.bytes.len() <= UNSENT_BYTES_MAX / 2
+    }
 }
 
 impl Outbox {
@@ -96,40 +117,70 @@ impl Outbox {
     /// Delivers the effects for this outbox's sessions in order, and ignores the others. Never
     /// blocks: bytes that a slow reader's socket does not accept are left to its session's task.
     pub fn dispatch(&self, effects: &[Effect]) {
+        let mut corked = BTreeMap::<u64, Corked>::new();
         for effect in effects {
             let Some(connection) = self.connection(effect.session()) else { continue };
             tracing::trace!(request = %effect.session(), ?effect, "dispatching an effect");
-            match effect {
-                Effect::Tell { message, then, .. } => {
-                    if let Message::News(news) = message {
-                        count_notification(&self.metrics, news);
-                    }
-                    let sent = match message {
-                        Message::Link { .. } | Message::Repair { .. } => {
-                            connection.send(&encode(message), *then)
-                        }
-                        Message::PeerAdded { .. } | Message::PeerFound { .. } => {
-                            connection.send_answer(&encode(message), true)
-                        }
-                        Message::PeerFailed => connection.send_answer(&encode(message), false),
-                        Message::News(Notification::Welcome { .. }) => {
-                            connection.send_answer(&encode(message), true)
-                        }
-                        Message::News(_) => connection.send(&encode(message), *then),
-                    };
-                    if sent.is_err() {
-                        Rejection::SlowReader.count(&self.metrics);
-                    }
-                }
-                Effect::Release { why, .. } => {
-                    connection.send_command(SessionCommand::Release(*why))
-                }
-                Effect::Refuse { why, .. } => {
-                    tracing::debug!(request = %effect.session(), ?why, "request refused");
-                    Rejection::Refused(*why).count(&self.metrics);
-                    connection.send_command(SessionCommand::Refused(*why));
-                }
+            let number = effect.session().connection;
+            let earlier = corked.remove(&number);
+            if let Effect::Tell { message: Message::News(news), .. } = effect {
+                count_notification(&self.metrics, news);
             }
+            let Effect::Tell {
+                message: message @ Message::News(news), then: AfterSend::Stay, ..
+            } = effect
+            else {
+                earlier.into_iter().for_each(|earlier| self.uncork(earlier));
+                self.deliver(&connection, effect);
+                continue;
+            };
+            let is_answer = matches!(news, Notification::Welcome { .. });
+            let mut next = Corked { connection, bytes: encode(message), is_answer };
+            match earlier {
+                Some(mut earlier) if earlier.has_room_for(&next) => {
+                    earlier.bytes.append(&mut next.bytes);
+                    next = earlier;
+                }
+                Some(earlier) => self.uncork(earlier),
+                None => {}
+            }
+            corked.insert(number, next);
+        }
+        corked.into_values().for_each(|corked| self.uncork(corked));
+    }
+
+    fn uncork(&self, Corked { connection, bytes, is_answer }: Corked) {
+        self.count_overflow(match is_answer {
+            true => connection.send_answer(&bytes, true),
+            false => connection.send(&bytes, AfterSend::Stay),
+        });
+    }
+
+    fn deliver(&self, connection: &Connection, effect: &Effect) {
+        match effect {
+            Effect::Tell { message, then, .. } => self.count_overflow(match message {
+                Message::PeerAdded { .. }
+                | Message::PeerFound { .. }
+                | Message::News(Notification::Welcome { .. }) => {
+                    connection.send_answer(&encode(message), true)
+                }
+                Message::PeerFailed => connection.send_answer(&encode(message), false),
+                Message::Link { .. } | Message::Repair { .. } | Message::News(_) => {
+                    connection.send(&encode(message), *then)
+                }
+            }),
+            Effect::Release { why, .. } => connection.send_command(SessionCommand::Release(*why)),
+            Effect::Refuse { why, .. } => {
+                tracing::debug!(request = %effect.session(), ?why, "request refused");
+                Rejection::Refused(*why).count(&self.metrics);
+                connection.send_command(SessionCommand::Refused(*why));
+            }
+        }
+    }
+
+    fn count_overflow(&self, sent: Result<(), Overflow>) {
+        if sent.is_err() {
+            Rejection::SlowReader.count(&self.metrics);
         }
     }
 
@@ -153,9 +204,7 @@ impl Outbox {
                     connection.send(&extensions::encryption_required(), AfterSend::Close)
                 }
             };
-            if sent.is_err() {
-                Rejection::SlowReader.count(&self.metrics);
-            }
+            self.count_overflow(sent);
         }
     }
 
