@@ -51,8 +51,8 @@ pub const SESSION_MESSAGE_BURST: u32 = 20;
 /// The data of one SIGNAL, in bytes: a key, ICE and relay credentials, and a dozen candidates.
 pub const SIGNAL_BYTES_MAX: usize = 1536;
 
-/// The sustained rate of a session's signals, each of which is written to the raft log. Excess ones
-/// are dropped, so that they delay no other message.
+/// The sustained rate of a session's signals. Excess ones are dropped, so that they delay no other
+/// message.
 pub const SIGNAL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The burst of signals that a session may send; setting up both links takes about eight.

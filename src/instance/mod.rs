@@ -5,6 +5,7 @@
 //! failure, and never continues as a partial service.
 
 mod advertise;
+mod dispatcher;
 mod exit;
 mod listeners;
 mod notify;

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use tokio::{
     net::TcpListener,
-    sync::{mpsc, watch},
+    sync::{mpsc, oneshot, watch},
     task::JoinSet,
 };
 
 use super::{
     Instance,
     advertise::Advertiser,
+    dispatcher::Dispatcher,
     exit::{self, error_chain},
     listeners::{self, Listeners},
     reload::{self, LiveSettings},
@@ -61,7 +62,10 @@ impl Instance {
         let members =
             Arc::new(MemberLists::new(Box::new(view.clone()), live.member_list, metrics.clone()));
         listeners.servers.offer_members(Arc::clone(&members));
-        background.spawn(tasks::dispatch(effects, Arc::clone(&outbox), members, metrics.clone()));
+        let (signals, watch_signals) = oneshot::channel();
+        let dispatcher =
+            Dispatcher { outbox: Arc::clone(&outbox), members, metrics: metrics.clone() };
+        background.spawn(dispatcher.run(effects, watch_signals));
         security::watch_client_certificate(&mut background, live.options, &metrics);
         let raft_addr = listeners.raft_address();
         let bootstrap = config.founding(raft_addr);
@@ -84,8 +88,10 @@ impl Instance {
         };
         let (own, resolver) = (listeners.servers.client_addrs(), Arc::clone(&options.transport));
         let started = Box::pin(Cluster::start_advertising(own, options, log, machine, view)).await;
-        let Started { cluster, service } =
-            started.map_err(|error| exit::on_start_failure(&faults, &error))?;
+        let started = started.map_err(|error| exit::on_start_failure(&faults, &error))?;
+        let (Started { cluster, service }, router, receiver) = started.with_signals();
+        listeners.servers.route_signals(router);
+        drop(signals.send(receiver));
         let (phase, watch_phase) = watch::channel(Phase::Starting);
         let (progress, watch_progress) = watch::channel("it is starting".to_owned());
         tasks::watch_disk(&mut background, &cluster, config, &metrics, reporter);

@@ -4,11 +4,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use futures_util::FutureExt as _;
-use tokio::{
-    sync::{mpsc, watch},
-    task::JoinSet,
-    time::timeout,
-};
+use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 use super::exit::error_chain;
 use crate::{
@@ -16,11 +12,10 @@ use crate::{
     cluster::{Cluster, service::Service, tcp::RpcServer},
     config::Config,
     ops::{
-        Readiness, counters, gauges,
+        Readiness, gauges,
         http::{HttpServer, HttpSources},
     },
-    registry::ApplyOutcome,
-    server::{MemberLists, Outbox},
+    server::Outbox,
     storage::fault,
     telemetry::metrics::Metrics,
 };
@@ -97,20 +92,4 @@ pub(super) async fn shed_clients(
         outbox.set_deaf(false);
     }
     "the readiness task stopped unexpectedly".to_owned()
-}
-
-/// Delivers the effects of applied entries to the sessions, in order, and counts their events.
-pub(super) async fn dispatch(
-    mut effects: mpsc::Receiver<ApplyOutcome>,
-    outbox: Arc<Outbox>,
-    members: Arc<MemberLists>,
-    metrics: Metrics,
-) -> String {
-    while let Some(ApplyOutcome { applied, ice_effects, member_changes }) = effects.recv().await {
-        counters::count(&applied.notes, &metrics);
-        outbox.dispatch(&applied.effects);
-        outbox.dispatch_ice(&ice_effects);
-        members.publish(&member_changes);
-    }
-    "the state machine stopped unexpectedly".to_owned()
 }

@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     base::ids::ChainName,
+    cluster::replication::signals::SignalRouter,
     net::directory::Directory,
     registry::queue::Queued,
     telemetry::metrics::{GaugeGuard, Metrics},
@@ -62,6 +63,7 @@ impl SessionFactory {
             directory,
             relay: None,
             members: None,
+            signals: None,
         };
         Self { server: Arc::new(server), outbox, admission }
     }
@@ -69,6 +71,12 @@ impl SessionFactory {
     /// Lets its sessions read these member lists.
     pub(super) fn with_members(mut self, members: Option<Arc<MemberLists>>) -> Self {
         Arc::make_mut(&mut self.server).members = members;
+        self
+    }
+
+    /// Lets its sessions send signals outside the raft log.
+    pub(super) fn with_signals(mut self, signals: Option<Arc<SignalRouter>>) -> Self {
+        Arc::make_mut(&mut self.server).signals = signals;
         self
     }
 

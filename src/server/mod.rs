@@ -71,6 +71,7 @@ use relay::RelayService;
 
 use crate::{
     base::ids::ChainName,
+    cluster::replication::signals::SignalRouter,
     net::{
         directory::{ClientAddrs, Directory},
         listen::Datagrams,
@@ -144,6 +145,7 @@ pub struct Servers {
     directory: watch::Sender<Directory>,
     relay: Option<Arc<RelayService>>,
     members: Option<Arc<MemberLists>>,
+    signals: Option<Arc<SignalRouter>>,
 }
 
 impl Servers {
@@ -189,6 +191,7 @@ impl Servers {
             directory: watch::Sender::default(),
             relay: None,
             members: None,
+            signals: None,
         })
     }
 
@@ -220,6 +223,11 @@ impl Servers {
     /// Serves these member lists. Without this call, they count as switched off.
     pub(crate) fn offer_members(&mut self, members: Arc<MemberLists>) {
         self.members = Some(members);
+    }
+
+    /// Sends signals through this router. Without this call, they pass through the raft log.
+    pub(crate) fn route_signals(&mut self, router: Arc<SignalRouter>) {
+        self.signals = Some(router);
     }
 
     /// Returns the listeners that clients of protocol 2 use.
@@ -290,7 +298,8 @@ impl Servers {
             metrics.clone(),
             phase.clone(),
         )
-        .with_members(self.members);
+        .with_members(self.members)
+        .with_signals(self.signals);
         for (protocol, listener, chain) in self.acceptors {
             let factory = factory.for_chain(chain, self.directory.subscribe(), self.relay.clone());
             tasks.spawn(Acceptor { listener, protocol, factory, phase: phase.clone() }.run());

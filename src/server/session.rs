@@ -46,6 +46,7 @@ use crate::{
         ids::{ChainName, SessionId},
         limits::{DISCARDED_BYTES_MAX, JUNK_BYTES_MAX},
     },
+    cluster::replication::signals::SignalRouter,
     net::directory::Directory,
     registry::{
         AfterSend, Command, Rules,
@@ -74,6 +75,7 @@ pub(super) struct ServerContext {
     pub(super) directory: watch::Receiver<Directory>,
     pub(super) relay: Option<Arc<RelayService>>,
     pub(super) members: Option<Arc<MemberLists>>,
+    pub(super) signals: Option<Arc<SignalRouter>>,
 }
 
 /// One client connection, with its outbox registration and its admission permit.

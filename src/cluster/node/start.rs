@@ -13,6 +13,7 @@ use crate::{
         replication::{
             housekeeping::LogBounds,
             network::MemberNetwork,
+            signals::{SignalReceiver, SignalRouter},
             writer::{LocalWriter, Router},
         },
         rpc::transport::{NodeName, Transport},
@@ -74,6 +75,18 @@ pub struct Started {
     pub cluster: Cluster,
     /// Handles RPCs from other instances; unless it is served, the member can send but not receive.
     pub service: Service,
+}
+
+impl Started {
+    /// Lets signals travel outside the raft log. Returns the router for this instance's clients, and
+    /// the receiver of the signals for them.
+    pub(crate) fn with_signals(self) -> (Self, Arc<SignalRouter>, SignalReceiver) {
+        let Self { cluster, service } = self;
+        let Cluster { raft, network, view, metrics, .. } = &cluster;
+        let (router, receiver) = SignalRouter::new(raft, network, view, metrics);
+        let service = service.with_signals(router.local.clone());
+        (Self { cluster, service }, router, receiver)
+    }
 }
 
 impl Cluster {

@@ -1,9 +1,10 @@
 //! The write path: batching commands, routing them to the leader, and replicating entries to
-//! followers.
+//! followers. Signals between neighbours bypass it.
 
 pub(super) mod heartbeat;
 pub(crate) mod housekeeping;
 pub mod network;
 pub(super) mod pipeline;
 pub mod proposer;
+pub(crate) mod signals;
 pub mod writer;

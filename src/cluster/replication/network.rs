@@ -134,6 +134,11 @@ impl MemberNetwork {
         question.over(&self.calls(target, member), within).await
     }
 
+    /// Sends a request that has no response. Waits until it is being written or has been dropped.
+    pub(super) async fn notify(&self, target: InstanceId, member: &Member, request: &RpcRequest) {
+        self.calls(target, member).notify(request).await;
+    }
+
     /// Gives up the connection for calls to an instance; the next call opens another one.
     pub fn forget(&self, target: InstanceId) {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner).remove(&target);

@@ -16,10 +16,10 @@ use super::{Response, RpcRequest};
 use crate::{
     base::{
         codec::golden::Page,
-        ids::{Incarnation, InstanceId, StoreId},
+        ids::{Incarnation, InstanceId, Part, SessionId, StoreId},
     },
-    cluster::rpc::{Change, WrittenEntry},
-    registry::{BatchId, Command, Verdict},
+    cluster::rpc::{Change, SignalBatch, WrittenEntry},
+    registry::{BatchId, Command, LinkSignal, Serial, Verdict},
     storage::raft_types::{Entry, LogId, Member, TypeConfig, Vote},
 };
 
@@ -67,6 +67,15 @@ fn golden_bytes_of_requests() {
     for (name, request) in &requests {
         page.holds(name, request);
     }
+    page.close();
+}
+
+#[test]
+fn golden_bytes_of_requests_of_version_6() {
+    let session = SessionId { instance: InstanceId(2), incarnation: Incarnation(3), connection: 4 };
+    let signals = vec![LinkSignal::new(session, Part::Head, Serial(23), "offer".to_owned())];
+    let mut page = Page::open("../rules-6/requests.txt");
+    page.holds("signals", &RpcRequest::Signals(SignalBatch { after: 300, signals }));
     page.close();
 }
 

@@ -82,6 +82,8 @@ struct Outgoing {
     id: u64,
     frame: Vec<u8>,
     answer: ResponseSender,
+    /// Whether a response follows. If not, `answer` is dropped when the frame is written.
+    has_response: bool,
 }
 
 type ResponseSender = oneshot::Sender<Result<Response, CallError>>;
@@ -131,11 +133,26 @@ impl Link {
     /// # Errors
     /// If it is too long.
     pub async fn start(&self, request: &RpcRequest) -> Result<PendingAnswer, CallError> {
+        self.enqueue(request, true).await
+    }
+
+    /// Sends a request that has no response. Waits until it is being written or has been dropped.
+    pub(in crate::cluster) async fn notify(&self, request: &RpcRequest) {
+        if let Ok(written) = self.enqueue(request, false).await {
+            let _ = written.answer.await;
+        }
+    }
+
+    async fn enqueue(
+        &self,
+        request: &RpcRequest,
+        has_response: bool,
+    ) -> Result<PendingAnswer, CallError> {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let frame =
             frame::encode(id, request).map_err(|error| CallError::Unsendable(error.to_string()))?;
         let (answer, waiting) = oneshot::channel();
-        let sent = self.queue.send(Outgoing { id, frame, answer }).await;
+        let sent = self.queue.send(Outgoing { id, frame, answer, has_response }).await;
         sent.map_err(|_| CallError::Lost)?;
         Ok(PendingAnswer { answer: waiting, target: self.target })
     }
@@ -271,7 +288,9 @@ async fn write(
     while let Some(outgoing) = next {
         if !outgoing.answer.is_closed() {
             out.extend(outgoing.frame);
-            asked.guard().insert(outgoing.id, outgoing.answer);
+            if outgoing.has_response {
+                asked.guard().insert(outgoing.id, outgoing.answer);
+            }
         }
         next = match queue.try_recv() {
             Ok(more) if out.len() < WRITE_BYTES => Some(more),

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     base::ids::{InstanceId, StoreId},
     cluster::rpc::hello::{Known, PeerFacts},
-    registry::{BatchId, Command, Verdict},
+    registry::{BatchId, Command, LinkSignal, Verdict},
     storage::{
         Digests,
         raft_types::{Member, TypeConfig, Vote},
@@ -71,6 +71,15 @@ pub enum BootstrapAnswer {
     },
 }
 
+/// Signals for the clients of the instance that receives them.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SignalBatch {
+    /// The index of an entry that must be applied first. It includes their links' introductions.
+    pub(in crate::cluster) after: u64,
+    /// Each names its recipient's session and socket.
+    pub(in crate::cluster) signals: Vec<LinkSignal>,
+}
+
 /// A request to another instance. New kinds are added at the end: the encoding counts them.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum RpcRequest {
@@ -105,6 +114,9 @@ pub enum RpcRequest {
     Announce(PeerFacts),
     /// Requests the registry's digests, for the consistency check.
     Digests,
+    /// Signals between neighbours. It has no response.
+    #[serde(with = "crate::base::codec::Only::<6>")]
+    Signals(SignalBatch),
     /// The made-up version 4: I know it too. For the leader.
     #[cfg(feature = "rules-3")]
     #[serde(with = "crate::base::codec::Only::<7>")]
@@ -149,7 +161,11 @@ impl RpcRequest {
             Self::Propose { batch, .. } => return batch.map(|batch| batch.instance),
             Self::Snapshot { vote, .. } => vote,
             Self::TransferLeader(rpc) => rpc.from_leader(),
-            Self::Introduce | Self::Change(_) | Self::Announce(_) | Self::Digests => return None,
+            Self::Introduce
+            | Self::Change(_)
+            | Self::Announce(_)
+            | Self::Digests
+            | Self::Signals(_) => return None,
             #[cfg(feature = "rules-3")]
             Self::Mark(mark) => return Some(mark.by),
         };

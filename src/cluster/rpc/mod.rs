@@ -28,5 +28,5 @@ pub use compat::*;
 pub use frame::{RpcFrame, RpcFrameError, RpcFrameReader};
 pub use hello::PeerRefusal;
 pub use link::{CallError, Link, PendingAnswer};
-pub use message::{BootstrapAnswer, Change, Response, RpcRequest, WrittenEntry};
+pub use message::{BootstrapAnswer, Change, Response, RpcRequest, SignalBatch, WrittenEntry};
 pub use typed::{AskDigests, Introduce, Question};

@@ -1,5 +1,5 @@
 //! Handles the requests that may run concurrently: votes, heartbeats, forwarded proposals,
-//! membership changes and digests.
+//! membership changes, digests and signals.
 
 use std::time::Duration;
 
@@ -41,6 +41,12 @@ impl<'a> Calls<'a> {
 impl RequestHandler for Calls<'_> {
     fn begin(&mut self, id: u64, request: RpcRequest) -> Result<(), ServeError> {
         let (service, peer) = (self.service, self.peer);
+        if let RpcRequest::Signals(batch) = request {
+            if let Some(queue) = &service.2 {
+                queue.push_batch(batch);
+            }
+            return Ok(());
+        }
         self.running.push(Box::pin(async move { (id, service.handle(request, peer).await) }));
         Ok(())
     }
@@ -141,6 +147,7 @@ impl Service {
                     Err(_) => failed("the write timed out"),
                 }
             }
+            RpcRequest::Signals(_) => failed("signals have no response"),
             RpcRequest::Snapshot { .. } => failed("snapshots have a connection of their own"),
             RpcRequest::TransferLeader(rpc) => {
                 let handled = raft.handle_transfer_leader(rpc).await;
@@ -151,7 +158,7 @@ impl Service {
                 self.0.upgrades.raise().await.map_or_else(failed, Response::Changed)
             }
             RpcRequest::Change(change) => {
-                let Self(ServiceOptions { view, greeter, network, .. }, _) = self;
+                let Self(ServiceOptions { view, greeter, network, .. }, ..) = self;
                 let changed = Leading { raft, view, peers: greeter.peers(), network };
                 changed.carry_out(change).await.map_or_else(failed, Response::Changed)
             }

@@ -23,7 +23,7 @@ use self::{
 use super::{
     handshake::handshaker::{HandshakeError, Handshaker, VerifiedPeer},
     membership::upgrade::Upgrades,
-    replication::{network::MemberNetwork, proposer::EntryWriter},
+    replication::{network::MemberNetwork, proposer::EntryWriter, signals::SignalQueue},
     rpc::{
         Response, RpcFrameError, RpcRequest,
         transport::{Lane, NodeName, Stream},
@@ -76,7 +76,7 @@ impl std::fmt::Debug for ServiceOptions {
 
 /// The raft RPC server.
 #[derive(Debug)]
-pub struct Service(pub(super) ServiceOptions, OpenConnections);
+pub struct Service(pub(super) ServiceOptions, OpenConnections, Option<SignalQueue>);
 
 /// Why the server closed a connection.
 #[derive(Debug, thiserror::Error)]
@@ -120,7 +120,12 @@ impl ServeError {
 impl Service {
     /// Creates a service.
     pub fn new(options: ServiceOptions) -> Self {
-        Self(options, OpenConnections::default())
+        Self(options, OpenConnections::default(), None)
+    }
+
+    /// Passes the signals of other instances to this queue. Without one, they are dropped.
+    pub(super) fn with_signals(self, queue: SignalQueue) -> Self {
+        Self(self.0, self.1, Some(queue))
     }
 
     /// Performs the handshake, then serves requests until the connection closes or a newer one

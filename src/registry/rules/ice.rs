@@ -62,11 +62,19 @@ impl Registry {
 
     /// Forwards a signal to the partner's session. Nothing is stored: clients resend.
     pub(in crate::registry) fn signal(&mut self, signal: &LinkSignal) {
+        self.ice_effects.extend(self.route_signal(signal.clone()).map(IceEffect::Signal));
+    }
+
+    /// Returns a signal as its recipient gets it, if it has one.
+    pub(crate) fn route_signal(&self, signal: LinkSignal) -> Option<LinkSignal> {
         let LinkSignal { session, part, link, data } = signal;
-        let Some([_, partner]) = self.ice_link(*session, *part, *link) else { return };
-        let Some(session) = self.session_of(partner) else { return };
-        let signal = LinkSignal::new(session, part.opposite(), *link, data.clone());
-        self.ice_effects.push(IceEffect::Signal(signal));
+        let [_, partner] = self.ice_link(session, part, link)?;
+        Some(LinkSignal::new(self.session_of(partner)?, part.opposite(), link, data))
+    }
+
+    /// Returns whether a signal names the current, encrypted link of its session.
+    pub(crate) fn is_on_current_link(&self, signal: &LinkSignal) -> bool {
+        self.ice_link(signal.session, signal.part, signal.link).is_some()
     }
 
     /// Records a path at both ends, beside the link's number, so that the next update clears it.

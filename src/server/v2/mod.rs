@@ -8,6 +8,7 @@ mod members;
 mod messages;
 mod probe;
 mod relay;
+mod signals;
 mod state;
 
 use std::time::Duration;
@@ -29,7 +30,7 @@ use super::{
     connection::SessionCommand,
     counters::{SessionProtocol, count_error},
     listener::reached,
-    reader::{Read, RequestReader, readable, receive},
+    reader::{Read, readable, receive},
     requests::sign_in,
     session::{Next, Session, V2Start},
 };
@@ -78,6 +79,8 @@ enum V2Event {
     Command(SessionCommand),
     /// There is something to read.
     Readable,
+    /// The connection has failed.
+    Broken,
     /// The instance is draining.
     Drained,
     /// The member list that the client watches may have changed.
@@ -87,37 +90,51 @@ enum V2Event {
 }
 
 impl Session {
-    /// Runs the session until the client disconnects or the instance stops.
+    /// Runs the session until the client disconnects or the instance stops. A session mostly waits,
+    /// so all other states are boxed.
     pub(super) async fn run_v2(&mut self, start: Box<V2Start>) {
+        let (mut state, mut next) = Box::pin(self.open_v2(start)).await;
+        while let Next::Continue = next {
+            let event = self.next_event(&mut state).await;
+            next = Box::pin(self.handle_v2_event(event, &mut state)).await;
+        }
+        Box::pin(self.close_v2(next, *state)).await;
+    }
+
+    /// Sends HELLO, and handles what the client has sent so far.
+    async fn open_v2(&mut self, start: Box<V2Start>) -> (Box<V2Session>, Next) {
         let (first, mut reader) = *start;
         self.count_as(SessionProtocol::V2);
         reader.expect_json();
         let capabilities = self.confirm_capabilities(&first);
-        let mut state = V2Session::new(capabilities.is_some_and(|it| it.ice));
+        let mut state = Box::new(V2Session::new(reader, capabilities.is_some_and(|it| it.ice)));
         // The client may disconnect right after sending. Its message still applies.
-        let is_hello_sent = Box::pin(self.send_hello(capabilities)).await;
-        // Short-lived states are boxed, to keep waiting sessions small.
-        let mut next = match first {
-            WireEvent::Message(found) => Box::pin(self.handle_message(found, &mut state)).await,
-            WireEvent::OversizedV2 => Box::pin(self.send_error(WireError::TooLarge.into())).await,
+        let is_hello_sent = self.send_hello(capabilities).await;
+        let next = match first {
+            WireEvent::Message(found) => self.handle_message(found, &mut state).await,
+            WireEvent::OversizedV2 => self.send_error(WireError::TooLarge.into()).await,
         };
-        if !is_hello_sent {
-            next = Next::Lost;
+        let next = self.handle_buffered(if is_hello_sent { next } else { Next::Lost }, &mut state);
+        let next = Box::pin(next).await;
+        (state, next)
+    }
+
+    /// Handles the messages that were received, as far as the rate limit allows.
+    async fn handle_buffered(&mut self, mut next: Next, state: &mut V2Session) -> Next {
+        while matches!(next, Next::Continue)
+            && state.may_read()
+            && let Some(found) = state.reader.next_object()
+        {
+            next = Box::pin(self.handle_message(found, state)).await;
         }
-        while let Next::Continue = next {
-            next = match state.may_read().then(|| reader.next_object()).flatten() {
-                Some(found) => Box::pin(self.handle_message(found, &mut state)).await,
-                None => self.handle_next_event(&mut state, &mut reader).await,
-            };
-        }
-        Box::pin(self.close_v2(next, state, reader)).await;
+        next
     }
 
     /// Closes the connection and reports that to the registry. A LEAVE in the remaining input still
     /// applies: a client may disconnect right after sending it, and then a failed write can end the
     /// session before the LEAVE is read.
-    async fn close_v2(&self, next: Next, state: V2Session, mut reader: RequestReader) {
-        let mut last = None;
+    async fn close_v2(&self, next: Next, mut state: V2Session) {
+        let (reader, mut last) = (&mut state.reader, None);
         let mut scan = |bytes: &[u8]| {
             reader.push(bytes);
             while let Some(found) = reader.next_object() {
@@ -159,12 +176,7 @@ impl Session {
             .inspect_err(|error| self.reject(Rejection::V2(error.code)))
     }
 
-    /// Waits for the next event and handles it.
-    async fn handle_next_event(
-        &mut self,
-        state: &mut V2Session,
-        reader: &mut RequestReader,
-    ) -> Next {
+    async fn next_event(&self, state: &mut V2Session) -> V2Event {
         let ping = self.server.options.borrow().ping;
         // In this order, a pause that ends between the two calls leaves reading enabled.
         let (deadline, may_read) = (state.deadline(ping), state.may_read());
@@ -172,44 +184,52 @@ impl Session {
         // Boxed, so that other sessions do not pay for its state.
         let members =
             OptionFuture::from(state.subscription.as_mut().map(|it| Box::pin(it.changed())));
-        let event = select! {
+        select! {
             biased;
             command = self.connection.next_command() => V2Event::Command(command),
             () = reached(&mut phase, Phase::Drained), if !state.is_moved => V2Event::Drained,
             result = readable(self.connection.stream()), if may_read => match result {
                 Ok(()) => V2Event::Readable,
-                Err(_) => return Next::Lost,
+                Err(_) => V2Event::Broken,
             },
             () = sleep_until(deadline.into()) => V2Event::Timeout,
             Some(()) = members => V2Event::Members,
-        };
-        match event {
+        }
+    }
+
+    async fn handle_v2_event(&mut self, event: V2Event, state: &mut V2Session) -> Next {
+        let ping = self.server.options.borrow().ping;
+        let next = match event {
+            V2Event::Broken => Next::Lost,
             V2Event::Command(command) => Box::pin(self.handle_v2_command(command, state)).await,
             V2Event::Drained => {
                 state.is_moved = true;
                 Box::pin(self.send_move()).await
             }
             V2Event::Members => Box::pin(self.push_members(state)).await,
-            V2Event::Readable => match receive(&self.connection, |bytes| reader.push(bytes)) {
-                Ok(Read::Bytes(count)) => {
-                    (state.last_received, state.junk_bytes) =
-                        (clock::now(), state.junk_bytes + count);
-                    if state.junk_bytes <= JUNK_BYTES_MAX {
-                        return Next::Continue;
+            V2Event::Readable => {
+                match receive(&self.connection, |bytes| state.reader.push(bytes)) {
+                    Ok(Read::Bytes(count)) => {
+                        (state.last_received, state.junk_bytes) =
+                            (clock::now(), state.junk_bytes + count);
+                        if state.junk_bytes > JUNK_BYTES_MAX {
+                            self.reject(Rejection::Flood);
+                            return Next::Lost;
+                        }
+                        Next::Continue
                     }
-                    self.reject(Rejection::Flood);
-                    Next::Lost
+                    Ok(Read::Nothing) => Next::Continue,
+                    Ok(Read::End) | Err(_) => Next::Lost,
                 }
-                Ok(Read::Nothing) => Next::Continue,
-                Ok(Read::End) | Err(_) => Next::Lost,
-            },
+            }
             V2Event::Timeout if clock::now() >= state.silent_at(ping) => {
                 self.reject(Rejection::Overdue);
                 Next::Lost
             }
             V2Event::Timeout if state.is_overdue() => Box::pin(self.reject_with(not_ready())).await,
             V2Event::Timeout => Next::Continue,
-        }
+        };
+        self.handle_buffered(next, state).await
     }
 
     /// Handles a command from the outbox or from admission control.
@@ -217,6 +237,7 @@ impl Session {
         match command {
             SessionCommand::Answered { .. } => {
                 state.connects.pop_front();
+                state.connects.shrink_to_fit();
                 state.is_welcomed = true;
                 self.handle_command(command).await
             }
@@ -323,12 +344,8 @@ impl Session {
             Ok(V2Request::Members(request)) => return self.answer_members(request, state).await,
             Ok(V2Request::Relay { part, link }) => return self.send_grant(part, link, state).await,
             Ok(V2Request::Signal { part, link, data }) => {
-                if !state.admit_signal() {
-                    self.server.metrics.v2_signals.with_label_values(&["rate"]).inc();
-                    return Next::Continue;
-                }
-                self.server.metrics.v2_signals.with_label_values(&["accepted"]).inc();
-                Command::Signal(Box::new(LinkSignal::new(session, part, Serial(link), data)))
+                let signal = LinkSignal::new(session, part, Serial(link), data);
+                return self.handle_signal(signal, state).await;
             }
             Ok(V2Request::Path { part, link, is_relayed }) => {
                 let path = if is_relayed { "relayed" } else { "direct" };
@@ -467,5 +484,20 @@ impl Next {
             Self::Continue | Self::Close => Self::Close,
             Self::Lost => Self::Lost,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Every connected node costs this much, on top of its records and its socket.
+    #[test]
+    fn a_waiting_session_is_small() {
+        fn size_of_future<F>(_: impl Fn(&'static mut Session, Box<V2Start>) -> F) -> usize {
+            size_of::<F>()
+        }
+        let sizes = [size_of_future(Session::run_v2), size_of::<V2Session>()];
+        assert!(sizes.iter().sum::<usize>() <= 800, "{sizes:?}");
     }
 }

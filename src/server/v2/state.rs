@@ -19,11 +19,12 @@ use crate::{
         Command,
         queue::{Claim, Queued},
     },
-    server::members::Subscription,
+    server::{members::Subscription, reader::RequestReader},
 };
 
 /// What a protocol 2 session keeps in addition to its `Session`.
 pub(super) struct V2Session {
+    pub(super) reader: RequestReader,
     /// When the client last sent any bytes.
     pub(super) last_received: Instant,
     messages: TokenBucket,
@@ -46,9 +47,10 @@ pub(super) struct V2Session {
 }
 
 impl V2Session {
-    pub(super) fn new(is_ice_confirmed: bool) -> Self {
+    pub(super) fn new(reader: RequestReader, is_ice_confirmed: bool) -> Self {
         let now = clock::now();
         Self {
+            reader,
             last_received: now,
             messages: TokenBucket::new(now),
             signals: TokenBucket::new(now),

@@ -111,7 +111,7 @@ impl Metrics {
             (&self.relay_errors, RELAY_ERROR_CODES),
             (&self.raft_refused, RAFT_REFUSAL_REASONS),
             (&self.v2_errors, V2_ERROR_CODES),
-            (&self.v2_signals, &["accepted", "delivered", "rate", "slow_reader"]),
+            (&self.v2_signals, &["accepted", "congested", "delivered", "rate", "slow_reader"]),
             (
                 &self.member_pages,
                 &[

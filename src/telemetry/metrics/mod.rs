@@ -183,6 +183,7 @@ metrics! {
     v2_probes_answered: IntCounter = "emnetchain_v2_probes_answered_total";
     /// SIGNAL messages by outcome. At the sender's instance: accepted, or dropped by the rate limit
     /// (rate). At the recipient's: delivered, or dropped because it does not read (slow_reader).
+    /// At either: dropped because an instance is unreachable or lags behind (congested).
     v2_signals: IntCounterVec = "emnetchain_v2_signals_total" ["outcome"];
     /// PATH messages received: a node reports its link as direct or relayed.
     v2_paths: IntCounterVec = "emnetchain_v2_paths_total" ["path"];

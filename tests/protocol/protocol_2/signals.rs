@@ -1,4 +1,4 @@
-//! Rules version 4 with real processes: signals between the clients of different instances.
+//! Signals between the clients of different instances, with real processes.
 
 use super::*;
 
@@ -15,6 +15,21 @@ fn ice_client(service: &Service, number: u32, seq: u64) -> Talker {
     talker
 }
 
+fn first_client(service: &Service) -> Talker {
+    let mut first = ice_client(service, 1, 1);
+    first.hear_none("tail", "first");
+    first.hear_none("head", "tip");
+    first
+}
+
+/// Returns it with the number of its link to the first.
+fn second_client(service: &Service) -> (Talker, Value) {
+    let mut second = ice_client(service, 2, 1);
+    let link = second.hear("CONNECT")["link"].clone();
+    second.hear_none("head", "tip");
+    (second, link)
+}
+
 fn signal(part: &str, link: &Value, data: &str) -> Value {
     json!({"msg": "SIGNAL", "part": part, "link": link, "data": data})
 }
@@ -22,9 +37,7 @@ fn signal(part: &str, link: &Value, data: &str) -> Value {
 #[test]
 fn signals_cross_instances_and_follow_a_session_that_moves() {
     let cluster = Cluster::start(&[]);
-    let mut first = ice_client(cluster.at(1), 1, 1);
-    first.hear_none("tail", "first");
-    first.hear_none("head", "tip");
+    let mut first = first_client(cluster.at(1));
     let mut second = ice_client(cluster.at(2), 2, 1);
     let introduction = second.hear("CONNECT");
     let link = &introduction["link"];
@@ -41,9 +54,54 @@ fn signals_cross_instances_and_follow_a_session_that_moves() {
     let mut moved = ice_client(cluster.at(3), 2, 2);
     assert_eq!(moved.hear("CONNECT"), introduction);
     moved.hear_none("head", "tip");
+    // Its instance holds this until it knows of the move, and so does not misroute the answer.
+    moved.say(&signal("tail", link, "offer"));
+    assert_eq!(first.hear("SIGNAL"), signal("head", link, "offer"));
     first.say(&json!({"msg": "PATH", "part": "head", "link": link, "relayed": true}));
     first.say(&signal("head", link, "answer"));
     assert_eq!(moved.hear("SIGNAL"), signal("tail", link, "answer"));
     cluster.at(3).expect_metric(r#"emnetchain_v2_signals_total{outcome="delivered"}"#, 1.0);
     cluster.assert_equal_registries();
+}
+
+/// Returns whether any file below a directory contains a text.
+fn is_stored(dir: &Path, text: &str) -> bool {
+    fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).any(|path| match path.is_dir() {
+        true => is_stored(&path, text),
+        false => fs::read(path).unwrap().windows(text.len()).any(|it| it == text.as_bytes()),
+    })
+}
+
+#[test]
+fn signals_do_not_reach_the_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut service = Service::start(dir.path(), &[]);
+    let mut first = first_client(&service);
+    let (mut second, link) = second_client(&service);
+    first.hear("CONNECT");
+    second.say(&signal("tail", &link, "a credential"));
+    assert_eq!(first.hear("SIGNAL"), signal("head", &link, "a credential"));
+    service.kill();
+    assert!(!is_stored(dir.path(), "a credential"));
+}
+
+/// The frozen instance finds the signal and the entry with the introduction waiting when it wakes.
+/// The entry needs a sync and the leader's word that it is committed, so it is always the slower.
+#[test]
+fn a_signal_does_not_overtake_its_introduction_at_a_lagging_instance() {
+    let cluster = Cluster::start(&[]);
+    let leader = cluster.leader();
+    let follower = cluster.at(leader % 3 + 1);
+    let mut first = first_client(follower);
+    follower.signal("STOP");
+    let (mut second, link) = second_client(cluster.at(leader));
+    let link = &link;
+    second.say(&signal("tail", link, "early"));
+    second.say(&json!({"msg": "PING"}));
+    second.hear("PONG");
+    follower.signal("CONT");
+    assert_eq!(&first.hear("CONNECT")["link"], link);
+    // It may have expired, if the machine is slow.
+    second.say(&signal("tail", link, "early"));
+    assert_eq!(first.hear("SIGNAL"), signal("head", link, "early"));
 }

@@ -1,0 +1,185 @@
+//! Carries signals between the instances of two neighbours, outside the raft log. Signals are
+//! unreliable, so any step may drop one; none waits for a disk or a quorum.
+//!
+//! The sender's instance looks the recipient up in its own replica, and notes the last entry that
+//! it has applied. The recipient's instance holds the signal until it has applied that entry too,
+//! so that no signal overtakes its link's introduction.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
+use openraft::{Raft, async_runtime::WatchReceiver as _};
+use tokio::{sync::mpsc, time::timeout_at};
+
+use super::network::MemberNetwork;
+use crate::{
+    base::{clock, ids::InstanceId, limits::ENTRY_COMMANDS_MAX, runtime},
+    cluster::rpc::{RpcRequest, SignalBatch},
+    registry::LinkSignal,
+    storage::{RegistryView, StateMachine, raft_types::TypeConfig},
+    telemetry::metrics::Metrics,
+};
+
+/// The signals that may wait for one instance: at most 7 MB.
+const QUEUE_MAX: usize = 4096;
+
+/// A frame of signals delays heartbeats no more than a forwarded proposal does.
+const BATCH_MAX: usize = ENTRY_COMMANDS_MAX;
+
+/// How long a signal waits for this replica. Its sender has repeated it by then.
+const HOLD_MAX: Duration = Duration::from_secs(2);
+
+/// A signal in the recipient's terms.
+#[derive(Debug)]
+struct QueuedSignal {
+    signal: LinkSignal,
+    /// The index of the entry that the recipient's instance must have applied.
+    after: u64,
+    expires: Instant,
+}
+
+/// A bounded queue of signals that counts what it drops.
+#[derive(Clone, Debug)]
+pub(in crate::cluster) struct SignalQueue {
+    sender: mpsc::Sender<QueuedSignal>,
+    metrics: Metrics,
+}
+
+impl SignalQueue {
+    fn new(metrics: &Metrics) -> (Self, mpsc::Receiver<QueuedSignal>) {
+        let (sender, receiver) = mpsc::channel(QUEUE_MAX);
+        (Self { sender, metrics: metrics.clone() }, receiver)
+    }
+
+    /// Queues what another instance has forwarded.
+    pub(in crate::cluster) fn push_batch(&self, SignalBatch { after, signals }: SignalBatch) {
+        signals.into_iter().for_each(|signal| self.push(signal, after));
+    }
+
+    fn push(&self, signal: LinkSignal, after: u64) {
+        let queued = QueuedSignal { signal, after, expires: clock::now() + HOLD_MAX };
+        if self.sender.try_send(queued).is_err() {
+            count_congested(&self.metrics);
+        }
+    }
+}
+
+fn count_congested(metrics: &Metrics) {
+    metrics.v2_signals.with_label_values(&["congested"]).inc();
+}
+
+/// Takes the signals of this instance's clients to the instances of their neighbours. That needs
+/// rules version 6, because older members could not decode them.
+#[derive(Debug)]
+pub(crate) struct SignalRouter {
+    raft: Raft<TypeConfig, StateMachine>,
+    network: MemberNetwork,
+    view: RegistryView,
+    pub(in crate::cluster) local: SignalQueue,
+    /// One for each instance, so that an unreachable one delays no other.
+    remote: Mutex<BTreeMap<InstanceId, SignalQueue>>,
+}
+
+impl SignalRouter {
+    /// Creates the router, and the receiver of all signals for this instance's clients.
+    pub(in crate::cluster) fn new(
+        raft: &Raft<TypeConfig, StateMachine>,
+        network: &MemberNetwork,
+        view: &RegistryView,
+        metrics: &Metrics,
+    ) -> (Arc<Self>, SignalReceiver) {
+        let (local, queue) = SignalQueue::new(metrics);
+        let receiver = SignalReceiver {
+            raft: raft.clone(),
+            view: view.clone(),
+            metrics: metrics.clone(),
+            queue,
+            held: Vec::new(),
+        };
+        let (raft, network, view) = (raft.clone(), network.clone(), view.clone());
+        (Arc::new(Self { raft, network, view, local, remote: Mutex::default() }), receiver)
+    }
+
+    /// Forwards a client's signal, if it names its current link. Never waits.
+    pub(crate) fn send(&self, signal: LinkSignal) {
+        let routed = self.view.look(|it| Some((it.registry.route_signal(signal)?, it.entry)));
+        let Some((signal, after)) = routed else { return };
+        let target = signal.session.instance;
+        if target.0 == *self.raft.node_id() {
+            return self.local.push(signal, after);
+        }
+        let mut remote = self.remote.lock().unwrap_or_else(PoisonError::into_inner);
+        let queue = remote.entry(target).or_insert_with(|| {
+            let (queue, signals) = SignalQueue::new(&self.local.metrics);
+            runtime::spawn(forward(self.raft.clone(), self.network.clone(), target, signals));
+            queue
+        });
+        queue.push(signal, after);
+    }
+}
+
+/// Sends the queued signals to one instance, in order. Those that arrive while a frame is being
+/// written share the next one.
+async fn forward(
+    raft: Raft<TypeConfig, StateMachine>,
+    network: MemberNetwork,
+    target: InstanceId,
+    mut queue: mpsc::Receiver<QueuedSignal>,
+) {
+    let (states, mut batch) = (raft.server_metrics(), Vec::new());
+    while queue.recv_many(&mut batch, BATCH_MAX).await > 0 {
+        let after = batch.iter().map(|queued| queued.after).max().unwrap_or_default();
+        let signals = batch.drain(..).map(|queued| queued.signal).collect();
+        let member =
+            states.borrow_watched().membership_config.membership().get_node(&target.0).cloned();
+        if let Some(member) = member {
+            let request = RpcRequest::Signals(SignalBatch { after, signals });
+            network.notify(target, &member, &request).await;
+        }
+    }
+}
+
+/// The signals for the clients of this instance.
+#[derive(Debug)]
+pub(crate) struct SignalReceiver {
+    raft: Raft<TypeConfig, StateMachine>,
+    view: RegistryView,
+    metrics: Metrics,
+    queue: mpsc::Receiver<QueuedSignal>,
+    /// Taken from the queue, the oldest first.
+    held: Vec<QueuedSignal>,
+}
+
+impl SignalReceiver {
+    /// Waits for signals whose introductions the state machine has passed on. Cancel safe.
+    pub(crate) async fn next(&mut self) -> Vec<LinkSignal> {
+        let mut states = self.raft.metrics();
+        loop {
+            if self.held.is_empty() && self.queue.recv_many(&mut self.held, BATCH_MAX).await == 0 {
+                return std::future::pending().await;
+            }
+            // Raft reports an entry as applied only after its effects were passed on.
+            let applied = states.borrow_and_update().last_applied.map_or(0, |last| last.index);
+            let ready = self.held.iter().take_while(|queued| queued.after <= applied).count();
+            if ready > 0 {
+                return self.held.drain(..ready).map(|queued| queued.signal).collect();
+            }
+            if !matches!(
+                timeout_at(self.held[0].expires.into(), states.changed()).await,
+                Ok(Ok(()))
+            ) {
+                self.held.remove(0);
+                count_congested(&self.metrics);
+            }
+        }
+    }
+
+    /// Drops the signals whose link has ended meanwhile. Call it from the task that dispatches
+    /// effects, so that none arrives after the introduction of the next neighbour.
+    pub(crate) fn retain_current(&self, signals: &mut Vec<LinkSignal>) {
+        self.view.read(|registry| signals.retain(|signal| registry.is_on_current_link(signal)));
+    }
+}

@@ -1,0 +1,69 @@
+//! The one task that delivers the effects of applied entries, and signals, to this instance's
+//! sessions. Being one task keeps them in order.
+
+use std::sync::Arc;
+
+use tokio::{
+    select,
+    sync::{mpsc, oneshot},
+};
+
+use crate::{
+    cluster::replication::signals::SignalReceiver,
+    ops::counters,
+    registry::{ApplyOutcome, IceEffect},
+    server::{MemberLists, Outbox},
+    telemetry::metrics::Metrics,
+};
+
+const STOPPED: &str = "the state machine stopped unexpectedly";
+
+pub(super) struct Dispatcher {
+    pub(super) outbox: Arc<Outbox>,
+    pub(super) members: Arc<MemberLists>,
+    pub(super) metrics: Metrics,
+}
+
+impl Dispatcher {
+    /// Runs until the state machine stops, and returns the reason. Raft replays its log before it
+    /// can provide `signals`.
+    pub(super) async fn run(
+        self,
+        mut outcomes: mpsc::Receiver<ApplyOutcome>,
+        mut signals: oneshot::Receiver<SignalReceiver>,
+    ) -> String {
+        let mut receiver = loop {
+            select! {
+                Some(outcome) = outcomes.recv() => self.dispatch(&outcome),
+                receiver = &mut signals => match receiver {
+                    Ok(receiver) => break receiver,
+                    Err(_) => return STOPPED.to_owned(),
+                },
+            }
+        };
+        loop {
+            select! {
+                outcome = outcomes.recv() => match outcome {
+                    Some(outcome) => self.dispatch(&outcome),
+                    None => return STOPPED.to_owned(),
+                },
+                mut signals = receiver.next() => {
+                    // Their introductions may still be in this queue.
+                    for _ in 0..outcomes.len() {
+                        outcomes.recv().await.inspect(|outcome| self.dispatch(outcome));
+                    }
+                    receiver.retain_current(&mut signals);
+                    let effects: Vec<_> = signals.into_iter().map(IceEffect::Signal).collect();
+                    self.outbox.dispatch_ice(&effects);
+                }
+            }
+        }
+    }
+
+    fn dispatch(&self, ApplyOutcome { applied, ice_effects, member_changes }: &ApplyOutcome) {
+        counters::count(&applied.notes, &self.metrics);
+        self.outbox.dispatch(&applied.effects);
+        self.outbox.dispatch_ice(ice_effects);
+        self.members.publish(member_changes);
+    }
+}

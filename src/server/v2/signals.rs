@@ -1,0 +1,25 @@
+//! Limits a client's signals, and sends them on their way to its neighbour.
+
+use super::state::V2Session;
+use crate::{
+    registry::{Command, LinkSignal, Rules},
+    server::session::{Next, Session},
+};
+
+impl Session {
+    pub(super) async fn handle_signal(&self, signal: LinkSignal, state: &mut V2Session) -> Next {
+        let is_admitted = state.admit_signal();
+        let outcome = if is_admitted { "accepted" } else { "rate" };
+        self.server.metrics.v2_signals.with_label_values(&[outcome]).inc();
+        if !is_admitted {
+            return Next::Continue;
+        }
+        // Older members know only the log. So far, only the log knows an unanswered CONNECT too.
+        let is_routable = self.registration.rules() >= Rules::V6 && state.connects.is_empty();
+        if let Some(router) = self.server.signals.as_ref().filter(|_| is_routable) {
+            router.send(signal);
+            return Next::Continue;
+        }
+        self.submit_with_timeout(state.after_connect(Command::Signal(Box::new(signal)))).await
+    }
+}
