@@ -20,11 +20,41 @@ pub(crate) fn descriptors_max() -> usize {
 /// Linux has that; elsewhere `/metrics` has no line named `process_*`.
 pub(crate) fn figures() -> Vec<prometheus::proto::MetricFamily> {
     #[cfg(target_os = "linux")]
-    return prometheus::core::Collector::collect(
-        &prometheus::process_collector::ProcessCollector::for_self(),
-    );
+    return linux::figures();
     #[cfg(not(target_os = "linux"))]
     Vec::new()
+}
+
+#[cfg(target_os = "linux")]
+mod linux {
+    use prometheus::{
+        Counter, core::Collector as _, process_collector::ProcessCollector, proto::MetricFamily,
+    };
+
+    const CPU: &str = "process_cpu_seconds_total";
+
+    /// The unit of times in `/proc` (`USER_HZ`), which is part of the kernel's ABI.
+    const TICKS_PER_SECOND: f64 = 100.0;
+
+    pub(super) fn figures() -> Vec<MetricFamily> {
+        let mut families = ProcessCollector::for_self().collect();
+        // The library truncates it to whole seconds, so its rate is 0 under light load.
+        families.retain(|family| family.name() != CPU);
+        let counter = Counter::new(CPU, "Total user and system CPU time spent in seconds.");
+        if let (Ok(counter), Some(ticks)) = (counter, super::cpu_ticks("self")) {
+            counter.inc_by(ticks as f64 / TICKS_PER_SECOND);
+            families.extend(counter.collect());
+        }
+        families
+    }
+}
+
+/// Returns the processor time of a process in `/proc`, in ticks.
+#[cfg(any(target_os = "linux", test))]
+fn cpu_ticks(process: &str) -> Option<u64> {
+    let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    let user_and_system = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
+    user_and_system.map(|ticks| ticks.parse::<u64>().ok()).sum()
 }
 
 #[cfg(unix)]
@@ -75,9 +105,7 @@ pub(crate) mod of {
 
     /// Returns the processor time of a process, in ticks.
     pub(crate) fn cpu_ticks(process: u32) -> u64 {
-        let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
-        let fields: Vec<&str> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
-        fields[11].parse::<u64>().unwrap() + fields[12].parse::<u64>().unwrap()
+        super::cpu_ticks(&process.to_string()).unwrap()
     }
 
     /// Returns the resident memory of a process, in KiB.
