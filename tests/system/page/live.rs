@@ -19,6 +19,9 @@ const KINDS: &str = "return [...document.querySelectorAll('.client')].map((it) =
 /// Runs in the page: the heads of the clients that are drawn.
 const HEADS: &str = "return [...document.querySelectorAll('button.head')].map((it) => it.value)";
 
+/// The bound on a search, including the scroll to its result.
+const SEARCH_MS_MAX: f64 = 3000.0;
+
 /// Opens the page of an instance.
 pub(crate) fn look_at(service: &Service) -> Browser {
     Browser::open(&format!("http://{}/", service.address("HTTP")))
@@ -90,6 +93,33 @@ fn privileged_a_chain_is_drawn_while_it_grows_breaks_and_heals() {
     assert_eq!(browser.complaints(), Vec::<String>::new());
 }
 
+#[test]
+#[ignore = "needs chromium, chromedriver"]
+fn privileged_names_come_first_and_placeholders_read_as_no_udp() {
+    require_browser();
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &[]);
+    // The address policy refuses the unspecified address.
+    let _sessions = [("ada", "127.0.0.1"), ("bob", "0.0.0.0")].map(|(name, ip)| {
+        let connect = json!({
+            "msg": "CONNECT", "head": format!("{ip}:4001"), "tail": format!("{ip}:4002"), "v": 2,
+            "secret": format!("{name:0>22}"), "seq": 1, "caps": ["ice"], "name": name,
+        });
+        let mut session = Client::say(service.chain(), format!("{connect}\n"));
+        while !session.object().contains("WELCOME") {}
+        session
+    });
+    let browser = look_at(&service);
+    let first_words = "return [...document.querySelectorAll('.card')]
+        .map((card) => card.innerText.split('\\n')[0])";
+    browser.until(first_words, &json!(["ada", "bob"]));
+    browser.until_text(".client:last-child", &["tail no UDP", "head no UDP"]);
+    assert!(!browser.text("#path").contains("100::"));
+    browser.assert_readable_everywhere("names");
+    browser.click(".client:last-child button.head");
+    browser.until_text("#explanation", &["[100::", "is a placeholder"]);
+}
+
 /// One more client for a chain.
 fn add(service: &Service, (before, mut waiting): (Member, Client), member: Member) -> Client {
     let mut client = Client::say(service.chain(), member.connect());
@@ -153,8 +183,11 @@ fn privileged_a_long_chain_is_shown_in_part_and_searched() {
     browser.until_text("#summary", &[&format!("{} clients", with_commas(count))]);
     assert!(nodes(&browser) < 2000, "{} nodes", nodes(&browser));
     let sought = sockets(count / 2).0;
-    let took = time_to_find(&browser, &sought);
+    // The best of several, so that a busy machine passes. The last one stays on the page.
+    let tries = [sockets(count / 4).0, sockets(3 * count / 4).0, sought.clone()];
+    let took = tries.iter().map(|it| time_to_find(&browser, it)).fold(f64::INFINITY, f64::min);
     eprintln!("found among {count} after {took} ms");
+    assert!(took < SEARCH_MS_MAX, "{took} ms");
     browser.until_text("#explanation", &[&sought]);
     browser.picture("long-found");
 

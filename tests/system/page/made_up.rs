@@ -32,7 +32,7 @@ fn privileged_names_of_strangers_stay_text() {
     });
     stage.play("api/v1/explain", 200, explanation);
     let browser = Browser::open(&format!("{}#address=10.0.0.1:1000", stage.url()));
-    for place in ["#list", "#chain-title", "#path", ".account", "#says", "#events"] {
+    for place in ["#list", "#chain-title", "#path", ".name", "#says", "#events"] {
         browser.until_text(place, &[&plain(HOSTILE)]);
     }
     let known =
@@ -169,8 +169,9 @@ fn privileged_each_state_of_a_cluster_has_its_words() {
     let unknown = [1, 2, 3].map(|node| member(node, true, None, None));
     let why = json!("the cluster has no leader");
     stage.play("status", 200, status("candidate", Value::Null, why, &unknown));
-    browser.until_text("#state", &["✕", "Not serving · the cluster has no leader"]);
-    browser.until_text("#trouble", &["cannot serve clients", "may be stale", "since"]);
+    browser.until_text("#state", &["✕", "Not serving · no leader"]);
+    browser
+        .until_text("#trouble", &["clients: the cluster has no leader.", "may be stale", "since"]);
     browser.until_text("#members", &["voter", "candidate", "?"]);
     browser.assert_readable_everywhere("election");
 

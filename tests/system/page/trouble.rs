@@ -44,8 +44,11 @@ fn privileged_a_cluster_without_a_leader_is_told() {
     browser.until_text("#members tr.warn th", &[&lost.to_string()]);
     browser.assert_readable_everywhere("follower-with-a-dead-member");
     cluster.kill(leader);
-    browser.until_text("#state", &["Not serving", "the cluster has no leader"]);
-    browser.until_text("#trouble", &["cannot serve clients", "may be stale", "since"]);
+    let headline = "return document.querySelector('#state .words').innerText";
+    browser.until(headline, &json!("Not serving · no quorum"));
+    let details = ["cannot serve clients", "the cluster has no leader", "may be stale", "since"];
+    browser.until_text("#trouble", &details);
+    browser.until("return document.querySelector('[data-key=gaps] dd').innerText", &json!("?"));
     browser.until_text("#members", &["follower", "voter", "ago"]);
     browser.until("return document.title.startsWith('⚠')", &json!(true));
     // What it knew is still there, and the instance itself answers.

@@ -72,15 +72,16 @@ export function freshness(pulse, since) {
   if (since !== null) state("bad", "This instance is not responding");
 }
 
-function figures({ chains, applied_index: applied }) {
+function figures(status) {
+  const { chains, applied_index: applied } = status;
+  const isKnown = words.outageWords(status) === null;
   const all = [
     ["chains", chains.count], ["clients", chains.clients], ["links", chains.links],
-    ["waiting", chains.asks], ["gaps", chains.broken_links], ["repairs pending", chains.repairs_pending],
-    ["entries applied", applied],
-  ];
+    ["waiting", chains.asks], ["gaps", chains.broken_links], ["legacy repairs", chains.repairs_pending],
+  ].map(([name, number]) => [name, isKnown ? number : null]).concat([["entries applied", applied]]);
   each(byId("figures"), all, ([name]) => name, "figure", (node, [name, number]) => {
     say(node.querySelector("dt"), name);
-    say(node.querySelector("dd"), words.count(number));
+    say(node.querySelector("dd"), number === null ? "?" : words.count(number));
     node.classList.toggle("warn", name === "gaps" && number > 0);
   });
 }
@@ -173,23 +174,22 @@ function clientCard(row, client, foundPart) {
   say(row.querySelector(".serial"), `#${client.serial}`);
   for (const part of ["tail", "head"]) {
     const button = row.querySelector(`button.${part}`);
-    say(button.querySelector("bdi"), client[part]);
+    say(button.querySelector("bdi"), words.socketWords(client[part]));
     set(button, "value", client[part]);
-    set(button, "title", `Explain ${client[part]}`);
+    set(button, "title", words.socketHint(client[part]));
     button.classList.toggle("found", part === foundPart);
   }
   row.classList.toggle("found", foundPart !== null);
   const since = words.duration(client.joined_ms);
   say(row.querySelector(".about"), `instance ${client.instance} · joined ${since} ago`);
-  account(row.querySelector(".account"), client.account);
+  account(row.querySelector(".card"), client.account);
 }
 
 /** What only a client of protocol 2 has, with the name that it gives itself. */
-function account(node, account) {
-  show(node, Boolean(account));
-  if (!account) return;
-  sayOrHide(node.querySelector("bdi"), account.name);
-  say(node.querySelector("span"), words.accountWords(account));
+function account(card, account) {
+  card.classList.toggle("named", Boolean(account?.name));
+  sayOrHide(card.querySelector(".name"), account?.name);
+  sayOrHide(card.querySelector(".account"), account && words.accountWords(account));
 }
 
 /** What is between a client's head and the tail of the next one, or after the last one. */

@@ -27,6 +27,16 @@ export const plain = (text) => text.replace(CONTROLS, "\ufffd");
 
 export const chainName = (name) => (name === "" ? "default" : name);
 
+const isPlaceholder = (address) => address.startsWith("[100::");
+
+export const socketWords = (address) => (isPlaceholder(address) ? "no UDP" : address);
+
+export const socketHint = (address) => (isPlaceholder(address)
+  ? `The service could not verify this node's UDP address, usually because UDP is blocked. Explain its placeholder ${address}`
+  : `Explain ${address}`);
+
+const partnerWords = (address) => (isPlaceholder(address) ? "a node without UDP" : address);
+
 const LINES = {
   "open": "connected",
   "half-closed": "connection half-closed",
@@ -63,9 +73,9 @@ export function sideWords(side) {
         ...(side.id === null ? [] : ["repair id"]), // which follows
       ].join(" · ");
     case "linked":
-      return `is linked with ${side.partner}`;
+      return `is linked with ${partnerWords(side.partner)}`;
     case "paired":
-      return `is paired with ${side.partner} (not a neighbour) for ${duration(side.since_ms)}`;
+      return `is paired with ${partnerWords(side.partner)} (not a neighbour) for ${duration(side.since_ms)}`;
     case "reported":
       return `is silent: its partner reported it lost ${duration(side.since_ms)} ago`;
     default:
@@ -120,6 +130,14 @@ const HEARD_MS = 3000;
 
 export const isHeard = (member) => member.silent_ms !== null && member.silent_ms <= HEARD_MS;
 
+/** What keeps the instance from following the cluster, in two words; null if nothing does. */
+export function outageWords({ leader, trouble, members, node }) {
+  const voters = members.filter((member) => member.voter);
+  const silent = voters.filter((it) => it.node !== node && it.silent_ms !== null && !isHeard(it));
+  if (trouble !== null && silent.length > 0 && 2 * silent.length >= voters.length) return "no quorum";
+  return leader === null ? "no leader" : null;
+}
+
 /**
  * The state of the instance in one line, with a tone: "good", "warn" or "bad"; and, in trouble, what
  * that means for its reader.
@@ -128,8 +146,8 @@ export function stateWords(status) {
   if (status.trouble !== null) {
     return {
       tone: "bad",
-      line: `Not serving · ${status.trouble}`,
-      trouble: "This instance cannot serve clients. " +
+      line: ["Not serving", outageWords(status)].filter(Boolean).join(" · "),
+      trouble: `This instance cannot serve clients: ${status.trouble}. ` +
         "The page shows its last known state, which may be stale.",
     };
   }
