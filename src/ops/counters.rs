@@ -1,6 +1,7 @@
 //! Updates the counters and histograms for the registry events that applied log entries produce.
 
 use crate::{
+    base::clock,
     registry::{Asked, Cause, Ended, EventKind, Forgotten, LinkedBy, RegistryEvent},
     telemetry::metrics::Metrics,
 };
@@ -60,9 +61,10 @@ pub fn count(events: &[RegistryEvent], metrics: &Metrics) {
     }
 }
 
-/// Sets `emnetchain_build_info`.
+/// Sets `emnetchain_build_info` and `emnetchain_start_time_seconds`.
 pub fn set_build_info(metrics: &Metrics) {
     let profile = if cfg!(debug_assertions) { "debug" } else { "release" };
     let platform = format!("{}-{}", std::env::consts::ARCH, std::env::consts::OS);
     metrics.build_info.with_label_values(&[env!("CARGO_PKG_VERSION"), profile, &platform]).set(1);
+    metrics.start_time.set(clock::unix_milliseconds() as f64 / 1000.0);
 }

@@ -114,7 +114,7 @@ pub async fn watch_disk(data_dir: impl AsRef<Path>, metrics: Metrics) -> String 
     }
 }
 
-fn signed(count: u64) -> i64 {
+pub(super) fn signed(count: u64) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
 }
 

@@ -15,6 +15,7 @@ pub mod readiness;
 
 mod backend;
 mod compat;
+mod link_health;
 mod running;
 
 pub use self::{

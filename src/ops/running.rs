@@ -1,7 +1,7 @@
 //! [`Running`]: the [`Backend`] of a real instance, over its cluster member, metrics and lifecycle
 //! phase.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::sync::watch;
@@ -10,8 +10,10 @@ use super::{
     Backend, BackupFile, NoBackup,
     api::{Chains, Digest, Member, Status},
     gauges,
+    link_health::LinkHealth,
 };
 use crate::{
+    base::clock,
     cluster::{
         Cluster,
         membership::change::{Change, ChangeError},
@@ -37,12 +39,19 @@ pub struct Running {
     phase: watch::Sender<Phase>,
     /// Whether metrics may show the names of chains.
     chain_names: watch::Receiver<bool>,
+    link_health: Arc<Mutex<LinkHealth>>,
 }
 
 impl Backend for Running {
     fn refresh(&self) {
         let names_chains = *self.chain_names.borrow();
         gauges::refresh_with(&self.cluster, &self.image, &self.metrics, names_chains);
+        let mut health = self.link_health.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.metrics.raft_has_leader.get() == 0 {
+            // The replica stands still, so what it shows as failing may have recovered.
+            *health = LinkHealth::default();
+        }
+        self.cluster.view().read(|registry| health.refresh(registry, clock::now(), &self.metrics));
     }
 
     fn status(&self) -> Status {
@@ -89,6 +98,7 @@ impl Running {
             metrics: metrics.clone(),
             phase: phase.clone(),
             chain_names: watch::channel(true).1,
+            link_health: Arc::default(),
         }
     }
 

@@ -1,10 +1,10 @@
-//! Statistics of the largest chains, for monitoring. Clients choose the names and there may be
-//! millions, so only a few chains are reported individually.
+//! Statistics of chains and links, for monitoring. Clients choose the names of chains and there may
+//! be millions, so only the largest are reported individually.
 
 use serde::{Deserialize, Serialize};
 
-use super::Registry;
-use crate::base::ids::ChainName;
+use super::{Registry, Serial, UnlinkedReason};
+use crate::base::ids::{ChainName, Part};
 
 /// The chains in figures.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,6 +42,25 @@ pub enum ChainOrder<'a> {
     },
     /// The largest first.
     Size,
+}
+
+/// The encrypted links of connected clients, by their reported paths.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PathTotals {
+    pub(crate) direct: u64,
+    pub(crate) relayed: u64,
+    pub(crate) none: u64,
+}
+
+/// The state of some links, the worst last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum LinkCondition {
+    /// Nothing is known to be wrong.
+    Sound,
+    /// A link has ended, and the next attempt has not begun.
+    Unlinked,
+    /// A link does not work, or not yet.
+    Failing,
 }
 
 impl ChainTotals {
@@ -89,6 +108,41 @@ impl Registry {
     /// Returns the number of clients of a chain, including those that are cut off.
     pub fn clients_of(&self, chain: &ChainName) -> u64 {
         self.chain(chain).map_or(0, |known| known.len())
+    }
+
+    /// Returns the number of gaps in a chain.
+    pub(crate) fn broken_links_of(&self, chain: &ChainName) -> u64 {
+        self.chain(chain).map_or(0, |known| known.gaps())
+    }
+
+    /// Counts encrypted links, in constant time.
+    pub(crate) fn links_by_path(&self) -> PathTotals {
+        let paths = &self.index.link_paths;
+        let none = paths.pathless().len() as u64;
+        PathTotals { direct: paths.direct, relayed: paths.relayed, none }
+    }
+
+    /// Returns the clients at both ends of encrypted links without a path, the oldest link first.
+    pub(crate) fn clients_without_path(&self) -> impl Iterator<Item = Serial> {
+        self.index.link_paths.pathless_clients()
+    }
+
+    /// Returns the state of the worse of a connected client's two links.
+    pub(crate) fn link_condition(&self, client: Serial) -> LinkCondition {
+        let Some(account) = self.account_of(client).filter(|it| it.session.is_some()) else {
+            return LinkCondition::Sound;
+        };
+        let [tail, head] = [Part::Tail, Part::Head].map(|part| {
+            let word = account.word(part);
+            match word.lack {
+                None if self.index.link_paths.pathless().contains(&word.link) => {
+                    LinkCondition::Failing
+                }
+                None | Some(UnlinkedReason::First | UnlinkedReason::Tip) => LinkCondition::Sound,
+                Some(_) => LinkCondition::Unlinked,
+            }
+        });
+        tail.max(head)
     }
 
     /// Returns the first chains in some order.

@@ -61,6 +61,7 @@ mod tests;
 pub use account::{
     Account, ChainMembership, LastSent, ProbeState, Profile, SecretHash, SignIn, UnlinkedReason,
 };
+pub(crate) use census::LinkCondition;
 pub use census::{Census, ChainOrder, ChainTotals};
 pub use collections::table::{Serial, Table};
 pub use command::{BatchId, Command, LateRequest, Proposal};

@@ -1,6 +1,7 @@
 //! The secondary indexes of the registry. All are derived from the records ([`update`]), so they
 //! can be rebuilt at any time.
 
+pub(super) mod link_paths;
 pub(super) mod path;
 pub(super) mod quotas;
 pub(super) mod removal_order;
@@ -19,6 +20,7 @@ use super::{
     account::Accounts,
     collections::sorted::SortedSet,
     index::{
+        link_paths::LinkPaths,
         path::{Chain, NamedChains},
         quotas::Quotas,
         sockets::Sockets,
@@ -62,6 +64,8 @@ pub(super) struct Index {
     pub(super) peers: BTreeMap<PeerId, Serial>,
     /// The clients of protocol 2.
     pub(super) accounts: Accounts,
+    /// Their encrypted links.
+    pub(super) link_paths: LinkPaths,
     /// The members by their ranks, but for the many whose rank is their own number.
     pub(super) rejoined: BTreeMap<Serial, Serial>,
     /// The join policies of the chains that operators have created.

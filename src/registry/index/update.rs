@@ -63,6 +63,7 @@ impl Index {
                     Some(_) | None => None,
                 });
                 self.accounts.change(serial, old, new);
+                self.link_paths.change(old, new);
                 self.change_rank(old, new);
             }
             // These never change: they come and go.

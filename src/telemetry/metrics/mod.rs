@@ -85,6 +85,8 @@ macro_rules! metrics {
 metrics! {
     /// Always 1; the labels identify the running build.
     build_info: IntGaugeVec = "emnetchain_build_info" ["version", "profile", "platform"];
+    /// Unix time at which this process started. It shows a restart between two scrapes.
+    start_time: Gauge = "emnetchain_start_time_seconds";
     /// 1 while this instance can serve clients, as reported by /readyz.
     ready: IntGauge = "emnetchain_ready";
     /// Clients in the registry, over all chains.
@@ -97,12 +99,20 @@ metrics! {
     links_now: IntGauge = "emnetchain_links";
     /// Pairs of neighbours in paths that should be linked and are not.
     broken_links: IntGauge = "emnetchain_broken_links";
+    /// Encrypted links of connected nodes, by their reported path: direct, relayed, or none (the
+    /// link is starting, or cannot connect). Unencrypted links report no path, and are not counted.
+    links_by_path: IntGaugeVec = "emnetchain_links_by_path" ["path"];
+    /// The longest that one connected node has been without a path to a neighbour, across relinks,
+    /// from the first scrape that saw it to the latest; 0 if there is none.
+    longest_without_path: Gauge = "emnetchain_longest_without_path_seconds";
+    /// The longest that one chain has had a broken link at every scrape; 0 if there is none.
+    longest_broken: Gauge = "emnetchain_longest_broken_seconds";
     /// Clients that are cut off from the paths of their chains.
     cut_off: IntGauge = "emnetchain_cut_off";
     /// Protocol 2 clients with neither a session nor a live neighbour. They expire after
     /// `abandoned_retention`, and are evicted first.
     abandoned: IntGauge = "emnetchain_abandoned_clients";
-    /// Sockets waiting for a partner after a RECONNECT.
+    /// Sockets of legacy clients waiting for a partner after a RECONNECT.
     repairs_pending: IntGauge = "emnetchain_repairs_pending";
     /// EMNet entries in the registry.
     peers: IntGauge = "emnetchain_peers";
@@ -130,7 +140,8 @@ metrics! {
     link_seconds: Histogram = "emnetchain_link_seconds";
     /// Repairs by outcome: linked, paired (by id alone), expired.
     repairs: IntCounterVec = "emnetchain_repairs_total" ["outcome"];
-    /// Seconds that the first request of a completed repair waited, in log time.
+    /// Seconds that the first request of a completed repair waited, in log time. The time that
+    /// the node took to detect the failure is not included.
     repair_seconds: Histogram = "emnetchain_repair_seconds";
     /// Legacy requests that were ignored or cancelled because their client had sent a newer one.
     superseded: IntCounter = "emnetchain_requests_superseded_total";
@@ -236,7 +247,7 @@ metrics! {
     raft_is_leader: IntGauge = "emnetchain_raft_is_leader";
     /// The current raft term.
     raft_term: IntGauge = "emnetchain_raft_term";
-    /// Leader changes seen by this instance.
+    /// Leader changes seen by this instance, including the first leader after its start.
     raft_leader_changes: IntCounter = "emnetchain_raft_leader_changes_total";
     /// Index of the last raft entry in the log.
     raft_last_index: IntGauge = "emnetchain_raft_last_log_index";
