@@ -3,6 +3,7 @@
 # critical: clients are not answered, or will not be soon. warning: an operator should look today.
 # A cluster is one scrape job: all expressions are per job. The job may have any name and may
 # scrape other programs too, as `kubernetes-pods` does.
+# The replica of an instance that is not ready may be stale, so alerts on the registry leave it out.
 # `runbook` is a path in the repository; "Alerts" in that file shows how to turn it into a link.
 
 groups:
@@ -63,8 +64,9 @@ groups:
           runbook: deploy/RUNBOOK.md#members-down
 
       - alert: EMNetChainFailureToleranceZero
+        # Below 0 the quorum is lost already, which other alerts report.
         expr: |
-          max by (job) (emnetchain_raft_failure_tolerance) <= 0
+          max by (job) (emnetchain_raft_failure_tolerance) == 0
           and on (job) max by (job) (emnetchain_raft_members{kind="voter"}) > 1
         for: 1m
         labels: {severity: critical}
@@ -88,7 +90,12 @@ groups:
           runbook: deploy/RUNBOOK.md#replicas-differ
 
       - alert: EMNetChainLeaderFlapping
-        expr: max by (job) (increase(emnetchain_raft_leader_changes_total[15m])) > 3
+        # An instance that starts counts the first leader that it finds.
+        expr: |
+          max by (job) (
+            increase(emnetchain_raft_leader_changes_total[15m])
+            - (changes(emnetchain_start_time_seconds[15m]) or 0 * emnetchain_raft_leader_changes_total)
+          ) > 3
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: the leader changed {{ $value | humanize }} times in 15 minutes"
@@ -161,9 +168,10 @@ groups:
           runbook: deploy/RUNBOOK.md#the-disk-fills
 
       - alert: EMNetChainDiskAlmostFull
+        # Both are 0 if the disk cannot be measured.
         expr: |
           emnetchain_disk_free_bytes / emnetchain_disk_size_bytes < 0.05
-          or emnetchain_disk_free_bytes < 512 * 1024 * 1024
+          or emnetchain_disk_free_bytes < 512 * 1024 * 1024 and emnetchain_disk_size_bytes > 0
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -172,10 +180,12 @@ groups:
 
       - alert: EMNetChainNoBackup
         # `EMNetChain backup` tells the instance that it asked; one that was started again forgets.
+        # So nothing is known until the cluster has been watched for two days.
         expr: |
           time() - max by (job) (
             max_over_time(emnetchain_backup_timestamp_seconds[3d])
           ) > 2 * 86400
+          and on (job) last_over_time(emnetchain_backup_timestamp_seconds[7d] offset 2d)
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -206,9 +216,9 @@ groups:
     rules:
       - alert: EMNetChainRepairStuck
         expr: |
-          min_over_time(
-            (max by (job) (emnetchain_repairs_pending))[15m:1m]
-          ) > 0
+          count_over_time(
+            (max by (job) (emnetchain_repairs_pending unless emnetchain_ready == 0) > 0)[15m:1m]
+          ) >= 15
           unless on (job) max by (job) (
             sum by (job, instance) (
               increase(emnetchain_repairs_total{outcome=~"linked|paired"}[15m])
@@ -221,12 +231,30 @@ groups:
           runbook: deploy/RUNBOOK.md#repairs-wait
 
       - alert: EMNetChainChainBroken
-        expr: max by (job, chain) (emnetchain_chain_broken_links) > 0
+        # `_other` sums many chains, so in a busy service one of them is always under repair.
+        expr: |
+          max by (job, chain) (
+            emnetchain_chain_broken_links
+            unless on (job, instance) emnetchain_ready == 0
+            unless (
+              emnetchain_chain_broken_links{chain="_other"}
+              and on (job, instance) emnetchain_longest_broken_seconds < 60
+            )
+          ) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: chain {{ $labels.chain }} has {{ $value }} broken links"
           runbook: deploy/RUNBOOK.md#a-chain-is-broken
+
+      - alert: EMNetChainLinksWithoutPath
+        # Not `emnetchain_links_by_path{path="none"}`, which includes every link that is starting.
+        expr: max by (job) (emnetchain_longest_without_path_seconds unless emnetchain_ready == 0) > 60
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: a node has had no path to its neighbour for {{ $value | humanizeDuration }}"
+          runbook: deploy/RUNBOOK.md#links-have-no-path
 
       - alert: EMNetChainAnswersSlow
         expr: |

@@ -271,6 +271,8 @@ tests:
     input_series:
       - {series: 'emnetchain_backup_timestamp_seconds{job="emnetchain",instance="a"}', values: '0x60'}
       - {series: 'emnetchain_backup_timestamp_seconds{job="emnetchain",instance="b"}', values: '0x60'}
+      # Of this cluster's first two days nothing is known.
+      - {series: 'emnetchain_backup_timestamp_seconds{job="new",instance="a"}', values: '_x47 0x13'}
     alert_rule_test:
       - eval_time: 48h
         alertname: EMNetChainNoBackup
@@ -597,3 +599,87 @@ tests:
               runbook: deploy/RUNBOOK.md#the-relay-is-near-a-bound
       - eval_time: 24m
         alertname: EMNetChainRelayNearBound
+
+  - name: a link that never works alerts and clears; links that keep starting do not
+    interval: 1m
+    input_series:
+      - {series: 'emnetchain_links_by_path{job="emnetchain",instance="a",path="none"}', values: '1x9 0x5'}
+      - {series: 'emnetchain_longest_without_path_seconds{job="emnetchain",instance="a"}', values: '0+60x9 0x5'}
+      - {series: 'emnetchain_links_by_path{job="busy",instance="a",path="none"}', values: '40x15'}
+      - {series: 'emnetchain_longest_without_path_seconds{job="busy",instance="a"}', values: '0 10 0 20 10 0 70 0 10 0 0 10 0 0 0'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: EMNetChainLinksWithoutPath
+      - eval_time: 7m
+        alertname: EMNetChainLinksWithoutPath
+        exp_alerts:
+          - exp_labels: {job: emnetchain, severity: warning}
+            exp_annotations:
+              summary: "emnetchain: a node has had no path to its neighbour for 7m 0s"
+              runbook: deploy/RUNBOOK.md#links-have-no-path
+      - eval_time: 11m
+        alertname: EMNetChainLinksWithoutPath
+
+  - name: without chain names, one lasting gap alerts; many short ones do not
+    interval: 1m
+    input_series:
+      - {series: 'emnetchain_chain_broken_links{job="emnetchain",instance="a",chain="_other"}', values: '1x10'}
+      - {series: 'emnetchain_longest_broken_seconds{job="emnetchain",instance="a"}', values: '0+60x10'}
+      - {series: 'emnetchain_chain_broken_links{job="busy",instance="a",chain="_other"}', values: '7x10'}
+      - {series: 'emnetchain_longest_broken_seconds{job="busy",instance="a"}', values: '10x10'}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: EMNetChainChainBroken
+        exp_alerts:
+          - exp_labels: {job: emnetchain, chain: _other, severity: warning}
+            exp_annotations:
+              summary: "emnetchain: chain _other has 1 broken links"
+              runbook: deploy/RUNBOOK.md#a-chain-is-broken
+
+  - name: a stale replica raises no alert about chains
+    interval: 1m
+    input_series:
+      - {series: 'emnetchain_ready{job="emnetchain",instance="a"}', values: '1x30'}
+      - {series: 'emnetchain_ready{job="emnetchain",instance="b"}', values: '0x30'}
+      - {series: 'emnetchain_chain_broken_links{job="emnetchain",instance="a",chain="blue"}', values: '0x30'}
+      - {series: 'emnetchain_chain_broken_links{job="emnetchain",instance="b",chain="blue"}', values: '1x30'}
+      - {series: 'emnetchain_repairs_pending{job="emnetchain",instance="a"}', values: '0x30'}
+      - {series: 'emnetchain_repairs_pending{job="emnetchain",instance="b"}', values: '1x30'}
+      - {series: 'emnetchain_longest_without_path_seconds{job="emnetchain",instance="b"}', values: '0+60x30'}
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: EMNetChainChainBroken
+      - eval_time: 25m
+        alertname: EMNetChainRepairStuck
+      - eval_time: 25m
+        alertname: EMNetChainLinksWithoutPath
+
+  - name: a repair that was first seen five minutes ago is not stuck
+    interval: 1m
+    input_series:
+      - {series: 'emnetchain_repairs_pending{job="emnetchain",instance="a"}', values: '_x20 1x10'}
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: EMNetChainRepairStuck
+
+  - name: a follower that keeps restarting does not change the leader
+    interval: 1m
+    input_series:
+      - {series: 'emnetchain_raft_leader_changes_total{job="emnetchain",instance="a"}', values: '0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1 0 1'}
+      - {series: 'emnetchain_start_time_seconds{job="emnetchain",instance="a"}', values: '0x1 120x1 240x1 360x1 480x1 600x1 720x1 840x1 960x1 1080x1'}
+    alert_rule_test:
+      - eval_time: 18m
+        alertname: EMNetChainLeaderFlapping
+
+  - name: an unmeasured disk is not full, and a lost quorum is no warning of the next failure
+    interval: 1m
+    input_series:
+      - {series: 'emnetchain_disk_free_bytes{job="emnetchain",instance="a"}', values: '0x10'}
+      - {series: 'emnetchain_disk_size_bytes{job="emnetchain",instance="a"}', values: '0x10'}
+      - {series: 'emnetchain_raft_failure_tolerance{job="emnetchain",instance="a"}', values: '-1x10'}
+      - {series: 'emnetchain_raft_members{job="emnetchain",instance="a",kind="voter"}', values: '3x10'}
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: EMNetChainDiskAlmostFull
+      - eval_time: 9m
+        alertname: EMNetChainFailureToleranceZero

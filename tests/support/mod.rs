@@ -12,6 +12,7 @@
 mod chance;
 pub mod cluster;
 pub mod crowd;
+pub mod dashboards;
 mod finish;
 pub mod history;
 pub mod legacy;

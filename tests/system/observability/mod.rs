@@ -10,23 +10,15 @@ mod addresses;
 mod alerts;
 mod crowd;
 mod grafana;
+mod links;
 mod manifests;
 mod outage;
 mod panels;
 mod privileged;
-mod prometheus;
 mod proxies;
 mod sandbox;
 
-use std::{fs, path::Path};
-
-use crate::support::cluster;
-
-/// A file of `deploy/`.
-fn read(name: &str) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy").join(name);
-    fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
-}
+use crate::support::{cluster, dashboards::read};
 
 /// The words of a text that have this beginning, without their repetitions.
 fn words<'a>(text: &'a str, beginning: &str) -> Vec<&'a str> {

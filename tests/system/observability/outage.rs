@@ -3,11 +3,11 @@
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{
-    panels::{DASHBOARDS, queries},
-    prometheus::Prometheus,
+use crate::support::{
+    Service,
+    dashboards::{DASHBOARDS, Prometheus, queries},
+    privileged::require,
 };
-use crate::support::{Service, privileged::require};
 
 /// The job of the shipped configurations, and the usual one for the manifests' annotations.
 const JOBS: [&str; 2] = ["emnetchain", "kubernetes-pods"];
@@ -44,7 +44,8 @@ fn a_total_outage_fires_a_critical_alert_and_empties_every_tile() {
 fn expect_outage(prometheus: &Prometheus, is_down: bool) {
     for job in JOBS {
         for tile in DASHBOARDS.into_iter().flat_map(queries).filter(|query| query.is_tile) {
-            prometheus.expect(&tile.interpolate(job, "a"), |values| values.is_empty() == is_down);
+            let query = prometheus.interpolate(&tile, job, "a");
+            prometheus.expect(&query, |values| values.is_empty() == is_down);
         }
         let labels = r#"alertname="EMNetChainDown",alertstate="firing",severity="critical""#;
         let alert = format!("ALERTS{{{labels},job={job:?}}}");

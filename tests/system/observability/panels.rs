@@ -1,54 +1,9 @@
-//! The dashboards: every panel, and its queries as Grafana would ask them.
+//! The dashboards: every panel, and its queries.
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
-
 use super::{assert_metrics_exist, read};
-
-/// The dashboards of `deploy/grafana/dashboards/`.
-pub(crate) const DASHBOARDS: [&str; 5] = ["chains", "instance", "overview", "raft", "relay"];
-
-/// One query of a panel.
-#[derive(Debug)]
-pub(crate) struct Query {
-    /// Dashboard and title of the panel.
-    pub(crate) place: String,
-    /// PromQL, with Grafana's variables.
-    pub(crate) text: String,
-    /// Whether its panel is a stat tile.
-    pub(crate) is_tile: bool,
-}
-
-impl Query {
-    /// Returns the PromQL with values for Grafana's variables.
-    pub(crate) fn interpolate(&self, job: &str, instance: &str) -> String {
-        self.text
-            .replace("$__rate_interval", "20s")
-            .replace("$job", job)
-            .replace("$instance", instance)
-            .replace("$chain", ".*")
-    }
-}
-
-fn dashboard(name: &str) -> Value {
-    serde_json::from_str(&read(&format!("grafana/dashboards/{name}.json"))).unwrap()
-}
-
-/// Every query of a dashboard.
-pub(crate) fn queries(name: &str) -> Vec<Query> {
-    let dashboard = dashboard(name);
-    let panels = dashboard["panels"].as_array().unwrap();
-    let of_panel = |panel: &Value| {
-        let place = format!("{name}: {}", panel["title"].as_str().unwrap());
-        let targets = panel["targets"].as_array().cloned().unwrap_or_default();
-        let text = |target: &Value| target["expr"].as_str().unwrap().to_owned();
-        let is_tile = panel["type"] == "stat";
-        let query = |target| Query { place: place.clone(), text: text(target), is_tile };
-        targets.iter().map(query).collect::<Vec<_>>()
-    };
-    panels.iter().flat_map(of_panel).collect()
-}
+use crate::support::dashboards::{DASHBOARDS, Query, dashboard, queries};
 
 #[test]
 fn dashboards_are_alike_and_name_metrics_that_exist() {
@@ -67,7 +22,8 @@ fn dashboards_are_alike_and_name_metrics_that_exist() {
             for variable in text.split('$').skip(1) {
                 let end = variable.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap();
                 let variable = &variable[..end];
-                assert!(variable == "__rate_interval" || names.contains(&variable), "{place}");
+                let is_built_in = ["__range", "__rate_interval"].contains(&variable);
+                assert!(is_built_in || names.contains(&variable), "{place}");
             }
         }
     }
@@ -113,6 +69,18 @@ fn panels_have_a_place_of_their_own_and_say_what_they_show() {
                 assert_eq!(panel["datasource"]["uid"], "${datasource}", "{name}: {title}");
                 let says = panel["description"].as_str().unwrap_or_default();
                 assert!(says.ends_with('.'), "{name}: {title} does not say what it shows");
+            }
+        }
+    }
+}
+
+#[test]
+fn panels_by_chain_name_the_setting_that_hides_names() {
+    for name in DASHBOARDS {
+        for panel in dashboard(name)["panels"].as_array().unwrap() {
+            if panel["targets"].to_string().contains("emnetchain_chain_") {
+                let says = panel["description"].as_str().unwrap();
+                assert!(says.contains("metrics_chain_names"), "{name}: {}", panel["title"]);
             }
         }
     }

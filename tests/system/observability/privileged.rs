@@ -5,20 +5,32 @@ use std::{
     fs,
     net::SocketAddr,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
-    process::Command,
+    path::Path,
+    process::{Command, Stdio},
     sync::atomic::{AtomicBool, Ordering},
     thread,
 };
 
+use emnetchain::clock;
 use tempfile::TempDir;
 
-use super::{
-    cluster::Cluster,
-    crowd::Crowd,
-    panels::{DASHBOARDS, queries},
-    prometheus::{Prometheus, promtool, wait_for_all},
+use super::{cluster::Cluster, crowd::Crowd};
+use crate::support::{
+    Client, Service,
+    dashboards::{DASHBOARDS, Prometheus, queries},
+    eventually,
+    privileged::require,
 };
-use crate::support::{Service, eventually, privileged::require};
+
+/// Runs `promtool` on this repository's files, and fails if it does.
+fn promtool(arguments: &[&str], input: Option<&Path>) {
+    let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/prometheus");
+    let stdin = input.map_or_else(Stdio::null, |path| fs::File::open(path).unwrap().into());
+    let output =
+        Command::new("promtool").args(arguments).current_dir(deploy).stdin(stdin).output().unwrap();
+    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success(), "promtool {arguments:?}: {}\n{said}", output.status);
+}
 
 #[test]
 #[ignore = "needs promtool"]
@@ -49,7 +61,11 @@ fn privileged_every_panel_shows_something_and_the_right_alerts_fire() {
     let prometheus = Prometheus::start();
     let mut known = [None; 3];
     prometheus.watch(&cluster, &mut known);
-    wait_for_all(&prometheus);
+    prometheus.expect("sum(up)", |up| up == [3.0]);
+    assert_eq!(prometheus.panel("raft: Age of the snapshot"), [0.0; 0], "there is none yet");
+    // A backup builds one.
+    let backup = "GET /api/v1/backup HTTP/1.1\r\nhost: localhost\r\n\r\n";
+    let _download = Client::say(cluster.at(1).address("HTTP"), backup);
 
     let page = TempDir::new().unwrap();
     fs::write(page.path().join("metrics"), cluster.at(1).get("/metrics").1).unwrap();
@@ -78,7 +94,7 @@ fn every_query_finds_something(prometheus: &Prometheus) {
     let mut count = 0;
     for query in DASHBOARDS.into_iter().flat_map(queries) {
         for instance in instances(&query.place) {
-            let asked = query.interpolate("emnetchain", instance);
+            let asked = prometheus.interpolate(&query, "emnetchain", instance);
             eventually(&format!("{} shows something: {asked}", query.place), || {
                 prometheus.ask(&asked).iter().any(|number| !number.is_nan()).then_some(())
             });
@@ -112,12 +128,35 @@ fn a_dead_leader_is_told(
     cluster.kill(first);
     prometheus.expect_firing(&one_down);
     prometheus.expect_clear(&["EMNetChainNoLeader", "EMNetChainDown"]);
+    prometheus.expect_panel("overview: Failure tolerance", |more| more == [0.0]);
     let second = cluster.leader();
     cluster.kill(second);
     prometheus.expect_firing(&["EMNetChainDown", "EMNetChainNoLeader", "EMNetChainNotReady"]);
+    the_registry_is_unknown(prometheus);
     cluster.start_these(&[first, second]);
     cluster.wait_ready();
     prometheus.watch(cluster, known);
     prometheus.expect_clear(&["EMNetChainNoLeader", "EMNetChainNotReady"]);
     prometheus.expect_clear(&one_down);
+    prometheus.expect_panel("overview: Restarts", |restarts| restarts == [2.0]);
+    for series in prometheus.panel_since("raft: Entries per second", clock::unix_seconds() - 60) {
+        assert!(series.points.iter().all(|(_, rate)| *rate >= 0.0), "{series:?}");
+    }
+}
+
+/// One instance of three runs. It still exports its replica's figures, which no panel may show.
+fn the_registry_is_unknown(prometheus: &Prometheus) {
+    prometheus.expect("emnetchain_broken_links", |stale| stale == [0.0]);
+    let tiles = ["chains", "overview"].into_iter().flat_map(queries).filter(|it| it.is_tile);
+    let known = ["overview: Leader", "overview: Ready instances", "overview: Restarts"];
+    for tile in tiles.filter(|tile| !known.contains(&tile.place.as_str())) {
+        prometheus.expect_panel(&tile.place, <[f64]>::is_empty);
+    }
+    for graph in ["overview: Links by path", "chains: Cut off and abandoned"] {
+        prometheus.expect_panel(graph, <[f64]>::is_empty);
+    }
+    let (no_leader, down) = (-2.0, -1.0);
+    prometheus.expect_panel("overview: Roles", |roles| {
+        roles.iter().filter(|role| **role == down).count() == 2 && roles.contains(&no_leader)
+    });
 }
