@@ -6,7 +6,7 @@ ADDRS ?= -dis-addr 127.0.0.1:8080 -chain-addr 127.0.0.1:8081
 EXAMPLE = deploy/emnetchain.example.toml
 SIM_SECONDS ?= 3600
 
-.PHONY: verify fmt clippy test test-all stages compat soak matrix links messages transfers doc deny advisories fix bench instructions mutants run help
+.PHONY: verify fmt clippy test test-all stages compat soak matrix links messages transfers doc deny advisories fix bench performance instructions mutants run help
 
 help:
 	@echo 'make verify       format, lints, tests, documentation, dependencies; changes nothing'
@@ -21,6 +21,7 @@ help:
 	@echo 'make advisories   known faults of dependencies; needs the network'
 	@echo 'make fix          format, apply the lints, write the example configuration'
 	@echo 'make bench        all benchmarks'
+	@echo 'make performance  the figures of proto-docs/performance.md (root); BASELINE=PATH to compare'
 	@echo 'make instructions what each step of a request costs the processor, beside the last release'
 	@echo 'make mutants      mistakes that tests must find: a fifth of them; PIECE=0/8 for a part of that'
 	@echo 'make run          one instance; ADDRS="-dis-addr A -chain-addr B" to choose where'
@@ -78,6 +79,9 @@ fix:
 
 bench:
 	$(CARGO) bench --locked
+
+performance:
+	@benches/figures $(STAGES)
 
 # In the build that the long tests use, because `make test-all` has it.
 instructions:

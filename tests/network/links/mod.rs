@@ -14,6 +14,7 @@ mod node;
 mod privacy;
 mod recovery;
 mod soak;
+mod start;
 mod third_host;
 mod unreachable;
 

@@ -1,0 +1,17 @@
+//! How long a newcomer waits for its link when the instances are far apart.
+
+use std::iter;
+
+use super::{add_pairs, in_pool, node::Pair, print_times};
+use crate::{exclusive, hosted::Hosted, is_soak, support::net::Access};
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn links_start_through_instances_100_ms_apart() {
+    let mut hosted = Hosted::with(100, &[], is_soak().then(exclusive));
+    for sites in add_pairs(&mut hosted, &[[Access::Home; 2], [Access::Symmetric; 2]]) {
+        let starts = iter::repeat_n(sites, if is_soak() { 45 } else { 1 });
+        let times = in_pool(starts, 4, |sites| Pair::link(&hosted, sites).first_message.unwrap());
+        print_times(&format!("first message between {:?}", sites.kinds), &times);
+    }
+}
