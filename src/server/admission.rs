@@ -230,7 +230,7 @@ impl Admission {
     }
 }
 
-/// Held until a session's first poll, which reads what arrived with the connection.
+/// Held until a session can read what arrived with its connection.
 #[derive(Debug)]
 pub(super) struct UnpolledGuard(Arc<Admission>);
 

@@ -3,10 +3,7 @@
 
 use std::{future::Future, net::SocketAddr, sync::Arc};
 
-use futures_util::{
-    FutureExt as _,
-    future::{join, lazy},
-};
+use futures_util::FutureExt as _;
 use tokio::sync::{mpsc, watch};
 use tracing::Instrument as _;
 
@@ -119,9 +116,7 @@ impl SessionFactory {
         let _counted = GaugeGuard::raise(metrics.connections.with_label_values(&[name]));
         let run =
             Session { server, protocol, connection, registration, permit, labels: None, _counted }
-                .run();
-        // The first poll of a session reads what has arrived.
-        let run = join(run, lazy(|_| drop(unpolled))).map(drop);
+                .run(unpolled);
         // A span that is not recorded would take 40 bytes of each session.
         match span.is_none() {
             true => run.left_future(),

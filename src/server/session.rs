@@ -29,7 +29,7 @@ use tokio::{
 
 use super::{
     LiveOptions, Phase, Protocol, Rejection,
-    admission::Permit,
+    admission::{Permit, UnpolledGuard},
     connection::{Connection, SessionCommand},
     counters::{SessionCounters, SessionLabels, SessionProtocol},
     lookup_limit::LookupLimiter,
@@ -156,8 +156,12 @@ impl Session {
     /// Returns the future that drives the connection. Only the waiting state is stored inline and
     /// the short-lived ones are boxed, to keep waiting sessions small.
     #[expect(clippy::manual_async_fn, reason = "an `async fn` would hold the session twice")]
-    pub(super) fn run(mut self) -> impl Future<Output = ()> {
+    pub(super) fn run(mut self, unpolled: UnpolledGuard) -> impl Future<Output = ()> {
         async move {
+            // The runtime's first report of a socket says that it is writable, and whether a request
+            // has arrived. Until then the client must not be taken for silent.
+            let _ = poll_fn(|context| self.connection.stream().poll_writable(context)).await;
+            drop(unpolled);
             if self.protocol == Protocol::Emnet {
                 return Box::pin(self.run_emnet()).await;
             }

@@ -593,3 +593,18 @@ async fn churn(bench: &Bench, clients: usize) {
         reset(client);
     }
 }
+
+/// The test blocks the server's thread, as a busy processor would, while the requests arrive.
+#[tokio::test]
+async fn requests_that_waited_in_the_backlog_are_not_evicted_as_silent() {
+    let mut bench = Bench::start(ServerOptions { silent_max: 4, ..ServerOptions::default() });
+    let send = |_| {
+        let mut client = std::net::TcpStream::connect(bench.addresses.chains[0].0).unwrap();
+        io::Write::write_all(&mut client, CONNECT).unwrap();
+        client
+    };
+    let clients: Vec<_> = (0..100).map(send).collect();
+    for _ in &clients {
+        bench.connected().await;
+    }
+}
