@@ -27,7 +27,7 @@ use crate::{
         api::{ApiMessage, Status},
         http::{DEFAULT_ADDR, access::CLI_USER_AGENT},
     },
-    platform::secrets::read_text,
+    platform::text::read_text,
 };
 
 /// Longer than the server's own timeout for a membership change.

@@ -37,3 +37,4 @@ pub(crate) mod signals;
 pub(crate) mod sockets;
 #[cfg(feature = "server")]
 pub(crate) mod stdout;
+pub(crate) mod text;

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::platform::files::mode_and_owner;
+use crate::platform::{files::mode_and_owner, text::read_text};
 
 /// The length of a token: long enough to resist guessing at the rate limit, and short enough for an
 /// HTTP header.
@@ -92,26 +92,6 @@ pub fn read_token(path: &Path) -> Result<String, TokenError> {
         return Err(TokenError::Length { path, length: token.len() });
     }
     Ok(token.to_owned())
-}
-
-/// Reads a token or PEM file; see [`decode_text`].
-pub(crate) fn read_text(path: &Path) -> io::Result<String> {
-    fs::read(path).map(|bytes| decode_text(&bytes))
-}
-
-/// Decodes a token or PEM file. Windows tools write a byte order mark, and PowerShell's `>` writes
-/// UTF-16. Marks are removed everywhere, because certificate chains are concatenated files.
-pub(crate) fn decode_text(bytes: &[u8]) -> String {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16_lossy(&units)
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    };
-    text.replace('\u{feff}', "")
 }
 
 fn exposed(mode: u32, owner: u32) -> Option<u32> {

@@ -1,21 +1,16 @@
 //! TLS for `emnets://`: loads the trusted certificate authorities, performs the handshake, and adds
 //! hints to its errors.
 
-use std::{fmt, fs, io, path::Path, sync::Arc};
+use std::{fmt, io, path::Path, sync::Arc};
 
 use tokio::net::TcpStream;
 use tokio_rustls::{
     TlsConnector,
     client::TlsStream,
-    rustls::{
-        ClientConfig, RootCertStore,
-        crypto::ring,
-        pki_types::{CertificateDer, ServerName, pem::PemObject as _},
-        version::TLS13,
-    },
+    rustls::{ClientConfig, RootCertStore, crypto::ring, pki_types::ServerName, version::TLS13},
 };
 
-use crate::client::{JoinFailed, options::trim};
+use crate::{client::JoinFailed, platform::text::read_pem_certificates};
 
 /// Hints for failed handshakes, keyed by the name of the rustls error.
 const HINTS: [(&str, &str); 5] = [
@@ -56,17 +51,8 @@ impl TlsClient {
                 let unusable = |why: &dyn fmt::Display| {
                     JoinFailed::Trust(format!("{}: {why}", path.display()))
                 };
-                let pem = fs::read(path).map_err(|error| unusable(&error))?;
-                // By line, because a bundle may be concatenated from files that each had a BOM.
-                let pem = String::from_utf8_lossy(&pem);
-                let pem = pem.lines().map(trim).collect::<Vec<_>>().join("\n");
-                let read: Result<_, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-                let read: Vec<_> = read.map_err(|error| unusable(&error))?;
-                for certificate in read {
+                for certificate in read_pem_certificates(path).map_err(|error| unusable(&error))? {
                     roots.add(certificate).map_err(|error| unusable(&error))?;
-                }
-                if roots.is_empty() {
-                    return Err(unusable(&"there is no certificate in it"));
                 }
             }
             None => {

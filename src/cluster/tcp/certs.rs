@@ -6,7 +6,7 @@
 //! The CA key is needed only to issue more certificates, and should not stay on an instance.
 
 use std::{
-    fs::{self, OpenOptions},
+    fs::OpenOptions,
     io::{self, Write as _},
     path::{Path, PathBuf},
     sync::Arc,
@@ -25,7 +25,15 @@ use tokio_rustls::rustls::{
 };
 
 use super::NodeName;
-use crate::{base::ids::InstanceId, net::certificates::pem, platform, storage::ClusterId};
+use crate::{
+    base::ids::InstanceId,
+    net::certificates::pem,
+    platform::{
+        self,
+        text::{read_pem_certificates, read_text},
+    },
+    storage::ClusterId,
+};
 
 /// A moment within the validity of every certificate that is made here (in the year 2025).
 const A_VALID_MOMENT: Duration = Duration::from_secs(1_750_000_000);
@@ -85,7 +93,7 @@ pub fn make_certs(
         let key = KeyPair::generate()?;
         let params = node_params(NodeName { cluster, node: *node }, hosts)?;
         let certificate = params.signed_by(&key, &authority)?;
-        if files.is_empty() && !is_signed_by(certificate.der(), &read(&ca_pem)?) {
+        if files.is_empty() && !is_signed_by(certificate.der(), &ca_pem)? {
             return Err(CertsError::ForeignCa(ca_pem));
         }
         files.push((named(format!("node-{}.pem", node.0)), certificate.pem()));
@@ -125,24 +133,18 @@ fn common_name(name: &str) -> DistinguishedName {
     distinguished
 }
 
-fn is_signed_by(certificate: &CertificateDer<'_>, ca_pem: &str) -> bool {
-    use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+fn is_signed_by(certificate: &CertificateDer<'_>, ca: &Path) -> Result<bool, CertsError> {
+    let failed = |source| CertsError::Io { path: ca.to_path_buf(), source };
     let mut roots = RootCertStore::empty();
-    for root in CertificateDer::pem_slice_iter(ca_pem.as_bytes()).flatten() {
-        let _ = roots.add(root); // what is no certificate signs nothing
-    }
+    roots.add_parsable_certificates(read_pem_certificates(ca).map_err(failed)?);
     let provider = Arc::new(ring::default_provider());
-    WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build().is_ok_and(
-        |verifier| {
-            let then = UnixTime::since_unix_epoch(A_VALID_MOMENT);
-            verifier.verify_client_cert(certificate, &[], then).is_ok()
-        },
-    )
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
+    let then = UnixTime::since_unix_epoch(A_VALID_MOMENT);
+    Ok(verifier.is_ok_and(|verifier| verifier.verify_client_cert(certificate, &[], then).is_ok()))
 }
 
 fn read(path: &Path) -> Result<String, CertsError> {
-    let failed = |source| CertsError::Io { path: path.to_path_buf(), source };
-    Ok(fs::read_to_string(path).map_err(failed)?.trim_start_matches('\u{feff}').to_owned())
+    read_text(path).map_err(|source| CertsError::Io { path: path.to_path_buf(), source })
 }
 
 /// Writes new files, if none of them is there. Only keys are private: the service's user must be
@@ -201,6 +203,8 @@ pub(super) mod forge {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -15,8 +15,10 @@ use tokio_rustls::rustls::{
 };
 
 use super::CertificateFileError;
-pub(crate) use crate::platform::secrets::read_text;
-use crate::platform::secrets::{decode_text, expect_private};
+use crate::platform::{
+    secrets::expect_private,
+    text::{decode_text, read_pem_certificates},
+};
 
 /// What marks an encrypted key in PKCS #8, and in OpenSSL's traditional format.
 const ENCRYPTED: [&str; 2] = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"];
@@ -54,14 +56,7 @@ pub(crate) enum KeyError {
 pub fn read_certificates(
     path: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, CertificateFileError> {
-    let text = read_text(path).map_err(|error| CertificateFileError::unusable(path, error))?;
-    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
-    let not_pem = |error| CertificateFileError::unusable(path, format!("not PEM: {error}"));
-    let certificates = read.map_err(not_pem)?;
-    if certificates.is_empty() {
-        return Err(CertificateFileError::unusable(path, "there is no certificate in it"));
-    }
-    Ok(certificates)
+    read_pem_certificates(path).map_err(|error| CertificateFileError::unusable(path, error))
 }
 
 /// Reads a private key.
