@@ -34,6 +34,7 @@ impl fmt::Display for InitialCluster {
 
 impl Setting for InitialCluster {
     const PLACEHOLDER: &'static str = "MEMBERS";
+    const IS_LIST: bool = true;
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         let mut members = BTreeMap::new();
@@ -133,7 +134,10 @@ impl Config {
             let place = self.origin_of(&why, "raft_tls_cert", raw);
             let why = match why {
                 CertificateFileError::Foreign { .. } => {
-                    format!("{why}; node_id and initial_cluster must be as for `cluster certs`")
+                    format!(
+                        "{why}; node_id and initial_cluster must be as for `cluster certs`, and a \
+                         restored cluster needs cluster_id"
+                    )
                 }
                 CertificateFileError::Exposed(_) | CertificateFileError::Unusable { .. } => {
                     why.to_string()
@@ -144,7 +148,8 @@ impl Config {
         let are_there = [&self.client_tls_cert, &self.client_tls_key]
             .iter()
             .all(|path| path.as_ref().is_none_or(|path| path.exists()));
-        if let Some(Err(why)) = are_there.then(|| self.client_tls()) {
+        let check = || self.client_tls()?.map_or(Ok(()), |tls| tls.check_dates());
+        if let Some(Err(why)) = are_there.then(check) {
             let place = self.origin_of(&why, "client_tls_cert", raw);
             raw.errors.push(ConfigError::BadValue { place, why: why.into() });
         }

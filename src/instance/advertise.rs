@@ -1,7 +1,12 @@
 //! Maintains the list of server addresses that is advertised to clients. It follows the membership,
 //! the addresses learnt in handshakes, DNS and the configuration.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use tokio::{sync::watch, time::sleep};
@@ -9,7 +14,8 @@ use tokio::{sync::watch, time::sleep};
 use crate::{
     cluster::{Cluster, handshake::handshaker::Handshaker, rpc::transport::Transport},
     config::Automatic,
-    net::directory::{ClientAddrs, Directory},
+    net::directory::{ClientAddrs, Directory, port_for},
+    relay::{PublicAddress, RelayMode, RelayOptions},
     server::Servers,
 };
 
@@ -22,6 +28,7 @@ pub(super) struct Advertiser {
     handshaker: Handshaker,
     resolver: Arc<dyn Transport>,
     automatic: watch::Receiver<Automatic>,
+    relay: watch::Receiver<RelayOptions>,
     directory: watch::Sender<Directory>,
 }
 
@@ -31,9 +38,10 @@ impl Advertiser {
         cluster: &Cluster,
         resolver: Arc<dyn Transport>,
         automatic: watch::Receiver<Automatic>,
+        relay: watch::Receiver<RelayOptions>,
     ) -> Self {
         let (own, directory) = (servers.client_addrs(), servers.directory());
-        Self { own, handshaker: cluster.handshaker.clone(), resolver, automatic, directory }
+        Self { own, handshaker: cluster.handshaker.clone(), resolver, automatic, relay, directory }
     }
 
     /// Runs as long as the instance does.
@@ -56,6 +64,7 @@ impl Advertiser {
                 Ok(()) = roster.changed() => {}
                 Ok(()) = learned.changed() => {}
                 Ok(()) = self.automatic.changed() => {}
+                Ok(()) = self.relay.changed() => {}
                 () = sleep(RESOLVE_INTERVAL) => {}
             }
         }
@@ -85,7 +94,21 @@ impl Advertiser {
         let others = others.iter().map(|(name, addrs)| {
             enabled(addrs.on_host(hosts.get(name).map_or(&[], Vec::as_slice)))
         });
-        let directory = Directory { own: enabled(self.own.clone()), others: others.collect() };
-        self.directory.send_replace(directory);
+        let own = enabled(self.own.clone());
+        let public_reflectors = public_reflectors(&self.relay.borrow(), &own.reflectors);
+        self.directory.send_replace(Directory { own, public_reflectors, others: others.collect() });
     }
+}
+
+/// Returns the configured UDP addresses of the built-in relay, which shares its sockets with STUN.
+fn public_reflectors(relay: &RelayOptions, bound: &[SocketAddr]) -> Vec<SocketAddr> {
+    if relay.mode == RelayMode::External || bound.is_empty() {
+        return Vec::new();
+    }
+    let udp = relay.addresses.iter().filter_map(|address| match *address {
+        PublicAddress::Host(ip) => Some(SocketAddr::new(ip, port_for(bound, Some(ip))?)),
+        PublicAddress::Udp(address) => Some(address),
+        PublicAddress::Tcp(_) => None,
+    });
+    udp.collect()
 }

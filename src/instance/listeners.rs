@@ -12,7 +12,7 @@ use crate::{
         directory::{STUN_PORT, covers},
         listen,
     },
-    ops::http::{HttpOptions, HttpServer},
+    ops::http::{HttpAddr, HttpOptions, HttpServer},
     platform::console::Exit,
     server::{Addresses, ClientTls, LiveOptions, ServerError, ServerOptions, Servers},
     telemetry::logging::LogHandle,
@@ -38,11 +38,23 @@ struct BindFailure {
     flag: &'static str,
     why: String,
     kind: io::ErrorKind,
+    address: Option<SocketAddr>,
 }
 
 impl BindFailure {
-    fn new(flag: &'static str, error: &io::Error) -> Self {
-        Self { flag, why: format!("cannot be bound: {error}"), kind: error.kind() }
+    fn new(flag: &'static str, address: Option<SocketAddr>, error: &io::Error) -> Self {
+        Self { flag, why: format!("cannot be bound: {error}"), kind: error.kind(), address }
+    }
+
+    /// Returns what the operator can do.
+    fn remedy(&self) -> &'static str {
+        let is_privileged = self.address.is_some_and(|it| (1..1024).contains(&it.port()));
+        if is_privileged && self.kind == io::ErrorKind::PermissionDenied {
+            "a port below 1024 needs the capability CAP_NET_BIND_SERVICE; for systemd, see \
+             \"Port 443\" in deploy/HOSTING.md"
+        } else {
+            "choose another address"
+        }
     }
 
     /// Returns whether a retry may succeed.
@@ -71,7 +83,7 @@ pub(super) async fn bind(
         };
         let BindFailure { flag, why, .. } = &failure;
         if !failure.is_transient() || clock::now() >= deadline {
-            tracing::error!("{flag}: {why}; choose another address");
+            tracing::error!("{flag}: {why}; {}", failure.remedy());
             return Err(failure.exit());
         }
         if !has_warned {
@@ -89,26 +101,27 @@ fn bind_now(
 ) -> Result<Listeners, BindFailure> {
     let wanted = addresses(config);
     let mut servers = Servers::bind(&wanted, options.clone()).map_err(|error| match &error {
-        ServerError::Bind { server, source, .. } => {
-            BindFailure { flag: flag_of(server), why: error_chain(&error), kind: source.kind() }
-        }
-        ServerError::Accept { source, .. } => BindFailure::new("", source),
+        ServerError::Bind { server, address, source } => BindFailure {
+            why: error_chain(&error),
+            ..BindFailure::new(flag_of(server), Some(*address), source)
+        },
+        ServerError::Accept { source, .. } => BindFailure::new("", None, source),
         ServerError::Poller { .. } | ServerError::Session { .. } => {
-            BindFailure::new("", &io::Error::other(error_chain(&error)))
+            BindFailure::new("", None, &io::Error::other(error_chain(&error)))
         }
     })?;
     let raft = |address| listen::listen(address, |_| Ok(()));
     let raft = config.raft_addr.map(raft).transpose();
-    let raft = raft.map_err(|error| BindFailure::new("--raft-addr", &error))?;
+    let raft = raft.map_err(|error| BindFailure::new("--raft-addr", config.raft_addr, &error))?;
     let http_options = HttpOptions { open: config.http_open, ..HttpOptions::default() };
+    let http_addr = if let HttpAddr::At(address) = config.http_addr { Some(address) } else { None };
     let http = HttpServer::bind(config.http_addr, http_options)
-        .map_err(|error| BindFailure::new("--http-addr", &error))?;
+        .map_err(|error| BindFailure::new("--http-addr", http_addr, &error))?;
     let bind_stun = |wanted| {
         let bound = servers.bind_default_reflector(wanted);
         // The operator did not ask for it, so it must not prevent a start.
-        bound
-            .inspect_err(|error| tracing::warn!(%error, "no STUN: nodes behind a NAT cannot join"))
-            .ok()
+        let effect = "nodes behind a NAT are relayed over TCP, and older ones cannot join";
+        bound.inspect_err(|error| tracing::warn!(%error, "no STUN: {effect}")).ok()
     };
     let default_stun =
         default_reflectors(config, automatic).into_iter().filter_map(bind_stun).collect();

@@ -15,7 +15,7 @@ use crate::{
     platform::secrets::TokenError,
     registry::Policy,
     relay::RelayOptions,
-    server::{LiveOptions, ServerOptions},
+    server::{ClientTls, LiveOptions, ServerOptions},
     telemetry::{logging::LogHandle, metrics::Metrics},
 };
 
@@ -77,6 +77,8 @@ impl Reload {
     ) -> Result<(Self, LiveSettings), ReloadError> {
         let token = AdminToken::read(config.admin_token_file.as_deref())?;
         let tls = config.client_tls()?;
+        // Refusing to start would also lock out the clients without TLS, and cost a voter.
+        tls.as_ref().inspect(|tls| log_if_out_of_date(tls));
         let (options, live_options) =
             watch::channel(server_options(&config, sources.automatic(), tls));
         let (policy, live_policy) = watch::channel(config.policy());
@@ -124,15 +126,19 @@ impl Reload {
         &self.logs
     }
 
-    /// Exports the connection limit in force.
-    pub(super) fn export_bound(&self, metrics: &Metrics) {
-        let bound = self.options.borrow().connections_max;
-        metrics.connections_max.set(i64::try_from(bound).unwrap_or(i64::MAX));
+    /// Exports the connection limit in force, and the expiry of the client-facing certificate.
+    pub(super) fn export(&self, metrics: &Metrics) {
+        let options = self.options.borrow();
+        metrics.connections_max.set(i64::try_from(options.connections_max).unwrap_or(i64::MAX));
+        let dates = options.tls.as_ref().and_then(|tls| tls.dates());
+        metrics.client_certificate.set(dates.map_or(0, |dates| dates.until));
     }
 
     /// Reloads everything, and logs the outcome.
     pub(super) fn apply(&mut self, security: Option<&Security>, metrics: &Metrics) {
-        match self.read() {
+        let outcome = self.read();
+        self.export(metrics);
+        match outcome {
             Ok(Changes { adopted, postponed }) => {
                 if adopted.is_empty() {
                     tracing::info!("the configuration was reloaded; nothing has changed");
@@ -147,14 +153,13 @@ impl Reload {
             }
             Err(why) => tracing::error!("the configuration was not reloaded: {why}"),
         }
-        self.export_bound(metrics);
         if let Some(Security::Tls(tls)) = security {
             match tls.reload() {
                 Ok(has_changed) => {
                     let outcome =
                         if has_changed { "they have changed" } else { "they are the same" };
-                    tracing::info!("the certificates were reloaded; {outcome} (raft)");
                     metrics.raft_certificate.set(tls.good_until());
+                    tracing::info!("the certificates were reloaded; {outcome} (raft)");
                     tls.log_validity();
                 }
                 Err(error) => tracing::error!("the certificates were not reloaded: {error}"),
@@ -166,10 +171,16 @@ impl Reload {
         let new = self.sources.read()?;
         let token = AdminToken::read(new.admin_token_file.as_deref())?;
         let tls = new.client_tls()?;
+        let is_same_tls = self.options.borrow().tls.as_deref() == tls.as_ref();
+        match &tls {
+            // The certificate in force must not hold up changes of other keys.
+            Some(tls) if is_same_tls => log_if_out_of_date(tls),
+            Some(tls) => tls.check_dates()?,
+            None => {}
+        }
         let relay = self.sources.relay().load().map_err(ReloadError::RelaySecret)?;
         let mut changes = self.config.adopt(new);
         changes.adopted.extend(changed_relay_keys(&self.relay.borrow(), &relay));
-        let is_same_tls = self.options.borrow().tls.as_deref() == tls.as_ref();
         let (before, wanted) = (*self.automatic.borrow(), self.sources.automatic());
         if wanted.udp_addr != before.udp_addr && !changes.postponed.contains(&"udp_addr") {
             changes.postponed.push("udp_addr");
@@ -203,6 +214,12 @@ impl Reload {
         self.relay.send_replace(relay);
         self.token.send_replace(token);
         Ok(changes)
+    }
+}
+
+fn log_if_out_of_date(tls: &ClientTls) {
+    if let Err(error) = tls.check_dates() {
+        tracing::error!("clients cannot connect with TLS: --client-tls-cert {error}");
     }
 }
 

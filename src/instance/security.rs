@@ -8,7 +8,7 @@ use super::exit;
 use crate::{
     cluster::tcp::{NodeName, Security, Tls, check_readable},
     config::Config,
-    net::certificates::Reminder,
+    net::certificates::{CertificateFileError, Reminder},
     platform::console::Exit,
     server::LiveOptions,
     telemetry::metrics::Metrics,
@@ -34,7 +34,17 @@ pub(super) fn load(
 ) -> Result<Option<Security>, Exit> {
     let Some(address) = address else { return Ok(None) };
     let tls = config.tls_files().map(|files| Tls::load(files, me)).transpose();
-    let tls = tls.map_err(|error| exit::on_usage_error(&error))?;
+    let tls = tls.map_err(|error| {
+        if !matches!(error, CertificateFileError::Foreign { .. }) {
+            return exit::on_usage_error(&error);
+        }
+        tracing::error!(
+            "{error}; if the cluster is new, as after a restore, create its certificates with \
+             `EMNetChain cluster certs DIR --cluster-id {} --initial-cluster MEMBERS`",
+            me.cluster
+        );
+        Exit::Usage
+    })?;
     if let Some(tls) = &tls {
         metrics.raft_certificate.set(tls.good_until());
         tls.log_validity();
@@ -48,18 +58,9 @@ pub(super) fn load(
     Ok(Some(chosen))
 }
 
-/// Spawns a task that exports the expiry of the client-facing certificate, and warns before it.
-pub(super) fn watch_client_certificate(
-    background: &mut JoinSet<String>,
-    options: LiveOptions,
-    metrics: &Metrics,
-) {
-    let expiry = metrics.client_certificate.clone();
-    let dates = move || {
-        let dates = options.borrow().tls.as_ref().and_then(|tls| tls.dates());
-        expiry.set(dates.map_or(0, |dates| dates.until));
-        dates
-    };
+/// Spawns a task that warns before the client-facing certificate expires.
+pub(super) fn watch_client_certificate(background: &mut JoinSet<String>, options: LiveOptions) {
+    let dates = move || options.borrow().tls.as_ref().and_then(|tls| tls.dates());
     let reminder = Reminder::new("the certificates for clients");
     background.spawn(async move { match reminder.keep(dates).await {} });
 }

@@ -47,7 +47,7 @@ impl Instance {
         counters::set_build_info(&metrics);
         let automatic = *live.automatic.borrow();
         let mut listeners = listeners::bind(config, &live.options, automatic).await?;
-        listeners.servers.start_relay(live.relay, &metrics).map_err(|error| {
+        listeners.servers.start_relay(live.relay.clone(), &metrics).map_err(|error| {
             tracing::error!(%error, "cannot start the relay");
             Exit::Lacking
         })?;
@@ -66,7 +66,7 @@ impl Instance {
         let dispatcher =
             Dispatcher { outbox: Arc::clone(&outbox), members, metrics: metrics.clone() };
         background.spawn(dispatcher.run(effects, watch_signals));
-        security::watch_client_certificate(&mut background, live.options, &metrics);
+        security::watch_client_certificate(&mut background, live.options);
         let raft_addr = listeners.raft_address();
         let bootstrap = config.founding(raft_addr);
         let me = NodeName { cluster, node: config.node_id };
@@ -101,7 +101,8 @@ impl Instance {
         let mut raft = raft_server(raft, security.clone(), &metrics);
         let assigned = replacement::subscribe(me, raft.as_mut().filter(|_| started_empty));
         tasks::run_cluster(&mut background, &cluster, raft, service);
-        background.spawn(Advertiser::new(&servers, &cluster, resolver, live.automatic).run());
+        let advertiser = Advertiser::new(&servers, &cluster, resolver, live.automatic, live.relay);
+        background.spawn(advertiser.run());
         let watching = ReadinessMonitor::new(&cluster, &watch_phase, watch_progress);
         let readiness = watching.begin(&metrics, &mut background);
         let running = Running::new(&cluster, &image, &metrics, &phase);

@@ -30,7 +30,7 @@ impl Instance {
     pub(super) async fn run(mut self, reload: &mut Reload, signals: &mut Signals) -> Shutdown {
         let mut readiness = self.readiness.clone();
         let (mut assigned, cluster) = (self.assigned.clone(), self.cluster.clone());
-        reload.export_bound(&self.metrics);
+        reload.export(&self.metrics);
         let awaits_peers = !self.alone && self.started_empty;
         self.background.spawn(notify::report(readiness.clone(), awaits_peers));
         let next = loop {

@@ -1,7 +1,10 @@
 //! The client addresses of a cluster's instances, which protocol 2 advertises in HELLO and MOVE.
 //! Instances exchange them in the handshake; they are neither replicated nor stored.
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -51,11 +54,19 @@ pub(crate) fn covers(bound: IpAddr, ip: IpAddr) -> bool {
     bound == ip || bound.is_unspecified() && (bound.is_ipv6() || ip.is_ipv4())
 }
 
+/// Returns the port of the listener for `ip`. Behind a NAT none is bound to it: then the first.
+pub(crate) fn port_for(bound: &[SocketAddr], ip: Option<IpAddr>) -> Option<u16> {
+    let covering = bound.iter().find(|it| ip.is_some_and(|ip| covers(it.ip(), ip)));
+    covering.or(bound.first()).map(SocketAddr::port)
+}
+
 /// The listeners to advertise.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Directory {
     /// This instance's, as they are bound.
     pub(crate) own: ClientAddrs,
+    /// The addresses that a NAT or a load balancer gives to this instance's STUN server.
+    pub(crate) public_reflectors: Vec<SocketAddr>,
     /// The other members', without wildcards.
     pub(crate) others: Vec<ClientAddrs>,
 }
@@ -88,7 +99,8 @@ impl Directory {
         let names_port = |it: &SocketAddr| Some(it.ip()) == route.local && it.port() != STUN_PORT;
         let own = own.reflectors.iter().filter(|it| route.reaches(it) || names_port(it));
         let others = self.others.iter().flat_map(|instance| &instance.reflectors);
-        route.list(own.chain(others.filter(|address| route.reaches(address))))
+        let public = self.public_reflectors.iter().filter(|address| route.reaches(address));
+        route.list(public.chain(own).chain(others.filter(|address| route.reaches(address))))
     }
 }
 
@@ -103,7 +115,8 @@ impl Route {
 
     /// Writes a bounded list, in which the family that is known to work for the client comes first.
     fn list<'a>(self, addresses: impl Iterator<Item = &'a SocketAddr>) -> Vec<String> {
-        let mut addresses: Vec<_> = addresses.collect();
+        let mut seen = BTreeSet::new();
+        let mut addresses: Vec<_> = addresses.filter(|address| seen.insert(**address)).collect();
         addresses.sort_by_key(|address| address.is_ipv4() != self.client.is_ipv4());
         addresses.iter().take(ADVERTISED_MAX).map(ToString::to_string).collect()
     }
@@ -130,8 +143,11 @@ mod tests {
     fn a_wildcard_stands_for_the_addresses_that_it_covers() {
         let host = ["192.0.2.2", "2001:db8::2"].map(|ip| ip.parse().unwrap());
         let other = instance(&[("[::]:1", "")], "0.0.0.0:2").on_host(&host);
-        let directory =
-            Directory { own: instance(&[("[::]:3", "")], "[::]:4"), others: vec![other] };
+        let directory = Directory {
+            own: instance(&[("[::]:3", "")], "[::]:4"),
+            others: vec![other],
+            ..Directory::default()
+        };
         let route = route("2001:db8::9", "2001:db8::1");
         let servers = directory.servers(route, &chain(""));
         assert_eq!(servers, ["[2001:db8::2]:1", "[2001:db8::1]:3", "192.0.2.2:1"]);
@@ -150,6 +166,19 @@ mod tests {
         assert_eq!(servers("127.0.0.1", ""), ["192.0.2.2:1", "10.0.0.2:1", "127.0.0.1:1"]);
         assert_eq!(servers("127.0.0.1", "red"), ["192.0.2.2:2"]);
         assert_eq!(directory.reflectors(route("192.0.2.9", "")), [""; 0]);
+    }
+
+    #[test]
+    fn a_public_stun_address_comes_first_and_once() {
+        let reflectors = |public: &str, local| {
+            let public_reflectors = vec![public.parse().unwrap()];
+            let own = instance(&[], "0.0.0.0:3478");
+            let directory = Directory { own, public_reflectors, others: Vec::new() };
+            directory.reflectors(route("192.0.2.9", local))
+        };
+        assert_eq!(reflectors("192.0.2.1:30478", "10.0.0.1"), ["192.0.2.1:30478"]);
+        assert_eq!(reflectors("192.0.2.1:3478", "192.0.2.1"), ["192.0.2.1:3478"]);
+        assert_eq!(reflectors("192.0.2.1:1", "192.0.2.2"), ["192.0.2.1:1", "192.0.2.2:3478"]);
     }
 
     #[test]

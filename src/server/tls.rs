@@ -7,7 +7,7 @@
 use std::{
     fmt,
     io::{self, Read as _, Write as _},
-    path::Path,
+    path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering},
@@ -22,7 +22,9 @@ use tokio_rustls::rustls::{
 };
 
 use super::{proxy, stream::ClientStream};
-use crate::net::certificates::{CertificateFileError, Dates, read_certificates, read_key};
+use crate::net::certificates::{
+    CertificateFileError, Dates, check_chain_dates, read_certificates, read_key,
+};
 
 /// The first byte of a handshake.
 const HANDSHAKE: u8 = 22;
@@ -30,6 +32,7 @@ const HANDSHAKE: u8 = 22;
 /// The server certificate and TLS configuration for client connections.
 #[derive(Clone)]
 pub struct ClientTls {
+    path: PathBuf,
     certificates: Vec<CertificateDer<'static>>,
     config: Arc<ServerConfig>,
 }
@@ -51,12 +54,17 @@ impl ClientTls {
             .map_err(unusable)?;
         // Clients reconnect rarely, and often to another instance, which cannot resume the session.
         config.send_tls13_tickets = 0;
-        Ok(Self { certificates, config: Arc::new(config) })
+        Ok(Self { path: certificate.to_owned(), certificates, config: Arc::new(config) })
     }
 
     /// Returns the period in which the whole chain is valid, or `None` if no certificate parses.
     pub fn dates(&self) -> Option<Dates> {
         self.certificates.iter().filter_map(Dates::of).reduce(Dates::and)
+    }
+
+    /// Checks that the whole chain is valid now.
+    pub(crate) fn check_dates(&self) -> Result<(), CertificateFileError> {
+        check_chain_dates(&self.path, &self.certificates)
     }
 }
 

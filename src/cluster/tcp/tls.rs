@@ -32,7 +32,7 @@ use super::{
     names::{PeerVerifier, is_of, server_name},
 };
 use crate::net::certificates::{
-    self, CertificateFileError, Dates, Reminder, read_certificates, read_key,
+    CertificateFileError, Dates, Reminder, check_chain_dates, read_certificates, read_key,
 };
 
 /// Where certificates and key are, in PEM.
@@ -137,7 +137,7 @@ impl Tls {
 
     /// Returns the expiry notice that is due, unless it was logged already.
     #[cfg(test)]
-    pub(super) fn due(&self, now: i64) -> Option<certificates::Notice> {
+    pub(super) fn due(&self, now: i64) -> Option<crate::net::certificates::Notice> {
         self.reminder.due(self.current().dates, now)
     }
 
@@ -211,18 +211,11 @@ pub fn check_files(files: &TlsFiles, me: Option<NodeName>) -> Result<(), Certifi
 /// # Errors
 /// If one of them has expired or is not valid yet, or a file cannot be read.
 fn check_dates(files: &TlsFiles) -> Result<(), CertificateFileError> {
-    let now = certificates::now();
-    for path in [&files.certificate, &files.ca] {
-        let certificates = read_certificates(path)?;
-        let faults = certificates.iter().map(|it| Dates::of(it).and_then(|it| it.fault(now)));
-        // Of several CAs, as while one is being replaced, one that is good is enough.
-        let faults: Vec<Option<String>> = faults.collect();
-        let is_good = path == &files.ca && faults.iter().any(Option::is_none);
-        if let Some(why) = faults.into_iter().flatten().next().filter(|_| !is_good) {
-            return Err(CertificateFileError::unusable(path, why));
-        }
-    }
-    Ok(())
+    check_chain_dates(&files.certificate, &read_certificates(&files.certificate)?)?;
+    // Of several CAs, as while one is being replaced, one that is good is enough.
+    let authorities = read_certificates(&files.ca)?;
+    let checked = authorities.chunks(1).map(|ca| check_chain_dates(&files.ca, ca));
+    checked.reduce(Result::or).unwrap_or(Ok(()))
 }
 
 fn read(files: &TlsFiles, me: NodeName) -> Result<LoadedTls, CertificateFileError> {

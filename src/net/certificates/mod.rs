@@ -14,6 +14,8 @@ use std::{
     time::Duration,
 };
 
+use tokio_rustls::rustls::pki_types::CertificateDer;
+
 pub use dates::{Dates, Stage, now};
 pub use pem::{read_certificates, read_key};
 
@@ -52,6 +54,19 @@ impl CertificateFileError {
     pub fn unusable(path: &Path, why: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self::Unusable { path: path.to_owned(), why: why.into() }
     }
+}
+
+/// Checks that every certificate of the chain in the file at `path` is valid now.
+pub(crate) fn check_chain_dates(
+    path: &Path,
+    chain: &[CertificateDer<'_>],
+) -> Result<(), CertificateFileError> {
+    let now = now();
+    let fault = (1..).zip(chain).find_map(|(number, certificate)| {
+        let why = Dates::of(certificate)?.fault(now)?;
+        Some(if number == 1 { why } else { format!("certificate {number} of the file: {why}") })
+    });
+    fault.map_or(Ok(()), |why| Err(CertificateFileError::unusable(path, why)))
 }
 
 /// Logs the approaching expiry of certificates: 30 days before, on each day of the last week, and
