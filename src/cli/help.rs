@@ -54,6 +54,9 @@ const CONFIGURATION: &str = "  \
   (EMNETCHAIN_CHAIN_ADDR) and a TOML key (chain_addr), in that order of
   precedence. EMNETCHAIN_CONFIG is the default for --config.
   A TIME is an integer followed by ms, s, min, h or d; a bare one is seconds.
+  A list has commas, or is a TOML array. true, yes, false and no also mean on
+  and off. An IP without a port has the standard one: 8081 (chain), 8080
+  (repair), 3478 (STUN) or 9180 (HTTP).
   Without arguments, EMNetChain prompts for the two required addresses.";
 
 const EXAMPLES: &str = "  \
@@ -126,15 +129,18 @@ leader is not replaced. If the command is interrupted, run it again.";
 
 pub(super) const CHAIN_DELETE: &str = "\
 Remove a chain's join policy, including its token and size limit. Its clients stay in the chain.
-If the instances run with `--chains open`, anyone can then join.";
+If the instances run with `--chains open`, anyone can then join. With `--chains listed`, nobody can,
+and its clients are refused when they reconnect.";
 
 pub(super) const CHAIN_TOKEN_FILE: &str = "\
 File with the token that clients must present, readable only by its owner.
-`none` means that no token is required.";
+`none` means that no token is required. Current clients stay until they reconnect, as after
+a restart of an instance; those without this token are then refused.";
 
 pub(super) const CHAIN_ENCRYPTION: &str = "\
-Admit only nodes that encrypt their links, which excludes legacy clients and the Python
-client. Current clients stay; `chain drop` removes them. Needs rules version 4.
+Admit only nodes that encrypt their links, which excludes legacy clients and the
+one-file Python client. Current ones stay until they reconnect; `chain drop` removes them
+at once. Needs rules version 4.
 [default: no]";
 
 pub(super) const LEGACY: &str = "\

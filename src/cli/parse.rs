@@ -10,7 +10,7 @@ use crate::{
         ids::{ChainName, InstanceId, Socket},
         limits::{TRANSFER_RECEIVERS_MAX, VIEW_ITEMS_MAX},
     },
-    config::{Setting as _, ValueError, parse_member},
+    config::{Setting as _, ValueError, parse_member, switch},
     storage::raft_types::Member,
 };
 
@@ -91,11 +91,7 @@ fn positive(text: &str, max: u64) -> Result<u64, ValueError> {
 }
 
 pub(super) fn yes_or_no(text: &str) -> Result<bool, ValueError> {
-    match text {
-        "yes" => Ok(true),
-        "no" => Ok(false),
-        _ => Err(ValueError(format!("{text:?} is not valid; write yes or no"))),
-    }
+    switch(text).ok_or_else(|| ValueError(format!("{text:?} is not valid; write yes or no")))
 }
 
 pub(super) fn instance_id(text: &str) -> Result<InstanceId, ValueError> {

@@ -17,6 +17,7 @@ mod origin;
 mod raw;
 mod relay;
 mod sources;
+mod spelling;
 mod template;
 mod value;
 
@@ -34,6 +35,7 @@ pub(crate) use raw::key;
 pub(crate) use relay::changed_relay_keys;
 pub(crate) use sources::Automatic;
 pub use sources::Sources;
+pub(crate) use spelling::switch;
 pub use value::{ChainAddrs, ChainsOpen, HostPorts, Setting, UdpAddrs};
 
 use crate::{
@@ -248,12 +250,13 @@ settings! {
         shutdown_deadline: Duration = Default("10s"), Duration::ZERO..=hours(1);
     }
     "Clients" {
-        /// Chain servers advertised to protocol 2 clients for failover. A comma-separated list of
-        /// `HOST:PORT`, or `none`. `auto` lists the listeners of all members; set it if clients use
-        /// other addresses, as behind a NAT or with published container ports.
+        /// Chain servers advertised to protocol 2 clients for failover. A list of `HOST[:PORT]`
+        /// (default port: 8081), or `none`. `auto` lists the listeners of all members; set it if
+        /// clients use other addresses, as behind a NAT or with published container ports.
         @live client_servers: HostPorts = Default("auto");
-        /// STUN servers advertised to protocol 2 clients. A comma-separated list of `HOST:PORT`, or
-        /// `none`. `auto` lists those of all members.
+        /// STUN servers advertised to protocol 2 clients. A list of `HOST[:PORT]` (default port:
+        /// 3478), or `none`. `auto` lists the built-in relay's relay_addresses, and the listeners
+        /// of all members.
         @live client_reflectors: HostPorts = Default("auto");
         /// Chains that protocol 2 clients may join. `open` allows any name; `listed` allows only
         /// the unnamed chain and those created with `EMNetChain chain create`.

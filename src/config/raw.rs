@@ -12,7 +12,9 @@ use std::{
 
 use toml::de::{DeTable, DeValue};
 
-use super::{Config, ConfigError, Key, Origin, Preset, Setting, ValueError, near};
+use super::{
+    Config, ConfigError, Key, Origin, Preset, Setting, ValueError, near, spelling::canonical,
+};
 use crate::platform::secrets::read_token;
 
 /// The largest configuration file: a hundred times the size of the generated one.
@@ -161,11 +163,16 @@ impl RawConfig {
 
     pub(super) fn add(&mut self, place: Origin, value: OsString) {
         match value.into_string() {
-            Ok(text) => drop(self.values.insert(place.key().name, (place, text))),
+            Ok(text) => self.set(place, text),
             Err(_) => self
                 .errors
                 .push(ConfigError::BadValue { place, why: "the value is not UTF-8 text".into() }),
         }
+    }
+
+    fn set(&mut self, place: Origin, text: String) {
+        let key = place.key();
+        self.values.insert(key.name, (place, canonical(key, text)));
     }
 
     pub(super) fn add_file(&mut self, path: &Path) {
@@ -199,15 +206,9 @@ impl RawConfig {
                 continue;
             };
             let place = Origin::File { path: path.to_owned(), line, key };
-            match text_of(value.get_ref()) {
-                Some(text) => drop(self.values.insert(key.name, (place, text))),
-                None => {
-                    let kind = value.get_ref().type_str();
-                    let why = format!(
-                        "a value of type {kind}; write a string, a whole number, true or false"
-                    );
-                    self.errors.push(ConfigError::BadValue { place, why: why.into() });
-                }
+            match text_of(key, value.get_ref()) {
+                Ok(text) => self.set(place, text),
+                Err(why) => self.errors.push(ConfigError::BadValue { place, why: why.into() }),
             }
         }
     }
@@ -244,13 +245,28 @@ fn read_text(path: &Path) -> io::Result<String> {
     Ok(text)
 }
 
-/// Returns a string, a decimal number or a boolean as text; `None` for anything else.
-fn text_of(value: &DeValue<'_>) -> Option<String> {
-    if let Some(number) = value.as_integer() {
-        return (number.radix() == 10).then(|| number.as_str().to_owned());
-    }
-    match value.as_bool() {
-        Some(truth) => Some(truth.to_string()),
-        None => value.as_str().map(str::to_owned),
+/// Returns a TOML value as it would be written in a flag.
+fn text_of(key: &Key, value: &DeValue<'_>) -> Result<String, String> {
+    match value {
+        DeValue::String(text) => Ok(text.to_string()),
+        DeValue::Integer(number) if number.radix() == 10 => Ok(number.as_str().to_owned()),
+        DeValue::Boolean(truth) => Ok(truth.to_string()),
+        DeValue::Array(items) if key.is_list && items.is_empty() => Ok("none".to_owned()),
+        DeValue::Array(items) if key.is_list => {
+            let texts = items.iter().map(|item| {
+                let item = item.get_ref();
+                let wrong = || format!("an item of type {}; write strings", item.type_str());
+                item.as_str().ok_or_else(wrong)
+            });
+            Ok(texts.collect::<Result<Vec<_>, _>>()?.join(","))
+        }
+        DeValue::Integer(_)
+        | DeValue::Float(_)
+        | DeValue::Datetime(_)
+        | DeValue::Array(_)
+        | DeValue::Table(_) => Err(format!(
+            "a value of type {}; write a string, a whole number, true or false",
+            value.type_str()
+        )),
     }
 }

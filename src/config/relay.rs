@@ -10,6 +10,7 @@ use std::{
 use super::{
     ConfigError, Key, Preset, Setting, ValueError,
     raw::RawConfig,
+    switch,
     value::{FormatSetting, choose, hours, seconds, within},
 };
 use crate::{
@@ -42,8 +43,8 @@ pub(super) const MODE: Key = declare::<RelayMode>(
 pub(super) const ADDRESSES: Key = declare::<Vec<PublicAddress>>(
     "relay_addresses",
     "auto",
-    "Public addresses of this instance's relay, or of the external one: a comma-separated\n\
-     list of `IP`, `udp://IP:PORT` and `tcp://IP:PORT`, at most four for each transport. A\n\
+    "Public addresses of this instance's relay, or of the external one: a list of `IP`,\n\
+     `IP:PORT`, `udp://IP:PORT` and `tcp://IP:PORT`, at most four for each transport. A\n\
      bare IP has the listeners' ports (external: 3478). `auto` lists the host's addresses;\n\
      set it behind a NAT or a load balancer. Each address must lead to this one instance.\n",
 );
@@ -65,8 +66,8 @@ pub(super) const CREDENTIAL_TTL: Key = declare::<Duration>(
 pub(super) const LINK_RATE: Key = declare::<BitRate>(
     "relay_link_rate_max",
     "10Mbit",
-    "Maximum bits per second that are relayed for one link, in each direction: an integer\n\
-     followed by kbit, Mbit or Gbit. Excess packets are dropped.\n",
+    "Maximum bits per second that are relayed for one link, in each direction: a number\n\
+     followed by kbit, Mbit or Gbit (or kbps, Mbps, Gbps). Excess packets are dropped.\n",
 );
 
 pub(super) const RATE: Key = declare::<BitRate>(
@@ -181,7 +182,12 @@ impl Setting for Vec<PublicAddress> {
         if text == "auto" {
             return Ok(Self::new());
         }
-        let all: Self = text.split(',').map(|it| address(it.trim())).collect::<Result<_, _>>()?;
+        if switch(text) == Some(false) {
+            let remedy = "write auto for the host's addresses, or set relay to off";
+            return Err(ValueError(format!("a relay needs an address; {remedy}")));
+        }
+        let all = text.split(',').map(|it| addresses(it.trim()));
+        let all = all.collect::<Result<Vec<_>, _>>()?.concat();
         let udp = all.iter().filter(|it| !matches!(it, PublicAddress::Tcp(_))).count();
         let tcp = all.iter().filter(|it| !matches!(it, PublicAddress::Udp(_))).count();
         if udp.max(tcp) > ADDRESSES_MAX {
@@ -191,21 +197,26 @@ impl Setting for Vec<PublicAddress> {
     }
 }
 
-fn address(text: &str) -> Result<PublicAddress, ValueError> {
+/// Parses one item of the list. `IP:PORT` stands for both transports.
+fn addresses(text: &str) -> Result<Vec<PublicAddress>, ValueError> {
+    use PublicAddress::{Host, Tcp, Udp};
     let is_host = |ip: &IpAddr| !ip.is_unspecified() && !ip.is_multicast();
     let socket = |text: &str| {
         text.parse().ok().filter(|it: &SocketAddr| is_host(&it.ip()) && it.port() != 0)
     };
-    let address = match text.split_once("://") {
-        Some(("udp", rest)) => socket(rest).map(PublicAddress::Udp),
-        Some(("tcp", rest)) => socket(rest).map(PublicAddress::Tcp),
+    let found = match text.split_once("://") {
+        Some(("udp", rest)) => socket(rest).map(|at| vec![Udp(at)]),
+        Some(("tcp", rest)) => socket(rest).map(|at| vec![Tcp(at)]),
         Some(_) => None,
-        None => text.parse().ok().filter(is_host).map(PublicAddress::Host),
+        None => socket(text).map(|at| vec![Udp(at), Tcp(at)]).or_else(|| {
+            let ip = text.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(text);
+            ip.parse().ok().filter(is_host).map(|ip| vec![Host(ip)])
+        }),
     };
-    address.ok_or_else(|| {
+    found.ok_or_else(|| {
         ValueError(format!(
-            "{text:?} is not a relay address; write IP, udp://IP:PORT or tcp://IP:PORT (names are \
-             not looked up)"
+            "{text:?} is not a relay address; write IP, IP:PORT, udp://IP:PORT or tcp://IP:PORT \
+             (names are not looked up)"
         ))
     })
 }
@@ -221,24 +232,39 @@ impl Setting for BitRate {
     const PLACEHOLDER: &'static str = "RATE";
 
     fn parse(text: &str) -> Result<Self, ValueError> {
-        let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
+        let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
         let (number, unit) = (&text[..digits], text[digits..].trim_start());
-        let unit = unit.strip_suffix("/s").unwrap_or(unit);
-        let unit = RATE_UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit));
-        let bits = number.parse::<u64>().ok().zip(unit).and_then(|(n, it)| n.checked_mul(it.1));
-        bits.map(Self).ok_or_else(|| {
+        let (prefix, rest) = unit.split_at_checked(1).unwrap_or_default();
+        let rest = rest.strip_suffix("/s").unwrap_or(rest);
+        let wrong = |why| {
             ValueError(format!(
-                "{text:?} is not a rate; write a whole number and kbit, Mbit or Gbit, as 10Mbit"
+                "{text:?} is not a rate{why}; write a number and kbit, Mbit or Gbit, as 10Mbit"
             ))
-        })
+        };
+        // By custom a capital B is a byte, but not everyone follows that.
+        if ["B", "Bps", "BPS"].contains(&rest) {
+            return Err(wrong(" in bits, not bytes"));
+        }
+        let is_bits = ["", "b", "bps", "bit", "bits"].contains(&&*rest.to_ascii_lowercase());
+        let unit = RATE_UNITS.iter().find(|(name, _)| name[..1].eq_ignore_ascii_case(prefix));
+        let bits = unit.filter(|_| is_bits).and_then(|(_, unit)| multiply(number, *unit));
+        bits.map(Self).ok_or_else(|| wrong(""))
     }
+}
+
+/// Returns a decimal number times `unit`, rounded down.
+fn multiply(number: &str, unit: u64) -> Option<u64> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let digits: u64 = format!("{whole}{fraction}").parse().ok()?;
+    Some(digits.checked_mul(unit)? / 10_u64.checked_pow(fraction.len().try_into().ok()?)?)
 }
 
 impl FormatSetting for BitRate {
     fn format(&self) -> String {
         let unit =
             RATE_UNITS.iter().find(|(_, unit)| self.0 >= *unit && self.0.is_multiple_of(*unit));
-        unit.map_or_else(|| "0".to_owned(), |(name, unit)| format!("{}{name}", self.0 / unit))
+        let (name, unit) = unit.unwrap_or(&("bit", 1));
+        format!("{}{name}", self.0 / unit)
     }
 }
 

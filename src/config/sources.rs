@@ -280,7 +280,7 @@ mod tests {
         for text in [
             "raft_addr = 'x'\ninitial_cluster = '1=a:1,2=b:1'",
             "raft_addr = '10.0.0.1:7000'\ninsecure_cluster = 'maybe'",
-            "raft_addr = '0.0.0.0:7000'\ninsecure_cluster = true\ninitial_cluster = []",
+            "raft_addr = '0.0.0.0:7000'\ninsecure_cluster = true\ninitial_cluster = [1]",
         ] {
             assert_eq!(errors(&format!("{ADDRS}{text}")).len(), 1, "{text}");
         }

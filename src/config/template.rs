@@ -11,7 +11,8 @@ const HEADER: &str = "\
 # Each key is also a flag and an environment variable: chain_addr is --chain-addr and
 # EMNETCHAIN_CHAIN_ADDR. Flags override the environment, which overrides this file. A line such as
 # `#key = value` shows the default; uncomment it to change it. A time is an integer followed by ms,
-# s, min, h or d. Validate the file with `EMNetChain config check --config FILE`.
+# s, min, h or d. A list is an array or a string with commas, and true and false also mean on and
+# off. Validate the file with `EMNetChain config check --config FILE`.
 ";
 
 pub(super) fn render(raw: &RawConfig) -> String {

@@ -156,6 +156,7 @@ impl Setting for HttpAddr {
 
 impl Setting for Open {
     const PLACEHOLDER: &'static str = "NAMES";
+    const IS_LIST: bool = true;
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         Self::parse(text).map_err(|name| {
@@ -191,6 +192,7 @@ pub(super) fn choose<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T, Va
 
 impl Setting for LogLevel {
     const PLACEHOLDER: &'static str = "LEVEL";
+    const IS_LIST: bool = true;
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         Self::parse(text).ok_or_else(|| {
