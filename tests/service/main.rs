@@ -13,6 +13,7 @@ mod cli;
 mod commands;
 mod doctor;
 mod durability;
+mod operator;
 #[cfg(feature = "otlp")]
 mod otlp;
 mod recovery;

@@ -1,0 +1,147 @@
+//! What an operator is told before a change locks clients out: certificates that are out of date,
+//! and join policies that exclude present clients.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use serde_json::json;
+use tempfile::TempDir;
+
+use crate::support::{
+    Client, Finish as _, Member, Service, eventually,
+    operator::run,
+    proofs::{make_certificate, write_token},
+};
+
+const EXPIRY: &str = "emnetchain_client_certificate_expiry_timestamp_seconds";
+
+/// The first and last years of certificates that are out of date, and what is said of them.
+const OUT_OF_DATE: [([i32; 2], &str); 2] =
+    [([2000, 2001], "it has expired"), ([2300, 2301], "it is not valid yet")];
+
+/// A certificate file and its key.
+struct Files([PathBuf; 2]);
+
+impl Files {
+    fn new(dir: &Path) -> Self {
+        Self(make_certificate(dir))
+    }
+
+    fn flags(&self) -> [&str; 4] {
+        let [certificate, key] = self.0.each_ref().map(|path| path.to_str().unwrap());
+        ["--client-tls-cert", certificate, "--client-tls-key", key]
+    }
+
+    /// Writes a chain of certificates for these years, and returns when the last one ends.
+    fn issue(&self, chain: &[[i32; 2]]) -> f64 {
+        let key = rcgen::KeyPair::from_pem(&fs::read_to_string(&self.0[1]).unwrap()).unwrap();
+        let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
+        let mut text = String::new();
+        for years in chain {
+            [params.not_before, params.not_after] = years.map(|it| rcgen::date_time_ymd(it, 1, 1));
+            text += &params.self_signed(&key).unwrap().pem();
+        }
+        fs::write(&self.0[0], text).unwrap();
+        params.not_after.unix_timestamp() as f64
+    }
+
+    /// Returns the exit code and the errors of `config check`.
+    fn check(&self) -> (Option<i32>, String) {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
+        command.args("config check --chain-addr 127.0.0.1:0 --dis-addr 127.0.0.1:0".split(' '));
+        let output = command.args(self.flags()).env_clear().finish();
+        (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    }
+}
+
+fn expect_log(service: &Service, parts: &[&str]) {
+    let has_all = |line: &str| parts.iter().all(|part| line.contains(part));
+    eventually(&format!("it logs {parts:?}"), || service.log().lines().any(has_all).then_some(()));
+}
+
+#[test]
+fn config_check_names_a_client_certificate_that_is_out_of_date() {
+    let dir = TempDir::new().unwrap();
+    let files = Files::new(dir.path());
+    assert_eq!(files.check(), (Some(0), String::new()));
+    for (years, why) in OUT_OF_DATE {
+        for (chain, which) in [(&[years][..], ""), (&[[2000, 2400], years], "certificate 2")] {
+            files.issue(chain);
+            let (code, said) = files.check();
+            let parts = ["--client-tls-cert", "cert.pem", which, why];
+            assert!(code == Some(2) && parts.iter().all(|it| said.contains(it)), "{said}");
+        }
+    }
+}
+
+#[test]
+fn a_reload_takes_only_a_valid_client_certificate_and_the_gauge_follows() {
+    let dir = TempDir::new().unwrap();
+    let files = Files::new(dir.path());
+    let first = files.issue(&[[2000, 2400]]);
+    let service = Service::start(&dir.path().join("data"), &files.flags());
+    for (years, why) in OUT_OF_DATE {
+        files.issue(&[years]);
+        service.signal("HUP");
+        expect_log(&service, &["was not reloaded", "cert.pem", why]);
+        assert_eq!(service.metric(EXPIRY), first);
+    }
+    let renewed = files.issue(&[[2000, 2500]]);
+    service.signal("HUP");
+    expect_log(&service, &["was reloaded", "client_tls_cert"]);
+    assert_eq!(service.metric(EXPIRY), renewed);
+}
+
+#[test]
+fn a_client_certificate_that_is_out_of_date_stops_neither_a_start_nor_other_changes() {
+    for (years, why) in OUT_OF_DATE {
+        let dir = TempDir::new().unwrap();
+        let (files, config) = (Files::new(dir.path()), dir.path().join("config.toml"));
+        files.issue(&[years]);
+        fs::write(&config, "").unwrap();
+        let flags = [&files.flags()[..], &["--config", config.to_str().unwrap()]].concat();
+        let service = Service::start(&dir.path().join("data"), &flags);
+        expect_log(&service, &["ERROR", "cert.pem", why]);
+        fs::write(&config, "gather = '7s'").unwrap();
+        service.signal("HUP");
+        expect_log(&service, &["was reloaded", "gather"]);
+    }
+}
+
+#[test]
+fn a_policy_that_would_refuse_present_clients_comes_with_a_warning() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(&dir.path().join("data"), &[]);
+    let token = dir.path().join("token");
+    write_token(&token, "open-sesame");
+    let token = token.to_str().unwrap();
+    let connect = |number: u16, seq: u16| {
+        let connect = json!({
+            "msg": "CONNECT", "head": Member(number).head(), "tail": Member(number).tail(),
+            "v": 2, "secret": format!("{number:022}"), "seq": seq, "chain": "red",
+        });
+        let mut client = Client::say(service.chain(), format!("{connect}\n"));
+        let [_hello, reply] = [(); 2].map(|()| client.object());
+        (client, reply)
+    };
+    let _clients = [connect(1, 1), connect(2, 1)];
+    for (words, expected) in [
+        (["create", "red", "--token-file", token], Some("BAD_TOKEN")),
+        (["change", "red", "--token-file", "none"], None),
+        (["change", "red", "--max", "1"], Some("CHAIN_FULL")),
+        (["change", "red", "--max", "2"], None),
+        (["change", "red", "--require-encryption", "true"], Some("ENCRYPTION_REQUIRED")),
+        (["change", "red", "--token-file", token], Some("BAD_TOKEN")),
+        (["create", "empty", "--token-file", token], None),
+    ] {
+        let (code, said) = run(&service, &[&["chain"], &words[..]].concat());
+        let warning = said.lines().find(|line| line.starts_with("WARNING"));
+        assert!(code == 0 && warning.is_some() == expected.is_some(), "{words:?}: {said}");
+        let mut both = warning.into_iter().zip(expected);
+        assert!(both.all(|(line, code)| line.contains("(2)") && line.contains(code)), "{said}");
+    }
+    assert!(connect(1, 2).1.contains("BAD_TOKEN"), "the warning is true");
+}
