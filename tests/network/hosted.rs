@@ -37,6 +37,12 @@ scp() { local to=${!#}; to=${to#root@}; cp "${@:1:$#-1}" "../${to%:}/home/"; }
 systemctl() { echo "systemctl $*"; }
 "#;
 
+/// Makes `systemctl` wait until the harness has done it, and marks the end of the commands.
+const WAITING_SYSTEMCTL: &str = r#"
+systemctl() { echo "+systemctl $*"; read -r; }
+trap 'echo +end' EXIT
+"#;
+
 /// Gives a host its own copy of every directory that the page writes to.
 const PRIVATE_DIRS: &str = "
 mkdir home etc work bin lib
@@ -52,6 +58,8 @@ pub(crate) struct Hosted {
     pub(crate) net: Net,
     /// The page's command for a chat.
     chat: String,
+    /// The page's commands for a host.
+    install: String,
     /// The page's commands for TLS.
     tls: String,
     dir: TempDir,
@@ -74,31 +82,108 @@ impl Hosted {
     ) -> Self {
         require(&["curl", "systemd-sysusers"]);
         let page = page("deploy/HOSTING.md");
-        let [build, install, check, chat, tls] = blocks(&page, "shell");
-        let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
+        // The last block needs systemd itself, and is run by `recipes::systemd`.
+        let [build, install, check, chat, tls, _] = blocks(&page, "shell");
+        let (net, dir, instances) = (Net::new(), TempDir::new().unwrap(), BTreeMap::new());
+        let mut hosted = Self { instances, net, chat, install, tls, dir, flags, _exclusive };
         for id in INSTANCES {
-            let files = dir.path().join(format!("host{id}.test"));
-            fs::create_dir(&files).unwrap();
-            net.add(id, Access::Server).shell(&format!("cd {}{PRIVATE_DIRS}", files.display()));
-            net.host(id).nft(&firewall(&page));
-            net.delay(id, Duration::from_millis(round_trip_ms) / 4);
+            hosted.add_host(id);
+            hosted.net.delay(id, Duration::from_millis(round_trip_ms) / 4);
         }
-        net.name(&INSTANCES);
-        let mut hosted =
-            Self { instances: BTreeMap::new(), net, chat, tls, dir, flags, _exclusive };
+        hosted.net.name(&INSTANCES);
         let checkout = format!("mkdir ../../src; cd ../../src; ln -s '{ROOT}/deploy'");
         hosted.run(1, &format!("{checkout}; built='{}'\n{build}", program()));
-        for id in INSTANCES {
-            let install = install.replacen("n=1\n", &format!("n={id}\n"), 1);
-            hosted.run(id, &install).expect("systemctl enable --now");
-            hosted.start(id);
-        }
+        INSTANCES.into_iter().for_each(|id| hosted.install(id, ""));
         INSTANCES.into_iter().for_each(|id| _ = hosted.run(id, &check).expect("leader"));
         hosted
     }
 
-    fn home(&self, id: u8) -> PathBuf {
-        self.dir.path().join(format!("host{id}.test/home"))
+    /// Adds a host with the page's firewall, and nothing installed.
+    pub(crate) fn add_host(&mut self, id: u8) {
+        let files = self.files(id);
+        fs::create_dir(&files).unwrap();
+        self.net.add(id, Access::Server).shell(&format!("cd {}{PRIVATE_DIRS}", files.display()));
+        self.net.host(id).nft(&firewall(&page("deploy/HOSTING.md")));
+    }
+
+    /// Installs and starts an instance, with these lines added to its configuration.
+    pub(crate) fn install(&mut self, id: u8, settings: &str) {
+        let commands = on_host(&self.install, id).replace("\nEND", &format!("\n{settings}END"));
+        self.follow(id, &commands);
+        assert!(self.instances.contains_key(&id), "the page starts it");
+    }
+
+    fn files(&self, id: u8) -> PathBuf {
+        self.dir.path().join(format!("host{id}.test"))
+    }
+
+    /// Returns the directory in which a host's commands run.
+    pub(crate) fn home(&self, id: u8) -> PathBuf {
+        self.files(id).join("home")
+    }
+
+    /// Returns an instance's data directory, as the test sees it.
+    pub(crate) fn data_dir(&self, id: u8) -> PathBuf {
+        self.files(id).join("lib/emnetchain")
+    }
+
+    /// Calls a function with a running instance, in its host's network.
+    pub(crate) fn at<T>(&self, id: u8, function: impl FnOnce(&Service) -> T) -> T {
+        self.net.host(id).within(|| function(&self.instances[&id]))
+    }
+
+    /// Takes an instance out, to see it end.
+    pub(crate) fn take(&mut self, id: u8) -> Service {
+        self.instances.remove(&id).expect("it runs")
+    }
+
+    /// Runs commands in the checkout on the operator's own machine.
+    pub(crate) fn run_in_checkout(&self, commands: &str) {
+        self.run(1, &format!("cd ../../src\n{commands}"));
+    }
+
+    /// As [`Self::run`], and does what `systemctl` is asked to. Returns the output.
+    pub(crate) fn follow(&mut self, id: u8, commands: &str) -> String {
+        // The braces make the shell read all commands first, which leaves its input to `read`.
+        let script = format!("{WAITING_SYSTEMCTL}{{\n{commands}\n}}; exit");
+        let mut terminal = Terminal::shell(self.net.host(id), &self.home(id), &script);
+        let mut offset = 0;
+        loop {
+            let marked = eventually(&format!("these commands proceed:\n{commands}"), || {
+                let lines = terminal.lines_after(&mut offset);
+                lines.into_iter().find_map(|(_, line)| Some(line.strip_prefix('+')?.to_owned()))
+            });
+            let Some(request) = marked.strip_prefix("systemctl ") else { break };
+            self.systemctl(id, request);
+            terminal.type_line("");
+        }
+        terminal.succeed().output()
+    }
+
+    fn systemctl(&mut self, id: u8, request: &str) {
+        match request.strip_suffix(" emnetchain").unwrap_or(request) {
+            "daemon-reload" => {}
+            "reload" => self.signal(id, "HUP"),
+            "stop" | "disable --now" => {
+                if let Some(mut instance) = self.instances.remove(&id) {
+                    assert!(instance.stop().success(), "{}", instance.log());
+                }
+            }
+            "start --no-block" => self.start(id),
+            "start" | "enable --now" => {
+                // An empty member has started when it listens, any other when it serves.
+                let has_data = !self.net.host(id).shell("ls /var/lib/emnetchain || :").is_empty();
+                self.start(id);
+                if has_data {
+                    self.at(id, |instance| eventually("it is ready", || is_ready(instance)));
+                }
+            }
+            "restart" => {
+                self.systemctl(id, "stop");
+                self.systemctl(id, "start");
+            }
+            _ => panic!("no stand-in for systemctl {request}"),
+        }
     }
 
     /// Runs commands as root on an instance's host.
@@ -173,6 +258,11 @@ impl Hosted {
     pub(crate) fn pipe_into_chat(&self, site: u8, source: &str) -> Terminal {
         Terminal::shell(self.net.host(site), self.dir.path(), &format!("{source} | {}", self.chat))
     }
+}
+
+/// Returns commands with a host's number in their first line.
+pub(crate) fn on_host(commands: &str, id: u8) -> String {
+    format!("n={id}\n{}", commands.strip_prefix("n=1\n").expect("the first line has the number"))
 }
 
 /// Returns rules that admit only the ports in the page's table.

@@ -1,1 +1,13 @@
 //! The procedures of the runbook and the recipes of the hosting guide, on that guide's cluster.
+
+mod clouds;
+mod runbook;
+
+use crate::{program, support::net::Host, terminal::Terminal};
+
+/// Starts a node that chats. The arguments begin with the URL.
+fn start_node(host: &Host, arguments: &[&str], name: &str) -> Terminal {
+    let mut command = host.command(program());
+    command.arg("node").args(arguments).args(["--json", "--stdin", "--name", name]);
+    Terminal::start(command)
+}

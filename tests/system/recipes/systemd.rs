@@ -160,6 +160,29 @@ fn the_example_serves_nodes_behind_routers_and_over_ipv6() {
 
 #[test]
 #[ignore = "needs root, systemd, bwrap"]
+fn port_443_needs_the_drop_in_of_the_hosting_guide() {
+    let mut net = Net::new();
+    let machine = Machine::boot(net.add(1, Access::Server));
+    machine.run(&commands("README.md", "systemd").join("\n"));
+    let said = machine.run(
+        "setpriv --reuid emnetchain EMNetChain --chain-addr [::]:443 --dis-addr [::]:0 2>&1 || :",
+    );
+    assert!(said.contains("CAP_NET_BIND_SERVICE") && said.contains("Port 443"), "{said}");
+
+    machine.run(&commands("HOSTING.md", "Port 443").join("\n"));
+    let [first, _second] = [(2, "first"), (3, "second")].map(|(site, name)| {
+        let host = net.add(site, Access::NoUdp);
+        host.nft(
+            "table inet strict { chain out { type filter hook output priority 0; \
+             tcp dport != 443 drop; }; }",
+        );
+        Process::node(host.command(PROGRAM), "host1.test:443", name)
+    });
+    first.wait_for_relayed_link();
+}
+
+#[test]
+#[ignore = "needs root, systemd, bwrap"]
 fn a_cluster_is_founded_restarted_and_repaired_host_by_host() {
     let (mut net, certs) = (Net::new(), TempDir::new().unwrap());
     shell(certs.path(), &format!("EMNetChain cluster certs . --initial-cluster {MEMBERS}"));
@@ -177,8 +200,10 @@ fn a_cluster_is_founded_restarted_and_repaired_host_by_host() {
     for machine in &machines {
         machine.run("systemctl stop emnetchain");
     }
-    first.run("systemctl start --no-block emnetchain");
+    // As at a boot, which must not wait for the quorum.
+    first.run("systemctl stop multi-user.target; systemctl start --no-block multi-user.target");
     first.wait_for_status("no majority");
+    first.wait_for("systemctl is-active multi-user.target");
     assert_eq!(first.run("systemctl show -P ActiveState emnetchain"), "activating\n");
     third.run("systemctl start emnetchain");
     first.wait_for("systemctl is-active emnetchain");

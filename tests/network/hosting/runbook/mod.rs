@@ -1,0 +1,111 @@
+//! `deploy/RUNBOOK.md`, executed: every block as it stands on the page, on the cluster of the
+//! hosting guide. Several procedures share a cluster, as they do in an operator's hands.
+
+mod migration;
+mod recovery;
+mod routine;
+
+use std::fs;
+
+use serde_json::Value;
+
+use crate::{
+    hosted::Hosted,
+    manual::{blocks, page},
+    support::{Client, Member, chain, eventually, operator::read_status, told},
+};
+
+const RUNBOOK: &str = "deploy/RUNBOOK.md";
+
+/// The sections that have commands. Each is followed by a function in this module's children.
+const SECTIONS: [&str; 16] = [
+    "First look",
+    "What a socket is linked to",
+    "Back up",
+    "Restore",
+    "Add an instance",
+    "Replace a lost instance",
+    "Remove an instance",
+    "Restart one after the other",
+    "Upgrade",
+    "Migrate from 0.2.0",
+    "Certificates",
+    "When a majority is lost",
+    "When replicas differ",
+    "The disk is full",
+    "When a data directory is refused",
+    "Stop and start all",
+];
+
+const MEMBERS: [Member; 5] = [Member(0), Member(1), Member(2), Member(3), Member(4)];
+
+/// Returns all command blocks of a section.
+fn section<const N: usize>(heading: &str) -> [String; N] {
+    let page = page(RUNBOOK);
+    let text = page.split("\n## ").find(|text| text.lines().next() == Some(heading));
+    blocks(text.expect(heading), "shell")
+}
+
+#[test]
+fn every_section_with_commands_is_followed() {
+    let page = page(RUNBOOK);
+    let with_commands = page.split("\n## ").filter(|text| text.contains("```"));
+    assert_eq!(Vec::from_iter(with_commands.filter_map(|text| text.lines().next())), SECTIONS);
+    assert_eq!(page.matches("```").count(), 2 * page.matches("```shell\n").count());
+}
+
+/// Starts the cluster, with a chain of legacy clients.
+fn start_with_chain() -> Hosted {
+    let hosted = Hosted::with(0, &[], None);
+    drop(hosted.at(1, |instance| chain(instance, &MEMBERS)));
+    hosted
+}
+
+/// Asserts that the clients in the middle of that chain get the neighbours that they had.
+fn assert_same_links(hosted: &Hosted, id: u8) {
+    for three in MEMBERS.windows(3) {
+        let mut again = hosted.at(id, |it| Client::say(it.chain(), three[1].connect()));
+        assert_eq!(again.rest(), told("tail", &three[0].head()) + &told("head", &three[2].tail()));
+    }
+}
+
+fn status(hosted: &Hosted, id: u8) -> Value {
+    hosted.at(id, |instance| read_status(instance, "/status"))
+}
+
+fn cluster_id(hosted: &Hosted) -> String {
+    status(hosted, 1)["cluster"].as_str().unwrap().to_owned()
+}
+
+/// Waits until the voters have these Raft ids, and all running instances serve.
+fn expect_voters(hosted: &Hosted, expected: &[u64]) {
+    eventually(&format!("the voters are {expected:?}"), || {
+        let status = status(hosted, 1);
+        let voters = status["members"].as_array()?.iter().filter(|it| it["voter"] == true);
+        voters.filter_map(|it| it["node"].as_u64()).eq(expected.iter().copied()).then_some(())
+    });
+    hosted.wait_ready();
+}
+
+/// Copies a file from one host's home directory to another's.
+fn copy(hosted: &Hosted, (from, source): (u8, &str), (to, target): (u8, &str)) {
+    let bytes = fs::read(hosted.home(from).join(source)).unwrap();
+    fs::write(hosted.home(to).join(target), bytes).unwrap();
+}
+
+/// Follows "Back up" on a running instance, and returns the file and the description of its content.
+fn back_up(hosted: &mut Hosted, id: u8) -> (String, String) {
+    let [running, _] = section("Back up");
+    let said = hosted.follow(id, &running);
+    let (file, content) = said.lines().next().unwrap().split_once(": ").unwrap();
+    (file.to_owned(), content.to_owned())
+}
+
+/// Follows "Add an instance".
+fn add_fourth(hosted: &mut Hosted) {
+    let ([certify, add], cluster) = (section("Add an instance"), cluster_id(hosted));
+    hosted.add_host(4);
+    hosted.run_in_checkout(&certify.replace("CLUSTER", &cluster));
+    hosted.install(4, &format!("cluster_id = \"{cluster}\"\n"));
+    hosted.follow(1, &add);
+}
