@@ -134,8 +134,8 @@ and its clients are refused when they reconnect.";
 
 pub(super) const CHAIN_TOKEN_FILE: &str = "\
 File with the token that clients must present, readable only by its owner.
-`none` means that no token is required. Current clients stay until they reconnect, as after
-a restart of an instance; those without this token are then refused.";
+`none` means that no token is required. Current clients stay until they reconnect,
+as after a restart of an instance; those without this token are then refused.";
 
 pub(super) const CHAIN_ENCRYPTION: &str = "\
 Admit only nodes that encrypt their links, which excludes legacy clients and the

@@ -246,7 +246,7 @@ fn read_text(path: &Path) -> io::Result<String> {
 }
 
 /// Returns a TOML value as it would be written in a flag.
-fn text_of(key: &Key, value: &DeValue<'_>) -> Result<String, String> {
+fn text_of(key: &Key, value: &DeValue<'_>) -> Result<String, ValueError> {
     match value {
         DeValue::String(text) => Ok(text.to_string()),
         DeValue::Integer(number) if number.radix() == 10 => Ok(number.as_str().to_owned()),
@@ -256,7 +256,7 @@ fn text_of(key: &Key, value: &DeValue<'_>) -> Result<String, String> {
             let texts = items.iter().map(|item| {
                 let item = item.get_ref();
                 let wrong = || format!("an item of type {}; write strings", item.type_str());
-                item.as_str().ok_or_else(wrong)
+                item.as_str().ok_or_else(|| ValueError(wrong()))
             });
             Ok(texts.collect::<Result<Vec<_>, _>>()?.join(","))
         }
@@ -264,9 +264,9 @@ fn text_of(key: &Key, value: &DeValue<'_>) -> Result<String, String> {
         | DeValue::Float(_)
         | DeValue::Datetime(_)
         | DeValue::Array(_)
-        | DeValue::Table(_) => Err(format!(
+        | DeValue::Table(_) => Err(ValueError(format!(
             "a value of type {}; write a string, a whole number, true or false",
             value.type_str()
-        )),
+        ))),
     }
 }

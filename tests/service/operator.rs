@@ -1,4 +1,4 @@
-//! What an operator is told before a change locks clients out: certificates that are out of date,
+//! What an operator is told about changes that lock clients or members out: unusable certificates,
 //! and join policies that exclude present clients.
 
 use std::{
@@ -11,7 +11,9 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::support::{
-    Client, Finish as _, Member, Service, eventually,
+    Client, Finish as _, Member, Service,
+    cluster::tls_flags,
+    eventually,
     operator::run,
     proofs::{make_certificate, write_token},
 };
@@ -144,4 +146,18 @@ fn a_policy_that_would_refuse_present_clients_comes_with_a_warning() {
         assert!(both.all(|(line, code)| line.contains("(2)") && line.contains(code)), "{said}");
     }
     assert!(connect(1, 2).1.contains("BAD_TOKEN"), "the warning is true");
+}
+
+#[test]
+fn certificates_of_another_cluster_are_refused_with_the_command_for_new_ones() {
+    let dir = TempDir::new().unwrap();
+    let (certs, cluster) = (dir.path().join("certs"), "7".repeat(32));
+    let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
+    command.args(["cluster", "certs", "--initial-cluster", "1=127.0.0.1:7"]).arg(&certs);
+    assert!(command.env_clear().finish().status.success());
+    let own = ["--raft-addr", "127.0.0.1:0", "--cluster-id", &cluster].map(str::to_owned);
+    let flags = [own.to_vec(), tls_flags(&certs, 1)].concat();
+    let (status, log) = Service::try_start(&dir.path().join("data"), flags).unwrap_err();
+    let remedy = format!("cluster certs DIR --cluster-id {cluster}");
+    assert!(status.code() == Some(2) && log.contains(&remedy), "{log}");
 }

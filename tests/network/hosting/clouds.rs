@@ -34,7 +34,9 @@ fn add_behind_nat(net: &mut Net, site: u8, mappings: &str) {
     net.host(site).nft(&format!(
         "table ip cloud {{
             chain pre {{ type nat hook prerouting priority dstnat; {mappings}; }}
-            chain post {{ type nat hook postrouting priority srcnat; oifname wan snat to {public}; }}
+            chain post {{
+                type nat hook postrouting priority srcnat; oifname wan snat to {public}
+            }}
         }}"
     ));
     // This thread is in the network's core.

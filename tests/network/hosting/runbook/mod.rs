@@ -93,7 +93,7 @@ fn copy(hosted: &Hosted, (from, source): (u8, &str), (to, target): (u8, &str)) {
     fs::write(hosted.home(to).join(target), bytes).unwrap();
 }
 
-/// Follows "Back up" on a running instance, and returns the file and the description of its content.
+/// Follows "Back up" on a running instance, and returns the file and what it holds.
 fn back_up(hosted: &mut Hosted, id: u8) -> (String, String) {
     let [running, _] = section("Back up");
     let said = hosted.follow(id, &running);
