@@ -40,9 +40,9 @@ pub(super) const MEMBER_LIST_KEY: Key = Key {
 pub(super) const METRICS_CHAIN_NAMES_KEY: Key = Key {
     name: "metrics_chain_names",
     section: "Registry",
-    help: "Whether /metrics labels the 50 largest chains by name. A name is enough to join an open\n\
-           chain, and every new one creates series in Prometheus. With `off`, all chains are\n\
-           summed as `_other`.\n",
+    help: "Whether /metrics labels the 50 largest chains by name. A name is enough to join an\n\
+           open chain, and every new one creates series in Prometheus. With `off`, all chains\n\
+           are summed as `_other`.\n",
     placeholder: "on|off",
     is_switch: false,
     is_list: false,

@@ -46,7 +46,8 @@ fn restore(hosted: &mut Hosted) -> String {
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn a_backup_is_restored_under_live_nodes() {
-    let mut hosted = Hosted::with(0, &[], None);
+    // Each stop would wait for clients that have nowhere to go.
+    let mut hosted = Hosted::with(0, &["--shutdown-deadline", "1s"], None);
     [10, 11, 12].into_iter().for_each(|site| hosted.add_client(site, Access::Home));
     let (ca, url) = (hosted.enable_tls(), format!("emnets://{SERVICE_NAME}"));
     let arguments = [&url, "--ca", ca.to_str().unwrap()];
