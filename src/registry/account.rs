@@ -41,6 +41,27 @@ pub struct Account {
     /// Its place in the member list, while it is a member.
     #[serde(with = "crate::base::codec::Since::<5>")]
     pub membership: Option<ChainMembership>,
+    /// Whether its silence is excused.
+    #[serde(with = "crate::base::codec::Since::<6>")]
+    pub grace: Grace,
+}
+
+/// What protects a protocol 2 client from a failure of the service (rule 29). Time zero stands for
+/// "never", which takes half the memory of an `Option`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Grace {
+    /// Until when it keeps its position and its membership although it is not running.
+    pub(crate) excused_until: Timestamp,
+    /// Until when the end of its session counts as an aborted handshake.
+    pub(crate) handshake_until: Timestamp,
+}
+
+impl Grace {
+    /// Returns when its excuse ends, if it has one.
+    pub(super) fn until(self) -> Option<Timestamp> {
+        Some(self.excused_until).filter(|until| *until != Timestamp::default())
+    }
 }
 
 /// One unbroken period in which a protocol 2 client is a member of its chain.
@@ -63,7 +84,7 @@ pub enum ProbeState {
     Unsupported,
     /// The client answers probes, and none is outstanding.
     Idle,
-    /// The client was reported, and has not answered since.
+    /// The client was reported, or is beyond one that was, and has not answered since.
     Pending,
 }
 
@@ -95,6 +116,13 @@ pub struct Profile {
     /// Whether it has the `ice` capability. In a [`super::PartnerUpdate`], whether both ends do.
     #[serde(with = "crate::base::codec::Since::<4>")]
     pub has_ice: bool,
+}
+
+impl Profile {
+    /// Returns whether both belong to one run of a program, whose sockets may have changed.
+    pub(super) fn is_same_program(&self, other: &Self) -> bool {
+        (&self.key, &self.name, &self.data) == (&other.key, &other.name, &other.data)
+    }
 }
 
 /// The state of a socket as last sent to its client.
@@ -172,6 +200,8 @@ pub(super) struct Accounts {
     by_session: BTreeMap<SessionId, Serial>,
     /// Clients with a session, of the chains that have any.
     connected: BTreeMap<ChainName, u64>,
+    /// Clients with an outstanding probe.
+    probed: BTreeSet<Serial>,
     /// Sockets that changed, and may need a pending request.
     dirty: BTreeSet<(Serial, Part)>,
     /// Sockets whose state or reason for being unlinked has changed since the last update.
@@ -206,6 +236,12 @@ impl Accounts {
             was.inspect(|(session, _)| _ = self.by_session.remove(session));
             is.inspect(|(session, client)| _ = self.by_session.insert(*session, *client));
         }
+        let probed = |it: &Account| (it.probe == ProbeState::Pending).then_some(it.client);
+        let [was, is] = [old, new].map(|account| account.and_then(probed));
+        if was != is {
+            was.inspect(|client| _ = self.probed.remove(client));
+            self.probed.extend(is);
+        }
         if let (None, Some(Account { client, .. })) = (old, new) {
             self.dirty.extend([(*client, Part::Tail), (*client, Part::Head)]);
         }
@@ -223,6 +259,11 @@ impl Accounts {
     /// Returns how many clients of a chain have a session.
     pub(super) fn connected(&self, chain: &ChainName) -> u64 {
         self.connected.get(chain).copied().unwrap_or_default()
+    }
+
+    /// Returns the clients with an outstanding probe.
+    pub(super) fn probed(&self) -> impl Iterator<Item = Serial> {
+        self.probed.iter().copied()
     }
 
     /// Marks a socket as changed: it may need a pending request, and its client an update.

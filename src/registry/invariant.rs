@@ -161,6 +161,9 @@ impl Registry {
                 "exactly the running clients are members without a deadline",
                 client,
             )?;
+            let outlasts = |end| account.membership.is_none_or(|it| it.until >= Some(end));
+            let is_excusable = account.grace.until().is_none_or(|end| !is_running && outlasts(end));
+            require(is_excusable, "an excused client is not running, and stays a member", client)?;
             let is_current = known.is_abandoned == self.should_be_abandoned(client);
             require(is_current, "abandoned clients are marked", client)?;
             for part in [Part::Tail, Part::Head] {

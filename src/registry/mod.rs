@@ -59,7 +59,8 @@ mod test_version;
 mod tests;
 
 pub use account::{
-    Account, ChainMembership, LastSent, ProbeState, Profile, SecretHash, SignIn, UnlinkedReason,
+    Account, ChainMembership, Grace, LastSent, ProbeState, Profile, SecretHash, SignIn,
+    UnlinkedReason,
 };
 pub(crate) use census::LinkCondition;
 pub use census::{Census, ChainOrder, ChainTotals};

@@ -251,6 +251,9 @@ pub struct Meta {
     /// See [`super::Command::SetAbandonedRetention`]; `None` for the default.
     #[serde(with = "codec::Since::<3>")]
     pub abandoned_retention_ms: Option<u64>,
+    /// When the recovery from the service's latest failure ends or ended.
+    #[serde(with = "codec::Since::<6>")]
+    pub recovery_until: Option<Timestamp>,
     /// Counters of the made-up version 7.
     #[cfg(feature = "rules-3")]
     #[serde(with = "codec::Since::<7>")]

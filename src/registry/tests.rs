@@ -3,7 +3,7 @@
 //! chain as it then is: `a=b` are linked, `a b` are not, `?` marks a socket that asks.
 //!
 //! The scripts of `testscripts/` run under every rules version. Those of `testscripts/rules-2/`
-//! show what only version 2 does, and those of `rules-3/` to `rules-5/` raise the rules
+//! show what only version 2 does, and those of `rules-3/` to `rules-6/` raise the rules
 //! themselves, often after showing the old behaviour.
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test registry` writes the outputs again; read the difference.
@@ -415,6 +415,10 @@ impl goldenscript::Runner for Script {
             }
             // restart: the instance was killed and started again
             "restart" => self.restart()?,
+            "new-leader" => {
+                self.registry.leader_changed();
+                self.apply(Command::Tick)
+            }
             "terms" | "drop-terms" => self.terms(&line.name, &mut args)?,
             "drop-chain" | "keep-abandoned" | "raise" => {
                 self.apply(operator_command(&line.name, args.next_pos().ok_or("operand?")?)?)
@@ -495,6 +499,7 @@ fn run_scripts(folder: &str, rules: Rules) -> usize {
 #[test]
 fn scripts() {
     // One after the other, because an update rewrites the files.
+    assert!(run_scripts(".", Rules::V6) > 80);
     assert!(run_scripts(".", Rules::V5) > 80);
     assert!(run_scripts(".", Rules::V4) > 80);
     assert!(run_scripts(".", Rules::V3) > 80);
@@ -503,6 +508,7 @@ fn scripts() {
     assert!(run_scripts("rules-3", Rules::FIRST) > 10);
     assert!(run_scripts("rules-4", Rules::V3) > 5);
     assert!(run_scripts("rules-5", Rules::V4) > 4);
+    assert!(run_scripts("rules-6", Rules::V5) > 8);
 }
 
 #[test]

@@ -352,7 +352,10 @@ pub(super) fn apply_to(
 ) -> ApplyOutcome {
     at.last_log_id = Some(entry.log_id);
     match entry.payload {
-        EntryPayload::Blank => ApplyOutcome::default(),
+        EntryPayload::Blank => {
+            registry.leader_changed();
+            ApplyOutcome::default()
+        }
         EntryPayload::Normal(proposal) => registry.apply_all(&proposal),
         EntryPayload::Membership(members) => {
             let named = members.nodes().map(|(id, member)| (InstanceId(*id), member.store));

@@ -63,6 +63,8 @@ pub(crate) struct Weights {
     keyed: bool,
     /// Whether the rules are raised to version 4 or 5, and most protocol 2 clients have `ice`.
     ice: bool,
+    /// Whether they are raised to version 6 instead.
+    outages: bool,
 }
 
 /// What honest clients and an honest operator do.
@@ -85,6 +87,7 @@ pub(crate) const LIFE: Weights = Weights {
     joined: 0,
     keyed: false,
     ice: false,
+    outages: false,
 };
 
 /// Everything at once.
@@ -107,6 +110,7 @@ pub(crate) const WILD: Weights = Weights {
     joined: 0,
     keyed: false,
     ice: false,
+    outages: false,
 };
 
 /// Bounds are hit and times run out.
@@ -134,6 +138,7 @@ pub(crate) const RUNS: Weights = Weights {
     joined: 8,
     keyed: false,
     ice: false,
+    outages: false,
 };
 
 /// Neighbours that lose each other again and again, with others beside them that do.
@@ -161,6 +166,7 @@ pub(crate) const CROWD: Weights = Weights {
     joined: 14,
     keyed: false,
     ice: false,
+    outages: false,
 };
 
 /// Clients of protocol 2 beside others: they lose each other, move, and come back with messages of
@@ -175,6 +181,10 @@ pub(crate) const CHURN: Weights =
 /// Clients with and without `ice` that signal, report paths, and join while others lose each other.
 pub(crate) const ICE: Weights =
     Weights { connect: 40, reconnect: 10, disconnect: 8, flap: 24, policy: 4, ice: true, ..KEYED };
+
+/// Instances fail while clients resume, report each other and answer probes, or do not.
+pub(crate) const OUTAGES: Weights =
+    Weights { start: 10, tick: 24, policy: 2, joined: 8, ice: true, outages: true, ..CHURN };
 
 /// SplitMix64: the whole sequence follows from its seed.
 #[derive(Clone, Debug)]
@@ -312,7 +322,8 @@ impl Generator {
     pub(crate) fn step(&mut self) -> Option<Step> {
         if self.raise_at.take_if(|at| *at == self.left).is_some() {
             self.is_raised = true;
-            let newest = if self.is_frozen { Rules::V4 } else { Rules::V5 };
+            let released = if self.is_frozen { Rules::V4 } else { Rules::V5 };
+            let newest = if self.weights.outages { Rules::V6 } else { released };
             let rules = if self.weights.ice { newest } else { Rules::V3 };
             self.pending.push(Command::Raise { rules });
         }
@@ -427,7 +438,7 @@ impl Generator {
     }
 
     fn speaks_2(&self, person: u64) -> bool {
-        self.weights.keyed && person % 3 != 1
+        self.weights.keyed && if self.weights.outages { person % 6 != 4 } else { person % 3 != 1 }
     }
 
     /// CONNECT by protocol 2; now and then with other sockets, of before, or for another client.

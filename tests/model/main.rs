@@ -5,7 +5,7 @@
 //! replica that is rebuilt at random points, and the invariants over what sessions were told must
 //! agree; at the end a replay of the whole log must give the same registry. A failure names its
 //! seed and the shortest sequence that shows it. A quarter of the sequences stay at rules version
-//! 2, a quarter are raised to version 3 (4 or 5 with `ICE`) at a random step, and the rest at once.
+//! 2, a quarter are raised to version 3 (4 or 5 with `ICE`, 6 with `OUTAGES`) at a random step, and the rest at once.
 //!
 //! - `EMNETCHAIN_TEST_SEED=7 cargo test --test model` starts at that seed instead of 0;
 //! - `EMNETCHAIN_SEQUENCES=1000000 cargo test --test model` runs this number of each kind.
@@ -19,7 +19,7 @@ mod run;
 mod told;
 
 use emnetchain::registry::Registry;
-use generate::{CHURN, CROWD, DOUBTS, ICE, KEYED, LIFE, RUNS, TIGHT, WILD, Weights};
+use generate::{CHURN, CROWD, DOUBTS, ICE, KEYED, LIFE, OUTAGES, RUNS, TIGHT, WILD, Weights};
 use liveness::survivors_become_one_path as assert_heals;
 use lives::Plot;
 use model::{Model, Planted};
@@ -53,6 +53,7 @@ properties! {
     clients_with_secrets_beside_others: 3_000, |seed| assert_agrees(seed, KEYED);
     clients_that_sleep_and_are_abandoned: 2_000, |seed| assert_agrees(seed, CHURN);
     clients_with_ice_beside_others: 500, |seed| assert_agrees(seed, ICE);
+    clients_that_outlast_outages: 2_000, |seed| assert_agrees(seed, OUTAGES);
     runs_that_are_cut_off_and_return: 1_500, |seed| assert_agrees(seed, RUNS);
     neighbours_that_doubt_each_other: 1_500, |seed| assert_agrees(seed, DOUBTS);
     survivors_of_many_runs_become_one_path: 1_000, |seed| assert_heals(seed, RUNS);
@@ -91,6 +92,12 @@ fn mistakes_about_churn_are_found() {
 #[ignore = "long"]
 fn mistakes_about_ice_are_found() {
     assert_found(ICE, &Planted::OF_ICE);
+}
+
+#[test]
+#[ignore = "long"]
+fn mistakes_about_outages_are_found() {
+    assert_found(OUTAGES, &Planted::OF_OUTAGES);
 }
 
 /// Each rule that a hostile or an unlucky client made necessary is missed when it is taken out.

@@ -378,7 +378,11 @@ impl State {
         })?;
         let mut effects = Vec::new();
         match &entry.payload {
-            EntryPayload::Blank => {}
+            EntryPayload::Blank => {
+                self.registry.leader_changed();
+                self.single.leader_changed();
+                self.running.follow(&self.registry.take_changed(), self.registry.image());
+            }
             EntryPayload::Normal(proposal) => {
                 self.is_in_force(proposal)?;
                 self.leaders.stamps(entry.log_id, proposal, &self.registry)?;

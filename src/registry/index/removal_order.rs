@@ -149,7 +149,11 @@ fn deadline_of(serial: Serial, record: &Record, meta: &Meta) -> Option<(Timestam
         Record::Caller(caller) => Some((caller.ask.until, Timer::Ask(PendingRef::Caller(serial)))),
         Record::Answer(answer) => Some((answer.until, Timer::Forget(serial))),
         Record::Peer(peer) => Some((peer.until, Timer::Forget(serial))),
-        Record::Account(account) => Some((account.membership?.until?, Timer::Forget(serial))),
+        Record::Account(account) => {
+            // A membership lasts at least as long as an excuse.
+            let until = account.grace.until().or_else(|| account.membership?.until)?;
+            Some((until, Timer::Forget(serial)))
+        }
         Record::Section(_) | Record::Terms(_) => None,
     }
 }

@@ -11,9 +11,9 @@ use crate::{
 pub(in crate::registry) enum Timer {
     /// A pending request times out. For a client, the tail's stands for the earlier of its two.
     Ask(PendingRef),
-    /// A record is forgotten; for an account, its membership ends.
+    /// A record is forgotten; for an account, its excuse ends, or else its membership.
     Forget(Serial),
-    /// The silent clients after the head of this one are cut off.
+    /// The silent clients after the head of this one are cut off, up to a waiting tail or the tip.
     Gather(Serial),
     /// The asking tail of this one has no asking head before it: it counts as first, or the run
     /// that is cut off is split before it.

@@ -193,9 +193,14 @@ impl Registry {
             }
             Side::Linked { .. } | Side::Paired { .. } | Side::Open(_) | Side::Asking(_) => u32::MAX,
         };
+        // A failure of the service breaks relayed links, and keeps new ones from coming up.
+        let is_disrupted = matches!(
+            client.side(part),
+            Side::Linked { since, .. } if self.was_disrupted_since(*since)
+        );
         let parted = |owner, from, is_reported| {
             // Judged by the socket's own client: a hostile reporter must not choose the threshold.
-            let has_worked = lasted_ms >= SHORT_V2_MS
+            let has_worked = (lasted_ms >= SHORT_V2_MS || is_disrupted)
                 && self.rules() >= Rules::V3
                 && self.account_of(owner).is_some();
             let lasted_ms = if has_worked { u32::MAX } else { lasted_ms };
@@ -213,12 +218,14 @@ impl Registry {
         if let Some((other, of)) = partner {
             self.edit_client(other, |client| *client.side_mut(of) = Side::Open(past));
             // What was reported may be cut off at once, also if no link of its path has changed.
-            if let Some(chain) = self.client(other).map(|client| client.chain.clone()) {
-                self.index.unsettled.insert((chain, other));
-            }
+            self.unsettle_client(other);
             if is_report {
                 self.begin_probe(other);
                 self.doubt_reported_member(other);
+                // For a member this waits for its deadline.
+                if !self.is_member(other) {
+                    self.probe_beyond(other);
+                }
             }
         }
     }

@@ -28,8 +28,13 @@ impl Registry {
         Some(ChainMembership { rank: client, until: None })
     }
 
+    pub(in crate::registry) fn is_member(&self, client: Serial) -> bool {
+        self.account_of(client).is_some_and(|account| account.membership.is_some())
+    }
+
     /// A client has shown that it is running: it stays a member, or becomes the newest one.
     pub(in crate::registry) fn confirm_membership(&mut self, client: Serial) {
+        self.end_excuse(client);
         let Some(account) = self.account_of(client).filter(|_| self.rules() >= Rules::V5) else {
             return;
         };
@@ -53,7 +58,7 @@ impl Registry {
         old: &Profile,
         new: &Profile,
     ) {
-        if (&old.key, &old.name, &old.data) != (&new.key, &new.name, &new.data) {
+        if !old.is_same_program(new) {
             self.end_membership(client);
         }
         self.confirm_membership(client);
@@ -67,15 +72,29 @@ impl Registry {
         }
     }
 
-    /// Has a membership end after `grace_ms` at the latest.
+    /// Has a membership end after `grace_ms` at the latest, but not while the client is excused.
     pub(in crate::registry) fn limit_membership(&mut self, client: Serial, grace_ms: u64) {
         let Some(old) = self.account_of(client).and_then(|it| it.membership) else { return };
         let end = self.now().plus_ms(grace_ms);
+        let end = self.excused_until(client).map_or(end, |excused| excused.max(end));
         let until = Some(old.until.map_or(end, |until| until.min(end)));
         self.edit_account(client, |it| it.membership = Some(ChainMembership { until, ..old }));
     }
 
-    pub(in crate::registry) fn end_membership(&mut self, client: Serial) {
+    /// A client that is not running has reached the end of its excuse, or else of its membership.
+    pub(in crate::registry) fn time_out_member(&mut self, client: Serial) {
+        if self.is_excused(client) {
+            self.end_excuse(client);
+        } else {
+            self.end_membership(client);
+            if self.rules() >= Rules::V6 {
+                self.remove_if_never_linked(client);
+            }
+        }
+        self.probe_beyond(client);
+    }
+
+    fn end_membership(&mut self, client: Serial) {
         if let Some(change) = self.account_of(client).and_then(Account::departure) {
             self.member_changes.push(change);
             self.edit_account(client, |account| account.membership = None);

@@ -4,6 +4,7 @@ pub(super) mod abandoned;
 pub(super) mod address_book;
 pub(super) mod chain;
 pub(super) mod eviction;
+mod grace;
 mod ice;
 pub(super) mod join_policy;
 pub(super) mod late;

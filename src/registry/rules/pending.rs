@@ -8,7 +8,7 @@ use crate::{
     registry::{
         AfterSend, Answer, Client, CloseReason, ConnectionState, Ended, EventKind, LinkedBy,
         Message, Parting, Past, PendingRef, PendingRequest, Record, Registry, RegistryEvent,
-        Request, Serial, Side,
+        Request, Rules, Serial, Side,
         policy::{OFFER_MS, RETURN_MS},
     },
 };
@@ -290,17 +290,26 @@ impl Registry {
         self.index_request(at, EventKind::Ended(why));
         match at {
             PendingRef::Side(serial, part) => {
-                if !self.cancel_request(serial, part) {
-                    return;
-                }
-                let leaves = |client: &Client| client.is_idle() && client.is_new();
-                if self.client(serial).is_some_and(leaves) && self.session_of(serial).is_none() {
-                    self.remove(serial);
+                // A member that is alone in its chain outlasts an outage like any other.
+                let is_detached = self.ask(at).is_some_and(|ask| !self.lives(ask.session));
+                let is_kept = self.rules() >= Rules::V6
+                    && self.is_member(serial)
+                    && (is_detached || self.is_excused(serial));
+                if self.cancel_request(serial, part) && !is_kept {
+                    self.remove_if_never_linked(serial);
                 }
             }
             PendingRef::Caller(serial) => {
                 self.remove(serial);
             }
+        }
+    }
+
+    /// Rule 16: removes a client that has no request and no session, and never had a partner.
+    pub(in crate::registry) fn remove_if_never_linked(&mut self, serial: Serial) {
+        let leaves = |client: &Client| client.is_idle() && client.is_new();
+        if self.client(serial).is_some_and(leaves) && self.session_of(serial).is_none() {
+            self.remove(serial);
         }
     }
 

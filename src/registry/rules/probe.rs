@@ -4,11 +4,23 @@
 //! answers probes therefore stops asking when it is reported, and asks again when it has answered.
 //! Meanwhile it is silent, and the ordinary rules link its neighbours past it. No timeout is
 //! needed, and the session stays open for the moment that the client wakes up.
+//!
+//! Clients that fall silent together do not report each other, so probes spread along the links of
+//! one that does not answer (rule 30).
+
+use std::iter::successors;
 
 use crate::{
     base::ids::{Part, SessionId},
-    registry::{PendingRef, ProbeState, Registry, Serial},
+    registry::{PendingRef, ProbeState, Registry, Rules, Serial},
 };
+
+/// Each round of probes reaches this many times as far as the stretch that is known to be silent,
+/// and at most its square. So a long stretch takes few rounds, and a short one wakes few clients.
+const REACH: usize = 32;
+
+/// A client that was active this recently is running, and reports its neighbours by itself.
+const ACTIVE_WITHIN_MS: u64 = 2_000;
 
 impl Registry {
     fn probe_of(&self, client: Serial) -> ProbeState {
@@ -30,12 +42,45 @@ impl Registry {
             return;
         }
         self.edit_account(client, |account| account.probe = ProbeState::Pending);
+        self.excuse_probed(client);
         // Otherwise a frozen tip would be handed to every client that joins or returns.
         for part in [Part::Tail, Part::Head] {
             if !self.conclude_offer_of(PendingRef::Side(client, part)) {
                 self.cancel_request(client, part);
             }
         }
+    }
+
+    /// Probes the clients that are still linked with a silent one. If they were running, they would
+    /// have reported it by now.
+    pub(in crate::registry) fn probe_beyond(&mut self, client: Serial) {
+        let is_reported = || self.client(client).is_some_and(|it| it.is_reported());
+        let is_silent = self.account_of(client).is_some_and(|account| {
+            account.probe == ProbeState::Pending || account.session.is_none() && is_reported()
+        });
+        if self.rules() < Rules::V6 || !is_silent {
+            return;
+        }
+        let suspects = [Part::Tail, Part::Head].map(|part| self.suspects(client, part));
+        for suspect in suspects.into_iter().flatten() {
+            self.begin_probe(suspect);
+            self.doubt_reported_member(suspect);
+            // A probe travels with an update, and this client has lost no link.
+            self.index.accounts.repeat(suspect);
+        }
+    }
+
+    /// Returns the clients to probe on one side of a silent one.
+    fn suspects(&self, silent: Serial, part: Part) -> Vec<Serial> {
+        let along = |part| successors(Some(silent), move |at| self.linked_with(*at, part)).skip(1);
+        let is_probed = |client: &Serial| self.probe_of(*client) == ProbeState::Pending;
+        let is_active = |client: &Serial| {
+            let until = self.client(*client).map(|it| it.refreshed.plus_ms(ACTIVE_WITHIN_MS));
+            self.session_of(*client).is_some() && until > Some(self.now())
+        };
+        let stretch = 1 + along(part.opposite()).take(REACH - 1).take_while(is_probed).count();
+        let unknown = along(part).take_while(|it| !is_probed(it) && !is_active(it));
+        unknown.take(stretch * REACH).filter(|it| self.probe_of(*it) == ProbeState::Idle).collect()
     }
 
     /// Resumes the requests of a client that has answered its probe.

@@ -1,4 +1,4 @@
-//! Applies the linking rules (5, 6 and 8 to 12 of `proto-docs/protocol/chains.md`) around every
+//! Applies the linking rules (5, 6, 8 to 12 and 31 of `proto-docs/protocol/chains.md`) around every
 //! position that a command has changed, until none applies any more. So each rule is written once,
 //! whichever event triggers it.
 
@@ -20,7 +20,7 @@ const HELD_DOWN_MAX: usize = 2;
 
 /// Between absent clients the gather window shrinks by this factor, to a second by default. Those
 /// that are awake have noticed the loss about as soon as the two ends of the gap.
-const ABSENT_WINDOW_DIVISOR: u64 = 5;
+pub(super) const ABSENT_WINDOW_DIVISOR: u64 = 5;
 
 impl Registry {
     /// Looks at everything that was touched. Gaps come first: an id pairs what they leave.
@@ -60,9 +60,14 @@ impl Registry {
     /// Marks a request and its client's position for another look.
     pub(in crate::registry) fn unsettle(&mut self, at: PendingRef) {
         self.index.unsettled_asks.insert(at);
-        if let PendingRef::Side(serial, _) = at
-            && let Some(client) = self.client(serial)
-        {
+        if let PendingRef::Side(serial, _) = at {
+            self.unsettle_client(serial);
+        }
+    }
+
+    /// Marks a client's position for another look.
+    pub(in crate::registry) fn unsettle_client(&mut self, serial: Serial) {
+        if let Some(client) = self.client(serial) {
             let chain = client.chain.clone();
             self.index.unsettled.insert((chain, serial));
         }
@@ -176,7 +181,9 @@ impl Registry {
             return None;
         }
         let known = self.chain(chain)?;
-        let right = known.across((left, Part::Head))?;
+        let Some(right) = known.across((left, Part::Head)) else {
+            return self.lost_end_deadline(chain, left);
+        };
         let (a, b) = (PendingRef::Side(left, Part::Head), PendingRef::Side(right, Part::Tail));
         let (inner, last) =
             (known.neighbour(left, Part::Head)?, known.neighbour(right, Part::Tail)?);
@@ -191,6 +198,9 @@ impl Registry {
                 self.engage(a, b, LinkedBy::Join);
             }
             return until;
+        }
+        if self.is_excused(inner) || self.is_excused(last) {
+            return None;
         }
         let (a, b) = (self.ask(a)?, self.ask(b)?);
         let (is_a_sure, is_b_sure) = (self.is_witness(a), self.is_witness(b));
@@ -217,6 +227,20 @@ impl Registry {
         Some(ends(a, is_b_sure).max(ends(b, is_a_sure)))
     }
 
+    /// Rule 31: returns when a waiting head becomes the tip's, because the rest of the path is
+    /// silent.
+    fn lost_end_deadline(&self, chain: &ChainName, left: Serial) -> Option<Timestamp> {
+        let known = self.chain(chain).filter(|_| self.rules() >= Rules::V6)?;
+        let next = known.neighbour(left, Part::Head)?;
+        let at = PendingRef::Side(left, Part::Head);
+        let is_lost = self.absent_since(next, Part::Tail).is_some()
+            && !self.is_excused(next)
+            && !self.is_engaged(at)
+            && known.is_path(left)
+            && known.next_request((left, Part::Head), true).is_none();
+        self.ask(at).filter(|_| is_lost).map(|ask| ask.since.plus_ms(self.policy().gather_ms))
+    }
+
     /// Rule 9: returns whether a request is a credible report that a client is gone. A newcomer
     /// reports nothing, and a client that soon loses every partner is more likely at fault itself.
     fn is_witness(&self, ask: &PendingRequest) -> bool {
@@ -234,19 +258,28 @@ impl Registry {
         let Some(lost) = known.neighbour(serial, part) else { return false };
         let is_lost = self.client(lost).is_some_and(|client| client.is_idle() && !client.is_new());
         let is_first = || known.is_path(lost) && known.neighbour(lost, Part::Tail).is_none();
-        if !is_lost || is_first() || self.is_engaged(PendingRef::Side(serial, part)) {
+        let at = PendingRef::Side(serial, part);
+        if !is_lost || is_first() || self.is_engaged(at) || self.is_excused(lost) {
             return false;
         }
         self.cut(chain, lost, lost, Cause::Lost);
         true
     }
 
-    /// Rule 9: the clients between the two ends of a gap kept silent for the gather window.
+    /// Rules 9 and 31: the clients behind a waiting head kept silent for the gather window.
     pub(in crate::registry) fn gather(&mut self, left: Serial) {
         self.index.set_window(Timer::Gather(left), None);
         let Some(chain) = self.client(left).map(|client| client.chain.clone()) else { return };
         let Some(known) = self.chain(&chain) else { return };
-        let Some(right) = known.across((left, Part::Head)) else { return };
+        let Some(right) = known.across((left, Part::Head)) else {
+            if self.lost_end_deadline(&chain, left).is_some()
+                && let Some((next, (_, tip))) =
+                    known.neighbour(left, Part::Head).zip(known.path_ends())
+            {
+                self.cut(&chain, next, tip, Cause::Silent);
+            }
+            return;
+        };
         let inner = (known.neighbour(left, Part::Head), known.neighbour(right, Part::Tail));
         if let (Some(first), Some(last)) = inner
             && first != right
@@ -408,7 +441,7 @@ impl Registry {
             self.put_back(chain, serial);
             return None;
         }
-        let ask = self.ask(at)?;
+        let ask = self.ask(at).filter(|_| !before.is_some_and(|it| self.is_excused(it)))?;
         let waits = match is_path {
             true => {
                 let is_front_gone = |before| ask.past != Past::New || self.is_abandoned(before);

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 
 use super::members::DISCONNECTED_GRACE_MS;
 use crate::{
-    base::ids::{ChainName, Part, SessionId, Source},
+    base::ids::{ChainName, Part, SessionId, Source, Timestamp},
     registry::{
-        Account, AfterSend, Cause, Client, CloseReason, ConnectionState, EventKind, IceEffect,
-        LastSent, LinkedBy, Message, Notification, PartnerUpdate, PendingRef, ProbeState, Profile,
-        Record, Refusal, Registry, Serial, Side, SignIn, UnlinkedReason, index::path::Chain,
+        Account, AfterSend, Cause, Client, CloseReason, ConnectionState, EventKind, Grace,
+        IceEffect, LastSent, LinkedBy, Message, Notification, PartnerUpdate, PendingRef,
+        ProbeState, Profile, Record, Refusal, Registry, Serial, Side, SignIn, UnlinkedReason,
+        index::path::Chain,
     },
 };
 
@@ -134,6 +135,7 @@ impl Registry {
             tail_word: LastSent::default(),
             probe: ProbeState::default(),
             membership: None,
+            grace: Grace::default(),
         })));
         Some(client)
     }
@@ -154,6 +156,7 @@ impl Registry {
             tail_word: LastSent::default(),
             probe: ProbeState::default(),
             membership,
+            grace: Grace::default(),
         })));
         self.welcome(client, *session, false);
         self.close_gap(chain, gap, client);
@@ -173,6 +176,9 @@ impl Registry {
             account.probe = if answers { ProbeState::Idle } else { ProbeState::Unsupported };
             (account.session, account.seq) = (Some(session), request.seq);
         });
+        if before != Some(session) {
+            self.begin_handshake(client, &profile, &request.profile);
+        }
         self.resume_membership(client, &profile, &request.profile);
         self.check_abandonment_around(client);
         self.mark_active(client, session);
@@ -235,6 +241,7 @@ impl Registry {
     /// A client's session has ended without LEAVE: its neighbours get a hint to check on it.
     pub(in crate::registry) fn hang_up(&mut self, session: SessionId) {
         let Some(client) = self.index.accounts.at(session) else { return };
+        self.excuse_aborted_handshake(client);
         self.end_session(client, session);
         self.limit_membership(client, DISCONNECTED_GRACE_MS);
         for part in PARTS {
@@ -255,6 +262,7 @@ impl Registry {
         self.mark_active(client, session);
         self.edit_account(client, |account| {
             (account.session, account.probe) = (None, ProbeState::Unsupported);
+            account.grace.handshake_until = Timestamp::default();
         });
         self.check_abandonment_around(client);
     }

@@ -57,7 +57,7 @@ impl Registry {
     }
 
     /// Returns whether a session belongs to the current incarnation of its instance.
-    fn lives(&self, session: SessionId) -> bool {
+    pub(in crate::registry) fn lives(&self, session: SessionId) -> bool {
         self.incarnation(session.instance) <= session.incarnation
     }
 
@@ -78,7 +78,7 @@ impl Registry {
             }
             Some(Record::Answer(answer)) => ([Some(answer.socket), None], Forgotten::Answer),
             Some(Record::Peer(_)) => ([None, None], Forgotten::Peer),
-            Some(Record::Account(account)) => return self.end_membership(account.client),
+            Some(Record::Account(account)) => return self.time_out_member(account.client),
             // They have no end of their own.
             Some(Record::Caller(_) | Record::Section(_) | Record::Terms(_)) | None => return,
         };
@@ -106,9 +106,13 @@ impl Registry {
         for ask in asks {
             self.detach(ask);
         }
+        if known_life > Incarnation(0) {
+            self.begin_recovery();
+        }
         let gone = self.index.accounts.sessions_of(instance, known_life);
         for (session, client) in gone.collect::<Vec<_>>() {
             self.end_session(client, session);
+            self.excuse(client, self.grace_end());
             self.limit_membership(client, FAILOVER_GRACE_MS);
         }
     }

@@ -155,6 +155,7 @@ fn account(session: Option<SessionId>) -> Record {
         tail_word: LastSent { link: Serial(11), lack: None, is_relayed: None },
         probe: ProbeState::Unsupported,
         membership: None,
+        grace: crate::registry::Grace::default(),
     }))
 }
 
@@ -236,6 +237,19 @@ fn golden_bytes_of_version_3() {
         "meta",
         &crate::registry::Meta { rules, abandoned_retention_ms, ..Default::default() },
     );
+    page.close();
+}
+
+#[test]
+fn golden_bytes_of_version_6() {
+    use crate::registry::{Grace, Meta};
+
+    let mut page = crate::base::codec::golden::Page::open("../rules-6/storage.txt");
+    let Record::Account(mut account) = account(Some(session())) else { unreachable!("an account") };
+    account.grace = Grace { excused_until: Timestamp(16_000), handshake_until: Timestamp(4000) };
+    page.holds("record-account-excused", &(Serial(300), Record::Account(account)));
+    let recovery_until = Some(Timestamp(16_000));
+    page.holds("meta", &Meta { rules: Rules::V6, recovery_until, ..Meta::default() });
     page.close();
 }
 

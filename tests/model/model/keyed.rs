@@ -1,7 +1,7 @@
 //! Rule 21: clients of protocol 2.
 
 use emnetchain::{
-    ids::{Part, SessionId, Source},
+    ids::{Part, SessionId, Source, Timestamp},
     registry::{
         Effect, IceEffect, Lack, LinkedBy, Message, News, PartnerNews, ProbeState, Profile,
         Refusal, SecretHash, Serial, SignIn, Then, Why,
@@ -11,6 +11,7 @@ use emnetchain::{
 use super::{
     By, Client, Model, Name, PARTS, Partner, Past, Planted, Run, at, same,
     version5::{DISCONNECTED_MS, FAILOVER_MS},
+    version6::HANDSHAKE_MS,
 };
 
 /// What only such a client has.
@@ -24,7 +25,13 @@ pub(super) struct Keyed {
     /// What it was told last of its tail and its head: a number, and why there is no partner.
     words: [(u64, Option<Lack>); 2],
     /// It has come back, and is told again.
-    again: bool,
+    pub(super) again: bool,
+    /// Orders its deadlines among equal ones.
+    pub(super) account: Name,
+    /// Until when it is excused (29).
+    pub(super) excused: Option<Timestamp>,
+    /// When its session resumed it (29).
+    pub(super) resumed: Option<Timestamp>,
 }
 
 impl Model {
@@ -84,7 +91,7 @@ impl Model {
 
     fn admit(&mut self, request: &SignIn) {
         let SignIn { session, source, chain, head, tail, secret, seq, profile, .. } = request;
-        let name = self.new_name();
+        let (name, account) = (self.new_name(), self.new_name());
         self.clients.push(Client {
             name,
             chain: chain.clone(),
@@ -108,6 +115,9 @@ impl Model {
                 profile: profile.clone(),
                 words: [(0, None); 2],
                 again: false,
+                account,
+                excused: None,
+                resumed: None,
             }),
         });
         self.place_newcomer(chain, name);
@@ -137,7 +147,7 @@ impl Model {
         if !self.gives_way(name, request.source) {
             return None;
         }
-        self.new_name(); // its account has a number
+        let account = self.new_name();
         self.client_mut(name).keyed = Some(Keyed {
             secret: request.secret,
             seq: 0,
@@ -146,6 +156,9 @@ impl Model {
             profile: Profile::default(),
             words: [(0, None); 2],
             again: false,
+            account,
+            excused: None,
+            resumed: None,
         });
         Some(name)
     }
@@ -172,6 +185,7 @@ impl Model {
             (ask.session, ask.until, ask.half_closed) = (session, until, false);
         }
         let sockets = [request.tail.0.clone(), request.head.0.clone()];
+        let is_v6 = self.is_v6();
         let client = self.client_mut(name);
         client.refreshed = now;
         let keyed = client.keyed.as_mut().expect("it was found by its secret");
@@ -183,6 +197,9 @@ impl Model {
         let has_moved = !is_there || keyed.profile != request.profile;
         let [old, new] = [&keyed.profile, &request.profile].map(|it| (&it.key, &it.name, &it.data));
         let is_restarted = old != new;
+        if before != Some(session) {
+            keyed.resumed = (is_v6 && !is_restarted).then_some(now); // 29
+        }
         (keyed.seq, keyed.again) = (request.seq, true);
         if has_moved {
             keyed.profile = request.profile.clone();
@@ -244,6 +261,10 @@ impl Model {
         client.refreshed = now;
         let keyed = client.keyed.as_mut().expect("it listens");
         (keyed.session, keyed.probe) = (None, ProbeState::Unsupported);
+        let resumed = keyed.resumed.take();
+        if !is_suspect || resumed.is_some_and(|at| now.ms_since(at) < HANDSHAKE_MS) {
+            self.excuse(name, self.grace_end()); // 29
+        }
         self.limit_member(name, if is_suspect { DISCONNECTED_MS } else { FAILOVER_MS }); // 28
         for part in PARTS.into_iter().filter(|_| is_suspect) {
             if let Some((other, part)) = self.partner_client(name, part)

@@ -9,6 +9,7 @@ mod rules;
 mod version3;
 mod version4;
 mod version5;
+mod version6;
 mod view;
 
 pub(crate) use planted::Planted;
@@ -123,7 +124,6 @@ struct Answer {
 enum Due {
     Ask(Order, Name),
     Forget(Name),
-    Member(Name),
     Gap(Name),
     Front(Name),
     Free(Order),
@@ -151,6 +151,8 @@ pub(crate) struct Model {
     paths: BTreeMap<u64, bool>,
     /// The members of all chains in order, each with its deadline.
     members: Vec<(Name, Option<Timestamp>)>,
+    /// The end of the latest recovery (29).
+    recovery: Option<Timestamp>,
     effects: Vec<Effect>,
     ice_effects: Vec<IceEffect>,
     /// A mistake, for a test of the sequences.
@@ -237,7 +239,7 @@ impl Model {
         all.extend(self.asks.iter().map(|ask| (ask.until, Due::Ask(order(ask), ask.name))));
         all.extend(self.answers.iter().map(|answer| (answer.until, Due::Forget(answer.name))));
         all.extend(self.peers.values().map(|(name, _, _, until)| (*until, Due::Forget(*name))));
-        all.extend(self.members.iter().filter_map(|(it, end)| Some(((*end)?, Due::Member(*it)))));
+        all.extend(self.member_deadlines());
         all.into_iter().min()
     }
 
@@ -267,6 +269,9 @@ impl Model {
                 Some(other) if self.lives_on(name) => self.fail_offer(name, other), // 15
                 Some(_) | None => self.give_up(name, Why::Expired),                 // 18
             },
+            Due::Forget(account) if self.owner_of(account).is_some() => {
+                self.member_is_due(self.owner_of(account).expect("just found")); // 28 and 29
+            }
             Due::Forget(name) if self.is_present(name) => {
                 self.client_mut(name).refreshed = self.now; // 21 and 24
             }
@@ -277,10 +282,9 @@ impl Model {
                 self.answers.retain(|answer| answer.name != name);
                 self.peers.retain(|_, (other, _, _, _)| *other != name);
             }
-            Due::Member(name) => self.end_member(name), // 28
-            Due::Gap(head) => self.close_gap(head),     // 9
-            Due::Front(client) => self.front(client),   // 10 and 12
-            Due::Free(_) => {}                          // 11
+            Due::Gap(head) => self.close_gap(head),   // 9
+            Due::Front(client) => self.front(client), // 10 and 12
+            Due::Free(_) => {}                        // 11
         }
     }
 
@@ -555,9 +559,10 @@ impl Model {
         let lasted_ms = is_again.then(|| self.now.ms_since(client.since[at(part)]));
         let since = self.now;
         let has_own_threshold = self.is_v3() && self.planted != Planted::WorkingLinksDoubted;
+        let is_disrupted = self.is_disrupted(client.since[at(part)]); // 29
         let parted = |owner: &Client, from, reported| {
             let is_quick = has_own_threshold && owner.keyed.is_some();
-            let lasted_ms = lasted_ms.filter(|ms| !is_quick || *ms < SHORT_V2_MS);
+            let lasted_ms = lasted_ms.filter(|ms| !is_quick || *ms < SHORT_V2_MS && !is_disrupted);
             Past::Parted(Parted { from, since, lasted_ms, reported })
         };
         let partner = self.partner_client(name, part);
@@ -569,6 +574,9 @@ impl Model {
                 client.pasts[at(part)] = parted(client, from, owner == gone); // 7
             }
             self.begin_probe(gone); // 23
+            if !self.is_member(gone) {
+                self.spread_probes(gone); // 30
+            }
         }
     }
 
@@ -635,7 +643,9 @@ impl Model {
         if incarnation <= *known {
             return;
         }
-        *known = incarnation;
+        if std::mem::replace(known, incarnation) > Incarnation(0) {
+            self.recover(); // 29
+        }
         let listen = self.clients.iter().filter_map(|client| client.keyed.as_ref()?.session);
         let gone = |it: &SessionId| it.instance == instance && it.incarnation < incarnation;
         for session in listen.filter(gone).collect::<Vec<_>>() {
@@ -788,7 +798,7 @@ impl Model {
 
     /// Ends an ask as a disconnect does (16).
     fn end_ask(&mut self, name: Name) {
-        let ask = self.found(name);
+        let (ask, is_detached) = (self.found(name), !self.lives_on(name));
         self.asks.retain(|other| other.name != name);
         if let By::Client(client, _) = ask.by {
             let forgets = self.planted == Planted::BreaksForget;
@@ -797,7 +807,9 @@ impl Model {
                 let is_reported = self.is_reported(client, *part);
                 self.is_open(client, *part) && (is_new || forgets && !is_reported)
             };
-            if PARTS.iter().all(leaves) && self.listens(client).is_none() {
+            let stays = self.is_v6() && self.is_member(client); // 29
+            let stays = stays && (is_detached || self.is_excused(client));
+            if PARTS.iter().all(leaves) && self.listens(client).is_none() && !stays {
                 self.leave(client);
             }
         }

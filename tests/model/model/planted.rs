@@ -21,6 +21,12 @@ pub(crate) enum Planted {
     ProbedTipsAsk,
     /// The threshold of doubt is a minute for protocol 2 clients too.
     WorkingLinksDoubted,
+    /// A deserted client is cut off although it is excused.
+    ExcusedAreCut,
+    /// Silent clients at the end of the path stay there.
+    LostEndsStay,
+    /// Only reported clients are probed.
+    ProbesStop,
     /// Of all answers the oldest makes room, whichever source has the most.
     AnswersByAge,
     /// Clients that ask make room as readily as silent ones.
@@ -131,6 +137,10 @@ impl Planted {
     /// Those about what rules versions 4 and 5 add.
     pub(crate) const OF_ICE: [Self; 3] =
         [Self::GapsStay, Self::HostsComeBack, Self::StaleSignalsPass];
+
+    /// Those about what rules version 6 adds.
+    pub(crate) const OF_OUTAGES: [Self; 3] =
+        [Self::ExcusedAreCut, Self::LostEndsStay, Self::ProbesStop];
 
     /// Those about rule 21.
     pub(crate) const OF_SECRETS: [Self; 4] =

@@ -83,7 +83,7 @@ impl Model {
         };
         let gaps = self.gaps(chain);
         let is_sure = |gap: &&Gap| self.is_undecided(gap) && self.witnesses(gap) == [true; 2];
-        let gap = gaps.iter().filter(is_sure).find(both_say);
+        let gap = gaps.iter().filter(is_sure).filter(|gap| !self.is_held(gap)).find(both_say);
         gap.is_some_and(|gap| self.cut_off(&gap.between)) // 8
     }
 
@@ -204,7 +204,9 @@ impl Model {
     fn cut_lost(&mut self, chain: &ChainName) -> bool {
         let is_lost = |name: Name| {
             let is_new = |part: &Part| self.client(name).pasts[at(*part)] == Past::New;
-            PARTS.iter().all(|part| self.is_open(name, *part)) && !PARTS.iter().all(is_new)
+            PARTS.iter().all(|part| self.is_open(name, *part))
+                && !PARTS.iter().all(is_new)
+                && (!self.is_excused(name) || self.planted == Planted::ExcusedAreCut)
         };
         let asks = |name, part| self.ask_of(name, part).is_some_and(|ask| self.has_no_offer(ask));
         let runs = self.runs.iter().filter(|run| run.chain == *chain);
@@ -311,7 +313,11 @@ impl Model {
     /// Cuts off the clients between a head and the next asking socket.
     pub(super) fn close_gap(&mut self, head: Name) {
         let gaps = self.gaps(&self.client(head).chain);
-        let gap = gaps.into_iter().find(|gap| gap.ends.0 == head).expect("its window was open");
+        let Some(gap) = gaps.into_iter().find(|gap| gap.ends.0 == head) else {
+            let rest = self.run(head).clients.iter().skip_while(|it| **it != head).skip(1);
+            self.cut_off(&Vec::from_iter(rest.copied())); // 31
+            return;
+        };
         if !gap.between.is_empty() {
             self.cut_off(&gap.between);
         } // else a doubt is over, and the two are linked
@@ -334,13 +340,16 @@ impl Model {
         let mut windows = Vec::new();
         let chains: BTreeSet<&ChainName> = self.runs.iter().map(|run| &run.chain).collect();
         for gap in chains.into_iter().flat_map(|chain| self.gaps(chain)) {
-            let open = !gap.between.is_empty() && self.is_undecided(&gap);
+            let open = !gap.between.is_empty() && self.is_undecided(&gap) && !self.is_held(&gap);
             windows.extend(open.then(|| (self.gap_ends(&gap), Due::Gap(gap.ends.0)))); // 9
             let doubted = self.doubted_until(&gap).filter(|_| self.is_undecided(&gap));
             windows.extend(doubted.map(|due| (due, Due::Gap(gap.ends.0)))); // 7
         }
         for run in &self.runs {
             let asks = self.asks_in(run);
+            if let Some((client, Part::Head, ask)) = asks.last().filter(|_| run.cut.is_none()) {
+                windows.extend(self.lost_end(*client, ask).map(|due| (due, Due::Gap(*client))));
+            }
             for (n, (client, part, ask)) in asks.iter().enumerate() {
                 let is_first = run.clients.first() == Some(client);
                 let beside = self.neighbour(*client, Part::Tail);
@@ -352,7 +361,8 @@ impl Model {
                 // 10
                 let splits = run.cut.is_some() && doubts && self.planted != Planted::FrontsHold;
                 let after_head = n > 0 && asks[n - 1].1 == Part::Head && !splits;
-                if *part == Part::Head || after_head || is_first {
+                let is_held = beside.is_some_and(|it| self.is_excused(it)); // 29
+                if *part == Part::Head || after_head || is_first || is_held {
                     continue;
                 }
                 let known = self.client(*client);
@@ -393,6 +403,12 @@ impl Model {
             }
         }
         gaps
+    }
+
+    /// Whether a client at an edge of the gap is excused (29).
+    fn is_held(&self, gap: &Gap) -> bool {
+        let edges = [gap.between.first(), gap.between.last()];
+        edges.into_iter().flatten().any(|edge| self.is_excused(*edge))
     }
 
     /// Whether neither of its asks has part in an offer.

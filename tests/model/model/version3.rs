@@ -33,6 +33,9 @@ impl Model {
     /// A reported client stops asking until it answers (23).
     pub(super) fn begin_probe(&mut self, name: Name) {
         let is_probed = self.advance_probe(name, ProbeState::Idle, ProbeState::Pending);
+        if is_probed {
+            self.excuse_probed(name); // 29
+        }
         self.limit_member(name, REPORTED_MS); // 28
         if !is_probed {
             return;

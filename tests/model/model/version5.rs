@@ -29,6 +29,7 @@ impl Model {
             if self.rules < Rules::V5 || !self.is_running(name) {
                 continue;
             }
+            self.client_mut(name).keyed.as_mut().expect("it listens").excused = None; // 29
             match self.members.iter_mut().find(|(member, _)| *member == name) {
                 Some((_, until)) => *until = None,
                 None => self.members.push((name, None)),
@@ -42,6 +43,7 @@ impl Model {
     /// A member that is not running has so much time left, at most.
     pub(super) fn limit_member(&mut self, name: Name, ms: u64) {
         let (end, is_running) = (self.now.plus_ms(ms), self.is_running(name));
+        let end = end.max(self.excused_until(name).unwrap_or_default()); // 29
         for (_, until) in self.members.iter_mut().filter(|it| it.0 == name && !is_running) {
             *until = Some(until.map_or(end, |until| until.min(end)));
         }

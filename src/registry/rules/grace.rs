@@ -1,0 +1,108 @@
+//! The grace of a member whose silence may be the service's fault (rule 29).
+//!
+//! Relayed links die with their instance, so after an outage the first nodes to return report
+//! neighbours that are still reconnecting. A cut and the end of a membership cannot be undone, so
+//! both wait while the client is *excused*. The report itself stands, and the two are relinked as
+//! soon as the other one is back.
+
+use super::settle::ABSENT_WINDOW_DIVISOR;
+use crate::{
+    base::ids::Timestamp,
+    registry::{Profile, Registry, Rules, Serial},
+};
+
+/// A session that closes this soon after it resumed was given up before WELCOME arrived.
+const HANDSHAKE_MS: u64 = 3_000;
+
+impl Registry {
+    /// Takes note that a leader has begun a term. Its predecessor may have failed, along with other
+    /// instances whose sessions still count as open.
+    pub fn leader_changed(&mut self) {
+        self.begin_recovery();
+        self.settle();
+        self.reorder();
+        self.index.rank_changed();
+    }
+
+    /// Returns the end of a grace that begins now. The resume grace covers a client's longest
+    /// backoff, and the window its handshake.
+    pub(in crate::registry) fn grace_end(&self) -> Timestamp {
+        self.now().plus_ms(self.policy().resume_grace_ms).plus_ms(self.policy().gather_ms)
+    }
+
+    /// Begins a period in which an unanswered probe proves nothing: the client's instance may be
+    /// dead and not yet declared so, or the client may have left it for want of a quorum.
+    pub(in crate::registry) fn begin_recovery(&mut self) {
+        if self.rules() < Rules::V6 {
+            return;
+        }
+        let end = self.grace_end();
+        self.image.meta.recovery_until = Some(end);
+        for client in self.index.accounts.probed().collect::<Vec<_>>() {
+            self.excuse(client, end);
+        }
+    }
+
+    /// Returns whether the service has been failing or recovering at some time after `since`.
+    pub(in crate::registry) fn was_disrupted_since(&self, since: Timestamp) -> bool {
+        self.image.meta.recovery_until.is_some_and(|until| since < until)
+    }
+
+    pub(in crate::registry) fn excused_until(&self, client: Serial) -> Option<Timestamp> {
+        self.account_of(client)?.grace.until()
+    }
+
+    pub(in crate::registry) fn is_excused(&self, client: Serial) -> bool {
+        self.excused_until(client).is_some()
+    }
+
+    /// Keeps the position and the membership of a member that is not running, at least until `end`.
+    pub(in crate::registry) fn excuse(&mut self, client: Serial, end: Timestamp) {
+        if self.rules() < Rules::V6 || !self.is_member(client) || end <= self.now() {
+            return;
+        }
+        self.edit_account(client, |account| {
+            account.grace.excused_until = account.grace.excused_until.max(end);
+            if let Some(membership) = &mut account.membership {
+                membership.until = membership.until.map(|until| until.max(end));
+            }
+        });
+        self.unsettle_client(client);
+    }
+
+    /// Gives a client time to answer the probe that it is about to get.
+    pub(in crate::registry) fn excuse_probed(&mut self, client: Serial) {
+        let end = self.now().plus_ms(self.policy().gather_ms / ABSENT_WINDOW_DIVISOR);
+        self.excuse(client, self.image.meta.recovery_until.map_or(end, |until| until.max(end)));
+    }
+
+    /// Notes that a client has resumed on a new session. A restarted program has no earlier session
+    /// that the service could have failed.
+    pub(in crate::registry) fn begin_handshake(
+        &mut self,
+        client: Serial,
+        old: &Profile,
+        new: &Profile,
+    ) {
+        if self.rules() >= Rules::V6 {
+            let until = old.is_same_program(new).then(|| self.now().plus_ms(HANDSHAKE_MS));
+            self.edit_account(client, |account| {
+                account.grace.handshake_until = until.unwrap_or_default()
+            });
+        }
+    }
+
+    /// Excuses a client that is closing its session because a slow service has not welcomed it.
+    pub(in crate::registry) fn excuse_aborted_handshake(&mut self, client: Serial) {
+        if self.account_of(client).is_some_and(|it| self.now() < it.grace.handshake_until) {
+            self.excuse(client, self.grace_end());
+        }
+    }
+
+    pub(in crate::registry) fn end_excuse(&mut self, client: Serial) {
+        if self.is_excused(client) {
+            self.edit_account(client, |account| account.grace.excused_until = Timestamp::default());
+            self.unsettle_client(client);
+        }
+    }
+}

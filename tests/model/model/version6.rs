@@ -1,0 +1,141 @@
+//! What rules version 6 adds: the grace (29), probes that spread (30) and the lost end (31).
+
+use emnetchain::{
+    ids::{Part, Timestamp},
+    registry::{ProbeState, Rules},
+};
+
+use super::{Ask, Due, Model, Name, PARTS, Partner, Past, Planted, at};
+
+/// A session that closes within this time of resuming leaves its client excused (29).
+pub(super) const HANDSHAKE_MS: u64 = 3_000;
+
+/// How far probes spread for each silent client, and how many of those count (30).
+const REACH: usize = 32;
+
+/// Probes stop at a client that was active within this time (30).
+const ACTIVE_MS: u64 = 2_000;
+
+impl Model {
+    pub(super) fn is_v6(&self) -> bool {
+        self.rules >= Rules::V6
+    }
+
+    pub(super) fn is_member(&self, name: Name) -> bool {
+        self.members.iter().any(|(member, _)| *member == name)
+    }
+
+    pub(super) fn grace_end(&self) -> Timestamp {
+        self.now.plus_ms(self.policy.resume_grace_ms + self.policy.gather_ms)
+    }
+
+    pub(super) fn excused_until(&self, name: Name) -> Option<Timestamp> {
+        let is_running = self.listens(name).is_some() && self.probe(name) != ProbeState::Pending;
+        self.client(name).keyed.as_ref()?.excused.filter(|_| !is_running)
+    }
+
+    pub(super) fn is_excused(&self, name: Name) -> bool {
+        self.excused_until(name).is_some()
+    }
+
+    pub(super) fn excuse(&mut self, name: Name, end: Timestamp) {
+        if !self.is_v6() || !self.is_member(name) || end <= self.now {
+            return;
+        }
+        let keyed = self.client_mut(name).keyed.as_mut().expect("it is a member");
+        keyed.excused = keyed.excused.max(Some(end));
+        for (_, until) in self.members.iter_mut().filter(|it| it.0 == name && it.1.is_some()) {
+            *until = Some(end).max(*until);
+        }
+    }
+
+    pub(super) fn excuse_probed(&mut self, name: Name) {
+        self.excuse(name, self.now.plus_ms(self.policy.gather_ms / 5));
+        self.excuse(name, self.recovery.unwrap_or_default());
+    }
+
+    /// Begins a recovery.
+    pub(super) fn recover(&mut self) {
+        self.recovery = self.is_v6().then(|| self.grace_end());
+        for name in Vec::from_iter(self.clients.iter().map(|client| client.name)) {
+            if self.probe(name) == ProbeState::Pending {
+                self.excuse(name, self.grace_end());
+            }
+        }
+    }
+
+    /// Whether a link that began at this time has seen a recovery.
+    pub(super) fn is_disrupted(&self, since: Timestamp) -> bool {
+        Some(since) < self.recovery
+    }
+
+    /// The ends of excuses and of memberships.
+    pub(super) fn member_deadlines(&self) -> Vec<(Timestamp, Due)> {
+        let ends = self.members.iter().flat_map(|(name, until)| {
+            let account = self.client(*name).keyed.as_ref().expect("it is a member").account;
+            [self.excused_until(*name), *until].map(|end| Some((end?, Due::Forget(account))))
+        });
+        ends.flatten().collect()
+    }
+
+    pub(super) fn owner_of(&self, account: Name) -> Option<Name> {
+        let mut all = self.clients.iter();
+        Some(all.find(|it| it.keyed.as_ref().is_some_and(|it| it.account == account))?.name)
+    }
+
+    pub(super) fn member_is_due(&mut self, name: Name) {
+        if self.client_mut(name).keyed.as_mut().and_then(|it| it.excused.take()).is_none() {
+            self.end_member(name);
+            let pasts = self.client(name).pasts;
+            let is_unused =
+                |part: &Part| self.is_open(name, *part) && pasts[at(*part)] == Past::New;
+            if self.is_v6() && self.listens(name).is_none() && PARTS.iter().all(is_unused) {
+                return self.leave(name); // 16
+            }
+        }
+        self.spread_probes(name);
+    }
+
+    /// The clients that links lead to from one side of a client, the nearest first.
+    fn linked_from(&self, mut name: Name, part: Part) -> Vec<Name> {
+        let mut all = Vec::new();
+        while let Partner::Linked(next, _) = self.client(name).partners[at(part)] {
+            all.push(next);
+            name = next;
+        }
+        all
+    }
+
+    pub(super) fn spread_probes(&mut self, name: Name) {
+        let is_probed = |name: &Name| self.probe(*name) == ProbeState::Pending;
+        let is_reported = PARTS.into_iter().any(|part| self.is_reported(name, part));
+        let is_suspect = is_probed(&name) || self.is_disconnected(name) && is_reported;
+        if !self.is_v6() || !is_suspect || self.planted == Planted::ProbesStop {
+            return;
+        }
+        let mut found = Vec::new();
+        for part in PARTS {
+            let behind = self.linked_from(name, part.opposite()).into_iter().take_while(is_probed);
+            let reach = REACH * (1 + behind.count()).min(REACH);
+            for other in self.linked_from(name, part).into_iter().take(reach) {
+                let is_active = self.now.ms_since(self.client(other).refreshed) < ACTIVE_MS;
+                if is_probed(&other) || is_active && self.listens(other).is_some() {
+                    break;
+                }
+                found.extend((self.probe(other) == ProbeState::Idle).then_some(other));
+            }
+        }
+        for other in found {
+            self.begin_probe(other);
+            self.client_mut(other).keyed.as_mut().expect("it is probed").again = true;
+        }
+    }
+
+    /// When the clients behind the last waiting socket of the path, a head, are cut off (31).
+    pub(super) fn lost_end(&self, name: Name, ask: &Ask) -> Option<Timestamp> {
+        let next = self.after(name).filter(|_| self.planted != Planted::LostEndsStay)?;
+        let is_gone = self.absent_since(next, Part::Tail).is_some() && !self.is_excused(next);
+        (self.is_v6() && is_gone && self.has_no_offer(ask))
+            .then(|| ask.since.plus_ms(self.policy.gather_ms))
+    }
+}
