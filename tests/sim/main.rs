@@ -40,6 +40,7 @@ mod members;
 mod mixed;
 mod network;
 mod oracle;
+mod outages;
 mod page;
 mod people;
 mod pipe;
@@ -273,6 +274,18 @@ fn a_member_that_moves_is_reached() {
 #[test]
 fn a_request_that_waited_at_a_paused_instance_ends_no_newer_link() {
     assert_plays(Play::LateRequest, 0..6);
+}
+
+#[test]
+fn an_outage_changes_no_order_host_or_membership() {
+    let seed = Chance::given_seed().unwrap_or_default();
+    assert_plays(Play::Outages, seed..seed + 1);
+}
+
+#[test]
+#[ignore = "long"]
+fn many_outages_change_no_order_host_or_membership() {
+    assert_plays(Play::Outages, 1..6);
 }
 
 #[test]

@@ -20,6 +20,7 @@ use crate::{
     network::Network,
     now, now_ms,
     oracle::{Figures, Oracle},
+    outages,
     planted::Planted,
     plays,
     post::Post,
@@ -73,6 +74,8 @@ pub(crate) enum Play {
     /// Instances of two versions run side by side while everything goes wrong, and the rules are
     /// raised.
     Mixed,
+    /// One, two or all instances are killed under a chain whose nodes stay alive.
+    Outages,
 }
 
 impl Play {
@@ -148,6 +151,7 @@ async fn simulate(chance: Chance, play: Play, planted: Planted) -> Outcome {
             lost_disks::play(&mut world, &case).await;
         }
         Play::Mixed => mixed::play(&mut world).await,
+        Play::Outages => outages::play(&mut world).await,
     }
     finish(world, play != Play::LostDisks).await
 }
@@ -188,8 +192,11 @@ fn build(mut chance: Chance, play: Play, planted: Planted) -> World {
         members: (1..=count).map(member).collect(),
         policy: Policy { retention_ms: 30_000, ..Policy::default() },
         planted,
-        newest: (play == Play::Mixed || planted == Planted::StaleRequestsCount)
-            .then_some(Rules::FIRST),
+        newest: match planted {
+            Planted::NobodyExcused => Some(Rules::V5),
+            Planted::StaleRequestsCount => Some(Rules::FIRST),
+            _ => (play == Play::Mixed).then_some(Rules::FIRST),
+        },
     };
     play.begin(chance, shared)
 }

@@ -19,6 +19,7 @@ use crate::{
     links::Links,
     now,
     oracle::Oracle,
+    outages::Inbox,
     people::{Ask, Connection, Person},
     planted::Planted,
     post::{Letter, Post},
@@ -84,6 +85,8 @@ pub(crate) struct World {
     pub(crate) is_wild: bool,
     post: Post,
     pub(crate) connections: BTreeMap<u64, Connection>,
+    /// The connections that a play handles itself.
+    pub(crate) inboxes: BTreeMap<u64, Inbox>,
     agenda: BTreeMap<(Instant, u64), Event>,
     pub(crate) events: u64,
 }
@@ -131,6 +134,7 @@ impl World {
             post: shared.post.clone(),
             shared,
             connections: BTreeMap::new(),
+            inboxes: BTreeMap::new(),
             agenda: BTreeMap::new(),
             events: 0,
         }
@@ -203,8 +207,14 @@ impl World {
                         }
                     }
                     Letter::Failure => return,
-                    Letter::Heard(number, bytes) => self.hear(number, &bytes),
-                    Letter::Over(number) => self.lose(number),
+                    Letter::Heard(number, bytes) => match self.inboxes.get_mut(&number) {
+                        Some(inbox) => inbox.bytes.extend(bytes),
+                        None => self.hear(number, &bytes),
+                    },
+                    Letter::Over(number) => match self.inboxes.get_mut(&number) {
+                        Some(inbox) => inbox.is_closed = true,
+                        None => self.lose(number),
+                    },
                 }
             }
             let next = self.agenda.first_key_value().map(|((at, _), _)| *at);

@@ -1,0 +1,252 @@
+//! I10: instances are killed under a chain whose nodes all stay alive. The nodes behave like the
+//! real client at its slowest: relayed links die with the service, and a reconnect takes up to the
+//! longest backoff.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use emnetchain::{
+    ids::{ChainName, InstanceId},
+    registry::{Place, Registry, Serial},
+    server::Protocol,
+};
+use serde_json::{Value, json};
+
+use crate::{faults::Fault, now_ms, people::Person, visit::Visit, world::World};
+
+const STEP: Duration = Duration::from_millis(50);
+
+/// The client's timers, in milliseconds.
+const BACKOFF_MAX: u64 = 10_000;
+const WELCOME_TIMEOUT: u64 = 1_000;
+const RELAYED_TIMEOUT: u64 = 4_500;
+const PING_INTERVAL: u64 = 10_000;
+
+const PARTS: [&str; 2] = ["tail", "head"];
+
+/// What has arrived on a connection that a play handles itself.
+#[derive(Debug, Default)]
+pub(crate) struct Inbox {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) is_closed: bool,
+}
+
+/// One end of a link.
+#[derive(Clone, Copy, Debug)]
+struct LinkEnd {
+    number: u64,
+    is_up: bool,
+    /// When it is reported, unless it comes up.
+    lost_at: Option<u64>,
+}
+
+struct Node {
+    person: Person,
+    seq: u64,
+    connection: Option<(u64, Visit)>,
+    /// The connection that got MOVE stays open, and unread, until the next WELCOME.
+    previous: Option<Visit>,
+    is_welcomed: bool,
+    /// The time of the next connection attempt, WELCOME timeout or PING.
+    due: u64,
+    links: [Option<LinkEnd>; 2],
+}
+
+impl Node {
+    fn new(person: Person) -> Self {
+        let (connection, previous, links) = (None, None, [None; 2]);
+        Self { person, seq: 0, connection, previous, is_welcomed: false, due: 0, links }
+    }
+
+    fn send(&self, message: &Value) {
+        self.connection.iter().for_each(|(_, visit)| visit.say(format!("{message}\n")));
+    }
+
+    fn connect(&mut self, world: &mut World) {
+        let mut ids = world.ids();
+        world.chance.shuffle(&mut ids);
+        let source = self.person.source();
+        self.connection = ids.into_iter().find_map(|id| world.visit(id, Protocol::Chain, source));
+        let Some((number, visit)) = &self.connection else { return self.back_off(world) };
+        world.inboxes.insert(*number, Inbox::default());
+        self.seq += 1;
+        visit.say(self.person.sign_in(&format!("{:0>22}", self.person.number), self.seq));
+        self.due = now_ms() + WELCOME_TIMEOUT;
+    }
+
+    fn back_off(&mut self, world: &mut World) {
+        self.connection.take().into_iter().for_each(|(_, visit)| visit.close());
+        let longest = world.chance.pick(&[500, 2_000, BACKOFF_MAX]);
+        (self.is_welcomed, self.due) = (false, now_ms() + world.chance.between(0, longest));
+    }
+
+    fn next_message(&self, world: &mut World) -> Option<Value> {
+        let bytes = &mut world.inboxes.get_mut(&self.connection.as_ref()?.0)?.bytes;
+        let end = bytes.iter().position(|byte| *byte == b'\n')?;
+        Some(serde_json::from_slice(&Vec::from_iter(bytes.drain(..=end))).unwrap())
+    }
+
+    fn handle(&mut self, message: &Value, world: &mut World) {
+        let end = &mut self.links[usize::from(message["part"] == "head")];
+        match message["msg"].as_str().unwrap() {
+            "WELCOME" => {
+                self.is_welcomed = true;
+                self.previous.take().into_iter().for_each(Visit::close);
+            }
+            "CONNECT" => {
+                let number = message["link"].as_u64().unwrap();
+                if !end.is_some_and(|end| end.number == number && end.is_up) {
+                    let lost_at = Some(now_ms() + RELAYED_TIMEOUT);
+                    *end = Some(LinkEnd { number, is_up: false, lost_at });
+                }
+            }
+            "NONE" => *end = None,
+            "PROBE" => self.send(&json!({"msg": "PING"})),
+            "MOVE" => {
+                self.previous = self.connection.take().map(|(_, visit)| visit);
+                self.back_off(world);
+            }
+            _ => {}
+        }
+    }
+
+    fn step(&mut self, world: &mut World) {
+        while let Some(message) = self.next_message(world) {
+            world.oracle.note(format!("{} hears {message}", self.person.number));
+            self.handle(&message, world);
+        }
+        let is_due = self.due <= now_ms();
+        match &self.connection {
+            None if is_due => self.connect(world),
+            Some((number, _)) if world.inboxes[number].is_closed => self.back_off(world),
+            Some(_) if is_due && !self.is_welcomed => self.back_off(world),
+            Some(_) if is_due => {
+                self.due = now_ms() + PING_INTERVAL;
+                self.send(&json!({"msg": "PING"}));
+            }
+            _ => {}
+        }
+        for (index, part) in PARTS.into_iter().enumerate().filter(|_| self.is_welcomed) {
+            let is_lost = |end: &mut LinkEnd| end.lost_at.is_some_and(|at| at <= now_ms());
+            if let Some(end) = self.links[index].take_if(is_lost) {
+                self.send(&json!({"msg": "LOST", "part": part, "link": end.number}));
+            }
+        }
+    }
+}
+
+/// The order of the path, and the rank of each member.
+type Standing = (Vec<Serial>, Vec<(Serial, Serial)>);
+
+fn standing(registry: &Registry) -> Standing {
+    let chain = ChainName::default();
+    let path = registry.window(&chain, Place::Start, usize::MAX).unwrap_or_default().clients;
+    let members = registry.chain_members(&chain, Serial(0));
+    (path, members.map(|(rank, account)| (rank, account.client)).collect())
+}
+
+#[derive(Default)]
+struct Room {
+    nodes: Vec<Node>,
+    /// The numbers of the links that an outage has broken.
+    broken: BTreeSet<u64>,
+    expected: Option<Standing>,
+}
+
+impl Room {
+    async fn step(&mut self, world: &mut World) {
+        world.pass(STEP).await;
+        self.nodes.iter_mut().for_each(|node| node.step(world));
+        for index in 1..self.nodes.len() {
+            let [left, right] = self.nodes.get_disjoint_mut([index - 1, index]).unwrap();
+            if let (Some(head), Some(tail)) = (&mut left.links[1], &mut right.links[0])
+                && head.number == tail.number
+                && !self.broken.contains(&head.number)
+            {
+                let up = LinkEnd { is_up: true, lost_at: None, ..*head };
+                (*head, *tail) = (up, up);
+            }
+        }
+        let found = world.oracle.read(standing);
+        if let Some(expected) = self.expected.as_ref().filter(|it| **it != found) {
+            let promise = "I10: an outage changes no order, host or membership";
+            world.oracle.fail(format!("{promise}: {expected:?} became {found:?}"));
+        }
+    }
+
+    async fn pass(&mut self, world: &mut World, ms: u64) {
+        let end = now_ms() + ms;
+        while now_ms() < end && world.oracle.failure().is_none() {
+            self.step(world).await;
+        }
+    }
+
+    fn is_whole(&self) -> bool {
+        let ends = self.nodes.iter().flat_map(|node| node.links).flatten();
+        self.nodes.iter().all(|node| node.is_welcomed)
+            && ends.filter(|end| end.is_up).count() == 2 * (self.nodes.len() - 1)
+    }
+
+    async fn wait_until_whole(&mut self, world: &mut World) {
+        let end = now_ms() + 60_000;
+        while !self.is_whole() && world.oracle.failure().is_none() {
+            self.step(world).await;
+            if now_ms() > end {
+                world.oracle.fail("I7: everything comes right: links are missing".to_owned());
+            }
+        }
+    }
+
+    /// Breaks most links. The others stand for direct ones.
+    fn break_links(&mut self, world: &mut World) {
+        let heads = self.nodes.iter().filter_map(|node| node.links[1]);
+        self.broken.extend(heads.map(|end| end.number).filter(|_| world.chance.percent(80)));
+        let ends = self.nodes.iter_mut().flat_map(|node| &mut node.links).flatten();
+        for end in ends.filter(|end| self.broken.contains(&end.number)) {
+            let lost_at = now_ms() + RELAYED_TIMEOUT - world.chance.between(0, 500);
+            (end.is_up, end.lost_at) = (false, Some(lost_at));
+        }
+    }
+}
+
+/// Returns one, two or all of the instances, in the order in which they start again.
+fn victims(world: &mut World, count: usize) -> Vec<InstanceId> {
+    let mut ids = world.ids();
+    world.chance.shuffle(&mut ids);
+    ids.truncate(count);
+    ids
+}
+
+/// Kills instances for 2 to 25 s under a chain of one to five nodes, and starts them one by one.
+pub(crate) async fn play(world: &mut World) {
+    if !world.all_serve().await {
+        return;
+    }
+    // The probing clients would only cost time.
+    world.forget_plans();
+    let mut room = Room::default();
+    // These numbers announce `probe`.
+    for number in [1, 2, 4, 5, 7].into_iter().take(world.chance.pick(&[1, 2, 4, 5, 5, 5])) {
+        room.nodes.push(Node::new(Person::talker(number)));
+        room.wait_until_whole(world).await;
+    }
+    room.expected = Some(world.oracle.read(standing));
+    let mut counts = [1, 2, 3];
+    world.chance.shuffle(&mut counts);
+    for count in counts {
+        let victims = victims(world, count);
+        world.oracle.note(format!("{victims:?} are killed; {:?} leads", world.leader()));
+        victims.iter().for_each(|id| _ = world.crash(*id));
+        room.break_links(world);
+        let outage = world.chance.between(2_000, 25_000);
+        room.pass(world, outage).await;
+        for id in victims {
+            world.heal(Fault::Down(id));
+            let pause = world.chance.pick(&[0, 0, 1_000, 5_000]);
+            room.pass(world, pause).await;
+        }
+        room.wait_until_whole(world).await;
+        // The next outage often finds links that were only just repaired.
+        let pause = world.chance.pick(&[1_000, 1_000, 1_000, 16_000]);
+        room.pass(world, pause).await;
+    }
+}
