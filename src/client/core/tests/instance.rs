@@ -48,6 +48,17 @@ impl Instance {
         instance
     }
 
+    /// Returns an instance with the newest rules, which also probes its clients.
+    pub(super) fn newest() -> Self {
+        let mut instance = Self::new(true);
+        instance.apply(Command::Raise { rules: Rules::NEWEST });
+        instance
+    }
+
+    fn probes(&self) -> bool {
+        self.registry.rules() == Rules::NEWEST
+    }
+
     fn apply(&mut self, command: Command) -> Vec<Answer> {
         let ApplyOutcome { applied, ice_effects, .. } = self.registry.apply_all(&Proposal {
             at: self.now,
@@ -60,7 +71,9 @@ impl Instance {
             match effect {
                 Effect::Tell { session, message, then } => {
                     answers.push(received(open, &encode(message)));
-                    if *then == Then::Close {
+                    if *then == Then::Confirm {
+                        answers.push(received(open, extensions::PROBE));
+                    } else if *then == Then::Close {
                         self.open.remove(session);
                         answers.push(ended(open));
                     }
@@ -138,6 +151,9 @@ impl Service for Instance {
                 let mut answers = vec![received(from, &hello.encode())];
                 let (source, own) = (Source::of(local), (&ChainName::default(), false));
                 answers.extend(self.apply(sign_in(*connect, caps.ice, session, source, own)));
+                if caps.probe && self.probes() {
+                    answers.extend(self.apply(Command::AcceptProbes(session)));
+                }
                 return answers;
             }
             V2Request::Signal { part, link, data } => {
@@ -154,7 +170,11 @@ impl Service for Instance {
             ClientMessage::Lost { part, link } => {
                 self.apply(Command::Lose { session, part, link: Serial(link) })
             }
-            ClientMessage::Ping => vec![received(from, &ServerMessage::Pong.encode())],
+            ClientMessage::Ping => {
+                let mut answers = vec![received(from, &ServerMessage::Pong.encode())];
+                answers.extend(self.apply(Command::Delivered { session }));
+                answers
+            }
             ClientMessage::Connect(_)
             | ClientMessage::Id
             | ClientMessage::Status
@@ -173,6 +193,11 @@ impl Service for Instance {
         self.life = Incarnation(self.life.0 + 1);
         self.apply(Command::Start { instance: InstanceId(1), incarnation: self.life });
         open
+    }
+
+    fn host(&self) -> Option<u16> {
+        let (_, host) = self.registry.chain_members(&ChainName::default(), Serial(0)).next()?;
+        Some(self.registry.client(host.client)?.head.0.endpoint().port)
     }
 
     fn pass(&mut self, time: Duration) -> Vec<Answer> {

@@ -11,6 +11,7 @@ mod joining;
 mod original;
 mod outage;
 mod scripts;
+mod times;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -45,6 +46,10 @@ trait Service {
     /// Notices that time has passed.
     fn pass(&mut self, _: Duration) -> Vec<Answer> {
         Vec::new()
+    }
+    /// Returns the port of the host's head, if the service keeps a member list.
+    fn host(&self) -> Option<u16> {
+        None
     }
 }
 
