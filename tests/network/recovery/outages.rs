@@ -1,0 +1,125 @@
+//! Instances are killed under nodes that stay alive: every chain keeps its order and its host, and
+//! no member leaves.
+
+use std::{thread, time::Duration};
+
+use super::{
+    room::{Node, Room, SITES},
+    start_service,
+};
+use crate::{
+    hosted::{Hosted, INSTANCES},
+    is_soak,
+    support::{
+        Chance, eventually,
+        net::{
+            Access::{self, Home, NoUdp, Symmetric},
+            SERVICE_NAME,
+        },
+    },
+};
+
+/// Three chains. Six nodes need the relay, and some of their neighbours also have a direct link.
+const CHAINS: [[Access; 4]; 3] =
+    [[NoUdp, Symmetric, NoUdp, Home], [Home, NoUdp, Home, Home], [Home, Home, Symmetric, NoUdp]];
+
+/// Kills the service for 6 s under a relayed chain, one of whose nodes returns 4 s after the others.
+fn assert_outlasts_a_restart(nodes: usize, late: usize) {
+    let (mut hosted, mut sites) = (start_service(), SITES);
+    let mut room = Room::start(&mut hosted, &mut sites, &vec![NoUdp; nodes], &[SERVICE_NAME]);
+    INSTANCES.into_iter().for_each(|id| hosted.kill(id));
+    thread::sleep(Duration::from_secs(6));
+    for node in &room.nodes {
+        eventually("its links are down", || node.events("down").pop());
+    }
+    room.nodes[late].terminal.signal("STOP");
+    INSTANCES.into_iter().for_each(|id| hosted.start(id));
+    for (_, node) in room.nodes.iter().enumerate().filter(|(index, _)| *index != late) {
+        eventually("it is back", || node.id());
+    }
+    thread::sleep(Duration::from_secs(4));
+    room.nodes[late].terminal.signal("CONT");
+    room.wait_until_whole();
+    room.assert_unchanged("a restart");
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn a_host_that_returns_late_stays_the_host_of_two() {
+    assert_outlasts_a_restart(2, 0);
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn a_node_that_returns_late_stays_between_its_neighbours() {
+    assert_outlasts_a_restart(3, 1);
+}
+
+/// Which instances are killed, and for how long.
+#[derive(Debug)]
+struct Outage {
+    victims: Vec<u8>,
+    duration: Duration,
+}
+
+impl Outage {
+    /// Returns outages of one, two and all instances in turn. Those of the short form are just long
+    /// enough to break the relayed links.
+    fn schedule(chance: &mut Chance) -> Vec<Self> {
+        let (count, [shortest, longest]) = if is_soak() { (20, [2, 25]) } else { (3, [5, 6]) };
+        let outages = (0..count).map(|round| {
+            let mut victims = INSTANCES.to_vec();
+            chance.shuffle(&mut victims);
+            victims.truncate(1 + round % INSTANCES.len());
+            let duration = Duration::from_millis(chance.between(shortest * 1000, longest * 1000));
+            Self { victims, duration }
+        });
+        outages.collect()
+    }
+}
+
+/// The hosting guide's cluster with TLS, and twelve nodes in three chains.
+struct Deployment {
+    rooms: Vec<Room>,
+    hosted: Hosted,
+}
+
+impl Deployment {
+    fn start() -> Self {
+        let (mut hosted, mut sites) = (start_service(), SITES);
+        let authority = hosted.enable_tls().display().to_string();
+        let rooms = CHAINS.iter().enumerate().map(|(number, kinds)| {
+            let url = format!("emnets://{SERVICE_NAME}/room{number}");
+            Room::start(&mut hosted, &mut sites, kinds, &[&url, "--ca", &authority])
+        });
+        let rooms: Vec<_> = rooms.collect();
+        let nodes = rooms.iter().flat_map(|room| &room.nodes).zip(CHAINS.as_flattened());
+        assert!(nodes.filter(|(_, kind)| **kind != Home).map(|it| it.0).all(Node::is_relayed));
+        Self { rooms, hosted }
+    }
+
+    /// Kills the victims, and returns when they are due to start again.
+    fn begin(&mut self, outage: &Outage) {
+        outage.victims.iter().for_each(|id| self.hosted.kill(*id));
+        thread::sleep(outage.duration);
+    }
+
+    /// Starts the victims, and waits until every chain works again.
+    fn end(&mut self, outage: &Outage) {
+        outage.victims.iter().for_each(|id| self.hosted.start(*id));
+        self.hosted.wait_ready();
+        self.rooms.iter_mut().for_each(Room::wait_until_whole);
+    }
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn chains_keep_their_order_and_host_while_instances_are_killed() {
+    let mut deployment = Deployment::start();
+    for outage in Outage::schedule(&mut Chance::new()) {
+        eprintln!("{outage:?}");
+        deployment.begin(&outage);
+        deployment.end(&outage);
+        deployment.rooms.iter().for_each(|room| room.assert_unchanged(&format!("{outage:?}")));
+    }
+}
