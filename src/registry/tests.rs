@@ -511,29 +511,51 @@ fn scripts() {
     assert!(run_scripts("rules-6", Rules::V5) > 8);
 }
 
+fn numbered_sign_in(number: u32) -> Command {
+    let [_, a, b, c] = number.to_be_bytes();
+    let socket = |port| Socket::parse(&format!("10.{a}.{b}.{c}:{port}")).unwrap();
+    let (instance, incarnation) = (InstanceId(1), Incarnation(1));
+    Command::SignIn(Box::new(SignIn {
+        session: SessionId { instance, incarnation, connection: number.into() },
+        source: Source::of([10, 0, 0, 1].into()),
+        chain: ChainName::default(),
+        token: None,
+        needs_terms: false,
+        head: HeadAddr(socket(1)),
+        tail: TailAddr(socket(2)),
+        secret: hash(&number.to_string()),
+        seq: 1,
+        profile: Profile::default(),
+    }))
+}
+
+/// Rule 30: rounds of 32 and 1,024 probes, a second apart, and two seconds for the last of them.
+#[test]
+fn a_thousand_frozen_clients_are_noticed_within_four_seconds_of_one_report() {
+    let mut script = Script::new(Rules::V6);
+    let mut last = None;
+    for command in (0..=1000).map(numbered_sign_in) {
+        last = command.session();
+        script.apply(command);
+        script.apply(Command::AcceptProbes(last.unwrap()));
+    }
+    let (mut registry, session) = (script.registry, last.unwrap());
+    let link = registry.account_at(session).unwrap().tail_word.link;
+    let report = Command::Lose { session, part: Part::Tail, link };
+    for (at, command) in [(2_000, report), (6_000, Command::Tick)] {
+        registry.apply(&Proposal { at: Timestamp(at), batch: None, commands: vec![command] });
+    }
+    let members = registry.chain_members(&ChainName::default(), Serial(0));
+    assert_eq!(Vec::from_iter(members.map(|(_, account)| account.session)), [last]);
+    registry.check().unwrap();
+}
+
 #[test]
 #[ignore = "long"]
 fn a_chain_of_100_000_members_is_read_from_any_rank() {
     let mut registry = Script::new(Rules::V5).registry;
-    let sign_in = |number: u32| {
-        let [_, a, b, c] = number.to_be_bytes();
-        let socket = |port| Socket::parse(&format!("10.{a}.{b}.{c}:{port}")).unwrap();
-        let (instance, incarnation) = (InstanceId(1), Incarnation(1));
-        Command::SignIn(Box::new(SignIn {
-            session: SessionId { instance, incarnation, connection: number.into() },
-            source: Source::of([10, 0, 0, 1].into()),
-            chain: ChainName::default(),
-            token: None,
-            needs_terms: false,
-            head: HeadAddr(socket(1)),
-            tail: TailAddr(socket(2)),
-            secret: hash(&number.to_string()),
-            seq: 1,
-            profile: Profile::default(),
-        }))
-    };
     for first in (0..100_000).step_by(100) {
-        let commands = (first..first + 100).map(sign_in).collect();
+        let commands = (first..first + 100).map(numbered_sign_in).collect();
         registry.apply(&Proposal { at: Timestamp(0), batch: None, commands });
     }
     let (mut from, mut connections) = (Serial(0), Vec::new());
