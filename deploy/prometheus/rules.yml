@@ -254,7 +254,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }}: a node has had no path to its neighbour for {{ $value | humanizeDuration }}"
-          runbook: deploy/RUNBOOK.md#links-have-no-path
+          runbook: deploy/RUNBOOK.md#links-without-a-path
 
       - alert: EMNetChainAnswersSlow
         expr: |

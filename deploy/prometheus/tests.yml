@@ -616,7 +616,7 @@ tests:
           - exp_labels: {job: emnetchain, severity: warning}
             exp_annotations:
               summary: "emnetchain: a node has had no path to its neighbour for 7m 0s"
-              runbook: deploy/RUNBOOK.md#links-have-no-path
+              runbook: deploy/RUNBOOK.md#links-without-a-path
       - eval_time: 11m
         alertname: EMNetChainLinksWithoutPath
 
