@@ -80,12 +80,18 @@ fn a_backup_under_load_holds_what_was_told_before_it() {
     let crowd = Crowd::new(&site, &history);
     let mut chance = Chance::new();
     let mut made = Vec::new();
+    // The timeout is for each answer, because their rate depends on the machine.
+    let wait_for_answers = |more: u64| {
+        let before = history.count();
+        for count in before..before + more {
+            eventually("clients are answered", || (history.count() > count).then_some(()));
+        }
+    };
     let (_, _tip) = crowd.work_while(&mut chance, || {
         // Enough clients that some have the same neighbours to the end.
-        eventually("there is a crowd", || (history.count() >= 300).then_some(()));
+        wait_for_answers(300);
         for (round, from) in [follower, leader, follower].into_iter().enumerate() {
-            let enough = history.count() + 150;
-            eventually("clients are answered", || (history.count() >= enough).then_some(()));
+            wait_for_answers(150);
             let told = history.settled_as_told();
             let file = room.path().join(format!("{round}.backup"));
             let count = history.count();
@@ -95,8 +101,7 @@ fn a_backup_under_load_holds_what_was_told_before_it() {
             made.push((file, line, told));
             assert!(cluster.at(from).metric(KEPT) > 1_600_000_000.0);
         }
-        let enough = history.count() + 50;
-        eventually("clients are answered still", || (history.count() >= enough).then_some(()));
+        wait_for_answers(50);
     });
     cluster.assert_equal_registries();
     let lives = "emnetchain_lives_total";

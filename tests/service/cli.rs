@@ -256,12 +256,17 @@ fn a_bad_command_line_is_refused_with_one_line() {
 fn an_address_that_is_taken_ends_the_process() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = taken.local_addr().map(|address| (taken, address.to_string())).unwrap();
-    for (flag, others) in [("-chain-addr", "-dis-addr"), ("-dis-addr", "-chain-addr")] {
+    let ends = |flag: &str, others: &str| {
         let output = run(&[flag, &taken.1, others, "127.0.0.1:0", "-http-addr", "off"]);
         assert_eq!(output.status.code(), Some(71));
         assert_eq!(text(&output.stdout), "", "no banner before all are bound");
         assert!(text(&output.stderr).contains(&format!("-{flag}")), "{output:?}");
-    }
+    };
+    // Each waits ten seconds for the address.
+    std::thread::scope(|scope| {
+        scope.spawn(|| ends("-chain-addr", "-dis-addr"));
+        ends("-dis-addr", "-chain-addr");
+    });
 }
 
 /// What `cluster certs` prints starts an instance, whether it is one of three or the only one.

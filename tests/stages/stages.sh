@@ -112,8 +112,12 @@ run_ignored() {
     if matches "ignored-$1" "${OPTIMISED_STAGES[@]}"; then
         command+=(--config profile.dev.package.EMNetChain.opt-level=1) # as `make instructions`
     fi
-    # Most of these tests only wait. Those that need the machine to themselves take a lock.
-    export RUST_TEST_THREADS=${RUST_TEST_THREADS:-4}
+    if [ "$program" = network ]; then
+        # One for each processor: even an idle cluster of a debug build takes a third of one.
+        unset RUST_TEST_THREADS
+    else
+        export RUST_TEST_THREADS=${RUST_TEST_THREADS:-4} # most of them only wait
+    fi
     export EMNETCHAIN_TEST_SEED=${EMNETCHAIN_TEST_SEED:-$default_seed}
     echo "EMNETCHAIN_TEST_SEED=$EMNETCHAIN_TEST_SEED"
     names=$(list_tests "${command[@]}" --quiet -- --ignored | select_tests "$program" "$suite")
