@@ -46,7 +46,7 @@ impl Node {
 }
 
 impl Drop for Node {
-    #[expect(clippy::print_stderr, reason = "a failed test says why")]
+    #[allow(clippy::print_stderr, reason = "a failed test says why")]
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();

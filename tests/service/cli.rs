@@ -263,7 +263,7 @@ fn an_address_that_is_taken_ends_the_process() {
         assert!(text(&output.stderr).contains(&format!("-{flag}")), "{output:?}");
     };
     // Each waits ten seconds for the address.
-    std::thread::scope(|scope| {
+    thread::scope(|scope| {
         scope.spawn(|| ends("-chain-addr", "-dis-addr"));
         ends("-dis-addr", "-chain-addr");
     });

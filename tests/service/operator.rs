@@ -89,12 +89,12 @@ fn a_reload_takes_only_a_valid_client_certificate_and_the_gauge_follows() {
         files.issue(&[years]);
         service.signal("HUP");
         expect_log(&service, &["was not reloaded", "cert.pem", why]);
-        assert_eq!(service.metric(EXPIRY), first);
+        service.expect_metric(EXPIRY, first);
     }
     let renewed = files.issue(&[[2000, 2500]]);
     service.signal("HUP");
     expect_log(&service, &["was reloaded", "client_tls_cert"]);
-    assert_eq!(service.metric(EXPIRY), renewed);
+    service.expect_metric(EXPIRY, renewed);
 }
 
 #[test]

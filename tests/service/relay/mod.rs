@@ -26,7 +26,8 @@ use self::{
     messages::{Ask, CHANNEL, SUCCESS, Signer, code, relayed, send_indication},
 };
 use crate::support::{
-    Client, Finish as _, PATIENCE, Service, cluster::Cluster, eventually, operator::done,
+    Client, Finish as _, PATIENCE, Service, cluster::Cluster, eventually, eventually_eq,
+    operator::done,
 };
 
 /// Starts an instance with nothing but its TCP addresses and these flags.
@@ -94,8 +95,8 @@ fn any_two_transports_are_linked_on_the_ports_that_are_open_already() {
     }
     links.iter_mut().for_each(exchange);
     links[0][0].sync();
-    assert_eq!(allocations(&service), [4.0, 2.0, 2.0]);
-    assert_eq!(service.metric("emnetchain_relay_packets_total"), 64.0);
+    eventually_eq("allocations", || allocations(&service), [4.0, 2.0, 2.0]);
+    service.expect_metric("emnetchain_relay_packets_total", 64.0);
     drop(links);
     eventually("closing frees", || (allocations(&service) == [4.0, 0.0, 0.0]).then_some(()));
 }
@@ -111,7 +112,7 @@ fn aioice_links_over_udp_and_tcp() {
         python.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/service/relay/aioice_link.py"));
         let output = python.arg(asker.ask().to_string()).args(transports).finish();
         assert_eq!(output.stdout, b"linked\n", "{}", String::from_utf8_lossy(&output.stderr));
-        assert_eq!(allocations(&service), [0.0; 3]);
+        eventually_eq("allocations", || allocations(&service), [0.0; 3]);
     }
 }
 
@@ -129,8 +130,8 @@ fn wrong_expired_and_foreign_credentials_allocate_nothing() {
             assert_eq!(code(&End::new(wire, signer.clone()).ask(Ask::Allocate)), 401);
         }
     }
+    service.expect_metric("emnetchain_relay_errors_total{code=\"401\"}", 6.0);
     assert_eq!(allocations(&service), [0.0; 3]);
-    assert_eq!(service.metric("emnetchain_relay_errors_total{code=\"401\"}"), 6.0);
 }
 
 #[test]
@@ -148,7 +149,7 @@ fn nothing_reaches_a_third_socket() {
         end.sync();
     }
     exchange(&mut ends);
-    assert_eq!(dropped(&service, "forbidden_peer"), 2.0);
+    eventually_eq("dropped packets", || dropped(&service, "forbidden_peer"), 2.0);
     third.set_nonblocking(true).unwrap();
     assert_eq!(third.recv(&mut [0; 16]).unwrap_err().kind(), ErrorKind::WouldBlock);
 }
@@ -170,7 +171,7 @@ fn traffic_beyond_a_quota_is_dropped_and_counted() {
         b.sync();
         let passed = b.received.len() as f64;
         assert!((1.0..=allowed).contains(&passed), "{passed} of {allowed}");
-        assert_eq!(passed + dropped(&service, reason), 500.0);
+        eventually_eq("passed and dropped packets", || passed + dropped(&service, reason), 500.0);
     }
 }
 
@@ -187,7 +188,7 @@ fn a_receiver_that_does_not_read_loses_packets_and_keeps_its_allocation() {
     a.sync();
     b.sync();
     assert!(b.received.iter().all(|payload| *payload == [7; 1001]), "only whole ones are dropped");
-    assert_eq!(b.received.len() as f64, service.metric("emnetchain_relay_packets_total"));
+    service.expect_metric("emnetchain_relay_packets_total", b.received.len() as f64);
 }
 
 #[test]
@@ -208,7 +209,8 @@ fn a_connection_may_begin_with_a_proxy_header_and_ends_with_its_allocation() {
     a.wire.expect_end();
     b.wire.send(b"\xffnot TURN");
     b.wire.expect_end();
-    assert_eq!((allocations(&service), dropped(&service, "malformed")), ([1.0, 0.0, 0.0], 1.0));
+    let counts = || (allocations(&service), dropped(&service, "malformed"));
+    eventually_eq("allocations and dropped packets", counts, ([1.0, 0.0, 0.0], 1.0));
 }
 
 #[test]
@@ -217,7 +219,7 @@ fn a_connection_without_an_allocation_is_closed_like_a_silent_one() {
     let mut wire = Wire::tcp(service.chain());
     wire.send(&Signer::new("", "").sign(Ask::Allocate.unsigned()));
     wire.expect_end();
-    assert_eq!(service.metric("emnetchain_rejected_total{reason=\"overdue\"}"), 1.0);
+    service.expect_metric("emnetchain_rejected_total{reason=\"overdue\"}", 1.0);
 }
 
 #[test]
