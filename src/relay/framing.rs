@@ -6,13 +6,13 @@ use turn_client_proto::types::{
     stun::message::MessageHeader,
 };
 
+use crate::wire::turn::{BadFraming, CHANNEL_HEADER_BYTES, FIRST_CHANNEL, TurnFraming};
+
 /// The longest message. No packet of a link is larger than an Ethernet frame.
 pub(crate) const TURN_MESSAGE_BYTES_MAX: usize = 4096;
 
 /// The channel numbers of RFC 5766, which clients of that version still choose from.
-pub(super) const CHANNELS: std::ops::RangeInclusive<u16> = 0x4000..=0x7fff;
-
-pub(super) const CHANNEL_HEADER_BYTES: usize = 4;
+pub(super) const CHANNELS: std::ops::RangeInclusive<u16> = FIRST_CHANNEL..=0x7fff;
 
 /// The bits that the first bytes of a STUN request have in common, and their values: a low method,
 /// an aligned length within the limit, and the magic cookie.
@@ -38,24 +38,9 @@ pub(crate) fn is_turn_datagram(datagram: &[u8]) -> bool {
     }
 }
 
-/// The stream does not carry TURN, or a message is too long. It cannot be resynchronised.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct BadFraming;
-
-/// Splits the first message off a stream, with its padding. Returns `None` if it is incomplete.
+/// Splits the first message off a client's stream.
 pub(crate) fn split_message<'a>(stream: &mut &'a [u8]) -> Result<Option<&'a [u8]>, BadFraming> {
-    let [first, _, high, low, ..] = **stream else { return Ok(None) };
-    let length = match channel_length(stream) {
-        Some(length) => length.next_multiple_of(4),
-        None if first < 0x40 => {
-            MessageHeader::LENGTH + usize::from(u16::from_be_bytes([high, low]))
-        }
-        None => return Err(BadFraming),
-    };
-    if length > TURN_MESSAGE_BYTES_MAX {
-        return Err(BadFraming);
-    }
-    Ok(stream.split_off(..length))
+    TurnFraming { channels: CHANNELS, message_bytes_max: TURN_MESSAGE_BYTES_MAX }.split(stream)
 }
 
 /// Returns the length of the ChannelData message that `bytes` begin with, without padding.

@@ -7,11 +7,13 @@ use turn_client_proto::types::{
     prelude::DelayedTransmitBuild as _,
     stun::{
         attribute::{AttributeType, Fingerprint, MessageIntegrity, Nonce},
-        message::{MAGIC_COOKIE, Message, MessageHeader},
+        message::{Message, MessageHeader},
         prelude::AttributeStaticType as _,
     },
     transmit::DelayedMessage,
 };
+
+use crate::wire::turn::{FIRST_CHANNEL, TurnFraming};
 
 /// The largest payload that is sent. It is far above any path's MTU.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
@@ -19,36 +21,14 @@ pub(super) const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 /// Longer STUN messages are ignored: the library's 16-bit offsets overflow near 64 KiB.
 const STUN_BYTES_MAX: usize = 2 * PAYLOAD_BYTES_MAX;
 
-/// The lowest channel number (RFC 8656, 12).
-pub(super) const FIRST_CHANNEL: u16 = 0x4000;
-
 /// The number of channels that an allocation may bind. Each new peer address takes one.
 pub(super) const CHANNELS_MAX: usize = 64;
 
-/// What a stream begins with.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum StreamHead {
-    /// A whole message of this length, including its padding.
-    Message(usize),
-    Incomplete,
-    /// Another protocol. A stream cannot be resynchronised after it.
-    NotTurn,
-}
-
-/// Finds the end of the first message in `bytes` (RFC 8656, 12.5).
-pub(super) fn stream_head(bytes: &[u8]) -> StreamHead {
-    let Some(([a, b, c, d], rest)) = bytes.split_first_chunk() else {
-        return StreamHead::Incomplete;
-    };
-    let (kind, length) = (u16::from_be_bytes([*a, *b]), usize::from(u16::from_be_bytes([*c, *d])));
-    let has_cookie = rest.iter().zip(MAGIC_COOKIE.to_be_bytes()).all(|(is, must)| *is == must);
-    let total = match kind.checked_sub(FIRST_CHANNEL) {
-        None if has_cookie => MessageHeader::LENGTH + length,
-        Some(index) if usize::from(index) < CHANNELS_MAX => 4 + length.next_multiple_of(4),
-        None | Some(_) => return StreamHead::NotTurn,
-    };
-    if total <= bytes.len() { StreamHead::Message(total) } else { StreamHead::Incomplete }
-}
+/// With so few channels, the first bytes of a text protocol are not mistaken for one.
+pub(super) const STREAM: TurnFraming = TurnFraming {
+    channels: FIRST_CHANNEL..=FIRST_CHANNEL + CHANNELS_MAX as u16 - 1,
+    message_bytes_max: usize::MAX,
+};
 
 /// Parses a STUN message, refusing the irregular ones that the library would accept and then panic
 /// on: trailing bytes, missing padding, attributes after the integrity, a nonce that is not ASCII.

@@ -27,9 +27,10 @@ use turn_client_proto::types::{
 };
 
 use self::{
-    framing::{CHANNELS_MAX, FIRST_CHANNEL, PAYLOAD_BYTES_MAX, StreamHead},
+    framing::{CHANNELS_MAX, PAYLOAD_BYTES_MAX},
     requests::{TurnOutcome, TurnRequest, TurnRequests},
 };
+use crate::wire::turn::{BadFraming, FIRST_CHANNEL};
 
 /// Interval between ChannelBind requests. They also refresh the permission, which lasts 300 s.
 const REBIND_INTERVAL: Duration = Duration::from_secs(120);
@@ -134,18 +135,15 @@ impl Allocation {
         }
         let mut buffer = mem::take(&mut self.partial);
         buffer.extend_from_slice(bytes);
-        let mut used = 0;
+        let mut rest = &buffer[..];
         loop {
-            match framing::stream_head(&buffer[used..]) {
-                StreamHead::Message(length) => {
-                    self.handle_message(&buffer[used..used + length], now, &mut data);
-                    used += length;
-                }
-                StreamHead::Incomplete => break,
-                StreamHead::NotTurn => return self.fail("does not speak TURN"),
+            match framing::STREAM.split(&mut rest) {
+                Ok(Some(message)) => self.handle_message(message, now, &mut data),
+                Ok(None) => break,
+                Err(BadFraming) => return self.fail("does not speak TURN"),
             }
         }
-        buffer.drain(..used);
+        buffer.drain(..buffer.len() - rest.len());
         self.partial = buffer;
     }
 
