@@ -5,16 +5,20 @@ use std::time::Duration;
 use emnetchain::clock;
 
 use super::{
-    FIRST_SITE,
+    FIRST_SITE, ROUND_TRIP_MS,
     chains::wait_until_whole,
     node::{Node, converse, new_chain},
-    print_times, start_service,
+    percentile, print_times, start_service,
 };
 use crate::{
     hosted::Hosted,
     is_soak,
     support::net::{Access, Bottleneck},
 };
+
+/// What forwarding may add to a link's delay, and the pipes of sender and receiver to the whole.
+const HOP_MS_MAX: f64 = 4.0;
+const ENDS_MS_MAX: f64 = 20.0;
 
 /// Starts a node behind each of these many home routers, and returns them in chain order.
 fn start_chain(hosted: &mut Hosted, first_site: u8, count: u8) -> Vec<Node> {
@@ -62,7 +66,12 @@ fn a_broadcast_crosses_one_link_after_another() {
                 others.map(|other| nodes[other].hear(&line).unwrap() - sent).max().unwrap()
             });
             let what = format!("{count} nodes, from the {place} until all have it");
-            print_times(&what, &times.collect::<Vec<_>>());
+            let times = Vec::from_iter(times);
+            print_times(&what, &times);
+            // The manual: the sum of the links' delays, and about 1 ms for each hop.
+            let hops = sender.max(nodes.len() - 1 - sender) as f64;
+            let limit = (hops * (ROUND_TRIP_MS as f64 / 2.0 + HOP_MS_MAX) + ENDS_MS_MAX) / 1e3;
+            assert!(!is_soak() || percentile(&times, 50) <= limit, "{what}: over {limit:.2} s");
         }
     }
 }

@@ -20,6 +20,9 @@ use crate::{
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
+/// How often a pair is started until it uses the chosen instance.
+const ATTEMPTS_MAX: usize = 5;
+
 /// Returns the instance that both nodes send their messages to, if there is one.
 fn relay_of(hosted: &Hosted, pair: &mut Pair) -> Option<u8> {
     let captures = pair.sites.numbers.map(|site| hosted.net.capture(site));
@@ -48,19 +51,20 @@ impl Relays {
     fn link_through(&self, id: u8) -> Vec<Pair> {
         self.hosted.net.name(&[id]);
         let pairs = concurrently(self.sites.clone(), INTERVAL, |sites| {
-            let (plain, secure) = (new_chain(), new_chain().replace("emnet:", "emnets:"));
-            let has_tls = sites.kinds == [NoUdp, NoUdp];
-            let arguments: &[&str] =
-                if has_tls { &[&secure, "--ca", &self.authority] } else { &[&plain] };
-            let mut pair = Pair::start(&self.hosted, sites, arguments);
-            pair.expect_best_route();
-            let relay = relay_of(&self.hosted, &mut pair);
-            (relay == Some(id)).then_some(pair)
+            // On a busy machine a node may have failed over to another instance already.
+            let attempt = |_| {
+                let (plain, secure) = (new_chain(), new_chain().replace("emnet:", "emnets:"));
+                let has_tls = sites.kinds == [NoUdp, NoUdp];
+                let arguments: &[&str] =
+                    if has_tls { &[&secure, "--ca", &self.authority] } else { &[&plain] };
+                let mut pair = Pair::start(&self.hosted, sites, arguments);
+                pair.expect_best_route();
+                (relay_of(&self.hosted, &mut pair) == Some(id)).then_some(pair)
+            };
+            let pair = (0..ATTEMPTS_MAX).find_map(attempt);
+            pair.unwrap_or_else(|| panic!("instance {id} does not relay for {:?}", sites.kinds))
         });
         self.hosted.net.name(&INSTANCES);
-        // On a busy machine a node may have failed over to another instance already.
-        let pairs: Vec<_> = pairs.into_iter().flatten().collect();
-        assert!(!pairs.is_empty(), "instance {id} relays no link");
         pairs
     }
 
