@@ -139,7 +139,7 @@ mod tests {
         let socket = "[1111:2222:3333:4444:5555:6666:7777:8888]:65535".parse().unwrap();
         let data = "x".repeat(CREDENTIALS_BYTES_MAX - r#","data":"""#.len());
         let credentials = Credentials { data, ..Credentials::default() };
-        let connect = NodeRequest::connect([socket; 2], 1 << 53, &credentials).encode();
+        let connect = NodeRequest::connect([socket; 2], 1 << 53, &[], &credentials).encode();
         assert!(connect.len() <= 1000, "{}", connect.len());
     }
 

@@ -39,7 +39,7 @@ const NONCE_BYTES: usize = 9;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct GrantEnd {
     grant: u64,
-    /// Whether it is the neighbour of the node that asked for the grant.
+    /// Whether it is the neighbour of the node that asked, or the head end of a shared grant.
     is_peer: bool,
 }
 
@@ -48,7 +48,7 @@ impl GrantEnd {
         Self { is_peer: !self.is_peer, ..self }
     }
 
-    /// Returns its relayed address, which differs from those of the 32,255 grants before it.
+    /// Returns its relayed address. It need not be unique: only the other end can reach it.
     pub(super) fn relayed(self) -> SocketAddr {
         let pairs = u64::from((u16::MAX - FIRST_PORT).div_ceil(2));
         let pair = (self.grant % pairs) as u16;
@@ -90,9 +90,14 @@ impl CredentialIssuer {
         self.next_grant.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Returns the credentials of a new grant: the asking end's, then its neighbour's.
-    pub(crate) fn issue(&self, ttl: Duration, now: Instant) -> [TurnCredential; 2] {
-        users(self.seconds(now + ttl), self.next_grant())
+    /// Returns the number of a link's shared grant, which both ends get without a signal.
+    pub(crate) fn shared_grant(&self, link: u64) -> u64 {
+        number(&self.key, &format!("link {link}"))
+    }
+
+    /// Returns the credentials of both ends of a grant.
+    pub(crate) fn issue(&self, grant: u64, ttl: Duration, now: Instant) -> [TurnCredential; 2] {
+        users(self.seconds(now + ttl), grant)
             .map(|user| TurnCredential { pass: self.password(&user), user })
     }
 
@@ -146,6 +151,22 @@ pub(crate) fn rest_credentials(
         pass: STANDARD.encode(hmac::sign(&key, user.as_bytes())),
         user,
     })
+}
+
+/// Returns the relayed addresses of both ends of a grant.
+pub(crate) fn relayed_addresses(grant: u64) -> [SocketAddr; 2] {
+    [false, true].map(|is_peer| GrantEnd { grant, is_peer }.relayed())
+}
+
+/// Returns the number of a link's shared grant on an external server. It is the same at all
+/// instances that list the same addresses.
+pub(crate) fn external_shared_grant(link: u64, addresses: [&[SocketAddr]; 2]) -> u64 {
+    number(&hmac::Key::new(hmac::HMAC_SHA256, &[]), &format!("link {link} {addresses:?}"))
+}
+
+fn number(key: &hmac::Key, text: &str) -> u64 {
+    let mac = hmac::sign(key, text.as_bytes());
+    u64::from_be_bytes(*mac.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
 }
 
 fn users(expiry: u64, grant: u64) -> [String; 2] {

@@ -107,6 +107,10 @@ impl MemberLists {
         Self { replica, is_enabled, metrics, feeds: Mutex::default(), long_pages }
     }
 
+    pub(super) fn replica(&self) -> &dyn RegistryReader {
+        &*self.replica
+    }
+
     /// Wakes the subscribers of the chains that an entry has changed.
     pub(crate) fn publish(&self, changes: &[MemberChange]) {
         for change in changes {

@@ -10,7 +10,7 @@ use super::{
     members::PageRequest,
     v2::{
         ClientMessage, Connect, ErrorReply, ICE_CAPABILITY, MEMBERS_CAPABILITY, PROBE_CAPABILITY,
-        ServerMessage, bad, link_end,
+        ServerMessage, bad, client::strings, link_end,
     },
 };
 use crate::base::{ids::Part, limits::SIGNAL_BYTES_MAX};
@@ -29,14 +29,15 @@ pub(crate) const ENCRYPTION_REQUIRED: &str = "ENCRYPTION_REQUIRED";
 pub(crate) enum V2Request {
     /// A request that needs no capability. Never a CONNECT.
     Basic(ClientMessage),
-    /// A CONNECT, with the capabilities that are in effect for it.
-    Connect(Box<Connect>, Capabilities),
+    /// A CONNECT, with the capabilities that are in effect for it, and the sides whose links need a
+    /// relay at once.
+    Connect(Box<Connect>, Capabilities, Vec<Part>),
     /// Forward `data` to the partner of a link.
     Signal { part: Part, link: u64, data: String },
     /// Record how a link runs.
     Path { part: Part, link: u64, is_relayed: bool },
-    /// Issue credentials for the relay.
-    Relay { part: Part, link: u64 },
+    /// Issue credentials for the relay; if `is_shared`, those that the neighbour gets too.
+    Relay { part: Part, link: u64, is_shared: bool },
     /// Send a page of the member list.
     Members(PageRequest),
 }
@@ -54,7 +55,14 @@ impl V2Request {
             Some("CONNECT") => {
                 let mut caps = Capabilities::announced_in(object).unwrap_or_default();
                 caps.ice &= is_ice_confirmed;
-                Self::Connect(Box::new(Connect::parse(object, policy, source, caps.ice)?), caps)
+                let connect = Box::new(Connect::parse(object, policy, source, caps.ice)?);
+                let is_named =
+                    |part: &Part| strings(object, "relay").iter().any(|it| it == part.as_str());
+                Self::Connect(
+                    connect,
+                    caps,
+                    [Part::Tail, Part::Head].into_iter().filter(is_named).collect(),
+                )
             }
             Some("SIGNAL") if is_ice_confirmed => {
                 let (part, link) = link_end(object)?;
@@ -66,7 +74,10 @@ impl V2Request {
                 let is_relayed = is_relayed.ok_or_else(|| bad("relayed", "must be a boolean"))?;
                 Self::Path { part, link, is_relayed }
             }
-            Some("RELAY") => link_end(object).map(|(part, link)| Self::Relay { part, link })?,
+            Some("RELAY") => {
+                let (part, link) = link_end(object)?;
+                Self::Relay { part, link, is_shared: object.truth("shared") == Some(true) }
+            }
             Some("MEMBERS") => Self::Members(PageRequest::parse(object)?),
             Some(_) | None => Self::Basic(ClientMessage::parse(object, policy, source)?),
         })
@@ -192,7 +203,7 @@ mod tests {
                 "secret":"0123456789-_abcdefghij","caps":["{caps}"]"#
             );
             match parse(&fields, is_confirmed) {
-                Ok(V2Request::Connect(connect, _)) => connect.head.0.to_string(),
+                Ok(V2Request::Connect(connect, ..)) => connect.head.0.to_string(),
                 other => format!("{:?}", other.unwrap_err().code),
             }
         };

@@ -200,7 +200,7 @@ fn v2() {
 fn ice() {
     port("ice", Dialect::Json, |object, policy, source| {
         let json = match V2Request::parse(object, policy, source, true).ok()? {
-            V2Request::Connect(connect, capabilities) => {
+            V2Request::Connect(connect, capabilities, _) => {
                 for socket in [&connect.head.0, &connect.tail.0] {
                     match socket.is_placeholder() {
                         true => assert!(capabilities.ice),
@@ -221,7 +221,7 @@ fn ice() {
             V2Request::Path { part, link, is_relayed } => serde_json::json!({
                 "msg": "PATH", "part": part.as_str(), "link": link, "relayed": is_relayed,
             }),
-            V2Request::Relay { part, link } => {
+            V2Request::Relay { part, link, .. } => {
                 serde_json::json!({"msg": "RELAY", "part": part.as_str(), "link": link})
             }
             V2Request::Members(request) => {

@@ -20,6 +20,21 @@ pub(crate) struct GrantFields {
     pub(crate) peeruser: String,
     pub(crate) peerpass: String,
     pub(crate) ttl: u64,
+    /// Only in a shared grant: the same for both ends of the link, if they have the same relay.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) id: Option<u32>,
+    /// Only in a shared grant of the built-in relay: the neighbour's relayed address.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) peeraddr: Option<SocketAddr>,
+    #[serde(flatten)]
+    pub(crate) issuer: Option<GrantIssuer>,
+}
+
+/// An instance of a cluster. A client cannot tell from addresses whether they lead to all of them.
+#[derive(Serialize)]
+pub(crate) struct GrantIssuer {
+    pub(crate) instance: u64,
+    pub(crate) instances: usize,
 }
 
 /// Why a client gets no grant.

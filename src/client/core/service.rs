@@ -115,7 +115,8 @@ impl Core {
         let request = match self.service.scheme {
             Scheme::Legacy => chain::request(sockets),
             Scheme::Plain | Scheme::Secure => {
-                self.session.connect(sockets, self.is_address_confirmed())
+                let relayed = self.relayed_sides();
+                self.session.connect(sockets, self.is_address_confirmed(), &relayed)
             }
         };
         let mut to = vec![self.service.chain.clone()];

@@ -29,6 +29,10 @@ use crate::{
 /// Timeout for PONG, which the instance sends without consulting the cluster.
 const PONG_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The same while a relayed link is silent. It leaves time to find another relay before the link
+/// times out.
+const RELAY_PONG_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Lower bound on the ping interval that the service sets.
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
@@ -68,7 +72,9 @@ pub(super) struct ClientSession {
     pong_by: Option<Instant>,
     /// When to move to another instance, because this one is shutting down.
     move_at: Option<Instant>,
-    /// The connection to the instance that is shutting down. It stays open until another one sends
+    /// When to move unless some message arrives, because the instance may have failed silently.
+    doubted_until: Option<Instant>,
+    /// The connection to the instance that the node moves from. It stays open until another sends
     /// WELCOME, because closing it would make the neighbours suspect this node.
     previous: Option<ConnectionId>,
 }
@@ -106,20 +112,35 @@ impl ClientSession {
             ping_at: now,
             pong_by: None,
             move_at: None,
+            doubted_until: None,
             previous: None,
         }
     }
 
-    /// Returns the next CONNECT.
-    pub(super) fn connect(&mut self, sockets: [SocketAddr; 2], is_confirmed: bool) -> String {
+    /// Returns the next CONNECT, which asks for a relay for the `relayed` sides.
+    pub(super) fn connect(
+        &mut self,
+        sockets: [SocketAddr; 2],
+        is_confirmed: bool,
+        relayed: &[&'static str],
+    ) -> String {
         (self.announced_confirmed, self.awaits_address) = (is_confirmed, false);
         self.seq += 1;
-        NodeRequest::connect(sockets, self.seq, &self.credentials).encode()
+        NodeRequest::connect(sockets, self.seq, relayed, &self.credentials).encode()
     }
 
     /// Cancels the timers of the previous connection.
     pub(super) fn restart(&mut self) {
         (self.phase, self.pong_by, self.move_at) = (SessionPhase::Idle, None, None);
+        self.doubted_until = None;
+    }
+
+    /// Checks on the instance now, because a link that it may be relaying has fallen silent.
+    pub(super) fn doubt_instance(&mut self, now: Instant) {
+        if self.phase == SessionPhase::Established {
+            self.ping_at = now;
+            self.doubted_until.get_or_insert(now + RELAY_PONG_TIMEOUT);
+        }
     }
 
     /// Gives up the connection unless some message arrives soon.
@@ -128,7 +149,7 @@ impl ClientSession {
     }
 
     /// Returns the session's pending deadlines.
-    pub(super) fn deadlines(&self) -> [Option<Instant>; 3] {
+    pub(super) fn deadlines(&self) -> [Option<Instant>; 4] {
         let of_phase = match self.phase {
             SessionPhase::AwaitingHello { hello_by: at }
             | SessionPhase::PresumedLegacy { recheck_at: at }
@@ -136,7 +157,7 @@ impl ClientSession {
             SessionPhase::Established => Some(self.ping_at),
             SessionPhase::Idle => None,
         };
-        [of_phase, self.pong_by, self.move_at]
+        [of_phase, self.pong_by, self.move_at, self.doubted_until]
     }
 }
 
@@ -152,7 +173,7 @@ impl Core {
             Err(_) if has_hello => return,
             Err(_) => return self.handle_invalid_reply(),
         };
-        self.session.pong_by = None;
+        (self.session.pong_by, self.session.doubted_until) = (None, None);
         match ServerUpdate::parse(&object) {
             Some(ServerUpdate::Hello { ping, servers, reflectors, has_members, .. })
                 if self.service.scheme != Scheme::Legacy =>
@@ -285,7 +306,9 @@ impl Core {
     pub(super) fn drive_session(&mut self, sockets: [SocketAddr; 2]) {
         let now = self.now;
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
-        if is_due(self.session.move_at) {
+        let is_silent = self.session.doubted_until.take_if(|at| *at <= now).is_some()
+            && self.session.phase == SessionPhase::Established;
+        if is_due(self.session.move_at) || is_silent {
             (self.session.move_at, self.session.phase) = (None, SessionPhase::Idle);
             let previous = std::mem::replace(&mut self.session.previous, self.connector.reset());
             self.actions.extend(previous.map(Action::Disconnect));
@@ -310,7 +333,7 @@ impl Core {
         }
         if self.announced != Some(sockets) {
             self.announced = Some(sockets);
-            let request = self.session.connect(sockets, is_confirmed);
+            let request = self.session.connect(sockets, is_confirmed, &[]);
             self.send_request(request);
         }
         for part in PARTS {

@@ -1,4 +1,6 @@
-//! Read-only views of the registry for operators.
+//! Read-only views of the registry for operators and sessions.
 
 pub(super) mod event_log;
+#[cfg(feature = "server")]
+mod links;
 pub(super) mod window;

@@ -19,14 +19,14 @@ use super::{
     output::{LimitedPorts, RelayPorts},
 };
 use crate::{
-    base::{clock, runtime},
+    base::{clock, ids::Part, runtime},
     net::{
         directory::{ClientAddrs, Route},
         listen::Datagrams,
     },
     relay::{
         CredentialIssuer, DropReason, FiveTuple, RelayMode, RelayOptions, TurnServer,
-        allocation_count, rest_credentials,
+        allocation_count, external_shared_grant, relayed_addresses, rest_credentials,
     },
     telemetry::metrics::Metrics,
     wire::relay::{GrantFields, GrantRefusal},
@@ -126,21 +126,26 @@ impl RelayService {
         }
     }
 
-    /// Issues the credentials of a link.
+    /// Issues the credentials of a link: its shared ones for `link_end`, or else new ones.
     pub(in crate::server) fn grant(
         &self,
         route: Route,
+        link_end: Option<(Part, u64)>,
         is_draining: bool,
     ) -> Result<GrantFields, GrantRefusal> {
         let options = self.options.borrow();
         let (configured, ttl) = (&options.addresses, options.credential_ttl);
-        let (listed, [own, peer]) = match (options.mode, &options.secret) {
+        let number = |shared: &dyn Fn(u64) -> u64| {
+            link_end.map_or_else(|| self.issuer.next_grant(), |(_, link)| shared(link))
+        };
+        let (listed, grant, credentials) = match (options.mode, &options.secret) {
             (RelayMode::Off, _) | (RelayMode::External, None) => return Err(GrantRefusal::Off),
             // An external server outlives this instance, so a drain does not matter.
             (RelayMode::External, Some(secret)) => {
                 let expiry = clock::unix_seconds() + ttl.as_secs();
-                let credentials = rest_credentials(secret, expiry, self.issuer.next_grant());
-                (ListedAddresses::external(configured), credentials)
+                let listed = ListedAddresses::external(configured);
+                let grant = number(&|link| external_shared_grant(link, [&listed.udp, &listed.tcp]));
+                (listed, grant, rest_credentials(secret, expiry, grant))
             }
             (RelayMode::BuiltIn, _) if is_draining => return Err(GrantRefusal::Draining),
             (RelayMode::BuiltIn, _)
@@ -151,12 +156,29 @@ impl RelayService {
             (RelayMode::BuiltIn, _) => {
                 let interfaces = self.interfaces.borrow();
                 let listed = ListedAddresses::built_in(configured, &self.own, &interfaces, route);
-                (listed, self.issuer.issue(ttl, clock::now()))
+                let grant = number(&|link| self.issuer.shared_grant(link));
+                (listed, grant, self.issuer.issue(grant, ttl, clock::now()))
             }
         };
         let ListedAddresses { udp, tcp, port } = listed;
-        let (user, pass, peeruser, peerpass) = (own.user, own.pass, peer.user, peer.pass);
-        Ok(GrantFields { udp, tcp, port, user, pass, peeruser, peerpass, ttl: ttl.as_secs() })
+        let ([first, second], addresses) = (credentials, relayed_addresses(grant));
+        let (own, peer, peer_address) = match link_end {
+            Some((Part::Head, _)) => (second, first, addresses[0]),
+            Some((Part::Tail, _)) | None => (first, second, addresses[1]),
+        };
+        Ok(GrantFields {
+            udp,
+            tcp,
+            port,
+            user: own.user,
+            pass: own.pass,
+            peeruser: peer.user,
+            peerpass: peer.pass,
+            ttl: ttl.as_secs(),
+            id: link_end.map(|_| grant as u32),
+            peeraddr: link_end.and(port).map(|_| peer_address),
+            issuer: None,
+        })
     }
 }
 

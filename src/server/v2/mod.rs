@@ -37,7 +37,7 @@ use super::{
 use crate::{
     base::{
         clock,
-        ids::Source,
+        ids::{Part, Source},
         limits::{JUNK_BYTES_MAX, MOVE_WITHIN, SESSION_READY_TIMEOUT},
     },
     net::directory::Route,
@@ -318,8 +318,8 @@ impl Session {
         let session = self.session();
         let command = match request {
             Err(error) => return self.send_error(error).await,
-            Ok(V2Request::Connect(connect, capabilities)) => {
-                return self.handle_connect(*connect, capabilities, state).await;
+            Ok(V2Request::Connect(connect, capabilities, relayed)) => {
+                return self.handle_connect(*connect, capabilities, &relayed, state).await;
             }
             Ok(V2Request::Basic(ClientMessage::Id)) => {
                 return self.send_message(&ServerMessage::Id { id: new_id() }).await;
@@ -342,7 +342,9 @@ impl Session {
             }
             Ok(V2Request::Basic(ClientMessage::Status)) => Command::Count { session },
             Ok(V2Request::Members(request)) => return self.answer_members(request, state).await,
-            Ok(V2Request::Relay { part, link }) => return self.send_grant(part, link, state).await,
+            Ok(V2Request::Relay { part, link, is_shared }) => {
+                return self.send_grant((part, link), is_shared, state).await;
+            }
             Ok(V2Request::Signal { part, link, data }) => {
                 let signal = LinkSignal::new(session, part, Serial(link), data);
                 return self.handle_signal(signal, state).await;
@@ -370,6 +372,7 @@ impl Session {
         &mut self,
         connect: Connect,
         capabilities: Capabilities,
+        relayed: &[Part],
         state: &mut V2Session,
     ) -> Next {
         if self.protocol == Protocol::Repair {
@@ -377,20 +380,24 @@ impl Session {
                         usually one port above";
             return self.reject_with(error_reply(Code::BadMessage, Some("msg"), text)).await;
         }
+        let claim = Claim::default();
+        let (session, source) = (self.session(), Source::of(self.permit.from()));
+        let is_listed = self.server.options.borrow().chains_listed;
+        let is_unverified = connect.head.0.is_placeholder() || connect.tail.0.is_placeholder();
+        let own = (&self.server.chain, is_listed);
+        let command = sign_in(connect, capabilities.ice, session, source, own);
+        if !matches!(self.send_resumed_grants(&command, relayed, state).await, Next::Continue) {
+            return Next::Lost;
+        }
         if self.registration.is_unavailable() {
             return self.reject_with(not_ready()).await;
         }
         if !self.permit.mark_pending() {
             return Next::Lost;
         }
-        let claim = Claim::default();
-        let (session, source) = (self.session(), Source::of(self.permit.from()));
-        let is_listed = self.server.options.borrow().chains_listed;
-        if connect.head.0.is_placeholder() || connect.tail.0.is_placeholder() {
+        if is_unverified {
             self.server.metrics.v2_unverified.inc();
         }
-        let own = (&self.server.chain, is_listed);
-        let command = sign_in(connect, capabilities.ice, session, source, own);
         state.prober.handle_connect(capabilities);
         state.is_known = true;
         let queued = claim.on(command);

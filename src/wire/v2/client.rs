@@ -4,7 +4,10 @@
 //! fields are ignored, unknown error codes are passed on, and optional fields have defaults. That
 //! is why it yields a [`ServerUpdate`] and not the strict [`super::ServerMessage`].
 
-use std::{io, net::SocketAddr};
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+};
 
 use serde::{Deserialize as _, Serialize, Serializer, de::value::StrDeserializer};
 use serde_json::ser::Formatter;
@@ -54,6 +57,8 @@ pub(crate) enum NodeRequest<'a> {
         v: u8,
         seq: u64,
         caps: [&'static str; 3],
+        #[serde(skip_serializing_if = "<[_]>::is_empty")]
+        relay: &'a [&'static str],
         #[serde(flatten)]
         credentials: &'a Credentials,
     },
@@ -69,7 +74,7 @@ pub(crate) enum NodeRequest<'a> {
     /// Reports how a link runs.
     Path { part: &'static str, link: u64, relayed: bool },
     /// Asks for the relay credentials of a link.
-    Relay { part: &'static str, link: u64 },
+    Relay { part: &'static str, link: u64, shared: bool },
     /// Passes a description to the neighbour on a link.
     Signal { part: &'static str, link: u64, data: &'a str },
 }
@@ -77,10 +82,11 @@ pub(crate) enum NodeRequest<'a> {
 impl<'a> NodeRequest<'a> {
     /// Returns the CONNECT that joins, resumes or changes sockets. The original implementation
     /// accepts it as a legacy CONNECT, so it must be sent in one write, and nothing may follow it
-    /// before HELLO.
+    /// before HELLO. `relay` names the sides whose links need a grant before WELCOME.
     pub(crate) fn connect(
         [tail, head]: [SocketAddr; 2],
         seq: u64,
+        relay: &'a [&'static str],
         credentials: &'a Credentials,
     ) -> Self {
         Self::Connect {
@@ -89,6 +95,7 @@ impl<'a> NodeRequest<'a> {
             v: VERSION,
             seq,
             caps: [PROBE_CAPABILITY, ICE_CAPABILITY, MEMBERS_CAPABILITY],
+            relay,
             credentials,
         }
     }
@@ -170,6 +177,11 @@ pub(crate) struct OfferedRelay<'a> {
     /// User name and password of this end, and of the neighbour.
     pub(crate) own: [&'a str; 2],
     pub(crate) peer: [&'a str; 2],
+    /// Of a shared grant: the ticket's id, and the neighbour's relayed address if it is known.
+    pub(crate) id: Option<u32>,
+    pub(crate) peer_address: Option<SocketAddr>,
+    /// In a cluster: the instance's id, and the number of instances.
+    pub(crate) issuer: Option<(u64, u64)>,
 }
 
 /// Why an instance offers no relay.
@@ -193,6 +205,9 @@ impl<'a> OfferedRelay<'a> {
             own_port: object.integer("port").and_then(|port| port.try_into().ok()),
             own: [text("user")?, text("pass")?],
             peer: [text("peeruser")?, text("peerpass")?],
+            id: object.integer("id").and_then(|id| id.try_into().ok()),
+            peer_address: object.text("peeraddr").and_then(|address| address.parse().ok()),
+            issuer: object.integer("instance").zip(object.integer("instances")),
         })
     }
 }
@@ -208,6 +223,8 @@ pub(crate) enum ServerUpdate<'a> {
     /// The server speaks protocol 2.
     Hello {
         ping: f64,
+        /// The connection's source address, as the instance sees it.
+        seen: Option<IpAddr>,
         servers: &'a [String],
         reflectors: &'a [String],
         has_ice: bool,
@@ -249,6 +266,7 @@ impl<'a> ServerUpdate<'a> {
             }
             "HELLO" => Self::Hello {
                 ping: seconds(object, "ping"),
+                seen: text("seen").parse().ok(),
                 servers: strings(object, "servers"),
                 reflectors: strings(object, "udp"),
                 has_ice: strings(object, "caps").iter().any(|name| name == ICE_CAPABILITY),
@@ -331,7 +349,7 @@ mod tests {
         );
         let start = r#"{"msg":"CONNECT","head":"[fe80::1%3]:6","tail":"10.0.0.1:5","v":2,"seq":7"#;
         assert_eq!(
-            NodeRequest::connect(sockets, 7, &credentials).encode(),
+            NodeRequest::connect(sockets, 7, &[], &credentials).encode(),
             format!("{start},\"caps\":[\"probe\",\"ice\",\"members\"]{fields}}}\n")
         );
         assert_eq!(credentials.encoded_len(), fields.len());
@@ -354,7 +372,7 @@ mod tests {
             data: data.into(),
             ..Credentials::default()
         };
-        let connect = NodeRequest::connect(sockets, 7, &credentials);
+        let connect = NodeRequest::connect(sockets, 7, &[], &credentials);
         let text = connect.encode();
         assert!(is_asked_for(&object(text.as_bytes())));
         assert_eq!(text.find('}'), Some(text.len() - 2), "{text}");
@@ -402,6 +420,7 @@ mod tests {
                 ServerMessage::Hello { v: 2, ping: 20, seen, servers, udp: &[] },
                 ServerUpdate::Hello {
                     ping: 20.0,
+                    seen: Some(seen),
                     servers,
                     reflectors: &[],
                     has_ice: false,

@@ -12,6 +12,7 @@ mod matrix;
 mod mtu;
 mod node;
 mod privacy;
+mod quorum;
 mod recovery;
 mod soak;
 mod start;

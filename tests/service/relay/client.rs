@@ -36,7 +36,8 @@ impl Asker {
         self.next("RELAY")
     }
 
-    fn next(&mut self, kind: &str) -> Value {
+    /// Skips to the next message of a kind.
+    pub(crate) fn next(&mut self, kind: &str) -> Value {
         let messages = std::iter::repeat_with(|| self.0.object());
         let mut messages = messages.map(|it| serde_json::from_str::<Value>(&it).unwrap());
         messages.find(|it| it["msg"] == kind).unwrap()

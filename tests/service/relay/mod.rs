@@ -2,6 +2,7 @@
 
 mod client;
 mod messages;
+mod shared;
 
 use std::{
     fs::{self, Permissions},

@@ -145,7 +145,7 @@ impl Service for Instance {
         let message = match V2Request::parse(&object, AddressPolicy::Any, local, self.has_ice)
             .unwrap()
         {
-            V2Request::Connect(connect, caps) => {
+            V2Request::Connect(connect, caps, _) => {
                 let hello =
                     ServerMessage::Hello { v: 2, ping: 20, seen: local, servers: &[], udp: &[] };
                 let mut answers = vec![received(from, &hello.encode())];

@@ -10,6 +10,7 @@ mod instance;
 mod joining;
 mod original;
 mod outage;
+mod paths;
 mod scripts;
 mod times;
 

@@ -32,6 +32,8 @@ pub(super) enum LinkStage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LinkSilence {
     Brief,
+    /// The quiet time has just ended.
+    Begun,
     /// Another interval has passed.
     Growing,
     /// The same, and the timeout is near.
@@ -78,6 +80,7 @@ impl Liveness {
         match self.intervals {
             intervals if intervals > limit => LinkSilence::Expired,
             intervals if intervals > limit - REPORT_AHEAD => LinkSilence::Long,
+            1 => LinkSilence::Begun,
             _ => LinkSilence::Growing,
         }
     }

@@ -20,7 +20,12 @@ use std::{net::SocketAddr, sync::Arc};
 use is::IceCreds;
 
 pub(crate) use self::state::IceLink;
-use self::{liveness::LinkSilence, scope::LocalNetwork, state::LinkRequest};
+use self::{
+    liveness::LinkSilence,
+    relays::OfferContext,
+    scope::{AddressScope, LocalNetwork},
+    state::LinkRequest,
+};
 use super::{
     NeighbourLink,
     quic::{QuicTransport, TransportEnd},
@@ -28,7 +33,7 @@ use super::{
 use crate::{
     base::{ids::Part, sanitise::plain},
     client::{
-        core::{Action, Core, random_bytes},
+        core::{Action, Core, PARTS, random_bytes, session::SessionPhase},
         event::{Event, LinkPath, Loss, PeerInfo},
         url::Scheme,
     },
@@ -105,9 +110,23 @@ impl Core {
     ) {
         let (now, random, local) = (self.now, (self.rng)(), self.local_network(part));
         let (Some(link), Some(local)) = (self.sides[part].ice_link(), local) else { return };
-        let paths = &mut link.paths;
-        paths.set_addresses(local, link.peer.socket, now);
-        paths.has_news |= paths.relays.handle_offer(offer, random, &paths.scope);
+        let Some(instance) = self.failover.current() else { return };
+        let (paths, peer) = (&mut link.paths, link.peer.socket);
+        paths.set_addresses(local.clone(), peer, now);
+        let context = OfferContext {
+            // Before WELCOME, the offer is not from the instance that the link knows.
+            scope: AddressScope { local: LocalNetwork { instance, ..local }, peer },
+            is_welcomed: self.session.phase == SessionPhase::Established,
+            is_link_up: link.path.is_some(),
+        };
+        paths.has_news |= paths.relays.handle_offer(offer, random, &context, now);
+    }
+
+    /// Returns the names of the sides whose links are relayed.
+    pub(in crate::client::core) fn relayed_sides(&self) -> Vec<&'static str> {
+        let path = |part: Part| self.sides[part].link_info().map(|info| info.path);
+        let relayed = PARTS.into_iter().filter(|part| path(*part) == Some(LinkPath::Relayed));
+        relayed.map(Part::as_str).collect()
     }
 
     fn start_transport(&mut self, part: Part) {
@@ -163,6 +182,9 @@ impl Core {
         let now = self.now;
         let Some((link, queue)) = self.sides[part].ice_link_and_queue() else { return };
         let silence = link.poll_silence(now);
+        if silence == LinkSilence::Begun && link.path == Some(LinkPath::Relayed) {
+            self.session.doubt_instance(now);
+        }
         link.send_messages(queue, now);
         link.transmit(now, &mut self.actions);
         let (cause, loss) = match link.transport.as_ref().and_then(QuicTransport::end) {
@@ -174,7 +196,7 @@ impl Core {
                 (Some(format!("the QUIC handshake failed: {}", plain(why))), Some(Loss::Silent))
             }
             None => match silence {
-                LinkSilence::Brief | LinkSilence::Growing => return,
+                LinkSilence::Brief | LinkSilence::Begun | LinkSilence::Growing => return,
                 LinkSilence::Long => (Some(link.likely_cause()), None),
                 LinkSilence::Expired => (Some(link.likely_cause()), Some(Loss::Silent)),
             },
@@ -197,7 +219,7 @@ impl Core {
             let (link, part) = (self.sides[part].link_number, part.as_str());
             let request = match &request {
                 LinkRequest::Signal(data) => NodeRequest::Signal { part, link, data },
-                LinkRequest::Relay => NodeRequest::Relay { part, link },
+                LinkRequest::Relay => NodeRequest::Relay { part, link, shared: true },
                 LinkRequest::Path(path) => {
                     NodeRequest::Path { part, link, relayed: *path == LinkPath::Relayed }
                 }

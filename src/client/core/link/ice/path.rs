@@ -147,10 +147,15 @@ impl Paths {
             (SelectedPath::Direct(to), at, if nominated == Some(to) { 3 } else { 2 })
         });
         let relayed = self.relays.routes.iter().filter_map(|route| {
-            let rank = u8::from(!route.is_retired);
+            let rank = u8::from(!route.is_retired());
             Some((SelectedPath::Relayed(route.ticket.id), route.answered_at()?, rank))
         });
         direct.chain(relayed)
+    }
+
+    /// Returns whether the selected path has answered its latest checks.
+    pub(super) fn is_working(&self, now: Instant) -> bool {
+        self.answered().any(|(path, at, _)| self.selected == Some(path) && now < at + FRESH_FOR)
     }
 
     pub(super) fn is_direct(&self) -> bool {

@@ -3,13 +3,20 @@
 //! The tail end asks its instance at once. The head end asks its own if no direct path works after
 //! a second, so a relayed link usually has a standby on another instance. A node that moves to
 //! another instance asks again, and the link follows.
+//!
+//! Two ends that ask the same instance get the same ticket. So they allocate there only once, and
+//! can meet there without a signal, as they must while the service has no quorum.
 
 use std::{
     net::SocketAddr,
     time::{Duration, Instant},
 };
 
-use super::{checks::CheckCredentials, route::RelayRoute, scope::AddressScope};
+use super::{
+    checks::CheckCredentials,
+    route::{RelayRoute, TicketSource},
+    scope::AddressScope,
+};
 use crate::{
     base::{
         ids::{Part, is_discard_only},
@@ -31,6 +38,14 @@ const SAME_NETWORK_DELAY: Duration = Duration::from_millis(300);
 /// The wait after a request that was refused or not answered, or whose relay failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The circumstances in which an offer has arrived.
+pub(super) struct OfferContext {
+    /// With the instance that has made it.
+    pub(super) scope: AddressScope,
+    pub(super) is_welcomed: bool,
+    pub(super) is_link_up: bool,
+}
+
 /// The relays of one link.
 #[derive(Debug)]
 pub(super) struct Relays {
@@ -40,7 +55,7 @@ pub(super) struct Relays {
     /// The neighbour's half of this end's ticket.
     for_peer: Option<RelayTicket>,
     /// The last ticket from the neighbour, which its descriptions repeat.
-    from_peer: Option<u32>,
+    from_peer: Option<RelayTicket>,
     /// Why no relay works.
     pub(super) obstacle: Option<String>,
     is_released: bool,
@@ -80,15 +95,21 @@ impl Relays {
         self.ask_at = (!self.is_released).then_some(now);
     }
 
-    /// Handles the reply to RELAY. Returns whether the description has changed.
+    /// A shared ticket belongs to a link number, and the neighbour may get that of the new one.
+    pub(super) fn handle_new_number(&mut self, now: Instant) {
+        self.ask_at = self.for_peer.as_ref().map(|_| now).or(self.ask_at);
+    }
+
+    /// Handles the reply to RELAY or CONNECT. Returns whether the description has changed.
     pub(super) fn handle_offer(
         &mut self,
         offer: Result<OfferedRelay<'_>, RelayRefusal<'_>>,
         random: u128,
-        scope: &AddressScope,
+        OfferContext { scope, is_welcomed, is_link_up }: &OfferContext,
+        now: Instant,
     ) -> bool {
         let offer = match offer {
-            Ok(_) if self.ask_at.is_none() => return false,
+            Ok(_) if self.is_released || (*is_welcomed && self.ask_at.is_none()) => return false,
             Ok(offer) => offer,
             Err(RelayRefusal::Off) => {
                 (self.ask_at, self.obstacle) = (None, Some("the service's relay is off".into()));
@@ -99,13 +120,23 @@ impl Relays {
                 return false;
             }
         };
-        let ticket = |credentials| ticket(&offer, credentials, random as u32, scope);
+        let id = offer.id.unwrap_or(random as u32);
+        let ticket = |credentials| ticket(&offer, credentials, id, scope);
         let (Some(own), Some(for_peer)) = (ticket(offer.own), ticket(offer.peer)) else {
             return false;
         };
-        (self.ask_at, self.for_peer) = (None, Some(for_peer));
-        self.add(RelayRoute::new(own, true, (random >> 64) as u64, scope));
-        true
+        // A node without a session visits one instance after another, and cannot know which of
+        // them its neighbour reaches. So it keeps the tickets of all.
+        if *is_welcomed {
+            (self.ask_at, self.for_peer) = (None, Some(for_peer));
+            self.retire(TicketSource::Own);
+        }
+        let route = self.add(own, TicketSource::Own, (random >> 64) as u64, scope);
+        // A new link waits for the neighbour's description, or the relay would drop its checks.
+        if let Some(address) = offer.peer_address.filter(|_| *is_link_up) {
+            route.set_peer(address, now);
+        }
+        *is_welcomed
     }
 
     pub(super) fn handle_description(
@@ -116,9 +147,11 @@ impl Relays {
         now: Instant,
     ) {
         if let Some(ticket) = remote.relay.as_ref().filter(|_| !self.is_released)
-            && self.from_peer.replace(ticket.id) != Some(ticket.id)
+            && self.from_peer.as_ref() != Some(ticket)
         {
-            self.add(RelayRoute::new(ticket.clone(), false, random as u64, scope));
+            self.from_peer = Some(ticket.clone());
+            self.retire(TicketSource::Peer);
+            self.add(ticket.clone(), TicketSource::Peer, random as u64, scope);
         }
         for RelayedCandidate { id, address } in &remote.allocations {
             let routes = self.routes.iter_mut().filter(|route| route.ticket.id == *id);
@@ -126,10 +159,32 @@ impl Relays {
         }
     }
 
-    fn add(&mut self, route: RelayRoute) {
-        let replaced = self.routes.iter_mut().filter(|it| it.is_own == route.is_own);
-        replaced.for_each(|it| it.is_retired = true);
-        self.routes.push(route);
+    fn retire(&mut self, source: TicketSource) {
+        for route in self.routes.iter_mut().filter(|it| it.sources.contains(&source)) {
+            route.sources.retain(|it| *it != source);
+            route.replaced_by = Some(source);
+        }
+    }
+
+    /// Returns the route of a ticket, which is new unless a ticket had the same id.
+    fn add(
+        &mut self,
+        ticket: RelayTicket,
+        source: TicketSource,
+        first_channel: u64,
+        scope: &AddressScope,
+    ) -> &mut RelayRoute {
+        let known = self.routes.iter().position(|it| it.ticket.id == ticket.id);
+        match known {
+            Some(index) => self.routes[index].renew(ticket, scope),
+            None => self.routes.push(RelayRoute::new(ticket, first_channel, scope)),
+        }
+        let index = known.unwrap_or(self.routes.len() - 1);
+        let route = &mut self.routes[index];
+        if !route.sources.contains(&source) {
+            route.sources.push(source);
+        }
+        route
     }
 
     /// Drops obsolete routes, and drives the others.
@@ -142,7 +197,7 @@ impl Relays {
         while let Some(index) = self.obsolete_route() {
             let mut route = self.routes.remove(index);
             route.close(now, actions);
-            if route.is_own && !route.is_retired {
+            if self.for_peer.as_ref().is_some_and(|ticket| ticket.id == route.ticket.id) {
                 (self.ask_at, self.for_peer) = (Some(now + RETRY_INTERVAL), None);
             }
         }
@@ -156,12 +211,19 @@ impl Relays {
 
     /// Finds a route that has failed, whose successor works, or that exceeds the limit.
     fn obsolete_route(&self) -> Option<usize> {
-        let works = |it: &RelayRoute| !it.is_retired && it.answered_at().is_some();
-        let is_replaced = |old: &RelayRoute| {
-            self.routes.len() > ALLOCATIONS_MAX
-                || self.routes.iter().any(|it| it.is_own == old.is_own && works(it))
+        let works = |source| {
+            self.routes.iter().any(|it| it.sources.contains(&source) && it.answered_at().is_some())
         };
-        self.routes.iter().position(|it| it.is_abandoned() || (it.is_retired && is_replaced(it)))
+        let is_replaced = |it: &RelayRoute| it.is_retired() && it.replaced_by.is_some_and(works);
+        let least_useful = || {
+            let (_newest, older) = self.routes.split_last()?;
+            let worth = |it: &RelayRoute| {
+                (it.answered_at().is_some(), !it.is_retired(), it.candidate().is_some())
+            };
+            (0..older.len()).min_by_key(|index| worth(&older[*index]))
+        };
+        let ended = self.routes.iter().position(|it| it.is_abandoned() || is_replaced(it));
+        ended.or_else(|| (self.routes.len() > ALLOCATIONS_MAX).then(least_useful)?)
     }
 
     /// Frees all allocations for good.
@@ -172,7 +234,7 @@ impl Relays {
 
     /// Returns whether a relay still waits for something from the neighbour.
     pub(super) fn is_incomplete(&self) -> bool {
-        self.routes.iter().any(|it| !it.is_retired && it.answered_at().is_none())
+        self.routes.iter().any(|it| !it.is_retired() && it.answered_at().is_none())
     }
 
     pub(super) fn ticket_for_peer(&self) -> Option<RelayTicket> {

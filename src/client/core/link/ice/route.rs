@@ -17,7 +17,7 @@ use crate::{
         Action,
         link::turn::{Allocation, RelayTransport},
     },
-    wire::description::{RelayTicket, RelayedCandidate},
+    wire::description::{RELAY_ADDRESSES_MAX, RelayTicket, RelayedCandidate},
 };
 
 /// The wait for an address's first reply, which doubles with each round over the addresses.
@@ -28,6 +28,9 @@ const ALLOCATE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Rounds over the addresses, without a working path in between, before the ticket is abandoned.
 const ROUNDS_MAX: usize = 3;
+
+/// The addresses that are kept for a route, however often its ticket is renewed.
+const SERVERS_MAX: usize = 4 * RELAY_ADDRESSES_MAX;
 
 /// A path that worked and is silent for this long is allocated again: a NAT may have rebound it.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(1600);
@@ -41,14 +44,21 @@ struct RelayAttempt {
     failure: Option<String>,
 }
 
+/// The end that has obtained a ticket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TicketSource {
+    Own,
+    Peer,
+}
+
 /// A path through one relay.
 #[derive(Debug)]
 pub(super) struct RelayRoute {
     pub(super) ticket: RelayTicket,
-    /// Whether this end obtained the ticket.
-    pub(super) is_own: bool,
-    /// Whether a newer ticket replaces this one. The path is used until the new one works.
-    pub(super) is_retired: bool,
+    /// The ends whose current ticket this is: both, if they have asked the same relay.
+    pub(super) sources: Vec<TicketSource>,
+    /// The end that last replaced it. The path is used until that end's new ticket works.
+    pub(super) replaced_by: Option<TicketSource>,
     /// Why the last attempt failed.
     pub(super) failure: Option<String>,
     servers: Vec<(SocketAddr, RelayTransport)>,
@@ -63,17 +73,12 @@ pub(super) struct RelayRoute {
 
 impl RelayRoute {
     /// `first_channel` is random, so that the channels of different routes never collide.
-    pub(super) fn new(
-        ticket: RelayTicket,
-        is_own: bool,
-        first_channel: u64,
-        scope: &AddressScope,
-    ) -> Self {
+    pub(super) fn new(ticket: RelayTicket, first_channel: u64, scope: &AddressScope) -> Self {
         Self {
             servers: servers(&ticket, scope),
             ticket,
-            is_own,
-            is_retired: false,
+            sources: Vec::new(),
+            replaced_by: None,
             failure: None,
             attempts: 0,
             attempt: None,
@@ -82,6 +87,21 @@ impl RelayRoute {
             checks: None,
             has_request: false,
         }
+    }
+
+    /// Takes a ticket with the same id, which has later credentials and maybe other addresses.
+    pub(super) fn renew(&mut self, ticket: RelayTicket, scope: &AddressScope) {
+        for server in servers(&ticket, scope) {
+            if !self.servers.contains(&server) && self.servers.len() < SERVERS_MAX {
+                self.servers.push(server);
+            }
+        }
+        self.ticket = ticket;
+    }
+
+    /// Returns whether newer tickets replace this one.
+    pub(super) fn is_retired(&self) -> bool {
+        self.sources.is_empty()
     }
 
     /// Returns whether every address has failed repeatedly.

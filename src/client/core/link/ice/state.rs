@@ -115,11 +115,14 @@ impl IceLink {
         self.paths.has_news = true;
         if is_new {
             self.reported = None;
+            self.paths.relays.handle_new_number(now);
             self.mark_alive(now);
         }
     }
 
     pub(crate) fn handle_new_session(&mut self, now: Instant) {
+        // The last report may have been lost with the previous session.
+        self.reported = None;
         self.paths.relays.handle_new_session(now);
     }
 
@@ -267,7 +270,11 @@ impl IceLink {
         }
         // One end's report is enough, and each costs the service a write.
         let path = self.path.filter(|_| self.paths.part == Part::Tail)?;
-        (self.reported.replace(path) != Some(path)).then_some(LinkRequest::Path(path))
+        if self.reported == Some(path) || !self.paths.is_working(now) {
+            return None;
+        }
+        self.reported = Some(path);
+        Some(LinkRequest::Path(path))
     }
 
     /// Explains why the link does not come up.

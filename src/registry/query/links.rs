@@ -1,0 +1,28 @@
+//! The encrypted links of a client, for an instance that acts on its own replica. The replica may
+//! be behind, so an answer must not change what the client knows of its chain.
+
+use crate::{
+    base::ids::{Part, SessionId},
+    registry::{Account, Registry, Serial, SignIn},
+};
+
+impl Registry {
+    /// Returns the number of the encrypted link on one side of a session's client.
+    pub(crate) fn encrypted_link_at(&self, session: SessionId, part: Part) -> Option<Serial> {
+        self.encrypted_link(self.account_at(session)?, part)
+    }
+
+    /// Returns the same for the client that a CONNECT would resume, unless its token or its `seq`
+    /// would be refused.
+    pub(crate) fn encrypted_link_to_resume(&self, request: &SignIn, part: Part) -> Option<Serial> {
+        let account = self.account_of(self.index.accounts.with(&request.secret)?)?;
+        // A full chain does not end the links of its members, so it is no reason to refuse here.
+        let is_admitted = self.bars(request, true).is_none() && request.seq > account.seq;
+        self.encrypted_link(account, part).filter(|_| is_admitted)
+    }
+
+    fn encrypted_link(&self, account: &Account, part: Part) -> Option<Serial> {
+        let transport = self.link_transport(account.client, part)?;
+        transport.is_encrypted.then_some(account.word(part).link)
+    }
+}
