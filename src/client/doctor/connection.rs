@@ -16,7 +16,10 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use super::finding::quote;
 use crate::{
     client::io::tls::{TlsClient, TlsConnectError},
-    wire::{Decoder, Dialect, Object},
+    wire::{
+        Decoder, Dialect, Object,
+        v2::client::{NodeRequest, ServerUpdate},
+    },
 };
 
 /// Timeout for one step: a lookup, a handshake, or a request that needs no quorum.
@@ -88,13 +91,13 @@ impl DoctorConnection {
     /// Sends a request, and waits for the message named `awaited`.
     pub(super) async fn ask(
         &mut self,
-        request: &serde_json::Value,
+        request: &NodeRequest<'_>,
         awaited: &'static str,
         within: Duration,
     ) -> Result<Object, StepError> {
         let exchange = async {
             // After a failed write, an ERROR may still be there to read.
-            let _ = self.stream.write_all(format!("{request}\n").as_bytes()).await;
+            let _ = self.stream.write_all(request.encode().as_bytes()).await;
             let _ = self.stream.flush().await;
             self.read_until(awaited).await
         };
@@ -115,14 +118,11 @@ impl DoctorConnection {
         {
             self.read_bytes += 1;
             let Some(Ok(object)) = self.decoder.next(&mut &[byte][..]) else { continue };
-            match object.text("msg") {
-                Some(name) if name == awaited => return Ok(object),
-                Some("ERROR") => {
-                    let [code, text] =
-                        ["code", "text"].map(|key| object.text(key).unwrap_or_default().to_owned());
-                    return Err(StepError::Refused { code, text });
-                }
-                Some(_) | None => {}
+            if object.text("msg") == Some(awaited) {
+                return Ok(object);
+            }
+            if let Some(ServerUpdate::Error { code, text, .. }) = ServerUpdate::parse(&object) {
+                return Err(StepError::Refused { code: code.to_owned(), text: text.to_owned() });
             }
         }
         Err(StepError::Closed { awaited })

@@ -7,6 +7,9 @@ use serde::Serialize;
 /// The most characters of a server's text that a finding quotes.
 const QUOTE_CHARS_MAX: usize = 200;
 
+/// What may drop packets on the server's side.
+pub(super) const SERVER_FILTERS: &str = "the server's firewall and security group";
+
 /// What was checked, in the order of the report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]

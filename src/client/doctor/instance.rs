@@ -2,17 +2,16 @@
 
 use std::{io::ErrorKind, net::IpAddr};
 
-use serde_json::json;
 use tokio_rustls::rustls::{self, CertificateError, pki_types::CertificateDer};
 
 use super::{
     connection::{DoctorConnection, InstanceAddress, STEP_TIMEOUT, StepError},
-    finding::{Diagnosis, DoctorCheck},
+    finding::{Diagnosis, DoctorCheck, SERVER_FILTERS},
 };
 use crate::{
-    base::clock,
+    base::{clock, ids::is_local},
     client::{io::tls::TlsConnectError, url::HostPort},
-    wire::v2::client::strings,
+    wire::v2::client::{NodeRequest, ServerUpdate},
 };
 
 /// The most entries that are taken from each list in HELLO.
@@ -21,7 +20,10 @@ const ADVERTISED_MAX: usize = 16;
 /// A certificate with fewer days left gets a warning. Automatic renewal usually happens earlier.
 const EXPIRY_WARNING_DAYS: i64 = 14;
 
-const PORT_ADVICE: &str = "check that the URL has the port of --chain-addr";
+const PORT_ADVICE: &str =
+    "check that the URL has the port of --chain-addr, or the one mapped to it";
+
+const RENEWAL_ADVICE: &str = "renew the certificate; an instance reloads its own on SIGHUP";
 
 /// An instance that has answered.
 #[derive(Clone, Debug)]
@@ -57,18 +59,20 @@ pub(super) async fn greet(
         if is_legacy {
             return Ok((topic.ok("accepts connections"), Some(instance)));
         }
-        let first = json!({"msg": "PING", "v": 2, "caps": ["ice"]});
-        let hello = connection.ask(&first, "HELLO", STEP_TIMEOUT).await?;
+        let hello = connection.ask(&NodeRequest::preflight(), "HELLO", STEP_TIMEOUT).await?;
         connection.expect("PONG").await?;
         let sent_at = clock::now();
-        connection.ask(&json!({"msg": "PING"}), "PONG", STEP_TIMEOUT).await?;
+        connection.ask(&NodeRequest::Ping, "PONG", STEP_TIMEOUT).await?;
         let millis = clock::now().duration_since(sent_at).as_secs_f64() * 1e3;
-        [instance.servers, instance.reflectors] = ["servers", "udp"].map(|key| {
-            let listed = strings(&hello, key).iter().take(ADVERTISED_MAX);
-            listed.filter_map(|text| HostPort::parse(text, "", 0).ok()).collect()
-        });
-        instance.seen_ip = hello.text("seen").and_then(|ip| ip.parse().ok());
-        instance.has_ice = strings(&hello, "caps").iter().any(|name| name == "ice");
+        if let Some(ServerUpdate::Hello { seen, servers, reflectors, has_ice, .. }) =
+            ServerUpdate::parse(&hello)
+        {
+            [instance.servers, instance.reflectors] = [servers, reflectors].map(|listed| {
+                let listed = listed.iter().take(ADVERTISED_MAX);
+                listed.filter_map(|text| HostPort::parse(text, "", 0).ok()).collect()
+            });
+            (instance.seen_ip, instance.has_ice) = (seen, has_ice);
+        }
         let offer = if instance.has_ice { "offers ICE" } else { "does not offer ICE" };
         Ok((topic.ok(format!("protocol 2, round trip {millis:.1} ms, {offer}")), Some(instance)))
     };
@@ -79,19 +83,25 @@ pub(super) async fn greet(
 pub(super) fn explain(address: &InstanceAddress, error: &StepError) -> Diagnosis {
     let advice = match error {
         StepError::Connect(error) if error.kind() == ErrorKind::ConnectionRefused => {
-            format!("start the instance, and {PORT_ADVICE}")
+            format!(
+                "check that the instance runs and listens on this address, and that no firewall \
+                 rejects the connection; {PORT_ADVICE}"
+            )
         }
         StepError::Connect(error) if error.kind() == ErrorKind::NetworkUnreachable => {
-            "this host has no route there: connect it, or use an address of the other family".into()
+            "check this network's connection, or use an address of the other family".into()
         }
         StepError::Connect(_) => format!(
-            "check that the host is up; allow TCP port {} in its firewall and in this network's",
+            "check that the host is up; allow TCP port {} in {SERVER_FILTERS}, and in this \
+             network",
             address.at.port()
         ),
         StepError::Tls(error) => return explain_tls(address, error),
-        StepError::Silent { .. } | StepError::Closed { .. } | StepError::Refused { .. } => format!(
-            "{PORT_ADVICE}, and read the instance's log; a legacy service needs emnet+seed://"
+        StepError::Silent { .. } | StepError::Closed { .. } => format!(
+            "{PORT_ADVICE}; a load balancer or proxy must pass plain TCP to a running instance; a \
+             legacy service needs emnet+seed://"
         ),
+        StepError::Refused { .. } => format!("{PORT_ADVICE}, and read the instance's log"),
     };
     DoctorCheck::Instance.of(address.at).fail(error, advice)
 }
@@ -104,15 +114,15 @@ fn explain_tls(address: &InstanceAddress, error: &TlsConnectError) -> Diagnosis 
     let cause = source.get_ref().and_then(|inner| inner.downcast_ref());
     let Some(rustls::Error::InvalidCertificate(fault)) = cause else {
         let advice = format!(
-            "give the instance --client-tls-cert and --client-tls-key, or use emnet://; \
-             {PORT_ADVICE}"
+            "check that the instance has --client-tls-cert and --client-tls-key, or use emnet://; \
+             {PORT_ADVICE}; a load balancer or proxy must pass plain TCP to a running instance"
         );
         return topic.fail(format!("the handshake failed: {source}"), advice);
     };
     let advice = if matches!(fault, CertificateError::NotValidForNameContext { .. }) {
         "write the URL with a name that the certificate is for, or reissue it for this name"
     } else if matches!(fault, CertificateError::ExpiredContext { .. }) {
-        "renew the certificate and send the instance SIGHUP; check this host's clock"
+        &format!("check this host's clock, or {RENEWAL_ADVICE}")
     } else if matches!(fault, CertificateError::NotValidYetContext { .. }) {
         "check the clocks of this host and of the one that issued the certificate"
     } else {
@@ -122,7 +132,43 @@ fn explain_tls(address: &InstanceAddress, error: &TlsConnectError) -> Diagnosis 
     topic.fail(source, advice)
 }
 
+/// Advice for a server that does not see its clients' addresses.
+pub(super) const PROXY_ADVICE: &str = "unless this host shares the server's router, a proxy or source \
+    NAT gives all clients one address, so they share its limits and lose direct paths; keep source \
+    addresses, as host networking and externalTrafficPolicy: Local do";
+
+/// Returns whether `server` sees this host under a private address that a NAT on this host's side
+/// would not have: the server is public or on loopback, or the address is the server's own.
+pub(super) fn is_hidden(local: IpAddr, server: IpAddr, seen: IpAddr) -> bool {
+    let is_foreign = seen.is_loopback() || server.is_loopback() || !is_local(server);
+    seen != local && is_local(seen) && (is_foreign || seen == server)
+}
+
 impl GreetedInstance {
+    /// Returns whether the instance sees the address of something in front of it.
+    pub(super) fn is_behind_proxy(&self) -> bool {
+        self.seen_ip.is_some_and(|seen| is_hidden(self.local_ip, self.address.at.ip(), seen))
+    }
+
+    /// Returns a finding if the instance does not, or may not, see its clients' addresses.
+    pub(super) fn check_source(&self) -> Option<Diagnosis> {
+        let seen = self.seen_ip.filter(|seen| *seen != self.local_ip)?;
+        let topic = DoctorCheck::Instance.of(self.address.at);
+        let detail = format!("sees this host as {seen}, not as {}", self.local_ip);
+        if self.is_behind_proxy() {
+            return Some(
+                topic.warn(format!("{detail} or a public address of its own"), PROXY_ADVICE),
+            );
+        }
+        // A host behind a 1:1 NAT that dials itself is seen under its public address.
+        (is_local(seen) || seen == self.address.at.ip()).then(|| {
+            topic.skip(
+                format!("{detail}; a NAT here cannot be told from a proxy there"),
+                "run the doctor in another network: behind a proxy, the address stays the same",
+            )
+        })
+    }
+
     /// Returns the finding about a certificate that the handshake has accepted.
     pub(super) fn check_certificate(&self) -> Option<Diagnosis> {
         let (_, host) = self.address.tls.as_ref()?;
@@ -132,9 +178,32 @@ impl GreetedInstance {
         let topic = DoctorCheck::Tls.of(self.address.at);
         let detail = format!("trusted, valid for {host}, expires in {days} days");
         Some(if days < EXPIRY_WARNING_DAYS {
-            topic.warn(detail, "renew the certificate and send the instance SIGHUP")
+            topic.warn(detail, RENEWAL_ADVICE)
         } else {
             topic.ok(detail)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proxy_is_told_from_a_nat_on_the_clients_side() {
+        for (local, server, seen, expected) in [
+            ("192.168.1.2", "192.0.2.1", "203.0.113.5", false),
+            ("192.168.1.2", "192.168.1.9", "192.168.1.2", false),
+            ("127.0.0.1", "127.0.0.1", "127.0.0.1", false),
+            ("10.0.2.15", "192.168.1.9", "192.168.1.2", false),
+            ("192.168.1.2", "192.0.2.1", "172.17.0.1", true),
+            ("192.168.1.2", "192.0.2.1", "192.0.2.1", false),
+            ("192.168.1.2", "192.168.1.9", "192.168.1.9", true),
+            ("192.168.1.2", "192.168.1.9", "127.0.0.1", true),
+            ("127.0.0.1", "127.0.0.1", "172.17.0.1", true),
+        ] {
+            let [local, server, seen] = [local, server, seen].map(|ip| ip.parse().unwrap());
+            assert_eq!(is_hidden(local, server, seen), expected, "{local} {server} {seen}");
+        }
     }
 }

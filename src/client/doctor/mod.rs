@@ -25,7 +25,7 @@ use self::{
     finding::{DoctorCheck, excuse_if_any_works},
     instance::GreetedInstance,
     join::TrialChain,
-    nat::{ReflectorSource, StunSurvey},
+    nat::{ReflectorSource, RelayEvidence, StunSurvey},
 };
 use super::{
     JoinFailed,
@@ -36,6 +36,7 @@ use super::{
     options::{NodeOptions, trim},
     url::{HostPort, Scheme, ServiceUrl},
 };
+use crate::base::ids::is_local;
 
 /// The most addresses that are checked from each source: the URL, and what instances advertise.
 const ADDRESSES_MAX: usize = 16;
@@ -170,6 +171,7 @@ impl Doctor {
     }
 
     async fn check_instances(&mut self, instances: &[GreetedInstance], chain: Option<TrialChain>) {
+        self.findings.extend(instances.iter().filter_map(GreetedInstance::check_source));
         self.findings.extend(instances.iter().filter_map(GreetedInstance::check_certificate));
         if self.service.scheme == Scheme::Plain {
             self.findings.push(DoctorCheck::Tls.of(&self.service.chain).skip(
@@ -179,12 +181,14 @@ impl Doctor {
         }
         let joins = instances.iter().filter_map(|it| Some(join::check(it.clone(), chain.clone()?)));
         let (joins, surveys) = tokio::join!(concurrently(joins), self.survey(instances));
-        let (mut joins, relays): (Vec<_>, Vec<_>) =
-            joins.into_iter().flatten().partition(|it| it.check == DoctorCheck::Join);
+        let (joins, relays): (Vec<_>, Vec<_>) = joins.into_iter().unzip();
+        let mut joins = joins.concat();
         excuse_if_any_works(&mut joins);
-        let has_relay = relays.iter().any(|finding| finding.status == CheckStatus::Ok);
-        self.findings.extend(joins.into_iter().chain(relays));
-        self.findings.extend(surveys.iter().flat_map(|survey| survey.findings(has_relay)));
+        let evidence = RelayEvidence::of(&relays);
+        let addresses = relay::check_addresses(&relays);
+        self.findings.extend(joins);
+        self.findings.extend(relays.into_iter().flat_map(|it| it.findings).chain(addresses));
+        self.findings.extend(surveys.iter().flat_map(|survey| survey.findings(evidence)));
     }
 
     /// Queries the STUN servers of each address family in which an instance has answered.
@@ -200,7 +204,10 @@ impl Doctor {
             }
         }
         servers.extend(own.into_keys().map(|at| (at, ReflectorSource::Url)));
-        servers.extend(advertised.into_keys().map(|at| (at, ReflectorSource::Advertised)));
+        // As for a node, the private address of a public service only names a port.
+        let is_private = instances.iter().any(|it| is_local(it.address.at.ip()));
+        let usable = advertised.into_keys().filter(|at| is_private || !is_local(at.ip()));
+        servers.extend(usable.map(|at| (at, ReflectorSource::Advertised)));
         let survey = async |is_v4: bool| {
             let instance = instances.iter().find(|it| it.address.at.is_ipv4() == is_v4)?;
             let mut servers = servers.clone();
@@ -215,7 +222,7 @@ impl Doctor {
                 Ok(survey) => surveys.push(survey),
                 Err(error) => self.findings.push(DoctorCheck::Stun.of(&self.service.udp).fail(
                     format!("cannot send requests: {error}"),
-                    "allow this program to open UDP sockets",
+                    "check that this program may open UDP sockets",
                 )),
             }
         }

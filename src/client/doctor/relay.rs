@@ -2,25 +2,25 @@
 //! full-sized packet in both directions, over each transport.
 
 use std::{
+    collections::BTreeSet,
     net::SocketAddr,
     time::{Duration, Instant},
 };
 
-use serde_json::json;
 use tokio::{sync::mpsc, time::timeout_at};
 
 use super::{
     connection::{DoctorConnection, STEP_TIMEOUT},
-    finding::{Diagnosis, DoctorCheck, excuse_if_any_works, quote},
+    finding::{CheckStatus, Diagnosis, DoctorCheck, SERVER_FILTERS, excuse_if_any_works, quote},
     instance::GreetedInstance,
 };
 use crate::{
-    base::clock,
+    base::{clock, ids::is_local},
     client::{
         core::link::turn::{Allocation, RelayTransport},
         io::relay::{RelayChannel, RelayReport},
     },
-    wire::{Object, v2::client::strings},
+    wire::v2::client::{NodeRequest, OfferedRelay, RelayRefusal, ServerUpdate},
 };
 
 /// The payload has the size of QUIC's first packets.
@@ -32,94 +32,184 @@ const RESEND_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for the server to confirm that the allocations are free.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The addresses that are tried for each transport.
+/// The listed addresses that are tried for each transport, besides the dialled one.
 const ADDRESSES_MAX: usize = 2;
 
-/// Returns a finding for UDP and one for TCP or TLS, or one that says why there is no relay.
+const OWN_ADDRESS_ADVICE: &str = "behind a load balancer, a NAT or mapped ports, give each instance \
+                                  its own public address in --relay-addresses";
+
+/// What was observed of the relay at one address of the service.
+#[derive(Debug)]
+pub(super) struct RelaySurvey {
+    dialled: SocketAddr,
+    /// A finding for UDP and one for TCP or TLS, or one that says why there is none.
+    pub(super) findings: Vec<Diagnosis>,
+    /// The instance's STUN port, 0 if it has none. Only a grant of the built-in relay tells.
+    pub(super) stun_port: Option<u16>,
+    /// If a cluster's instance relays itself: its id, and the number of instances.
+    issuer: Option<(u64, u64)>,
+    /// Whether data has passed at an address that the grant lists.
+    has_own_address: bool,
+    pub(super) carries_udp: bool,
+}
+
+impl RelaySurvey {
+    pub(super) fn new(dialled: SocketAddr) -> Self {
+        Self {
+            dialled,
+            findings: Vec::new(),
+            stun_port: None,
+            issuer: None,
+            has_own_address: false,
+            carries_udp: false,
+        }
+    }
+
+    pub(super) fn has(&self, status: CheckStatus) -> bool {
+        self.findings.iter().any(|finding| finding.status == status)
+    }
+
+    async fn check_transport(
+        &mut self,
+        instance: &GreetedInstance,
+        offer: &OfferedRelay<'_>,
+        is_udp: bool,
+    ) -> Diagnosis {
+        let (topic, dialled) = (DoctorCheck::Relay.of(self.dialled), self.dialled);
+        // Only the built-in relay names its port. It shares the chain port, and so its TLS.
+        let port = offer.own_port;
+        let (transport, listed, guessed) = if is_udp {
+            let guessed = port.filter(|it| *it != 0).map(|it| SocketAddr::new(dialled.ip(), it));
+            (RelayTransport::Udp, offer.udp, guessed)
+        } else if port.is_some() && instance.address.tls.is_some() {
+            (RelayTransport::Tls, offer.tcp, Some(dialled))
+        } else {
+            (RelayTransport::Tcp, offer.tcp, port.map(|_| dialled))
+        };
+        let mut listed: Vec<SocketAddr> = listed.iter().filter_map(|it| it.parse().ok()).collect();
+        // As for a node, a private address is none of a public service.
+        listed.retain(|it| is_local(dialled.ip()) || !is_local(it.ip()));
+        listed.sort_by_key(|it| (Some(*it) != guessed, it.is_ipv4() != dialled.is_ipv4()));
+        listed.truncate(ADDRESSES_MAX);
+        let mut servers = listed.clone();
+        servers.extend(guessed.filter(|it| !listed.contains(it)));
+        // In a cluster the listed ones stay first: a node at another instance may have no other.
+        servers.sort_by_key(|it| self.issuer.is_none() && Some(*it) != guessed);
+        let mut failure = None;
+        for server in servers {
+            let mut trial = RelayTrial::start(instance, offer, server, transport);
+            let outcome = trial.exchange().await;
+            trial.release().await;
+            let (why, advice) = match outcome {
+                TrialOutcome::Echoed => {
+                    self.has_own_address |= listed.contains(&server);
+                    self.carries_udp |= is_udp;
+                    return topic.ok(format!("{transport} at {server} carries data"));
+                }
+                TrialOutcome::Unreachable(why) => {
+                    let (protocol, number) = (if is_udp { "UDP" } else { "TCP" }, server.port());
+                    let address = port.map_or("check --relay-addresses", |_| OWN_ADDRESS_ADVICE);
+                    let filters = format!("{SERVER_FILTERS}, and in this network");
+                    (why, format!("allow {protocol} port {number} in {filters}; {address}"))
+                }
+                TrialOutcome::Refused(why) if port.is_some() => {
+                    let metrics = "otherwise see the relay's errors and drops in the metrics";
+                    (why, format!("{OWN_ADDRESS_ADVICE}; {metrics}"))
+                }
+                TrialOutcome::Refused(why) => {
+                    let advice = "check that the TURN server has the service's shared secret and \
+                                  the right time, and may relay to its own addresses; behind a \
+                                  1:1 NAT, coturn needs external-ip=PUBLIC/PRIVATE";
+                    (why, advice.to_owned())
+                }
+            };
+            failure.get_or_insert(topic.fail(why, advice));
+        }
+        failure.unwrap_or_else(|| {
+            let advice = match (is_udp, port) {
+                (true, Some(_)) => {
+                    "set --udp-addr; relaying over TCP adds delay when packets are lost"
+                }
+                (true, None) => "add a udp:// address to --relay-addresses",
+                (false, _) => "add a tcp:// address to --relay-addresses",
+            };
+            topic.warn(format!("not offered over {transport}"), advice)
+        })
+    }
+}
+
+/// Checks each transport of an instance's relay.
 pub(super) async fn check(
     instance: &GreetedInstance,
     connection: &mut DoctorConnection,
-) -> Vec<Diagnosis> {
+) -> RelaySurvey {
+    let mut survey = RelaySurvey::new(instance.address.at);
     let topic = DoctorCheck::Relay.of(instance.address.at);
-    let mut findings = Vec::new();
     // A grant has only two allocations, so each transport gets its own.
     for (link, is_udp) in [(1, true), (2, false)] {
-        let request = json!({"msg": "RELAY", "part": "tail", "link": link});
-        let grant = match connection.ask(&request, "RELAY", STEP_TIMEOUT).await {
-            Ok(grant) => grant,
+        let request = NodeRequest::Relay { part: "tail", link, shared: false };
+        let answer = match connection.ask(&request, "RELAY", STEP_TIMEOUT).await {
+            Ok(answer) => answer,
             Err(error) => {
-                findings.push(topic.fail(error, "read the instance's log"));
+                survey.findings.push(topic.fail(error, "read the instance's log"));
                 break;
             }
         };
-        let Some(why) = grant.text("why") else {
-            findings.push(check_transport(instance, &grant, is_udp).await);
-            continue;
+        let offer = match ServerUpdate::parse(&answer) {
+            Some(ServerUpdate::Relay { offer, .. }) => offer,
+            Some(_) | None => Err(RelayRefusal::Temporary("")),
         };
-        let (detail, advice) = match why {
-            "off" => ("the relay is off", "remove --relay off from the instance's settings"),
-            "full" => ("the relay is full", "raise --relay-allocations-max, or add instances"),
-            "draining" => ("the instance is draining", "restart it, or remove it from DNS"),
-            "rate" => ("this address has asked for the relay too often", "try again later"),
-            _ => ("the relay was refused", "read the instance's log"),
-        };
-        let detail = format!("{detail} ({}): neighbours need a direct path", quote(why));
-        findings.push(topic.warn(detail, advice));
-        break;
-    }
-    excuse_if_any_works(&mut findings);
-    findings
-}
-
-async fn check_transport(instance: &GreetedInstance, grant: &Object, is_udp: bool) -> Diagnosis {
-    let dialled = instance.address.at;
-    let topic = DoctorCheck::Relay.of(dialled);
-    // Only the built-in relay names its port. It shares the chain port, and so its TLS.
-    let port = grant.number("port").map(|port| port as u16);
-    let (transport, key, own) = if is_udp {
-        let own = port.filter(|port| *port != 0).map(|port| SocketAddr::new(dialled.ip(), port));
-        (RelayTransport::Udp, "udp", own)
-    } else if port.is_some() && instance.address.tls.is_some() {
-        (RelayTransport::Tls, "tcp", Some(dialled))
-    } else {
-        (RelayTransport::Tcp, "tcp", port.map(|_| dialled))
-    };
-    let listed = strings(grant, key).iter().filter_map(|text| text.parse::<SocketAddr>().ok());
-    let mut servers: Vec<_> = listed.filter(|server| Some(*server) != own).collect();
-    servers.sort_by_key(|server| server.is_ipv4() != dialled.is_ipv4());
-    let mut failure = None;
-    for server in own.into_iter().chain(servers).take(ADDRESSES_MAX) {
-        let mut trial = RelayTrial::start(instance, grant, server, transport);
-        let outcome = trial.exchange().await;
-        trial.release().await;
-        let advice = match outcome {
-            TrialOutcome::Echoed => {
-                return topic.ok(format!("{transport} at {server} carries data"));
+        match offer {
+            Ok(offer) => {
+                (survey.stun_port, survey.issuer) =
+                    (offer.own_port, offer.own_port.and(offer.issuer));
+                let finding = survey.check_transport(instance, &offer, is_udp).await;
+                survey.findings.push(finding);
             }
-            TrialOutcome::Unreachable(_) => format!(
-                "allow {} port {} in the relay's firewall and in this network's",
-                key.to_uppercase(),
-                server.port()
-            ),
-            TrialOutcome::Refused(_) if port.is_some() => {
-                "read the instance's log; a load balancer must keep a client on one instance".into()
+            Err(refusal) => {
+                let (detail, advice) = explain_refusal(refusal);
+                survey.findings.push(topic.warn(detail, advice));
+                break;
             }
-            TrialOutcome::Refused(_) => "give the TURN server the service's shared secret and the \
-                                         right time, and let it relay to its own addresses"
-                .into(),
-        };
-        if let TrialOutcome::Unreachable(why) | TrialOutcome::Refused(why) = outcome {
-            failure.get_or_insert(topic.fail(why, advice));
         }
     }
-    failure.unwrap_or_else(|| {
-        let advice = if is_udp && port.is_some() {
-            "set --udp-addr; relaying over TCP adds delay when packets are lost".to_owned()
-        } else {
-            format!("add a {key}:// address to --relay-addresses")
-        };
-        topic.warn(format!("not offered over {transport}"), advice)
-    })
+    excuse_if_any_works(&mut survey.findings);
+    survey
+}
+
+fn explain_refusal(refusal: RelayRefusal<'_>) -> (String, &'static str) {
+    let (detail, advice) = match refusal {
+        RelayRefusal::Off => {
+            ("the relay is off", "remove --relay off from the instance's settings")
+        }
+        RelayRefusal::Temporary("full") => {
+            ("the relay is full", "raise --relay-allocations-max, or add instances")
+        }
+        RelayRefusal::Temporary("draining") => {
+            ("the instance is draining", "restart it, or remove it from DNS or the load balancer")
+        }
+        RelayRefusal::Temporary(why) => {
+            return (format!("the relay was refused ({})", quote(why)), "try again later");
+        }
+    };
+    (format!("{detail}, so it takes no new link"), advice)
+}
+
+/// Warns of relays that have no working address of their own, unless the dialled addresses lead to
+/// every instance. With session affinity, a load balancer passes every other check.
+pub(super) fn check_addresses(surveys: &[RelaySurvey]) -> Vec<Diagnosis> {
+    let reached: BTreeSet<_> = surveys.iter().filter_map(|it| Some(it.issuer?.0)).collect();
+    let reached = reached.len() as u64;
+    let check = |survey: &RelaySurvey| {
+        let (_, instances) = survey.issuer.filter(|_| !survey.has_own_address)?;
+        let detail = format!(
+            "{reached} of {instances} instances answered, and this one lists no relay address that \
+             works: if a load balancer serves this address, nodes at two instances cannot meet"
+        );
+        let topic = DoctorCheck::Relay.of(survey.dialled);
+        (reached < instances).then(|| topic.warn(detail, OWN_ADDRESS_ADVICE))
+    };
+    surveys.iter().filter_map(check).collect()
 }
 
 enum TrialOutcome {
@@ -142,13 +232,12 @@ struct RelayTrial {
 impl RelayTrial {
     fn start(
         instance: &GreetedInstance,
-        grant: &Object,
+        offer: &OfferedRelay<'_>,
         server: SocketAddr,
         transport: RelayTransport,
     ) -> Self {
         let (sender, reports) = mpsc::channel(16);
-        let ends = [(0, "user", "pass"), (1, "peeruser", "peerpass")].map(|(id, user, pass)| {
-            let [user, pass] = [user, pass].map(|key| grant.text(key).unwrap_or_default());
+        let ends = [(0, offer.own), (1, offer.peer)].map(|(id, [user, pass])| {
             let tls = instance.address.tls.clone();
             let channel = RelayChannel::open(server, transport, tls, id, sender.clone());
             (Allocation::new(server, transport, user, pass, clock::now()), channel)

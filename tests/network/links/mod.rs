@@ -6,6 +6,7 @@
 
 mod autonomy;
 mod chains;
+mod cloud;
 mod coturn;
 mod delivery;
 mod matrix;

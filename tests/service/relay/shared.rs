@@ -6,7 +6,7 @@ use super::{
     client::{Asker, Wire, address, link, signers},
     exchange, start, write_secret,
 };
-use crate::support::{Client, Service, cluster::Cluster, eventually, operator::done};
+use crate::support::{Client, Service, cluster::Cluster, eventually, operator::run};
 
 const TOKEN: &str = "a-long-enough-token";
 
@@ -75,7 +75,8 @@ fn without_a_quorum_a_known_node_gets_a_grant_and_a_stranger_none() {
     let (mut cluster, dir) = (Cluster::start(&[]), tempfile::tempdir().unwrap());
     let token = dir.path().join("token");
     write_secret(&token, TOKEN);
-    done(cluster.at(1), &["chain", "create", "red", "--token-file", token.to_str().unwrap()]);
+    let create = ["chain", "create", "red", "--token-file", token.to_str().unwrap()];
+    assert_eq!(run(cluster.at(1), &create).0, 0);
     let (_nodes, link) = pair([cluster.at(3); 2]);
     cluster.kill(1);
     cluster.kill(2);

@@ -194,6 +194,25 @@ impl Net {
         self.sites[&site][0].shell(&format!("ip link set wan mtu {mtu}"));
     }
 
+    /// Sets the nftables rules by which a site's outer router passes new IPv4 connections on, as a
+    /// cloud's 1:1 NAT or load balancer does. As a port proxy, it also replaces their source.
+    pub fn publish(&self, site: u8, rules: &str, is_proxy: bool) {
+        let source = if is_proxy { "iifname wan masquerade" } else { "" };
+        self.sites[&site][0].nft(&format!(
+            "add table ip published; delete table ip published
+             table ip published {{
+                 chain pre {{
+                     type nat hook prerouting priority dstnat - 1; iifname != wan return
+                     {rules}
+                 }}
+                 chain post {{
+                     type nat hook postrouting priority srcnat - 1
+                     {source}
+                 }}
+             }}"
+        ));
+    }
+
     /// Makes a site's routers forget their mappings and connections, as a reboot does.
     pub fn flush_nat(&self, site: u8) {
         self.sites[&site].iter().rev().skip(1).for_each(access::flush_router);
