@@ -114,7 +114,7 @@ impl Paths {
             is_controlling: self.part == Part::Tail,
         });
         self.direct.add_candidates(&remote, credentials, &self.scope, now);
-        self.relays.handle_description(&remote, random, &self.scope, now);
+        self.has_news |= self.relays.handle_description(&remote, random, &self.scope, now);
         self.remote = Some(remote);
     }
 

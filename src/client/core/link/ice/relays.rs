@@ -38,6 +38,10 @@ const SAME_NETWORK_DELAY: Duration = Duration::from_millis(300);
 /// The wait after a request that was refused or not answered, or whose relay failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
+/// How long a replaced route is kept at least. A shared ticket may work before the neighbour knows
+/// that it is ours, so each end could otherwise drop the one that the other has chosen.
+const RETIREMENT_DELAY: Duration = Duration::from_secs(2);
+
 /// The circumstances in which an offer has arrived.
 pub(super) struct OfferContext {
     /// With the instance that has made it.
@@ -129,7 +133,7 @@ impl Relays {
         // them its neighbour reaches. So it keeps the tickets of all.
         if *is_welcomed {
             (self.ask_at, self.for_peer) = (None, Some(for_peer));
-            self.retire(TicketSource::Own);
+            self.retire(TicketSource::Own, now);
         }
         let route = self.add(own, TicketSource::Own, (random >> 64) as u64, scope);
         // A new link waits for the neighbour's description, or the relay would drop its checks.
@@ -139,30 +143,34 @@ impl Relays {
         *is_welcomed
     }
 
+    /// Returns whether the neighbour has replaced its ticket. It then has a new session, and may
+    /// have missed this end's description.
     pub(super) fn handle_description(
         &mut self,
         remote: &LinkDescription,
         random: u128,
         scope: &AddressScope,
         now: Instant,
-    ) {
+    ) -> bool {
+        let mut has_moved = false;
         if let Some(ticket) = remote.relay.as_ref().filter(|_| !self.is_released)
             && self.from_peer.as_ref() != Some(ticket)
         {
-            self.from_peer = Some(ticket.clone());
-            self.retire(TicketSource::Peer);
+            has_moved = self.from_peer.replace(ticket.clone()).is_some();
+            self.retire(TicketSource::Peer, now);
             self.add(ticket.clone(), TicketSource::Peer, random as u64, scope);
         }
         for RelayedCandidate { id, address } in &remote.allocations {
             let routes = self.routes.iter_mut().filter(|route| route.ticket.id == *id);
             routes.for_each(|route| route.set_peer(*address, now));
         }
+        has_moved
     }
 
-    fn retire(&mut self, source: TicketSource) {
+    fn retire(&mut self, source: TicketSource, now: Instant) {
         for route in self.routes.iter_mut().filter(|it| it.sources.contains(&source)) {
             route.sources.retain(|it| *it != source);
-            route.replaced_by = Some(source);
+            route.replaced_by = Some((source, now));
         }
     }
 
@@ -211,8 +219,9 @@ impl Relays {
 
     /// Finds a route that has failed, whose successor works, or that exceeds the limit.
     fn obsolete_route(&self) -> Option<usize> {
-        let works = |source| {
-            self.routes.iter().any(|it| it.sources.contains(&source) && it.answered_at().is_some())
+        let works = |(source, since): (TicketSource, Instant)| {
+            let mut successors = self.routes.iter().filter(|it| it.sources.contains(&source));
+            successors.any(|it| it.answered_at() >= Some(since + RETIREMENT_DELAY))
         };
         let is_replaced = |it: &RelayRoute| it.is_retired() && it.replaced_by.is_some_and(works);
         let least_useful = || {

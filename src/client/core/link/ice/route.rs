@@ -57,8 +57,8 @@ pub(super) struct RelayRoute {
     pub(super) ticket: RelayTicket,
     /// The ends whose current ticket this is: both, if they have asked the same relay.
     pub(super) sources: Vec<TicketSource>,
-    /// The end that last replaced it. The path is used until that end's new ticket works.
-    pub(super) replaced_by: Option<TicketSource>,
+    /// The end that last replaced it, and when. The path is kept until that end's new one works.
+    pub(super) replaced_by: Option<(TicketSource, Instant)>,
     /// Why the last attempt failed.
     pub(super) failure: Option<String>,
     servers: Vec<(SocketAddr, RelayTransport)>,
