@@ -11,3 +11,5 @@ pub(crate) mod limits;
 #[cfg(feature = "server")]
 pub mod runtime;
 pub mod sanitise;
+#[cfg(feature = "client")]
+pub(crate) mod turn;

@@ -6,7 +6,7 @@ use turn_client_proto::types::{
     stun::message::MessageHeader,
 };
 
-use crate::wire::turn::{BadFraming, CHANNEL_HEADER_BYTES, FIRST_CHANNEL, TurnFraming};
+use crate::base::turn::{BadFraming, CHANNEL_HEADER_BYTES, FIRST_CHANNEL, TurnFraming};
 
 /// The longest message. No packet of a link is larger than an Ethernet frame.
 pub(crate) const TURN_MESSAGE_BYTES_MAX: usize = 4096;

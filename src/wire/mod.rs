@@ -72,8 +72,6 @@ pub(crate) mod relay;
 pub mod repair;
 mod scanner;
 pub mod stun;
-#[cfg(feature = "client")]
-pub(crate) mod turn;
 pub mod v2;
 mod version;
 

@@ -135,9 +135,13 @@ impl ClientSession {
         self.doubted_until = None;
     }
 
+    pub(super) fn is_established(&self) -> bool {
+        self.phase == SessionPhase::Established
+    }
+
     /// Checks on the instance now, because a link that it may be relaying has fallen silent.
     pub(super) fn doubt_instance(&mut self, now: Instant) {
-        if self.phase == SessionPhase::Established {
+        if self.is_established() {
             self.ping_at = now;
             self.doubted_until.get_or_insert(now + RELAY_PONG_TIMEOUT);
         }
@@ -307,7 +311,7 @@ impl Core {
         let now = self.now;
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
         let is_silent = self.session.doubted_until.take_if(|at| *at <= now).is_some()
-            && self.session.phase == SessionPhase::Established;
+            && self.session.is_established();
         if is_due(self.session.move_at) || is_silent {
             (self.session.move_at, self.session.phase) = (None, SessionPhase::Idle);
             let previous = std::mem::replace(&mut self.session.previous, self.connector.reset());

@@ -133,9 +133,9 @@ fn explain_tls(address: &InstanceAddress, error: &TlsConnectError) -> Diagnosis 
 }
 
 /// Advice for a server that does not see its clients' addresses.
-pub(super) const PROXY_ADVICE: &str = "unless this host shares the server's router, a proxy or source \
-    NAT gives all clients one address, so they share its limits and lose direct paths; keep source \
-    addresses, as host networking and externalTrafficPolicy: Local do";
+pub(super) const PROXY_ADVICE: &str = "unless this host shares the server's router, a proxy or \
+    source NAT gives all clients one address, so they share its limits and lose direct paths; keep \
+    source addresses, as host networking and externalTrafficPolicy: Local do";
 
 /// Returns whether `server` sees this host under a private address that a NAT on this host's side
 /// would not have: the server is public or on loopback, or the address is the server's own.

@@ -35,8 +35,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The listed addresses that are tried for each transport, besides the dialled one.
 const ADDRESSES_MAX: usize = 2;
 
-const OWN_ADDRESS_ADVICE: &str = "behind a load balancer, a NAT or mapped ports, give each instance \
-                                  its own public address in --relay-addresses";
+const OWN_ADDRESS_ADVICE: &str = "behind a load balancer, a NAT or mapped ports, give each \
+                                  instance its own public address in --relay-addresses";
 
 /// What was observed of the relay at one address of the service.
 #[derive(Debug)]

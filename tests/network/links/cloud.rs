@@ -112,8 +112,10 @@ fn a_load_balancer_needs_an_address_for_each_relay() {
     let rules = format!(
         "ip saddr {other} tcp dport 8081 dnat to {PRIVATE}:8082
          tcp dport 8081 dnat to {PRIVATE}; udp dport 3478 dnat to {PRIVATE}
-         meta l4proto tcp dnat to {PRIVATE} : tcp dport map {{ 30001 : 8081, 30002 : 8082, 30003 : 8083 }}
-         meta l4proto udp dnat to {PRIVATE} : udp dport map {{ 30001 : 3478, 30002 : 3479, 30003 : 3480 }}"
+         meta l4proto tcp dnat to {PRIVATE} : tcp dport \
+             map {{ 30001 : 8081, 30002 : 8082, 30003 : 8083 }}
+         meta l4proto udp dnat to {PRIVATE} : udp dport \
+             map {{ 30001 : 3478, 30002 : 3479, 30003 : 3480 }}"
     );
     cloud.net.publish(SERVER, &rules, false);
     cloud.start(3, |_| String::new());

@@ -33,7 +33,7 @@ use super::{
 use crate::{
     base::{ids::Part, sanitise::plain},
     client::{
-        core::{Action, Core, PARTS, random_bytes, session::SessionPhase},
+        core::{Action, Core, PARTS, random_bytes},
         event::{Event, LinkPath, Loss, PeerInfo},
         url::Scheme,
     },
@@ -116,7 +116,7 @@ impl Core {
         let context = OfferContext {
             // Before WELCOME, the offer is not from the instance that the link knows.
             scope: AddressScope { local: LocalNetwork { instance, ..local }, peer },
-            is_welcomed: self.session.phase == SessionPhase::Established,
+            is_welcomed: self.session.is_established(),
             is_link_up: link.path.is_some(),
         };
         paths.has_news |= paths.relays.handle_offer(offer, random, &context, now);

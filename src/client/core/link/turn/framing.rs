@@ -13,7 +13,7 @@ use turn_client_proto::types::{
     transmit::DelayedMessage,
 };
 
-use crate::wire::turn::{FIRST_CHANNEL, TurnFraming};
+use crate::base::turn::{FIRST_CHANNEL, TurnFraming};
 
 /// The largest payload that is sent. It is far above any path's MTU.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 16 * 1024;

@@ -30,7 +30,7 @@ use self::{
     framing::{CHANNELS_MAX, PAYLOAD_BYTES_MAX},
     requests::{TurnOutcome, TurnRequest, TurnRequests},
 };
-use crate::wire::turn::{BadFraming, FIRST_CHANNEL};
+use crate::base::turn::{BadFraming, FIRST_CHANNEL};
 
 /// Interval between ChannelBind requests. They also refresh the permission, which lasts 300 s.
 const REBIND_INTERVAL: Duration = Duration::from_secs(120);
