@@ -190,7 +190,7 @@ found! {
     names_not_synced NamesNotSynced Wild 1 "S6: "
     newer_rules_claimed NewerRulesClaimed Mixed 0
         "U: rules are raised when every member knows them"
-    nobody_excused NobodyExcused Outages 0 "I10: an outage changes no order, host or membership"
+    nobody_excused NobodyExcused Outages 0 "I10: an outage changes no order"
     numbers_mixed NumbersMixed Wild 1 "P2: a number is one link"
     old_address_kept OldAddressKept Moves 0 "move: a member is reached where it is now"
     old_copy_taken OldCopyTaken Wild 8

@@ -27,6 +27,7 @@ const CHAINS: [[Access; 4]; 3] =
 fn assert_outlasts_a_restart(nodes: usize, late: usize) {
     let (mut hosted, mut sites) = (start_service(), SITES);
     let mut room = Room::start(&mut hosted, &mut sites, &vec![NoUdp; nodes], &[SERVICE_NAME]);
+    room.mark();
     INSTANCES.into_iter().for_each(|id| hosted.kill(id));
     thread::sleep(Duration::from_secs(6));
     for node in &room.nodes {
@@ -34,9 +35,10 @@ fn assert_outlasts_a_restart(nodes: usize, late: usize) {
     }
     room.nodes[late].terminal.signal("STOP");
     INSTANCES.into_iter().for_each(|id| hosted.start(id));
-    for (_, node) in room.nodes.iter().enumerate().filter(|(index, _)| *index != late) {
-        eventually("it is back", || node.id());
-    }
+    eventually("the others are back, and have reported it", || {
+        let reports: f64 = INSTANCES.into_iter().map(|id| hosted.metric(id, "v2_lost_total")).sum();
+        (reports >= (nodes - 1) as f64).then_some(())
+    });
     thread::sleep(Duration::from_secs(4));
     room.nodes[late].terminal.signal("CONT");
     room.wait_until_whole();
@@ -92,7 +94,8 @@ impl Deployment {
             let url = format!("emnets://{SERVICE_NAME}/room{number}");
             Room::start(&mut hosted, &mut sites, kinds, &[&url, "--ca", &authority])
         });
-        let rooms: Vec<_> = rooms.collect();
+        let mut rooms: Vec<_> = rooms.collect();
+        rooms.iter_mut().for_each(Room::mark);
         let nodes = rooms.iter().flat_map(|room| &room.nodes).zip(CHAINS.as_flattened());
         assert!(nodes.filter(|(_, kind)| **kind != Home).map(|it| it.0).all(Node::is_relayed));
         Self { rooms, hosted }

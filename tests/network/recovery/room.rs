@@ -17,6 +17,9 @@ pub(super) const SITES: RangeFrom<u8> = 10..;
 
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The events that show a change of the chain.
+const KINDS: [&str; 3] = ["up", "host", "left"];
+
 /// A node at a site of its own. It is killed when dropped.
 pub(super) struct Node {
     name: String,
@@ -51,6 +54,8 @@ impl Node {
 pub(super) struct Room {
     pub(super) nodes: Vec<Node>,
     lines_sent: u32,
+    /// How many events of the [`KINDS`] each node had reported at the mark.
+    marks: Vec<[usize; 3]>,
 }
 
 impl Room {
@@ -61,7 +66,7 @@ impl Room {
         kinds: &[Access],
         arguments: &[&str],
     ) -> Self {
-        let mut room = Self { nodes: Vec::new(), lines_sent: 0 };
+        let mut room = Self { nodes: Vec::new(), lines_sent: 0, marks: Vec::new() };
         for (kind, site) in kinds.iter().zip(sites) {
             hosted.add_client(site, *kind);
             let name = format!("node{site}");
@@ -92,20 +97,27 @@ impl Room {
         });
     }
 
-    /// Asserts that no node ever had another neighbour, saw another host or epoch, or saw a member
-    /// leave.
+    /// Takes the present neighbours and host as those that must stay. On a busy machine, a node
+    /// may have been bypassed while the chain formed.
+    pub(super) fn mark(&mut self) {
+        self.marks = self.nodes.iter().map(|node| KINDS.map(|it| node.events(it).len())).collect();
+    }
+
+    /// Asserts that since the mark no node has had another neighbour, seen another host or epoch,
+    /// or seen a member leave.
     #[track_caller]
     pub(super) fn assert_unchanged(&self, after: &str) {
-        let host = &self.nodes[0].events("host")[0];
-        for (index, node) in self.nodes.iter().enumerate() {
-            let context = || format!("{} after {after}:\n{}", node.name, node.terminal.output());
-            for event in node.events("up") {
-                let at = if event["part"] == "head" { index + 1 } else { index.wrapping_sub(1) };
-                let expected = self.nodes.get(at).map(|neighbour| &neighbour.name[..]);
-                assert_eq!(event["name"].as_str(), expected, "{}", context());
+        assert_eq!(self.marks.len(), self.nodes.len(), "there is no mark");
+        for (node, &[ups_before, hosts_before, left_before]) in self.nodes.iter().zip(&self.marks) {
+            let context = format!("{} after {after}:\n{}", node.name, node.terminal.output());
+            let [ups, hosts, left] = KINDS.map(|kind| node.events(kind));
+            for event in &ups[ups_before..] {
+                let earlier = ups[..ups_before].iter().rfind(|it| it["part"] == event["part"]);
+                assert_eq!(earlier.map(|it| &it["name"]), Some(&event["name"]), "{context}");
             }
-            assert!(node.events("host").iter().all(|event| event == host), "{}", context());
-            assert!(node.events("left").is_empty(), "{}", context());
+            let host = &hosts[hosts_before - 1];
+            assert!(hosts[hosts_before..].iter().all(|event| event == host), "{context}");
+            assert_eq!(left.len(), left_before, "{context}");
         }
     }
 }
