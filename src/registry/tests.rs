@@ -269,6 +269,18 @@ impl Script {
         Ok(self.apply(Command::SetTerms(Box::new(terms))))
     }
 
+    /// `restart`: the instance was killed and started again; `restore`; `new-leader`.
+    fn disrupt(&mut self, what: &str) -> Result<Applied, Violation> {
+        match what {
+            "restart" => self.restart(),
+            "restore" => self.restore(),
+            _ => {
+                self.registry.leader_changed();
+                Ok(self.apply(Command::Tick))
+            }
+        }
+    }
+
     /// `restore`: a new cluster starts from a backup of the present state.
     fn restore(&mut self) -> Result<Applied, Violation> {
         self.start();
@@ -413,19 +425,13 @@ impl goldenscript::Runner for Script {
                 let at = self.registry.now().plus_ms(seconds * 1000);
                 self.registry.apply(&Proposal { at, batch: None, commands: vec![Command::Tick] })
             }
-            // restart: the instance was killed and started again
-            "restart" => self.restart()?,
-            "new-leader" => {
-                self.registry.leader_changed();
-                self.apply(Command::Tick)
-            }
+            "restart" | "restore" | "new-leader" => self.disrupt(&line.name)?,
             "terms" | "drop-terms" => self.terms(&line.name, &mut args)?,
             "drop-chain" | "keep-abandoned" | "raise" => {
                 self.apply(operator_command(&line.name, args.next_pos().ok_or("operand?")?)?)
             }
             "transports" => return Ok(self.transports()),
             "members" => return Ok(self.members(args.next_pos().unwrap_or_default())),
-            "restore" => self.restore()?,
             "totals" => return Ok(self.totals()),
             "policy" => {
                 let policy = settings(*self.registry.policy(), &mut args)?;
