@@ -2,7 +2,6 @@
 //! back, and are linked past one that leaves. `benches/README.md` tells more.
 
 #![expect(clippy::print_stderr, reason = "progress is printed as it is made")]
-#![expect(clippy::unwrap_used, reason = "a benchmark that cannot go on ends")]
 
 #[path = "../support/protocol.rs"]
 #[allow(dead_code, reason = "the other benchmark uses the rest")]

@@ -1,4 +1,4 @@
-# The local cluster of proto-docs/guide.md, scraped every second.
+# The local cluster of deploy/README.md, scraped every second.
 
 global:
   scrape_interval: 1s

@@ -1,4 +1,4 @@
-//! Connects the cluster's main loop, and the replica of the registry, to the client-facing servers.
+//! Connects the cluster's main loop, replica and signal router to the client-facing servers.
 
 use std::sync::Arc;
 
@@ -6,9 +6,9 @@ use tokio::sync::watch;
 
 use crate::{
     base::ids::Incarnation,
-    cluster::ClientSessions,
-    registry::{Registry, Rules},
-    server::{Outbox, Phase, RegistryReader},
+    cluster::{ClientSessions, replication::signals::SignalRouter},
+    registry::{LinkSignal, Registry, Rules},
+    server::{Outbox, Phase, RegistryReader, SignalForwarder},
     storage::RegistryView,
 };
 
@@ -57,5 +57,11 @@ impl ClientSessions for ServerSessions {
 impl RegistryReader for RegistryView {
     fn read_registry(&self, look: &mut dyn FnMut(&Registry)) {
         self.read(look);
+    }
+}
+
+impl SignalForwarder for SignalRouter {
+    fn forward(&self, signal: LinkSignal) {
+        self.send(signal);
     }
 }

@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, watch};
 use tracing::Instrument as _;
 
 use super::{
-    LiveOptions, Outbox, Phase, Protocol,
+    LiveOptions, Outbox, Phase, Protocol, SignalForwarder,
     admission::Admission,
     connection::Connection,
     counters::SessionCounters,
@@ -20,7 +20,6 @@ use super::{
 };
 use crate::{
     base::ids::ChainName,
-    cluster::replication::signals::SignalRouter,
     net::directory::Directory,
     registry::queue::Queued,
     telemetry::metrics::{GaugeGuard, Metrics},
@@ -72,7 +71,7 @@ impl SessionFactory {
     }
 
     /// Lets its sessions send signals outside the raft log.
-    pub(super) fn with_signals(mut self, signals: Option<Arc<SignalRouter>>) -> Self {
+    pub(super) fn with_signals(mut self, signals: Option<Arc<dyn SignalForwarder>>) -> Self {
         Arc::make_mut(&mut self.server).signals = signals;
         self
     }

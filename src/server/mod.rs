@@ -71,16 +71,21 @@ use relay::RelayService;
 
 use crate::{
     base::ids::ChainName,
-    cluster::replication::signals::SignalRouter,
     net::{
         directory::{ClientAddrs, Directory},
         listen::Datagrams,
     },
-    registry::{Message, Refusal, queue::Queued},
+    registry::{LinkSignal, Message, Refusal, queue::Queued},
     relay::RelayOptions,
     telemetry::metrics::{Metrics, labels::REJECTION_REASONS},
     wire::{self, Dialect, Ignored, WireError},
 };
+
+/// Takes signals to the instances of their recipients, outside the raft log.
+pub(crate) trait SignalForwarder: std::fmt::Debug + Send + Sync {
+    /// Forwards a client's signal, or drops it. Never waits.
+    fn forward(&self, signal: LinkSignal);
+}
 
 /// The lifecycle phase of an instance. It only moves forward.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -145,7 +150,7 @@ pub struct Servers {
     directory: watch::Sender<Directory>,
     relay: Option<Arc<RelayService>>,
     members: Option<Arc<MemberLists>>,
-    signals: Option<Arc<SignalRouter>>,
+    signals: Option<Arc<dyn SignalForwarder>>,
 }
 
 impl Servers {
@@ -225,9 +230,9 @@ impl Servers {
         self.members = Some(members);
     }
 
-    /// Sends signals through this router. Without this call, they pass through the raft log.
-    pub(crate) fn route_signals(&mut self, router: Arc<SignalRouter>) {
-        self.signals = Some(router);
+    /// Sends signals through this forwarder. Without this call, they pass through the raft log.
+    pub(crate) fn route_signals(&mut self, forwarder: Arc<dyn SignalForwarder>) {
+        self.signals = Some(forwarder);
     }
 
     /// Returns the listeners that clients of protocol 2 use.

@@ -28,7 +28,7 @@ use tokio::{
 };
 
 use super::{
-    LiveOptions, Phase, Protocol, Rejection,
+    LiveOptions, Phase, Protocol, Rejection, SignalForwarder,
     admission::{Permit, UnpolledGuard},
     connection::{Connection, SessionCommand},
     counters::{SessionCounters, SessionLabels, SessionProtocol},
@@ -46,7 +46,6 @@ use crate::{
         ids::{ChainName, SessionId},
         limits::{DISCARDED_BYTES_MAX, JUNK_BYTES_MAX},
     },
-    cluster::replication::signals::SignalRouter,
     net::directory::Directory,
     registry::{
         AfterSend, Command, Rules,
@@ -75,7 +74,7 @@ pub(super) struct ServerContext {
     pub(super) directory: watch::Receiver<Directory>,
     pub(super) relay: Option<Arc<RelayService>>,
     pub(super) members: Option<Arc<MemberLists>>,
-    pub(super) signals: Option<Arc<SignalRouter>>,
+    pub(super) signals: Option<Arc<dyn SignalForwarder>>,
 }
 
 /// One client connection, with its outbox registration and its admission permit.
@@ -158,8 +157,8 @@ impl Session {
     #[expect(clippy::manual_async_fn, reason = "an `async fn` would hold the session twice")]
     pub(super) fn run(mut self, unpolled: UnpolledGuard) -> impl Future<Output = ()> {
         async move {
-            // The runtime's first report of a socket says that it is writable, and whether a request
-            // has arrived. Until then the client must not be taken for silent.
+            // The runtime's first report of a socket says that it is writable, and whether a
+            // request has arrived. Until then the client must not be taken for silent.
             let _ = poll_fn(|context| self.connection.stream().poll_writable(context)).await;
             drop(unpolled);
             if self.protocol == Protocol::Emnet {

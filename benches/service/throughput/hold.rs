@@ -15,6 +15,10 @@ use super::{
 /// Connections that are being opened or answered at once.
 const WINDOW: usize = 64;
 
+/// Nodes that come and go first. They fill the instance's bounded history of events, which would
+/// otherwise be charged to the few nodes that the limit of open files allows.
+const WARM_UP_NODES: usize = 20_000;
+
 /// What waiting costs.
 #[derive(Clone, Debug)]
 pub(crate) struct Held {
@@ -79,7 +83,7 @@ pub(crate) async fn sessions(
     patience: Duration,
 ) -> io::Result<Held> {
     let plan = |count| Plan { clients: WINDOW, rate: None, extent: Extent::Count(count), patience };
-    let mut wrongs = rooms(&plan(10 * WINDOW), entrance, count, None, &mut || ()).await.wrongs;
+    let mut wrongs = rooms(&plan(WARM_UP_NODES), entrance, count, None, &mut || ()).await.wrongs;
     let (before, nodes) = (server.resident_bytes()?, Rc::default());
     wrongs.merge(&rooms(&plan(count), entrance, 0, Some(&nodes), &mut || ()).await.wrongs);
     let held = watch(server, before, count, idle).await?;

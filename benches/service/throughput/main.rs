@@ -51,7 +51,7 @@ const SAMPLES_MIN: f64 = 100.0;
 #[command(name = "service")]
 struct Options {
     /// What to measure.
-    #[arg(value_enum, default_values_t = [Job::Links, Job::Nodes, Job::Repairs, Job::Sessions, Job::Hold])]
+    #[arg(value_enum, default_values = ["links", "nodes", "repairs", "sessions", "hold"])]
     jobs: Vec<Job>,
     /// Links, nodes or repairs under way at once; one figure for each.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64, 1024], value_parser = count)]
@@ -254,7 +254,8 @@ impl Bench<'_> {
 
     fn held(&mut self, jobs: &[Job]) -> io::Result<Table> {
         let options = self.options;
-        check_files(options.hold)?;
+        // An instance gives seven tenths of its descriptors to such clients, and evicts any more.
+        check_files(options.hold * 10 / 7)?;
         let idle = Duration::from_secs_f64(options.idle_seconds);
         let mut table = Table::new(&[
             "job",

@@ -66,7 +66,7 @@ pub(crate) fn certificate(directory: &Path) -> io::Result<(Vec<String>, TlsConne
 }
 
 /// Runs rooms, numbered from `first`. The plan and the outcome count nodes, not rooms. With `held`,
-/// the nodes stay connected there and do not leave. `edge` is called when measuring begins and ends.
+/// the nodes stay connected there and do not leave. `edge` marks the start and end of measuring.
 pub(crate) async fn rooms(
     plan: &Plan,
     entrance: &Entrance,
@@ -127,10 +127,9 @@ impl Node {
         let mut node = Self::open(entrance, own).await.map_err(|_| Wrong::NoConnection)?;
         let legacy = protocol::connect(own);
         let sockets = legacy.trim_end_matches('}');
-        node.send(&format!(
-            r#"{sockets},"v":2,"seq":1,"caps":["probe","ice","members"],"secret":"{own:022}","chain":"room-{room}","key":"{own:043}"}}"#
-        ))
-        .await?;
+        let version = r#""v":2,"seq":1,"caps":["probe","ice","members"]"#;
+        let identity = format!(r#""secret":"{own:022}","chain":"room-{room}","key":"{own:043}""#);
+        node.send(&format!("{sockets},{version},{identity}}}")).await?;
         let introduction = node.expect("CONNECT", &["HELLO", "WELCOME", "NONE"]).await?;
         if introduction.key.parse() != Ok(other) {
             return Err(Wrong::Unknown);

@@ -78,8 +78,8 @@ pub struct Started {
 }
 
 impl Started {
-    /// Lets signals travel outside the raft log. Returns the router for this instance's clients, and
-    /// the receiver of the signals for them.
+    /// Lets signals travel outside the raft log. Returns the router for this instance's clients,
+    /// and the receiver of the signals for them.
     pub(crate) fn with_signals(self) -> (Self, Arc<SignalRouter>, SignalReceiver) {
         let Self { cluster, service } = self;
         let Cluster { raft, network, view, metrics, .. } = &cluster;

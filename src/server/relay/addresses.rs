@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use crate::{
     base::ids::is_local,
-    net::directory::{ClientAddrs, Route, STUN_PORT, covers},
+    net::directory::{ClientAddrs, Route, STUN_PORT, covers, port_for},
     relay::PublicAddress,
 };
 
@@ -66,12 +66,6 @@ impl ListedAddresses {
         tcp.truncate(LISTED_MAX);
         Self { udp, tcp, port: None }
     }
-}
-
-/// Returns the port of the listener for `ip`. Behind a NAT none is bound to it: then the first.
-fn port_for(bound: &[SocketAddr], ip: Option<IpAddr>) -> Option<u16> {
-    let covering = bound.iter().find(|it| ip.is_some_and(|ip| covers(it.ip(), ip)));
-    covering.or(bound.first()).map(SocketAddr::port)
 }
 
 /// Returns the addresses of these listeners that may be told to the client. Its neighbour may be in

@@ -29,7 +29,6 @@ use super::{
     Phase, Protocol, Rejection,
     connection::SessionCommand,
     counters::{SessionProtocol, count_error},
-    listener::reached,
     reader::{Read, readable, receive},
     requests::sign_in,
     session::{Next, Session, V2Start},
@@ -85,7 +84,7 @@ enum V2Event {
     Drained,
     /// The member list that the client watches may have changed.
     Members,
-    /// A timeout has expired, or the rate limit allows reading again.
+    /// A timeout has expired, the rate limit allows reading again, or the phase has changed.
     Timeout,
 }
 
@@ -181,13 +180,16 @@ impl Session {
         // In this order, a pause that ends between the two calls leaves reading enabled.
         let (deadline, may_read) = (state.deadline(ping), state.may_read());
         let mut phase = self.server.phase.clone();
+        if *phase.borrow_and_update() >= Phase::Drained && !state.is_moved {
+            return V2Event::Drained;
+        }
         // Boxed, so that other sessions do not pay for its state.
         let members =
             OptionFuture::from(state.subscription.as_mut().map(|it| Box::pin(it.changed())));
         select! {
             biased;
             command = self.connection.next_command() => V2Event::Command(command),
-            () = reached(&mut phase, Phase::Drained), if !state.is_moved => V2Event::Drained,
+            Ok(()) = phase.changed() => V2Event::Timeout,
             result = readable(self.connection.stream()), if may_read => match result {
                 Ok(()) => V2Event::Readable,
                 Err(_) => V2Event::Broken,

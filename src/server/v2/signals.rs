@@ -16,8 +16,8 @@ impl Session {
         }
         // Older members know only the log. So far, only the log knows an unanswered CONNECT too.
         let is_routable = self.registration.rules() >= Rules::V6 && state.connects.is_empty();
-        if let Some(router) = self.server.signals.as_ref().filter(|_| is_routable) {
-            router.send(signal);
+        if let Some(forwarder) = self.server.signals.as_ref().filter(|_| is_routable) {
+            forwarder.forward(signal);
             return Next::Continue;
         }
         self.submit_with_timeout(state.after_connect(Command::Signal(Box::new(signal)))).await

@@ -1,17 +1,20 @@
 //! Instances are killed under nodes that stay alive: every chain keeps its order and its host, and
 //! no member leaves.
 
-use std::{thread, time::Duration};
+use std::{net::SocketAddr, thread, time::Duration};
 
 use super::{
     room::{Node, Room, SITES},
     start_service,
 };
 use crate::{
+    exclusive,
     hosted::{Hosted, INSTANCES},
     is_soak,
     support::{
-        Chance, eventually,
+        Chance,
+        dashboards::Prometheus,
+        eventually,
         net::{
             Access::{self, Home, NoUdp, Symmetric},
             SERVICE_NAME,
@@ -23,7 +26,7 @@ use crate::{
 const CHAINS: [[Access; 4]; 3] =
     [[NoUdp, Symmetric, NoUdp, Home], [Home, NoUdp, Home, Home], [Home, Home, Symmetric, NoUdp]];
 
-/// Kills the service for 6 s under a relayed chain, one of whose nodes returns 4 s after the others.
+/// Kills the service for 6 s under a relayed chain, one of whose nodes returns 4 s late.
 fn assert_outlasts_a_restart(nodes: usize, late: usize) {
     let (mut hosted, mut sites) = (start_service(), SITES);
     let mut room = Room::start(&mut hosted, &mut sites, &vec![NoUdp; nodes], &[SERVICE_NAME]);
@@ -80,15 +83,24 @@ impl Outage {
     }
 }
 
-/// The hosting guide's cluster with TLS, and twelve nodes in three chains.
+/// The hosting guide's cluster with TLS and monitoring, and twelve nodes in three chains.
 struct Deployment {
+    prometheus: Prometheus,
     rooms: Vec<Room>,
     hosted: Hosted,
 }
 
 impl Deployment {
     fn start() -> Self {
-        let (mut hosted, mut sites) = (start_service(), SITES);
+        // Before a restore, each stop would wait for clients that have nowhere to go.
+        let flags = &["--http-addr", "[::]:9180", "--shutdown-deadline", "1s"];
+        let (mut hosted, mut sites) = (Hosted::with(20, flags, is_soak().then(exclusive)), SITES);
+        let targets = INSTANCES.map(|id| {
+            hosted.net.host(id).nft("add rule inet firewall in tcp dport 9180 accept");
+            SocketAddr::new(hosted.net.ip(id), 9180)
+        });
+        let monitor = hosted.net.add(sites.next().unwrap(), Access::Public);
+        let prometheus = Prometheus::start_on(monitor, &targets);
         let authority = hosted.enable_tls().display().to_string();
         let rooms = CHAINS.iter().enumerate().map(|(number, kinds)| {
             let url = format!("emnets://{SERVICE_NAME}/room{number}");
@@ -98,7 +110,7 @@ impl Deployment {
         rooms.iter_mut().for_each(Room::mark);
         let nodes = rooms.iter().flat_map(|room| &room.nodes).zip(CHAINS.as_flattened());
         assert!(nodes.filter(|(_, kind)| **kind != Home).map(|it| it.0).all(Node::is_relayed));
-        Self { rooms, hosted }
+        Self { prometheus, rooms, hosted }
     }
 
     /// Kills the victims, and returns when they are due to start again.
@@ -116,13 +128,23 @@ impl Deployment {
 }
 
 #[test]
-#[ignore = "needs root, nft, dnsmasq"]
+#[ignore = "needs root, nft, dnsmasq, prometheus"]
 fn chains_keep_their_order_and_host_while_instances_are_killed() {
-    let mut deployment = Deployment::start();
+    let (mut deployment, mut kills) = (Deployment::start(), 0);
     for outage in Outage::schedule(&mut Chance::new()) {
         eprintln!("{outage:?}");
         deployment.begin(&outage);
         deployment.end(&outage);
         deployment.rooms.iter().for_each(|room| room.assert_unchanged(&format!("{outage:?}")));
+        kills += outage.victims.len();
+        let prometheus = &deployment.prometheus;
+        prometheus.expect_panel("overview: Restarts", |shown| shown == [kills as f64]);
+        prometheus.expect_panel("overview: Ready instances", |shown| shown == [3.0]);
+    }
+    // A restore ends all memberships, so the host may change.
+    deployment.hosted.restore_from_backup();
+    for room in &mut deployment.rooms {
+        room.wait_until_whole();
+        room.assert_same_neighbours("a restore");
     }
 }

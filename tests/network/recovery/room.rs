@@ -45,6 +45,10 @@ impl Node {
         self.events("host").pop().map(|event| event["id"].clone())
     }
 
+    fn context(&self, after: &str) -> String {
+        format!("{} after {after}:\n{}", self.name, self.terminal.output())
+    }
+
     pub(super) fn is_relayed(&self) -> bool {
         self.events("link").last().is_some_and(|event| event["path"] == "relayed")
     }
@@ -103,21 +107,28 @@ impl Room {
         self.marks = self.nodes.iter().map(|node| KINDS.map(|it| node.events(it).len())).collect();
     }
 
-    /// Asserts that since the mark no node has had another neighbour, seen another host or epoch,
-    /// or seen a member leave.
+    /// Asserts that since the mark no node has had another neighbour.
     #[track_caller]
-    pub(super) fn assert_unchanged(&self, after: &str) {
+    pub(super) fn assert_same_neighbours(&self, after: &str) {
         assert_eq!(self.marks.len(), self.nodes.len(), "there is no mark");
-        for (node, &[ups_before, hosts_before, left_before]) in self.nodes.iter().zip(&self.marks) {
-            let context = format!("{} after {after}:\n{}", node.name, node.terminal.output());
-            let [ups, hosts, left] = KINDS.map(|kind| node.events(kind));
+        for (node, &[ups_before, ..]) in self.nodes.iter().zip(&self.marks) {
+            let (context, ups) = (node.context(after), node.events("up"));
             for event in &ups[ups_before..] {
                 let earlier = ups[..ups_before].iter().rfind(|it| it["part"] == event["part"]);
                 assert_eq!(earlier.map(|it| &it["name"]), Some(&event["name"]), "{context}");
             }
+        }
+    }
+
+    /// Asserts that too, and that no node has seen another host or epoch, or a member leave.
+    #[track_caller]
+    pub(super) fn assert_unchanged(&self, after: &str) {
+        self.assert_same_neighbours(after);
+        for (node, &[_, hosts_before, left_before]) in self.nodes.iter().zip(&self.marks) {
+            let (context, hosts) = (node.context(after), node.events("host"));
             let host = &hosts[hosts_before - 1];
             assert!(hosts[hosts_before..].iter().all(|event| event == host), "{context}");
-            assert_eq!(left.len(), left_before, "{context}");
+            assert_eq!(node.events("left").len(), left_before, "{context}");
         }
     }
 }
