@@ -285,7 +285,7 @@ fn an_outage_changes_no_order_host_or_membership() {
 #[test]
 #[ignore = "long"]
 fn many_outages_change_no_order_host_or_membership() {
-    assert_plays(Play::Outages, 1..6);
+    assert_plays(Play::Outages, 1..12);
 }
 
 #[test]

@@ -6,10 +6,13 @@ use std::{fmt::Write as _, time::Duration};
 
 use openraft::{Instant as _, ServerState, async_runtime::WatchReceiver};
 
-use super::{Cluster, bootstrap_status::removed_text, status::CUT_OFF_AFTER};
+use super::{Cluster, bootstrap_status::removed_text};
 use crate::{
     base::ids::InstanceId,
-    cluster::handshake::{handshaker::Roster, peers::Reachability},
+    cluster::{
+        handshake::{handshaker::Roster, peers::Reachability},
+        state::lease::CUT_OFF_AFTER,
+    },
 };
 
 /// Writes at startup take less than this, unless something is wrong.

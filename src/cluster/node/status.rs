@@ -8,14 +8,10 @@ use openraft::{ServerState, async_runtime::WatchReceiver};
 use super::Cluster;
 use crate::{
     base::ids::InstanceId,
-    cluster::state::lease::silence_of,
+    cluster::state::lease::{CUT_OFF_AFTER, silence_of},
     registry::{Registry, Rules},
     storage::{ClusterId, raft_types::Member},
 };
-
-/// A leader without a response from a quorum for this long, or a follower without a heartbeat,
-/// cannot serve clients. It is one and a half times the longest election timeout.
-pub(super) const CUT_OFF_AFTER: Duration = Duration::from_millis(1500);
 
 /// One instance's view of the cluster.
 #[derive(Clone, Debug)]

@@ -8,8 +8,8 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, future::BoxFuture};
 use openraft::{
-    Raft, ServerState, async_runtime::WatchReceiver, errors::RaftError, metrics::RaftServerMetrics,
-    type_config::alias::WatchReceiverOf,
+    Instant as _, Raft, ServerState, async_runtime::WatchReceiver, errors::RaftError,
+    metrics::RaftServerMetrics, type_config::alias::WatchReceiverOf,
 };
 use tokio::time::timeout;
 
@@ -19,7 +19,10 @@ use super::{
 };
 use crate::{
     base::ids::{InstanceId, Timestamp},
-    cluster::state::{lease::LeaderLease, log_clock::LogClock},
+    cluster::state::{
+        lease::{CUT_OFF_AFTER, LeaderLease},
+        log_clock::LogClock,
+    },
     registry::{BatchId, Command, Proposal, Registry, Rules},
     storage::{
         RegistryView, StateMachine,
@@ -63,7 +66,14 @@ impl LocalWriter {
 
     /// Counts the time since this was called last, as far as it counts; see [`LogClock::look`].
     pub(in crate::cluster) fn count_time(&self) {
-        self.0.clock.look();
+        let is_cut_off = {
+            let states = self.0.raft.metrics();
+            let now = states.borrow_watched();
+            now.state == ServerState::Leader
+                && now.membership_config.membership().voter_ids().any(|id| id != now.id)
+                && now.last_quorum_acked.is_none_or(|at| at.elapsed() > CUT_OFF_AFTER)
+        };
+        self.0.clock.set_cut_off(is_cut_off);
     }
 
     /// Log time now, if this instance leads.

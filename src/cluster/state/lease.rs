@@ -27,6 +27,10 @@ pub const LOST_AFTER: Duration = Duration::from_secs(3);
 /// be one of a majority; there are ten a second.
 pub(in crate::cluster) const FRESH: Duration = Duration::from_millis(500);
 
+/// A leader without a response from a quorum for this long, or a follower without a heartbeat,
+/// cannot serve clients. It is one and a half times the longest election timeout.
+pub(in crate::cluster) const CUT_OFF_AFTER: Duration = Duration::from_millis(1500);
+
 const _: () = assert!(VOTE_TTL.as_millis() < LEASE.as_millis());
 
 /// Remembers the moments; clones share it.

@@ -5,7 +5,8 @@
 //! Only time during which the process ran counts. A stopped or suspended process has received
 //! nothing from clients, and expiring their deadlines would mistake them for unresponsive. So a
 //! task samples the monotonic clock several times a second, and a longer interval between two
-//! samples counts as `GAP_MAX`.
+//! samples counts as `GAP_MAX`. Nor does time count while the leader is cut off from a quorum: it
+//! keeps its term then, but serves no client.
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
@@ -32,13 +33,22 @@ struct State {
     base: (Timestamp, Duration),
     /// The first entry since which log time has kept pace with real time.
     steady_since: Option<Timestamp>,
+    /// Whether this instance leads without a quorum.
+    is_cut_off: bool,
 }
 
 impl Default for LogClock {
     fn default() -> Self {
         let base = (Timestamp(0), Duration::ZERO);
         let (run, now) = (Duration::ZERO, clock::now());
-        Self(Mutex::new(State { run, looked_at: now, term: 0, base, steady_since: None }))
+        Self(Mutex::new(State {
+            run,
+            looked_at: now,
+            term: 0,
+            base,
+            steady_since: None,
+            is_cut_off: false,
+        }))
     }
 }
 
@@ -70,6 +80,12 @@ impl LogClock {
         state.looked_at = now;
     }
 
+    /// Stops the clock while this instance leads without a quorum.
+    pub(in crate::cluster) fn set_cut_off(&self, is_cut_off: bool) {
+        self.look();
+        self.state().is_cut_off = is_cut_off;
+    }
+
     /// Returns the greatest age, in milliseconds, that a request in an entry stamped `at` may have.
     /// A longer real duration cannot be converted to log time, which stood still before that.
     ///
@@ -96,11 +112,14 @@ impl LogClock {
 
 impl State {
     fn is_paused(&self, now: Instant) -> bool {
-        now.saturating_duration_since(self.looked_at) > GAP_MAX
+        self.is_cut_off || now.saturating_duration_since(self.looked_at) > GAP_MAX
     }
 
     /// For how long this process has run. Between two looks it never goes back.
     fn run_until(&self, now: Instant) -> Duration {
+        if self.is_cut_off {
+            return self.run;
+        }
         self.run + now.saturating_duration_since(self.looked_at).min(GAP_MAX)
     }
 }
