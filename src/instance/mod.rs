@@ -22,6 +22,7 @@ mod tasks;
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tokio::{sync::watch, task::JoinSet};
 
 use self::{listeners::Banner, reload::Reload};
@@ -41,6 +42,17 @@ use crate::{
 
 /// Runs an instance until a signal stops it, or it fails.
 pub async fn run(config: Config, sources: Sources, logs: LogHandle) -> Exit {
+    run_boxed(config, sources, logs).await
+}
+
+/// The crate that polls a future compiles it. Erasing its type keeps that in the library, which has
+/// most of the code already; the binary would need another minute.
+#[inline(never)]
+fn run_boxed(config: Config, sources: Sources, logs: LogHandle) -> BoxFuture<'static, Exit> {
+    Box::pin(serve(config, sources, logs))
+}
+
+async fn serve(config: Config, sources: Sources, logs: LogHandle) -> Exit {
     if let Err(error) = raise_descriptor_limit() {
         tracing::warn!(%error, "cannot raise the limit on open files");
     }
