@@ -5,7 +5,8 @@
 //! replica that is rebuilt at random points, and the invariants over what sessions were told must
 //! agree; at the end a replay of the whole log must give the same registry. A failure names its
 //! seed and the shortest sequence that shows it. A quarter of the sequences stay at rules version
-//! 2, a quarter are raised to version 3 (4 or 5 with `ICE`, 6 with `OUTAGES`) at a random step, and the rest at once.
+//! 2, a quarter are raised to version 3 (4 or 5 with `ICE`, 6 with `OUTAGES`) at a random step,
+//! and the rest at once.
 //!
 //! - `EMNETCHAIN_TEST_SEED=7 cargo test --test model` starts at that seed instead of 0;
 //! - `EMNETCHAIN_SEQUENCES=1000000 cargo test --test model` runs this number of each kind.

@@ -40,6 +40,7 @@ fn room(service: &Service, chain: &str, number: u16) -> (Talker, Talker, u64) {
 /// The first client reports the second, which is linked again only when it answers its probe.
 fn assert_probed(first: &mut Talker, second: &mut Talker, link: u64, number: u16) {
     first.lose("head", link);
+    first.hear_none("head", "lost");
     first.hear_none("head", "tip");
     second.hear_none("tail", "lost");
     second.hear("PROBE");

@@ -73,9 +73,13 @@ impl Talker {
         self.client.send(format!("{message}\n"));
     }
 
+    fn hear_any(&mut self) -> Value {
+        serde_json::from_str(&self.client.object()).unwrap()
+    }
+
     /// The next message, which must be of this kind.
     fn hear(&mut self, msg: &str) -> Value {
-        let object: Value = serde_json::from_str(&self.client.object()).unwrap();
+        let object = self.hear_any();
         assert_eq!(object["msg"], msg, "{object}");
         object
     }
@@ -165,7 +169,7 @@ fn a_client_is_its_secret_at_every_instance() {
 
 #[test]
 fn an_instance_that_dies_takes_no_client_with_it() {
-    let mut cluster = Cluster::start(&[]);
+    let mut cluster = Cluster::start(&["--resume-grace", "1s", "--gather", "1s"]);
     let [a, b, c] = [0, 1, 2].map(Member);
     let (mut first, mut second, link) = first_and_second(&cluster);
     cluster.kill(2);
@@ -184,8 +188,13 @@ fn an_instance_that_dies_takes_no_client_with_it() {
     first.lose("head", link);
     first.hear_none("head", "lost");
     third.lose("tail", of_third);
-    let repaired = third.hear_partner("tail", &a.head());
-    assert_eq!(first.hear_partner("head", &c.tail()), repaired);
+    // It has only just resumed, so it may be excused for the grace (rule 29).
+    let mut update = third.hear_any();
+    if update["msg"] == "NONE" {
+        update = third.hear("CONNECT");
+    }
+    assert_eq!((&update["part"], &update["ip"]), (&json!("tail"), &json!(a.head())));
+    assert_eq!(update["link"], first.hear_partner("head", &c.tail()));
     cluster.assert_equal_registries();
 }
 

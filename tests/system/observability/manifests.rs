@@ -7,8 +7,10 @@ use emnetchain::config::{Config, InitialCluster, Setting};
 use super::{read, words};
 
 /// Flags that are no keys of the configuration.
-const OTHER_FLAGS: [&str; 10] =
-    ["at", "broken", "config", "from", "help", "json", "limit", "stdin", "timeout", "version"];
+const OTHER_FLAGS: [&str; 11] = [
+    "at", "broken", "config", "from", "help", "json", "limit", "name", "stdin", "timeout",
+    "version",
+];
 
 /// Every file of `deploy/` that is text, by its name there.
 fn pages() -> Vec<(String, String)> {
