@@ -45,9 +45,7 @@ record() {
 run_stages() {
     local name status seconds
     for name; do
-        printf '
-== %s (at %s s)
-' "$name" "$SECONDS"
+        printf '\n== %s (at %s s)\n' "$name" "$SECONDS"
         run_stage "$name"
         record "$name"
     done
@@ -77,9 +75,7 @@ join_stages() {
     local entry name pid log status seconds start
     for entry in "${started[@]}"; do
         read -r name pid log <<<"$entry"
-        printf '
-== %s, from the background (at %s s)
-' "$name" "$SECONDS"
+        printf '\n== %s, from the background (at %s s)\n' "$name" "$SECONDS"
         start=$SECONDS status=1 seconds=0 # if it was killed
         wait "$pid" || true
         [ ! -s "$log.result" ] || read -r status seconds <"$log.result"
@@ -102,11 +98,8 @@ stop_stages() {
 
 report() {
     join_stages
-    printf '
-== summary (%s s)
-' "$SECONDS"
-    printf '%s
-' "${results[@]}"
+    printf '\n== summary (%s s)\n' "$SECONDS"
+    printf '%s\n' "${results[@]}"
     echo "failed stages: ${failed[*]:-none}"
     echo "waived stages: ${waived[*]:-none}"
     [ ${#failed[@]} = 0 ]

@@ -285,11 +285,12 @@ async fn write(
 ) -> io::Result<()> {
     let mut next = Some(first);
     let mut out = Vec::new();
-    while let Some(outgoing) = next {
-        if !outgoing.answer.is_closed() {
-            out.extend(outgoing.frame);
-            if outgoing.has_response {
-                asked.guard().insert(outgoing.id, outgoing.answer);
+    while let Some(Outgoing { id, frame, answer, has_response }) = next {
+        if !answer.is_closed() {
+            out.extend(frame);
+            match has_response {
+                true => drop(asked.guard().insert(id, answer)),
+                false => drop(answer),
             }
         }
         next = match queue.try_recv() {

@@ -83,6 +83,17 @@ fn success() -> Response {
 const LONG: Duration = Duration::from_secs(60);
 
 #[tokio::test(start_paused = true)]
+async fn a_request_without_a_response_waits_for_no_other_traffic() {
+    let transport = Arc::new(Prepared::default());
+    let mut frames = RpcFrameReader::new(transport.next());
+    let link = link(&transport);
+    for term in 0..3 {
+        timeout(Duration::from_millis(1), link.notify(&heartbeat(term))).await.expect("at once");
+        assert!(frames.next().await.unwrap().is_some());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn requests_do_not_wait_for_answers_and_answers_find_their_requests() {
     let transport = Arc::new(Prepared::default());
     let far = transport.next();
