@@ -243,7 +243,7 @@ impl Setting for BitRate {
         };
         // By custom a capital B is a byte, but not everyone follows that.
         if ["B", "Bps", "BPS"].contains(&rest) {
-            return Err(wrong(" in bits, not bytes"));
+            return Err(wrong(" in bits"));
         }
         let is_bits = ["", "b", "bps", "bit", "bits"].contains(&&*rest.to_ascii_lowercase());
         let unit = RATE_UNITS.iter().find(|(name, _)| name[..1].eq_ignore_ascii_case(prefix));

@@ -178,8 +178,8 @@ mod tests {
     #[test]
     fn what_is_ambiguous_is_refused() {
         for (line, expected) in [
-            ("relay_rate_max = '50MB/s'", "bits, not bytes"),
-            ("relay_rate_max = '50MBps'", "bits, not bytes"),
+            ("relay_rate_max = '50MB/s'", "not a rate in bits"),
+            ("relay_rate_max = '50MBps'", "not a rate in bits"),
             ("relay_rate_max = '1.2.3Mbit'", "is not a rate"),
             ("relay_rate_max = '99999999999999999999Gbit'", "is not a rate"),
             ("relay_addresses = []", "write auto"),
