@@ -306,7 +306,7 @@ settings! {
     }
     "Registry" {
         /// How long the clients of a failed instance have to reconnect and keep their positions in
-        /// the chain. Protocol 2 nodes have this plus gather.
+        /// the chain. Protocol 2 nodes have two fifths of gather more.
         @live resume_grace: Duration = Default("10s"), Duration::ZERO..=hours(24);
         /// How long a repair waits for unresponsive clients inside a gap before bypassing them.
         @live gather: Duration = Default("5s"), Duration::ZERO..=hours(24);

@@ -25,9 +25,11 @@ impl Registry {
     }
 
     /// Returns the end of a grace that begins now. The resume grace covers a client's longest
-    /// backoff, and the window its handshake.
+    /// backoff, and the rest its handshake. By default it ends three seconds before the clients
+    /// give up on messages that wait for a gap to close.
     pub(in crate::registry) fn grace_end(&self) -> Timestamp {
-        self.now().plus_ms(self.policy().resume_grace_ms).plus_ms(self.policy().gather_ms)
+        let handshake_ms = 2 * (self.policy().gather_ms / ABSENT_WINDOW_DIVISOR);
+        self.now().plus_ms(self.policy().resume_grace_ms).plus_ms(handshake_ms)
     }
 
     /// Begins a period in which an unanswered probe proves nothing: the client's instance may be

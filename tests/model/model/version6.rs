@@ -26,7 +26,7 @@ impl Model {
     }
 
     pub(super) fn grace_end(&self) -> Timestamp {
-        self.now.plus_ms(self.policy.resume_grace_ms + self.policy.gather_ms)
+        self.now.plus_ms(self.policy.resume_grace_ms + self.policy.gather_ms / 5 * 2)
     }
 
     pub(super) fn excused_until(&self, name: Name) -> Option<Timestamp> {

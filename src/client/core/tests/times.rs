@@ -14,7 +14,7 @@ const CRASHED_HOST_TIME: Duration = Duration::from_secs(3);
 const FROZEN_HOST_TIME: Duration = Duration::from_secs(7);
 
 /// The grace after an outage (rule 29).
-const GRACE: Duration = Duration::from_secs(15);
+const GRACE: Duration = Duration::from_secs(12);
 
 const SEEDS: std::ops::Range<u64> = 0..2;
 
