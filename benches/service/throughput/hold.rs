@@ -87,7 +87,8 @@ pub(crate) async fn sessions(
     let (before, nodes) = (server.resident_bytes()?, Rc::default());
     wrongs.merge(&rooms(&plan(count), entrance, 0, Some(&nodes), &mut || ()).await.wrongs);
     let held = watch(server, before, count, idle).await?;
-    for mut node in nodes.take() {
+    // All stay open meanwhile: a node that closed would have its neighbour sent SUSPECT.
+    for node in &mut nodes.take() {
         let answered = tokio::time::timeout(patience, node.ping()).await;
         answered.unwrap_or(Err(Wrong::Untold)).unwrap_or_else(|wrong| wrongs.add(wrong));
     }
