@@ -208,9 +208,10 @@ impl StunSurvey {
             return topic.ok("no NAT between this host and the service");
         };
         let port = if mapped.port() == self.local.port() { "preserved" } else { "changed" };
-        // Two ports of one host would not expose a mapping that depends on the address alone.
+        // Two ports of one host would not expose a mapping that depends on the address alone, and
+        // if a NAT there leads both to one socket, it changes the source port of the second.
         let hosts: BTreeSet<_> = answers.keys().map(SocketAddr::ip).collect();
-        if answers.values().any(|other| other != mapped) {
+        if hosts.len() > 1 && answers.values().any(|other| other != mapped) {
             let fallback = relay.fallback();
             topic.warn(
                 format!("symmetric NAT (a mapping per destination), so most links {fallback}"),
@@ -310,6 +311,8 @@ mod tests {
         expect(&nat(&["172.17.0.1:5", "172.17.0.1:6"], "", Some(true)), Skip, "not checked");
         let one_host = survey([SERVERS[0], "192.0.2.1:3479"], &[KEPT, KEPT], PUBLIC_IP);
         expect(&one_host.check_nat(WORKS), Skip, "one STUN server");
+        let mapped = survey([SERVERS[0], "192.0.2.1:30478"], &[KEPT, "203.0.113.5:17"], PUBLIC_IP);
+        expect(&mapped.check_nat(WORKS), Skip, "one STUN server");
         let inside = survey(["10.0.0.9:3478", SERVERS[0]], &["10.0.0.2:4000", KEPT], PUBLIC_IP);
         expect(&inside.check_nat(WORKS), Skip, "NAT, port preserved");
         let over_udp = RelayEvidence { carries_udp: true, ..WORKS };
