@@ -99,9 +99,18 @@ impl Outbox {
 
     /// Waits until the instance is unable to answer requests.
     pub(super) async fn unavailable(&self) {
+        self.wait_for_availability(false).await;
+    }
+
+    /// Waits until it is able to.
+    pub(super) async fn available(&self) {
+        self.wait_for_availability(true).await;
+    }
+
+    async fn wait_for_availability(&self, is_available: bool) {
         loop {
             let changed = self.availability_changed.notified();
-            if self.is_unavailable.load(Ordering::Relaxed) {
+            if self.is_unavailable.load(Ordering::Relaxed) != is_available {
                 return;
             }
             changed.await;
@@ -260,6 +269,10 @@ pub(super) struct Registration {
 impl Registration {
     pub(super) fn session(&self) -> SessionId {
         self.session
+    }
+
+    pub(super) fn outbox(&self) -> Arc<Outbox> {
+        Arc::clone(&self.outbox)
     }
 
     pub(super) fn rules(&self) -> Rules {

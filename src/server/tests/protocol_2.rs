@@ -296,3 +296,24 @@ async fn an_oversized_first_message_gets_too_large_only_in_protocol_2() {
     bench.tell(session, Part::Head, AfterSend::Close);
     assert_eq!(rest(&mut legacy).await, HEAD);
 }
+
+#[tokio::test]
+async fn a_session_that_ends_in_an_outage_is_reported_only_after_the_longest_backoff() {
+    let mut bench = Bench::start(ServerOptions::default());
+    let (mut client, session) = signed_in(&mut bench).await;
+    let welcome =
+        Notification::Welcome { node: Serial(1), chain: ChainName::default(), is_resumed: false };
+    let message = Message::News(welcome);
+    bench.outbox.dispatch(&[Effect::Tell { session, message, then: AfterSend::Stay }]);
+    assert_eq!(client.hear().await["msg"], "WELCOME");
+    bench.outbox.set_deaf(true);
+    client.say(r#"{"msg":"PING"}"#).await;
+    assert_eq!(client.hear().await["msg"], "MOVE");
+    // The connection that it left behind may end after the outage.
+    bench.outbox.set_deaf(false);
+    let ended = clock::now();
+    drop(client);
+    let report = timeout(6 * PATIENCE, bench.commands.recv()).await.unwrap().unwrap();
+    assert_eq!(report.command, Command::Disconnect { session });
+    assert!(clock::now() - ended > Duration::from_secs(10));
+}

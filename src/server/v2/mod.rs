@@ -6,6 +6,7 @@
 
 mod members;
 mod messages;
+mod outage;
 mod probe;
 mod relay;
 mod signals;
@@ -157,7 +158,13 @@ impl Session {
             self.server.metrics.v2_leaves.inc();
             self.submit(state.after_connect(Command::Leave { session })).await;
         }
+        let is_excused = state.is_welcomed
+            && last != Some(FinalMessage::Leave)
+            && (state.is_sent_away || self.registration.is_unavailable());
         drop(state);
+        if is_excused {
+            return self.disconnect_after_outage();
+        }
         // Also after a LEAVE: a CONNECT may have been in flight, and would hold the session for
         // ever.
         self.submit(Command::Disconnect { session }.into()).await;
@@ -311,11 +318,11 @@ impl Session {
             state.charge_message();
         }
         // No request can be answered here, and the client may not know that.
-        if state.is_known
-            && self.registration.is_unavailable()
-            && !matches!(self.send_move().await, Next::Continue)
-        {
-            return Next::Lost;
+        if state.is_known && self.registration.is_unavailable() {
+            state.is_sent_away = true;
+            if !matches!(self.send_move().await, Next::Continue) {
+                return Next::Lost;
+            }
         }
         let session = self.session();
         let command = match request {

@@ -40,6 +40,8 @@ pub(super) struct V2Session {
     pub(super) is_welcomed: bool,
     /// Whether the client was sent MOVE because the instance is draining.
     pub(super) is_moved: bool,
+    /// Whether it was sent MOVE because the instance had no quorum.
+    pub(super) is_sent_away: bool,
     /// Whether HELLO has confirmed the `ice` capability.
     pub(super) is_ice_confirmed: bool,
     pub(super) prober: Prober,
@@ -60,6 +62,7 @@ impl V2Session {
             is_known: false,
             is_welcomed: false,
             is_moved: false,
+            is_sent_away: false,
             is_ice_confirmed,
             prober: Prober::default(),
             subscription: None,

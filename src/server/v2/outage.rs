@@ -1,0 +1,29 @@
+//! The end of a session at an instance without a quorum says nothing about its client, which was
+//! told to try elsewhere and is backing off. The registry would take it for a crash, and end the
+//! membership three seconds after the quorum returns.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::{base::runtime, registry::Command, server::session::Session};
+
+/// A client's longest backoff, and its handshake.
+const RETURN_WITHIN: Duration = Duration::from_secs(12);
+
+impl Session {
+    /// Reports the disconnect once the client has had time to resume, which makes it void. A client
+    /// that has died is reported by its neighbours meanwhile.
+    pub(super) fn disconnect_after_outage(&self) {
+        let (session, outbox) = (self.session(), self.registration.outbox());
+        // Weak, so that a shutdown does not wait for it.
+        let commands = self.server.commands.downgrade();
+        runtime::spawn(async move {
+            outbox.available().await;
+            sleep(RETURN_WITHIN).await;
+            if let Some(commands) = commands.upgrade() {
+                let _ = commands.send(Command::Disconnect { session }.into()).await;
+            }
+        });
+    }
+}
