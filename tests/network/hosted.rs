@@ -109,6 +109,12 @@ impl Hosted {
     /// Installs and starts an instance, with these lines added to its configuration.
     pub(crate) fn install(&mut self, id: u8, settings: &str) {
         let commands = on_host(&self.install, id).replace("\nEND", &format!("\n{settings}END"));
+        // An earlier release, which `make performance` may measure, refuses this key.
+        let help = std::process::Command::new(program()).arg("--help").output().unwrap().stdout;
+        let commands = match String::from_utf8_lossy(&help).contains("--metrics-chain-names") {
+            true => commands,
+            false => commands.replace("metrics_chain_names", "#"),
+        };
         self.follow(id, &commands);
         assert!(self.instances.contains_key(&id), "the page starts it");
     }

@@ -297,23 +297,43 @@ async fn an_oversized_first_message_gets_too_large_only_in_protocol_2() {
     assert_eq!(rest(&mut legacy).await, HEAD);
 }
 
-#[tokio::test]
-async fn a_session_that_ends_in_an_outage_is_reported_only_after_the_longest_backoff() {
-    let mut bench = Bench::start(ServerOptions::default());
-    let (mut client, session) = signed_in(&mut bench).await;
-    let welcome =
-        Notification::Welcome { node: Serial(1), chain: ChainName::default(), is_resumed: false };
-    let message = Message::News(welcome);
+async fn welcomed(bench: &mut Bench) -> (V2Client, SessionId) {
+    let (mut client, session) = signed_in(bench).await;
+    let (node, chain) = (Serial(1), ChainName::default());
+    let message = Message::News(Notification::Welcome { node, chain, is_resumed: false });
     bench.outbox.dispatch(&[Effect::Tell { session, message, then: AfterSend::Stay }]);
     assert_eq!(client.hear().await["msg"], "WELCOME");
+    (client, session)
+}
+
+async fn assert_reported_after_the_longest_backoff(mut bench: Bench, session: SessionId) {
+    let ended = clock::now();
+    let report = timeout(6 * PATIENCE, bench.commands.recv()).await.unwrap().unwrap();
+    assert_eq!(report.command, Command::Disconnect { session });
+    assert!(clock::now() - ended > Duration::from_secs(10));
+}
+
+#[tokio::test]
+async fn a_client_that_was_sent_away_in_an_outage_has_time_to_return() {
+    let mut bench = Bench::start(ServerOptions::default());
+    let (mut client, session) = welcomed(&mut bench).await;
     bench.outbox.set_deaf(true);
     client.say(r#"{"msg":"PING"}"#).await;
     assert_eq!(client.hear().await["msg"], "MOVE");
     // The connection that it left behind may end after the outage.
     bench.outbox.set_deaf(false);
-    let ended = clock::now();
     drop(client);
-    let report = timeout(6 * PATIENCE, bench.commands.recv()).await.unwrap().unwrap();
-    assert_eq!(report.command, Command::Disconnect { session });
-    assert!(clock::now() - ended > Duration::from_secs(10));
+    assert_reported_after_the_longest_backoff(bench, session).await;
+}
+
+/// Behind a symmetric NAT, a node announces new sockets as soon as its STUN server dies.
+#[tokio::test]
+async fn a_client_whose_second_connect_timed_out_has_time_to_return() {
+    let mut bench = Bench::start(ServerOptions::default());
+    let (mut client, session) = welcomed(&mut bench).await;
+    client.say(SIGN_IN).await;
+    assert!(matches!(bench.command().await, Command::SignIn(_)));
+    assert_eq!(client.hear().await["code"], "NOT_READY");
+    drop(client);
+    assert_reported_after_the_longest_backoff(bench, session).await;
 }

@@ -160,7 +160,7 @@ impl Session {
         }
         let is_excused = state.is_welcomed
             && last != Some(FinalMessage::Leave)
-            && (state.is_sent_away || self.registration.is_unavailable());
+            && (state.is_sent_away || state.is_overdue() || self.registration.is_unavailable());
         drop(state);
         if is_excused {
             return self.disconnect_after_outage();
