@@ -308,6 +308,19 @@ fn no_module_uses_another_that_uses_it() {
 }
 
 #[test]
+fn the_modules_of_the_wheel_form_no_circle() {
+    let source = |file: std::path::PathBuf| {
+        let name = file.file_stem().unwrap().to_string_lossy();
+        let path = if name == "lib" { String::new() } else { name.into_owned() };
+        let text = fs::read_to_string(&file).unwrap();
+        let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+        Source { path, code: code.collect::<Vec<_>>().join("\n") }
+    };
+    let all = files("proto-docs/clients/native/src", &[".rs"]).into_iter().map(source);
+    assert_eq!(circles(&Modules::new(&Vec::from_iter(all)).folders()[""]), BTreeSet::new());
+}
+
+#[test]
 fn a_circle_is_found_through_re_exports() {
     let module = |(path, code): (&str, &str)| Source { path: path.into(), code: code.into() };
     let mut all = [

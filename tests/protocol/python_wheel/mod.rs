@@ -33,6 +33,12 @@ fn blocking_nodes_work_with_threads_and_signals() {
 
 #[test]
 #[ignore = "needs python3, maturin"]
+fn forks_interruptions_timeouts_and_bad_options_end_clearly() {
+    run("test_mishaps");
+}
+
+#[test]
+#[ignore = "needs python3, maturin"]
 fn the_example_ledger_is_safe_under_random_schedules() {
     run("test_ledger");
 }

@@ -1,8 +1,11 @@
 //! Converts and checks the arguments of Python calls.
 
-use std::path::PathBuf;
+use std::{fs, path::PathBuf};
 
-use emnetchain::client::{Chain, ChainBuilder, MemberId, NodeOptions, Part, ServiceUrl};
+use emnetchain::{
+    client::{Chain, ChainBuilder, CloseMode, MemberId, NodeOptions, Part, Scheme, ServiceUrl},
+    limits::{PROFILE_DATA_BYTES_MAX, PROFILE_NAME_BYTES_MAX, SECRET_CHARACTERS, TOKEN_BYTES},
+};
 use pyo3::{
     exceptions::{PyTypeError, PyValueError},
     prelude::*,
@@ -14,6 +17,8 @@ use pyo3::{
 pub(crate) struct Options {
     pub(crate) url: String,
     pub(crate) node: NodeOptions,
+    /// False for the legacy protocol, which has none of the options.
+    are_sent: bool,
 }
 
 #[pymethods]
@@ -27,11 +32,18 @@ impl Options {
         secret_file: Option<PathBuf>,
         ca: Option<PathBuf>,
     ) -> PyResult<Self> {
-        url.parse::<ServiceUrl>().map_err(|error| PyValueError::new_err(error.to_string()))?;
+        let service = url.parse::<ServiceUrl>();
+        let service = service.map_err(|error| PyValueError::new_err(error.to_string()))?;
+        let are_sent = service.scheme != Scheme::Legacy;
+        if are_sent {
+            check_size("name", &name, PROFILE_NAME_BYTES_MAX)?;
+            check_size("data", &data, PROFILE_DATA_BYTES_MAX)?;
+            check_size("token", trim(&token), *TOKEN_BYTES.end())?;
+        }
         // An unset environment variable often arrives as an empty path.
         let [secret_file, ca] =
             [secret_file, ca].map(|path| path.filter(|path| !path.as_os_str().is_empty()));
-        Ok(Self { url, node: NodeOptions { name, data, token, ca, secret_file } })
+        Ok(Self { url, node: NodeOptions { name, data, token, ca, secret_file }, are_sent })
     }
 }
 
@@ -39,6 +51,43 @@ impl Options {
     pub(crate) fn builder(&self) -> ChainBuilder {
         Chain::builder(&self.url).options(self.node.clone())
     }
+
+    /// Returns how a node ends unless its program has chosen. Leaving would discard the identity
+    /// that a secret file is meant to keep.
+    pub(crate) fn abandon_mode(&self) -> CloseMode {
+        if self.node.secret_file.is_some() { CloseMode::Detach } else { CloseMode::Leave }
+    }
+
+    /// Rejects a secret that the service would refuse. The join reports a file that is unreadable.
+    pub(crate) fn check_secret(&self) -> PyResult<()> {
+        // A pipe can be read only once.
+        let path = self.node.secret_file.as_ref().filter(|path| self.are_sent && path.is_file());
+        let Some(path) = path else { return Ok(()) };
+        let text = fs::read_to_string(path).unwrap_or_default();
+        let secret = trim(&text);
+        let is_base64 = secret.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
+        if secret.is_empty() || (is_base64 && SECRET_CHARACTERS.contains(&secret.len())) {
+            return Ok(());
+        }
+        let (path, least, most) =
+            (path.display(), SECRET_CHARACTERS.start(), SECRET_CHARACTERS.end());
+        Err(PyValueError::new_err(format!(
+            "secret_file {path} must be empty, or hold {least} to {most} characters of base64url"
+        )))
+    }
+}
+
+/// Removes what the client ignores around a token or a secret.
+fn trim(text: &str) -> &str {
+    text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}')
+}
+
+fn check_size(option: &str, text: &str, limit: usize) -> PyResult<()> {
+    let size = text.len();
+    if size <= limit {
+        return Ok(());
+    }
+    Err(PyValueError::new_err(format!("{option} has {limit} bytes of UTF-8 at most, not {size}")))
 }
 
 /// Copies a message of at most `limit` bytes.

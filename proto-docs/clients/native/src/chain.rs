@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use emnetchain::{
-    client::{Chain, ChainSender, Event, Part, PeerInfo, Status},
+    client::{Chain, ChainSender, CloseMode, Event, Part, PeerInfo, Status},
     clock,
     limits::LINK_MESSAGE_BYTES_MAX,
 };
@@ -26,7 +26,9 @@ use crate::{
     engine::{self, CloseRequest, HURRIED_LINGER},
     errors,
     events::{self, Converted},
+    fork::ProcessLocal,
     operation::Operation,
+    stall::Awaited,
 };
 
 /// As in the one-file client, a reader that is `EVENTS_HIGH` behind pauses its neighbours, and
@@ -41,9 +43,11 @@ const PAUSE_TICK: Duration = Duration::from_millis(100);
 /// Unreliable messages that may wait for the engine.
 const UNRELIABLE_MAX: usize = 64;
 
-/// A running node. Dropping it leaves the chain.
+/// A running node. Dropping it ends the node as [`Options::abandon_mode`] says.
 #[pyclass(frozen, weakref, module = "emnetchain._native")]
-pub(crate) struct ChainHandle {
+pub(crate) struct ChainHandle(ProcessLocal<ChainChannels>);
+
+struct ChainChannels {
     sender: ChainSender,
     unreliable: mpsc::Sender<(Part, Vec<u8>)>,
     events: Arc<Mutex<broadcast::Receiver<Event>>>,
@@ -51,6 +55,7 @@ pub(crate) struct ChainHandle {
     /// Its sender is dropped when the node has ended.
     status: watch::Receiver<Status>,
     close: watch::Sender<Option<CloseRequest>>,
+    abandon_mode: CloseMode,
 }
 
 /// Owns the `Chain` on the engine's thread, because waiting for its events borrows it exclusively.
@@ -61,12 +66,15 @@ struct ChainOwner {
     has_read: Arc<Notify>,
     status: watch::Sender<Status>,
     close: watch::Receiver<Option<CloseRequest>>,
+    abandon_mode: CloseMode,
 }
 
 #[pymethods]
 impl ChainHandle {
     #[staticmethod]
     fn join(options: &Options) -> PyResult<Operation> {
+        options.check_secret()?;
+        let abandon_mode = options.abandon_mode();
         let (url, options) = (options.url.clone(), options.node.clone());
         Ok(engine::start(async move {
             let chain = Chain::join_with(&url, &options).await?;
@@ -74,13 +82,14 @@ impl ChainHandle {
             let (unreliable, unreliable_queue) = mpsc::channel(UNRELIABLE_MAX);
             let (emitter, events) = broadcast::channel(EVENTS_MAX);
             let status = watch::Sender::new(chain.status());
-            let handle = Self {
+            let handle = ChainChannels {
                 sender: chain.sender(),
                 unreliable,
                 events: Arc::new(Mutex::new(events)),
                 has_read: Arc::default(),
                 status: status.subscribe(),
                 close: watch::Sender::new(None),
+                abandon_mode,
             };
             let owner = ChainOwner {
                 chain,
@@ -89,24 +98,27 @@ impl ChainHandle {
                 has_read: Arc::clone(&handle.has_read),
                 status,
                 close: handle.close.subscribe(),
+                abandon_mode,
             };
-            Ok((handle, owner.run()))
+            Ok((Self(ProcessLocal::new(handle)), owner.run()))
         })?)
     }
 
-    fn try_next(&self) -> Option<Converted<Event>> {
-        let event = match self.events.try_lock().ok()?.try_recv() {
-            Ok(event) => event,
-            Err(TryRecvError::Lagged(count)) => Event::Missed { count },
-            Err(TryRecvError::Empty | TryRecvError::Closed) => return None,
+    fn try_next(&self) -> PyResult<Option<Converted<Event>>> {
+        let node = self.0.get()?;
+        let event = match node.events.try_lock().map(|mut events| events.try_recv()) {
+            Ok(Ok(event)) => event,
+            Ok(Err(TryRecvError::Lagged(count))) => Event::Missed { count },
+            Ok(Err(TryRecvError::Empty | TryRecvError::Closed)) | Err(_) => return Ok(None),
         };
-        self.has_read.notify_one();
-        Some(Converted(event))
+        node.has_read.notify_one();
+        Ok(Some(Converted(event)))
     }
 
-    fn next(&self) -> Operation {
-        let (events, has_read) = (Arc::clone(&self.events), Arc::clone(&self.has_read));
-        Operation::new(async move {
+    fn next(&self) -> PyResult<Operation> {
+        let node = self.0.get()?;
+        let (events, has_read) = (Arc::clone(&node.events), Arc::clone(&node.has_read));
+        Ok(Operation::new(async move {
             let event = match events.lock().await.recv().await {
                 Ok(event) => event,
                 Err(RecvError::Lagged(count)) => Event::Missed { count },
@@ -114,7 +126,7 @@ impl ChainHandle {
             };
             has_read.notify_one();
             Ok(Some(Converted(event)))
-        })
+        }))
     }
 
     /// Sends to the neighbour on one side, or broadcasts.
@@ -124,55 +136,81 @@ impl ChainHandle {
         data: &Bound<'_, PyAny>,
         reliable: bool,
     ) -> PyResult<Option<Operation>> {
+        let node = self.0.get()?;
         let bytes = arguments::payload(data, LINK_MESSAGE_BYTES_MAX)?;
         let part = part.map(arguments::part).transpose()?;
         if let (Some(part), false) = (part, reliable) {
-            if events::neighbour(&self.status.borrow(), part).is_none() {
+            if events::neighbour(&node.status.borrow(), part).is_none() {
                 return Err(errors::no_neighbour(part));
             }
-            let unreliable = self.unreliable.clone();
+            let unreliable = node.unreliable.clone();
             return Operation::unless_ready(async move {
                 unreliable.send((part, bytes)).await.map_err(|_| errors::no_neighbour(part))
             });
         }
-        if self.close.borrow().is_some() {
+        if node.close.borrow().is_some() {
             return Err(errors::ended(None));
         }
-        let sender = self.sender.clone();
-        Operation::unless_ready(async move {
+        let sender = node.sender.clone();
+        let waiting = Operation::unless_ready(async move {
             let sent = match part {
                 Some(part) => sender.send_reliable(part, bytes).await,
                 None => sender.broadcast(bytes).await,
             };
             sent.map_err(|_| errors::ended(None))
-        })
+        })?;
+        Ok(waiting.map(|operation| node.awaiting(Awaited::Room, operation)))
     }
 
-    fn flush(&self) -> Operation {
-        let (sender, status) = (self.sender.clone(), self.status.clone());
-        Operation::new(async move {
+    fn flush(&self) -> PyResult<Operation> {
+        let node = self.0.get()?;
+        let (sender, status) = (node.sender.clone(), node.status.clone());
+        let operation = Operation::new(async move {
             let result = sender.flush().await;
             result.map_err(|error| errors::undelivered(error, status.borrow().trouble.as_deref()))
-        })
+        });
+        Ok(node.awaiting(Awaited::Confirmation, operation))
     }
 
     fn neighbour(&self, part: &str) -> PyResult<Option<Converted<PeerInfo>>> {
-        Ok(events::neighbour(&self.status.borrow(), arguments::part(part)?))
+        Ok(events::neighbour(&self.0.get()?.status.borrow(), arguments::part(part)?))
     }
 
-    /// Starts to leave or detach. Only the first call has an effect.
-    fn close(&self, detach: bool, hurry: bool) {
-        self.close
-            .send_modify(|request| _ = request.get_or_insert(CloseRequest::new(detach, hurry)));
+    /// Returns whether this process is a forked child of the node's.
+    fn is_inherited(&self) -> bool {
+        self.0.is_inherited()
+    }
+
+    /// Starts to leave or detach. Only the first call of this or `abandon` has an effect.
+    fn close(&self, detach: bool) -> PyResult<()> {
+        self.0.get().map(|node| node.request(CloseRequest::chosen(detach)))
+    }
+
+    /// Starts to end a node whose program was interrupted, or is exiting.
+    fn abandon(&self) -> PyResult<()> {
+        self.0.get().map(|node| node.request(CloseRequest::hurried(node.abandon_mode)))
     }
 
     /// Waits until the node has closed.
-    fn closed(&self) -> Operation {
-        let mut status = self.status.clone();
-        Operation::new(async move {
+    fn closed(&self) -> PyResult<Operation> {
+        let node = self.0.get()?;
+        let mut status = node.status.clone();
+        let operation = Operation::new(async move {
             while status.changed().await.is_ok() {}
             Ok(())
-        })
+        });
+        Ok(node.awaiting(Awaited::Confirmation, operation))
+    }
+}
+
+impl ChainChannels {
+    fn awaiting(&self, awaited: Awaited, operation: Operation) -> Operation {
+        let status = self.status.clone();
+        operation.with_cause(move || awaited.describe(&status.borrow()))
+    }
+
+    fn request(&self, new: CloseRequest) {
+        self.close.send_modify(|request| _ = request.get_or_insert(new));
     }
 }
 
@@ -193,7 +231,8 @@ impl ChainOwner {
                 }
                 Some((part, bytes)) = self.unreliable.recv() => self.send(part, bytes).await,
                 _ = self.close.changed(), if !is_closing => {
-                    let request = self.close.borrow().unwrap_or(CloseRequest::DROPPED);
+                    let dropped = CloseRequest { mode: self.abandon_mode, is_hurried: false };
+                    let request = self.close.borrow().unwrap_or(dropped);
                     // Each message still expires after 15 seconds without progress.
                     let linger = if request.is_hurried { HURRIED_LINGER } else { Duration::MAX };
                     while let Ok((part, bytes)) = self.unreliable.try_recv() {

@@ -1,10 +1,6 @@
 //! The thread on which a node runs.
 
-use std::{
-    io,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{io, time::Duration};
 
 use emnetchain::client::{CloseMode, JoinFailed};
 use pyo3::prelude::*;
@@ -23,11 +19,13 @@ pub(crate) struct CloseRequest {
 }
 
 impl CloseRequest {
-    /// For a handle that was dropped.
-    pub(crate) const DROPPED: Self = Self { mode: CloseMode::Leave, is_hurried: false };
+    /// For a program that leaves or detaches in order.
+    pub(crate) fn chosen(detach: bool) -> Self {
+        Self { mode: if detach { CloseMode::Detach } else { CloseMode::Leave }, is_hurried: false }
+    }
 
-    pub(crate) fn new(detach: bool, is_hurried: bool) -> Self {
-        Self { mode: if detach { CloseMode::Detach } else { CloseMode::Leave }, is_hurried }
+    pub(crate) fn hurried(mode: CloseMode) -> Self {
+        Self { mode, is_hurried: true }
     }
 }
 
@@ -58,9 +56,4 @@ where
     Ok(Operation::new(async {
         joined.await.map_err(|_| errors::ended(None))?.map_err(errors::join_failed)
     }))
-}
-
-/// No lock in this crate guards an invariant that a panic could break.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

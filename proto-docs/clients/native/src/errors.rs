@@ -20,12 +20,15 @@ mod class {
 }
 
 /// Appends the node's trouble, which is often the cause.
-fn explain(text: &str, trouble: Option<&Trouble>) -> String {
+pub(crate) fn explain(text: &str, trouble: Option<&Trouble>) -> String {
     trouble.map_or_else(|| text.to_owned(), |trouble| format!("{text}; {trouble}"))
 }
 
-pub(crate) fn ended(trouble: Option<&Trouble>) -> PyErr {
-    PyConnectionError::new_err(explain("this node has left its chain", trouble))
+pub(crate) fn ended(refusal: Option<&Trouble>) -> PyErr {
+    PyConnectionError::new_err(refusal.map_or_else(
+        || "this node has left its chain".to_owned(),
+        |refusal| format!("the service has refused this node: {refusal}"),
+    ))
 }
 
 pub(crate) fn no_neighbour(part: Part) -> PyErr {
@@ -52,8 +55,9 @@ pub(crate) fn join_failed(error: JoinFailed) -> PyErr {
     }
 }
 
-pub(crate) fn members(error: MembersError) -> PyErr {
-    class::MembersError::new_err((error.to_string(), members_reason(error)))
+pub(crate) fn members(error: MembersError, trouble: Option<&Trouble>) -> PyErr {
+    let trouble = trouble.filter(|_| error == MembersError::Unavailable);
+    class::MembersError::new_err((explain(&error.to_string(), trouble), members_reason(error)))
 }
 
 pub(crate) fn members_reason(error: MembersError) -> &'static str {

@@ -9,8 +9,11 @@ mod chain;
 mod engine;
 mod errors;
 mod events;
+mod fork;
+mod lock;
 mod node;
 mod operation;
+mod stall;
 mod wakeup;
 
 #[pyo3::pymodule]

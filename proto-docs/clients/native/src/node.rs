@@ -10,8 +10,8 @@ use std::{
 };
 
 use emnetchain::client::{
-    DeliveryError, LinkInfo, MembersError, Node, NodeEvent, NodeSender, Part, PeerInfo, SendError,
-    Status, Trouble,
+    CloseMode, DeliveryError, LinkInfo, MembersError, Node, NodeEvent, NodeSender, Part, PeerInfo,
+    SendError, Status, Trouble,
 };
 use emnetchain::limits::{LINK_MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX};
 use pyo3::{exceptions::PyValueError, prelude::*};
@@ -19,18 +19,23 @@ use tokio::sync::watch;
 
 use crate::{
     arguments::{self, Options},
-    engine::{self, CloseRequest, HURRIED_LINGER, lock},
+    engine::{self, CloseRequest, HURRIED_LINGER},
     errors,
     events::{self, Converted},
+    fork::ProcessLocal,
+    lock::lock,
     operation::Operation,
+    stall::Awaited,
 };
 
 /// How long a node that has flushed goes on forwarding what others have sent meanwhile.
 const LINGER: Duration = Duration::from_secs(15);
 
-/// A running node. Dropping it leaves the chain.
+/// A running node. Dropping it ends the node as [`Options::abandon_mode`] says.
 #[pyclass(frozen, weakref, module = "emnetchain._native")]
-pub(crate) struct NodeHandle {
+pub(crate) struct NodeHandle(ProcessLocal<NodeChannels>);
+
+struct NodeChannels {
     shared: Arc<SharedNode>,
     close: watch::Sender<Option<CloseRequest>>,
     /// Its sender is dropped when the node has ended.
@@ -39,6 +44,7 @@ pub(crate) struct NodeHandle {
 
 struct SharedNode {
     sender: NodeSender,
+    abandon_mode: CloseMode,
     reader: Mutex<Reader>,
     /// Queues the waiting readers, because the node wakes only one.
     turn: tokio::sync::Mutex<()>,
@@ -65,22 +71,25 @@ impl NodeHandle {
         unreliable_rate: u64,
         watch_members: bool,
     ) -> PyResult<Operation> {
+        options.check_secret()?;
+        let abandon_mode = options.abandon_mode();
         let builder = options
             .builder()
             .require_encryption(require_encryption)
             .unreliable_rate(unreliable_rate)
             .watch_members(watch_members);
-        Ok(engine::start(async {
+        Ok(engine::start(async move {
             let node = builder.join().await?;
             let shared = Arc::new(SharedNode {
                 sender: node.sender(),
+                abandon_mode,
                 reader: Mutex::new(Reader { node: Some(node), ..Reader::default() }),
                 turn: tokio::sync::Mutex::default(),
                 last_error: Mutex::default(),
             });
             let ((close, requests), (alive, ended)) = (watch::channel(None), watch::channel(()));
-            let handle = Self { shared: Arc::clone(&shared), close, ended };
-            Ok((handle, async move {
+            let channels = NodeChannels { shared: Arc::clone(&shared), close, ended };
+            Ok((Self(ProcessLocal::new(channels)), async move {
                 shared.close_on_request(requests).await;
                 drop(alive);
             }))
@@ -88,22 +97,23 @@ impl NodeHandle {
     }
 
     fn try_next(&self) -> PyResult<Option<Converted<NodeEvent>>> {
+        let shared = self.shared()?;
         // Read first, so that no event can arrive between an empty queue and the end.
-        let has_ended = self.shared.sender.has_ended();
-        let event = lock(&self.shared.reader).try_next();
+        let has_ended = shared.sender.has_ended();
+        let event = lock(&shared.reader).try_next();
         match event {
-            None if has_ended => Err(self.shared.ended()),
+            None if has_ended => Err(shared.ended()),
             event => Ok(event.map(Converted)),
         }
     }
 
-    fn next(&self) -> Operation {
-        let shared = Arc::clone(&self.shared);
-        Operation::new(async move {
+    fn next(&self) -> PyResult<Operation> {
+        let shared = Arc::clone(self.shared()?);
+        Ok(Operation::new(async move {
             let _turn = shared.turn.lock().await;
             let event = poll_fn(|context| lock(&shared.reader).poll_next(context)).await;
             event.map(Converted).ok_or_else(|| shared.ended())
-        })
+        }))
     }
 
     /// Sends to one member, or to all.
@@ -113,10 +123,10 @@ impl NodeHandle {
         data: &Bound<'_, PyAny>,
         reliable: bool,
     ) -> PyResult<Option<Operation>> {
-        let (to, shared) = (to.map(arguments::member_id).transpose()?, self.running()?);
+        let (to, shared) = (to.map(arguments::member_id).transpose()?, Arc::clone(self.running()?));
         let limit = if reliable { RELIABLE_BYTES_MAX } else { UNRELIABLE_BYTES_MAX };
         let bytes = arguments::payload(data, limit)?;
-        Operation::unless_ready(async move {
+        let waiting = Operation::unless_ready(async move {
             let sent = match (to, reliable) {
                 (None, true) => shared.sender.broadcast(bytes).await,
                 (None, false) => shared.sender.broadcast_unreliable(bytes),
@@ -124,7 +134,8 @@ impl NodeHandle {
                 (Some(to), false) => shared.sender.send_unreliable_to(to, bytes),
             };
             sent.map_err(|error| shared.send_error(error))
-        })
+        })?;
+        waiting.map(|operation| self.awaiting(Awaited::Room, operation)).transpose()
     }
 
     fn send_to_neighbour(
@@ -132,89 +143,116 @@ impl NodeHandle {
         part: &str,
         data: &Bound<'_, PyAny>,
     ) -> PyResult<Option<Operation>> {
-        let (part, shared) = (arguments::part(part)?, self.running()?);
+        let (part, shared) = (arguments::part(part)?, Arc::clone(self.running()?));
         let bytes = arguments::payload(data, LINK_MESSAGE_BYTES_MAX)?;
-        Operation::unless_ready(async move {
+        let waiting = Operation::unless_ready(async move {
             let sent = shared.sender.send_to_neighbour(part, bytes).await;
             sent.map_err(|error| shared.send_error(error))
-        })
+        })?;
+        waiting.map(|operation| self.awaiting(Awaited::Room, operation)).transpose()
     }
 
-    fn flush(&self) -> Operation {
-        let shared = Arc::clone(&self.shared);
-        Operation::new(async move { shared.flush().await })
+    fn flush(&self) -> PyResult<Operation> {
+        let shared = Arc::clone(self.shared()?);
+        self.awaiting(Awaited::Confirmation, Operation::new(async move { shared.flush().await }))
     }
 
-    fn linked(&self) -> Operation {
-        let shared = Arc::clone(&self.shared);
-        Operation::new(async move {
+    fn linked(&self) -> PyResult<Operation> {
+        let shared = Arc::clone(self.shared()?);
+        let operation = Operation::new(async move {
             shared.sender.linked().await.map_err(|error| shared.send_error(error))
-        })
+        });
+        self.awaiting(Awaited::Link, operation)
     }
 
-    fn joined(&self) -> Operation {
-        let shared = Arc::clone(&self.shared);
-        Operation::new(async move {
+    fn joined(&self) -> PyResult<Operation> {
+        let shared = Arc::clone(self.shared()?);
+        let operation = Operation::new(async move {
             let id = shared.sender.joined().await.map_err(|error| shared.send_error(error))?;
             Ok(id.to_string())
-        })
+        });
+        self.awaiting(Awaited::Id, operation)
     }
 
-    fn members(&self) -> Operation {
-        let shared = Arc::clone(&self.shared);
-        Operation::new(async move {
+    fn members(&self) -> PyResult<Operation> {
+        let shared = Arc::clone(self.shared()?);
+        let operation = Operation::new(async move {
             let members = shared.sender.members().await.map_err(|it| shared.members_error(it))?;
             Ok(Vec::from_iter(members.into_iter().map(Converted)))
-        })
+        });
+        self.awaiting(Awaited::Members, operation)
     }
 
-    fn host(&self) -> Operation {
-        let shared = Arc::clone(&self.shared);
-        Operation::new(async move {
+    fn host(&self) -> PyResult<Operation> {
+        let shared = Arc::clone(self.shared()?);
+        let operation = Operation::new(async move {
             shared.sender.host().await.map(Converted).map_err(|error| shared.members_error(error))
-        })
+        });
+        self.awaiting(Awaited::Members, operation)
     }
 
-    fn id(&self) -> Option<String> {
-        self.shared.sender.id().map(|id| id.to_string())
+    fn id(&self) -> PyResult<Option<String>> {
+        Ok(self.shared()?.sender.id().map(|id| id.to_string()))
     }
 
-    fn status(&self) -> Converted<Status> {
-        Converted(self.shared.sender.status())
+    fn status(&self) -> PyResult<Converted<Status>> {
+        Ok(Converted(self.shared()?.sender.status()))
     }
 
     fn neighbour(&self, part: &str) -> PyResult<Option<Converted<PeerInfo>>> {
-        Ok(events::neighbour(&self.shared.sender.status(), arguments::part(part)?))
+        Ok(events::neighbour(&self.shared()?.sender.status(), arguments::part(part)?))
     }
 
     fn link(&self, part: &str) -> PyResult<Option<Converted<(Part, LinkInfo)>>> {
         let part = arguments::part(part)?;
-        Ok(self.shared.sender.link(part).map(|info| Converted((part, info))))
+        Ok(self.shared()?.sender.link(part).map(|info| Converted((part, info))))
     }
 
-    /// Starts to leave or detach. A later call can only hurry it.
-    fn close(&self, detach: bool, hurry: bool) {
-        self.close.send_modify(|request| {
-            request.get_or_insert(CloseRequest::new(detach, hurry)).is_hurried |= hurry;
-        });
+    /// Returns whether this process is a forked child of the node's.
+    fn is_inherited(&self) -> bool {
+        self.0.is_inherited()
+    }
+
+    /// Starts to leave or detach. A later call of this or `abandon` can only hurry it.
+    fn close(&self, detach: bool) -> PyResult<()> {
+        self.request(CloseRequest::chosen(detach))
+    }
+
+    /// Starts to end a node whose program was interrupted, or is exiting.
+    fn abandon(&self) -> PyResult<()> {
+        self.request(CloseRequest::hurried(self.shared()?.abandon_mode))
     }
 
     /// Waits until the node has closed, and reports losses as `flush` does.
-    fn closed(&self) -> Operation {
-        let (shared, mut ended) = (Arc::clone(&self.shared), self.ended.clone());
-        Operation::new(async move {
+    fn closed(&self) -> PyResult<Operation> {
+        let (shared, mut ended) = (Arc::clone(self.shared()?), self.0.get()?.ended.clone());
+        let operation = Operation::new(async move {
             let _ = ended.changed().await;
             shared.flush().await
-        })
+        });
+        self.awaiting(Awaited::Confirmation, operation)
     }
 }
 
 impl NodeHandle {
-    fn running(&self) -> PyResult<Arc<SharedNode>> {
-        if self.close.borrow().is_some() {
-            return Err(errors::ended(None));
-        }
-        Ok(Arc::clone(&self.shared))
+    fn shared(&self) -> PyResult<&Arc<SharedNode>> {
+        Ok(&self.0.get()?.shared)
+    }
+
+    fn running(&self) -> PyResult<&Arc<SharedNode>> {
+        let NodeChannels { shared, close, .. } = self.0.get()?;
+        if close.borrow().is_some() { Err(errors::ended(None)) } else { Ok(shared) }
+    }
+
+    fn awaiting(&self, awaited: Awaited, operation: Operation) -> PyResult<Operation> {
+        let sender = self.shared()?.sender.clone();
+        Ok(operation.with_cause(move || awaited.describe(&sender.status())))
+    }
+
+    fn request(&self, new: CloseRequest) -> PyResult<()> {
+        let close = &self.0.get()?.close;
+        close.send_modify(|request| request.get_or_insert(new).is_hurried |= new.is_hurried);
+        Ok(())
     }
 }
 
@@ -237,7 +275,11 @@ impl SharedNode {
     }
 
     fn members_error(&self, error: MembersError) -> PyErr {
-        if error == MembersError::Ended { self.ended() } else { errors::members(error) }
+        if error == MembersError::Ended {
+            self.ended()
+        } else {
+            errors::members(error, self.sender.status().trouble.as_deref())
+        }
     }
 
     fn send_error(&self, error: SendError) -> PyErr {
@@ -268,7 +310,7 @@ impl SharedNode {
                 Some(_) = node.next() => {}
             }
         };
-        node.close(request.unwrap_or(CloseRequest::DROPPED).mode, linger);
+        node.close(request.map_or(self.abandon_mode, |request| request.mode), linger);
         while node.next().await.is_some() {}
     }
 }

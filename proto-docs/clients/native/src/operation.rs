@@ -13,13 +13,16 @@ use std::{
 
 use pyo3::{IntoPyObjectExt as _, exceptions::PyRuntimeError, prelude::*};
 
-use crate::{engine::lock, wakeup::Wakeup};
+use crate::{fork::ProcessLocal, lock::lock, wakeup::Wakeup};
 
 type BoxedFuture = Pin<Box<dyn Future<Output = PyResult<Py<PyAny>>> + Send>>;
 
 /// A call that may have to wait.
 #[pyclass(frozen, module = "emnetchain._native")]
-pub(crate) struct Operation(Mutex<Option<BoxedFuture>>);
+pub(crate) struct Operation {
+    future: ProcessLocal<Mutex<Option<BoxedFuture>>>,
+    cause: Option<ProcessLocal<Box<dyn Fn() -> String + Send + Sync>>>,
+}
 
 impl Operation {
     /// `future` must not need a tokio runtime. It is polled only with the GIL.
@@ -27,10 +30,16 @@ impl Operation {
     where
         T: for<'py> IntoPyObject<'py>,
     {
-        Self(Mutex::new(Some(Box::pin(async {
+        let future: BoxedFuture = Box::pin(async {
             let value = future.await?;
             Python::attach(|py| value.into_py_any(py))
-        }))))
+        });
+        Self { future: ProcessLocal::new(Mutex::new(Some(future))), cause: None }
+    }
+
+    /// Adds a function that returns why the operation is waiting now.
+    pub(crate) fn with_cause(self, cause: impl Fn() -> String + Send + Sync + 'static) -> Self {
+        Self { cause: Some(ProcessLocal::new(Box::new(cause))), ..self }
     }
 
     /// Runs a send, and returns an operation only if it has to wait. That keeps the payload, so
@@ -47,12 +56,13 @@ impl Operation {
 
     fn poll_with(&self, waker: &Waker) -> PyResult<Option<(Py<PyAny>,)>> {
         // The lock is not held while polling, which may run Python code and so switch threads.
-        let future = lock(&self.0).take();
+        let slot = self.future.get()?;
+        let future = lock(slot).take();
         let mut future = future.ok_or_else(|| PyRuntimeError::new_err("the operation is over"))?;
         match future.as_mut().poll(&mut Context::from_waker(waker)) {
             Poll::Ready(result) => result.map(|value| Some((value,))),
             Poll::Pending => {
-                *lock(&self.0) = Some(future);
+                *lock(slot) = Some(future);
                 Ok(None)
             }
         }
@@ -78,9 +88,14 @@ impl Operation {
         Ok(result)
     }
 
+    /// Returns why the operation is waiting, if that is known.
+    fn cause(&self) -> Option<String> {
+        self.cause.as_ref()?.get().ok().map(|cause| cause())
+    }
+
     /// Drops the future now. A traceback may keep this object alive for long.
     fn cancel(&self) {
-        let future = lock(&self.0).take();
+        let future = self.future.get().ok().and_then(|slot| lock(slot).take());
         drop(future);
     }
 }

@@ -8,7 +8,7 @@ use std::{
 
 use pyo3::prelude::*;
 
-use crate::engine::lock;
+use crate::lock::lock;
 
 /// The tokens of the operations that can make progress, and a socket that announces them.
 #[pyclass(frozen, module = "emnetchain._native")]

@@ -51,8 +51,11 @@ class Chain:
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        # A program that is interrupted should end soon.
-        await self._close(detach=False, hurry=bool(error and error[0]))
+        if self._handle is None or self._handle.is_inherited():
+            return
+        if error and error[0]:
+            self._handle.abandon()
+        await self.leave()
 
     def __aiter__(self) -> AsyncIterator[Event]:
         return self
@@ -95,11 +98,11 @@ class Chain:
 
         Queued messages are sent first. Call `flush`, before or after, to learn whether all arrived.
         """
-        await self._close(detach=False, hurry=False)
+        await self._close(detach=False)
 
     async def detach(self) -> None:
         """Close like `leave`, but stay known to the service: `secret_file` resumes this node."""
-        await self._close(detach=True, hurry=False)
+        await self._close(detach=True)
 
     def _joined(self) -> ChainHandle:
         if self._handle is None:
@@ -114,8 +117,8 @@ class Chain:
         if waiting := self._joined().send(part, data, reliable):
             await complete(waiting)
 
-    async def _close(self, *, detach: bool, hurry: bool) -> None:
+    async def _close(self, *, detach: bool) -> None:
         if self._handle:
-            self._handle.close(detach, hurry)
+            self._handle.close(detach)
             await complete(self._handle.closed())
             OPEN.discard(self._handle)

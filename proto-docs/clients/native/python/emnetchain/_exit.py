@@ -1,10 +1,9 @@
-"""Makes the nodes that are still open at the interpreter's exit leave their chains."""
+"""Ends the nodes that are still open at the interpreter's exit."""
 
 from __future__ import annotations
 
 import atexit
 import logging
-import os
 import time
 import weakref
 
@@ -17,25 +16,22 @@ LOG = logging.getLogger("emnetchain")
 #: A hurried node flushes for two seconds, and waits one for the service.
 _EXIT_TIMEOUT = 4.0
 
-#: The nodes whose end nobody has waited for. One that is garbage leaves by itself.
+#: The nodes whose end nobody has waited for. One that is garbage ends by itself.
 OPEN: weakref.WeakSet[ChainHandle | NodeHandle] = weakref.WeakSet()
 
 
 @atexit.register
 def _close_all() -> None:
-    handles, deadline = list(OPEN), time.monotonic() + _EXIT_TIMEOUT
+    handles = [handle for handle in OPEN if not handle.is_inherited()]
+    deadline = time.monotonic() + _EXIT_TIMEOUT
     for handle in handles:
-        handle.close(detach=False, hurry=True)
+        handle.abandon()
     for handle in handles:
         try:
-            block_on(handle.closed(), deadline - time.monotonic())
+            block_on(handle.closed(), max(0.0, round(deadline - time.monotonic(), 1)))
         except Undelivered as error:
             LOG.warning("emnetchain: at exit: %s", error)
-        except TimeoutError:
-            LOG.warning("emnetchain: at exit: a node was still leaving; messages may be lost")
+        except TimeoutError as error:
+            LOG.warning("emnetchain: at exit: messages may be lost; leaving %s", error)
         except KeyboardInterrupt:
             return
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=OPEN.clear)  # a child lacks the nodes' threads

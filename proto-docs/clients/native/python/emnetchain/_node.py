@@ -36,10 +36,11 @@ class _NodeBase:
         """Describe a node. It joins the chain as its newest member when `with` is entered.
 
         `url` is `emnet://HOST[:PORT][/CHAIN]`, or `emnets://` for TLS to the service.
-        `name` (32 bytes) and `data` (256) are shown to other members.
-        `token` admits the node to a private chain.
+        `name` (32 bytes of UTF-8) and `data` (256) are shown to other members.
+        `token` (128 bytes) admits the node to a private chain.
         `ca` is a PEM file of CAs for `emnets://`, in place of the system's.
-        `secret_file` keeps the node's id across restarts, and is created if missing.
+        `secret_file` keeps the node's id across restarts, and is created if missing. Only `leave`,
+        or the end of `with` without an exception, gives the id up.
         `require_encryption` refuses links to older clients.
         `unreliable_rate`, in bits per second, exempts unreliable messages from congestion control.
         `watch_members` adds the events `Joined`, `Left` and `Host`.
@@ -83,9 +84,9 @@ class _NodeBase:
         return self._handle
 
     @contextlib.contextmanager
-    def _closing(self, *, detach: bool, hurry: bool) -> Iterator[Operation[object]]:
+    def _closing(self, *, detach: bool) -> Iterator[Operation[object]]:
         handle = self._joined()
-        handle.close(detach, hurry)
+        handle.close(detach)
         try:
             yield handle.closed()
         except DeliveryError:
@@ -93,15 +94,17 @@ class _NodeBase:
             raise
         except BaseException:
             # The caller was interrupted. The engine goes on leaving, and the exit waits for it.
-            handle.close(detach, hurry=True)
+            handle.abandon()
             raise
         OPEN.discard(handle)
 
     @contextlib.contextmanager
     def _exiting(self, error: object) -> Iterator[Operation[object]]:
         """Raise a loss, unless that would hide the block's own exception. Log all else."""
+        if error is not None:
+            self._joined().abandon()
         try:
-            with self._closing(detach=False, hurry=error is not None) as closed:
+            with self._closing(detach=False) as closed:
                 yield closed
         except DeliveryError as found:
             if error is None and found.reason not in ("alone", "unconfirmed"):
@@ -126,8 +129,9 @@ class Node(_NodeBase):
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
-        with self._exiting(kind) as closed:
-            await complete(closed)
+        if not self._joined().is_inherited():
+            with self._exiting(kind) as closed:
+                await complete(closed)
 
     def __aiter__(self) -> AsyncIterator[NodeEvent]:
         return self
@@ -201,12 +205,12 @@ class Node(_NodeBase):
 
     async def leave(self) -> None:
         """Flush and leave; unread events are discarded. Raise as `flush` does, after leaving."""
-        with self._closing(detach=False, hurry=False) as closed:
+        with self._closing(detach=False) as closed:
             await complete(closed)
 
     async def detach(self) -> None:
         """Like `leave`, but a node with the same `secret_file` resumes with this id."""
-        with self._closing(detach=True, hurry=False) as closed:
+        with self._closing(detach=True) as closed:
             await complete(closed)
 
 
@@ -214,8 +218,8 @@ class BlockingNode(_NodeBase):
     """A `Node` without asyncio: a context manager, and an iterator of events.
 
     Any thread may use it, and Ctrl-C interrupts its calls. A call that exceeds its `timeout`, in
-    seconds, raises `TimeoutError` and has sent nothing. A game loop calls `poll` until that returns
-    None, and sends with `reliable=False` or `timeout=0`.
+    seconds, raises `TimeoutError` with the cause, and has sent nothing. A game loop calls `poll`
+    until that returns None, and sends with `reliable=False` or `timeout=0`.
     """
 
     def __enter__(self) -> BlockingNode:  # noqa: PYI034 (Python 3.9 lacks Self)
@@ -224,8 +228,9 @@ class BlockingNode(_NodeBase):
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
-        with self._exiting(kind) as closed:
-            block_on(closed)
+        if not self._joined().is_inherited():
+            with self._exiting(kind) as closed:
+                block_on(closed)
 
     def __iter__(self) -> Iterator[NodeEvent]:
         return self
@@ -283,10 +288,10 @@ class BlockingNode(_NodeBase):
 
     def leave(self) -> None:
         """See `Node.leave`."""
-        with self._closing(detach=False, hurry=False) as closed:
+        with self._closing(detach=False) as closed:
             block_on(closed)
 
     def detach(self) -> None:
         """See `Node.detach`."""
-        with self._closing(detach=True, hurry=False) as closed:
+        with self._closing(detach=True) as closed:
             block_on(closed)

@@ -6,7 +6,9 @@ import asyncio
 import contextlib
 import itertools
 import math
+import os
 import socket
+import sys
 import threading
 import time
 import weakref
@@ -37,7 +39,7 @@ class _Waiters:
         self.wakeup, descriptor = Wakeup.open()
         self.tokens = itertools.count()
         self.futures: dict[int, asyncio.Future[None]] = {}
-        self._socket = _LoopSocket(fileno=descriptor)
+        self._socket, self._process = _LoopSocket(fileno=descriptor), os.getpid()
         try:
             loop.add_reader(descriptor, self._read)
             self._socket.setblocking(False)
@@ -47,6 +49,8 @@ class _Waiters:
             threading.Thread(target=self._forward, args=[weakref.ref(loop)], daemon=True).start()
 
     def _read(self) -> None:
+        if os.getpid() != self._process:
+            return  # a forked child that winds up the loop would take its parent's wake-up
         with contextlib.suppress(BlockingIOError):
             self._socket.recv(64)
         self._wake()
@@ -78,6 +82,11 @@ async def complete(operation: Operation[T]) -> T:
             future = waiters.futures[token] = loop.create_future()
             await future
         return result[0]
+    except asyncio.CancelledError as error:
+        # asyncio's timeouts have no text, but their traceback shows this exception.
+        if sys.version_info >= (3, 11) and (cause := operation.cause()):
+            error.add_note(f"emnetchain was waiting: {cause}")
+        raise
     finally:
         waiters.futures.pop(token, None)
         operation.cancel()
@@ -90,7 +99,8 @@ def block_on(operation: Operation[T], timeout: float | None = None) -> T:
         deadline = time.monotonic() + left
         while (result := operation.wait(min(left, _WAIT_SLICE))) is None:
             if not left > 0:
-                raise TimeoutError(f"timed out after {timeout} s")
+                cause = operation.cause()
+                raise TimeoutError(f"timed out after {timeout} s" + (f": {cause}" if cause else ""))
             left = deadline - time.monotonic()
         return result[0]
     finally:
