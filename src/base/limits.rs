@@ -58,6 +58,10 @@ pub const SIGNAL_INTERVAL: Duration = Duration::from_millis(500);
 /// The burst of signals that a session may send; setting up both links takes about eight.
 pub const SIGNAL_BURST: u32 = 32;
 
+/// The clients that one search for an answer to PRESENCE looks at. Entries wait meanwhile.
+#[cfg(feature = "server")]
+pub(crate) const PRESENCE_WALK_MAX: usize = 64;
+
 /// The members in one page of a member list.
 pub(crate) const MEMBER_PAGE_MAX: usize = 1000;
 

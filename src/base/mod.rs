@@ -5,6 +5,8 @@ pub mod clock;
 #[cfg(feature = "server")]
 pub mod codec;
 #[cfg(feature = "client")]
+pub(crate) mod departure;
+#[cfg(feature = "client")]
 pub(crate) mod host_port;
 pub(crate) mod ids;
 pub(crate) mod limits;

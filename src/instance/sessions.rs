@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use crate::{
-    base::ids::Incarnation,
+    base::ids::{Incarnation, Timestamp},
     cluster::{ClientSessions, replication::signals::SignalRouter},
     registry::{LinkSignal, Registry, Rules},
     server::{Outbox, Phase, RegistryReader, SignalForwarder},
@@ -55,8 +55,8 @@ impl ClientSessions for ServerSessions {
 }
 
 impl RegistryReader for RegistryView {
-    fn read_registry(&self, look: &mut dyn FnMut(&Registry)) {
-        self.read(look);
+    fn read_registry(&self, look: &mut dyn FnMut(&Registry, Timestamp)) {
+        self.look(|replica| look(replica.registry, replica.now));
     }
 }
 

@@ -1,6 +1,6 @@
 //! The members of a chain and its host, as they are read (rule 28).
 
-use super::{Account, Registry, Serial};
+use super::{Account, DepartureReason, Registry, Serial};
 use crate::base::ids::{ChainName, SessionId};
 
 /// A membership that began or ended.
@@ -15,6 +15,8 @@ pub struct MemberChange {
     pub rank: Serial,
     /// Whether it ended.
     pub has_ended: bool,
+    /// Why it ended; `None` if it began.
+    pub why: Option<DepartureReason>,
 }
 
 impl Registry {

@@ -76,6 +76,7 @@ pub use invariant::Violation;
 pub use members::MemberChange;
 pub use policy::{JoinPolicy, Policy, Rules};
 pub use query::event_log::{Event, EventLog, RegistryAndLog};
+pub(crate) use query::presence::Company;
 pub use query::window::{CutOff, Window, WindowEntry};
 pub use record::{
     Answer, Caller, Client, ConnectionState, Cut, Image, Instance, Meta, Parting, Past, Peer,
@@ -83,6 +84,8 @@ pub use record::{
 };
 #[cfg(feature = "rules-3")]
 pub use test_version::{Mark, Marks};
+
+pub use crate::base::departure::DepartureReason;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -411,10 +414,8 @@ impl Registry {
         let record = self.image.records.remove(serial)?;
         self.index.update(serial, Some(&record), None);
         self.touch(serial, Some(&record));
-        if let Some(account) = self.index.accounts.of(serial)
-            && let Some(Record::Account(account)) = self.remove(account)
-        {
-            self.member_changes.extend(account.departure());
+        if let Some(account) = self.index.accounts.of(serial) {
+            self.remove(account);
         }
         Some(record)
     }

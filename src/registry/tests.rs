@@ -298,6 +298,17 @@ impl Script {
         text + "\n"
     }
 
+    /// `presence SESSION`: what PRESENCE tells that session's client.
+    fn presence(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String, Box<dyn Error>> {
+        let name = args.next_pos().ok_or("which session?")?;
+        let session = self.session(args, name);
+        let asker = self.registry.account_at(session).ok_or("it has no client")?;
+        let Company { is_present: Sides([tail, head]), absent_ms } =
+            self.registry.company_of(asker, self.registry.now());
+        let absent = absent_ms.map(|ms| format!(" absent={ms}")).unwrap_or_default();
+        Ok(format!("{name}: tail={tail} head={head}{absent}\n"))
+    }
+
     fn totals(&self) -> String {
         let Totals { clients, broken_links, .. } = self.registry.totals();
         let abandoned = self.registry.abandoned_clients();
@@ -432,6 +443,7 @@ impl goldenscript::Runner for Script {
             }
             "transports" => return Ok(self.transports()),
             "members" => return Ok(self.members(args.next_pos().unwrap_or_default())),
+            "presence" => return self.presence(&mut args),
             "totals" => return Ok(self.totals()),
             "policy" => {
                 let policy = settings(*self.registry.policy(), &mut args)?;
@@ -554,6 +566,26 @@ fn a_thousand_frozen_clients_are_noticed_within_four_seconds_of_one_report() {
     let members = registry.chain_members(&ChainName::default(), Serial(0));
     assert_eq!(Vec::from_iter(members.map(|(_, account)| account.session)), [last]);
     registry.check().unwrap();
+}
+
+#[test]
+fn presence_assumes_the_best_of_what_lies_beyond_its_bound() {
+    let company_behind = |crashed: u32| {
+        let mut script = Script::new(Rules::V6);
+        let mut sessions: Vec<_> = (0..=crashed)
+            .map(numbered_sign_in)
+            .filter_map(|command| command.session().inspect(|_| drop(script.apply(command))))
+            .collect();
+        let (mut registry, asker) = (script.registry, sessions.pop().unwrap());
+        let crashes = sessions.into_iter().map(|session| Command::Disconnect { session }).collect();
+        for (at, commands) in [(0, crashes), (4_000, vec![Command::Tick])] {
+            registry.apply(&Proposal { at: Timestamp(at), batch: None, commands });
+        }
+        let company = registry.company_of(registry.account_at(asker).unwrap(), Timestamp(5_000));
+        (company.is_present.0, company.absent_ms)
+    };
+    assert_eq!(company_behind(64), ([false, false], Some(2_000)));
+    assert_eq!(company_behind(65), ([true, false], None));
 }
 
 #[test]

@@ -20,7 +20,8 @@ use tokio::{select, sync::watch, time::sleep_until};
 use crate::{
     base::{
         clock,
-        ids::{ChainName, SessionId},
+        departure::DepartureReason,
+        ids::{ChainName, SessionId, Timestamp},
         limits::{
             MEMBER_DEPARTURES_MAX, MEMBER_PAGE_BYTES_MAX, MEMBER_PUSH_INTERVAL,
             MEMBER_SHORT_PAGE_MAX, UNSENT_BYTES_MAX,
@@ -42,8 +43,8 @@ const CHUNK_BYTES: usize = UNSENT_BYTES_MAX / 4;
 
 /// This instance's replica of the registry.
 pub(crate) trait RegistryReader: Debug + Send + Sync {
-    /// Calls `look` once. No entry is applied meanwhile.
-    fn read_registry(&self, look: &mut dyn FnMut(&Registry));
+    /// Calls `look` once, with the current log time. No entry is applied meanwhile.
+    fn read_registry(&self, look: &mut dyn FnMut(&Registry, Timestamp));
 }
 
 /// The member lists of one instance.
@@ -62,8 +63,8 @@ pub(crate) struct MemberLists {
 struct Departures {
     /// The number of all departures, including those that are no longer kept.
     count: u64,
-    /// Client and rank, the oldest first.
-    kept: VecDeque<(Serial, Serial)>,
+    /// Client, rank and reason, the oldest first.
+    kept: VecDeque<(Serial, Serial, DepartureReason)>,
 }
 
 /// A page that is being sent.
@@ -238,7 +239,7 @@ impl MemberLists {
         mut look: impl FnMut(&Registry) -> Result<T, PageRefusal>,
     ) -> Result<T, PageRefusal> {
         let mut result = Err(PageRefusal::Unavailable);
-        self.replica.read_registry(&mut |registry| result = look(registry));
+        self.replica.read_registry(&mut |registry, _| result = look(registry));
         result
     }
 
@@ -260,17 +261,20 @@ impl MemberLists {
 
 impl Departures {
     fn record(&mut self, change: &MemberChange) {
-        if change.has_ended {
+        if let Some(why) = change.why {
             if self.kept.len() == MEMBER_DEPARTURES_MAX {
                 self.kept.pop_front();
             }
-            self.kept.push_back((change.client, change.rank));
+            self.kept.push_back((change.client, change.rank, why));
             self.count += 1;
         }
     }
 
     /// Returns those after the first `position`, unless some of them are no longer kept.
-    fn since(&self, position: u64) -> Option<impl Iterator<Item = &(Serial, Serial)>> {
+    fn since(
+        &self,
+        position: u64,
+    ) -> Option<impl Iterator<Item = &(Serial, Serial, DepartureReason)>> {
         let new = usize::try_from(self.count - position).ok()?;
         Some(self.kept.range(self.kept.len().checked_sub(new)?..))
     }
@@ -301,12 +305,13 @@ impl Subscription {
     /// Appends the new departures of members below `cursor`, until the chunk is full.
     fn read_departures(&mut self, cursor: u64, chunk: &mut Vec<u8>) -> Result<(), PageRefusal> {
         let departures = self.feed.borrow_and_update();
-        for (client, rank) in departures.since(self.position).ok_or(PageRefusal::Lagged)? {
+        for (client, rank, why) in departures.since(self.position).ok_or(PageRefusal::Lagged)? {
             if chunk.len() >= CHUNK_BYTES {
                 break;
             }
             if rank.0 < cursor {
-                chunk.extend(PageMessage::Left { node: client.0, rank: rank.0 }.encode());
+                let (node, rank, why) = (client.0, rank.0, Some(*why));
+                chunk.extend(PageMessage::Left { node, rank, why }.encode());
             }
             self.position += 1;
         }

@@ -60,6 +60,8 @@ pub use requests::hash_of;
 pub use stream::ClientStream;
 pub use tls::ClientTls;
 #[cfg(test)]
+pub(crate) use v2::presence_at;
+#[cfg(test)]
 pub(crate) use {
     requests::sign_in,
     v2::{refused, released},

@@ -8,9 +8,10 @@ use serde::Serialize;
 use super::{
     AddressPolicy, Object, Value,
     members::PageRequest,
+    presence::PresenceRequest,
     v2::{
-        ClientMessage, Connect, ErrorReply, ICE_CAPABILITY, MEMBERS_CAPABILITY, PROBE_CAPABILITY,
-        ServerMessage, bad, client::strings, link_end,
+        ClientMessage, Connect, ErrorReply, ICE_CAPABILITY, MEMBERS_CAPABILITY,
+        PRESENCE_CAPABILITY, PROBE_CAPABILITY, ServerMessage, bad, client::strings, link_end,
     },
 };
 use crate::base::{ids::Part, limits::SIGNAL_BYTES_MAX};
@@ -40,6 +41,8 @@ pub(crate) enum V2Request {
     Relay { part: Part, link: u64, is_shared: bool },
     /// Send a page of the member list.
     Members(PageRequest),
+    /// Say who else is present.
+    Presence(PresenceRequest),
 }
 
 impl V2Request {
@@ -79,6 +82,7 @@ impl V2Request {
                 Self::Relay { part, link, is_shared: object.truth("shared") == Some(true) }
             }
             Some("MEMBERS") => Self::Members(PageRequest::parse(object)?),
+            Some("PRESENCE") => Self::Presence(PresenceRequest::parse(object)?),
             Some(_) | None => Self::Basic(ClientMessage::parse(object, policy, source)?),
         })
     }
@@ -103,6 +107,7 @@ pub(crate) struct Capabilities {
     pub(crate) probe: bool,
     pub(crate) ice: bool,
     pub(crate) members: bool,
+    pub(crate) presence: bool,
 }
 
 impl Capabilities {
@@ -115,6 +120,7 @@ impl Capabilities {
             probe: has(PROBE_CAPABILITY),
             ice: has(ICE_CAPABILITY),
             members: has(MEMBERS_CAPABILITY),
+            presence: has(PRESENCE_CAPABILITY) || has(MEMBERS_CAPABILITY),
         })
     }
 
@@ -130,6 +136,7 @@ impl Capabilities {
             self.probe.then_some(PROBE_CAPABILITY),
             self.ice.then_some(ICE_CAPABILITY),
             self.members.then_some(MEMBERS_CAPABILITY),
+            self.presence.then_some(PRESENCE_CAPABILITY),
         ];
         line(&Hello { hello, caps: caps.into_iter().flatten().collect() })
     }

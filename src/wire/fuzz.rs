@@ -228,6 +228,7 @@ fn ice() {
                 assert!(request.limit <= crate::base::limits::MEMBER_PAGE_MAX);
                 return Some(request.encode());
             }
+            V2Request::Presence(request) => return Some(request.encode()),
             V2Request::Basic(_) => return None,
         };
         Some(json.to_string())

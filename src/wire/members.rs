@@ -6,6 +6,7 @@ use serde::Serialize;
 use super::Object;
 #[cfg(feature = "server")]
 use super::v2::{ErrorReply, bad};
+use crate::base::departure::DepartureReason;
 #[cfg(feature = "server")]
 use crate::base::limits::MEMBER_PAGE_MAX;
 
@@ -50,7 +51,7 @@ pub(crate) struct PageEnd {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PageMessage<'a> {
     Member { node: u64, rank: u64, name: &'a str, data: &'a str },
-    Left { node: u64, rank: u64 },
+    Left { node: u64, rank: u64, why: Option<DepartureReason> },
     End(PageEnd),
     Refused(PageRefusal),
 }
@@ -105,7 +106,10 @@ impl<'a> PageMessage<'a> {
                 let [name, data] = ["name", "data"].map(|key| object.text(key).unwrap_or_default());
                 Self::Member { node: node("node")?, rank: object.integer("rank")?, name, data }
             }
-            ("LEFT", _) => Self::Left { node: node("node")?, rank: object.integer("rank")? },
+            ("LEFT", why) => {
+                let why = why.and_then(DepartureReason::parse);
+                Self::Left { node: node("node")?, rank: object.integer("rank")?, why }
+            }
             ("MEMBERS", Some(why)) => Self::Refused(PageRefusal::parse(why)),
             ("MEMBERS", None) => Self::End(PageEnd {
                 next: object.integer("next")?,
@@ -133,6 +137,8 @@ impl<'a> PageMessage<'a> {
             Left {
                 node: String,
                 rank: u64,
+                #[serde(skip_serializing_if = "Option::is_none")]
+                why: Option<&'a str>,
             },
             Members {
                 next: u64,
@@ -143,16 +149,16 @@ impl<'a> PageMessage<'a> {
                 epoch: Option<u64>,
             },
             #[serde(rename = "MEMBERS")]
-            Refused {
-                why: &'a str,
-            },
+            Refused { why: &'a str },
         }
         let id = |node: u64| format!("n{node}");
         let fields = match self {
             Self::Member { node, rank, name, data } => {
                 Fields::Member { node: id(node), rank, name, data }
             }
-            Self::Left { node, rank } => Fields::Left { node: id(node), rank },
+            Self::Left { node, rank, why } => {
+                Fields::Left { node: id(node), rank, why: why.map(DepartureReason::as_str) }
+            }
             Self::End(PageEnd { next, has_more, host }) => {
                 let (host, epoch) = host.unzip();
                 Fields::Members { next, more: has_more, host: host.map(id), epoch }
@@ -163,7 +169,7 @@ impl<'a> PageMessage<'a> {
     }
 }
 
-fn to_line(message: &impl Serialize) -> String {
+pub(super) fn to_line(message: &impl Serialize) -> String {
     serde_json::to_string(message).expect("strings and numbers encode") + "\n"
 }
 
@@ -194,7 +200,8 @@ mod tests {
         for message in [
             PageMessage::Member { node: 3, rank: 9, name: "ada", data: "}\n\u{1}é" },
             PageMessage::Member { node: 3, rank: 3, name: "", data: "" },
-            PageMessage::Left { node: 3, rank: 9 },
+            PageMessage::Left { node: 3, rank: 9, why: None },
+            PageMessage::Left { node: 3, rank: 9, why: Some(DepartureReason::Restarted) },
             PageMessage::End(PageEnd { next: 10, has_more: true, host: Some((3, 9)) }),
             PageMessage::End(PageEnd { next: 0, has_more: false, host: None }),
             PageMessage::Refused(PageRefusal::Off),

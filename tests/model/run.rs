@@ -71,6 +71,7 @@ impl Run {
         let mut expected = self.model.apply(at, &self.in_the_models_words(&step.command));
         self.rename(&applied.effects, &mut expected.effects)?;
         same_effects(&applied.effects, &expected)?;
+        self.same_departures(&outcome.member_changes, &expected)?;
         for effect in &mut expected.ice_effects {
             if let IceEffect::Signal(signal) = effect {
                 signal.link.0 = self.numbers.get(&signal.link.0).copied().unwrap_or_default();
@@ -124,6 +125,17 @@ impl Run {
             }
         }
         Ok(())
+    }
+
+    /// The same memberships end, for the same reasons, in no promised order.
+    fn same_departures(&self, changes: &[MemberChange], expected: &Brought) -> Result<(), String> {
+        let ended = changes.iter().filter(|change| change.has_ended);
+        let mut ours: Vec<_> = ended.map(|change| (Some(change.client.0), change.why)).collect();
+        let renamed = |(name, why): &(u64, _)| (self.numbers.get(name).copied(), Some(*why));
+        let mut its: Vec<_> = expected.departures.iter().map(renamed).collect();
+        ours.sort_unstable();
+        its.sort_unstable();
+        equal("the model's departures", &ours, &its)
     }
 
     /// The model numbers links in its own way.

@@ -16,6 +16,7 @@ mod durability;
 mod operator;
 #[cfg(feature = "otlp")]
 mod otlp;
+mod presence;
 mod recovery;
 mod relay;
 mod service_bench;

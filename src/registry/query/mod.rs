@@ -3,4 +3,5 @@
 pub(super) mod event_log;
 #[cfg(feature = "server")]
 mod links;
+pub(super) mod presence;
 pub(super) mod window;

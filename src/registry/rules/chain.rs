@@ -5,9 +5,9 @@ use std::{collections::BTreeSet, sync::Arc};
 use crate::{
     base::ids::{ChainName, HeadAddr, Part, SessionId, Socket, Source, TailAddr},
     registry::{
-        AfterSend, Cause, Client, CloseReason, EventKind, LinkedBy, Message, Parting, Past,
-        PendingRef, Record, Refusal, Registry, RegistryEvent, Request, Rules, Serial, Side,
-        index::path::Chain, policy::SHORT_V2_MS,
+        AfterSend, Cause, Client, CloseReason, DepartureReason, EventKind, LinkedBy, Message,
+        Parting, Past, PendingRef, Record, Refusal, Registry, RegistryEvent, Request, Rules,
+        Serial, Side, index::path::Chain, policy::SHORT_V2_MS,
     },
 };
 
@@ -234,6 +234,7 @@ impl Registry {
     pub(in crate::registry) fn drop_clients(&mut self, chain: &ChainName) {
         let clients = self.chain(chain).into_iter().flat_map(|known| known.clients.iter());
         for client in clients.collect::<Vec<_>>() {
+            self.end_membership(client, DepartureReason::Removed);
             self.forget_client(client, Cause::Forgotten, None);
         }
     }
@@ -256,15 +257,15 @@ impl Registry {
         let mut sessions: Vec<SessionId> = asks.map(|ask| ask.session).collect();
         sessions.extend(self.session_of(serial));
         sessions.dedup();
-        let why = match cause {
-            Cause::Forgotten => CloseReason::Expired,
-            Cause::Left => CloseReason::Left,
+        let (why, departure) = match cause {
+            Cause::Forgotten => (CloseReason::Expired, DepartureReason::Silent),
+            Cause::Left => (CloseReason::Left, DepartureReason::Left),
             Cause::Lost | Cause::MadeRoom | Cause::Replaced | Cause::Silent => {
-                CloseReason::TakenOut
+                (CloseReason::TakenOut, DepartureReason::Removed)
             }
         };
         self.note_client(serial, session, EventKind::TakenOut(cause));
-        self.remove(serial);
+        self.remove_client(serial, departure);
         for session in sessions {
             self.release(session, why);
         }

@@ -24,12 +24,17 @@ impl Registry {
         self.index.rank_changed();
     }
 
-    /// Returns the end of a grace that begins now. The resume grace covers a client's longest
-    /// backoff, and the rest its handshake. By default it ends three seconds before the clients
-    /// give up on messages that wait for a gap to close.
-    pub(in crate::registry) fn grace_end(&self) -> Timestamp {
+    /// Returns the length of the grace. The resume grace covers a client's longest backoff, and the
+    /// rest its handshake. By default it ends three seconds before the clients give up on messages
+    /// that wait for a gap to close.
+    pub(crate) fn grace_ms(&self) -> u64 {
         let handshake_ms = 2 * (self.policy().gather_ms / ABSENT_WINDOW_DIVISOR);
-        self.now().plus_ms(self.policy().resume_grace_ms).plus_ms(handshake_ms)
+        self.policy().resume_grace_ms.saturating_add(handshake_ms)
+    }
+
+    /// Returns the end of a grace that begins now.
+    pub(in crate::registry) fn grace_end(&self) -> Timestamp {
+        self.now().plus_ms(self.grace_ms())
     }
 
     /// Begins a period in which an unanswered probe proves nothing: the client's instance may be

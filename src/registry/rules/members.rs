@@ -3,12 +3,16 @@
 //! A membership never resumes: a client that comes back gets a new rank, behind all others. So the
 //! lowest rank of a chain only rises, and a former host does not take its role back.
 
-use crate::registry::{
-    Account, ChainMembership, MemberChange, ProbeState, Profile, Record, Registry, Rules, Serial,
+use crate::{
+    base::ids::ChainName,
+    registry::{
+        Account, ChainMembership, DepartureReason, MemberChange, ProbeState, Profile, Record,
+        Registry, Rules, Serial,
+    },
 };
 
 /// How long a reported member has to answer its probe, or to resume.
-const REPORTED_GRACE_MS: u64 = 2_000;
+pub(in crate::registry) const REPORTED_GRACE_MS: u64 = 2_000;
 
 /// How long a member whose connection has closed has to resume. Most have exited.
 pub(in crate::registry) const DISCONNECTED_GRACE_MS: u64 = 3_000;
@@ -24,7 +28,7 @@ impl Registry {
         client: Serial,
     ) -> Option<ChainMembership> {
         let chain = self.client(client).filter(|_| self.rules() >= Rules::V5)?.chain.clone();
-        self.member_changes.push(MemberChange { chain, client, rank: client, has_ended: false });
+        self.member_changes.push(MemberChange::new(chain, client, client, None));
         Some(ChainMembership { rank: client, until: None })
     }
 
@@ -43,7 +47,7 @@ impl Registry {
             Some(ChainMembership { rank, .. }) => rank,
             None => {
                 let (chain, rank) = (account.chain.clone(), self.next_serial());
-                self.member_changes.push(MemberChange { chain, client, rank, has_ended: false });
+                self.member_changes.push(MemberChange::new(chain, client, rank, None));
                 rank
             }
         };
@@ -59,7 +63,7 @@ impl Registry {
         new: &Profile,
     ) {
         if !old.is_same_program(new) {
-            self.end_membership(client);
+            self.end_membership(client, DepartureReason::Restarted);
         }
         self.confirm_membership(client);
     }
@@ -86,7 +90,7 @@ impl Registry {
         if self.is_excused(client) {
             self.end_excuse(client);
         } else {
-            self.end_membership(client);
+            self.end_membership(client, DepartureReason::Silent);
             if self.rules() >= Rules::V6 {
                 self.remove_if_never_linked(client);
             }
@@ -94,11 +98,18 @@ impl Registry {
         self.probe_beyond(client);
     }
 
-    fn end_membership(&mut self, client: Serial) {
-        if let Some(change) = self.account_of(client).and_then(Account::departure) {
+    pub(in crate::registry) fn end_membership(&mut self, client: Serial, why: DepartureReason) {
+        if let Some(change) = self.account_of(client).and_then(|it| it.departure(why)) {
             self.member_changes.push(change);
             self.edit_account(client, |account| account.membership = None);
         }
+    }
+
+    /// Removes the records of a client, which ends its membership.
+    pub(in crate::registry) fn remove_client(&mut self, client: Serial, why: DepartureReason) {
+        let change = self.account_of(client).and_then(|it| it.departure(why));
+        self.member_changes.extend(change);
+        self.remove(client);
     }
 
     /// Makes members of the clients that an upgrade finds running, in the order of joining.
@@ -128,8 +139,13 @@ impl Registry {
 
 impl Account {
     /// Returns the change that the end of its membership is, if it has one.
-    pub(in crate::registry) fn departure(&self) -> Option<MemberChange> {
-        let (rank, client) = (self.membership?.rank, self.client);
-        Some(MemberChange { chain: self.chain.clone(), client, rank, has_ended: true })
+    fn departure(&self, why: DepartureReason) -> Option<MemberChange> {
+        Some(MemberChange::new(self.chain.clone(), self.client, self.membership?.rank, Some(why)))
+    }
+}
+
+impl MemberChange {
+    fn new(chain: ChainName, client: Serial, rank: Serial, why: Option<DepartureReason>) -> Self {
+        Self { chain, client, rank, has_ended: why.is_some(), why }
     }
 }

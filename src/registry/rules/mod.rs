@@ -8,7 +8,7 @@ mod grace;
 mod ice;
 pub(super) mod join_policy;
 pub(super) mod late;
-mod members;
+pub(super) mod members;
 pub(super) mod pending;
 pub(super) mod probe;
 pub(super) mod repair;

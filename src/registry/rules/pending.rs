@@ -6,9 +6,9 @@ use std::sync::Arc;
 use crate::{
     base::ids::{Part, SessionId, Socket, Source},
     registry::{
-        AfterSend, Answer, Client, CloseReason, ConnectionState, Ended, EventKind, LinkedBy,
-        Message, Parting, Past, PendingRef, PendingRequest, Record, Registry, RegistryEvent,
-        Request, Rules, Serial, Side,
+        AfterSend, Answer, Client, CloseReason, ConnectionState, DepartureReason, Ended, EventKind,
+        LinkedBy, Message, Parting, Past, PendingRef, PendingRequest, Record, Registry,
+        RegistryEvent, Request, Rules, Serial, Side,
         policy::{OFFER_MS, RETURN_MS},
     },
 };
@@ -309,7 +309,7 @@ impl Registry {
     pub(in crate::registry) fn remove_if_never_linked(&mut self, serial: Serial) {
         let leaves = |client: &Client| client.is_idle() && client.is_new();
         if self.client(serial).is_some_and(leaves) && self.session_of(serial).is_none() {
-            self.remove(serial);
+            self.remove_client(serial, DepartureReason::Silent);
         }
     }
 

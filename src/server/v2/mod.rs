@@ -7,6 +7,7 @@
 mod members;
 mod messages;
 mod outage;
+mod presence;
 mod probe;
 mod relay;
 mod signals;
@@ -22,6 +23,8 @@ use tokio::{
 
 pub(super) use messages::encode;
 pub(crate) use messages::{refused, released};
+#[cfg(test)]
+pub(crate) use presence::presence_at;
 
 use messages::{error_reply, evicted, new_id, not_ready};
 use state::V2Session;
@@ -351,6 +354,7 @@ impl Session {
             }
             Ok(V2Request::Basic(ClientMessage::Status)) => Command::Count { session },
             Ok(V2Request::Members(request)) => return self.answer_members(request, state).await,
+            Ok(V2Request::Presence(request)) => return self.answer_presence(request).await,
             Ok(V2Request::Relay { part, link, is_shared }) => {
                 return self.send_grant((part, link), is_shared, state).await;
             }

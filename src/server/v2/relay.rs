@@ -59,7 +59,7 @@ impl Session {
     fn find_link(&self, find: impl Fn(&Registry) -> Option<Serial>) -> Option<u64> {
         let mut found = None;
         let replica = self.server.members.as_ref()?.replica();
-        replica.read_registry(&mut |registry| found = find(registry));
+        replica.read_registry(&mut |registry, _| found = find(registry));
         found.map(|link| link.0)
     }
 

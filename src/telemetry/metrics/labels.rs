@@ -125,6 +125,7 @@ impl Metrics {
                     "unavailable",
                 ],
             ),
+            (&self.presence_requests, &["answered", "unavailable"]),
             (&self.v2_paths, &["direct", "relayed"]),
             (&self.made_room, &["answer", "client", "peer", "wait"]),
             (&self.emnet_asks, &["found", "limited", "missed"]),

@@ -206,6 +206,9 @@ metrics! {
     member_pages: IntCounterVec = "emnetchain_member_pages_total" ["outcome"];
     /// Sessions that watch the member list of their chain.
     member_subscriptions: IntGauge = "emnetchain_member_subscriptions";
+    /// PRESENCE requests, by outcome: answered, or unavailable without a leader, before the client
+    /// has joined or under rules older than version 5.
+    presence_requests: IntCounterVec = "emnetchain_presence_requests_total" ["outcome"];
     /// MOVE messages sent: this instance is draining or cannot reach a leader.
     v2_moves: IntCounter = "emnetchain_v2_moves_total";
     /// Protocol 2 ERROR messages sent, by their code, such as `BAD_ADDRESS`.

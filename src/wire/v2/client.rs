@@ -12,7 +12,9 @@ use std::{
 use serde::{Deserialize as _, Serialize, Serializer, de::value::StrDeserializer};
 use serde_json::ser::Formatter;
 
-use super::{Code, ICE_CAPABILITY, MEMBERS_CAPABILITY, PROBE_CAPABILITY, VERSION};
+use super::{
+    Code, ICE_CAPABILITY, MEMBERS_CAPABILITY, PRESENCE_CAPABILITY, PROBE_CAPABILITY, VERSION,
+};
 use crate::{
     base::ids::Part,
     wire::{Object, Value, link::LeaveId, object::INTEGER_MAX},
@@ -229,6 +231,7 @@ pub(crate) enum ServerUpdate<'a> {
         reflectors: &'a [String],
         has_ice: bool,
         has_members: bool,
+        has_presence: bool,
     },
     /// CONNECT or NONE: the current neighbour of a side, if it has one.
     Link { part: Part, link: u64, peer: Option<IntroducedPeer<'a>>, beyond: Beyond },
@@ -250,6 +253,7 @@ impl<'a> ServerUpdate<'a> {
     /// Decodes a message. Returns `None` for PONG, unknown messages and incomplete ones.
     pub(crate) fn parse(object: &'a Object) -> Option<Self> {
         let text = |key| object.text(key).unwrap_or_default();
+        let confirms = |capability| strings(object, "caps").iter().any(|name| name == capability);
         let (part, link) = (object.part(), object.integer("link"));
         Some(match object.text("msg")? {
             "BYE" => Self::Bye(object.text("id")?.parse().ok().map(LeaveId)),
@@ -269,8 +273,9 @@ impl<'a> ServerUpdate<'a> {
                 seen: text("seen").parse().ok(),
                 servers: strings(object, "servers"),
                 reflectors: strings(object, "udp"),
-                has_ice: strings(object, "caps").iter().any(|name| name == ICE_CAPABILITY),
-                has_members: strings(object, "caps").iter().any(|name| name == MEMBERS_CAPABILITY),
+                has_ice: confirms(ICE_CAPABILITY),
+                has_members: confirms(MEMBERS_CAPABILITY),
+                has_presence: confirms(PRESENCE_CAPABILITY),
             },
             "MOVE" => Self::Move {
                 servers: strings(object, "servers"),
@@ -425,6 +430,7 @@ mod tests {
                     reflectors: &[],
                     has_ice: false,
                     has_members: false,
+                    has_presence: false,
                 },
             ),
             (

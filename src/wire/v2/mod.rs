@@ -96,6 +96,11 @@ pub(super) const ICE_CAPABILITY: &str = "ice";
 #[cfg(feature = "client")]
 pub(super) const MEMBERS_CAPABILITY: &str = "members";
 
+/// The capability of asking who is present. The longest CONNECT has no room for it, so announcing
+/// [`MEMBERS_CAPABILITY`] announces this one too.
+#[cfg(feature = "client")]
+pub(super) const PRESENCE_CAPABILITY: &str = "presence";
+
 /// Returns whether a first message asks for protocol 2.
 pub fn is_asked_for(object: &Object) -> bool {
     object.is_json() && object.number("v") == Some(VERSION.into())

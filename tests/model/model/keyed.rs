@@ -3,8 +3,8 @@
 use emnetchain::{
     ids::{Part, SessionId, Source, Timestamp},
     registry::{
-        Effect, IceEffect, Lack, LinkedBy, Message, News, PartnerNews, ProbeState, Profile,
-        Refusal, SecretHash, Serial, SignIn, Then, Why,
+        DepartureReason, Effect, IceEffect, Lack, LinkedBy, Message, News, PartnerNews, ProbeState,
+        Profile, Refusal, SecretHash, Serial, SignIn, Then, Why,
     },
 };
 
@@ -208,7 +208,7 @@ impl Model {
             (client.source, client.sockets) = (request.source, sockets);
         }
         if is_restarted {
-            self.end_member(name); // 28
+            self.end_member(name, DepartureReason::Restarted); // 28
         }
         if let Some(before) = before.filter(|before| *before != session) {
             self.effects.push(Effect::Release { session: before, why: Why::Superseded });

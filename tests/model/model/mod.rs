@@ -23,7 +23,8 @@ use emnetchain::{
         Socket, Source, TailAddr, Timestamp,
     },
     registry::{
-        Command, Effect, IceEffect, Message, Policy, ProbeState, Refusal, Rules, Terms, Then, Why,
+        Command, DepartureReason, Effect, IceEffect, Message, Policy, ProbeState, Refusal, Rules,
+        Terms, Then, Why,
     },
 };
 
@@ -151,6 +152,8 @@ pub(crate) struct Model {
     paths: BTreeMap<u64, bool>,
     /// The members of all chains in order, each with its deadline.
     members: Vec<(Name, Option<Timestamp>)>,
+    /// The memberships that the current command has ended.
+    departures: Vec<(Name, DepartureReason)>,
     /// The end of the latest recovery (29).
     recovery: Option<Timestamp>,
     effects: Vec<Effect>,
@@ -169,6 +172,8 @@ pub(crate) struct Brought {
     pub(crate) ice_effects: Vec<IceEffect>,
     /// The two messages that tell a pair of each other, the first before the second.
     pub(crate) pairs: Vec<(Effect, Effect)>,
+    /// The clients whose memberships have ended, and why (28).
+    pub(crate) departures: Vec<(Name, DepartureReason)>,
 }
 
 const PARTS: [Part; 2] = [Part::Tail, Part::Head];
@@ -192,7 +197,8 @@ impl Model {
         let effects = std::mem::take(&mut self.effects);
         let pairs = std::mem::take(&mut self.pairs).into_iter();
         let pairs = pairs.map(|(a, b)| (effects[a].clone(), effects[b].clone())).collect();
-        Brought { effects, ice_effects: std::mem::take(&mut self.ice_effects), pairs }
+        let departures = std::mem::take(&mut self.departures);
+        Brought { effects, ice_effects: std::mem::take(&mut self.ice_effects), pairs, departures }
     }
 
     /// A model with a mistake.
@@ -335,6 +341,7 @@ impl Model {
             Command::Lose { session, part, link } => self.lose(*session, *part, link.0),
             Command::Leave { session } => {
                 if let Some(name) = self.listener(*session) {
+                    self.end_member(name, DepartureReason::Left); // 28
                     self.forget(name, Why::Left);
                 }
             }
@@ -354,7 +361,9 @@ impl Model {
             Command::SetAbandonedRetention(ms) => self.abandoned_ms = Some(*ms),
             Command::DropChain(chain) => {
                 while let Some(client) = self.clients.iter().find(|it| it.chain == *chain) {
-                    self.forget(client.name, Why::Expired); // 22
+                    let name = client.name;
+                    self.end_member(name, DepartureReason::Removed); // 28
+                    self.forget(name, Why::Expired); // 22
                 }
             }
             Command::ReportPath(report) => self.report_path(*report),
@@ -765,6 +774,9 @@ impl Model {
 
     /// Forgets a client (16), and closes what it has.
     fn forget(&mut self, name: Name, why: Why) {
+        if why == Why::TakenOut {
+            self.end_member(name, DepartureReason::Removed); // 28
+        }
         for ask in self.asks_of(name) {
             if self.find(ask).is_some_and(|ask| ask.offered.is_none()) {
                 self.conclude_offer(ask); // 15: it was the other one
@@ -789,6 +801,7 @@ impl Model {
     }
 
     fn leave(&mut self, name: Name) {
+        self.end_member(name, DepartureReason::Silent); // 28, unless it had another reason
         self.clients.retain(|client| client.name != name);
         for run in &mut self.runs {
             run.clients.retain(|client| *client != name);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use emnetchain::{
     ids::{ChainName, Endpoint, Part, Timestamp},
-    registry::{ProbeState, Rules},
+    registry::{DepartureReason, ProbeState, Rules},
 };
 
 use super::{Model, Name, Planted, at};
@@ -21,10 +21,9 @@ impl Model {
         self.listens(name).is_some() && self.probe(name) != ProbeState::Pending
     }
 
-    /// Removed clients are no members, and running ones are, without a deadline.
+    /// Running clients are members, without a deadline.
     pub(super) fn update_members(&mut self) {
         let names: Vec<Name> = self.clients.iter().map(|client| client.name).collect();
-        self.members.retain(|(name, _)| names.contains(name));
         for name in names {
             if self.rules < Rules::V5 || !self.is_running(name) {
                 continue;
@@ -49,7 +48,10 @@ impl Model {
         }
     }
 
-    pub(super) fn end_member(&mut self, name: Name) {
+    pub(super) fn end_member(&mut self, name: Name, why: DepartureReason) {
+        if self.is_member(name) {
+            self.departures.push((name, why));
+        }
         self.members.retain(|(member, _)| *member != name);
     }
 

@@ -2,7 +2,7 @@
 
 use emnetchain::{
     ids::{Part, Timestamp},
-    registry::{ProbeState, Rules},
+    registry::{DepartureReason, ProbeState, Rules},
 };
 
 use super::{Ask, Due, Model, Name, PARTS, Partner, Past, Planted, at};
@@ -85,7 +85,7 @@ impl Model {
 
     pub(super) fn member_is_due(&mut self, name: Name) {
         if self.client_mut(name).keyed.as_mut().and_then(|it| it.excused.take()).is_none() {
-            self.end_member(name);
+            self.end_member(name, DepartureReason::Silent);
             let pasts = self.client(name).pasts;
             let is_unused =
                 |part: &Part| self.is_open(name, *part) && pasts[at(*part)] == Past::New;

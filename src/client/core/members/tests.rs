@@ -93,8 +93,8 @@ fn a_late_departure_is_implied_by_the_epoch_or_a_new_rank() {
     let mut reader = Reader::of_three();
     reader.page(&[(3, 9)], false, (2, 2));
     assert_eq!(reader.events(), [left(3), left(1), joined(3), NodeEvent::Host(host(2, 2))]);
-    reader.receive(PageMessage::Left { node: 1, rank: 1 });
-    reader.receive(PageMessage::Left { node: 3, rank: 3 });
+    reader.receive(PageMessage::Left { node: 1, rank: 1, why: None });
+    reader.receive(PageMessage::Left { node: 3, rank: 3, why: None });
     reader.page(&[], false, (2, 2));
     assert_eq!(reader.events(), []);
     reader.query(MemberQueryKind::Members);
@@ -106,7 +106,7 @@ fn a_late_departure_is_implied_by_the_epoch_or_a_new_rank() {
 fn changes_that_a_slow_reader_has_not_seen_cancel_out() {
     let mut reader = Reader::of_three();
     for node in 4..1000 {
-        reader.receive(PageMessage::Left { node: node - 1, rank: node - 1 });
+        reader.receive(PageMessage::Left { node: node - 1, rank: node - 1, why: None });
         reader.page(&[(node, node)], false, (1, 1));
     }
     assert_eq!(reader.events(), [left(3), joined(999)]);

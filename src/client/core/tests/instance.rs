@@ -11,11 +11,12 @@ use crate::{
         ApplyOutcome, Command, Effect, IceEffect, LinkSignal, Proposal, Registry, Rules, Serial,
         Then, Why,
     },
-    server::{encode, refused, released, sign_in},
+    server::{encode, presence_at, refused, released, sign_in},
     wire::{
         AddressPolicy, Object,
         chain::ConnectRequest,
         extensions::{self, V2Request},
+        presence::PresenceReply,
         repair::ReconnectRequest,
         v2::{ClientMessage, ErrorReply, ServerMessage, is_asked_for},
     },
@@ -159,6 +160,10 @@ impl Service for Instance {
             V2Request::Signal { part, link, data } => {
                 let signal = LinkSignal::new(session, part, Serial(link), data);
                 return self.apply(Command::Signal(Box::new(signal)));
+            }
+            V2Request::Presence(request) => {
+                let answer = presence_at(&self.registry, session, request, self.now);
+                return vec![received(from, &PresenceReply::encode(answer))];
             }
             V2Request::Basic(message) => message,
             V2Request::Members(_) | V2Request::Path { .. } | V2Request::Relay { .. } => {

@@ -1,0 +1,41 @@
+//! Why a membership ended: the registry decides it, and clients read it.
+
+use std::fmt;
+
+/// Why a node is no longer a member of its chain. Later releases may add variants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum DepartureReason {
+    /// It left in order, and its id will not return.
+    Left,
+    /// It crashed, sleeps or is offline; the service cannot tell which. It may return.
+    Silent,
+    /// The service removed it: it was evicted, or its chain was dropped. Its id will not return.
+    Removed,
+    /// Its program restarted with the same secret. It joins again at once, with the same id.
+    Restarted,
+}
+
+impl DepartureReason {
+    /// Returns its name in protocol 2 and in `node --json`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Left => "left",
+            Self::Silent => "silent",
+            Self::Removed => "removed",
+            Self::Restarted => "restarted",
+        }
+    }
+
+    /// Returns `None` for a reason of a later version.
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        let all = [Self::Left, Self::Silent, Self::Removed, Self::Restarted];
+        all.into_iter().find(|reason| reason.as_str() == name)
+    }
+}
+
+impl fmt::Display for DepartureReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}

@@ -1,0 +1,39 @@
+//! Answers PRESENCE from this instance's replica, without a log entry. It names no member that the
+//! client has not named, so `--member-list` does not affect it.
+
+use crate::{
+    base::ids::{SessionId, Timestamp},
+    registry::{Company, Registry, Rules, Serial},
+    server::session::{Next, Session},
+    wire::presence::{PresenceRefusal, PresenceReply, PresenceRequest},
+};
+
+impl Session {
+    pub(super) async fn answer_presence(&self, request: PresenceRequest) -> Next {
+        let mut answer = Err(PresenceRefusal);
+        if let Some(lists) = &self.server.members
+            && !self.registration.is_unavailable()
+        {
+            lists.replica().read_registry(&mut |registry, now| {
+                answer = presence_at(registry, self.session(), request, now);
+            });
+        }
+        let outcome = if answer.is_ok() { "answered" } else { "unavailable" };
+        self.server.metrics.presence_requests.with_label_values(&[outcome]).inc();
+        self.send(&PresenceReply::encode(answer)).await
+    }
+}
+
+/// Returns the answer to a session's request at log time `now`.
+pub(crate) fn presence_at(
+    registry: &Registry,
+    session: SessionId,
+    request: PresenceRequest,
+    now: Timestamp,
+) -> Result<PresenceReply, PresenceRefusal> {
+    let asker = registry.account_at(session).filter(|_| registry.rules() >= Rules::V5);
+    let asker = asker.ok_or(PresenceRefusal)?;
+    let Company { is_present, absent_ms } = registry.company_of(asker, now);
+    let node = request.node.map(|node| (node, registry.shares_chain(asker, Serial(node.0))));
+    Ok(PresenceReply { is_present, absent_ms, node })
+}
