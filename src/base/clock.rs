@@ -3,7 +3,9 @@
 
 #![expect(clippy::disallowed_methods, reason = "the one place that asks the time")]
 
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+// The client's core takes its `Instant` from here, because a browser lacks the standard one.
+pub(crate) use std::time::Instant;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Returns the monotonic time now; in tests that move tokio's time, that.
 pub fn now() -> Instant {

@@ -299,6 +299,9 @@ pub enum Part {
 }
 
 impl Part {
+    #[cfg(feature = "client")]
+    pub(crate) const BOTH: [Self; 2] = [Self::Tail, Self::Head];
+
     /// Returns the other socket of the same client; also the part that a link's far end has.
     pub fn opposite(self) -> Self {
         match self {
@@ -337,15 +340,6 @@ impl<T> Sides<T> {
 
     pub(crate) fn map<U>(&self, convert: impl FnMut(&T) -> U) -> Sides<U> {
         Sides(self.0.each_ref().map(convert))
-    }
-
-    /// Returns the value of one side, and that of the other.
-    pub(crate) fn with_opposite_mut(&mut self, part: Part) -> (&mut T, &mut T) {
-        let [tail, head] = &mut self.0;
-        match part {
-            Part::Tail => (tail, head),
-            Part::Head => (head, tail),
-        }
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::{
 use super::{
     BlockingNode, Chain, ChainSender, CloseMode, Congestion, JoinFailed, Node, NodeOptions,
     NodeSender, Scheme, ServiceUrl, Status,
-    core::{Core, link::LinkOptions},
+    core::{Core, NodeSettings, link::quic::TransportOptions, service::JoinSettings},
     io::{
         commands::NodeShared,
         events::{EventQueue, ReaderSignals},
@@ -54,7 +54,8 @@ type CloseHandle = Option<oneshot::Sender<(CloseMode, Duration)>>;
 pub struct ChainBuilder {
     url: String,
     options: NodeOptions,
-    links: LinkOptions,
+    transport: TransportOptions,
+    requires_encryption: bool,
     watches_members: bool,
 }
 
@@ -63,7 +64,8 @@ impl ChainBuilder {
         Self {
             url: url.to_owned(),
             options: NodeOptions::default(),
-            links: LinkOptions::default(),
+            transport: TransportOptions::default(),
+            requires_encryption: false,
             watches_members: false,
         }
     }
@@ -106,13 +108,13 @@ impl ChainBuilder {
     /// Refuses links that would not be encrypted: those to older clients, and all links if the
     /// service is too old. Such a neighbour is reported as unreachable. Off by default.
     pub fn require_encryption(mut self, required: bool) -> Self {
-        self.links.requires_encryption = required;
+        self.requires_encryption = required;
         self
     }
 
     /// Chooses the congestion controller of encrypted links.
     pub fn congestion(mut self, congestion: Congestion) -> Self {
-        self.links.transport.congestion = congestion;
+        self.transport.congestion = congestion;
         self
     }
 
@@ -120,7 +122,7 @@ impl ChainBuilder {
     /// congestion control would drop them. Use it for media or a VPN on a lossy line. Heavy loss
     /// still lowers the rate. The default is 0; [`Chain::join`] sets no limit.
     pub fn unreliable_rate(mut self, bits_per_second: u64) -> Self {
-        self.links.transport.unreliable_rate = bits_per_second;
+        self.transport.unreliable_rate = bits_per_second;
         self
     }
 
@@ -191,17 +193,18 @@ impl ChainBuilder {
         let ports = [tail.port(), head.port()];
 
         getrandom::u64().map_err(std::io::Error::from)?;
-        let rng = || {
-            let mut bytes = [0; 16];
-            getrandom::fill(&mut bytes).expect("getrandom has already succeeded once");
-            u128::from_be_bytes(bytes)
+        let join = JoinSettings {
+            url: (*service).clone(),
+            credentials: identity.credentials,
+            seq: clock::unix_milliseconds(),
+            ports,
+            requires_encryption: self.requires_encryption,
+            watches_members: self.watches_members,
         };
-        let own = (identity, clock::unix_milliseconds());
-        let mut core = Core::new(ports, (*service).clone(), own, clock::now(), Box::new(rng));
-        core.link_options = self.links;
-        core.members.is_watching = self.watches_members;
+        let settings =
+            NodeSettings { join, key: identity.key, transport: self.transport, message_bytes_max };
+        let core = Core::new(settings, clock::now(), Arc::new(system_random));
         let (queries, query_queue) = MemberQueries::channel();
-        core.multicast.limits.message = message_bytes_max;
         let (commands, command_queue) = mpsc::channel(COMMANDS_MAX);
         let (reliable, reliable_queue) = mpsc::unbounded_channel();
         let (unreliable, unreliable_queue) = mpsc::channel(UNRELIABLE_COMMANDS_MAX);
@@ -249,4 +252,11 @@ impl ChainBuilder {
             }
         }
     }
+}
+
+/// The caller must have checked that the system's generator works.
+fn system_random() -> u128 {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).expect("getrandom has already succeeded once");
+    u128::from_be_bytes(bytes)
 }

@@ -74,26 +74,24 @@ pub enum NodeEvent {
 }
 
 impl NodeEvent {
-    /// `neighbour` returns the id of the neighbour on a side.
-    pub(super) fn from_chain_event(
-        event: Event,
-        neighbour: impl Fn(Part) -> Option<MemberId>,
-    ) -> Self {
-        match event {
-            Event::Up { part, peer } => Self::Up { part, peer },
-            Event::Down { part, why } => Self::Down { part, why },
-            Event::Message { part, bytes } => Self::Message {
-                from: neighbour(part),
-                bytes,
-                is_broadcast: false,
-                part: Some(part),
-            },
-            Event::Broadcast { part, bytes } => {
-                Self::Message { from: None, bytes, is_broadcast: true, part: Some(part) }
+    /// Returns the event as a [`Chain`](super::Chain) gets it, if it does.
+    pub(super) fn into_chain_event(self) -> Option<Event> {
+        Some(match self {
+            // A `Chain` cannot send to itself, so its messages all have a side.
+            Self::Message { bytes, is_broadcast: true, part, .. } => {
+                Event::Broadcast { part: part?, bytes }
             }
-            Event::Refused(trouble) => Self::Refused(trouble),
-            Event::Status(status) => Self::Status(status),
-            Event::Missed { count } => Self::Gap { from: None, messages: count },
-        }
+            Self::Message { bytes, part, .. } => Event::Message { part: part?, bytes },
+            Self::Gap { messages, .. } => Event::Missed { count: messages },
+            Self::Up { part, peer } => Event::Up { part, peer },
+            Self::Down { part, why } => Event::Down { part, why },
+            Self::Status(status) => Event::Status(status),
+            Self::Refused(trouble) => Event::Refused(trouble),
+            Self::Link { .. }
+            | Self::Joined(_)
+            | Self::Left(_)
+            | Self::Host(_)
+            | Self::WatchFailed(_) => return None,
+        })
     }
 }

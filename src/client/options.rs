@@ -8,10 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{
-    JoinFailed,
-    core::{NodeIdentity, link::datagram::auth::NodeKey},
-};
+use super::{JoinFailed, core::link::datagram::auth::NodeKey};
 use crate::{platform::private::for_owner_only, wire::v2::client::Credentials};
 
 /// Maximum encoded size of the credentials. The original implementation reads 1,024 bytes once,
@@ -35,6 +32,13 @@ pub struct NodeOptions {
     /// a restarted program resumes its position in the chain. If two programs share a file, the
     /// later one takes over.
     pub secret_file: Option<PathBuf>,
+}
+
+/// The parts of a node's identity that are fixed for its lifetime.
+pub(super) struct NodeIdentity {
+    pub(super) credentials: Credentials,
+    /// The key pair whose public half is in `credentials`.
+    pub(super) key: NodeKey,
 }
 
 /// Omits the token, so that it cannot end up in a log.

@@ -42,7 +42,9 @@ fn is_exempt(module: &str, path: &str) -> bool {
         && ["std::time::Duration", "std::time::Instant"].iter().any(|it| is_within(path, it));
     // `Registry::from_image` builds two indexes in parallel and joins before it returns.
     let is_scoped = module == "registry" && ["std::thread", "std::thread::scope"].contains(&path);
-    is_time_value || is_scoped
+    // Log events change no result, and are how a user learns why a link failed.
+    let is_logging = is_within(module, "client::core") && is_within(path, "tracing");
+    is_time_value || is_scoped || is_logging
 }
 
 fn is_banned(path: &str) -> bool {
@@ -82,7 +84,7 @@ fn is_rejected(module: &str, code: &str) -> bool {
 #[test]
 fn a_planted_violation_of_each_rule_is_found() {
     for layer in PURE {
-        for banned in BANNED_PATHS {
+        for banned in BANNED_PATHS.iter().filter(|it| !is_exempt(layer, &format!("{it}::item"))) {
             let path = format!("{banned}::item");
             let (root, rest) = path.split_once("::").unwrap();
             for code in [

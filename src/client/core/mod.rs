@@ -1,432 +1,450 @@
-//! The node's protocol logic, as a sans-IO state machine. [`Core::handle`] takes an event and the
+//! The node's protocol logic, as a sans-IO state machine. [`Core::handle`] takes an input and the
 //! current time, [`Core::drive`] returns the actions to perform, and [`Core::poll_timeout`] the
 //! next deadline. Sockets, the clock and randomness are the caller's.
 //!
-//! Each side of a node is in one of three states, in either protocol:
+//! Three parts do the work. Each owns its state, takes inputs by method and returns events:
 //!
-//! - *Joining*: waiting for the service to introduce a neighbour.
-//! - *Linked*: it has a neighbour, whether or not the service is reachable.
-//! - *Lost*: the neighbour is gone, and the service has not been informed yet.
+//! | part | decides |
+//! |---|---|
+//! | [`service`] | who the neighbours are |
+//! | [`link`] | how packets reach a peer, and whether it is alive |
+//! | [`messaging`], with [`multicast`] | which message goes where, and when it is delivered |
 //!
-//! `service` manages the connections to the service, which may be a legacy server until it sends
-//! HELLO. The two protocols map the states to requests differently:
-//!
-//! | | `legacy` | `session` (protocol 2) |
-//! |---|---|---|
-//! | connection | one per request, closed after the reply | persistent, reopened when it ends |
-//! | Joining | CONNECT, one connection for both sides | nothing: the service already knows |
-//! | Lost | RECONNECT, on its own connection | LOST |
-//!
-//! `stun` discovers the public addresses. `connector`, `handshake` and `failover` find a working
-//! instance, and `outage` speeds that up after a network outage. `preflight` shortens the join
-//! where UDP is blocked. `link` has the protocols between neighbours, and `delivery` accounts for
-//! their hop-by-hop messages. `multicast` delivers end to end, over the links that `forwarding`
-//! gives it, and `routing` forwards unreliable messages. `members` reads the member list, and
-//! `leave` shuts the node down.
+//! No part names [`Core`] or another part; `tests/tidy` checks that. They share only the types of
+//! [`action`], [`channel`], [`network`], [`queue`] and [`random`]. `Core` routes their events, and
+//! runs them in the order that [`Core::drive`] states.
 
-pub(super) mod connector;
-mod delivery;
-mod failover;
-mod forwarding;
-mod handshake;
-mod leave;
-mod legacy;
+pub(super) mod action;
+mod channel;
+mod input;
 pub(super) mod link;
-pub(super) mod members;
+mod messaging;
 pub(super) mod multicast;
-mod outage;
-mod preflight;
-mod reachability;
-mod routing;
-mod service;
-mod session;
-mod side;
-pub(super) mod stun;
+mod network;
+mod queue;
+mod random;
+pub(super) mod service;
+mod shutdown;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    io,
-    net::{IpAddr, SocketAddr},
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
-pub use self::leave::CloseMode;
+pub use self::shutdown::CloseMode;
 use self::{
-    connector::{Alternatives, ConnectionId, Connector},
-    failover::Failover,
-    leave::ShutdownState,
+    action::{Action, MemberQueryId},
+    channel::{LinkChannels as _, LinkId},
     link::{
-        LinkOptions,
+        LinkEvent, Links,
         datagram::auth::NodeKey,
-        queue::{DeliveryReceipt, ReliableMessage},
-        quic::IdentityKey,
-        turn::RelayTransport,
+        quic::TransportOptions,
+        spec::{LinkRole, LinkSpec},
     },
-    members::{MemberQueryId, MemberQueryResult, MemberTracker},
-    multicast::{Delivery, Multicast},
-    preflight::Preflight,
-    routing::MemberRoutes,
-    session::ClientSession,
-    side::{NodeSide, NodeSideState},
-    stun::ServiceRoute,
+    messaging::{Messaging, MessagingEvent},
+    multicast::LossTally,
+    random::RandomSource,
+    service::{JoinSettings, LinkMessage, MemberQueryKind, ServiceClient, ServiceEvent},
+    shutdown::{ShutdownState, ShutdownStep},
 };
-pub(super) use self::{delivery::FlushMark, forwarding::ReaderRoom};
+pub(super) use self::{
+    input::Input,
+    messaging::{FlushMark, ReaderRoom},
+};
 use super::{
-    event::{Event, LinkInfo, Status, Trouble},
+    event::{LinkInfo, Loss, PeerInfo, Status, Trouble},
     node_event::NodeEvent,
-    url::{HostPort, ServiceUrl},
 };
 use crate::{
-    base::ids::{MemberId, Part, Sides},
-    wire::{
-        Object, WireError,
-        link::{BroadcastId, LeaveId},
-        multicast::MessageLogId,
-        v2::client::Credentials,
+    base::{
+        clock::Instant,
+        ids::{Part, Sides},
     },
+    wire::v2::client::Beyond,
 };
 
-const PARTS: [Part; 2] = [Part::Tail, Part::Head];
+/// The timeout of a node that has no deadline.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Interval between address discoveries while a side has no neighbour. It also refreshes the NAT
-/// mapping, which some NATs expire after 30 s.
-const DISCOVERY_INTERVAL: Duration = Duration::from_secs(15);
-
-/// If RECONNECTs for both sides stay unanswered for this long, the service may have forgotten the
-/// node, so it joins as a new one. A service closes a gap in half this time.
-const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// An event for the state machine.
-#[derive(Debug)]
-pub(super) enum Input<'a> {
-    /// The application sends a broadcast hop by hop.
-    Broadcast(&'a [u8]),
-    /// The application sends a message end to end, to one member or to all.
-    Multicast { to: Option<MemberId>, bytes: Vec<u8> },
-    /// The application sends an unreliable message to one member or to all.
-    Routed { to: Option<MemberId>, bytes: &'a [u8] },
-    /// A datagram arrived on one of the two sockets.
-    Datagram { part: Part, from: SocketAddr, bytes: &'a [u8] },
-    /// The TLS handshake failed.
-    TlsFailed { connection: ConnectionId, why: String },
-    /// A connection has ended. `why` is set if it was never established.
-    Disconnected { connection: ConnectionId, why: Option<String> },
-    /// The application closes the node, which may flush for `linger`.
-    Close { mode: CloseMode, linger: Duration },
-    /// The service accepts connections in this address family only.
-    OnlyFamily { is_v4: bool },
-    /// A connection to the service is established.
-    Connected { connection: ConnectionId, at: SocketAddr, alternatives: Alternatives },
-    /// The result of [`Action::Rebind`].
-    Rebound { part: Part, port: u16 },
-    /// A message, or a decoding error, arrived on a connection.
-    Received { connection: ConnectionId, decoded: Result<Object, WireError> },
-    /// The application sends a message to a neighbour.
-    Send { part: Part, bytes: &'a [u8], reliable: bool },
-    /// The result of [`Action::Discover`].
-    Discovered(io::Result<ServiceRoute>),
-    /// The host's own addresses, found with each [`Action::Discover`].
-    Interfaces(Vec<IpAddr>),
-    /// A datagram, or a piece of the stream, arrived from a relay.
-    RelayReceived { channel: u64, bytes: &'a [u8] },
-    /// The socket or connection to a relay has failed.
-    RelayClosed { channel: u64, why: String },
-    /// Nothing but the passing of time.
-    #[cfg(test)]
-    Timeout,
-}
-
-/// An effect for the caller to perform.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Action {
-    /// Connect to any instance behind `to`, preferring addresses that were not `tried`. Send
-    /// `request` in one write, and report [`Input::Connected`], [`Input::Received`] and
-    /// [`Input::Disconnected`].
-    Connect {
-        connection: ConnectionId,
-        to: Vec<HostPort>,
-        tried: Vec<SocketAddr>,
-        is_v4: bool,
-        request: String,
-    },
-    /// Close a connection.
-    Disconnect(ConnectionId),
-    /// Find the [`ServiceRoute`], including the reflectors that the service advertised.
-    Discover { reflectors: Vec<HostPort>, prefers_v4: bool },
-    /// Replace a socket by one with another port.
-    Rebind(Part),
-    /// Write a further request to an open connection.
-    Write { connection: ConnectionId, request: String },
-    /// Send a datagram from one of the two sockets.
-    Transmit { part: Part, to: SocketAddr, bytes: Vec<u8> },
-    /// Deliver an event to the application.
-    Emit(Event),
-    /// Give the application a message that names its sender, or a gap.
-    Deliver(Delivery),
-    /// Deliver an event that only a [`Node`](super::Node) gets.
-    EmitToNode(NodeEvent),
-    /// End a query about the members or the host.
-    AnswerQuery { id: MemberQueryId, result: MemberQueryResult },
-    /// Send datagrams of `segment_size` bytes each, except for a shorter last one.
-    TransmitBatch { part: Part, to: SocketAddr, bytes: Vec<u8>, segment_size: usize },
-    /// Send a datagram that passes this node's NATs, and expires before it reaches the neighbour's.
-    OpenNat { part: Part, to: SocketAddr },
-    /// Open a socket or connection to a relay, and report [`Input::RelayReceived`] and
-    /// [`Input::RelayClosed`].
-    OpenRelay { channel: u64, server: SocketAddr, transport: RelayTransport },
-    /// Send a TURN message.
-    WriteRelay { channel: u64, bytes: Vec<u8> },
-    /// Close a socket or connection to a relay.
-    CloseRelay(u64),
-}
-
-/// The parts of a node's identity that are fixed for its lifetime.
-pub(super) struct NodeIdentity {
-    pub(super) credentials: Credentials,
-    /// The key pair whose public half is in `credentials`.
+/// What is fixed for a node's lifetime.
+pub(super) struct NodeSettings {
+    pub(super) join: JoinSettings,
+    /// The key pair whose public half is in the credentials.
     pub(super) key: NodeKey,
+    pub(super) transport: TransportOptions,
+    /// The largest message that the application takes.
+    pub(super) message_bytes_max: usize,
+}
+
+/// The result of [`Core::drive`].
+pub(super) struct CoreOutput {
+    /// What the caller must perform, in order.
+    pub(super) actions: Vec<Action>,
+    /// Whether delivery waits for the application to read.
+    pub(super) is_reader_full: bool,
 }
 
 /// The state of one node.
 pub(super) struct Core {
-    sides: Sides<NodeSide>,
-    service: ServiceUrl,
-    key: NodeKey,
-    identity: IdentityKey,
-    pub(super) link_options: LinkOptions,
-    interfaces: Vec<IpAddr>,
-    preflight: Preflight,
-    /// The connection to the chain server, and the sockets that the last CONNECT announced.
-    connector: Connector,
-    announced: Option<[SocketAddr; 2]>,
-    failover: Failover,
-    /// The address family in use, and the one to use if it has a route. Neighbours need the same
-    /// family, so all prefer IPv4, which most have.
-    is_v4: bool,
-    prefers_v4: bool,
-    /// When a pending [`Action::Discover`] is reported as slow.
-    slow_lookup_at: Option<Instant>,
-    /// Until then, a node without a link presumes that its own network is down.
-    isolated_until: Option<Instant>,
-    /// What may be delivered before the caller raises it.
-    pub(super) reader: ReaderRoom,
-    pub(super) multicast: Multicast,
-    routes: MemberRoutes,
-    pub(super) members: MemberTracker,
-    /// The number of replies to a legacy CONNECT, and whether one introduced a head neighbour.
-    legacy_replies: u32,
-    is_head_introduced: bool,
-    session: ClientSession,
+    service: ServiceClient,
+    links: Links,
+    messaging: Messaging,
     shutdown: ShutdownState,
-    /// The repair id that the neighbours use when this node is gone. It is renewed whenever a link
-    /// changes, because an id pairs two sockets only once.
-    leave_id: LeaveId,
-    discover_at: Instant,
-    id: Option<Arc<str>>,
-    trouble: Option<Arc<Trouble>>,
-    /// The latest broadcast from each origin, least recently seen first.
-    seen: Vec<BroadcastId>,
-    broadcast: BroadcastId,
-    connections: u64,
-    started_at: Instant,
+    /// Set while the last neighbour that was introduced on a side has never answered.
+    unreachable: Sides<Option<Arc<Trouble>>>,
     /// The time of the last input. All earlier deadlines have been handled.
     now: Instant,
-    rng: RandomSource,
     actions: Vec<Action>,
 }
 
-/// A cryptographically secure random number generator.
-pub(super) type RandomSource = Box<dyn FnMut() -> u128 + Send + Sync>;
-
+/// Inputs, and the order of the steps.
 impl Core {
-    /// Creates a node that is about to join, given the ports of its two sockets. Its first CONNECT
-    /// uses `seq + 1`.
-    pub(super) fn new(
-        ports: [u16; 2],
-        service: ServiceUrl,
-        (identity, seq): (NodeIdentity, u64),
-        now: Instant,
-        mut rng: RandomSource,
-    ) -> Self {
-        let origin = rng() as u64;
+    /// Creates a node that is about to join.
+    pub(super) fn new(settings: NodeSettings, now: Instant, rng: RandomSource) -> Self {
         Self {
-            sides: Sides(ports.map(|port| NodeSide::new(port, now))),
-            service,
-            key: identity.key,
-            identity: IdentityKey::new(random_bytes(&mut rng)),
-            link_options: LinkOptions::default(),
-            interfaces: Vec::new(),
-            preflight: Preflight::default(),
-            connector: Connector::default(),
-            announced: None,
-            failover: Failover::default(),
-            is_v4: true,
-            prefers_v4: true,
-            slow_lookup_at: None,
-            isolated_until: None,
-            reader: ReaderRoom::UNLIMITED,
-            multicast: Multicast::new(MessageLogId(!origin), now),
-            routes: MemberRoutes::default(),
-            members: MemberTracker::new(),
-            legacy_replies: 0,
-            is_head_introduced: false,
-            session: ClientSession::new(identity.credentials, seq, now),
+            messaging: Messaging::new(rng() as u64, settings.message_bytes_max, now),
+            links: Links::new(settings.key, settings.transport, now, Arc::clone(&rng)),
+            service: ServiceClient::new(settings.join, now, rng),
             shutdown: ShutdownState::Running,
-            leave_id: LeaveId(rng()),
-            discover_at: now,
-            id: None,
-            trouble: None,
-            seen: Vec::new(),
-            broadcast: BroadcastId { origin, count: 0 },
-            connections: 0,
-            started_at: now,
+            unreachable: Sides::default(),
             now,
-            rng,
             actions: Vec::new(),
         }
     }
 
-    /// Processes one input, and returns the actions to perform.
-    #[cfg(test)]
-    fn handle_input(&mut self, input: Input<'_>, now: Instant) -> Vec<Action> {
-        self.handle(input, now);
-        self.drive(now)
-    }
-
     /// Processes an input. [`Self::drive`] must follow, once for a whole batch of inputs.
     pub(super) fn handle(&mut self, input: Input<'_>, now: Instant) {
-        self.now = now;
+        self.set_time(now);
+        let Self { service, links, messaging, shutdown, .. } = self;
         match input {
-            Input::Broadcast(bytes) => {
-                self.broadcast.count += 1;
-                let message =
-                    ReliableMessage { broadcast: Some(self.broadcast), bytes: bytes.into() };
-                let receipt = Some(DeliveryReceipt::default());
-                for side in self.sides.iter_mut() {
-                    side.enqueue(message.clone(), receipt.clone(), now);
+            Input::Broadcast(bytes) => messaging.broadcast(bytes),
+            Input::Multicast { to, bytes } => messaging.multicast(to, bytes),
+            Input::Routed { to, bytes } => messaging.send_routed(to, bytes, links),
+            Input::Send { part, bytes, reliable: true } => messaging.send_to_neighbour(part, bytes),
+            Input::Send { part, bytes, reliable: false } => {
+                links.send_unreliable(part.into(), bytes)
+            }
+            Input::Close { mode, linger } => {
+                shutdown.close(mode, linger, now);
+                messaging.close();
+            }
+            Input::Datagram { socket, from, bytes } => {
+                if !service.handle_datagram(socket, from, bytes) {
+                    links.handle_datagram(socket, from, bytes, &service.network());
                 }
             }
-            Input::Multicast { to, bytes } => self.multicast.send(to, bytes, now),
-            Input::Routed { to, bytes } => self.send_routed(to, bytes),
-            Input::Datagram { part, from, bytes } => self.handle_datagram(part, from, bytes),
-            Input::TlsFailed { connection, why } => {
-                if self.connector.connection() == Some(connection) {
-                    self.abort_connection(Trouble::new(why));
-                }
-            }
-            Input::Disconnected { connection, why } => self.handle_disconnected(connection, why),
-            Input::Close { mode, linger } => self.close(mode, linger),
-            Input::OnlyFamily { is_v4 } => self.prefer_family(is_v4),
+            Input::RelayReceived { channel, bytes } => links.handle_relay_bytes(channel, bytes),
+            Input::RelayClosed { channel, why } => links.handle_relay_closed(channel, &why),
             Input::Connected { connection, at, alternatives } => {
-                self.handle_connected(connection, at, alternatives)
+                service.handle_connected(connection, at, alternatives);
             }
-            Input::Rebound { part, port } => self.handle_rebound(part, port),
-            Input::Received { connection, decoded } => self.handle_received(connection, decoded),
-            Input::Send { part, bytes, reliable: true } => {
-                let message = ReliableMessage { broadcast: None, bytes: bytes.into() };
-                self.sides[part].enqueue(message, None, now);
+            Input::Received { connection, decoded } => {
+                match service.handle_received(connection, decoded.as_ref().ok()) {
+                    Some(LinkMessage::Signal { part, data }) => {
+                        links.handle_signal(part.into(), data, &service.network());
+                    }
+                    Some(LinkMessage::Relay { part, offer }) => {
+                        links.handle_relay_offer(part.into(), offer, &service.network());
+                    }
+                    None => {}
+                }
             }
-            Input::Send { part, bytes, reliable: false } => self.send_unreliable(part, bytes),
-            Input::Discovered(route) => self.handle_discovered(route),
-            Input::Interfaces(interfaces) => self.interfaces = interfaces,
-            Input::RelayReceived { channel, bytes } => {
-                self.ice_links().for_each(|link| link.handle_relay_bytes(channel, bytes, now));
-            }
-            Input::RelayClosed { channel, why } => {
-                self.ice_links().for_each(|link| link.handle_relay_closed(channel, &why));
-            }
+            Input::TlsFailed { connection, why } => service.handle_tls_failure(connection, why),
+            Input::Disconnected { connection, why } => service.handle_disconnected(connection, why),
+            Input::OnlyFamily { is_v4 } => service.prefer_family(is_v4),
+            Input::Rebound { socket, port } => service.handle_rebound(socket, port),
+            Input::Discovered(route) => service.handle_discovered(route),
+            Input::Interfaces(interfaces) => service.set_interfaces(interfaces),
             #[cfg(test)]
             Input::Timeout => {}
         }
+        self.route();
     }
 
-    /// Handles the timeouts that are due, and returns the actions to perform, in order.
-    pub(super) fn drive(&mut self, now: Instant) -> Vec<Action> {
-        self.now = now;
+    /// Handles the timeouts that are due, and delivers as much as the `reader` has room for.
+    pub(super) fn drive(&mut self, reader: ReaderRoom, now: Instant) -> CoreOutput {
+        self.set_time(now);
+        self.messaging.set_reader(reader);
         if self.shutdown.is_open() {
-            // First, so that messages cannot crowd a change of host out of the event queue.
-            self.drive_members();
-            PARTS.into_iter().for_each(|part| self.receive_from_ice_link(part));
-            self.receive_multicast();
-            PARTS.into_iter().for_each(|part| self.deliver(part, false));
-            self.send_multicast();
-            PARTS.into_iter().for_each(|part| self.drive_link(part));
-            self.drive_service();
-            // A link may have ended, and no timeout would bring the node back here.
-            self.drive_multicast();
-            self.report_dropped();
+            // 1. Members come first, so that messages cannot crowd out a change of host.
+            self.service.drive_members();
+            self.messaging.deliver_while_room(|| self.service.poll_member_event());
+            // 2. Links come up.
+            self.links.advance(&self.service.network());
+            self.route();
+            // 3. Messages pass from the links to the reader, and on to the links.
+            self.messaging.receive(&mut self.links);
+            self.messaging.send(&mut self.links);
+            self.route();
+            // 4. Links send, and end. A peer's last messages have been read by now.
+            self.links.transmit(&self.service.network());
+            self.route();
+            // 5. The service learns of lost links, and of what the others need.
+            self.service.drive();
+            self.route();
+            self.send_link_requests();
+            // 6. Messaging draws the consequences of steps 4 and 5.
+            self.messaging.settle();
         }
+        // 7. A closing node proceeds as far as the steps above allow.
         self.drive_shutdown();
-        std::mem::take(&mut self.actions)
+        self.route();
+        let is_reader_full = self.messaging.is_reader_full();
+        CoreOutput { actions: std::mem::take(&mut self.actions), is_reader_full }
     }
 
-    /// Returns whether the application may send one more message.
-    pub(super) fn has_capacity(&self) -> bool {
-        self.sides.iter().all(|side| side.has_capacity(self.now))
+    /// Returns when [`Self::drive`] is next due. Spurious calls are harmless.
+    pub(super) fn poll_timeout(&self) -> Instant {
+        let times = self.service.deadlines().into_iter().chain([self.shutdown.poll_timeout()]);
+        let times = times.chain(self.links.deadlines()).chain(self.messaging.deadlines());
+        // A past deadline was either handled or is waiting for another input.
+        times.flatten().filter(|at| *at > self.now).min().unwrap_or(self.now + IDLE_TIMEOUT)
     }
 
+    fn set_time(&mut self, now: Instant) {
+        self.now = now;
+        self.service.set_time(now);
+        self.links.set_time(now);
+        self.messaging.set_time(now);
+    }
+
+    fn send_link_requests(&mut self) {
+        for part in Part::BOTH {
+            while self.service.takes_link_requests(part)
+                && let Some(request) = self.links.poll_request(part.into())
+            {
+                self.service.send_link_request(part, &request);
+            }
+        }
+    }
+
+    fn drive_shutdown(&mut self) {
+        let (is_drained, has_session) = (self.messaging.try_drain(), self.service.is_established());
+        match self.shutdown.poll_step(is_drained, has_session, self.now) {
+            Some(ShutdownStep::SendLeave) => self.service.leave(),
+            Some(ShutdownStep::NotifyNeighbours) => self.links.announce_leave(),
+            Some(ShutdownStep::Stop) => self.links.release_relays(),
+            None => {}
+        }
+    }
+}
+
+/// The routes of the parts' events.
+impl Core {
+    /// Routes events until none is left. Those of the service come last, so that each has had all
+    /// its effects before the next.
+    fn route(&mut self) {
+        loop {
+            self.actions.extend(self.links.drain_actions());
+            if let Some(event) = self.messaging.poll_event() {
+                self.route_messaging_event(event);
+            } else if let Some(event) = self.links.poll_event() {
+                self.route_link_event(event);
+            } else if let Some(event) = self.service.poll_event() {
+                self.route_service_event(event);
+            } else {
+                return;
+            }
+        }
+    }
+
+    fn route_service_event(&mut self, event: ServiceEvent) {
+        match event {
+            ServiceEvent::Act(action) => self.actions.push(action),
+            ServiceEvent::Status(status) => self.emit(NodeEvent::Status(self.with_links(status))),
+            ServiceEvent::Identified(id) => self.messaging.set_id(id),
+            ServiceEvent::Welcomed => self.links.handle_new_session(),
+            ServiceEvent::Introduced { part, peer, has_ice } => {
+                self.links.open(neighbour_link(part), peer, has_ice, &self.service.network());
+            }
+            ServiceEvent::Renewed { part, is_new } => self.links.reintroduce(part.into(), is_new),
+            ServiceEvent::Unusable { part, peer, cause } => {
+                self.report_unreachable(part, &peer, cause)
+            }
+            ServiceEvent::Suspect { part } => self.links.suspect(part.into()),
+            ServiceEvent::Withdrawn { part, is_member } => {
+                self.links.withdraw(part.into(), is_member, &self.service.network());
+            }
+            ServiceEvent::GivenUp { part } => self.links.abandon(part.into()),
+            ServiceEvent::Moved { part } => self.links.close(part.into(), Loss::Moved),
+            ServiceEvent::Beyond { part, beyond } => {
+                self.messaging.set_beyond(part, beyond);
+                if beyond == Beyond::End {
+                    self.clear_unreachable(part);
+                }
+            }
+            ServiceEvent::Bye(id) => {
+                id.into_iter().for_each(|id| self.links.set_leave_id(id));
+                self.shutdown.notify_neighbours(self.now);
+            }
+            ServiceEvent::Refused(trouble) => {
+                tracing::warn!(%trouble, "the service has refused this node");
+                self.emit(NodeEvent::Refused(Arc::new(trouble)));
+                self.shutdown.notify_neighbours(self.now);
+            }
+        }
+    }
+
+    fn route_link_event(&mut self, event: LinkEvent) {
+        use LinkId::Neighbour;
+        match event {
+            LinkEvent::Opened { id: Neighbour(part) } => {
+                self.service.handle_link_opened(part);
+                self.messaging.handle_link_opened(part);
+            }
+            LinkEvent::Up { id: Neighbour(part), peer, info } => {
+                self.service.handle_link_path(part, info);
+                self.messaging.handle_link_up(part, peer.id.parse().ok(), info.is_encrypted);
+                self.emit(NodeEvent::Up { part, peer });
+                self.emit(NodeEvent::Link { part, info });
+                self.clear_unreachable(part);
+            }
+            LinkEvent::Path { id: Neighbour(part), info } => {
+                self.service.handle_link_path(part, info);
+                self.emit(NodeEvent::Link { part, info });
+            }
+            LinkEvent::Bypass { id: Neighbour(part), is_bypassing } => {
+                self.service.handle_link_bypass(part, is_bypassing);
+            }
+            LinkEvent::Readable { id: Neighbour(part) } => {
+                self.messaging.receive_from(part, !self.shutdown.is_open(), &mut self.links);
+            }
+            LinkEvent::Restarted { id: Neighbour(part) } => {
+                self.emit(NodeEvent::Down { part, why: Loss::Restarted });
+            }
+            LinkEvent::Unreachable { id: Neighbour(part), peer, cause } => {
+                self.report_unreachable(part, &peer, &cause);
+            }
+            LinkEvent::RelaySilent => self.service.handle_relay_silence(),
+            LinkEvent::Closed { id: Neighbour(part), end } => {
+                self.service.handle_link_closed(part, end.repair_id, end.was_up, end.lasted);
+                self.messaging.handle_link_lost(part, end.last_ack);
+                if end.was_up {
+                    self.emit(NodeEvent::Down { part, why: end.why });
+                }
+            }
+            LinkEvent::Abandoned { id: Neighbour(part) } => {
+                self.service.handle_link_abandoned(part);
+                self.messaging.handle_link_lost(part, None);
+            }
+        }
+    }
+
+    fn route_messaging_event(&mut self, event: MessagingEvent) {
+        match event {
+            MessagingEvent::Deliver(event) => self.emit(event),
+            MessagingEvent::Undelivered(trouble) => self.report(Arc::new(trouble)),
+            MessagingEvent::Stalled { part } => self.links.close(part.into(), Loss::Silent),
+        }
+    }
+
+    fn emit(&mut self, event: NodeEvent) {
+        self.actions.push(Action::Emit(event));
+    }
+}
+
+/// The status, to which all parts contribute.
+impl Core {
     pub(super) fn status(&self) -> Status {
-        let Sides([tail, head]) = self.sides.map(NodeSide::neighbour);
-        let unreachable = || self.sides.iter().find_map(|side| side.unreachable.clone());
-        let trouble = self.trouble.clone().or_else(unreachable);
-        Status { head, tail, id: self.id.clone(), trouble }
+        self.with_links(self.service.status())
     }
 
     /// Returns how the links of tail and head run.
     pub(super) fn links(&self) -> Sides<Option<LinkInfo>> {
-        self.sides.map(NodeSide::link_info)
+        Sides(Part::BOTH.map(|part| self.links.info(part.into())))
     }
 
-    /// Returns the id of the neighbour on one side, or of the last one.
-    pub(super) fn neighbour_id(&self, part: Part) -> Option<MemberId> {
-        self.sides[part].neighbour_id
+    /// Returns whether the application may still send.
+    pub(super) fn is_running(&self) -> bool {
+        self.shutdown == ShutdownState::Running
+    }
+
+    /// Returns whether the node has ended.
+    pub(super) fn is_closed(&self) -> bool {
+        self.shutdown == ShutdownState::Closed
+    }
+
+    /// Completes the service's part of the status.
+    fn with_links(&self, status: Status) -> Status {
+        let [tail, head] = Part::BOTH.map(|part| self.links.peer(part.into()));
+        let trouble = status.trouble.or_else(|| self.unreachable.iter().find_map(Clone::clone));
+        Status { head, tail, id: status.id, trouble }
     }
 
     /// Emits a trouble of one side. The last event always matches [`Self::status`].
     fn report(&mut self, trouble: Arc<Trouble>) {
         let (status, trouble) = (self.status(), Some(trouble));
         if status.trouble != trouble {
-            self.actions.push(Action::Emit(Event::Status(Status { trouble, ..status.clone() })));
+            self.emit(NodeEvent::Status(Status { trouble, ..status.clone() }));
         }
-        self.actions.push(Action::Emit(Event::Status(status)));
+        self.emit(NodeEvent::Status(status));
     }
 
-    /// Returns when [`Self::drive`] is next due. Spurious calls are harmless.
-    pub(super) fn poll_timeout(&self) -> Instant {
-        let mut times = vec![self.connector.poll_timeout(), self.slow_lookup_at];
-        times.push(self.preflight.poll_timeout());
-        times.extend(self.shutdown.deadlines());
-        times.extend(self.session.deadlines());
-        times.extend(self.members.deadlines());
-        times.extend(self.multicast.deadlines());
-        for side in self.sides.iter() {
-            times.push(side.stun.poll_timeout());
-            times.extend(side.deadlines());
-            times.push(side.needs_discovery().then_some(self.discover_at));
-            match &side.state {
-                NodeSideState::Linked(link) => times.extend(link.deadlines()),
-                NodeSideState::Joining => {}
-                NodeSideState::Lost(_) => {
-                    let again = side.connector.connected_at().map(|since| since + REJOIN_TIMEOUT);
-                    times.extend([side.connector.poll_timeout(), again, side.next_lost_at]);
-                }
-            }
+    /// Reports a neighbour once, however often the service introduces it again.
+    fn report_unreachable(&mut self, part: Part, peer: &PeerInfo, cause: &str) {
+        let text = format!("the {part} neighbour {peer} is unreachable: {cause}");
+        let trouble = Arc::new(Trouble::of_side(Trouble::UNREACHABLE, part, text));
+        if self.unreachable[part].as_ref() != Some(&trouble) {
+            tracing::warn!(link = %part, %peer, cause, "the neighbour is unreachable");
+            self.unreachable[part] = Some(Arc::clone(&trouble));
+            self.messaging.set_unreachable(part, true);
+            self.report(trouble);
         }
-        // A past deadline was either handled or is waiting for another input.
-        let ahead = times.into_iter().flatten().filter(|at| *at > self.now);
-        ahead.min().unwrap_or(self.now + DISCOVERY_INTERVAL)
     }
 
-    /// Returns a random factor from 0 to 1.
-    fn jitter(&mut self) -> f64 {
-        f64::from((self.rng)() as u32) / f64::from(u32::MAX)
+    fn clear_unreachable(&mut self, part: Part) {
+        if self.unreachable[part].take().is_some() {
+            self.messaging.set_unreachable(part, false);
+            self.emit(NodeEvent::Status(self.status()));
+        }
     }
 }
 
-fn random_bytes(rng: &mut RandomSource) -> [u8; 32] {
-    let mut bytes = [0; 32];
-    bytes.chunks_mut(16).for_each(|chunk| chunk.copy_from_slice(&rng().to_be_bytes()));
-    bytes
+/// The application's calls that have a result. The parts document them.
+impl Core {
+    pub(super) fn query_members(&mut self, kind: MemberQueryKind, now: Instant) -> MemberQueryId {
+        self.set_time(now);
+        self.service.query_members(kind)
+    }
+
+    pub(super) fn has_capacity(&self) -> bool {
+        self.messaging.has_capacity()
+    }
+
+    pub(super) fn flush_mark(&self) -> FlushMark {
+        self.messaging.flush_mark()
+    }
+
+    pub(super) fn try_flush(&mut self, mark: FlushMark) -> bool {
+        self.messaging.try_flush(mark)
+    }
+
+    pub(super) fn take_undelivered(&mut self) -> [u64; 2] {
+        self.messaging.take_undelivered()
+    }
+
+    pub(super) fn has_multicast_capacity(&self) -> bool {
+        self.messaging.has_multicast_capacity()
+    }
+
+    pub(super) fn multicast_mark(&self) -> u64 {
+        self.messaging.multicast_mark()
+    }
+
+    pub(super) fn try_flush_multicast(&mut self, mark: u64) -> bool {
+        self.messaging.try_flush_multicast(mark)
+    }
+
+    pub(super) fn take_losses(&mut self) -> LossTally {
+        self.messaging.take_losses()
+    }
+
+    pub(super) fn abandon_queues(&mut self) {
+        self.messaging.abandon_queues();
+    }
+}
+
+/// A side's link uses the side's socket. The later of two neighbours, whose tail it is, initiates.
+fn neighbour_link(part: Part) -> LinkSpec {
+    let role = if part == Part::Tail { LinkRole::Initiator } else { LinkRole::Responder };
+    LinkSpec { id: part.into(), socket: part, role }
 }

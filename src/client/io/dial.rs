@@ -22,7 +22,8 @@ use crate::{
     client::{
         core::{
             Input,
-            connector::{ADDRESSES_MAX, Alternatives, ConnectionId},
+            action::ConnectionId,
+            service::{ADDRESSES_MAX, Alternatives},
         },
         url::HostPort,
     },

@@ -15,15 +15,8 @@ use tokio::sync::{Notify, broadcast, mpsc};
 
 use super::pacing::{EVENTS_HIGH_WATER, ReaderPace};
 use crate::{
-    base::{
-        ids::{MemberId, Part},
-        limits::RELIABLE_BYTES_MAX,
-    },
-    client::{
-        core::{ReaderRoom, multicast::Delivery},
-        event::Event,
-        node_event::NodeEvent,
-    },
+    base::limits::RELIABLE_BYTES_MAX,
+    client::{core::ReaderRoom, event::Event, node_event::NodeEvent},
 };
 
 /// A reader whose queue is full, and that takes nothing for this long, is skipped. Older neighbours
@@ -142,48 +135,24 @@ impl EventQueue {
         }
     }
 
-    /// Queues an event that both kinds of reader get. `neighbour` returns the id on a side.
-    pub(super) fn emit(&mut self, event: Event, neighbour: impl Fn(Part) -> Option<MemberId>) {
+    /// Queues an event in the form that the reader takes.
+    pub(super) fn emit(&mut self, event: NodeEvent) {
         match &mut self.sink {
             // An application that only sends has no receiver.
-            EventSink::Chain { events, .. } => _ = events.send(event),
-            EventSink::Node { dropped, .. } => {
-                // The core accepts hop-by-hop messages for a stalled reader, to keep the link.
-                let is_message = matches!(event, Event::Message { .. } | Event::Broadcast { .. });
-                if is_message && self.is_stalled {
-                    *dropped += 1;
-                } else {
-                    self.push(NodeEvent::from_chain_event(event, neighbour));
-                }
+            EventSink::Chain { events, .. } => {
+                _ = event.into_chain_event().map(|it| events.send(it))
             }
+            // The core accepts hop-by-hop messages for a stalled reader, to keep the link.
+            EventSink::Node { dropped, .. }
+                if self.is_stalled && matches!(event, NodeEvent::Message { .. }) =>
+            {
+                *dropped += 1;
+            }
+            EventSink::Node { .. } => self.push(event),
         }
     }
 
-    pub(super) fn deliver(&mut self, delivery: Delivery) {
-        let EventSink::Chain { events, .. } = &self.sink else {
-            return self.push(match delivery {
-                Delivery::Message { from, bytes, is_broadcast, part } => {
-                    NodeEvent::Message { from, bytes, is_broadcast, part }
-                }
-                Delivery::Gap { from, messages } => NodeEvent::Gap { from, messages },
-            });
-        };
-        let _ = events.send(match delivery {
-            Delivery::Message { bytes, is_broadcast, part, .. } => {
-                // A `Chain` cannot send to itself.
-                let Some(part) = part else { return };
-                if is_broadcast {
-                    Event::Broadcast { part, bytes }
-                } else {
-                    Event::Message { part, bytes }
-                }
-            }
-            Delivery::Gap { messages, .. } => Event::Missed { count: messages },
-        });
-    }
-
-    /// Queues an event that only a `Node` gets.
-    pub(super) fn push(&mut self, event: NodeEvent) {
+    fn push(&mut self, event: NodeEvent) {
         let (cost, unread) = (cost(&event), self.unread_bytes());
         let EventSink::Node { events, dropped } = &mut self.sink else { return };
         if unread + cost > QUEUE_BYTES_MAX && !matches!(event, NodeEvent::Refused(_)) {

@@ -51,7 +51,7 @@ impl CommandIntake {
             Some(it) = self.hop_by_hop.recv(), if core.has_capacity() => {
                 Some(AnyCommand::HopByHop(it))
             }
-            Some((it, _)) = self.reliable.recv(), if core.multicast.has_capacity() => {
+            Some((it, _)) = self.reliable.recv(), if core.has_multicast_capacity() => {
                 Some(AnyCommand::Reliable(it))
             }
             Some(it) = self.unreliable.recv() => Some(AnyCommand::Unreliable(it)),
@@ -63,7 +63,7 @@ impl CommandIntake {
         if let Ok(command) = self.unreliable.try_recv() {
             return Some(AnyCommand::Unreliable(command));
         }
-        if (is_forced || core.multicast.has_capacity())
+        if (is_forced || core.has_multicast_capacity())
             && let Ok((command, _)) = self.reliable.try_recv()
         {
             return Some(AnyCommand::Reliable(command));
@@ -108,7 +108,7 @@ impl CommandIntake {
                 core.handle(Input::Multicast { to, bytes }, now);
             }
             AnyCommand::Reliable(ReliableCommand::Flush(done)) => {
-                self.chain_flushes.push((core.multicast.accepted(), done));
+                self.chain_flushes.push((core.multicast_mark(), done));
             }
             AnyCommand::Unreliable(UnreliableCommand { to, bytes }) => {
                 core.handle(Input::Routed { to, bytes: &bytes }, now);
@@ -120,7 +120,7 @@ impl CommandIntake {
     pub(super) fn complete_flushes(&mut self, core: &mut Core, shared: &NodeShared) {
         let mark = core.flush_mark();
         let settled = (self.chain_flushes)
-            .extract_if(.., |(count, done)| done.is_closed() || core.multicast.try_flush(*count));
+            .extract_if(.., |(count, done)| done.is_closed() || core.try_flush_multicast(*count));
         self.link_flushes.extend(settled.map(|(_, done)| (mark, done)));
         let complete = (self.link_flushes)
             .extract_if(.., |(mark, done)| done.is_closed() || core.try_flush(*mark));
@@ -128,7 +128,7 @@ impl CommandIntake {
         for (total, count) in shared.undelivered.iter().zip(core.take_undelivered()) {
             total.fetch_add(count, Ordering::Relaxed);
         }
-        shared.with_losses(|losses| losses.add(core.multicast.take_losses()));
+        shared.with_losses(|losses| losses.add(core.take_losses()));
         for (_, done) in complete {
             let _ = done.send(());
         }

@@ -4,8 +4,13 @@ use std::collections::BTreeMap;
 
 use tokio::sync::{mpsc, oneshot};
 
-use crate::client::core::members::{
-    MemberQueryId, MemberQueryKind, MemberQueryResult, MemberTracker,
+use crate::{
+    base::clock,
+    client::core::{
+        Core,
+        action::{MemberQueryId, MemberQueryResult},
+        service::MemberQueryKind,
+    },
 };
 
 /// Queries that may wait for the node's task. Further callers wait for room.
@@ -32,8 +37,8 @@ impl MemberQueries {
         self.incoming.recv().await
     }
 
-    pub(super) fn start(&mut self, (kind, reply): MemberQuery, tracker: &mut MemberTracker) {
-        self.pending.insert(tracker.query(kind, crate::base::clock::now()), reply);
+    pub(super) fn start(&mut self, (kind, reply): MemberQuery, core: &mut Core) {
+        self.pending.insert(core.query_members(kind, clock::now()), reply);
     }
 
     pub(super) fn complete(&mut self, id: MemberQueryId, result: MemberQueryResult) {

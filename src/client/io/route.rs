@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::resolver::Resolver;
 use crate::client::{
-    core::stun::ServiceRoute,
+    core::service::ServiceRoute,
     url::{HostPort, ServiceUrl},
 };
 

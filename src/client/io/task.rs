@@ -32,7 +32,10 @@ use crate::{
         limits::LINK_DELIVERY_TIMEOUT,
     },
     client::{
-        core::{Action, CloseMode, Core, Input, connector::ConnectionId},
+        core::{
+            CloseMode, Core, CoreOutput, Input,
+            action::{Action, ConnectionId},
+        },
         event::{LinkInfo, Status},
         url::ServiceUrl,
     },
@@ -108,7 +111,7 @@ impl NodeTask {
             discovery: None,
         };
         let (mut buffer, mut relayed) = (vec![0; BATCH_BYTES_MAX], Vec::new());
-        self.drive(operations).await;
+        let mut is_reader_full = self.drive(operations).await;
         while !self.core.is_closed() {
             let (is_running, deadline) = (self.core.is_running(), self.core.poll_timeout());
             let reader_deadline = self.events.poll_timeout();
@@ -118,7 +121,7 @@ impl NodeTask {
                     self.commands.handle_batch(command, &mut self.core);
                 }
                 Some(query) = self.queries.next() => {
-                    self.queries.start(query, &mut self.core.members);
+                    self.queries.start(query, &mut self.core);
                 }
                 close = &mut self.close, if is_running => {
                     self.commands.drain(&mut self.core, &self.shared);
@@ -136,12 +139,12 @@ impl NodeTask {
                 }
                 () = self.tail.readable() => self.receive(Part::Tail, &mut buffer),
                 () = self.head.readable() => self.receive(Part::Head, &mut buffer),
-                () = self.shared.reader.has_read.notified(), if self.core.reader.is_full() => {
+                () = self.shared.reader.has_read.notified(), if is_reader_full => {
                     self.events.handle_read();
                 }
                 () = sleep_until(Instant::from_std(deadline)) => {}
             }
-            self.drive(operations).await;
+            is_reader_full = self.drive(operations).await;
         }
         self.commands.drain(&mut self.core, &self.shared);
         self.core.abandon_queues();
@@ -156,7 +159,7 @@ impl NodeTask {
             && socket.try_receive(buffer, |from, bytes| {
                 count += 1;
                 // A time from before a preemption would understate the round trip.
-                self.core.handle(Input::Datagram { part, from, bytes }, clock::now());
+                self.core.handle(Input::Datagram { socket: part, from, bytes }, clock::now());
             })
         {
             // An empty datagram counts too.
@@ -176,13 +179,14 @@ impl NodeTask {
         }
     }
 
-    /// Lets the core act on the inputs so far, and executes its actions.
-    async fn drive(&mut self, operations: &mut NodeOperations) {
+    /// Lets the core act on the inputs so far, and executes its actions. Returns whether delivery
+    /// waits for the reader.
+    async fn drive(&mut self, operations: &mut NodeOperations) -> bool {
         let (now, has_backpressure) =
             (clock::now(), self.shared.backpressure.load(Ordering::Relaxed));
-        self.core.reader = self.events.room(has_backpressure, now);
-        let actions = self.core.drive(now);
-        if self.core.reader.is_full() {
+        let room = self.events.room(has_backpressure, now);
+        let CoreOutput { actions, is_reader_full } = self.core.drive(room, now);
+        if is_reader_full {
             self.events.handle_full(has_backpressure, now);
         }
         // Publish the status first: an application may send as soon as it sees `Event::Up`.
@@ -193,6 +197,7 @@ impl NodeTask {
             self.execute(action, operations).await;
         }
         self.commands.complete_flushes(&mut self.core, &self.shared);
+        is_reader_full
     }
 
     fn socket(&self, part: Part) -> &LinkSocket {
@@ -232,7 +237,7 @@ impl NodeTask {
             Action::Rebind(part) => {
                 let Ok(socket) = LinkSocket::bind() else { return };
                 let Ok(report) = operations.reporter.try_reserve() else { return };
-                report.send(Input::Rebound { part, port: socket.port() });
+                report.send(Input::Rebound { socket: part, port: socket.port() });
                 match part {
                     Part::Tail => self.tail = socket,
                     Part::Head => self.head = socket,
@@ -243,11 +248,13 @@ impl NodeTask {
                     let _ = connection.requests.try_send(request);
                 }
             }
-            Action::Transmit { part, to, bytes } => self.socket(part).send(to, &bytes).await,
-            Action::TransmitBatch { part, to, bytes, segment_size } => {
-                self.socket(part).send_batch(to, &bytes, segment_size).await;
+            Action::Transmit { socket, to, bytes } => self.socket(socket).send(to, &bytes).await,
+            Action::TransmitBatch { socket, to, bytes, segment_size } => {
+                self.socket(socket).send_batch(to, &bytes, segment_size).await;
             }
-            Action::OpenNat { part, to } => self.socket(part).send_with_ttl(to, &[0], OPEN_NAT_TTL),
+            Action::OpenNat { socket, to } => {
+                self.socket(socket).send_with_ttl(to, &[0], OPEN_NAT_TTL)
+            }
             Action::OpenRelay { channel, server, transport } => {
                 let tls = self.tls.clone().map(|tls| (tls, self.service.chain.host.clone()));
                 let reporter = operations.relay_reporter.clone();
@@ -260,9 +267,7 @@ impl NodeTask {
                 }
             }
             Action::CloseRelay(channel) => _ = operations.relays.remove(&channel),
-            Action::Emit(event) => self.events.emit(event, |part| self.core.neighbour_id(part)),
-            Action::Deliver(delivery) => self.events.deliver(delivery),
-            Action::EmitToNode(event) => self.events.push(event),
+            Action::Emit(event) => self.events.emit(event),
             Action::AnswerQuery { id, result } => self.queries.complete(id, result),
         }
     }

@@ -11,7 +11,7 @@ use crate::{
         limits::{RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX},
     },
     client::{
-        core::members::{MemberQueryKind, MemberQueryResult},
+        core::{action::MemberQueryResult, service::MemberQueryKind},
         event::{LinkInfo, Status},
         io::commands::{BudgetedCommand, NodeShared, ReliableCommand, UnreliableCommand},
         io::members::MemberQuery,

@@ -1,238 +1,363 @@
-//! Links between neighbours. This file has what both link protocols share: starting and ending a
-//! link, and delivering and forwarding its messages.
+//! The node's links to other nodes. [`Links`] opens and closes them, passes each datagram to its
+//! link, and reports their fate as [`LinkEvent`]s. It knows neither the chain's order nor what the
+//! messages mean.
 //!
-//! - [`ice`]: finds a path to the neighbour, directly or through a [`turn`] relay.
+//! - [`table`]: the links, by id and by remote address; [`spec`]: the socket and role of each.
+//! - [`ice`]: finds a path to the peer, directly or through a [`turn`] relay.
 //! - [`quic`]: carries encrypted messages over that path.
 //! - [`datagram`]: the unencrypted protocol, for neighbours and services without ICE.
-//! - [`queue`]: the messages that no neighbour has accepted yet.
+//! - [`channels`]: the interface for messages.
 
+mod channels;
 pub(crate) mod datagram;
-pub(crate) mod ice;
-pub(crate) mod queue;
+mod ice;
 pub(crate) mod quic;
+pub(super) mod spec;
+mod table;
 pub(crate) mod turn;
 
-use std::{
-    net::SocketAddr,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::VecDeque, net::SocketAddr, sync::Arc, time::Duration};
+
+use tracing::{debug, info, info_span, span::EnteredSpan};
 
 use self::{
-    datagram::state::PeerLink, ice::IceLink, queue::ReliableMessage, quic::TransportOptions,
+    datagram::{auth::NodeKey, state::PeerLink},
+    ice::IceLink,
+    quic::{IdentityKey, TransportOptions},
+    spec::LinkSpec,
+    table::{LinkEntry, LinkTable},
 };
-use super::{Action, Core, connector::STABLE_AFTER};
+use super::{
+    action::{Action, SocketId},
+    channel::{LinkId, LinkRequest},
+    network::{NetworkView, is_private, likely_cause},
+    random::{RandomSource, random_bytes},
+};
 use crate::{
-    base::ids::Part,
-    client::{
-        event::{Event, LinkInfo, LinkPath, Loss, PeerInfo},
-        node_event::NodeEvent,
-    },
-    wire::link::{BroadcastId, LeaveId, LinkPayload},
+    base::clock::Instant,
+    client::event::{LinkInfo, Loss, Neighbour, PeerInfo},
+    wire::link::{LeaveId, LinkPayload},
 };
 
-/// The number of origins tracked for deduplicating broadcasts.
-const ORIGINS_MAX: usize = 256;
-
-/// The application's settings for its links.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct LinkOptions {
-    pub(crate) transport: TransportOptions,
-    pub(crate) requires_encryption: bool,
+/// What has happened to a link.
+#[derive(Debug)]
+pub(super) enum LinkEvent {
+    /// It has begun to connect.
+    Opened {
+        id: LinkId,
+    },
+    Up {
+        id: LinkId,
+        peer: Arc<PeerInfo>,
+        info: LinkInfo,
+    },
+    /// It has moved to another kind of path.
+    Path {
+        id: LinkId,
+        info: LinkInfo,
+    },
+    /// Its traffic has stopped or resumed refreshing the NAT mapping of the announced address.
+    Bypass {
+        id: LinkId,
+        is_bypassing: bool,
+    },
+    /// A datagram of the unencrypted protocol has arrived, which must be read before the next.
+    Readable {
+        id: LinkId,
+    },
+    /// The peer has begun again, and knows nothing of earlier messages. `Up` follows.
+    Restarted {
+        id: LinkId,
+    },
+    /// The peer has never answered. This may repeat.
+    Unreachable {
+        id: LinkId,
+        peer: Arc<PeerInfo>,
+        cause: String,
+    },
+    /// A relayed link has fallen silent, which may be the relay's fault.
+    RelaySilent,
+    Closed {
+        id: LinkId,
+        end: LinkEnd,
+    },
+    /// It was given up before it came up, without a word to the peer.
+    Abandoned {
+        id: LinkId,
+    },
 }
 
-/// A link to the neighbour that the service introduced.
+/// How a link has ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LinkEnd {
+    pub(super) why: Loss,
+    pub(super) was_up: bool,
+    pub(super) lasted: Duration,
+    /// The id under which both ends ask a legacy server for a repair.
+    pub(super) repair_id: LeaveId,
+    /// The peer's last acknowledgement of hop-by-hop messages, if it came with its goodbye.
+    pub(super) last_ack: Option<u32>,
+}
+
+/// The state of a link, in the protocol that it speaks.
 #[derive(Debug)]
-pub(crate) enum NeighbourLink {
+enum LinkProtocol {
     Datagram(Box<PeerLink>),
     Ice(Box<IceLink>),
 }
 
-impl NeighbourLink {
-    pub(crate) fn peer(&self) -> &Arc<PeerInfo> {
-        match self {
-            Self::Datagram(link) => &link.peer,
-            Self::Ice(link) => &link.peer,
-        }
-    }
-
-    /// Returns the latest round-trip time, if the link is up.
-    pub(crate) fn round_trip(&self) -> Option<Duration> {
-        match self {
-            Self::Datagram(link) => Some(link.remote?.round_trip),
-            Self::Ice(link) => link.round_trip(),
-        }
-    }
-
-    /// Returns how the link runs, if it is up.
-    pub(crate) fn info(&self) -> Option<LinkInfo> {
-        match self {
-            Self::Datagram(link) => {
-                link.remote.map(|_| LinkInfo { path: LinkPath::Direct, is_encrypted: false })
-            }
-            Self::Ice(link) => link.path().map(|path| LinkInfo { path, is_encrypted: true }),
-        }
-    }
-
-    /// Checks on the neighbour now, because the service suggests that it is gone.
-    pub(crate) fn suspect(&mut self, now: Instant) {
-        match self {
-            Self::Datagram(link) => link.send_hello_now(now),
-            Self::Ice(link) => link.suspect(now),
-        }
-    }
-
-    /// Handles another introduction of the same neighbour, which `is_new` if it has a new number.
-    pub(crate) fn reintroduce(&mut self, is_new: bool, now: Instant) {
-        match self {
-            Self::Datagram(link) if is_new => link.reset_timeout(now),
-            Self::Datagram(_) => {}
-            Self::Ice(link) => link.reintroduce(is_new, now),
-        }
-    }
-
-    pub(crate) fn deadlines(&self) -> Vec<Option<Instant>> {
-        match self {
-            Self::Datagram(link) => link.deadlines().into(),
-            Self::Ice(link) => link.deadlines(),
-        }
-    }
-
-    /// Takes the next reliable message, if it has arrived and `may_pass`.
-    fn take_message(
-        &mut self,
-        may_pass: impl FnOnce(&ReliableMessage) -> bool,
-    ) -> Option<ReliableMessage> {
-        match self {
-            Self::Datagram(link) => link.received.take(may_pass),
-            Self::Ice(link) => link.take_message(may_pass),
-        }
-    }
+/// All links of a node, and the keys that they share.
+pub(super) struct Links {
+    table: LinkTable,
+    key: NodeKey,
+    identity: IdentityKey,
+    options: TransportOptions,
+    /// The repair id that the neighbours use when this node is gone. It is renewed whenever a link
+    /// changes, because an id pairs two sockets only once.
+    leave_id: LeaveId,
+    started_at: Instant,
+    now: Instant,
+    rng: RandomSource,
+    actions: Vec<Action>,
+    events: VecDeque<LinkEvent>,
 }
 
-impl Core {
-    pub(super) fn handle_datagram(&mut self, part: Part, from: SocketAddr, bytes: &[u8]) {
-        let now = self.now;
-        let side = &mut self.sides[part];
-        if side.stun.handle_datagram(from, bytes) {
-            return;
-        }
-        match side.link() {
-            Some(NeighbourLink::Datagram(_)) => self.handle_link_datagram(part, from, bytes),
-            Some(NeighbourLink::Ice(link)) => link.handle_datagram(from, bytes, now),
-            None => {}
-        }
-    }
-
-    pub(super) fn send_unreliable(&mut self, part: Part, bytes: &[u8]) {
-        let now = self.now;
-        match self.sides[part].link() {
-            Some(NeighbourLink::Datagram(_)) => self.send_unreliable_datagram(part, bytes),
-            Some(NeighbourLink::Ice(link)) => link.send_unreliable(bytes, now),
-            None => {}
+impl Links {
+    pub(super) fn new(
+        key: NodeKey,
+        options: TransportOptions,
+        now: Instant,
+        rng: RandomSource,
+    ) -> Self {
+        Self {
+            table: LinkTable::default(),
+            key,
+            identity: IdentityKey::new(random_bytes(&rng)),
+            options,
+            leave_id: LeaveId(rng()),
+            started_at: now,
+            now,
+            rng,
+            actions: Vec::new(),
+            events: VecDeque::new(),
         }
     }
 
-    fn report_link_up(&mut self, part: Part) {
-        let Some(link) = self.sides[part].link() else { return };
+    /// Sets the time of the calls that follow.
+    pub(super) fn set_time(&mut self, now: Instant) {
+        self.now = now;
+    }
+
+    pub(super) fn poll_event(&mut self) -> Option<LinkEvent> {
+        self.events.pop_front()
+    }
+
+    /// Takes the datagrams to send, and the operations on relays.
+    pub(super) fn drain_actions(&mut self) -> impl Iterator<Item = Action> {
+        self.actions.drain(..)
+    }
+
+    /// Takes the next message that a link has for the service.
+    pub(super) fn poll_request(&mut self, id: LinkId) -> Option<LinkRequest> {
+        self.table.ice(id)?.poll_request(self.identity.public(), self.now)
+    }
+
+    pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
+        self.table.iter().flat_map(LinkEntry::deadlines)
+    }
+
+    /// Returns how a link runs, if it is up.
+    pub(super) fn info(&self, id: LinkId) -> Option<LinkInfo> {
+        self.table.get(id)?.info()
+    }
+
+    pub(super) fn peer(&self, id: LinkId) -> Neighbour {
+        let Some(link) = self.table.get(id) else { return Neighbour::Missing };
         let peer = Arc::clone(link.peer());
-        self.sides[part].neighbour_id = peer.id.parse().ok();
-        self.actions.push(Action::Emit(Event::Up { part, peer }));
-        self.report_link_info(part);
-        self.clear_unreachable(part);
-    }
-
-    fn report_link_info(&mut self, part: Part) {
-        let event = self.sides[part].link_info().map(|info| NodeEvent::Link { part, info });
-        self.actions.extend(event.map(Action::EmitToNode));
-    }
-
-    /// Delivers, forwards and acknowledges received messages as far as the queues allow.
-    pub(super) fn deliver(&mut self, part: Part, must_acknowledge: bool) {
-        let (now, forwards) = (self.now, self.forwards_from(part));
-        let own_origins = [self.broadcast.origin, self.multicast.own_log().0];
-        let (side, other) = self.sides.with_opposite_mut(part);
-        let Some(link) = side.link() else { return };
-        // The datagram protocol's small window cannot overrun a reader in one burst.
-        let is_paced = matches!(link, NeighbourLink::Ice(_));
-        let mut has_accepted = false;
-        // Accept a broadcast only if it can be forwarded. A slow link thus applies backpressure
-        // upstream instead of losing messages.
-        while !self.reader.is_behind
-            && (!is_paced || !self.reader.is_full() || self.reader.is_stalled)
-            && let Some(message) = link.take_message(|message| {
-                message.broadcast.is_none() || (forwards && other.has_capacity(now))
-            })
-        {
-            has_accepted = true;
-            self.reader.take(message.bytes.len());
-            let bytes = message.bytes.to_vec();
-            let Some(broadcast) = message.broadcast else {
-                self.actions.push(Action::Emit(Event::Message { part, bytes }));
-                continue;
-            };
-            if !own_origins.contains(&broadcast.origin) && is_new(&mut self.seen, broadcast) {
-                self.actions.push(Action::Emit(Event::Broadcast { part, bytes }));
-                other.enqueue(message, None, now);
-            }
-        }
-        match link {
-            _ if !must_acknowledge && !has_accepted => {}
-            NeighbourLink::Datagram(link) => {
-                let next = link.received.next();
-                self.transmit(part, LinkPayload::Ack(next));
-            }
-            NeighbourLink::Ice(link) => link.acknowledge(),
+        match link.round_trip() {
+            Some(round_trip) => Neighbour::Up { peer, round_trip },
+            None => Neighbour::Greeted { peer },
         }
     }
 
-    /// Tells the neighbour that the link is closed. The datagram protocol passes it the repair id.
-    pub(super) fn send_leave(&mut self, part: Part, id: LeaveId) {
-        let now = self.now;
-        let side = &mut self.sides[part];
-        match side.link() {
-            Some(NeighbourLink::Datagram(_)) => self.transmit(part, LinkPayload::Leave(id)),
-            Some(NeighbourLink::Ice(link)) => link.close(now, &mut self.actions),
+    /// Starts a link, unless there is one to the same peer. It replaces another with its id.
+    pub(super) fn open(
+        &mut self,
+        spec: LinkSpec,
+        peer: PeerInfo,
+        has_ice: bool,
+        network: &NetworkView<'_>,
+    ) {
+        if has_ice { self.open_ice(spec, peer, network) } else { self.open_datagram(spec, peer) }
+    }
+
+    /// Handles another introduction of the same peer, which `is_new` if it has a new number.
+    pub(super) fn reintroduce(&mut self, id: LinkId, is_new: bool) {
+        match self.table.protocol(id) {
+            Some(LinkProtocol::Datagram(link)) if is_new => link.reset_timeout(self.now),
+            Some(LinkProtocol::Ice(link)) => link.reintroduce(is_new, self.now),
+            Some(LinkProtocol::Datagram(_)) | None => {}
+        }
+    }
+
+    /// Checks on the peer now, because the service suggests that it is gone.
+    pub(super) fn suspect(&mut self, id: LinkId) {
+        match self.table.protocol(id) {
+            Some(LinkProtocol::Datagram(link)) => link.send_hello_now(self.now),
+            Some(LinkProtocol::Ice(link)) => link.suspect(self.now),
             None => {}
         }
     }
 
-    /// Frees what the link holds at a relay. Every link passes through here before it is dropped.
-    pub(super) fn release_link(&mut self, part: Part) {
-        let side = &mut self.sides[part];
-        if let Some(link) = side.ice_link() {
+    /// Notes that the node has a new session, perhaps with another instance.
+    pub(super) fn handle_new_session(&mut self) {
+        self.table.ice_links().for_each(|(_, link)| link.handle_new_session(self.now));
+    }
+
+    /// Passes a datagram to the link that it belongs to.
+    pub(super) fn handle_datagram(
+        &mut self,
+        socket: SocketId,
+        from: SocketAddr,
+        bytes: &[u8],
+        network: &NetworkView<'_>,
+    ) {
+        let own = network.sockets[socket].address.map(|own| own.ip());
+        let Some(spec) = self.table.find(socket, from, own) else {
+            // It may be a check from a new address, which only its own link can authenticate.
+            let links = self.table.ice_links().filter(|(spec, _)| spec.socket == socket);
+            return links.for_each(|(_, link)| link.handle_datagram(from, bytes, self.now));
+        };
+        match self.table.ice(spec.id) {
+            Some(link) => link.handle_datagram(from, bytes, self.now),
+            None => self.handle_link_datagram(spec, from, bytes),
+        }
+    }
+
+    pub(super) fn handle_relay_bytes(&mut self, channel: u64, bytes: &[u8]) {
+        self.table
+            .ice_links()
+            .for_each(|(_, link)| link.handle_relay_bytes(channel, bytes, self.now));
+    }
+
+    pub(super) fn handle_relay_closed(&mut self, channel: u64, why: &str) {
+        self.table.ice_links().for_each(|(_, link)| link.handle_relay_closed(channel, why));
+    }
+
+    /// Runs the connectivity checks and the handshakes, by which links come up.
+    pub(super) fn advance(&mut self, network: &NetworkView<'_>) {
+        for spec in self.table.specs() {
+            let _span = span(spec.id);
+            self.advance_ice(spec, network);
+        }
+    }
+
+    /// Sends what is due on each link, and closes those that have ended or timed out.
+    pub(super) fn transmit(&mut self, network: &NetworkView<'_>) {
+        for spec in self.table.specs() {
+            let _span = span(spec.id);
+            match self.table.ice(spec.id) {
+                Some(_) => self.transmit_ice(spec.id),
+                None => self.transmit_datagrams(spec, network),
+            }
+        }
+    }
+
+    /// Closes a link. The peer is notified in case it is alive, so that both request a repair.
+    pub(super) fn close(&mut self, id: LinkId, why: Loss) {
+        self.end(id, why, None, None);
+    }
+
+    /// Drops a link that is not up.
+    pub(super) fn abandon(&mut self, id: LinkId) {
+        self.remove(id);
+        self.events.push_back(LinkEvent::Abandoned { id });
+    }
+
+    /// Drops a link that is not up, because the service has ended it. A peer that may not send to
+    /// our address rejects the link before our own timeout, so this is the only chance to report
+    /// it. `is_member` if the peer has stayed in the chain.
+    pub(super) fn withdraw(&mut self, id: LinkId, is_member: bool, network: &NetworkView<'_>) {
+        let report = self.table.get(id).and_then(|link| {
+            let own = network.sockets[link.spec.socket].address?.ip();
+            let (peer, ip) = (Arc::clone(link.peer()), link.peer().socket.ip());
+            let cause = match &link.protocol {
+                LinkProtocol::Datagram(_) if is_member || (is_private(own) && !is_private(ip)) => {
+                    likely_cause(own, ip).to_owned()
+                }
+                LinkProtocol::Ice(link) if is_member => link.likely_cause(),
+                LinkProtocol::Datagram(_) | LinkProtocol::Ice(_) => return None,
+            };
+            Some(LinkEvent::Unreachable { id, peer, cause })
+        });
+        self.abandon(id);
+        self.events.extend(report);
+    }
+
+    /// Takes the repair id that the service has chosen for this node's departure.
+    pub(super) fn set_leave_id(&mut self, id: LeaveId) {
+        self.leave_id = id;
+    }
+
+    /// Tells all peers that this node is leaving.
+    pub(super) fn announce_leave(&mut self) {
+        for spec in self.table.specs() {
+            self.send_leave(spec.id, self.leave_id);
+        }
+    }
+
+    /// Frees what the links hold at relays, because the node ends.
+    pub(super) fn release_relays(&mut self) {
+        self.table
+            .ice_links()
+            .for_each(|(_, link)| link.release_relays(self.now, &mut self.actions));
+    }
+
+    fn insert(&mut self, spec: LinkSpec, protocol: LinkProtocol) {
+        let is_encrypted = matches!(protocol, LinkProtocol::Ice(_));
+        let entry = LinkEntry { spec, opened_at: self.now, protocol };
+        debug!(link = %spec.id, peer = %entry.peer(), role = ?spec.role, is_encrypted, "connecting");
+        self.table.insert(entry);
+        self.events.push_back(LinkEvent::Opened { id: spec.id });
+    }
+
+    /// Removes a link, and frees what it holds at a relay.
+    fn remove(&mut self, id: LinkId) {
+        if let Some(LinkEntry { protocol: LinkProtocol::Ice(mut link), .. }) = self.table.remove(id)
+        {
             link.release_relays(self.now, &mut self.actions);
         }
     }
 
-    /// Closes the link. The neighbour is notified in case it is alive, so that both request a
-    /// repair, and under the same id.
-    pub(super) fn close_link(&mut self, part: Part, why: Loss, id: Option<LeaveId>) {
-        let now = self.now;
+    fn report_up(&mut self, id: LinkId) {
+        let Some(link) = self.table.get(id) else { return };
+        let (peer, Some(info)) = (Arc::clone(link.peer()), link.info()) else { return };
+        info!(link = %id, %peer, %info, after = ?(self.now - link.opened_at), "the link is up");
+        self.events.push_back(LinkEvent::Up { id, peer, info });
+    }
+
+    /// Closes a link, with the repair id and the acknowledgement that the peer has sent last.
+    fn end(&mut self, id: LinkId, why: Loss, repair_id: Option<LeaveId>, last_ack: Option<u32>) {
         let random_id = LeaveId((self.rng)());
-        let side = &mut self.sides[part];
-        if !side.is_linked() {
-            return;
-        }
-        let (was_up, was_stable) = (side.is_up(), now >= side.linked_at + STABLE_AFTER);
-        let announced_id = side.datagram_link().and_then(|link| Some(link.remote?.leave_id));
-        let id = id.or(announced_id).unwrap_or(random_id);
+        let Some(link) = self.table.get(id) else { return };
+        let (was_up, lasted) = (link.info().is_some(), self.now - link.opened_at);
+        info!(link = %id, peer = %link.peer(), %why, was_up, "the link has ended");
+        let announced_id = self.table.datagram(id).and_then(|link| Some(link.remote?.leave_id));
+        let repair_id = repair_id.or(announced_id).unwrap_or(random_id);
         if !matches!(why, Loss::Left | Loss::Restarted) {
-            self.send_leave(part, id);
+            self.send_leave(id, repair_id);
         }
-        self.release_link(part);
-        let side = &mut self.sides[part];
-        side.handle_link_lost(id, now);
-        // A neighbour that leaves right after joining may be an attacker causing churn, so only a
-        // stable link resets the backoff.
-        if was_stable {
-            side.connector.reset();
-        }
+        self.remove(id);
         self.renew_leave_id();
-        self.discover_at = now;
-        if was_up {
-            self.note_link_loss();
-            self.actions.push(Action::Emit(Event::Down { part, why }));
+        let end = LinkEnd { why, was_up, lasted, repair_id, last_ack };
+        self.events.push_back(LinkEvent::Closed { id, end });
+    }
+
+    /// Tells the peer that the link is closed. The datagram protocol passes it the repair id.
+    fn send_leave(&mut self, id: LinkId, repair_id: LeaveId) {
+        match self.table.ice(id) {
+            Some(link) => link.close(self.now, &mut self.actions),
+            None => self.send_payload(id, LinkPayload::Leave(repair_id)),
         }
     }
 
@@ -240,41 +365,18 @@ impl Core {
     /// neighbours must hold the same one.
     fn renew_leave_id(&mut self) {
         self.leave_id = LeaveId((self.rng)());
-        for side in self.sides.iter_mut() {
-            side.datagram_link().into_iter().for_each(|link| link.send_hello_now(self.now));
+        for spec in self.table.specs() {
+            self.table.datagram(spec.id).into_iter().for_each(|link| link.send_hello_now(self.now));
         }
     }
 
-    /// Sends what is due on one side, and handles its timeouts.
-    pub(super) fn drive_link(&mut self, part: Part) {
-        let now = self.now;
-        let stun_request = self.sides[part].stun.poll_transmit(now);
-        match self.sides[part].link() {
-            Some(NeighbourLink::Datagram(_)) => self.drive_datagram_link(part),
-            Some(NeighbourLink::Ice(_)) => self.drive_ice_link(part),
-            None => {}
-        }
-        if let Some((to, bytes)) = stun_request {
-            self.actions.push(Action::Transmit { part, to, bytes });
-        }
-        let side = &mut self.sides[part];
-        if !side.is_up() {
-            side.outgoing.expire(now);
-        } else if side.outgoing.is_stalled(now) {
-            self.close_link(part, Loss::Silent, None);
-        }
+    #[cfg(test)]
+    pub(super) fn datagram_link(&mut self, id: impl Into<LinkId>) -> &mut PeerLink {
+        self.table.datagram(id.into()).expect("a link in the datagram protocol")
     }
 }
 
-/// Records a broadcast, and returns whether it is new.
-pub(super) fn is_new(seen: &mut Vec<BroadcastId>, broadcast: BroadcastId) -> bool {
-    let known = seen.iter().position(|known| known.origin == broadcast.origin);
-    if known.is_some_and(|at| seen[at].count >= broadcast.count) {
-        return false;
-    }
-    if let Some(at) = known.or((seen.len() == ORIGINS_MAX).then_some(0)) {
-        seen.remove(at);
-    }
-    seen.push(broadcast);
-    true
+/// Names the link in the log events of the layers below.
+fn span(id: LinkId) -> EnteredSpan {
+    info_span!("link", %id).entered()
 }

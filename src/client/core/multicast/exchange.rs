@@ -14,7 +14,7 @@ use crate::{
         ids::{MemberId, Part, Sides},
         limits::LINK_MESSAGE_BYTES_MAX,
     },
-    client::core::link::queue::ReliableMessage,
+    client::core::queue::ReliableMessage,
     wire::{
         link::BroadcastId,
         multicast::{ControlFrame, EntryFrame, LogOffset, LogProgress, MessageLogId},

@@ -2,7 +2,6 @@
 //! simulator in `multicast` covers far more schedules, but models both.
 
 use super::*;
-use crate::client::core::multicast::LossTally;
 
 const SEND_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -44,7 +43,7 @@ impl Traffic {
     fn time_flushes(&mut self) {
         while let Some(&sent_at) = self.sent_at.get(self.flushed) {
             self.longest_flush = self.longest_flush.max(self.world.now - sent_at);
-            if !self.world.core(self.senders[0]).multicast.try_flush(self.flushed as u64 + 1) {
+            if !self.world.core(self.senders[0]).try_flush_multicast(self.flushed as u64 + 1) {
                 break;
             }
             self.flushed += 1;
@@ -56,14 +55,14 @@ impl Traffic {
         let (count, seed) = (self.sent_at.len(), self.seed);
         for sender in self.senders.clone() {
             let deadline = self.world.now + Duration::from_secs(60);
-            while !self.world.core(sender).multicast.try_flush(count as u64) {
+            while !self.world.core(sender).try_flush_multicast(count as u64) {
                 assert!(self.world.now < deadline, "seed {seed}: node {sender} never flushes");
                 self.world.step();
                 self.time_flushes();
             }
-            let multicast = &mut self.world.core(sender).multicast;
-            assert_eq!(multicast.take_losses(), LossTally::default(), "seed {seed}, node {sender}");
-            let id = multicast.id();
+            let core = self.world.core(sender);
+            assert_eq!(core.take_losses(), LossTally::default(), "seed {seed}, node {sender}");
+            let id = core.status().id.and_then(|id| id.parse().ok());
             for &receiver in receivers.iter().filter(|it| **it != sender) {
                 let numbers = self.numbers(receiver, id);
                 assert!(
@@ -77,11 +76,11 @@ impl Traffic {
     fn numbers(&self, receiver: usize, sender: Option<MemberId>) -> Vec<usize> {
         let deliveries =
             self.world.deliveries.iter().flatten().filter(|(node, _)| *node == receiver);
-        let numbers = deliveries.filter_map(|(_, delivery)| match delivery {
-            Delivery::Message { from, bytes, .. } => {
-                (*from == sender).then(|| usize::from_be_bytes(bytes[..].try_into().unwrap()))
-            }
-            Delivery::Gap { .. } => panic!("seed {}, node {receiver}: {delivery:?}", self.seed),
+        let numbers = deliveries.filter_map(|(_, delivery)| {
+            let NodeEvent::Message { from, bytes, .. } = delivery else {
+                panic!("seed {}, node {receiver}: {delivery:?}", self.seed)
+            };
+            (*from == sender).then(|| usize::from_be_bytes(bytes[..].try_into().unwrap()))
         });
         numbers.collect()
     }

@@ -8,10 +8,8 @@ use crate::fuzz::{Target, pieces};
 fn service() {
     Target::new("service", 1 << 20).run(2000, |input, chance| {
         let mut now = clock::now();
-        let mut draw = chance.fork();
-        let own = (identity("s", NodeKey::new([1; 32])), 0);
-        let draws = Box::new(move || u128::from(draw.next()) << 64 | u128::from(draw.next()));
-        let mut node = Core::new([1001, 1000], "127.0.0.1".parse().unwrap(), own, now, draws);
+        let settings = settings("127.0.0.1", [1001, 1000], "s");
+        let mut node = Core::new(settings, now, seeded(chance.fork()));
         let (mut decoder, mut connection) = (Decoder::new(Dialect::Seed), ConnectionId(0));
         let mut inputs = VecDeque::from([Input::Timeout]);
         let mut decoded = VecDeque::new();
@@ -53,12 +51,10 @@ fn service() {
                     Action::Disconnect(_)
                     | Action::Write { .. }
                     | Action::Emit(_)
-                    | Action::Deliver(_)
                     | Action::TransmitBatch { .. }
                     | Action::OpenNat { .. }
                     | Action::OpenRelay { .. }
                     | Action::WriteRelay { .. }
-                    | Action::EmitToNode(_)
                     | Action::AnswerQuery { .. }
                     | Action::CloseRelay(_) => {}
                 }

@@ -1,7 +1,7 @@
 //! Joining when instances or reflectors fail: one node behind a NAT, against scripted replies.
 
 use super::*;
-use crate::{base::ids::Endpoint, client::core::session::SessionPhase, wire::reflector::answer};
+use crate::{base::ids::Endpoint, client::HostPort, wire::reflector::answer};
 
 pub(super) const HELLO: &str = r#"{"msg":"HELLO","v":2,"ping":3600}"#;
 pub(super) const WELCOME: &str = r#"{"msg":"WELCOME","node":"n1"}"#;
@@ -33,9 +33,11 @@ impl Newcomer {
     }
 
     fn just_started(reflector: SocketAddr) -> Self {
-        let own = (identity("", NodeKey::new([1; 32])), 0);
-        let url = "a.test".parse().unwrap();
-        let core = Core::new([1, 2], url, own, clock::now(), Box::new(|| 1 << 31));
+        Self::with_settings(settings("a.test", [1, 2], ""), reflector)
+    }
+
+    fn with_settings(settings: NodeSettings, reflector: SocketAddr) -> Self {
+        let core = Core::new(settings, clock::now(), Arc::new(|| 1 << 31));
         let mut node = Self {
             core,
             reflector,
@@ -67,17 +69,17 @@ impl Newcomer {
                     let local = [10, 0, 0, 2].into();
                     self.input(Input::Discovered(Ok(ServiceRoute { local, reflectors })));
                 }
-                Action::Transmit { part, to, bytes } if to == self.reflector => {
+                Action::Transmit { socket: part, to, bytes } if to == self.reflector => {
                     let source =
                         Endpoint { ip: [203, 0, 113, 5].into(), port: self.ports[part as usize] };
                     let reply = answer(&bytes, source).unwrap();
-                    self.input(Input::Datagram { part, from: to, bytes: reply.as_bytes() });
+                    self.input(Input::Datagram { socket: part, from: to, bytes: reply.as_bytes() });
                 }
                 Action::Rebind(part) => {
                     self.ports[part as usize] = 5000;
-                    self.input(Input::Rebound { part, port: 3 });
+                    self.input(Input::Rebound { socket: part, port: 3 });
                 }
-                Action::Emit(Event::Status(Status { trouble: Some(trouble), .. })) => {
+                Action::Emit(NodeEvent::Status(Status { trouble: Some(trouble), .. })) => {
                     self.troubles.push(trouble.to_string());
                 }
                 Action::Disconnect(_)
@@ -88,8 +90,6 @@ impl Newcomer {
                 | Action::OpenNat { .. }
                 | Action::OpenRelay { .. }
                 | Action::WriteRelay { .. }
-                | Action::Deliver(_)
-                | Action::EmitToNode(_)
                 | Action::AnswerQuery { .. }
                 | Action::CloseRelay(_) => {}
             }
@@ -166,7 +166,7 @@ fn timeouts_grow_until_a_slow_path_succeeds() {
         node.accept(attempt % 3, Alternatives::Tried, &[]);
         [(1500, HELLO), (3000, WELCOME)].into_iter().all(|(delay, reply)| {
             let is_open =
-                node.wait(delay) == connections && node.core.connector.connection().is_some();
+                node.wait(delay) == connections && node.core.service.connection().is_some();
             is_open.then(|| node.reply(reply)).is_some()
         })
     });
@@ -184,7 +184,7 @@ fn silence_everywhere_is_rechecked_until_a_protocol_is_proven() {
         assert_eq!((node.wait(3000), node.wait(1000)), (2, 3));
         node.accept(1, Alternatives::Tried, proof);
         assert_eq!(node.wait(3500), 3);
-        assert!(matches!(node.core.session.phase, SessionPhase::Established | SessionPhase::Idle));
+        assert!(node.core.service.is_established() || node.core.service.is_idle());
     }
 }
 
@@ -195,8 +195,8 @@ fn the_stun_port_in_hello_is_tried_at_the_connected_address() {
     let hello = r#"{"msg":"HELLO","servers":["127.0.0.1:8081"],"udp":["172.16.0.1:5000"]}"#;
     node.accept(1, Alternatives::None, &[hello, BAD_ADDRESS]);
     assert!(node.connections[1].1.contains("203.0.113.5"), "without backoff");
-    assert_eq!(node.core.session.reflectors, [HostPort::of(instance(1, 5000))]);
-    assert!(node.core.session.servers.is_empty());
+    assert_eq!(node.core.service.advertised()[1], [HostPort::of(instance(1, 5000))]);
+    assert!(node.core.service.advertised()[0].is_empty());
 }
 
 #[test]
@@ -220,11 +220,13 @@ fn without_stun_a_node_joins_early_only_at_a_service_with_ice() {
 
 #[test]
 fn a_node_that_requires_encryption_sends_nothing_to_an_older_neighbour() {
-    let mut node = Newcomer::new();
-    node.core.link_options.requires_encryption = true;
+    let mut settings = settings("a.test", [1, 2], "");
+    settings.join.requires_encryption = true;
+    let mut node = Newcomer::with_settings(settings, instance(3, 3478));
+    node.wait(1000);
     node.accept(1, Alternatives::None, &[HELLO, WELCOME]);
     node.reply(r#"{"msg":"CONNECT","part":"tail","link":1,"ip":"198.51.100.1:99"}"#);
-    assert!(!node.core.sides[Part::Tail].is_linked());
+    assert_eq!(node.core.status().tail, Neighbour::Missing);
     assert!(matches!(&node.troubles[..], [only] if only.contains("requires encryption")));
 }
 

@@ -16,18 +16,28 @@ mod times;
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    time::{Duration, Instant},
+    net::SocketAddr,
+    sync::Mutex,
+    time::Duration,
 };
 
 use self::{instance::Instance, original::Original};
-use super::*;
+use super::{
+    action::ConnectionId,
+    service::{Alternatives, ServiceRoute},
+    *,
+};
 use crate::{
-    base::clock,
-    client::{core::link::datagram::auth::LinkKey, event::Loss},
+    base::{clock, ids::MemberId, limits::RELIABLE_BYTES_MAX},
+    client::{
+        core::link::datagram::auth::LinkKey,
+        event::{Event, Neighbour},
+    },
     fuzz::Chance as Seeded,
     wire::{
-        Decoder, Dialect,
-        link::{Datagram, HelloBody, LinkPayload, Tag},
+        Decoder, Dialect, Object,
+        link::{BroadcastId, Datagram, HelloBody, LeaveId, LinkPayload, Tag},
+        v2::client::Credentials,
     },
 };
 
@@ -61,11 +71,33 @@ const SERVICES: [fn() -> Box<dyn Service>; 3] = [
     || Box::new(Instance::new(true)),
 ];
 
-/// Returns an identity that does not announce its key.
-fn identity(secret: &str, key: NodeKey) -> NodeIdentity {
-    NodeIdentity {
+/// Returns the settings of a node that does not announce its key.
+fn settings(url: &str, ports: [u16; 2], secret: &str) -> NodeSettings {
+    let join = JoinSettings {
+        url: url.parse().unwrap(),
         credentials: Credentials { secret: secret.to_owned(), ..Credentials::default() },
-        key,
+        seq: 0,
+        ports,
+        requires_encryption: false,
+        watches_members: false,
+    };
+    let (key, transport) = (NodeKey::new([1; 32]), TransportOptions::default());
+    NodeSettings { join, key, transport, message_bytes_max: RELIABLE_BYTES_MAX }
+}
+
+fn seeded(chance: Seeded) -> RandomSource {
+    let chance = Mutex::new(chance);
+    Arc::new(move || {
+        let mut chance = chance.lock().unwrap();
+        u128::from(chance.next()) << 64 | u128::from(chance.next())
+    })
+}
+
+impl Core {
+    /// Processes one input, and returns the actions to perform.
+    fn handle_input(&mut self, input: Input<'_>, now: Instant) -> Vec<Action> {
+        self.handle(input, now);
+        self.drive(ReaderRoom::UNLIMITED, now).actions
     }
 }
 
@@ -100,7 +132,7 @@ struct World {
     flying: Vec<Flying>,
     events: Vec<(usize, Event)>,
     /// `None` if all nodes send hop by hop, so that an end-to-end delivery is a fault.
-    deliveries: Option<Vec<(usize, Delivery)>>,
+    deliveries: Option<Vec<(usize, NodeEvent)>>,
     /// The node that speaks the legacy protocol with each service.
     legacy_node: Option<usize>,
 }
@@ -139,19 +171,16 @@ impl World {
     /// Has a node join with the secret of this one.
     fn join_as(&mut self, owner: usize) {
         let node = self.nodes.len();
-        let mut chance = self.chance.fork();
-        let chance = Box::new(move || u128::from(chance.next()) << 64 | u128::from(chance.next()));
-        let ports = [Part::Tail, Part::Head].map(|part| socket(node, part).port());
-        let key = NodeKey::new([node as u8; 32]);
-        let mut identity = identity(&format!("{owner:022}"), key);
-        identity.credentials.key = identity.key.public.clone();
+        let ports = Part::BOTH.map(|part| socket(node, part).port());
         let is_legacy = self.legacy_node == Some(node);
         let url = if is_legacy { "emnet+seed://127.0.0.1" } else { "127.0.0.1" };
-        let (url, seq) = (url.parse().unwrap(), 1000 * node as u64);
-        let mut core = Core::new(ports, url, (identity, seq), self.now, chance);
+        let mut settings = settings(url, ports, &format!("{owner:022}"));
+        settings.key = NodeKey::new([node as u8; 32]);
+        settings.join.credentials.key = settings.key.public.clone();
+        settings.join.seq = 1000 * node as u64;
         // BBR draws random numbers of its own.
-        core.link_options.transport.congestion = crate::client::Congestion::Cubic;
-        self.nodes.push(Some(core));
+        settings.transport.congestion = crate::client::Congestion::Cubic;
+        self.nodes.push(Some(Core::new(settings, self.now, seeded(self.chance.fork()))));
         self.give(node, Input::Timeout);
     }
 
@@ -230,20 +259,30 @@ impl World {
                 let route = ServiceRoute { local, reflectors: Vec::new() };
                 inputs.push_back((node, Input::Discovered(Ok(route))));
             }
-            Action::Transmit { part, to, bytes } => self.transmit(socket(node, part), to, &bytes),
-            Action::TransmitBatch { part, to, bytes, segment_size } => {
+            Action::Transmit { socket: part, to, bytes } => {
+                self.transmit(socket(node, part), to, &bytes)
+            }
+            Action::TransmitBatch { socket: part, to, bytes, segment_size } => {
                 bytes.chunks(segment_size).for_each(|it| self.transmit(socket(node, part), to, it));
             }
-            Action::EmitToNode(_) | Action::AnswerQuery { .. } => {}
-            Action::Deliver(delivery) => match &mut self.deliveries {
-                Some(deliveries) => deliveries.push((node, delivery)),
-                None => panic!("these nodes send hop by hop: {delivery:?}"),
-            },
+            Action::AnswerQuery { .. } => {}
             Action::OpenNat { .. }
             | Action::OpenRelay { .. }
             | Action::WriteRelay { .. }
             | Action::CloseRelay(_) => panic!("there is no NAT and no relay: {action:?}"),
-            Action::Emit(event) => self.events.push((node, event)),
+            Action::Emit(event) => self.record(node, event),
+        }
+    }
+
+    fn record(&mut self, node: usize, event: NodeEvent) {
+        let is_end_to_end = matches!(
+            event,
+            NodeEvent::Gap { .. } | NodeEvent::Message { from: Some(_), is_broadcast: true, .. }
+        );
+        match &mut self.deliveries {
+            Some(deliveries) if is_end_to_end => deliveries.push((node, event)),
+            None if is_end_to_end => panic!("these nodes send hop by hop: {event:?}"),
+            Some(_) | None => self.events.extend(event.into_chain_event().map(|it| (node, it))),
         }
     }
 
@@ -298,7 +337,7 @@ impl World {
             let node = usize::from(to.port() - 2000) / 2;
             let part = if to.port() % 2 == 0 { Part::Tail } else { Part::Head };
             if node < self.nodes.len() {
-                self.give(node, Input::Datagram { part, from, bytes: &bytes });
+                self.give(node, Input::Datagram { socket: part, from, bytes: &bytes });
             }
         }
         for node in 0..self.nodes.len() {
@@ -322,8 +361,7 @@ impl World {
                 None => Status::default(),
             };
             let is_up = |neighbour, expected| {
-                use crate::client::Neighbour::Up;
-                matches!(neighbour, Up { peer, .. } if peer.socket == expected)
+                matches!(neighbour, Neighbour::Up { peer, .. } if peer.socket == expected)
             };
             is_up(status(first).head, socket(second, Part::Tail))
                 && is_up(status(second).tail, socket(first, Part::Head))
@@ -525,7 +563,7 @@ fn forged_datagrams_change_nothing() {
         let to = Tag(if chance.percent(50) { 0 } else { chance.next() });
         let bytes = Datagram { to, payload }.to_bytes();
         let from = socket(3, Part::Tail);
-        world.give(2, Input::Datagram { part: Part::Head, from, bytes: &bytes });
+        world.give(2, Input::Datagram { socket: Part::Head, from, bytes: &bytes });
         world.step();
     }
     assert_eq!(world.events.len(), before);
@@ -674,7 +712,7 @@ fn held_back_words_of_a_dead_neighbour_keep_no_link_up() {
         held.extend(world.hold(Duration::from_secs(1), &[(there, here)]));
         // They come some eight seconds late.
         for (_, _, from, bytes) in held.drain(..held.len().div_ceil(8)) {
-            world.give(1, Input::Datagram { part: Part::Head, from, bytes: &bytes });
+            world.give(1, Input::Datagram { socket: Part::Head, from, bytes: &bytes });
         }
         assert!(second >= 30 || world.downs_of(1) == 0, "at {second} s");
     }
@@ -688,7 +726,7 @@ fn a_neighbour_that_never_stops_beginning_hurts_no_other_link() {
     let mut world = five(SERVICES[1], 3, 0);
     let keys = [0, 1].map(|byte| NodeKey::new([byte; 32]));
     let (key, before) = (LinkKey::new(&keys[0], &keys[1].public).unwrap(), world.events.len());
-    let to = world.nodes[0].as_mut().unwrap().sides[Part::Head].datagram_link().unwrap().tag();
+    let to = world.nodes[0].as_mut().unwrap().links.datagram_link(Part::Head).tag();
     for number in 1..2000 {
         let (from, leave_id) = (Tag(number), LeaveId(number.into()));
         let payload =
@@ -696,7 +734,7 @@ fn a_neighbour_that_never_stops_beginning_hurts_no_other_link() {
         let mut bytes = Datagram { to, payload }.to_bytes();
         key.sign(&mut bytes, from);
         let from = socket(0, Part::Head);
-        world.give(1, Input::Datagram { part: Part::Tail, from, bytes: &bytes });
+        world.give(1, Input::Datagram { socket: Part::Tail, from, bytes: &bytes });
         if number % 4 == 0 {
             world.step();
         }

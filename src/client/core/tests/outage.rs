@@ -9,12 +9,12 @@ use super::{
 fn link(node: &mut Newcomer, part: Part) {
     let from = SocketAddr::from(([198, 51, 100, 1], 1 + part as u16));
     node.reply(&format!(r#"{{"msg":"CONNECT","part":"{part}","ip":"{from}","link":5}}"#));
-    let micros = node.core.micros();
-    let link = node.core.sides[part].datagram_link().unwrap();
+    let micros = node.core.links.micros();
+    let link = node.core.links.datagram_link(part);
     let (to, time) = (link.local_tag, link.stamp(micros));
     let payload = LinkPayload::HelloAck(HelloBody { from: Tag(7), leave_id: LeaveId(9), time });
-    node.input(Input::Datagram { part, from, bytes: &Datagram { to, payload }.to_bytes() });
-    assert!(node.core.sides[part].is_up());
+    node.input(Input::Datagram { socket: part, from, bytes: &Datagram { to, payload }.to_bytes() });
+    assert!(node.core.links()[part].is_some());
 }
 
 fn joined() -> Newcomer {
@@ -29,7 +29,7 @@ fn isolated() -> Newcomer {
     let mut node = joined();
     link(&mut node, Part::Tail);
     node.reflector = instance(9, 9);
-    assert!((0..300).any(|_| node.wait(10) == 1 && !node.core.has_link()));
+    assert!((0..300).any(|_| node.wait(10) == 1 && node.core.links() == Sides([None; 2])));
     node
 }
 
@@ -37,7 +37,7 @@ fn isolated() -> Newcomer {
 fn count_retries(node: &mut Newcomer, seconds: u64) -> usize {
     let before = node.connections.len();
     for _ in 0..seconds * 100 {
-        if let Some(connection) = node.core.connector.connection() {
+        if let Some(connection) = node.core.service.connection() {
             node.input(Input::Disconnected { connection, why: Some("no route".into()) });
         }
         node.wait(10);
@@ -59,9 +59,9 @@ fn a_node_with_a_link_waits_longer_for_its_instance() {
     for _ in 0..55 {
         node.wait(100);
         let now = node.core.now;
-        node.core.sides[Part::Head].datagram_link().unwrap().mark_alive(now);
+        node.core.links.datagram_link(Part::Head).mark_alive(now);
     }
-    assert!(!node.core.sides[Part::Tail].is_up() && node.core.status().trouble.is_none());
+    assert!(node.core.links()[Part::Tail].is_none() && node.core.status().trouble.is_none());
 }
 
 /// The tests' jitter is always one half.
@@ -87,6 +87,7 @@ fn a_changed_address_is_found_as_soon_as_the_network_is_back() {
     node.wait(12_000);
     (node.reflector, node.ports) = (instance(3, 3478), [6000, 6001]);
     node.accept(1, Alternatives::None, &[HELLO]);
-    let ports = PARTS.map(|part| node.core.sides[part].stun.address().unwrap().port());
+    let ports =
+        Part::BOTH.map(|part| node.core.service.network().sockets[part].address.unwrap().port());
     assert_eq!(ports, [6000, 6001]);
 }

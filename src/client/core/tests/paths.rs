@@ -57,8 +57,7 @@ fn a_renumbered_link_is_reported_only_when_its_path_works() {
     let (mut world, reports) = linked();
     world.room = 0;
     world.pass(Duration::from_millis(1300));
-    let now = world.now;
-    world.core(1).sides[Part::Tail].link().unwrap().reintroduce(true, now);
+    world.core(1).links.reintroduce(Part::Tail.into(), true);
     world.give(1, Input::Timeout);
     assert_eq!(reports.try_iter().count(), 0);
     world.room = u64::MAX;

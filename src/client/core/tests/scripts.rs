@@ -54,9 +54,8 @@ impl goldenscript::Runner for Script {
         match command.name.as_str() {
             "join" => {
                 let now = clock::now();
-                let own = (identity("s", NodeKey::new([1; 32])), 0);
-                let node =
-                    Core::new([1001, 1000], next()?.parse()?, own, now, Box::new(|| 1 << 31));
+                let settings = settings(&next()?, [1001, 1000], "s");
+                let node = Core::new(settings, now, Arc::new(|| 1 << 31));
                 (self.node, self.now) = (Some(node), Some(now));
                 self.give(Input::Timeout, &mut output);
             }
@@ -95,7 +94,7 @@ impl goldenscript::Runner for Script {
                 let body = HelloBody { from: Tag(7), leave_id: LeaveId(9), time: 0 };
                 let to = Tag(self.tags[usize::from(part == Part::Head)]);
                 let bytes = Datagram { to, payload: LinkPayload::HelloAck(body) }.to_bytes();
-                self.give(Input::Datagram { part, from, bytes: &bytes }, &mut output);
+                self.give(Input::Datagram { socket: part, from, bytes: &bytes }, &mut output);
             }
             "hello" => {
                 let part = if next()? == "head" { Part::Head } else { Part::Tail };
@@ -115,7 +114,7 @@ impl Script {
         let mut output = String::new();
         let body = HelloBody { from: tag, leave_id: LeaveId(9), time: 0 };
         let bytes = Datagram { to: Tag(0), payload: LinkPayload::Hello(body) }.to_bytes();
-        let input = Input::Datagram { part, from, bytes: &bytes };
+        let input = Input::Datagram { socket: part, from, bytes: &bytes };
         let now = self.now();
         for action in self.node.as_mut().expect("a node has joined").handle_input(input, now) {
             let Action::Transmit { bytes, .. } = action else { continue };
@@ -160,20 +159,22 @@ impl Script {
                     let route = ServiceRoute { local, reflectors: Vec::new() };
                     self.give(Input::Discovered(Ok(route)), output);
                 }
-                Action::Transmit { part, bytes, .. } => {
+                Action::Transmit { socket: part, bytes, .. } => {
                     if let Some(Datagram { payload: LinkPayload::Hello(hello), .. }) =
                         Datagram::parse(&bytes)
                     {
                         self.tags[usize::from(part == Part::Head)] = hello.from.0;
                     }
                 }
-                Action::Emit(event) => _ = writeln!(output, "tells {}", describe(&event)),
-                Action::Deliver(_)
-                | Action::TransmitBatch { .. }
+                Action::Emit(event) => {
+                    if let Some(event) = event.into_chain_event() {
+                        _ = writeln!(output, "tells {}", describe(&event));
+                    }
+                }
+                Action::TransmitBatch { .. }
                 | Action::OpenNat { .. }
                 | Action::OpenRelay { .. }
                 | Action::WriteRelay { .. }
-                | Action::EmitToNode(_)
                 | Action::AnswerQuery { .. }
                 | Action::CloseRelay(_) => {}
             }

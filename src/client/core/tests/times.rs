@@ -4,7 +4,6 @@ use super::{
     joining::{HELLO, Newcomer, WELCOME},
     *,
 };
-use crate::client::core::session::SessionPhase;
 
 const JOIN_TIME: Duration = Duration::from_secs(3);
 const REPAIR_TIME: Duration = Duration::from_secs(8);
@@ -63,7 +62,7 @@ fn a_node_joins_within_three_seconds_past_a_frozen_and_a_cut_off_instance() {
         assert!((0..1000).any(|_| node.wait(10) > usize::from(number)), "it stays at {number}");
     }
     node.accept(3, Alternatives::Tried, &[HELLO, WELCOME]);
-    assert_eq!(node.core.session.phase, SessionPhase::Established);
+    assert!(node.core.service.is_established());
     assert!(node.core.now - began <= JOIN_TIME, "{:?}", node.core.now - began);
 }
 

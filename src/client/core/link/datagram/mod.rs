@@ -14,24 +14,53 @@ mod window;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use self::state::{LinkTimer, PeerLink};
-use super::queue::ReliableMessage;
+use super::{LinkEvent, LinkProtocol, Links, spec::LinkSpec};
 use crate::{
-    base::ids::Part,
+    base::clock::Instant,
     client::{
-        core::{Action, Core},
-        event::{Event, Loss},
+        core::{
+            action::Action,
+            channel::LinkId,
+            network::{NetworkView, likely_cause},
+            queue::{ReliableMessage, SendQueue},
+        },
+        event::{Loss, PeerInfo},
     },
-    wire::link::{Datagram, HelloBody, LinkPayload},
+    wire::link::{Datagram, HelloBody, LinkPayload, Tag},
 };
 
-impl Core {
-    pub(super) fn handle_link_datagram(&mut self, part: Part, from: SocketAddr, bytes: &[u8]) {
-        let (now, micros, leave_id) = (self.now, self.micros(), self.leave_id);
-        let own = self.sides[part].stun.address().map(|own| own.ip());
-        let Some(link) = self.sides[part].datagram_link().filter(|it| it.is_source(from, own))
-        else {
+impl Links {
+    /// Starts a link in this protocol to a peer that the service introduced.
+    pub(super) fn open_datagram(&mut self, spec: LinkSpec, peer: PeerInfo) {
+        let (id, peer) = (spec.id, Arc::new(peer));
+        if self.key.is_weak_with(&peer.key.0) {
+            if self.info(id).is_none() {
+                self.abandon(id);
+                let cause = "its X25519 key gives an all-zero secret".to_owned();
+                self.events.push_back(LinkEvent::Unreachable { id, peer, cause });
+            }
             return;
-        };
+        }
+        if let Some(link) = self.table.datagram(id)
+            && link.peer.socket == peer.socket
+            && (link.peer.key == peer.key || link.link_key.is_none() || peer.key.0.is_empty())
+        {
+            // A repeated introduction, perhaps with more details. An existing link keeps its key.
+            link.peer = peer;
+            return;
+        }
+        // The service is authoritative: the new neighbour was introduced too, and is waiting.
+        self.close(id, Loss::Replaced);
+        // 0 stands for an unknown tag.
+        let link = PeerLink::new(peer, Tag((self.rng)() as u64 | 1), &self.key, self.now);
+        self.insert(spec, LinkProtocol::Datagram(Box::new(link)));
+    }
+
+    /// Handles a datagram from the address of this link's peer.
+    pub(super) fn handle_link_datagram(&mut self, spec: LinkSpec, from: SocketAddr, bytes: &[u8]) {
+        let LinkSpec { id, socket, .. } = spec;
+        let (now, micros, leave_id) = (self.now, self.micros(), self.leave_id);
+        let Some(link) = self.table.datagram(id) else { return };
         let Some(bytes) = link.verify(bytes) else { return };
         let Some(Datagram { to, payload }) = Datagram::parse(&bytes) else { return };
         let is_ours = to == link.local_tag && link.is_new(payload, now);
@@ -51,122 +80,123 @@ impl Core {
                 replies.push(LinkPayload::Hello(HelloBody { time: link.stamp(micros), ..own }));
             }
             replies.push(LinkPayload::HelloAck(own));
-            let datagrams = replies.into_iter().map(|payload| {
+            self.actions.extend(replies.into_iter().map(|payload| {
                 let bytes = link.sign(Datagram { to: body.from, payload });
-                Action::Transmit { part, to: from, bytes }
-            });
-            let datagrams: Vec<_> = datagrams.collect();
-            self.actions.extend(datagrams);
+                Action::Transmit { socket, to: from, bytes }
+            }));
         }
         if !is_ours {
             return;
         }
         match payload {
-            LinkPayload::Hello(body) => self.confirm_link(part, body, None),
+            LinkPayload::Hello(body) => return self.confirm(id, body, None),
             LinkPayload::HelloAck(body) => {
-                let round_trip = self.micros().saturating_sub(body.time);
-                self.confirm_link(part, body, Some(Duration::from_micros(round_trip)));
+                let round_trip = Duration::from_micros(micros.saturating_sub(body.time));
+                return self.confirm(id, body, Some(round_trip));
             }
-            LinkPayload::Leave(id) => self.close_link(part, Loss::Left, Some(id)),
+            LinkPayload::Leave(repair_id) => {
+                return self.end(id, Loss::Left, Some(repair_id), None);
+            }
+            _ if link.remote.is_none() => return,
             LinkPayload::Reliable { number, broadcast, bytes } => {
-                self.receive(part, number, ReliableMessage { broadcast, bytes: bytes.into() });
-            }
-            LinkPayload::Unreliable { .. } if self.reader.is_behind => {}
-            LinkPayload::Unreliable { bytes, .. } => {
-                let event = Event::Message { part, bytes: bytes.to_vec() };
-                self.actions.push(Action::Emit(event));
-            }
-            LinkPayload::Ack(next) => {
-                if let Some((link, queue)) = self.sides[part].datagram_link_and_queue()
-                    && let Some(remote) = link.remote
-                {
-                    link.window.acknowledge(queue, next, now, remote.round_trip);
+                if link.received.put(number, ReliableMessage { broadcast, bytes: bytes.into() }) {
+                    link.mark_alive(now);
                 }
+                link.owes_ack = true;
             }
+            LinkPayload::Unreliable { bytes, .. } => link.unreliable = Some(bytes.to_vec()),
+            LinkPayload::Ack(next) => link.ack = Some(next),
         }
+        self.events.push_back(LinkEvent::Readable { id });
     }
 
     /// Handles a hello or ack with our tag. It proves that the neighbour receives our datagrams, so
     /// the link is up.
-    fn confirm_link(&mut self, part: Part, body: HelloBody, round_trip: Option<Duration>) {
-        let now = self.now;
-        let side = &mut self.sides[part];
-        let was_up = side.is_up();
-        let Some(link) = side.datagram_link() else { return };
-        if !link.confirm(body, round_trip, now) {
+    fn confirm(&mut self, id: LinkId, body: HelloBody, round_trip: Option<Duration>) {
+        let Some(link) = self.table.datagram(id) else { return };
+        let was_up = link.remote.is_some();
+        if !link.confirm(body, round_trip, self.now) {
             return;
         }
-        side.outgoing.restart();
-        side.stun.stop();
         self.renew_leave_id();
         if was_up {
-            let event = Event::Down { part, why: Loss::Restarted };
-            self.actions.push(Action::Emit(event));
+            self.events.push_back(LinkEvent::Restarted { id });
         }
-        self.report_link_up(part);
+        self.report_up(id);
     }
 
-    /// Buffers a reliable message, and delivers all that are now in order.
-    fn receive(&mut self, part: Part, number: u32, message: ReliableMessage) {
-        let now = self.now;
-        // After leaving, acknowledge nothing, so that the sender keeps it for its next neighbour.
-        let is_accepting = self.sides[part].is_up() && self.shutdown.is_open();
-        let Some(link) = self.sides[part].datagram_link().filter(|_| is_accepting) else { return };
-        if link.received.put(number, message) {
-            link.mark_alive(now);
-        }
-        self.deliver(part, true);
-    }
-
-    /// Sends a datagram to this side's neighbour, if the link speaks this protocol.
-    pub(super) fn transmit(&mut self, part: Part, payload: LinkPayload<'_>) {
-        let Some(link) = self.sides[part].datagram_link() else { return };
+    /// Sends a datagram to a link's peer, if the link speaks this protocol.
+    pub(super) fn send_payload(&mut self, id: LinkId, payload: LinkPayload<'_>) {
+        let (Some(spec), Some(link)) = (self.table.spec(id), self.table.datagram(id)) else {
+            return;
+        };
         // Until the neighbour's tag is known, it would accept only hellos and their replies.
         if link.remote.is_some()
             || matches!(payload, LinkPayload::HelloAck(_) | LinkPayload::Hello(_))
         {
             let bytes = link.sign(Datagram { to: link.tag(), payload });
-            let to = link.peer.socket;
-            self.actions.push(Action::Transmit { part, to, bytes });
+            self.actions.push(Action::Transmit {
+                socket: spec.socket,
+                to: link.peer.socket,
+                bytes,
+            });
         }
     }
 
-    pub(super) fn send_unreliable_datagram(&mut self, part: Part, bytes: &[u8]) {
-        let link = self.sides[part].datagram_link().filter(|link| !link.is_congested());
-        if let Some(number) = link.map(PeerLink::next_unreliable_number) {
-            self.transmit(part, LinkPayload::Unreliable { number, bytes });
-        }
-    }
-
-    /// Sends the hellos and reliable messages that are due, and handles a silent neighbour.
-    pub(super) fn drive_datagram_link(&mut self, part: Part) {
-        let (now, micros, leave_id) = (self.now, self.micros(), self.leave_id);
-        let side = &mut self.sides[part];
-        let own = side.stun.address();
-        let Some(link) = side.datagram_link() else { return };
-        match link.handle_timeout(now) {
+    /// Sends the hello and the reliable messages that are due, and handles a silent neighbour.
+    pub(super) fn transmit_datagrams(&mut self, spec: LinkSpec, network: &NetworkView<'_>) {
+        let (id, micros, leave_id) = (spec.id, self.micros(), self.leave_id);
+        let Some(link) = self.table.datagram(id) else { return };
+        let due = std::mem::take(&mut link.due);
+        match link.handle_timeout(self.now) {
             LinkTimer::SendHello => {
                 let (from, time) = (link.local_tag, link.stamp(micros));
-                let silent = link.seems_unreachable().then(|| Arc::clone(&link.peer));
-                self.transmit(part, LinkPayload::Hello(HelloBody { from, leave_id, time }));
-                if let Some((peer, own)) = silent.zip(own) {
-                    self.report_no_response(part, &peer, own.ip());
+                if let Some(own) = network.sockets[spec.socket].address
+                    && link.seems_unreachable()
+                {
+                    let peer = Arc::clone(&link.peer);
+                    let cause = likely_cause(own.ip(), peer.socket.ip()).to_owned();
+                    self.events.push_back(LinkEvent::Unreachable { id, peer, cause });
                 }
+                self.send_payload(id, LinkPayload::Hello(HelloBody { from, leave_id, time }));
             }
             LinkTimer::Pending => {}
-            LinkTimer::Expired => return self.close_link(part, Loss::Silent, None),
+            LinkTimer::Expired => return self.close(id, Loss::Silent),
         }
-        let Some((link, queue)) = self.sides[part].datagram_link_and_queue() else { return };
-        let Some(remote) = link.remote else { return };
-        for (number, ReliableMessage { broadcast, bytes }) in
-            link.window.poll_transmit(queue, now, remote.round_trip)
-        {
-            self.transmit(part, LinkPayload::Reliable { number, broadcast, bytes: &bytes });
+        for (number, ReliableMessage { broadcast, bytes }) in due {
+            self.send_payload(id, LinkPayload::Reliable { number, broadcast, bytes: &bytes });
         }
     }
 
     /// Returns the microseconds since the node started.
     pub(in crate::client::core) fn micros(&self) -> u64 {
         u64::try_from(self.now.duration_since(self.started_at).as_micros()).unwrap_or(u64::MAX)
+    }
+}
+
+impl PeerLink {
+    pub(super) fn read_acks(&mut self, queue: &mut SendQueue, now: Instant) {
+        if let Some((next, remote)) = self.ack.take().zip(self.remote) {
+            self.window.acknowledge(queue, next, now, remote.round_trip);
+        }
+    }
+
+    /// Takes the messages that are due. They wait for the hello that brings the other end up.
+    pub(super) fn send_messages(&mut self, queue: &mut SendQueue, now: Instant) {
+        if let Some(remote) = self.remote {
+            self.due.extend(self.window.poll_transmit(queue, now, remote.round_trip));
+        }
+    }
+
+    /// Returns the acknowledgement to send, if one is due.
+    pub(super) fn poll_ack(&mut self, has_accepted: bool) -> Option<LinkPayload<'static>> {
+        let is_due = std::mem::take(&mut self.owes_ack) || has_accepted;
+        is_due.then(|| LinkPayload::Ack(self.received.next()))
+    }
+
+    /// Numbers an unreliable message, unless the link is too congested for it.
+    pub(super) fn unreliable_payload<'a>(&mut self, bytes: &'a [u8]) -> Option<LinkPayload<'a>> {
+        (!self.is_congested())
+            .then(|| LinkPayload::Unreliable { number: self.next_unreliable_number(), bytes })
     }
 }

@@ -5,7 +5,7 @@ use std::{
     borrow::Cow,
     net::{IpAddr, SocketAddr},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use super::{
@@ -13,7 +13,8 @@ use super::{
     window::{ReceiveWindow, ReplayWindow, SendWindow},
 };
 use crate::{
-    client::event::PeerInfo,
+    base::clock::Instant,
+    client::{core::queue::ReliableMessage, event::PeerInfo},
     wire::link::{Datagram, HelloBody, LeaveId, LinkPayload, Tag},
 };
 
@@ -54,6 +55,13 @@ pub(crate) struct PeerLink {
     pub(crate) link_key: Option<LinkKey>,
     pub(super) window: SendWindow,
     pub(crate) received: ReceiveWindow,
+    /// Reliable messages that follow the next hello, with their numbers.
+    pub(super) due: Vec<(u32, ReliableMessage)>,
+    /// What the last datagram brought, until it is read.
+    pub(crate) ack: Option<u32>,
+    pub(crate) unreliable: Option<Vec<u8>>,
+    /// Whether a reliable message has arrived since the last acknowledgement, even a duplicate.
+    pub(super) owes_ack: bool,
     /// Unreliable messages: the numbers received, and the count sent.
     pub(crate) seen: ReplayWindow,
     sent: u64,
@@ -101,6 +109,10 @@ impl PeerLink {
             remote: None,
             window: SendWindow::default(),
             received: ReceiveWindow::new(),
+            due: Vec::new(),
+            ack: None,
+            unreliable: None,
+            owes_ack: false,
             seen: ReplayWindow::default(),
             sent: 0,
             stamp: 0,

@@ -4,12 +4,12 @@
 //! The receiver acknowledges cumulatively, with the first sequence number that it lacks. The sender
 //! retransmits the oldest unacknowledged message. Both buffers are bounded.
 
-use std::{
-    collections::VecDeque,
-    time::{Duration, Instant},
-};
+use std::{collections::VecDeque, time::Duration};
 
-use crate::client::core::link::queue::{ReliableMessage, SendQueue};
+use crate::{
+    base::clock::Instant,
+    client::core::queue::{ReliableMessage, SendQueue},
+};
 
 /// Maximum messages in flight, and so the size of the receiver's reorder buffer.
 const IN_FLIGHT_MAX: usize = 32;
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
     use crate::{
         base::{clock, limits::LINK_DELIVERY_TIMEOUT},
-        client::core::link::queue::{QUEUED_MAX, STALL_TIMEOUT},
+        client::core::queue::{QUEUED_MAX, STALL_TIMEOUT},
     };
 
     fn message(number: u32) -> ReliableMessage {

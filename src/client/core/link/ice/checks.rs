@@ -4,13 +4,15 @@
 use std::{
     collections::VecDeque,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use is::{
     Candidate, IceAgent, IceAgentEvent, IceCreds, Protocol,
     stun::{StunMessage, StunPacket, TransId},
 };
+
+use crate::base::clock::Instant;
 
 /// Least time between two checks.
 const PACING: Duration = Duration::from_millis(10);
@@ -80,7 +82,7 @@ impl Checks {
         let mut agent = IceAgent::new(credentials.local.clone());
         agent.set_remote_credentials(credentials.remote.clone());
         agent.set_controlling(credentials.is_controlling);
-        // The roles follow from the sides, so a conflict never changes ours.
+        // Both ends know their roles beforehand, so a conflict never changes ours.
         agent.set_control_tie_breaker(u64::MAX);
         agent.set_timing_advance(PACING);
         agent.set_initial_stun_rto(RETRY_INTERVAL[0]);
@@ -102,6 +104,7 @@ impl Checks {
             && !self.knows(address)
             && self.addresses.len() < ADDRESSES_MAX
         {
+            tracing::debug!(%address, "checking a candidate");
             self.addresses.push(RemoteAddress { address, answered_at: None });
             self.agent.add_remote_candidate(candidate);
             self.due_at = None;
@@ -185,6 +188,11 @@ impl Checks {
     /// Returns the addresses that have answered a check, and when each last did.
     pub(super) fn answered(&self) -> impl Iterator<Item = (SocketAddr, Instant)> {
         self.addresses.iter().filter_map(|it| Some((it.address, it.answered_at?)))
+    }
+
+    /// Returns the addresses that have never answered.
+    pub(super) fn unanswered(&self) -> impl Iterator<Item = SocketAddr> {
+        self.addresses.iter().filter(|it| it.answered_at.is_none()).map(|it| it.address)
     }
 
     pub(super) fn nominated(&self) -> Option<SocketAddr> {

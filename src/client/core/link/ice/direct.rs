@@ -1,20 +1,21 @@
-//! The direct paths of a link, from the side's own socket.
+//! The direct paths of a link, from one of the node's own sockets.
 //!
 //! A datagram that reaches a Linux NAT before the node behind it has sent one leaves a connection
 //! entry, which forces that node onto another port. So each end first opens its NAT with a datagram
 //! that expires on the way, and checks the neighbour's public address only once the neighbour has
 //! done the same.
 
-use std::{
-    net::SocketAddr,
-    time::{Duration, Instant},
-};
+use std::{net::SocketAddr, time::Duration};
 
 use super::{
     checks::{CheckCredentials, Checks},
     scope::AddressScope,
 };
-use crate::{base::ids::Part, client::core::Action, wire::description::LinkDescription};
+use crate::{
+    base::clock::Instant,
+    client::core::action::{Action, SocketId},
+    wire::description::LinkDescription,
+};
 
 /// The longest wait for the neighbour to open its NAT.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,7 +39,7 @@ impl DirectPaths {
     /// Opens the NAT towards `peer`, if that is new. Returns whether it is.
     pub(super) fn open_nat(
         &mut self,
-        part: Part,
+        socket: SocketId,
         peer: SocketAddr,
         scope: &AddressScope,
         actions: &mut Vec<Action>,
@@ -48,7 +49,7 @@ impl DirectPaths {
             return false;
         }
         if scope.is_behind_nat_towards(peer) {
-            actions.push(Action::OpenNat { part, to: peer });
+            actions.push(Action::OpenNat { socket, to: peer });
         }
         true
     }
@@ -74,12 +75,12 @@ impl DirectPaths {
         }
     }
 
-    pub(super) fn drive(&mut self, part: Part, now: Instant, actions: &mut Vec<Action>) {
+    pub(super) fn drive(&mut self, socket: SocketId, now: Instant, actions: &mut Vec<Action>) {
         let Some(checks) = &mut self.checks else { return };
         if let Some((public, _)) = self.deferred.take_if(|(_, at)| *at <= now) {
             checks.add_candidate(public, false);
         }
-        checks.drive(now, |to, bytes| actions.push(Action::Transmit { part, to, bytes }));
+        checks.drive(now, |to, bytes| actions.push(Action::Transmit { socket, to, bytes }));
     }
 
     pub(super) fn deadlines(&self) -> [Option<Instant>; 2] {

@@ -1,7 +1,9 @@
 //! Detects a neighbour that has gone, or that never came. It counts intervals of silence instead of
 //! seconds, so that a machine that has slept first gives the neighbour a chance to answer.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use crate::base::clock::Instant;
 
 /// The silence after which counting begins. Checks are answered more often than this.
 const QUIET_TIME: Duration = Duration::from_millis(750);

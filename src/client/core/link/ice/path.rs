@@ -1,10 +1,7 @@
 //! Finds the paths to a neighbour, and chooses the one to send on: the first that works, and then
 //! the best. QUIC sees none of this, so a change of path does not end its connection.
 
-use std::{
-    net::SocketAddr,
-    time::{Duration, Instant},
-};
+use std::{net::SocketAddr, time::Duration};
 
 use is::IceCreds;
 
@@ -15,8 +12,11 @@ use super::{
     scope::{AddressScope, LocalNetwork},
 };
 use crate::{
-    base::ids::Part,
-    client::core::Action,
+    base::clock::Instant,
+    client::core::{
+        action::{Action, SocketId},
+        link::spec::{LinkRole, LinkSpec},
+    },
     wire::description::{LinkDescription, RelayedCandidate},
 };
 
@@ -40,7 +40,8 @@ pub(super) enum SelectedPath {
 /// All paths of one link.
 #[derive(Debug)]
 pub(super) struct Paths {
-    pub(super) part: Part,
+    socket: SocketId,
+    pub(super) role: LinkRole,
     pub(super) scope: AddressScope,
     pub(super) local: IceCreds,
     /// The neighbour's latest description.
@@ -58,10 +59,16 @@ pub(super) struct Paths {
 }
 
 impl Paths {
-    pub(super) fn new(part: Part, scope: AddressScope, local: IceCreds, now: Instant) -> Self {
+    pub(super) fn new(
+        LinkSpec { socket, role, .. }: LinkSpec,
+        scope: AddressScope,
+        local: IceCreds,
+        now: Instant,
+    ) -> Self {
         Self {
-            relays: Relays::new(part, &scope, now),
-            part,
+            relays: Relays::new(role, &scope, now),
+            socket,
+            role,
             scope,
             local,
             remote: None,
@@ -111,7 +118,7 @@ impl Paths {
         let credentials = self.credentials.get_or_insert_with(|| CheckCredentials {
             local: self.local.clone(),
             remote: IceCreds { ufrag: remote.ufrag.clone(), pass: remote.pwd.clone() },
-            is_controlling: self.part == Part::Tail,
+            is_controlling: self.role == LinkRole::Initiator,
         });
         self.direct.add_candidates(&remote, credentials, &self.scope, now);
         self.has_news |= self.relays.handle_description(&remote, random, &self.scope, now);
@@ -121,8 +128,8 @@ impl Paths {
     /// Sends the checks that are due, and selects the path.
     pub(super) fn drive(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let peer = self.remote.as_ref().and_then(|it| it.public).unwrap_or(self.scope.peer);
-        self.has_news |= self.direct.open_nat(self.part, peer, &self.scope, actions);
-        self.direct.drive(self.part, now, actions);
+        self.has_news |= self.direct.open_nat(self.socket, peer, &self.scope, actions);
+        self.direct.drive(self.socket, now, actions);
         self.relays.drive(self.credentials.as_ref(), now, actions);
         self.has_news |= self.relays.candidates().any(|it| !self.described.contains(&it));
 
@@ -131,7 +138,10 @@ impl Paths {
                 ((now < *at + FRESH_FOR).then_some(*rank), self.selected == Some(*path), *at)
             },
         );
-        self.selected = best.map(|(path, ..)| path);
+        let selected = best.map(|(path, ..)| path);
+        if std::mem::replace(&mut self.selected, selected) != selected {
+            tracing::debug!(?selected, "path selected");
+        }
         let is_direct =
             matches!(best, Some((SelectedPath::Direct(_), at, _)) if now < at + FRESH_FOR);
         self.direct_since = is_direct.then(|| self.direct_since.unwrap_or(now));
@@ -171,7 +181,12 @@ impl Paths {
     ) {
         match self.selected {
             Some(SelectedPath::Direct(to)) => {
-                actions.push(Action::TransmitBatch { part: self.part, to, bytes, segment_size });
+                actions.push(Action::TransmitBatch {
+                    socket: self.socket,
+                    to,
+                    bytes,
+                    segment_size,
+                });
             }
             Some(SelectedPath::Relayed(id)) => {
                 let route = self.relays.routes.iter_mut().find(|it| it.ticket.id == id);

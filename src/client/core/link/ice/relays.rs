@@ -1,16 +1,15 @@
 //! The relayed paths of a link: when to ask the service for a relay, and which tickets to keep.
 //!
-//! The tail end asks its instance at once. The head end asks its own if no direct path works after
+//! The initiator asks its instance at once. The responder asks its own if no direct path works after
 //! a second, so a relayed link usually has a standby on another instance. A node that moves to
 //! another instance asks again, and the link follows.
 //!
 //! Two ends that ask the same instance get the same ticket. So they allocate there only once, and
 //! can meet there without a signal, as they must while the service has no quorum.
 
-use std::{
-    net::SocketAddr,
-    time::{Duration, Instant},
-};
+use std::{net::SocketAddr, time::Duration};
+
+use tracing::{debug, info};
 
 use super::{
     checks::CheckCredentials,
@@ -18,21 +17,18 @@ use super::{
     scope::AddressScope,
 };
 use crate::{
-    base::{
-        ids::{Part, is_discard_only},
-        sanitise::plain,
-    },
-    client::core::Action,
+    base::{clock::Instant, ids::is_discard_only, sanitise::plain},
+    client::core::{action::Action, link::spec::LinkRole},
     wire::{
         description::{ALLOCATIONS_MAX, LinkDescription, RelayTicket, RelayedCandidate},
         v2::client::{OfferedRelay, RelayRefusal},
     },
 };
 
-/// The head end's wait for a direct path.
+/// The responder's wait for a direct path.
 const STANDBY_DELAY: Duration = Duration::from_secs(1);
 
-/// The tail end's wait if the nodes seem to share a network, where a relay is rarely needed.
+/// The initiator's wait if the nodes seem to share a network, where a relay is rarely needed.
 const SAME_NETWORK_DELAY: Duration = Duration::from_millis(300);
 
 /// The wait after a request that was refused or not answered, or whose relay failed.
@@ -66,14 +62,14 @@ pub(super) struct Relays {
 }
 
 impl Relays {
-    pub(super) fn new(part: Part, scope: &AddressScope, now: Instant) -> Self {
-        let delay = match part {
-            Part::Head => STANDBY_DELAY,
+    pub(super) fn new(role: LinkRole, scope: &AddressScope, now: Instant) -> Self {
+        let delay = match role {
+            LinkRole::Responder => STANDBY_DELAY,
             // A placeholder is weak evidence: most nodes without UDP need the relay.
-            Part::Tail if scope.shares_network() && !is_discard_only(scope.peer.ip()) => {
+            LinkRole::Initiator if scope.shares_network() && !is_discard_only(scope.peer.ip()) => {
                 SAME_NETWORK_DELAY
             }
-            Part::Tail => Duration::ZERO,
+            LinkRole::Initiator => Duration::ZERO,
         };
         Self {
             routes: Vec::new(),
@@ -116,10 +112,12 @@ impl Relays {
             Ok(_) if self.is_released || (*is_welcomed && self.ask_at.is_none()) => return false,
             Ok(offer) => offer,
             Err(RelayRefusal::Off) => {
+                debug!("the service's relay is off");
                 (self.ask_at, self.obstacle) = (None, Some("the service's relay is off".into()));
                 return false;
             }
             Err(RelayRefusal::Temporary(why)) => {
+                info!(why = plain(why), "the service refuses a relay");
                 self.obstacle = Some(format!("the service's relay refuses: {}", plain(why)));
                 return false;
             }

@@ -3,18 +3,18 @@
 //! The relay's addresses are tried one at a time, because a second allocation with the same
 //! credentials replaces the first.
 
-use std::{
-    net::SocketAddr,
-    time::{Duration, Instant},
-};
+use std::{net::SocketAddr, time::Duration};
+
+use tracing::{debug, info};
 
 use super::{
     checks::{CheckCredentials, CheckOutcome, Checks, is_stun},
     scope::AddressScope,
 };
 use crate::{
+    base::{clock::Instant, sanitise::plain},
     client::core::{
-        Action,
+        action::Action,
         link::turn::{Allocation, RelayTransport},
     },
     wire::description::{RELAY_ADDRESSES_MAX, RelayTicket, RelayedCandidate},
@@ -38,6 +38,7 @@ const SILENCE_TIMEOUT: Duration = Duration::from_millis(1600);
 /// The socket or connection to one address of the relay.
 #[derive(Debug)]
 struct RelayAttempt {
+    server: (SocketAddr, RelayTransport),
     channel: u64,
     allocation: Allocation,
     deadline: Option<Instant>,
@@ -199,6 +200,8 @@ impl RelayRoute {
             let is_late = attempt.deadline.is_some_and(|at| at <= now);
             let failure = attempt.failure.as_deref().or(attempt.allocation.failure());
             if let Some(failure) = failure.or(is_late.then_some("it does not answer")) {
+                let (server, transport) = attempt.server;
+                info!(%server, %transport, why = plain(failure), "the relayed path failed");
                 self.failure = Some(failure.to_owned());
                 self.close(now, actions);
             }
@@ -224,9 +227,16 @@ impl RelayRoute {
         let deadline = Some(now + REPLY_TIMEOUT * (1 << (self.attempts / self.servers.len())));
         let (channel, RelayTicket { user, pass, .. }) = (self.next_channel, &self.ticket);
         (self.attempts, self.next_channel) = (self.attempts + 1, channel.wrapping_add(1));
+        debug!(%server, %transport, "allocating at a relay");
         let mut allocation = Allocation::new(server, transport, user, pass, now);
         self.peer.into_iter().for_each(|peer| allocation.set_peer(peer, now));
-        self.attempt = Some(RelayAttempt { channel, allocation, deadline, failure: None });
+        self.attempt = Some(RelayAttempt {
+            server: (server, transport),
+            channel,
+            allocation,
+            deadline,
+            failure: None,
+        });
         actions.push(Action::OpenRelay { channel, server, transport });
     }
 

@@ -1,11 +1,7 @@
 //! The state of one encrypted link: its paths, its QUIC connection, and what it has to tell the
 //! service.
 
-use std::{
-    net::SocketAddr,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use is::IceCreds;
 
@@ -16,14 +12,16 @@ use super::{
     scope::{AddressScope, LocalNetwork},
 };
 use crate::{
-    base::{ids::Part, limits::LINK_MESSAGE_BYTES_MAX},
+    base::{clock::Instant, limits::LINK_MESSAGE_BYTES_MAX},
     client::{
         core::{
-            Action,
+            action::Action,
+            channel::LinkRequest,
             link::{
-                queue::{ReliableMessage, SendQueue},
                 quic::QuicTransport,
+                spec::{LinkRole, LinkSpec},
             },
+            queue::{ReliableMessage, SendQueue},
         },
         event::{LinkPath, PeerInfo},
     },
@@ -40,20 +38,12 @@ const QUEUED_MAX: usize = 8192;
 /// Packets in one system call.
 const SEGMENTS_MAX: usize = 48;
 
-/// A message that a link has for the service.
-#[derive(Debug)]
-pub(super) enum LinkRequest {
-    Signal(String),
-    Relay,
-    Path(LinkPath),
-}
-
 /// An encrypted link to the neighbour that the service introduced.
 #[derive(Debug)]
 pub(crate) struct IceLink {
     pub(crate) peer: Arc<PeerInfo>,
     pub(super) paths: Paths,
-    /// The head end listens once it has the neighbour's key; the tail end connects once a path
+    /// The responder listens once it has the neighbour's key; the initiator connects once a path
     /// works.
     pub(super) transport: Option<QuicTransport>,
     liveness: Liveness,
@@ -63,6 +53,8 @@ pub(crate) struct IceLink {
     reported: Option<LinkPath>,
     /// The path that the transport's estimates are for.
     measured: Option<SelectedPath>,
+    /// What was last reported of [`Self::bypasses_announced_address`].
+    pub(super) is_bypassing: bool,
     /// The number of reliable messages accepted, which wraps.
     accepted: u32,
     resend_at: Option<Instant>,
@@ -71,7 +63,7 @@ pub(crate) struct IceLink {
 
 impl IceLink {
     pub(super) fn new(
-        part: Part,
+        spec: LinkSpec,
         peer: Arc<PeerInfo>,
         local: LocalNetwork,
         credentials: IceCreds,
@@ -80,12 +72,13 @@ impl IceLink {
         let scope = AddressScope { local, peer: peer.socket };
         Self {
             peer,
-            paths: Paths::new(part, scope, credentials, now),
+            paths: Paths::new(spec, scope, credentials, now),
             transport: None,
             liveness: Liveness::new(now),
             path: None,
             reported: None,
             measured: None,
+            is_bypassing: false,
             accepted: 0,
             resend_at: None,
             resends: 0,
@@ -131,6 +124,11 @@ impl IceLink {
         if self.path.is_some() {
             self.liveness.mark_alive(now);
         }
+    }
+
+    /// Returns whether the neighbour has signalled this address, or authenticated from it.
+    pub(crate) fn knows(&self, address: SocketAddr) -> bool {
+        self.paths.direct.checks.as_ref().is_some_and(|checks| checks.knows(address))
     }
 
     pub(crate) fn handle_datagram(&mut self, from: SocketAddr, bytes: &[u8], now: Instant) {
@@ -201,7 +199,7 @@ impl IceLink {
     }
 
     /// Hands queued messages to the transport.
-    pub(super) fn send_messages(&mut self, queue: &mut SendQueue, now: Instant) {
+    pub(crate) fn send_messages(&mut self, queue: &mut SendQueue, now: Instant) {
         let Some(transport) = self.open_transport() else { return };
         // Enough to keep the path busy, and no more than it carries in a few round trips.
         let window = usize::try_from(transport.window()).unwrap_or(usize::MAX);
@@ -256,7 +254,7 @@ impl IceLink {
     }
 
     /// Returns the next message for the service. `identity` is this node's public key.
-    pub(super) fn poll_request(&mut self, identity: [u8; 32], now: Instant) -> Option<LinkRequest> {
+    pub(crate) fn poll_request(&mut self, identity: [u8; 32], now: Instant) -> Option<LinkRequest> {
         if !self.paths.is_direct() && self.paths.relays.poll_request(now) {
             return Some(LinkRequest::Relay);
         }
@@ -269,7 +267,7 @@ impl IceLink {
             return Some(LinkRequest::Signal(self.paths.describe(identity).encode()));
         }
         // One end's report is enough, and each costs the service a write.
-        let path = self.path.filter(|_| self.paths.part == Part::Tail)?;
+        let path = self.path.filter(|_| self.paths.role == LinkRole::Initiator)?;
         if self.reported == Some(path) || !self.paths.is_working(now) {
             return None;
         }

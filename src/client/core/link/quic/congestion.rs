@@ -4,7 +4,7 @@
 use std::{
     any::Any,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use noq_proto::{
@@ -13,6 +13,7 @@ use noq_proto::{
 };
 
 use super::floor::{LossBreaker, RateFloor};
+use crate::base::clock::Instant;
 
 /// The UDP payload that every IPv6 path carries: 1,280 bytes less the IP and UDP headers.
 pub(super) const PACKET_BYTES_MAX: u16 = 1232;

@@ -6,7 +6,6 @@
 use std::{
     net::{Ipv4Addr, SocketAddr, SocketAddrV4},
     sync::Arc,
-    time::Instant,
 };
 
 use noq_proto::{
@@ -21,6 +20,7 @@ use super::{
     streams::{STREAM_COUNT, WINDOW_BYTES},
     unreliable::SEND_BUFFER_BYTES,
 };
+use crate::base::clock::Instant;
 
 /// The peer's address as QUIC sees it, whichever path carries the packets. Nothing is sent to it.
 const PEER: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 1), 1));

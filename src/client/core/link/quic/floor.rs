@@ -4,7 +4,9 @@
 //! its messages. The floor follows the rate that the application offers, up to its stated limit. A
 //! circuit breaker (RFC 8084) suspends it when persistent loss shows that the path is overloaded.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use crate::base::clock::Instant;
 
 /// The time constant of the offered rate's moving average.
 const AVERAGING: Duration = Duration::from_millis(100);

@@ -18,10 +18,7 @@ mod streams;
 mod tests;
 mod unreliable;
 
-use std::{
-    num::NonZeroUsize,
-    time::{Duration, Instant},
-};
+use std::{num::NonZeroUsize, time::Duration};
 
 use bytes::Bytes;
 use noq_proto::{
@@ -37,11 +34,11 @@ use self::{
     streams::{Decoded, LinkStreams},
     unreliable::UnreliableQueue,
 };
-use super::queue::ReliableMessage;
 use crate::wire::{
     frames::encode_unreliable,
     multicast::{ControlFrame, EntryFrame},
 };
+use crate::{base::clock::Instant, client::core::queue::ReliableMessage};
 
 /// The number of handshakes that a server pursues at once. It cannot tell the neighbour's Initial
 /// from a delayed one of an earlier link until one of them completes.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use noq_proto::{Connection, Dir, ReadError, StreamId};
 
 use crate::{
-    client::core::link::queue::ReliableMessage,
+    client::core::queue::ReliableMessage,
     wire::{
         frames::{FrameDecoder, MalformedFrame, StreamFrame},
         multicast::{ControlFrame, EntryFrame},

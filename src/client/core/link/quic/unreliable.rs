@@ -4,13 +4,12 @@
 //! overload its messages would grow stale, and reliable messages and acknowledgements would starve.
 //! So messages wait here, and the library gets a few at a time.
 
-use std::{
-    collections::VecDeque,
-    time::{Duration, Instant},
-};
+use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
 use noq_proto::Connection;
+
+use crate::base::clock::Instant;
 
 /// A message that has waited this long is dropped.
 const AGE_MAX: Duration = Duration::from_millis(100);

@@ -11,12 +11,7 @@ mod requests;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::VecDeque,
-    fmt, mem,
-    net::SocketAddr,
-    time::{Duration, Instant},
-};
+use std::{collections::VecDeque, mem, net::SocketAddr, time::Duration};
 
 use turn_client_proto::types::{
     TurnCredentials,
@@ -26,11 +21,16 @@ use turn_client_proto::types::{
     stun::message::{Message, MessageClass},
 };
 
+pub(crate) use crate::client::core::action::RelayTransport;
+
 use self::{
     framing::{CHANNELS_MAX, PAYLOAD_BYTES_MAX},
     requests::{TurnOutcome, TurnRequest, TurnRequests},
 };
-use crate::base::turn::{BadFraming, FIRST_CHANNEL};
+use crate::base::{
+    clock::Instant,
+    turn::{BadFraming, FIRST_CHANNEL},
+};
 
 /// Interval between ChannelBind requests. They also refresh the permission, which lasts 300 s.
 const REBIND_INTERVAL: Duration = Duration::from_secs(120);
@@ -40,24 +40,6 @@ const LIFETIME_MAX: Duration = Duration::from_secs(3600);
 
 /// Payloads are dropped while this many messages wait for [`Allocation::poll_transmit`].
 const TRANSMITS_MAX: usize = 1024;
-
-/// How the client reaches the TURN server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RelayTransport {
-    Udp,
-    Tcp,
-    Tls,
-}
-
-impl fmt::Display for RelayTransport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Udp => "UDP",
-            Self::Tcp => "TCP",
-            Self::Tls => "TLS",
-        })
-    }
-}
 
 #[derive(Debug)]
 enum AllocationPhase {

@@ -4,7 +4,7 @@
 use std::{
     fmt,
     net::{Ipv4Addr, SocketAddr},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use turn_client_proto::{
@@ -24,6 +24,8 @@ use turn_client_proto::{
         },
     },
 };
+
+use crate::base::clock::Instant;
 
 /// The first and the longest retransmission timeout. With [`TRANSMISSIONS`], a request times out
 /// after about 10 s, on a stream too.

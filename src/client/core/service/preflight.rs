@@ -5,14 +5,15 @@
 //! STUN is silent, the node therefore asks for HELLO on a connection of its own, to learn which
 //! kind of service it has.
 
-use std::{
-    net::SocketAddr,
-    time::{Duration, Instant},
-};
+use std::{net::SocketAddr, time::Duration};
 
-use super::{Action, Core, PARTS, connector::ConnectionId, session::parse_advertised};
+use super::{ServiceClient, session::parse_advertised};
 use crate::{
-    client::url::Scheme,
+    base::{clock::Instant, ids::Part},
+    client::{
+        core::action::{Action, ConnectionId},
+        url::Scheme,
+    },
     wire::{
         Object,
         v2::client::{NodeRequest, ServerUpdate},
@@ -57,9 +58,9 @@ impl Preflight {
     }
 }
 
-impl Core {
+impl ServiceClient {
     pub(super) fn drive_preflight(&mut self) {
-        let is_needed = self.service.scheme != Scheme::Legacy
+        let is_needed = self.url.scheme != Scheme::Legacy
             && self.sides.iter().all(|side| side.stun.is_unanswered());
         match self.preflight {
             Preflight::Idle if is_needed => {
@@ -71,9 +72,9 @@ impl Core {
             Preflight::Scheduled(at) if at <= self.now => {
                 let connection = self.next_connection_id();
                 self.preflight = Preflight::Pending { connection, since: self.now, instance: None };
-                let (to, tried) = (vec![self.service.chain.clone()], Vec::new());
+                let (to, tried) = (vec![self.url.chain.clone()], Vec::new());
                 let (is_v4, request) = (self.is_v4, NodeRequest::preflight().encode());
-                self.actions.push(Action::Connect { connection, to, tried, is_v4, request });
+                self.act(Action::Connect { connection, to, tried, is_v4, request });
             }
             Preflight::Idle
             | Preflight::Scheduled(_)
@@ -83,12 +84,12 @@ impl Core {
     }
 
     /// Ends the request, with the service's first message if there is one.
-    pub(super) fn handle_preflight_reply(&mut self, reply: Option<Object>) {
+    pub(super) fn handle_preflight_reply(&mut self, reply: Option<&Object>) {
         let preflight = std::mem::replace(&mut self.preflight, Preflight::Done);
-        self.actions.extend(preflight.connection().map(Action::Disconnect));
+        self.disconnect(preflight.connection());
         let Preflight::Pending { since, instance: Some(instance), .. } = preflight else { return };
         let Some(ServerUpdate::Hello { reflectors, has_ice: true, .. }) =
-            reply.as_ref().and_then(ServerUpdate::parse)
+            reply.and_then(ServerUpdate::parse)
         else {
             return;
         };
@@ -97,6 +98,6 @@ impl Core {
         self.learn_reflectors(parse_advertised(reflectors), instance);
         let now = self.now;
         let deadline = now + (now - since).max(LAST_ATTEMPT_MIN);
-        PARTS.into_iter().for_each(|part| self.sides[part].stun.hurry(deadline, now));
+        Part::BOTH.into_iter().for_each(|part| self.sides[part].stun.hurry(deadline, now));
     }
 }

@@ -2,19 +2,20 @@
 //! side that has lost its neighbour. Each request has its own connection, which closes after the
 //! reply.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
-use super::{Action, Core, NodeSideState, PARTS, REJOIN_TIMEOUT, session::SessionPhase};
+use super::{ServiceClient, ServiceEvent, session::SessionPhase, side::SideState};
 use crate::{
     base::ids::{Part, Sides},
-    client::{
-        event::{Loss, Trouble},
-        url::Scheme,
-    },
+    client::{core::action::Action, event::Trouble, url::Scheme},
     wire::{Object, chain, repair, v2::client::Beyond},
 };
 
-impl Core {
+/// If RECONNECTs for both sides stay unanswered for this long, the service may have forgotten the
+/// node, so it joins as a new one. A service closes a gap in half this time.
+pub(super) const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl ServiceClient {
     /// Sends any request that is needed and not yet pending.
     pub(super) fn drive_legacy(&mut self, sockets: [SocketAddr; 2]) {
         let now = self.now;
@@ -26,19 +27,19 @@ impl Core {
         if (is_moved && is_waiting) || is_alone {
             self.rejoin();
         }
-        let is_joining = self.sides.iter().any(|side| matches!(side.state, NodeSideState::Joining));
+        let is_joining = self.sides.iter().any(|side| matches!(side.state, SideState::Joining));
         if is_joining && self.connector.is_ready(now) {
             self.connect(sockets);
         }
-        for (part, socket) in PARTS.into_iter().zip(sockets) {
+        for (part, socket) in Part::BOTH.into_iter().zip(sockets) {
             let side = &mut self.sides[part];
-            let NodeSideState::Lost(id) = side.state else { continue };
+            let SideState::Lost(id) = side.state else { continue };
             if side.connector.is_ready(now) {
                 let (connection, jitter) = (self.next_connection_id(), self.jitter());
                 self.sides[part].connector.begin(connection, now, jitter);
-                let (to, request) = (vec![self.service.dis.clone()], repair::request(id, socket));
+                let (to, request) = (vec![self.url.dis.clone()], repair::request(id, socket));
                 let (tried, is_v4) = (Vec::new(), self.is_v4);
-                self.actions.push(Action::Connect { connection, to, tried, is_v4, request });
+                self.act(Action::Connect { connection, to, tried, is_v4, request });
             }
         }
     }
@@ -48,33 +49,33 @@ impl Core {
         let Some((part, socket)) = chain::parse_reply(reply) else {
             return self.handle_invalid_reply();
         };
-        let (at, name) = (&self.service.chain, &self.service.name);
-        let is_secure = self.service.scheme == Scheme::Secure;
+        let (at, name) = (&self.url.chain, &self.url.name);
+        let is_secure = self.url.scheme == Scheme::Secure;
         if is_secure || !name.is_empty() {
             let text = match is_secure {
                 true => format!("{at} speaks the legacy protocol, and emnets:// is for protocol 2"),
                 false => format!("{at} has one chain only; leave /{name} out of the URL"),
             };
-            return self.refuse(Trouble::new(text));
+            return self.emit(ServiceEvent::Refused(Trouble::new(text)));
         }
         (self.session.is_v2, self.session.phase, self.id) = (false, SessionPhase::Idle, None);
-        self.multicast.set_id(None);
+        self.emit(ServiceEvent::Identified(None));
         self.members.handle_legacy_reply(self.now);
-        self.set_service_trouble(None);
+        self.set_trouble(None);
         self.failover.succeeded();
         // This protocol has no message for an end of the chain: the side just gets no answer.
-        if matches!(self.sides[part.opposite()].state, NodeSideState::Joining) {
+        if matches!(self.sides[part.opposite()].state, SideState::Joining) {
             self.set_beyond(part.opposite(), Beyond::End);
         }
-        let is_usable = self.start_link(part, socket.into());
+        let is_usable = self.introduce(part, socket.into(), false);
         self.is_head_introduced |= is_usable && part == Part::Head;
         if is_usable {
             let pending = self.sides[part].connector.reset();
-            self.actions.extend(pending.map(Action::Disconnect));
+            self.disconnect(pending);
         }
         self.legacy_replies += 1;
         if let Some(connection) = self.connector.connection().filter(|_| self.legacy_replies == 2) {
-            self.actions.push(Action::Disconnect(connection));
+            self.act(Action::Disconnect(connection));
             self.handle_disconnected(connection, None);
         }
     }
@@ -82,20 +83,20 @@ impl Core {
     /// Handles the reply to RECONNECT.
     pub(super) fn handle_reconnect_reply(&mut self, part: Part, reply: &Object) {
         let Some(socket) = repair::parse_reply(reply) else { return };
-        self.start_link(part, socket.into());
+        self.introduce(part, socket.into(), false);
         let (now, jitter) = (self.now, self.jitter());
         let connector = &mut self.sides[part].connector;
         let pending = connector.connection();
         connector.end(now, jitter);
-        self.actions.extend(pending.map(Action::Disconnect));
+        self.disconnect(pending);
     }
 
     /// If the server closes the connection after introducing only a head neighbour, this node is
     /// the first of its chain. Its tail then needs RECONNECT, because another CONNECT would not
     /// request one.
     pub(super) fn handle_legacy_close(&mut self) {
-        let is_first = self.is_head_introduced
-            && matches!(self.sides[Part::Tail].state, NodeSideState::Joining);
+        let is_first =
+            self.is_head_introduced && matches!(self.sides[Part::Tail].state, SideState::Joining);
         if is_first && !self.session.is_v2 {
             self.mark_lost(Part::Tail);
         }
@@ -103,15 +104,15 @@ impl Core {
 
     /// Closes both links and joins as a new node.
     fn rejoin(&mut self) {
-        for part in PARTS {
-            self.close_link(part, Loss::Moved, None);
+        for part in Part::BOTH {
+            self.emit(ServiceEvent::Moved { part });
             let side = &mut self.sides[part];
-            side.state = NodeSideState::Joining;
+            side.enter(SideState::Joining);
             let pending = side.connector.reset();
-            self.actions.extend(pending.map(Action::Disconnect));
+            self.disconnect(pending);
         }
         let pending = self.connector.reset();
-        self.actions.extend(pending.map(Action::Disconnect));
+        self.disconnect(pending);
         self.announced = None;
     }
 }

@@ -2,22 +2,22 @@
 //! neighbour of each side, and repeats it on every new connection. The node sends keepalives, and
 //! reports neighbours that do not respond.
 
-use std::{
-    net::SocketAddr,
-    time::{Duration, Instant},
-};
+use std::{net::SocketAddr, time::Duration};
+
+use tracing::{debug, info};
 
 use super::{
-    Action, Core, NodeSideState, PARTS, connector::ConnectionId, outage::ISOLATED_PONG_TIMEOUT,
+    LinkMessage, ServiceClient, ServiceEvent, outage::ISOLATED_PONG_TIMEOUT, side::SideState,
 };
 use crate::{
-    base::{ids::Part, sanitise::plain},
+    base::{clock::Instant, ids::Part, sanitise::plain},
     client::{
-        event::{Event, PeerInfo, Trouble},
+        core::{action::ConnectionId, channel::LinkRequest},
+        event::{LinkPath, PeerInfo, Trouble},
         url::{HostPort, Scheme},
     },
     wire::{
-        Object, WireError,
+        Object,
         members::PageMessage,
         v2::{
             Secret,
@@ -165,36 +165,41 @@ impl ClientSession {
     }
 }
 
-impl Core {
-    /// Handles a message from the chain server.
-    pub(super) fn handle_server_message(&mut self, decoded: Result<Object, WireError>) {
+impl ServiceClient {
+    /// Handles a message from the chain server, or bytes that are none.
+    pub(super) fn handle_server_message<'a>(
+        &mut self,
+        message: Option<&'a Object>,
+    ) -> Option<LinkMessage<'a>> {
         let has_hello = matches!(
             self.session.phase,
             SessionPhase::AwaitingWelcome { .. } | SessionPhase::Established
         );
-        let object = match decoded {
-            Ok(object) => object,
-            Err(_) if has_hello => return,
-            Err(_) => return self.handle_invalid_reply(),
+        let Some(object) = message else {
+            if !has_hello {
+                self.handle_invalid_reply();
+            }
+            return None;
         };
         (self.session.pong_by, self.session.doubted_until) = (None, None);
-        match ServerUpdate::parse(&object) {
+        match ServerUpdate::parse(object) {
             Some(ServerUpdate::Hello { ping, servers, reflectors, has_members, .. })
-                if self.service.scheme != Scheme::Legacy =>
+                if self.url.scheme != Scheme::Legacy =>
             {
                 let interval = Duration::from_secs_f64(ping).max(PING_INTERVAL_MIN);
                 self.session.ping_interval = self.members.ping_interval(interval);
                 self.members.handle_hello(has_members);
                 self.handle_hello(parse_advertised(servers), parse_advertised(reflectors));
             }
-            Some(update) if has_hello => self.handle_update(update),
+            Some(update) if has_hello => return self.handle_update(update),
             None if has_hello => {
-                if let Some(message) = PageMessage::parse(&object) {
+                if let Some(message) = PageMessage::parse(object) {
                     self.members.handle_message(message, self.now);
                 }
             }
-            Some(_) | None => self.handle_connect_reply(&object),
+            Some(_) | None => self.handle_connect_reply(object),
         }
+        None
     }
 
     /// Handles a reply that no chain server would send.
@@ -202,21 +207,19 @@ impl Core {
         let text = format!(
             "{} answers, and is no chain server: the URL names the port of -chain-addr, usually \
              8081",
-            self.service.chain
+            self.url.chain
         );
         self.abort_connection(Trouble::new(text));
     }
 
-    fn handle_update(&mut self, update: ServerUpdate<'_>) {
+    fn handle_update<'a>(&mut self, update: ServerUpdate<'a>) -> Option<LinkMessage<'a>> {
         let now = self.now;
         match update {
-            ServerUpdate::Bye(id) => {
-                self.leave_id = id.unwrap_or(self.leave_id);
-                self.notify_neighbours();
-            }
+            ServerUpdate::Bye(id) => self.emit(ServiceEvent::Bye(id)),
             ServerUpdate::Hello { .. } => {}
             ServerUpdate::Move { servers, within } => {
                 self.learn_servers(parse_advertised(servers));
+                debug!(within, "the instance is shutting down");
                 let within = Duration::from_secs_f64(within);
                 self.session.move_at = Some(now + within.mul_f64(self.jitter()));
             }
@@ -233,20 +236,20 @@ impl Core {
                 self.handle_link_update(part, link, peer, beyond);
             }
             ServerUpdate::Relay { part, link, offer } if self.sides[part].link_number == link => {
-                self.handle_relay_offer(part, offer);
+                return Some(LinkMessage::Relay { part, offer });
             }
             ServerUpdate::Signal { part, link, data } if self.sides[part].link_number == link => {
-                self.handle_signal(part, data);
+                return Some(LinkMessage::Signal { part, data });
             }
             ServerUpdate::Relay { .. } | ServerUpdate::Signal { .. } => {}
             ServerUpdate::Suspect { part, link } => {
-                let side = &mut self.sides[part];
-                if side.link_number == link {
-                    side.link().into_iter().for_each(|link| link.suspect(now));
+                if self.sides[part].link_number == link {
+                    self.emit(ServiceEvent::Suspect { part });
                 }
             }
             ServerUpdate::Welcome { id } => self.handle_welcome(&plain(id)),
         }
+        None
     }
 
     fn handle_welcome(&mut self, id: &str) {
@@ -255,20 +258,22 @@ impl Core {
         (self.session.phase, self.session.was_established) = (SessionPhase::Established, true);
         (self.session.ping_at, self.session.pong_by) =
             (self.now + self.session.ping_interval, None);
-        self.actions.extend(self.session.previous.take().map(Action::Disconnect));
+        let previous = self.session.previous.take();
+        self.disconnect(previous);
+        info!(id, instance = self.session.instance.map(display), "joined");
+        self.emit(ServiceEvent::Welcomed);
         let is_new = self.id.as_deref() != Some(id);
         for side in self.sides.iter_mut() {
             side.awaits_update = true;
-            side.ice_link().into_iter().for_each(|link| link.handle_new_session(self.now));
             // A service that assigned a new id has its own link numbers.
             side.link_number = if is_new { 0 } else { side.link_number };
         }
         if is_new {
             (self.id, self.trouble) = (Some(id.into()), None);
-            self.multicast.set_id(id.parse().ok());
-            self.actions.push(Action::Emit(Event::Status(self.status())));
+            self.emit(ServiceEvent::Identified(id.parse().ok()));
+            self.emit(ServiceEvent::Status(self.status()));
         }
-        self.set_service_trouble(None);
+        self.set_trouble(None);
     }
 
     /// Handles CONNECT or NONE for one side. A neighbour comes with whether the link uses ICE.
@@ -279,7 +284,7 @@ impl Core {
         peer: Option<(PeerInfo, bool)>,
         beyond: Beyond,
     ) {
-        let now = self.now;
+        debug!(%part, link, peer = peer.as_ref().map(|it| display(&it.0)), ?beyond, "link update");
         let side = &mut self.sides[part];
         // Accept the first update on a connection whatever its number, because a service restored
         // from a backup restarts from an older one. After that, a lower number is stale.
@@ -292,16 +297,17 @@ impl Core {
             // The service does not know yet that this neighbour is lost.
             Some(_) if is_known && !side.is_linked() => self.mark_lost(part),
             Some((peer, has_ice)) => {
-                if has_ice {
-                    self.start_ice_link(part, peer);
-                } else if !self.start_link(part, peer) && !self.sides[part].is_up() {
+                if !self.introduce(part, peer, has_ice) && !self.sides[part].is_up() {
                     self.mark_lost(part);
                 }
-                self.sides[part].link().into_iter().for_each(|it| it.reintroduce(!is_known, now));
+                self.emit(ServiceEvent::Renewed { part, is_new: !is_known });
             }
             // Keep a working link until a new neighbour replaces it.
-            None if side.is_up() => side.link().into_iter().for_each(|it| it.suspect(now)),
-            None => self.withdraw_introduction(part, beyond),
+            None if side.is_up() => self.emit(ServiceEvent::Suspect { part }),
+            None => {
+                side.enter(SideState::Joining);
+                self.emit(ServiceEvent::Withdrawn { part, is_member: beyond == Beyond::Nodes });
+            }
         }
         self.set_beyond(part, beyond);
     }
@@ -315,11 +321,11 @@ impl Core {
         if is_due(self.session.move_at) || is_silent {
             (self.session.move_at, self.session.phase) = (None, SessionPhase::Idle);
             let previous = std::mem::replace(&mut self.session.previous, self.connector.reset());
-            self.actions.extend(previous.map(Action::Disconnect));
+            self.disconnect(previous);
         }
         if is_due(self.session.pong_by) {
             self.session.pong_by = None;
-            let text = format!("{} has stopped responding", self.service.chain);
+            let text = format!("{} has stopped responding", self.url.chain);
             self.abort_connection(Trouble::new(text));
         }
         let is_confirmed = self.is_address_confirmed();
@@ -340,12 +346,12 @@ impl Core {
             let request = self.session.connect(sockets, is_confirmed, &[]);
             self.send_request(request);
         }
-        for part in PARTS {
+        for part in Part::BOTH {
             let side = &mut self.sides[part];
             let may_report = side.next_lost_at.is_none_or(|at| at <= now);
-            if matches!(side.state, NodeSideState::Lost(_)) && may_report {
-                (side.state, side.next_lost_at) =
-                    (NodeSideState::Joining, Some(now + LOST_INTERVAL));
+            if matches!(side.state, SideState::Lost(_)) && may_report {
+                (side.state, side.next_lost_at) = (SideState::Joining, Some(now + LOST_INTERVAL));
+                debug!(%part, link = side.link_number, "asking for a new neighbour");
                 let request =
                     NodeRequest::Lost { part: part.as_str(), link: side.link_number }.encode();
                 self.send_request(request);
@@ -357,9 +363,6 @@ impl Core {
                 }
             }
         }
-        for part in PARTS {
-            self.send_link_requests(part);
-        }
         if self.session.ping_at <= now {
             self.session.ping_at = now + self.session.ping_interval;
             self.session.expect_reply(now);
@@ -367,11 +370,27 @@ impl Core {
         }
     }
 
-    /// Writes a request to the open connection.
-    pub(super) fn send_request(&mut self, request: String) {
-        self.actions.extend(
-            self.connector.connection().map(|connection| Action::Write { connection, request }),
-        );
+    /// Returns whether a side's link can reach the service. Until the session has delivered the
+    /// link's number, the service would drop its requests.
+    pub(crate) fn takes_link_requests(&self, part: Part) -> bool {
+        self.session.is_established() && self.sockets().is_some() && !self.sides[part].awaits_update
+    }
+
+    pub(crate) fn send_link_request(&mut self, part: Part, request: &LinkRequest) {
+        let (link, part) = (self.sides[part].link_number, part.as_str());
+        let request = match request {
+            LinkRequest::Signal(data) => NodeRequest::Signal { part, link, data },
+            LinkRequest::Relay => NodeRequest::Relay { part, link, shared: true },
+            LinkRequest::Path(path) => {
+                NodeRequest::Path { part, link, relayed: *path == LinkPath::Relayed }
+            }
+        };
+        self.send_request(request.encode());
+    }
+
+    /// Sends LEAVE, which [`ServiceEvent::Bye`] answers.
+    pub(crate) fn leave(&mut self) {
+        self.send_request(NodeRequest::Leave.encode());
     }
 }
 

@@ -7,16 +7,15 @@ mod list;
 #[cfg(test)]
 mod tests;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use self::list::MemberList;
-use super::{Action, Core, session::SessionPhase};
 use crate::{
-    base::{ids::MemberId, limits::MEMBER_PAGE_MAX, sanitise::plain},
+    base::{clock::Instant, ids::MemberId, limits::MEMBER_PAGE_MAX, sanitise::plain},
     client::{
-        members::{Host, Member, MembersError, QUERY_TIMEOUT},
+        core::action::{MemberQueryId, MemberQueryResult},
+        members::{Member, MembersError, QUERY_TIMEOUT},
         node_event::NodeEvent,
-        url::Scheme,
     },
     wire::members::{PageEnd, PageMessage, PageRefusal, PageRequest},
 };
@@ -34,18 +33,11 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// a ping reveals that.
 const WATCH_PING_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Identifies a query.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct MemberQueryId(u64);
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MemberQueryKind {
     Host,
     Members,
 }
-
-/// The host, and the members if the query was for them.
-pub(crate) type MemberQueryResult = Result<(Host, Vec<Member>), MembersError>;
 
 /// What the connection to the service allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,8 +70,8 @@ struct PendingQuery {
 
 /// The state of reading the member list.
 #[derive(Debug)]
-pub(crate) struct MemberTracker {
-    pub(crate) is_watching: bool,
+pub(super) struct MemberTracker {
+    is_watching: bool,
     /// Whether the instance has confirmed the capability.
     is_supported: bool,
     /// From when the service counts as a legacy server, unless it sends HELLO.
@@ -96,9 +88,9 @@ pub(crate) struct MemberTracker {
 }
 
 impl MemberTracker {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(is_watching: bool) -> Self {
         Self {
-            is_watching: false,
+            is_watching,
             is_supported: false,
             legacy_from: None,
             phase: ReadPhase::Idle(None),
@@ -111,8 +103,8 @@ impl MemberTracker {
         }
     }
 
-    /// Starts a query, which [`Action::AnswerQuery`] ends.
-    pub(crate) fn query(&mut self, kind: MemberQueryKind, now: Instant) -> MemberQueryId {
+    /// Starts a query, which [`Self::take_answers`] ends.
+    pub(super) fn query(&mut self, kind: MemberQueryKind, now: Instant) -> MemberQueryId {
         self.last_query.0 += 1;
         let (id, deadline) = (self.last_query, now + QUERY_TIMEOUT);
         self.queries.push(PendingQuery { id, kind, deadline, is_in_round: false });
@@ -205,6 +197,30 @@ impl MemberTracker {
         }
     }
 
+    /// Returns the request that is due. `is_established` is the session's state, and `is_legacy`
+    /// whether the URL forces the legacy protocol.
+    pub(super) fn poll_request(
+        &mut self,
+        is_established: bool,
+        is_legacy: bool,
+        now: Instant,
+    ) -> Option<PageRequest> {
+        if !self.is_watching && self.queries.is_empty() && self.answers.is_empty() {
+            return None;
+        }
+        let is_legacy = is_legacy || self.legacy_from.is_some_and(|from| from <= now);
+        let access = match is_established {
+            true if self.is_supported => ListAccess::Ready,
+            false if !is_legacy => ListAccess::Connecting,
+            true | false => ListAccess::Unsupported,
+        };
+        self.drive(access, now)
+    }
+
+    pub(super) fn take_answers(&mut self) -> Vec<(MemberQueryId, MemberQueryResult)> {
+        std::mem::take(&mut self.answers)
+    }
+
     /// Ends the queries that can be ended, and returns the request that is due.
     fn drive(&mut self, access: ListAccess, now: Instant) -> Option<PageRequest> {
         match access {
@@ -242,7 +258,7 @@ impl MemberTracker {
     }
 
     /// Returns the next event for an application that watches.
-    fn next_event(&mut self) -> Option<NodeEvent> {
+    pub(super) fn next_event(&mut self) -> Option<NodeEvent> {
         if !self.is_watching {
             return None;
         }
@@ -263,39 +279,5 @@ impl MemberTracker {
     /// Returns the ping interval to use, given the one that the service has set.
     pub(super) fn ping_interval(&self, of_service: Duration) -> Duration {
         if self.is_watching { of_service.min(WATCH_PING_INTERVAL) } else { of_service }
-    }
-}
-
-impl Core {
-    /// Requests pages, answers queries, and emits as many events as the reader has room for.
-    pub(super) fn drive_members(&mut self) {
-        if !self.members.is_watching
-            && self.members.queries.is_empty()
-            && self.members.answers.is_empty()
-        {
-            return;
-        }
-        if let Some(request) = self.members.drive(self.list_access(), self.now) {
-            self.send_request(request.encode());
-            self.session.expect_reply(self.now);
-        }
-        let answers = self.members.answers.drain(..);
-        self.actions.extend(answers.map(|(id, result)| Action::AnswerQuery { id, result }));
-        while !self.reader.is_full()
-            && let Some(event) = self.members.next_event()
-        {
-            self.reader.take(0);
-            self.actions.push(Action::EmitToNode(event));
-        }
-    }
-
-    fn list_access(&self) -> ListAccess {
-        let is_legacy = self.service.scheme == Scheme::Legacy
-            || self.members.legacy_from.is_some_and(|from| from <= self.now);
-        match self.session.phase == SessionPhase::Established {
-            true if self.members.is_supported => ListAccess::Ready,
-            false if !is_legacy => ListAccess::Connecting,
-            true | false => ListAccess::Unsupported,
-        }
     }
 }

@@ -1,18 +1,22 @@
 //! Unreliable messages to any member. Each node passes one on until it reaches its addressee or an
 //! end of the chain, so only the sender has to choose a side.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, time::Duration};
 
-use super::{
-    Action, Core, PARTS,
-    multicast::{Delivery, LaneMode},
-};
+use super::Messaging;
 use crate::{
-    base::ids::{MemberId, Part},
-    wire::multicast::RoutedDatagram,
+    base::{
+        clock::Instant,
+        ids::{MemberId, Part},
+    },
+    client::{
+        core::{
+            channel::{LinkChannels, LinkDatagram},
+            multicast::LaneMode,
+        },
+        node_event::NodeEvent,
+    },
+    wire::{frames::parse_unreliable, multicast::RoutedDatagram},
 };
 
 /// How long a member is presumed to stay on the side that it was heard on. A repair, which can move
@@ -38,27 +42,58 @@ impl MemberRoutes {
     }
 }
 
-impl Core {
+impl Messaging {
     /// Sends an unreliable message to one member, or to all.
-    pub(super) fn send_routed(&mut self, to: Option<MemberId>, bytes: &[u8]) {
+    pub(crate) fn send_routed(
+        &mut self,
+        to: Option<MemberId>,
+        bytes: &[u8],
+        links: &mut impl LinkChannels,
+    ) {
         if to.is_some() && to == self.multicast.id() {
             return self.deliver_unreliable(to, bytes, false, None);
         }
         let toward = to.and_then(|to| {
             self.multicast.side_of_neighbour(to).or_else(|| self.routes.side_of(to, self.now))
         });
-        for part in PARTS.into_iter().filter(|part| toward.is_none_or(|toward| toward == *part)) {
+        for part in
+            Part::BOTH.into_iter().filter(|part| toward.is_none_or(|toward| toward == *part))
+        {
             match self.multicast.id() {
                 Some(from) => {
-                    self.route(part, RoutedDatagram { from, to, hops_left: u16::MAX, bytes })
+                    self.route(part, RoutedDatagram { from, to, hops_left: u16::MAX, bytes }, links)
                 }
-                None if to.is_none() => self.send_unreliable(part, bytes),
+                None if to.is_none() => links.send_unreliable(part.into(), bytes),
                 None => {}
             }
         }
     }
 
-    pub(super) fn handle_routed(&mut self, part: Part, datagram: RoutedDatagram<'_>) {
+    /// Delivers and forwards the unreliable messages that have arrived on one side.
+    pub(super) fn receive_unreliable(&mut self, part: Part, links: &mut impl LinkChannels) {
+        while let Some(datagram) = links.poll_datagram(part.into()) {
+            let bytes = match &datagram {
+                LinkDatagram::Bare(bytes) => Some(&bytes[..]),
+                LinkDatagram::Framed(frame) => match RoutedDatagram::parse(frame) {
+                    Some(routed) => {
+                        self.handle_routed(part, routed, links);
+                        continue;
+                    }
+                    None => parse_unreliable(frame),
+                },
+            };
+            if let Some(bytes) = bytes.filter(|_| !self.reader.is_behind) {
+                self.deliver_from_neighbour(part, bytes.to_vec());
+            }
+        }
+    }
+
+    fn handle_routed(
+        &mut self,
+        part: Part,
+        datagram: RoutedDatagram<'_>,
+        links: &mut impl LinkChannels,
+    ) {
         let (RoutedDatagram { from, to, hops_left, bytes }, own) = (datagram, self.multicast.id());
         if Some(from) == own {
             return;
@@ -68,7 +103,7 @@ impl Core {
             self.deliver_unreliable(Some(from), bytes, to.is_none(), Some(part));
         }
         if let Some(hops_left) = hops_left.checked_sub(1).filter(|_| to.is_none() || to != own) {
-            self.route(part.opposite(), RoutedDatagram { hops_left, ..datagram });
+            self.route(part.opposite(), RoutedDatagram { hops_left, ..datagram }, links);
         }
     }
 
@@ -80,22 +115,21 @@ impl Core {
         part: Option<Part>,
     ) {
         if !self.reader.is_behind && !self.reader.is_stalled {
-            let message = Delivery::Message { from, bytes: bytes.to_vec(), is_broadcast, part };
-            self.actions.push(Action::Deliver(message));
+            self.deliver(NodeEvent::Message { from, bytes: bytes.to_vec(), is_broadcast, part });
         }
     }
 
-    fn route(&mut self, part: Part, datagram: RoutedDatagram<'_>) {
+    fn route(&mut self, part: Part, datagram: RoutedDatagram<'_>, links: &mut impl LinkChannels) {
         let now = self.now;
         if let LaneMode::Bridged(neighbour) = self.multicast.mode(part) {
             // An older client takes it for a message from its neighbour, and passes it on to
             // nobody.
             let is_own = Some(datagram.from) == self.multicast.id();
             if is_own && (datagram.to.is_none() || datagram.to == neighbour) {
-                self.send_unreliable(part, datagram.bytes);
+                links.send_unreliable(part.into(), datagram.bytes);
             }
-        } else if let Some(transport) = self.sides[part].open_transport() {
-            transport.send_datagram(datagram.encode().into(), now);
+        } else if let Some(channel) = links.frames(part.into()) {
+            channel.send_datagram(datagram.encode().into(), now);
         }
     }
 }

@@ -7,11 +7,14 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use crate::{
-    base::limits::{LINK_DELIVERY_TIMEOUT, LINK_QUEUED_MAX},
+    base::{
+        clock::Instant,
+        limits::{LINK_DELIVERY_TIMEOUT, LINK_QUEUED_MAX},
+    },
     wire::link::BroadcastId,
 };
 

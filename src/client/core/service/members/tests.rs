@@ -1,7 +1,7 @@
 //! The tracker against pages that the tests write.
 
 use super::*;
-use crate::base::clock;
+use crate::{base::clock, client::members::Host};
 
 struct Reader {
     tracker: MemberTracker,
@@ -26,7 +26,7 @@ fn host(node: u64, epoch: u64) -> Host {
 
 impl Reader {
     fn new(is_watching: bool) -> Self {
-        Self { tracker: MemberTracker { is_watching, ..MemberTracker::new() }, now: clock::now() }
+        Self { tracker: MemberTracker::new(is_watching), now: clock::now() }
     }
 
     /// A subscriber that has been told of the members 1, 2 and 3.

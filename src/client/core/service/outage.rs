@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use super::Core;
+use super::ServiceClient;
 
 /// How long after losing its last link a node uses the short timers.
 const ISOLATED_FOR: Duration = Duration::from_secs(30);
@@ -16,7 +16,7 @@ const ISOLATED_FOR: Duration = Duration::from_secs(30);
 /// retransmissions off to a second or more, so a new connection recovers sooner than the old one.
 pub(super) const ISOLATED_PONG_TIMEOUT: Duration = Duration::from_millis(1500);
 
-impl Core {
+impl ServiceClient {
     /// Notes that a link that was up has ended.
     pub(super) fn note_link_loss(&mut self) {
         self.isolated_until = Some(self.now + ISOLATED_FOR);

@@ -8,12 +8,15 @@
 
 use std::{
     net::{IpAddr, SocketAddr},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use crate::wire::{
-    reflector,
-    stun::client::{binding_request, parse_response},
+use crate::{
+    base::clock::Instant,
+    wire::{
+        reflector,
+        stun::client::{binding_request, parse_response},
+    },
 };
 
 /// Delay between requests to successive reflectors.
@@ -198,6 +201,7 @@ impl StunClient {
     }
 
     fn finish(&mut self, reflector: SocketAddr, address: SocketAddr, origin: AddressOrigin) {
+        tracing::debug!(port = self.port, %address, %reflector, "public address");
         (self.address, self.origin) = (Some(address), origin);
         (self.pending, self.last_reflector) = (None, Some(reflector));
     }

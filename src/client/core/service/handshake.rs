@@ -3,12 +3,11 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use super::{
-    Action, Core, PARTS, connector::Alternatives, session::SessionPhase, stun::StunClient,
-};
+use super::{ServiceClient, ServiceEvent, connector::Alternatives, session::SessionPhase};
 use crate::{
     base::ids::{Endpoint, Part},
     client::{
+        core::action::Action,
         event::Trouble,
         url::{HostPort, Scheme},
     },
@@ -27,18 +26,18 @@ const SEQ_MARGIN: u64 = 1000;
 /// Minimum backoff before a rejected address is announced again.
 const BAD_ADDRESS_BACKOFF: Duration = Duration::from_secs(1);
 
-impl Core {
+impl ServiceClient {
     pub(super) fn start_handshake(&mut self, at: SocketAddr, alternatives: Alternatives) {
         self.failover.connected(at, alternatives);
-        if self.service.scheme == Scheme::Legacy {
-            return self.set_service_trouble(None);
+        if self.url.scheme == Scheme::Legacy {
+            return self.set_trouble(None);
         }
         let hello_by = self.now + self.failover.hello_timeout(self.may_be_legacy());
         self.session.phase = SessionPhase::AwaitingHello { hello_by };
     }
 
     fn may_be_legacy(&self) -> bool {
-        !self.session.is_v2 && self.service.scheme != Scheme::Secure && self.service.name.is_empty()
+        !self.session.is_v2 && self.url.scheme != Scheme::Secure && self.url.name.is_empty()
     }
 
     pub(super) fn handle_hello(&mut self, servers: Vec<HostPort>, reflectors: Vec<HostPort>) {
@@ -50,12 +49,12 @@ impl Core {
         (self.session.is_v2, self.session.phase) =
             (true, SessionPhase::AwaitingWelcome { welcome_by });
         let (now, is_isolated) = (self.now, self.is_isolated());
-        for part in PARTS {
+        for part in Part::BOTH {
             if is_isolated {
                 self.sides[part].stun.retry_now(now);
             }
             let pending = self.sides[part].connector.reset();
-            self.actions.extend(pending.map(Action::Disconnect));
+            self.disconnect(pending);
         }
     }
 
@@ -66,7 +65,7 @@ impl Core {
             return;
         }
         let is_other =
-            |server: &HostPort| *server != self.service.chain && *server != HostPort::of(current);
+            |server: &HostPort| *server != self.url.chain && *server != HostPort::of(current);
         if self.session.servers.is_empty() && servers.iter().any(is_other) {
             self.failover.learn_of_others();
         }
@@ -89,16 +88,6 @@ impl Core {
             self.discover_at = self.now;
         }
         self.session.reflectors = reflectors;
-    }
-
-    pub(super) fn handle_rebound(&mut self, part: Part, port: u16) {
-        self.sides[part].stun = StunClient::new(port);
-        self.discover_at = self.now;
-    }
-
-    /// Returns whether STUN has confirmed the addresses of both sockets.
-    pub(super) fn is_address_confirmed(&self) -> bool {
-        self.sides.iter().all(|side| side.stun.is_confirmed())
     }
 
     pub(super) fn handle_handshake_timeout(&mut self) {
@@ -124,10 +113,10 @@ impl Core {
     }
 
     fn handle_no_hello(&mut self, address: SocketAddr) {
-        let (at, name) = (&self.service.chain, &self.service.name);
+        let (at, name) = (&self.url.chain, &self.url.name);
         let text = if self.session.is_v2 || self.failover.has_untried() {
             format!("{address} does not answer; trying another instance")
-        } else if self.service.scheme == Scheme::Secure {
+        } else if self.url.scheme == Scheme::Secure {
             format!(
                 "{at} does not answer in TLS: it is too busy, or has no certificate for clients \
                  (--client-tls-cert)"
@@ -143,7 +132,7 @@ impl Core {
                 Some(after) => SessionPhase::PresumedLegacy { recheck_at: self.now + after },
                 None => SessionPhase::Idle,
             };
-            return self.set_service_trouble(None);
+            return self.set_trouble(None);
         };
         self.failover.hello_timeouts += 1;
         self.fail_over(Trouble::new(text));
@@ -175,11 +164,12 @@ impl Core {
             // A NAT may give two sockets the same public port toward different reflectors. Both
             // keep their mappings alive, so only another socket ends the conflict.
             Some(Code::AddressTaken) => {
-                if let Some(part) = PARTS.into_iter().find(|part| part.as_str() == trouble.field)
-                    && self.sides[part].link().is_none()
+                if let Some(part) =
+                    Part::BOTH.into_iter().find(|part| part.as_str() == trouble.field)
+                    && !self.sides[part].is_linked()
                     && self.sides[part].stun.is_confirmed()
                 {
-                    self.actions.push(Action::Rebind(part));
+                    self.act(Action::Rebind(part));
                     retry_after = Some(BAD_ADDRESS_BACKOFF);
                 }
             }
@@ -196,7 +186,7 @@ impl Core {
             }
             Some(_) | None => {}
         }
-        let Some(after) = retry_after else { return self.refuse(trouble) };
+        let Some(after) = retry_after else { return self.emit(ServiceEvent::Refused(trouble)) };
         self.abort_connection(trouble);
         let until = self.now + after.mul_f64(1.0 + self.jitter());
         self.connector.defer_until(until);

@@ -1,7 +1,9 @@
 //! Tracks one connection to the service, and schedules reconnects with exponential backoff and
 //! jitter.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use crate::{base::clock::Instant, client::core::action::ConnectionId};
 
 /// Initial and maximum backoff, before jitter. It doubles with each attempt.
 const BACKOFF: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(10)];
@@ -27,10 +29,6 @@ pub(crate) enum Alternatives {
     Tried,
     Untried,
 }
-
-/// Identifies one TCP connection to the service.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ConnectionId(pub(crate) u64);
 
 /// Allows one connection at a time, and decides when the next may start.
 #[derive(Debug, Default)]

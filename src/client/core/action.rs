@@ -1,0 +1,85 @@
+//! What the core asks its caller to do.
+
+use std::{fmt, net::SocketAddr};
+
+use crate::{
+    base::ids::Part,
+    client::{
+        members::{Host, Member, MembersError},
+        node_event::NodeEvent,
+        url::HostPort,
+    },
+};
+
+/// An effect for the caller to perform.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    /// Connect to any instance behind `to`, preferring addresses that were not `tried`. Send
+    /// `request` in one write, and report `Input::Connected`, `Input::Received` and
+    /// `Input::Disconnected`.
+    Connect {
+        connection: ConnectionId,
+        to: Vec<HostPort>,
+        tried: Vec<SocketAddr>,
+        is_v4: bool,
+        request: String,
+    },
+    /// Close a connection.
+    Disconnect(ConnectionId),
+    /// Find the `ServiceRoute`, including the reflectors that the service advertised.
+    Discover { reflectors: Vec<HostPort>, prefers_v4: bool },
+    /// Replace a socket by one with another port.
+    Rebind(SocketId),
+    /// Write a further request to an open connection.
+    Write { connection: ConnectionId, request: String },
+    /// Send a datagram from one of the two sockets.
+    Transmit { socket: SocketId, to: SocketAddr, bytes: Vec<u8> },
+    /// Deliver an event to the application.
+    Emit(NodeEvent),
+    /// End a query about the members or the host.
+    AnswerQuery { id: MemberQueryId, result: MemberQueryResult },
+    /// Send datagrams of `segment_size` bytes each, except for a shorter last one.
+    TransmitBatch { socket: SocketId, to: SocketAddr, bytes: Vec<u8>, segment_size: usize },
+    /// Send a datagram that passes this node's NATs, and expires before it reaches the neighbour's.
+    OpenNat { socket: SocketId, to: SocketAddr },
+    /// Open a socket or connection to a relay, and report `Input::RelayReceived` and
+    /// `Input::RelayClosed`.
+    OpenRelay { channel: u64, server: SocketAddr, transport: RelayTransport },
+    /// Send a TURN message.
+    WriteRelay { channel: u64, bytes: Vec<u8> },
+    /// Close a socket or connection to a relay.
+    CloseRelay(u64),
+}
+
+/// One of the node's two UDP sockets, named after the side that announces its address. Any number
+/// of links can share it.
+pub(crate) type SocketId = Part;
+
+/// Identifies one TCP connection to the service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ConnectionId(pub(crate) u64);
+
+/// Identifies a query.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct MemberQueryId(pub(super) u64);
+
+/// The host, and the members if the query was for them.
+pub(crate) type MemberQueryResult = Result<(Host, Vec<Member>), MembersError>;
+
+/// How the client reaches the TURN server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RelayTransport {
+    Udp,
+    Tcp,
+    Tls,
+}
+
+impl fmt::Display for RelayTransport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Udp => "UDP",
+            Self::Tcp => "TCP",
+            Self::Tls => "TLS",
+        })
+    }
+}

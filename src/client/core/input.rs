@@ -1,0 +1,57 @@
+//! What the caller gives the core.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
+
+use super::{
+    action::{ConnectionId, SocketId},
+    service::{Alternatives, ServiceRoute},
+    shutdown::CloseMode,
+};
+use crate::{
+    base::ids::{MemberId, Part},
+    wire::{Object, WireError},
+};
+
+/// An event for the state machine.
+#[derive(Debug)]
+pub(crate) enum Input<'a> {
+    /// The application sends a broadcast hop by hop.
+    Broadcast(&'a [u8]),
+    /// The application sends a message end to end, to one member or to all.
+    Multicast { to: Option<MemberId>, bytes: Vec<u8> },
+    /// The application sends an unreliable message to one member or to all.
+    Routed { to: Option<MemberId>, bytes: &'a [u8] },
+    /// A datagram arrived on one of the two sockets.
+    Datagram { socket: SocketId, from: SocketAddr, bytes: &'a [u8] },
+    /// The TLS handshake failed.
+    TlsFailed { connection: ConnectionId, why: String },
+    /// A connection has ended. `why` is set if it was never established.
+    Disconnected { connection: ConnectionId, why: Option<String> },
+    /// The application closes the node, which may flush for `linger`.
+    Close { mode: CloseMode, linger: Duration },
+    /// The service accepts connections in this address family only.
+    OnlyFamily { is_v4: bool },
+    /// A connection to the service is established.
+    Connected { connection: ConnectionId, at: SocketAddr, alternatives: Alternatives },
+    /// The result of `Action::Rebind`.
+    Rebound { socket: SocketId, port: u16 },
+    /// A message, or a decoding error, arrived on a connection.
+    Received { connection: ConnectionId, decoded: Result<Object, WireError> },
+    /// The application sends a message to a neighbour.
+    Send { part: Part, bytes: &'a [u8], reliable: bool },
+    /// The result of `Action::Discover`.
+    Discovered(io::Result<ServiceRoute>),
+    /// The host's own addresses, found with each `Action::Discover`.
+    Interfaces(Vec<IpAddr>),
+    /// A datagram, or a piece of the stream, arrived from a relay.
+    RelayReceived { channel: u64, bytes: &'a [u8] },
+    /// The socket or connection to a relay has failed.
+    RelayClosed { channel: u64, why: String },
+    /// Nothing but the passing of time.
+    #[cfg(test)]
+    Timeout,
+}

@@ -1,0 +1,105 @@
+//! Offers both link protocols to messaging through one interface.
+
+use bytes::Bytes;
+
+use super::{LinkProtocol, Links, quic::QuicTransport};
+use crate::{
+    base::clock::Instant,
+    client::core::{
+        channel::{FrameChannel, LinkChannels, LinkDatagram, LinkId},
+        queue::{ReliableMessage, SendQueue},
+    },
+    wire::multicast::{ControlFrame, EntryFrame},
+};
+
+impl FrameChannel for QuicTransport {
+    fn poll_entry(&mut self) -> Option<EntryFrame> {
+        Self::poll_entry(self)
+    }
+
+    fn poll_control(&mut self) -> Option<ControlFrame> {
+        Self::poll_control(self)
+    }
+
+    fn send_entries(&mut self, next: &mut dyn FnMut() -> Option<EntryFrame>) {
+        Self::send_entries(self, next);
+    }
+
+    fn send_controls(&mut self, next: &mut dyn FnMut() -> Option<ControlFrame>) {
+        Self::send_controls(self, next);
+    }
+
+    fn send_datagram(&mut self, frame: Bytes, now: Instant) {
+        Self::send_datagram(self, frame, now);
+    }
+}
+
+impl LinkChannels for Links {
+    fn frames(&mut self, id: LinkId) -> Option<&mut dyn FrameChannel> {
+        Some(self.table.ice(id)?.open_transport()?)
+    }
+
+    fn send_unreliable(&mut self, id: LinkId, bytes: &[u8]) {
+        match self.table.protocol(id) {
+            Some(LinkProtocol::Datagram(link)) => {
+                if let Some(payload) = link.unreliable_payload(bytes) {
+                    self.send_payload(id, payload);
+                }
+            }
+            Some(LinkProtocol::Ice(link)) => link.send_unreliable(bytes, self.now),
+            None => {}
+        }
+    }
+
+    fn poll_datagram(&mut self, id: LinkId) -> Option<LinkDatagram> {
+        match self.table.protocol(id)? {
+            LinkProtocol::Datagram(link) => link.unreliable.take().map(LinkDatagram::Bare),
+            LinkProtocol::Ice(link) => {
+                link.open_transport()?.poll_datagram().map(LinkDatagram::Framed)
+            }
+        }
+    }
+
+    fn send_messages(&mut self, id: LinkId, queue: &mut SendQueue) {
+        match self.table.protocol(id) {
+            Some(LinkProtocol::Datagram(link)) => link.send_messages(queue, self.now),
+            Some(LinkProtocol::Ice(link)) => link.send_messages(queue, self.now),
+            None => {}
+        }
+    }
+
+    fn read_acks(&mut self, id: LinkId, queue: &mut SendQueue) {
+        match self.table.protocol(id) {
+            Some(LinkProtocol::Datagram(link)) => link.read_acks(queue, self.now),
+            Some(LinkProtocol::Ice(link)) => {
+                while let Some(count) = link.open_transport().and_then(QuicTransport::poll_ack) {
+                    queue.acknowledge(count, self.now);
+                }
+            }
+            None => {}
+        }
+    }
+
+    fn take_message(
+        &mut self,
+        id: LinkId,
+        may_pass: impl FnOnce(&ReliableMessage) -> bool,
+    ) -> Option<ReliableMessage> {
+        match self.table.protocol(id)? {
+            LinkProtocol::Datagram(link) => link.received.take(may_pass),
+            LinkProtocol::Ice(link) => link.take_message(may_pass),
+        }
+    }
+
+    fn acknowledge(&mut self, id: LinkId, has_accepted: bool) {
+        match self.table.protocol(id) {
+            Some(LinkProtocol::Datagram(link)) => {
+                if let Some(payload) = link.poll_ack(has_accepted) {
+                    self.send_payload(id, payload);
+                }
+            }
+            Some(LinkProtocol::Ice(link)) if has_accepted => link.acknowledge(),
+            Some(LinkProtocol::Ice(_)) | None => {}
+        }
+    }
+}

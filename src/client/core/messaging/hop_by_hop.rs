@@ -1,0 +1,187 @@
+//! Reliable messages that travel hop by hop: those of a `Chain`, and those for older neighbours.
+//!
+//! Each is acknowledged by a neighbour or counted as undelivered. A broadcast that reaches an end
+//! of the chain has no addressee left, and is neither, unless it never left the node that sent it.
+
+use std::time::Duration;
+
+use super::{Messaging, MessagingEvent, side::SideLink};
+use crate::{
+    base::{
+        clock::Instant,
+        ids::{Part, Sides},
+    },
+    client::{
+        core::{
+            channel::LinkChannels,
+            queue::{DeliveryReceipt, ReliableMessage},
+        },
+        event::Trouble,
+        node_event::NodeEvent,
+    },
+    wire::{link::BroadcastId, v2::client::Beyond},
+};
+
+/// The number of origins tracked for deduplicating broadcasts.
+const ORIGINS_MAX: usize = 256;
+
+/// Least time between two events about dropped messages.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A position in the send queues of tail and head. A flush does not wait for later messages.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FlushMark(Sides<u64>);
+
+impl Messaging {
+    /// Queues a broadcast for both neighbours.
+    pub(crate) fn broadcast(&mut self, bytes: &[u8]) {
+        self.broadcast.count += 1;
+        let message = ReliableMessage { broadcast: Some(self.broadcast), bytes: bytes.into() };
+        let receipt = Some(DeliveryReceipt::default());
+        for side in self.sides.iter_mut() {
+            side.enqueue(message.clone(), receipt.clone(), self.now);
+        }
+    }
+
+    /// Queues a message for one neighbour.
+    pub(crate) fn send_to_neighbour(&mut self, part: Part, bytes: &[u8]) {
+        let message = ReliableMessage { broadcast: None, bytes: bytes.into() };
+        self.sides[part].enqueue(message, None, self.now);
+    }
+
+    /// Returns whether the application may send one more message hop by hop.
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.sides.iter().all(|side| side.has_capacity(self.now))
+    }
+
+    /// Delivers, forwards and acknowledges received messages as far as the queues allow.
+    pub(super) fn accept_messages(&mut self, part: Part, links: &mut impl LinkChannels) {
+        let (now, forwards) = (self.now, self.forwards_from(part));
+        let own_origins = [self.broadcast.origin, self.multicast.own_log().0];
+        // The datagram protocol's small window cannot overrun a reader in one burst.
+        let SideLink::Up { is_encrypted: is_paced } = self.sides[part].link else { return };
+        let mut has_accepted = false;
+        // Accept a broadcast only if it can be forwarded. A slow link thus applies backpressure
+        // upstream instead of losing messages.
+        while !self.reader.is_behind
+            && (!is_paced || !self.reader.is_full() || self.reader.is_stalled)
+            && let Some(message) = links.take_message(part.into(), |message| {
+                message.broadcast.is_none()
+                    || (forwards && self.sides[part.opposite()].has_capacity(now))
+            })
+        {
+            has_accepted = true;
+            self.reader.take(message.bytes.len());
+            let bytes = message.bytes.to_vec();
+            let Some(broadcast) = message.broadcast else {
+                self.deliver_from_neighbour(part, bytes);
+                continue;
+            };
+            if !own_origins.contains(&broadcast.origin) && is_new(&mut self.seen, broadcast) {
+                let side = Some(part);
+                self.deliver(NodeEvent::Message {
+                    from: None,
+                    bytes,
+                    is_broadcast: true,
+                    part: side,
+                });
+                self.sides[part.opposite()].enqueue(message, None, now);
+            }
+        }
+        links.acknowledge(part.into(), has_accepted);
+    }
+
+    /// Returns whether broadcasts from this side are accepted. A closing node must drain its
+    /// queues, so it leaves new ones with their sender, which resends them to its next neighbour.
+    fn forwards_from(&self, part: Part) -> bool {
+        let onward = &self.sides[part.opposite()];
+        // Two closing neighbours would wait for each other, so the later one yields.
+        let yields = part == Part::Tail && !self.sides[Part::Tail].outgoing.is_empty();
+        !self.is_closing() || onward.beyond == Beyond::End || yields
+    }
+
+    /// Returns whether a closing node has nothing left to wait for. Until `alone_by`, a newcomer
+    /// may still take its messages.
+    pub(super) fn are_queues_drained(&self, alone_by: Instant) -> bool {
+        let sides = &self.sides;
+        let awaits_newcomer = self.now < alone_by
+            && sides.iter().all(|side| !side.is_up())
+            && sides.iter().any(|side| !side.outgoing.is_empty());
+        !awaits_newcomer && !sides.iter().any(|it| it.is_flushing(it.outgoing.end(), self.now))
+    }
+
+    pub(crate) fn flush_mark(&self) -> FlushMark {
+        FlushMark(self.sides.map(|side| side.outgoing.end()))
+    }
+
+    /// Returns whether nothing before the mark is worth waiting for. What is left is then dropped,
+    /// so that a message that was reported as undelivered does not arrive later.
+    pub(crate) fn try_flush(&mut self, FlushMark(ends): FlushMark) -> bool {
+        if Part::BOTH.into_iter().any(|part| self.sides[part].is_flushing(ends[part], self.now)) {
+            return false;
+        }
+        for part in Part::BOTH {
+            self.sides[part].outgoing.abandon(ends[part]);
+        }
+        self.count_dropped();
+        true
+    }
+
+    /// Counts all that is still queued when the node has ended.
+    pub(crate) fn abandon_queues(&mut self) {
+        let now = self.now;
+        self.multicast.abandon();
+        for side in self.sides.iter_mut() {
+            let end = side.outgoing.end();
+            let was_flushing = side.is_flushing(end, now);
+            side.outgoing.restart();
+            side.outgoing.abandon(end);
+            side.count_dropped(was_flushing);
+        }
+        self.count_dropped();
+    }
+
+    /// Returns the undelivered messages of tail and head since the last call.
+    pub(crate) fn take_undelivered(&mut self) -> [u64; 2] {
+        Part::BOTH.map(|part| std::mem::take(&mut self.sides[part].undelivered))
+    }
+
+    fn count_dropped(&mut self) {
+        for part in Part::BOTH {
+            let is_in_chain = self.sides[part.opposite()].is_up();
+            let side = &mut self.sides[part];
+            // Broadcasts into such a gap only count once a node turns out to be behind it.
+            side.count_dropped(!(side.may_be_end() && is_in_chain));
+        }
+    }
+
+    /// Emits an event for dropped messages, for applications that never flush.
+    pub(super) fn report_dropped(&mut self) {
+        self.count_dropped();
+        let now = self.now;
+        for part in Part::BOTH {
+            let side = &mut self.sides[part];
+            if side.unreported == 0 || side.report_at.is_some_and(|at| now < at) {
+                continue;
+            }
+            side.report_at = Some(now + REPORT_INTERVAL);
+            let count = std::mem::take(&mut side.unreported);
+            let text = format!("no {part} neighbour answered in time; messages dropped: {count}");
+            let trouble = Trouble::of_side(Trouble::UNDELIVERED, part, text);
+            self.events.push_back(MessagingEvent::Undelivered(trouble));
+        }
+    }
+}
+
+/// Records a broadcast, and returns whether it is new.
+pub(super) fn is_new(seen: &mut Vec<BroadcastId>, broadcast: BroadcastId) -> bool {
+    let known = seen.iter().position(|known| known.origin == broadcast.origin);
+    if known.is_some_and(|at| seen[at].count >= broadcast.count) {
+        return false;
+    }
+    if let Some(at) = known.or((seen.len() == ORIGINS_MAX).then_some(0)) {
+        seen.remove(at);
+    }
+    seen.push(broadcast);
+    true
+}

@@ -1,0 +1,149 @@
+//! Opens and closes the connections to the service, and dispatches what arrives on them.
+
+use std::net::SocketAddr;
+
+use tracing::debug;
+
+use super::{LinkMessage, ServiceClient, connector::Alternatives, session::SessionPhase};
+use crate::{
+    base::ids::Part,
+    client::{
+        core::action::{Action, ConnectionId},
+        event::Trouble,
+        url::Scheme,
+    },
+    wire::{Object, chain, v2::client::Beyond},
+};
+
+impl ServiceClient {
+    /// Connects to the chain server, announcing both sockets.
+    pub(super) fn connect(&mut self, sockets: [SocketAddr; 2]) {
+        (self.announced, self.legacy_replies, self.is_head_introduced) = (Some(sockets), 0, false);
+        let (connection, jitter) = (self.next_connection_id(), self.jitter());
+        self.connector.begin(connection, self.now, jitter);
+        self.session.restart();
+        let request = match self.url.scheme {
+            Scheme::Legacy => chain::request(sockets),
+            Scheme::Plain | Scheme::Secure => {
+                let relayed = self.relayed_sides();
+                self.session.connect(sockets, self.is_address_confirmed(), &relayed)
+            }
+        };
+        let mut to = vec![self.url.chain.clone()];
+        to.extend(self.session.servers.iter().cloned());
+        let (tried, is_v4) = (self.failover.tried.clone(), self.is_v4);
+        self.act(Action::Connect { connection, to, tried, is_v4, request });
+    }
+
+    pub(super) fn next_connection_id(&mut self) -> ConnectionId {
+        self.connections += 1;
+        ConnectionId(self.connections)
+    }
+
+    pub(crate) fn handle_connected(
+        &mut self,
+        connection: ConnectionId,
+        at: SocketAddr,
+        alternatives: Alternatives,
+    ) {
+        let now = self.now;
+        debug!(connection = connection.0, %at, "connected");
+        self.preflight.handle_connected(connection, at);
+        let [tail, head] = &mut self.sides.0;
+        let all = [&mut self.connector, &mut tail.connector, &mut head.connector];
+        all.into_iter().for_each(|connector| connector.handle_connected(connection, now));
+        if self.connector.connection() == Some(connection) {
+            return self.start_handshake(at, alternatives);
+        }
+        for part in Part::BOTH {
+            let side = &self.sides[part];
+            if side.connector.connection() == Some(connection) {
+                if side.beyond == Beyond::Nodes {
+                    self.set_beyond(part, Beyond::Gap);
+                }
+                self.set_trouble(None);
+            }
+        }
+    }
+
+    /// Dispatches a message by the connection that it arrived on. `None` stands for bytes that are
+    /// no message. Returns the message if it is for a link.
+    pub(crate) fn handle_received<'a>(
+        &mut self,
+        connection: ConnectionId,
+        message: Option<&'a Object>,
+    ) -> Option<LinkMessage<'a>> {
+        if self.connector.connection() == Some(connection) {
+            return self.handle_server_message(message);
+        }
+        if self.preflight.connection() == Some(connection) {
+            self.handle_preflight_reply(message);
+        }
+        for part in Part::BOTH {
+            if self.sides[part].connector.connection() == Some(connection) {
+                self.handle_reconnect_reply(part, message?);
+            }
+        }
+        None
+    }
+
+    /// Handles the end of a connection. `why` is set if it was never established.
+    pub(crate) fn handle_disconnected(&mut self, connection: ConnectionId, why: Option<String>) {
+        debug!(connection = connection.0, why, "disconnected");
+        let (now, jitter) = (self.now, self.jitter());
+        if self.preflight.connection() == Some(connection) {
+            return self.handle_preflight_reply(None);
+        }
+        if self.connector.connection() == Some(connection) {
+            self.connector.end(now, jitter);
+            let phase = std::mem::replace(&mut self.session.phase, SessionPhase::Idle);
+            let port = "the URL names the port of -chain-addr, usually 8081";
+            if let Some(why) = why {
+                let text = format!("{why}; see that the service runs there: {port}");
+                self.set_trouble(Some(Trouble::new(text)));
+            } else if matches!(phase, SessionPhase::AwaitingHello { .. }) {
+                let text =
+                    format!("{} closed the connection without a reply: {port}", self.url.chain);
+                self.set_trouble(Some(Trouble::new(text)));
+            }
+            return self.handle_legacy_close();
+        }
+        for part in Part::BOTH {
+            let connector = &mut self.sides[part].connector;
+            if connector.connection() != Some(connection) {
+                continue;
+            }
+            connector.end(now, jitter);
+            if let Some(why) = &why {
+                let text = format!("{why}; set the repair server in the URL with ?dis=HOST:PORT");
+                self.set_trouble(Some(Trouble::new(text)));
+            }
+        }
+    }
+
+    /// Closes the connection to the chain server, and reports why.
+    pub(super) fn abort_connection(&mut self, trouble: Trouble) {
+        let jitter = self.jitter();
+        self.disconnect(self.connector.connection());
+        self.connector.end(self.now, jitter);
+        self.session.phase = SessionPhase::Idle;
+        self.set_trouble(Some(trouble));
+    }
+
+    /// Writes a request to the open connection.
+    pub(super) fn send_request(&mut self, request: String) {
+        if let Some(connection) = self.connector.connection() {
+            self.act(Action::Write { connection, request });
+        }
+    }
+
+    pub(super) fn disconnect(&mut self, connection: Option<ConnectionId>) {
+        connection.into_iter().for_each(|connection| self.act(Action::Disconnect(connection)));
+    }
+
+    pub(crate) fn handle_tls_failure(&mut self, connection: ConnectionId, why: String) {
+        if self.connector.connection() == Some(connection) {
+            self.abort_connection(Trouble::new(why));
+        }
+    }
+}

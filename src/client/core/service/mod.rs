@@ -1,0 +1,335 @@
+//! The node's dealings with the service. [`ServiceClient`] finds the node's addresses, joins, asks
+//! for repairs, and reports who the neighbours are as [`ServiceEvent`]s. It holds no link.
+//!
+//! Each side of a node is in one of three states, in either protocol:
+//!
+//! - *Joining*: waiting for the service to introduce a neighbour.
+//! - *Linked*: it has a neighbour, whether or not the service is reachable.
+//! - *Lost*: the neighbour is gone, and the service has not been informed yet.
+//!
+//! The service may be a legacy server until it sends HELLO. The two protocols map the states to
+//! requests differently:
+//!
+//! | | `legacy` | `session` (protocol 2) |
+//! |---|---|---|
+//! | connection | one per request, closed after the reply | persistent, reopened when it ends |
+//! | Joining | CONNECT, one connection for both sides | nothing: the service already knows |
+//! | Lost | RECONNECT, on its own connection | LOST |
+//!
+//! `discovery` and `stun` find the public addresses, and `preflight` shortens that where UDP is
+//! blocked. `connections`, `connector`, `handshake` and `failover` find a working instance, and
+//! `outage` speeds that up after a network outage. `members` reads the member list.
+
+mod connections;
+mod connector;
+mod discovery;
+mod failover;
+mod handshake;
+mod legacy;
+mod members;
+mod outage;
+mod preflight;
+mod session;
+mod side;
+mod stun;
+
+use std::{
+    collections::VecDeque,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
+
+use self::{
+    connector::Connector,
+    failover::Failover,
+    legacy::REJOIN_TIMEOUT,
+    members::MemberTracker,
+    preflight::Preflight,
+    session::ClientSession,
+    side::{ServiceSide, SideState},
+};
+pub(crate) use self::{
+    connector::{ADDRESSES_MAX, Alternatives},
+    members::MemberQueryKind,
+    stun::ServiceRoute,
+};
+use super::{
+    action::{Action, MemberQueryId},
+    network::{NetworkView, SocketView},
+    random::RandomSource,
+};
+use crate::{
+    base::{
+        clock::Instant,
+        ids::{MemberId, Part, Sides},
+    },
+    client::{
+        event::{PeerInfo, Status, Trouble},
+        node_event::NodeEvent,
+        url::{Scheme, ServiceUrl},
+    },
+    wire::{
+        link::LeaveId,
+        v2::client::{Beyond, Credentials, OfferedRelay, RelayRefusal},
+    },
+};
+
+/// What the service client has for the rest of the node.
+#[derive(Debug)]
+pub(super) enum ServiceEvent {
+    /// IO for the caller, in its order among the events.
+    Act(Action),
+    /// The id or the trouble has changed. The neighbours are not filled in.
+    Status(Status),
+    /// The node's id has changed. The legacy protocol has none.
+    Identified(Option<MemberId>),
+    /// A session has begun, perhaps with another instance.
+    Welcomed,
+    /// A side is to have a link to this peer, which it may have already.
+    Introduced {
+        part: Part,
+        peer: PeerInfo,
+        has_ice: bool,
+    },
+    /// The service has sent a side's link, which `is_new` if it has a new number.
+    Renewed {
+        part: Part,
+        is_new: bool,
+    },
+    /// The service has named a neighbour that this node must not send to.
+    Unusable {
+        part: Part,
+        peer: PeerInfo,
+        cause: &'static str,
+    },
+    /// The neighbour may be gone.
+    Suspect {
+        part: Part,
+    },
+    /// The service has ended a link that is not up. `is_member` if the peer stays in the chain.
+    Withdrawn {
+        part: Part,
+        is_member: bool,
+    },
+    /// A side that is not up asks for another neighbour.
+    GivenUp {
+        part: Part,
+    },
+    /// The node joins anew, so the side's link must end.
+    Moved {
+        part: Part,
+    },
+    Beyond {
+        part: Part,
+        beyond: Beyond,
+    },
+    /// The node has left the chain, with the repair id for its neighbours.
+    Bye(Option<LeaveId>),
+    /// The service has rejected the node permanently.
+    Refused(Trouble),
+}
+
+/// A message from the service that is for a side's current link.
+#[derive(Debug)]
+pub(super) enum LinkMessage<'a> {
+    Signal { part: Part, data: &'a str },
+    Relay { part: Part, offer: Result<OfferedRelay<'a>, RelayRefusal<'a>> },
+}
+
+/// How a node joins.
+pub(crate) struct JoinSettings {
+    pub(crate) url: ServiceUrl,
+    pub(crate) credentials: Credentials,
+    /// The first CONNECT uses `seq + 1`.
+    pub(crate) seq: u64,
+    /// The ports of the tail's and the head's socket.
+    pub(crate) ports: [u16; 2],
+    pub(crate) requires_encryption: bool,
+    pub(crate) watches_members: bool,
+}
+
+/// The state of a node's membership.
+pub(super) struct ServiceClient {
+    url: ServiceUrl,
+    requires_encryption: bool,
+    sides: Sides<ServiceSide>,
+    interfaces: Vec<IpAddr>,
+    /// The address family in use, and the one to use if it has a route. Neighbours need the same
+    /// family, so all prefer IPv4, which most have.
+    is_v4: bool,
+    prefers_v4: bool,
+    discover_at: Instant,
+    /// When a pending [`Action::Discover`] is reported as slow.
+    slow_lookup_at: Option<Instant>,
+    preflight: Preflight,
+    /// The connection to the chain server, and the sockets that the last CONNECT announced.
+    connector: Connector,
+    announced: Option<[SocketAddr; 2]>,
+    connections: u64,
+    failover: Failover,
+    /// Until then, a node without a link presumes that its own network is down.
+    isolated_until: Option<Instant>,
+    /// The number of replies to a legacy CONNECT, and whether one introduced a head neighbour.
+    legacy_replies: u32,
+    is_head_introduced: bool,
+    session: ClientSession,
+    members: MemberTracker,
+    id: Option<Arc<str>>,
+    trouble: Option<Arc<Trouble>>,
+    now: Instant,
+    rng: RandomSource,
+    events: VecDeque<ServiceEvent>,
+}
+
+impl ServiceClient {
+    pub(super) fn new(settings: JoinSettings, now: Instant, rng: RandomSource) -> Self {
+        Self {
+            url: settings.url,
+            requires_encryption: settings.requires_encryption,
+            sides: Sides(settings.ports.map(ServiceSide::new)),
+            interfaces: Vec::new(),
+            is_v4: true,
+            prefers_v4: true,
+            discover_at: now,
+            slow_lookup_at: None,
+            preflight: Preflight::default(),
+            connector: Connector::default(),
+            announced: None,
+            connections: 0,
+            failover: Failover::default(),
+            isolated_until: None,
+            legacy_replies: 0,
+            is_head_introduced: false,
+            session: ClientSession::new(settings.credentials, settings.seq, now),
+            members: MemberTracker::new(settings.watches_members),
+            id: None,
+            trouble: None,
+            now,
+            rng,
+            events: VecDeque::new(),
+        }
+    }
+
+    /// Sets the time of the calls that follow.
+    pub(super) fn set_time(&mut self, now: Instant) {
+        self.now = now;
+    }
+
+    pub(super) fn poll_event(&mut self) -> Option<ServiceEvent> {
+        self.events.pop_front()
+    }
+
+    /// Returns the id and the trouble. The neighbours are not filled in.
+    pub(super) fn status(&self) -> Status {
+        Status { id: self.id.clone(), trouble: self.trouble.clone(), ..Status::default() }
+    }
+
+    /// Returns whether the node is in its chain by a protocol 2 session.
+    pub(super) fn is_established(&self) -> bool {
+        self.session.is_established()
+    }
+
+    pub(super) fn network(&self) -> NetworkView<'_> {
+        NetworkView {
+            sockets: self.sides.map(|ServiceSide { stun, .. }| SocketView {
+                port: stun.port(),
+                address: stun.address(),
+                is_confirmed: stun.is_confirmed(),
+            }),
+            interfaces: &self.interfaces,
+            instance: self.session.instance,
+            connected_to: self.failover.current(),
+            is_welcomed: self.session.is_established(),
+            is_secure: self.url.scheme == Scheme::Secure,
+        }
+    }
+
+    /// Runs address discovery and the protocol in use.
+    pub(super) fn drive(&mut self) {
+        self.drive_discovery();
+        self.handle_handshake_timeout();
+        self.drive_preflight();
+        match self.sockets() {
+            Some(sockets) if self.session.is_v2 => self.drive_session(sockets),
+            Some(sockets) => self.drive_legacy(sockets),
+            None => {}
+        }
+    }
+
+    /// Starts a query, which [`Action::AnswerQuery`] ends.
+    pub(super) fn query_members(&mut self, kind: MemberQueryKind) -> MemberQueryId {
+        self.members.query(kind, self.now)
+    }
+
+    /// Requests pages of the member list, and answers queries.
+    pub(super) fn drive_members(&mut self) {
+        let is_legacy = self.url.scheme == Scheme::Legacy;
+        if let Some(request) = self.members.poll_request(self.is_established(), is_legacy, self.now)
+        {
+            self.send_request(request.encode());
+            self.session.expect_reply(self.now);
+        }
+        for (id, result) in self.members.take_answers() {
+            self.act(Action::AnswerQuery { id, result });
+        }
+    }
+
+    /// Takes the next change of the members. Those that are not taken are merged.
+    pub(super) fn poll_member_event(&mut self) -> Option<NodeEvent> {
+        self.members.next_event()
+    }
+
+    pub(super) fn deadlines(&self) -> Vec<Option<Instant>> {
+        let mut times = vec![self.connector.poll_timeout(), self.slow_lookup_at];
+        times.push(self.preflight.poll_timeout());
+        times.extend(self.session.deadlines());
+        times.extend(self.members.deadlines());
+        for side in self.sides.iter() {
+            times.push(side.stun.poll_timeout());
+            times.push(side.needs_discovery().then_some(self.discover_at));
+            if let SideState::Lost(_) = side.state {
+                let again = side.connector.connected_at().map(|since| since + REJOIN_TIMEOUT);
+                times.extend([side.connector.poll_timeout(), again, side.next_lost_at]);
+            }
+        }
+        times
+    }
+
+    fn emit(&mut self, event: ServiceEvent) {
+        self.events.push_back(event);
+    }
+
+    fn act(&mut self, action: Action) {
+        self.emit(ServiceEvent::Act(action));
+    }
+
+    fn set_trouble(&mut self, trouble: Option<Trouble>) {
+        if self.trouble.as_deref() != trouble.as_ref() {
+            trouble.iter().for_each(|trouble| tracing::info!(%trouble, "trouble with the service"));
+            self.trouble = trouble.map(Arc::new);
+            self.emit(ServiceEvent::Status(self.status()));
+        }
+    }
+
+    /// Returns a random factor from 0 to 1.
+    fn jitter(&self) -> f64 {
+        f64::from((self.rng)() as u32) / f64::from(u32::MAX)
+    }
+}
+
+#[cfg(test)]
+impl ServiceClient {
+    /// Returns the connection to the chain server, which may still be dialling.
+    pub(super) fn connection(&self) -> Option<super::action::ConnectionId> {
+        self.connector.connection()
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.session.phase == session::SessionPhase::Idle
+    }
+
+    /// Returns the instances and the reflectors that the service has advertised.
+    pub(super) fn advertised(&self) -> [&[crate::client::url::HostPort]; 2] {
+        [&self.session.servers, &self.session.reflectors]
+    }
+}

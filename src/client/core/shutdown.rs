@@ -1,0 +1,113 @@
+//! Graceful shutdown: the node flushes its queues, sends LEAVE so that the service links its
+//! neighbours to each other, and then notifies the neighbours.
+
+use std::time::Duration;
+
+use crate::base::clock::Instant;
+
+/// Timeout for BYE, which the service sends once the leave is durable.
+const BYE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The leave datagram is sent this many times, because it may be lost.
+const LEAVE_COPIES: u32 = 3;
+const LEAVE_INTERVAL: Duration = Duration::from_millis(40);
+
+/// The fate of a node's identity when the node ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CloseMode {
+    /// The service forgets the node, and links its neighbours at once.
+    Leave,
+    /// The service keeps the node for a program that joins with the same secret.
+    Detach,
+}
+
+/// The progress of a shutdown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ShutdownState {
+    /// No shutdown was requested.
+    Running,
+    /// Waiting for the neighbours to acknowledge the last messages.
+    Flushing { mode: CloseMode, by: Option<Instant> },
+    /// LEAVE was sent.
+    AwaitingBye { by: Instant },
+    /// Sending leave datagrams; `sent` counts them.
+    Notifying { sent: u32, next_at: Instant },
+    /// The node has stopped.
+    Closed,
+}
+
+/// What a shutdown needs done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ShutdownStep {
+    SendLeave,
+    NotifyNeighbours,
+    Stop,
+}
+
+impl ShutdownState {
+    /// Returns whether the node is still in the chain, and forwards messages.
+    pub(super) fn is_open(self) -> bool {
+        matches!(self, Self::Running | Self::Flushing { .. })
+    }
+
+    /// Begins to flush, unless the node is closing already.
+    pub(super) fn close(&mut self, mode: CloseMode, linger: Duration, now: Instant) {
+        if *self == Self::Running {
+            *self = Self::Flushing { mode, by: now.checked_add(linger) };
+        }
+    }
+
+    /// Skips to the last stage, because the node is no longer in the chain.
+    pub(super) fn notify_neighbours(&mut self, now: Instant) {
+        *self = Self::Notifying { sent: 0, next_at: now };
+    }
+
+    /// Returns the next step that is due. `is_drained` if no message is worth waiting for.
+    pub(super) fn poll_step(
+        &mut self,
+        is_drained: bool,
+        has_session: bool,
+        now: Instant,
+    ) -> Option<ShutdownStep> {
+        let notifying = |sent| {
+            (
+                Self::Notifying { sent, next_at: now + LEAVE_INTERVAL },
+                ShutdownStep::NotifyNeighbours,
+            )
+        };
+        let (next, step) = match *self {
+            Self::Flushing { mode, by } if is_drained || by.is_some_and(|by| now >= by) => {
+                match mode {
+                    // A leave datagram would make the neighbours close the gap before a restart.
+                    CloseMode::Detach => (Self::Closed, ShutdownStep::Stop),
+                    CloseMode::Leave if has_session => {
+                        (Self::AwaitingBye { by: now + BYE_TIMEOUT }, ShutdownStep::SendLeave)
+                    }
+                    CloseMode::Leave => notifying(1),
+                }
+            }
+            Self::AwaitingBye { by } if now >= by || !has_session => notifying(1),
+            Self::Notifying { sent: LEAVE_COPIES, next_at } if now >= next_at => {
+                (Self::Closed, ShutdownStep::Stop)
+            }
+            Self::Notifying { sent, next_at } if now >= next_at => notifying(sent + 1),
+            Self::Running
+            | Self::Flushing { .. }
+            | Self::AwaitingBye { .. }
+            | Self::Notifying { .. }
+            | Self::Closed => return None,
+        };
+        *self = next;
+        Some(step)
+    }
+
+    /// Returns when the next step is due.
+    pub(super) fn poll_timeout(self) -> Option<Instant> {
+        match self {
+            Self::Running | Self::Closed => None,
+            Self::Flushing { by, .. } => by,
+            Self::AwaitingBye { by: at } | Self::Notifying { next_at: at, .. } => Some(at),
+        }
+    }
+}
