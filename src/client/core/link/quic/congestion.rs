@@ -12,7 +12,7 @@ use noq_proto::{
     congestion::{Bbr3Config, Controller, ControllerFactory, ControllerMetrics, CubicConfig},
 };
 
-use super::floor::{LossBreaker, RateFloor};
+use super::floor::{PacketFate, RateFloor};
 use crate::base::clock::Instant;
 
 /// The UDP payload that every IPv6 path carries: 1,280 bytes less the IP and UDP headers.
@@ -24,6 +24,10 @@ pub(super) const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(50);
 /// The floor's window allows for this much delayed acknowledgement and jitter. It is based on the
 /// minimum round-trip time, so that it does not grow with a queue that it has caused.
 const DELAY_ALLOWANCE: Duration = Duration::from_millis(60);
+
+/// A round trip that exceeds the minimum by this much shows a queue. It is above the 25 ms for which
+/// a peer may delay an acknowledgement.
+const QUEUE_DELAY: Duration = Duration::from_millis(30);
 
 /// The library's pacer saves up only 2 ms of its rate, so a task that is woken late would fall
 /// short of its rate. This much of the unused rate may be sent without pacing.
@@ -97,6 +101,14 @@ impl ControllerState {
         self.inner.window().max(self.floor_window()).saturating_add(self.earlier_in_flight)
     }
 
+    /// Returns whether only the floor admits the next packet. The algorithm's rate does not apply to
+    /// it: BBR starts with hundreds of Mbit/s, and relies on its window.
+    fn is_beyond_inner_window(&self) -> bool {
+        let needed =
+            self.in_flight.saturating_sub(self.earlier_in_flight) + u64::from(PACKET_BYTES_MAX);
+        self.inner.window() < needed && needed <= self.floor_window()
+    }
+
     /// Returns whether BBR has finished a bandwidth probe and not begun the next.
     ///
     /// BBR should remember its highest delivery rate for two probes. noq-proto 1.6 ages that filter
@@ -157,8 +169,10 @@ impl SharedController {
     /// Brings the floor up to date before a transmission.
     pub(super) fn update_floor(&self, now: Instant) {
         let mut state = self.state();
+        let (before, elapsed) = (state.floor_rate, now - state.floor_updated.min(now));
         state.floor_rate = state.floor.rate(now);
-        let (rate, elapsed) = (state.floor_rate as f64, now - state.floor_updated.min(now));
+        // A burst raises the floor from now on. Arrears for the time before would unpace it.
+        let rate = state.floor_rate.min(before) as f64;
         let bound = rate * CATCH_UP.as_secs_f64();
         state.arrears = (state.arrears + rate * elapsed.as_secs_f64()).clamp(-bound, bound);
         state.floor_updated = now;
@@ -178,7 +192,7 @@ impl SharedController {
     pub(super) fn restart(&self, now: Instant) {
         let mut state = self.state();
         state.inner = state.algorithm.build(now);
-        state.floor.breaker = LossBreaker::new(now);
+        state.floor.restart(now);
         state.min_round_trip = None;
         state.is_primed = false;
         state.first_packet = state.next_packet;
@@ -239,7 +253,10 @@ impl Controller for SharedController {
             let min = state.min_round_trip.map_or(sample, |min| min.min(sample));
             state.min_round_trip = Some(min);
             state.round_trip = rtt.get();
-            state.floor.breaker.record(false, now);
+            // The smoothed time ignores a single outlier, and the sample a queue that has drained.
+            let is_queued = sample.min(rtt.get()) > min + QUEUE_DELAY;
+            let fate = if is_queued { PacketFate::Queued } else { PacketFate::Prompt };
+            state.floor.record(fate, now);
             // BBR takes the smoothed time at its first acknowledgement as the path's minimum. One
             // that is a guess, or from a shorter path, would keep its window too small for 10 s.
             state.is_primed = state.is_primed || rtt.get() >= min * 3 / 4;
@@ -283,7 +300,7 @@ impl Controller for SharedController {
     fn on_packet_lost(&mut self, bytes: u16, packet: u64, now: Instant) {
         let mut state = self.state();
         if state.settle(packet, bytes.into()) {
-            state.floor.breaker.record(true, now);
+            state.floor.record(PacketFate::Lost, now);
             state.inner.on_packet_lost(bytes, packet, now);
         }
     }
@@ -315,7 +332,7 @@ impl Controller for SharedController {
             // The library does not pace a window of this size.
             (metrics.pacing_rate, metrics.congestion_window) = (None, 1 << 32);
             metrics.send_quantum = None;
-        } else if state.floor_rate > rate {
+        } else if state.floor_rate > rate || state.is_beyond_inner_window() {
             metrics.pacing_rate = Some(state.floor_rate);
             metrics.send_quantum = None;
         }

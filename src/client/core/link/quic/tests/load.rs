@@ -87,6 +87,16 @@ fn overload_keeps_messages_fresh_and_starves_no_stream() {
 }
 
 #[test]
+fn the_spare_rate_yields_before_a_deep_queue_is_full() {
+    let shape = LineShape { megabits: 1, queue: ms(1000), ..CLEAN };
+    let mut pair = TransportPair::established(shape, BBR);
+    let mut traffic = Traffic { unreliable_per_second: 200, ..Traffic::default() };
+    traffic.run(&mut pair, 8000);
+    assert!(traffic.finish(&mut pair) > 35.0, "{}", traffic.delays.len());
+    assert!(traffic.delay_percentile(100) < 600, "{}", traffic.delay_percentile(100));
+}
+
+#[test]
 fn sixty_hertz_passes_a_transfer() {
     let shape = LineShape { megabits: 10, ..CLEAN };
     let mut pair = TransportPair::established(shape, UNLIMITED);
@@ -130,13 +140,11 @@ fn transfers_in_both_directions_share_a_line() {
     assert!(traffic.transferred > 900 && returned > 900, "{}, {returned}", traffic.transferred);
 }
 
-/// Runs a BBR and a CUBIC transfer through one queue. Returns the messages that each delivered, and
-/// the packets that the queue dropped.
-fn compete(shape: LineShape, millis: u64) -> ([u32; 2], u32) {
-    let mut flows = [BBR, CUBIC].map(|options| {
-        let traffic = Traffic { has_transfer: true, ..Traffic::default() };
-        (TransportPair::established(shape, options), traffic)
-    });
+/// Runs a load under BBR and a CUBIC transfer through one queue. Returns the messages that each
+/// delivered, and the packets that the queue dropped.
+fn compete(shape: LineShape, load: Traffic, millis: u64) -> ([u32; 2], u32) {
+    let mut flows = [(BBR, load), (CUBIC, Traffic { has_transfer: true, ..Traffic::default() })]
+        .map(|(options, traffic)| (TransportPair::established(shape, options), traffic));
     let start = flows[0].0.now.max(flows[1].0.now);
     let mut busy_until = [start; 2];
     flows.iter_mut().for_each(|(pair, _)| pair.now = start);
@@ -150,15 +158,18 @@ fn compete(shape: LineShape, millis: u64) -> ([u32; 2], u32) {
         }
     }
     let overflows = flows.iter().map(|(pair, _)| pair.overflows).sum();
-    (flows.map(|(_, traffic)| traffic.transferred), overflows)
+    (flows.map(|(_, traffic)| traffic.transferred + traffic.delays.len() as u32), overflows)
 }
 
 /// BBR's probes are timed at random, so the bounds of this test and the next two are wide.
 #[test]
 fn bbr_shares_a_line_with_cubic() {
-    let ([bbr, cubic], overflows) = compete(SLOW, 10_000);
-    assert!(bbr.min(cubic) * 6 > bbr + cubic, "{bbr}, {cubic}");
-    assert!(overflows * 20 < bbr + cubic, "{overflows}");
+    for (has_transfer, unreliable_per_second) in [(true, 0), (false, 800)] {
+        let load = Traffic { has_transfer, unreliable_per_second, ..Traffic::default() };
+        let ([bbr, cubic], overflows) = compete(SLOW, load, 10_000);
+        assert!(bbr.min(cubic) * 6 > bbr + cubic, "{has_transfer}: {bbr}, {cubic}");
+        assert!(overflows * 20 < bbr + cubic, "{has_transfer}: {overflows}");
+    }
 }
 
 /// Returns the goodput of BBR in Mbit/s, after a warm-up.

@@ -1,5 +1,6 @@
 //! Tests of the transport: authentication, hostile packets, delivery and closing.
 
+mod game;
 mod line;
 mod load;
 
