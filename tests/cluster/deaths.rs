@@ -147,6 +147,21 @@ fn clients_of_a_dead_instance_have_the_grace_to_come_back() {
     assert_eq!(silent, "");
 }
 
+#[test]
+#[ignore = "long"]
+fn a_leader_without_a_quorum_warns_of_a_dead_instance_once() {
+    let mut cluster = Cluster::start(&[]);
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let _waiting = ask(&strangers(0)[0], &cluster, followers[0]);
+    wait_for_asks(cluster.at(leader), 1);
+    followers.into_iter().for_each(|id| cluster.kill(id));
+    let warning = "ending its incarnation";
+    cluster.at(leader).expect_log(warning);
+    // Four further checks, which show in nothing else.
+    thread::sleep(Duration::from_secs(2));
+    assert_eq!(cluster.at(leader).log().matches(warning).count(), 1);
+}
+
 /// What it sent to others may not have reached its own disk. If it led in the same term again, it
 /// would give the same places in the log to other entries, and replicas would differ.
 #[test]

@@ -5,7 +5,10 @@
 //! then wait for the resume grace period and no longer. If the instance is alive after all, it sees
 //! that its incarnation has ended and begins another.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use openraft::{Raft, ServerState, async_runtime::WatchReceiver};
 
@@ -47,13 +50,17 @@ impl<'a> FailureDetector<'a> {
     pub(super) async fn run(self) -> Result<(), WriteError> {
         let mut window =
             ObservationWindow { term: 0, since: clock::now(), last_check: clock::now() };
+        // Without a quorum, every check finds the same incarnations again.
+        let mut logged = BTreeMap::new();
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             for (instance, last) in self.lost(&mut window) {
-                tracing::warn!(
-                    instance = instance.0,
-                    "an instance is unresponsive; ending its incarnation"
-                );
+                if logged.insert(instance, last) != Some(last) {
+                    tracing::warn!(
+                        instance = instance.0,
+                        "an instance is unresponsive; ending its incarnation"
+                    );
+                }
                 let start = Command::Start { instance, incarnation: last.next() };
                 match self.local.write(None, vec![start]).await {
                     Ok(_) => self.metrics.lives_ended.inc(),
