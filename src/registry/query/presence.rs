@@ -83,7 +83,8 @@ impl Registry {
     /// later.
     fn membership_end(&self, serial: Serial, client: &Client) -> Timestamp {
         let recovery_end = self.image.meta.recovery_until.unwrap_or_default();
-        let reaches_recovery = |time: Timestamp| time.plus_ms(self.grace_ms()) >= recovery_end;
+        let reaches_recovery =
+            |time: Timestamp| time.plus_ms(self.policy().grace_ms()) >= recovery_end;
         let is_detached = !self.lives(client.session);
         let end = match self.last_report_of(serial, client) {
             Some(reported) => reported.plus_ms(REPORTED_GRACE_MS),

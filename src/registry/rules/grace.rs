@@ -8,11 +8,20 @@
 use super::settle::ABSENT_WINDOW_DIVISOR;
 use crate::{
     base::ids::Timestamp,
-    registry::{Profile, Registry, Rules, Serial},
+    registry::{Policy, Profile, Registry, Rules, Serial},
 };
 
 /// A session that closes this soon after it resumed was given up before WELCOME arrived.
 const HANDSHAKE_MS: u64 = 3_000;
+
+impl Policy {
+    /// Returns the length of the grace. The resume grace covers a client's longest backoff, and the
+    /// rest its handshake. By default it ends three seconds before the clients give up on messages
+    /// that wait for a gap to close.
+    pub(crate) fn grace_ms(&self) -> u64 {
+        self.resume_grace_ms.saturating_add(2 * (self.gather_ms / ABSENT_WINDOW_DIVISOR))
+    }
+}
 
 impl Registry {
     /// Takes note that a leader has begun a term. Its predecessor may have failed, along with other
@@ -24,17 +33,9 @@ impl Registry {
         self.index.rank_changed();
     }
 
-    /// Returns the length of the grace. The resume grace covers a client's longest backoff, and the
-    /// rest its handshake. By default it ends three seconds before the clients give up on messages
-    /// that wait for a gap to close.
-    pub(crate) fn grace_ms(&self) -> u64 {
-        let handshake_ms = 2 * (self.policy().gather_ms / ABSENT_WINDOW_DIVISOR);
-        self.policy().resume_grace_ms.saturating_add(handshake_ms)
-    }
-
     /// Returns the end of a grace that begins now.
     pub(in crate::registry) fn grace_end(&self) -> Timestamp {
-        self.now().plus_ms(self.grace_ms())
+        self.now().plus_ms(self.policy().grace_ms())
     }
 
     /// Begins a period in which an unanswered probe proves nothing: the client's instance may be

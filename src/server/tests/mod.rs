@@ -53,6 +53,10 @@ struct Bench {
 
 impl Bench {
     fn start(options: ServerOptions) -> Self {
+        Self::start_with(options, |_| {})
+    }
+
+    fn start_with(options: ServerOptions, prepare: impl FnOnce(&mut Servers)) -> Self {
         let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
         let wanted = Addresses {
             chains: vec![(any, ChainName::default()), (any, ChainName("blue".into()))],
@@ -61,7 +65,8 @@ impl Bench {
             reflectors: vec![any],
         };
         let (options, live) = watch::channel(options);
-        let servers = Servers::bind(&wanted, live).unwrap();
+        let mut servers = Servers::bind(&wanted, live).unwrap();
+        prepare(&mut servers);
         let addresses = servers.addresses().clone();
         let metrics = Metrics::new();
         let outbox = Arc::new(Outbox::new(InstanceId(1), metrics.clone()));

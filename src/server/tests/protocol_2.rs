@@ -3,7 +3,10 @@
 use serde_json::Value;
 
 use super::*;
-use crate::registry::{CloseReason, Notification, Serial};
+use crate::{
+    base::ids::Timestamp,
+    registry::{CloseReason, Notification, Policy, Proposal, Registry, Serial},
+};
 
 pub(super) const SIGN_IN: &str = concat!(
     r#"{"msg":"CONNECT","head":"127.0.0.1:1","tail":"127.0.0.1:2","v":2,"#,
@@ -324,6 +327,35 @@ async fn a_client_that_was_sent_away_in_an_outage_has_time_to_return() {
     bench.outbox.set_deaf(false);
     drop(client);
     assert_reported_after_the_longest_backoff(bench, session).await;
+}
+
+impl RegistryReader for Registry {
+    fn read_registry(&self, look: &mut dyn FnMut(&Registry, Timestamp)) {
+        look(self, self.now());
+    }
+}
+
+#[tokio::test]
+async fn the_time_to_return_is_the_configured_grace() {
+    let mut registry = Registry::default();
+    let policy = Policy { resume_grace_ms: 200, gather_ms: 500, ..Policy::default() };
+    let commands = vec![Command::SetPolicy(policy)];
+    registry.apply(&Proposal { at: Timestamp(0), batch: None, commands });
+    let lists = MemberLists::new(Box::new(registry), watch::channel(true).1, Metrics::new());
+    let offer = |servers: &mut Servers| servers.offer_members(Arc::new(lists));
+    let mut bench = Bench::start_with(ServerOptions::default(), offer);
+    let (mut client, session) = welcomed(&mut bench).await;
+    bench.outbox.set_deaf(true);
+    client.say(r#"{"msg":"PRESENCE"}"#).await;
+    assert_eq!(client.hear().await["msg"], "MOVE");
+    assert_eq!(client.hear().await["why"], "unavailable");
+    bench.outbox.set_deaf(false);
+    let ended = clock::now();
+    drop(client);
+    // This waits for less than the default grace.
+    assert_eq!(bench.command().await, Command::Disconnect { session });
+    assert!(clock::now() - ended >= Duration::from_millis(400));
+    assert_eq!(bench.metrics.v2_disconnects_deferred.get(), 1);
 }
 
 /// Behind a symmetric NAT, a node announces new sockets as soon as its STUN server dies.

@@ -88,7 +88,9 @@ enum V2Event {
     Drained,
     /// The member list that the client watches may have changed.
     Members,
-    /// A timeout has expired, the rate limit allows reading again, or the phase has changed.
+    /// The instance's phase has changed, which may mean that it is draining.
+    PhaseChanged,
+    /// A timeout has expired, or the rate limit allows reading again.
     Timeout,
 }
 
@@ -199,7 +201,7 @@ impl Session {
         select! {
             biased;
             command = self.connection.next_command() => V2Event::Command(command),
-            Ok(()) = phase.changed() => V2Event::Timeout,
+            Ok(()) = phase.changed() => V2Event::PhaseChanged,
             result = readable(self.connection.stream()), if may_read => match result {
                 Ok(()) => V2Event::Readable,
                 Err(_) => V2Event::Broken,
@@ -239,7 +241,7 @@ impl Session {
                 Next::Lost
             }
             V2Event::Timeout if state.is_overdue() => Box::pin(self.reject_with(not_ready())).await,
-            V2Event::Timeout => Next::Continue,
+            V2Event::PhaseChanged | V2Event::Timeout => Next::Continue,
         };
         self.handle_buffered(next, state).await
     }

@@ -209,6 +209,9 @@ metrics! {
     /// PRESENCE requests, by outcome: answered, or unavailable without a leader, before the client
     /// has joined or under rules older than version 5.
     presence_requests: IntCounterVec = "emnetchain_presence_requests_total" ["outcome"];
+    /// Sessions that ended because this instance had no quorum. Their clients count as connected
+    /// until the grace has passed after the outage.
+    v2_disconnects_deferred: IntCounter = "emnetchain_v2_disconnects_deferred_total";
     /// MOVE messages sent: this instance is draining or cannot reach a leader.
     v2_moves: IntCounter = "emnetchain_v2_moves_total";
     /// Protocol 2 ERROR messages sent, by their code, such as `BAD_ADDRESS`.
