@@ -102,7 +102,7 @@ fn format_list(list: &ChainList) -> String {
     text
 }
 
-fn format_chain(ChainReport { window: shown, transports }: &ChainReport) -> String {
+fn format_chain(ChainReport { window: shown, transports, host }: &ChainReport) -> String {
     let totals = &shown.totals;
     let mut text = format!(
         "chain {}: {} clients, {} links, {} broken, {} waiting, {} cut off; oldest first\n\n",
@@ -133,6 +133,9 @@ fn format_chain(ChainReport { window: shown, transports }: &ChainReport) -> Stri
     let head = ["SERIAL", "TAIL", "HEAD", "AGE", "INSTANCE", "NEXT"];
     text.push_str(&table(head, rows.collect()));
     text.push_str(&accounts(clients));
+    if let Some(host) = host {
+        let _ = writeln!(text, "\nhost: {host}");
+    }
     if shown.later {
         let last = clients.last().map(|client| client.serial).or_dash();
         let _ =

@@ -164,6 +164,8 @@ fn clients_of_protocol_2_are_shown_with_what_they_say_and_know() {
     ];
     let shown = rows(&page, "PROTOCOL 2").into_iter().map(|row| row.join(" "));
     assert_eq!(shown.collect::<Vec<_>>(), expected, "{page}");
+    assert_eq!(all["host"], first["serial"]);
+    assert_says(&page, &[&format!("\nhost: {}\n", first["serial"])]);
     let page = ask(&service, &["explain", &members[1].tail()]);
     let known = format!("The client's link number for this state is {link}.");
     assert_says(&page, &["with the name \"\\u{1b}[2J\\u{202e}<b>x", "not connected", &known]);

@@ -30,6 +30,9 @@ pub struct ChainReport {
     /// Every link with at least one end in the window, in chain order.
     #[serde(default)]
     pub transports: Vec<TransportReport>,
+    /// The serial of the chain's host, which may lie outside the window. Null without a member.
+    #[serde(default)]
+    pub host: Option<u64>,
 }
 
 /// The state and recent history of a socket, with the transports of its client's links.

@@ -220,8 +220,10 @@ impl WindowQuery {
                 window: clients.collect(),
                 totals: shown.totals.into(),
             };
+            let host = look.registry.chain_members(&name, Serial(0)).next();
             Ok(ChainReport {
                 window,
+                host: host.map(|(_, account)| account.client.0),
                 transports: TransportReport::of_clients(look, &shown.clients),
             })
         })
