@@ -217,6 +217,7 @@ impl ChainBuilder {
             losses: Mutex::default(),
             finished: finished.subscribe(),
             links: links.subscribe(),
+            departures: Default::default(),
             backpressure: AtomicBool::new(false),
             reader,
             send_budget: Arc::new(Semaphore::new(SEND_BUDGET_BYTES)),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::ids::MemberId;
+use crate::base::{departure::DepartureReason, ids::MemberId};
 
 /// How long a query waits for the service. It outlasts the failover from a frozen instance that a
 /// query reveals.
@@ -31,6 +31,13 @@ pub struct Host {
     pub id: MemberId,
     /// Rises with each change of host, by any amount.
     pub epoch: u64,
+}
+
+/// The end of a membership, with its reason if the service has sent it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Departure {
+    pub(crate) id: MemberId,
+    pub(crate) why: Option<DepartureReason>,
 }
 
 /// Why the members or the host of a chain are not known.

@@ -103,7 +103,10 @@ pub use self::{
     sender::{ChainSender, FlushError},
     url::{HostPort, Scheme, ServiceUrl, UrlError},
 };
-pub use crate::base::ids::{InvalidMemberId, MemberId, Part};
+pub use crate::base::{
+    departure::DepartureReason,
+    ids::{InvalidMemberId, MemberId, Part},
+};
 
 use self::io::commands::NodeCommand;
 use crate::base::limits::{LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX};

@@ -60,6 +60,7 @@ pub enum NodeEvent {
     Joined(Member),
     /// A member has left, crashed or lost the service. It may join again with the same id, and
     /// that may be this node. Its last messages may still follow.
+    /// [`why_left`](super::NodeSender::why_left) returns the reason.
     Left(MemberId),
     /// The host is known, or has changed. Its [`Self::Joined`] has come before; the first one
     /// follows the whole list.

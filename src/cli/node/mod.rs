@@ -87,7 +87,7 @@ async fn event_loop(
                     Some((part, probe)) => {
                         handle_probe(probe, part, chain, printer, meter.as_mut()).await?;
                     }
-                    None => printer.print_event(&event)?,
+                    None => printer.print_event(&event, chain)?,
                 }
             }
             result = &mut input, if flushed.is_none() => {

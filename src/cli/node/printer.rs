@@ -7,7 +7,9 @@ use serde_json::{Value, json};
 use super::probe::RoundTripProbe;
 use crate::{
     base::sanitise::{escaped, plain},
-    client::{Host, Member, MemberId, Neighbour, NodeEvent, Status, Trouble},
+    client::{
+        DepartureReason, Host, Member, MemberId, Neighbour, NodeEvent, NodeSender, Status, Trouble,
+    },
     platform::console::{OutputError, complain, say_on},
 };
 
@@ -49,7 +51,11 @@ impl Printer {
         }
     }
 
-    pub(super) fn print_event(&self, event: &NodeEvent) -> Result<(), EarlyExit> {
+    pub(super) fn print_event(
+        &self,
+        event: &NodeEvent,
+        node: &NodeSender,
+    ) -> Result<(), EarlyExit> {
         match event {
             NodeEvent::Up { part, peer } => self.print(
                 &format!("* {part} linked with {peer}"),
@@ -101,7 +107,11 @@ impl Printer {
             ),
             NodeEvent::Left(id) => self.print(
                 &format!("* {id} has left"),
-                &json!({"event": "left", "id": id.to_string()}),
+                &json!({
+                    "event": "left",
+                    "id": id.to_string(),
+                    "why": node.why_left(*id).map(DepartureReason::as_str),
+                }),
             ),
             NodeEvent::Host(Host { id, epoch }) => self.print(
                 &format!("* {id} is the host, in epoch {epoch}"),

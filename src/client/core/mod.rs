@@ -52,6 +52,7 @@ pub(super) use self::{
 };
 use super::{
     event::{LinkInfo, Loss, PeerInfo, Status, Trouble},
+    members::Departure,
     node_event::NodeEvent,
 };
 use crate::{
@@ -404,6 +405,10 @@ impl Core {
     pub(super) fn query_members(&mut self, kind: MemberQueryKind, now: Instant) -> MemberQueryId {
         self.set_time(now);
         self.service.query_members(kind)
+    }
+
+    pub(super) fn take_departures(&mut self) -> Vec<Departure> {
+        self.service.take_departures()
     }
 
     pub(super) fn has_capacity(&self) -> bool {

@@ -7,7 +7,7 @@ use std::sync::{
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
-use super::events::ReaderSignals;
+use super::{events::ReaderSignals, members::DepartureLog};
 use crate::{
     base::ids::{MemberId, Part, Sides},
     client::{core::multicast::LossTally, event::LinkInfo},
@@ -48,6 +48,7 @@ pub(crate) struct NodeShared {
     /// Set when both are final.
     pub(crate) finished: watch::Receiver<bool>,
     pub(crate) links: watch::Receiver<Sides<Option<LinkInfo>>>,
+    pub(crate) departures: DepartureLog,
     pub(crate) backpressure: AtomicBool,
     pub(crate) reader: Arc<ReaderSignals>,
     /// A permit for each byte that may wait as a [`ReliableCommand`].

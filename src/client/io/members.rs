@@ -1,20 +1,49 @@
-//! Passes the application's queries about members to the core, and its answers back.
+//! Passes the application's queries about members to the core, and its answers back. Keeps the
+//! reasons for departures.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{Mutex, PoisonError},
+};
 
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{
-    base::clock,
+    base::{clock, departure::DepartureReason, ids::MemberId},
     client::core::{
         Core,
         action::{MemberQueryId, MemberQueryResult},
         service::MemberQueryKind,
     },
+    client::members::Departure,
 };
 
 /// Queries that may wait for the node's task. Further callers wait for room.
 const QUERIES_MAX: usize = 16;
+
+/// Departures whose reasons are kept.
+const DEPARTURES_MAX: usize = 4096;
+
+/// The latest departures that the application was sent, the oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct DepartureLog(Mutex<VecDeque<Departure>>);
+
+impl DepartureLog {
+    pub(super) fn record(&self, departures: Vec<Departure>) {
+        for departure in departures {
+            let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            if kept.len() == DEPARTURES_MAX {
+                kept.pop_front();
+            }
+            kept.push_back(departure);
+        }
+    }
+
+    pub(crate) fn reason_of(&self, id: MemberId) -> Option<DepartureReason> {
+        let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.iter().rev().find(|departure| departure.id == id)?.why
+    }
+}
 
 /// A query, and where its answer goes.
 pub(crate) type MemberQuery = (MemberQueryKind, oneshot::Sender<MemberQueryResult>);
@@ -46,5 +75,20 @@ impl MemberQueries {
             // The caller may have given up.
             let _ = reply.send(result);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_latest_departure_of_an_id_counts_and_the_oldest_are_forgotten() {
+        let (log, silent) = (DepartureLog::default(), Some(DepartureReason::Silent));
+        let departure = |id, why| Departure { id: MemberId(id), why };
+        log.record((0..4096).map(|id| departure(id, silent)).collect());
+        assert_eq!(log.reason_of(MemberId(0)), silent);
+        log.record(vec![departure(2, None)]);
+        assert_eq!([0, 1, 2].map(|id| log.reason_of(MemberId(id))), [None, silent, None]);
     }
 }

@@ -193,6 +193,7 @@ impl NodeTask {
         let (status, links) = (self.core.status(), self.core.links());
         self.status.send_if_modified(|old| std::mem::replace(old, status.clone()) != status);
         self.links.send_if_modified(|old| std::mem::replace(old, links) != links);
+        self.shared.departures.record(self.core.take_departures());
         for action in actions {
             self.execute(action, operations).await;
         }

@@ -7,6 +7,7 @@ use tokio::sync::{TryAcquireError, mpsc, oneshot, watch};
 use super::error::{DeliveryError, SendError};
 use crate::{
     base::{
+        departure::DepartureReason,
         ids::{MemberId, Part},
         limits::{RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX},
     },
@@ -192,6 +193,15 @@ impl NodeSender {
         let (reply, answer) = oneshot::channel();
         self.queries.send((kind, reply)).await.map_err(|_| MembersError::Ended)?;
         answer.await.unwrap_or(Err(MembersError::Ended))
+    }
+
+    /// Returns the reason for the latest [`NodeEvent::Left`](crate::client::NodeEvent::Left) of
+    /// `id`, from the moment that it is queued and for 4,096 further departures.
+    ///
+    /// It is `None` if the service is too old, or if this node found the departure by reading the
+    /// list again, as it does after a reconnect.
+    pub fn why_left(&self, id: MemberId) -> Option<DepartureReason> {
+        self.shared().departures.reason_of(id)
     }
 
     /// Returns this node's id, once the service has accepted it.

@@ -1,6 +1,8 @@
 //! The Rust client's members and host, while nodes and instances fail.
 
-use emnetchain::client::{BlockingNode, Chain, Host, MemberId, MembersError, NodeEvent};
+use emnetchain::client::{
+    BlockingNode, Chain, DepartureReason, Host, MemberId, MembersError, NodeEvent,
+};
 
 use super::*;
 use crate::support::PATIENCE;
@@ -147,6 +149,28 @@ fn a_frozen_host_is_replaced_and_returns_as_the_newest_member() {
     signal(&a, "-CONT");
     assert_eq!(b.sees(&["b", "a"]), second);
     assert!(second.epoch > first.epoch && b.members[1].0 == first.id);
+}
+
+#[test]
+fn a_program_and_the_command_line_learn_why_a_member_has_gone() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &[]);
+    let url = service.chain().to_string();
+    let a = Watcher::member(&url, "a");
+    let mut b = process(&url, "b");
+    let mut c = Watcher::member(&url, "c");
+    let d = Node::command(&url, &["--members", "--json"]);
+    d.hears(r#""event":"host""#);
+    let (leaver, crasher) = (c.members[0].0, c.members[1].0);
+    assert_eq!(c.node.sender().why_left(leaver), None);
+
+    a.node.leave().unwrap();
+    b.kill();
+    c.until(|it| it.departures == 2);
+    for (id, why) in [(leaver, DepartureReason::Left), (crasher, DepartureReason::Silent)] {
+        assert_eq!(c.node.sender().why_left(id), Some(why));
+        d.hears(&format!(r#"{{"event":"left","id":"{id}","why":"{why}"}}"#));
+    }
 }
 
 #[test]

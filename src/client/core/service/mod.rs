@@ -65,6 +65,7 @@ use crate::{
     },
     client::{
         event::{PeerInfo, Status, Trouble},
+        members::Departure,
         node_event::NodeEvent,
         url::{Scheme, ServiceUrl},
     },
@@ -277,6 +278,11 @@ impl ServiceClient {
     /// Takes the next change of the members. Those that are not taken are merged.
     pub(super) fn poll_member_event(&mut self) -> Option<NodeEvent> {
         self.members.next_event()
+    }
+
+    /// Returns the reasons for the departures among those changes.
+    pub(super) fn take_departures(&mut self) -> Vec<Departure> {
+        self.members.take_departures()
     }
 
     pub(super) fn deadlines(&self) -> Vec<Option<Instant>> {

@@ -9,9 +9,9 @@ use std::{
 };
 
 use crate::{
-    base::ids::MemberId,
+    base::{departure::DepartureReason, ids::MemberId},
     client::{
-        members::{Host, Member},
+        members::{Departure, Host, Member},
         node_event::NodeEvent,
     },
     wire::members::PageEnd,
@@ -29,7 +29,9 @@ pub(super) struct MemberList {
     /// The ranks of the members that the application has yet to be told of.
     arrivals: BTreeSet<u64>,
     /// Those that it was told of, and that have left.
-    departures: VecDeque<MemberId>,
+    departures: VecDeque<Departure>,
+    /// Those of the events that were returned since [`Self::take_reported`].
+    reported: Vec<Departure>,
     reported_host: Option<Host>,
 }
 
@@ -62,27 +64,33 @@ impl MemberList {
             return;
         }
         // A service that has lost its data gives the ranks to others.
-        self.remove(rank);
+        self.remove(rank, None);
         if let Some(earlier) = self.ranks.get(&member.id).copied() {
-            self.remove(earlier);
+            self.remove(earlier, None);
         }
         self.ranks.insert(member.id, rank);
         self.by_rank.insert(rank, member);
         self.arrivals.insert(rank);
     }
 
-    pub(super) fn remove(&mut self, rank: u64) {
+    pub(super) fn remove(&mut self, rank: u64, why: Option<DepartureReason>) {
         let Some(Member { id, .. }) = self.by_rank.remove(&rank) else { return };
         self.ranks.remove(&id);
         if !self.arrivals.remove(&rank) {
-            self.departures.push_back(id);
+            self.departures.push_back(Departure { id, why });
         }
     }
 
     fn remove_all(&mut self, ranks: impl RangeBounds<u64> + Clone) {
         while let Some((rank, _)) = self.by_rank.range(ranks.clone()).next() {
-            self.remove(*rank);
+            self.remove(*rank, None);
         }
+    }
+
+    /// Returns whether a page names a host behind a member that this connection has listed.
+    pub(super) fn is_behind(&self, end: PageEnd) -> bool {
+        let epoch = end.host.map_or(u64::MAX, |(_, epoch)| epoch);
+        self.by_rank.range(..epoch.min(self.cursor)).next().is_some()
     }
 
     pub(super) fn end_page(&mut self, end: PageEnd) {
@@ -100,10 +108,15 @@ impl MemberList {
         (self.host, self.reported_host) = (None, None);
     }
 
+    pub(super) fn take_reported(&mut self) -> Vec<Departure> {
+        std::mem::take(&mut self.reported)
+    }
+
     /// Returns departures, then arrivals in order, then the host, which is thus a known member.
     pub(super) fn next_event(&mut self) -> Option<NodeEvent> {
-        if let Some(id) = self.departures.pop_front() {
-            return Some(NodeEvent::Left(id));
+        if let Some(departure) = self.departures.pop_front() {
+            self.reported.push(departure);
+            return Some(NodeEvent::Left(departure.id));
         }
         if let Some(rank) = self.arrivals.pop_first() {
             return self.by_rank.get(&rank).cloned().map(NodeEvent::Joined);

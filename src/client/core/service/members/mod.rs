@@ -14,7 +14,7 @@ use crate::{
     base::{clock::Instant, ids::MemberId, limits::MEMBER_PAGE_MAX, sanitise::plain},
     client::{
         core::action::{MemberQueryId, MemberQueryResult},
-        members::{Member, MembersError, QUERY_TIMEOUT},
+        members::{Departure, Member, MembersError, QUERY_TIMEOUT},
         node_event::NodeEvent,
     },
     wire::members::{PageEnd, PageMessage, PageRefusal, PageRequest},
@@ -137,7 +137,7 @@ impl MemberTracker {
                     Member { id: MemberId(node), name: plain(name), data: data.into() },
                 );
             }
-            PageMessage::Left { rank, .. } => self.list.remove(rank),
+            PageMessage::Left { rank, why, .. } => self.list.remove(rank, why),
             PageMessage::End(end) => return self.handle_end(end, now),
             PageMessage::Refused(why) => return self.handle_refusal(why, now),
         }
@@ -147,6 +147,11 @@ impl MemberTracker {
 
     fn handle_end(&mut self, end: PageEnd, now: Instant) {
         self.failure = None;
+        // The last host's LEFT, with its reason, is in the page that the instance pushes next.
+        if self.is_watching && !end.has_more && self.list.is_behind(end) {
+            self.phase = ReadPhase::Reading;
+            return;
+        }
         self.list.end_page(end);
         if end.has_more && self.lists_members {
             self.phase = ReadPhase::PageDue;
@@ -267,6 +272,11 @@ impl MemberTracker {
                 .then_some(NodeEvent::WatchFailed(*error));
         }
         self.list.next_event()
+    }
+
+    /// Returns the reasons for the [`NodeEvent::Left`] events since the last call.
+    pub(super) fn take_departures(&mut self) -> Vec<Departure> {
+        self.list.take_reported()
     }
 
     pub(super) fn deadlines(&self) -> [Option<Instant>; 3] {

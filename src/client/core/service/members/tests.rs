@@ -1,7 +1,10 @@
 //! The tracker against pages that the tests write.
 
 use super::*;
-use crate::{base::clock, client::members::Host};
+use crate::{
+    base::{clock, departure::DepartureReason},
+    client::members::Host,
+};
 
 struct Reader {
     tracker: MemberTracker,
@@ -89,14 +92,16 @@ fn after_a_failover_only_the_differences_are_reported() {
 }
 
 #[test]
-fn a_late_departure_is_implied_by_the_epoch_or_a_new_rank() {
-    let mut reader = Reader::of_three();
+fn a_late_departure_is_implied_by_a_new_rank_and_awaited_for_a_host() {
+    let (mut reader, why) = (Reader::of_three(), Some(DepartureReason::Left));
     reader.page(&[(3, 9)], false, (2, 2));
-    assert_eq!(reader.events(), [left(3), left(1), joined(3), NodeEvent::Host(host(2, 2))]);
-    reader.receive(PageMessage::Left { node: 1, rank: 1, why: None });
+    assert_eq!(reader.events(), [left(3), joined(3)]);
+    reader.receive(PageMessage::Left { node: 1, rank: 1, why });
     reader.receive(PageMessage::Left { node: 3, rank: 3, why: None });
     reader.page(&[], false, (2, 2));
-    assert_eq!(reader.events(), []);
+    assert_eq!(reader.events(), [left(1), NodeEvent::Host(host(2, 2))]);
+    let departures = [(3, None), (1, why)].map(|(id, why)| Departure { id: MemberId(id), why });
+    assert_eq!(reader.tracker.take_departures(), departures);
     reader.query(MemberQueryKind::Members);
     assert_eq!(reader.request(), None, "the copy answers");
     assert_eq!(reader.answers(), [Ok((host(2, 2), vec![member(2), member(3)]))]);
