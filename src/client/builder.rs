@@ -14,10 +14,12 @@ use tokio::{
 use super::{
     BlockingNode, Chain, ChainSender, CloseMode, Congestion, JoinFailed, Node, NodeOptions,
     NodeSender, Scheme, ServiceUrl, Status,
-    core::{Core, NodeSettings, link::quic::TransportOptions, service::JoinSettings},
+    core::{
+        Core, DeliveryOptions, NodeSettings, link::quic::TransportOptions, service::JoinSettings,
+    },
     io::{
         commands::NodeShared,
-        events::{EventQueue, ReaderSignals},
+        events::{EventQueue, QUEUE_BYTES, ReaderSignals},
         intake::CommandIntake,
         members::MemberQueries,
         pacing::EVENTS_MAX,
@@ -33,6 +35,7 @@ use crate::base::{
     ids::Sides,
     limits::{LINK_MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX},
 };
+use crate::platform::suspend::SuspendWatch;
 
 /// How long `join` waits for DNS to reject a mistyped name. A slower lookup continues in the node's
 /// task.
@@ -57,6 +60,8 @@ pub struct ChainBuilder {
     transport: TransportOptions,
     requires_encryption: bool,
     watches_members: bool,
+    delivery: DeliveryOptions,
+    event_queue_bytes: usize,
 }
 
 impl ChainBuilder {
@@ -67,6 +72,12 @@ impl ChainBuilder {
             transport: TransportOptions::default(),
             requires_encryption: false,
             watches_members: false,
+            delivery: DeliveryOptions {
+                message_bytes_max: RELIABLE_BYTES_MAX,
+                is_receiving: true,
+                is_watching: false,
+            },
+            event_queue_bytes: QUEUE_BYTES,
         }
     }
 
@@ -139,6 +150,26 @@ impl ChainBuilder {
         Self { watches_members, ..self }
     }
 
+    /// Adds the event [`Unreached`](super::NodeEvent::Unreached), which names the addressee of
+    /// messages that have not arrived. Off by default.
+    pub fn watch_delivery(mut self, is_watching: bool) -> Self {
+        self.delivery.is_watching = is_watching;
+        self
+    }
+
+    /// With `false`, the node only sends and forwards: it gets no messages, and need not read its
+    /// events. A message that is addressed to it is reported to its sender as lost.
+    pub fn receive(mut self, is_receiving: bool) -> Self {
+        self.delivery.is_receiving = is_receiving;
+        self
+    }
+
+    /// Sets the unread bytes at which senders have to wait. One message always fits. The default is
+    /// 32 MiB, which holds two of the largest.
+    pub fn event_queue_bytes(self, event_queue_bytes: usize) -> Self {
+        Self { event_queue_bytes, ..self }
+    }
+
     /// Joins the chain as its newest node. Returns as soon as the sockets are open.
     ///
     /// # Errors
@@ -148,8 +179,8 @@ impl ChainBuilder {
     /// Outside a tokio runtime with time and IO enabled.
     pub async fn join(self) -> Result<Node, JoinFailed> {
         let reader = Arc::<ReaderSignals>::default();
-        let (queue, events) = EventQueue::of_node(Arc::clone(&reader));
-        let (sender, close) = self.start(queue, reader, RELIABLE_BYTES_MAX).await?;
+        let (queue, events) = EventQueue::of_node(self.event_queue_bytes, Arc::clone(&reader));
+        let (sender, close) = self.start(queue, reader).await?;
         Ok(Node { sender, events, close })
     }
 
@@ -166,20 +197,20 @@ impl ChainBuilder {
         Ok(BlockingNode::spawn(node, runtime)?)
     }
 
-    pub(super) async fn start_chain(self) -> Result<Chain, JoinFailed> {
+    pub(super) async fn start_chain(mut self) -> Result<Chain, JoinFailed> {
+        self.delivery.message_bytes_max = LINK_MESSAGE_BYTES_MAX;
         let reader = Arc::<ReaderSignals>::default();
         let (emitter, events) = broadcast::channel(EVENTS_MAX);
         let queue = EventQueue::of_chain(emitter, Arc::clone(&reader));
-        let (sender, close) = self.start(queue, reader, LINK_MESSAGE_BYTES_MAX).await?;
+        let (sender, close) = self.start(queue, reader).await?;
         Ok(Chain { sender: sender.hop_by_hop, events, status: sender.status, close })
     }
 
-    /// Spawns the node's task, which delivers messages of up to `message_bytes_max`.
+    /// Spawns the node's task.
     async fn start(
         self,
         events: EventQueue,
         reader: Arc<ReaderSignals>,
-        message_bytes_max: usize,
     ) -> Result<(NodeSender, CloseHandle), JoinFailed> {
         let service: Arc<ServiceUrl> = Arc::new(self.url.parse()?);
         let identity = self.options.identity(&service.name)?;
@@ -202,8 +233,12 @@ impl ChainBuilder {
             requires_encryption: self.requires_encryption,
             watches_members: self.watches_members,
         };
-        let settings =
-            NodeSettings { join, key: identity.key, transport: self.transport, message_bytes_max };
+        let settings = NodeSettings {
+            join,
+            key: identity.key,
+            transport: self.transport,
+            delivery: self.delivery,
+        };
         let core = Core::new(settings, clock::now(), Arc::new(system_random));
         let (queries, query_queue) = MemberQueries::channel();
         let (commands, command_queue) = mpsc::channel(COMMANDS_MAX);
@@ -236,6 +271,7 @@ impl ChainBuilder {
             resolver,
             close: closed,
             finished,
+            suspends: SuspendWatch::new(),
             shared: Arc::clone(&shared),
         };
         tokio::spawn(task.run());

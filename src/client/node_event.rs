@@ -34,6 +34,18 @@ pub enum NodeEvent {
         /// An upper bound on their number; it includes messages that were meant for others.
         messages: u64,
     },
+    /// Messages of this node have passed the whole chain without meeting their addressee. Only with
+    /// [`watch_delivery`](super::ChainBuilder::watch_delivery).
+    #[non_exhaustive]
+    Unreached {
+        /// The addressee.
+        to: MemberId,
+        /// How many, since the last such event for it.
+        messages: u64,
+        /// Whether it has left, or never was in the chain. Otherwise it is absent, and still gets
+        /// them if it returns within 30 seconds.
+        is_final: bool,
+    },
     /// A link to a neighbour is established.
     Up {
         /// This node's side: the head faces the later neighbour, the tail the earlier one.
@@ -92,6 +104,7 @@ impl NodeEvent {
             | Self::Joined(_)
             | Self::Left(_)
             | Self::Host(_)
+            | Self::Unreached { .. }
             | Self::WatchFailed(_) => return None,
         })
     }

@@ -37,4 +37,5 @@ pub(crate) mod signals;
 pub(crate) mod sockets;
 #[cfg(feature = "server")]
 pub(crate) mod stdout;
+pub(crate) mod suspend;
 pub(crate) mod text;

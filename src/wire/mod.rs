@@ -63,7 +63,6 @@ pub(crate) mod members;
 pub(crate) mod multicast;
 mod object;
 #[cfg(feature = "client")]
-#[cfg_attr(not(test), expect(dead_code, reason = "the client does not ask yet"))]
 pub(crate) mod presence;
 #[cfg(test)]
 mod properties;

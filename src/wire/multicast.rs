@@ -80,6 +80,18 @@ pub(crate) struct MessageChunk {
     pub(crate) bytes: Arc<[u8]>,
 }
 
+/// Why the chunks of a hole are not sent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum HoleCause {
+    /// They are no longer kept.
+    #[default]
+    Evicted,
+    /// They are older than the receiver wants.
+    Omitted,
+    /// They were fetched, and no node on this side has ever had them.
+    NotFound,
+}
+
 /// A frame of the entry stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct EntryFrame {
@@ -88,21 +100,30 @@ pub(crate) struct EntryFrame {
     pub(crate) span: Range<LogOffset>,
     /// Milliseconds since it was sent, less the time spent in transit.
     pub(crate) age: u32,
-    /// `None` for a hole: chunks that are no longer available. Its age is that of the newest.
+    /// `None` for a hole: chunks that are not sent. Its age is that of the newest.
     pub(crate) chunk: Option<MessageChunk>,
+    pub(crate) cause: HoleCause,
+    /// It answers [`ControlFrame::Fetch`], and does not continue the receiver's log.
+    pub(crate) is_fetched: bool,
 }
 
 impl EntryFrame {
     pub(crate) fn length_max(kind: u8) -> Option<usize> {
-        match kind {
+        match kind.to_ascii_lowercase() {
             b'c' => Some(ENTRY_HEADER_BYTES + CHUNK_HEADER_BYTES + CHUNK_BYTES),
-            b'h' => Some(ENTRY_HEADER_BYTES + 8),
+            b'h' | b'o' | b'n' => Some(ENTRY_HEADER_BYTES + 8),
             _ => None,
         }
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        put_frame(out, if self.chunk.is_some() { b'c' } else { b'h' }, |out| {
+        let kind = match (&self.chunk, self.cause) {
+            (Some(_), _) => b'c',
+            (None, HoleCause::Evicted) => b'h',
+            (None, HoleCause::Omitted) => b'o',
+            (None, HoleCause::NotFound) => b'n',
+        };
+        put_frame(out, if self.is_fetched { kind.to_ascii_uppercase() } else { kind }, |out| {
             out.put_u64(self.log.0);
             put_member(out, self.sender);
             out.put_u64(self.span.start.0);
@@ -122,9 +143,16 @@ impl EntryFrame {
         let body = &mut body;
         let (log, sender) = (MessageLogId(body.try_get_u64().ok()?), take_member(body)?);
         let (start, age) = (LogOffset(take_counter(body)?), body.try_get_u32().ok()?);
-        if kind == b'h' {
+        let (is_fetched, kind) = (kind.is_ascii_uppercase(), kind.to_ascii_lowercase());
+        let cause = match kind {
+            b'o' => HoleCause::Omitted,
+            b'n' => HoleCause::NotFound,
+            _ => HoleCause::Evicted,
+        };
+        let frame = |span, chunk| Self { log, sender, span, age, chunk, cause, is_fetched };
+        if kind != b'c' {
             let span = start..LogOffset(take_counter(body)?);
-            return (!span.is_empty()).then_some(Self { log, sender, span, age, chunk: None });
+            return (!span.is_empty()).then(|| frame(span, None));
         }
         let (to, length) = (take_member(body)?, body.try_get_u32().ok()? as usize);
         let (stamp, flags) = (take_counter(body)?, body.try_get_u8().ok()?);
@@ -136,7 +164,7 @@ impl EntryFrame {
         is_valid.then(|| {
             let bytes = Arc::from(*body);
             let chunk = Some(MessageChunk { to, length, stamp, is_received, bytes });
-            Self { log, sender, span: start..start.after(length), age, chunk }
+            frame(start..start.after(length), chunk)
         })
     }
 }
@@ -180,14 +208,30 @@ pub(crate) enum ControlFrame {
     Receipt(MessageLogId, LogOffset),
     /// Ends the summary with which a link starts.
     Synced,
+    /// Begins it: the node started this many milliseconds before the link, and wants nothing older.
+    Uptime(u64),
+    /// Asks for a range of a log again, but for nothing that was over `age` milliseconds old when
+    /// the link started.
+    Fetch {
+        log: MessageLogId,
+        span: Range<LogOffset>,
+        age: u64,
+    },
+    /// Of the messages that the next [`Self::Progress`] has as lost, those below this number may
+    /// still arrive.
+    Doubt(MessageLogId, u64),
+    /// A reader on this side holds acknowledgements back, and is working through its queue.
+    Busy,
 }
 
 impl ControlFrame {
     pub(crate) fn length_max(kind: u8) -> Option<usize> {
         match kind {
             b'p' => Some(PROGRESS_BYTES),
-            b'r' => Some(16),
-            b's' => Some(0),
+            b'f' => Some(32),
+            b'r' | b'd' => Some(16),
+            b'w' => Some(8),
+            b's' | b'k' => Some(0),
             _ => None,
         }
     }
@@ -203,22 +247,33 @@ impl ControlFrame {
             }
             Self::Receipt(log, position) => put(b'r', &[log.0, position.0]),
             Self::Synced => put(b's', &[]),
+            Self::Uptime(age) => put(b'w', &[*age]),
+            Self::Fetch { log, span, age } => put(b'f', &[log.0, span.start.0, span.end.0, *age]),
+            Self::Doubt(log, end) => put(b'd', &[log.0, *end]),
+            Self::Busy => put(b'k', &[]),
         }
     }
 
     pub(crate) fn parse(kind: u8, mut body: &[u8]) -> Option<Self> {
-        if kind == b's' {
-            return Some(Self::Synced);
+        match kind {
+            b's' => return Some(Self::Synced),
+            b'k' => return Some(Self::Busy),
+            b'w' => return take_counter(&mut body).map(Self::Uptime),
+            _ => {}
         }
         let log = MessageLogId(body.try_get_u64().ok()?);
         let mut next = || take_counter(&mut body);
         let first = LogOffset(next()?);
-        if kind == b'r' {
-            return Some(Self::Receipt(log, first));
-        }
-        let acked = LogOffset(next()?);
-        let loss = LossReport { lost: next()?..next()?, unconfirmed: next()? };
-        Some(Self::Progress(log, LogProgress { have: first, acked, loss }))
+        Some(match kind {
+            b'r' => Self::Receipt(log, first),
+            b'd' => Self::Doubt(log, first.0),
+            b'f' => Self::Fetch { log, span: first..LogOffset(next()?), age: next()? },
+            _ => {
+                let acked = LogOffset(next()?);
+                let loss = LossReport { lost: next()?..next()?, unconfirmed: next()? };
+                Self::Progress(log, LogProgress { have: first, acked, loss })
+            }
+        })
     }
 }
 
@@ -299,6 +354,8 @@ mod tests {
             span: LogOffset(1024)..LogOffset(2048),
             age: 5,
             chunk: Some(MessageChunk { to: None, length: 2, stamp: 0, is_received: false, bytes }),
+            cause: HoleCause::default(),
+            is_fetched: false,
         };
         let mut out = Vec::new();
         frame.encode(&mut out);
@@ -330,9 +387,22 @@ mod tests {
         let (log, mut control, mut hole) = (MessageLogId(7), Vec::new(), Vec::new());
         ControlFrame::Progress(log, LogProgress::default()).encode(&mut control);
         ControlFrame::Receipt(log, LogOffset(3)).encode(&mut control);
-        ControlFrame::Synced.encode(&mut control);
         let span = LogOffset(1)..LogOffset(9);
-        EntryFrame { log, sender: None, span, age: 0, chunk: None }.encode(&mut hole);
+        for frame in [
+            ControlFrame::Synced,
+            ControlFrame::Uptime(5),
+            ControlFrame::Fetch { log, span: span.clone(), age: 5 },
+            ControlFrame::Doubt(log, 2),
+            ControlFrame::Busy,
+        ] {
+            frame.encode(&mut control);
+        }
+        for (cause, is_fetched) in
+            [(HoleCause::Evicted, false), (HoleCause::Omitted, false), (HoleCause::NotFound, true)]
+        {
+            let (span, sender, chunk) = (span.clone(), None, None);
+            EntryFrame { log, sender, span, age: 0, chunk, cause, is_fetched }.encode(&mut hole);
+        }
         let routed = RoutedDatagram { from: MemberId(1), to: None, hops_left: 9, bytes: b"x" };
         let corpus = [CHUNK.to_vec(), control, hole, routed.encode()];
         Target::new("multicast", 1 << 20).with(corpus).run(5000, |input, _| {

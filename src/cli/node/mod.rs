@@ -120,8 +120,11 @@ async fn event_loop(
 fn describe_loss(error: DeliveryError, deadline: Duration, status: &Status) -> String {
     let (count, cause) = match error {
         DeliveryError::Alone { messages } => (messages, "the node was alone"),
-        DeliveryError::Lost { messages } | DeliveryError::NotReceived { messages } => {
+        DeliveryError::Lost { messages } | DeliveryError::NotReceived { messages, .. } => {
             (messages, "a node did not answer or read, or takes only 1,200 bytes")
+        }
+        DeliveryError::NotConfirmed { messages, .. } => {
+            (messages, "a node is out of reach; it catches up if it returns soon, and others stay")
         }
         DeliveryError::Unconfirmed | DeliveryError::Aborted => return error.to_string(),
     };

@@ -117,6 +117,8 @@ impl Printer {
                 &format!("* {id} is the host, in epoch {epoch}"),
                 &json!({"event": "host", "id": id.to_string(), "epoch": epoch}),
             ),
+            // The command sends only broadcasts, and does not ask for this.
+            NodeEvent::Unreached { .. } => Ok(()),
             NodeEvent::WatchFailed(error) => self.print(
                 &format!("* {error}"),
                 &json!({"event": "no_members", "why": error.to_string()}),

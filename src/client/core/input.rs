@@ -51,6 +51,8 @@ pub(crate) enum Input<'a> {
     RelayReceived { channel: u64, bytes: &'a [u8] },
     /// The socket or connection to a relay has failed.
     RelayClosed { channel: u64, why: String },
+    /// The system was suspended for this long, which the monotonic clock has not counted.
+    Suspended(Duration),
     /// Nothing but the passing of time.
     #[cfg(test)]
     Timeout,

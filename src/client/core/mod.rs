@@ -48,7 +48,7 @@ use self::{
 };
 pub(super) use self::{
     input::Input,
-    messaging::{FlushMark, ReaderRoom},
+    messaging::{DeliveryOptions, FlushMark, ReaderRoom},
 };
 use super::{
     event::{LinkInfo, Loss, PeerInfo, Status, Trouble},
@@ -72,8 +72,7 @@ pub(super) struct NodeSettings {
     /// The key pair whose public half is in the credentials.
     pub(super) key: NodeKey,
     pub(super) transport: TransportOptions,
-    /// The largest message that the application takes.
-    pub(super) message_bytes_max: usize,
+    pub(super) delivery: DeliveryOptions,
 }
 
 /// The result of [`Core::drive`].
@@ -102,7 +101,7 @@ impl Core {
     /// Creates a node that is about to join.
     pub(super) fn new(settings: NodeSettings, now: Instant, rng: RandomSource) -> Self {
         Self {
-            messaging: Messaging::new(rng() as u64, settings.message_bytes_max, now),
+            messaging: Messaging::new(rng() as u64, settings.delivery, now),
             links: Links::new(settings.key, settings.transport, now, Arc::clone(&rng)),
             service: ServiceClient::new(settings.join, now, rng),
             shutdown: ShutdownState::Running,
@@ -155,6 +154,7 @@ impl Core {
             Input::Rebound { socket, port } => service.handle_rebound(socket, port),
             Input::Discovered(route) => service.handle_discovered(route),
             Input::Interfaces(interfaces) => service.set_interfaces(interfaces),
+            Input::Suspended(time) => messaging.handle_suspend(time),
             #[cfg(test)]
             Input::Timeout => {}
         }
@@ -183,8 +183,9 @@ impl Core {
             self.service.drive();
             self.route();
             self.send_link_requests();
-            // 6. Messaging draws the consequences of steps 4 and 5.
+            // 6. Messaging draws the consequences of steps 4 and 5, and asks what it cannot tell.
             self.messaging.settle();
+            self.send_question();
         }
         // 7. A closing node proceeds as far as the steps above allow.
         self.drive_shutdown();
@@ -215,6 +216,14 @@ impl Core {
             {
                 self.service.send_link_request(part, &request);
             }
+        }
+    }
+
+    fn send_question(&mut self) {
+        if self.service.is_established()
+            && let Some(request) = self.messaging.poll_question()
+        {
+            self.service.ask_presence(request);
         }
     }
 
@@ -252,8 +261,12 @@ impl Core {
         match event {
             ServiceEvent::Act(action) => self.actions.push(action),
             ServiceEvent::Status(status) => self.emit(NodeEvent::Status(self.with_links(status))),
-            ServiceEvent::Identified(id) => self.messaging.set_id(id),
-            ServiceEvent::Welcomed => self.links.handle_new_session(),
+            ServiceEvent::Anonymous => self.messaging.handle_welcome(None, false),
+            ServiceEvent::Welcomed { id, has_presence } => {
+                self.links.handle_new_session();
+                self.messaging.handle_welcome(id, has_presence);
+            }
+            ServiceEvent::Presence(reply) => self.messaging.handle_answer(reply),
             ServiceEvent::Introduced { part, peer, has_ice } => {
                 self.links.open(neighbour_link(part), peer, has_ice, &self.service.network());
             }

@@ -3,8 +3,9 @@
 //! the senders.
 
 use std::{
+    collections::BTreeSet,
     sync::{
-        Arc,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicUsize, Ordering},
     },
     task::{Context, Poll},
@@ -15,7 +16,7 @@ use tokio::sync::{Notify, broadcast, mpsc};
 
 use super::pacing::{EVENTS_HIGH_WATER, ReaderPace};
 use crate::{
-    base::limits::RELIABLE_BYTES_MAX,
+    base::{ids::MemberId, limits::RELIABLE_BYTES_MAX},
     client::{core::ReaderRoom, event::Event, node_event::NodeEvent},
 };
 
@@ -23,11 +24,17 @@ use crate::{
 /// drop a link after 10 s.
 const READER_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Unread bytes at which a node's messages wait.
-const QUEUE_BYTES: usize = 1 << 20;
+/// Unread bytes at which a node's messages wait, by default.
+pub(crate) const QUEUE_BYTES: usize = 2 * RELIABLE_BYTES_MAX;
 
-/// Unread bytes beyond which even events that cannot wait are dropped. One batch of messages fits.
-const QUEUE_BYTES_MAX: usize = 4 * QUEUE_BYTES + RELIABLE_BYTES_MAX;
+/// Unread bytes beyond which unreliable messages are dropped.
+const BACKLOG_BYTES: usize = 1 << 20;
+
+/// What events that cannot wait may add to a full queue. One batch of messages fits.
+const OVERFLOW_BYTES: usize = 3 * BACKLOG_BYTES + RELIABLE_BYTES_MAX;
+
+/// The departures that are remembered. Those of the oldest ids are forgotten first.
+const DEPARTED_MAX: usize = 4096;
 
 /// What an event counts beside its payload.
 const EVENT_BYTES: usize = 256;
@@ -37,6 +44,24 @@ const EVENT_BYTES: usize = 256;
 pub(crate) struct ReaderSignals {
     pub(crate) has_read: Notify,
     unread_bytes: AtomicUsize,
+    /// The members whose last event that was read is `Left`.
+    departed: Mutex<Arc<BTreeSet<MemberId>>>,
+}
+
+impl ReaderSignals {
+    /// Returns the members that the application knows to be gone.
+    pub(crate) fn departed(&self) -> Arc<BTreeSet<MemberId>> {
+        Arc::clone(&self.departed.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn set_departed(&self, member: MemberId, has_departed: bool) {
+        let mut departed = self.departed.lock().unwrap_or_else(PoisonError::into_inner);
+        let departed = Arc::make_mut(&mut departed);
+        _ = if has_departed { departed.insert(member) } else { departed.remove(&member) };
+        if departed.len() > DEPARTED_MAX {
+            departed.pop_first();
+        }
+    }
 }
 
 /// The task's end of the queue.
@@ -58,6 +83,7 @@ enum EventSink {
     /// `dropped` counts the events that the reader has yet to be told of.
     Node {
         events: mpsc::UnboundedSender<NodeEvent>,
+        capacity: usize,
         dropped: u64,
     },
 }
@@ -68,12 +94,15 @@ impl EventQueue {
         Self { sink, signals, full_since: None, is_stalled: false }
     }
 
-    pub(crate) fn of_node(signals: Arc<ReaderSignals>) -> (Self, NodeEventReceiver) {
+    pub(crate) fn of_node(
+        capacity: usize,
+        signals: Arc<ReaderSignals>,
+    ) -> (Self, NodeEventReceiver) {
         let (events, receiver) = mpsc::unbounded_channel();
         let receiver = NodeEventReceiver { events: receiver, signals: Arc::clone(&signals) };
         (
             Self {
-                sink: EventSink::Node { events, dropped: 0 },
+                sink: EventSink::Node { events, capacity: capacity.max(1), dropped: 0 },
                 signals,
                 full_since: None,
                 is_stalled: false,
@@ -94,8 +123,9 @@ impl EventQueue {
             EventSink::Chain { events, pace } => room.events = pace.room(events.len(), now),
             // The application has dropped its node, which is leaving.
             EventSink::Node { events, .. } if events.is_closed() => {}
-            EventSink::Node { .. } => {
-                room.bytes = QUEUE_BYTES.saturating_sub(self.unread_bytes());
+            &mut EventSink::Node { capacity, .. } => {
+                room.bytes = capacity.saturating_sub(self.unread_bytes());
+                room.is_backlogged = self.unread_bytes() >= BACKLOG_BYTES;
                 room.events = room.bytes.div_ceil(EVENT_BYTES);
             }
         }
@@ -154,8 +184,10 @@ impl EventQueue {
 
     fn push(&mut self, event: NodeEvent) {
         let (cost, unread) = (cost(&event), self.unread_bytes());
-        let EventSink::Node { events, dropped } = &mut self.sink else { return };
-        if unread + cost > QUEUE_BYTES_MAX && !matches!(event, NodeEvent::Refused(_)) {
+        let EventSink::Node { events, capacity, dropped } = &mut self.sink else { return };
+        if unread + cost > capacity.saturating_add(OVERFLOW_BYTES)
+            && !matches!(event, NodeEvent::Refused(_))
+        {
             *dropped += 1;
             return;
         }
@@ -189,6 +221,11 @@ impl NodeEventReceiver {
     }
 
     fn mark_read(&self, event: &NodeEvent) {
+        if let NodeEvent::Left(id) = event {
+            self.signals.set_departed(*id, true);
+        } else if let NodeEvent::Joined(member) = event {
+            self.signals.set_departed(member.id, false);
+        }
         self.signals.unread_bytes.fetch_sub(cost(event), Ordering::Relaxed);
         self.signals.has_read.notify_one();
     }

@@ -39,6 +39,7 @@ use crate::{
         event::{LinkInfo, Status},
         url::ServiceUrl,
     },
+    platform::suspend::SuspendWatch,
 };
 
 /// The receive buffer, which holds a batch of coalesced datagrams.
@@ -71,6 +72,7 @@ pub(crate) struct NodeTask {
     /// Separate from the commands, which are not read while a send queue is full.
     pub(crate) close: oneshot::Receiver<(CloseMode, Duration)>,
     pub(crate) finished: watch::Sender<bool>,
+    pub(crate) suspends: SuspendWatch,
     pub(crate) shared: Arc<NodeShared>,
 }
 
@@ -118,6 +120,7 @@ impl NodeTask {
             let deadline = reader_deadline.map_or(deadline, |at| at.min(deadline));
             tokio::select! {
                 Some(command) = self.commands.next(&self.core), if is_running => {
+                    self.note_suspend();
                     self.commands.handle_batch(command, &mut self.core);
                 }
                 Some(query) = self.queries.next() => {
@@ -152,6 +155,13 @@ impl NodeTask {
         self.finished.send_replace(true);
     }
 
+    /// Must precede new messages, which would otherwise age with the old ones.
+    fn note_suspend(&mut self) {
+        if let Some(time) = self.suspends.poll() {
+            self.core.handle(Input::Suspended(time), clock::now());
+        }
+    }
+
     fn receive(&mut self, part: Part, buffer: &mut [u8]) {
         let socket = if part == Part::Tail { &self.tail } else { &self.head };
         let mut count = 0;
@@ -182,6 +192,7 @@ impl NodeTask {
     /// Lets the core act on the inputs so far, and executes its actions. Returns whether delivery
     /// waits for the reader.
     async fn drive(&mut self, operations: &mut NodeOperations) -> bool {
+        self.note_suspend();
         let (now, has_backpressure) =
             (clock::now(), self.shared.backpressure.load(Ordering::Relaxed));
         let room = self.events.room(has_backpressure, now);

@@ -1,6 +1,11 @@
 //! The errors of sending and flushing.
 
-use crate::client::{SendFailed, core::multicast::LossTally};
+use std::collections::BTreeSet;
+
+use crate::{
+    base::ids::MemberId,
+    client::{SendFailed, core::multicast::LossTally},
+};
 
 /// Why a message was not accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,26 +45,27 @@ impl SendError {
 }
 
 /// Why a flush cannot confirm that all messages since the last flush were delivered. If there are
-/// several reasons, it is the first of these, and `messages` counts them all. A count is an
+/// several reasons, it is the first of `Lost`, `NotConfirmed`, `NotReceived` and `Alone`, and `messages` counts them all. A count is an
 /// estimate if several nodes have missed different messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DeliveryError {
-    /// An addressee has missed messages, or may have: it did not read them, it was cut off for too
-    /// long, a gap in the chain stayed open, or it uses the earlier API, which takes 1,200 bytes.
+    /// An addressee has missed messages: it was away for too long, did not read them, or takes no
+    /// such message.
     #[error("messages that have not reached every addressee: {messages}")]
     #[non_exhaustive]
     Lost {
         /// How many.
         messages: u64,
     },
-    /// Messages for one member have not met it: it is not in the chain, or cannot be reached
-    /// because an older client or an open gap is in between.
-    #[error("messages whose addressee is absent, or beyond an older client: {messages}")]
+    /// Messages for one member will not reach it: it has left, or never was in the chain.
+    #[error("messages whose addressee is not in the chain: {messages}")]
     #[non_exhaustive]
     NotReceived {
         /// How many.
         messages: u64,
+        /// See [`Self::is_expected`].
+        is_expected: bool,
     },
     /// There was no other node.
     #[error("messages that were dropped because the node was alone: {messages}")]
@@ -75,14 +81,44 @@ pub enum DeliveryError {
     /// The node's runtime was shut down, so the fate of its messages is unknown.
     #[error("the node's runtime was shut down")]
     Aborted,
+    /// Messages have not arrived, and still may: their addressee is absent or beyond an older
+    /// client, or a gap in the chain has stayed open. Sending them again may double them.
+    #[error("messages that are unconfirmed, and may still arrive: {messages}")]
+    #[non_exhaustive]
+    NotConfirmed {
+        /// How many.
+        messages: u64,
+        /// See [`Self::is_expected`].
+        is_expected: bool,
+    },
 }
 
 impl DeliveryError {
-    pub(super) fn check(tally: LossTally) -> Result<(), Self> {
-        let messages = tally.lost.saturating_add(tally.not_received + tally.alone);
+    /// Returns whether no member that the program could count on has missed a message: the node was
+    /// alone, an older client confirms nothing, or each addressee had just left or the program had
+    /// read its [`Left`](crate::client::NodeEvent::Left). A program that ends may ignore such errors.
+    pub fn is_expected(self) -> bool {
+        match self {
+            Self::NotReceived { is_expected, .. } | Self::NotConfirmed { is_expected, .. } => {
+                is_expected
+            }
+            Self::Alone { .. } | Self::Unconfirmed => true,
+            Self::Lost { .. } | Self::Aborted => false,
+        }
+    }
+
+    /// `departed` are the members that the program knows to be gone.
+    pub(super) fn check(tally: &LossTally, departed: &BTreeSet<MemberId>) -> Result<(), Self> {
+        let unmet = tally.not_received.saturating_add(tally.not_confirmed);
+        let messages = tally.lost.saturating_add(unmet).saturating_add(tally.alone);
+        let known = tally.addressees.iter().filter(|(to, _)| departed.contains(to));
+        let is_expected = unmet == tally.just_left + known.map(|(_, count)| count).sum::<u64>();
         match tally {
             LossTally { lost: 1.., .. } => Err(Self::Lost { messages }),
-            LossTally { not_received: 1.., .. } => Err(Self::NotReceived { messages }),
+            LossTally { not_confirmed: 1.., .. } => {
+                Err(Self::NotConfirmed { messages, is_expected })
+            }
+            LossTally { not_received: 1.., .. } => Err(Self::NotReceived { messages, is_expected }),
             LossTally { alone: 1.., .. } => Err(Self::Alone { messages }),
             LossTally { is_unconfirmed: true, .. } => Err(Self::Unconfirmed),
             LossTally { .. } => Ok(()),

@@ -26,7 +26,7 @@ use crate::base::limits::LINK_DELIVERY_TIMEOUT;
 
 /// A node in a chain: a [`Stream`] of events, with all methods of [`NodeSender`].
 ///
-/// Keep reading events. A node that leaves 1 MiB unread slows the senders, and after 8 seconds
+/// Keep reading events. A node that leaves 32 MiB unread slows the senders, and after 8 seconds
 /// without a read it misses messages ([`NodeEvent::Gap`]).
 ///
 /// Dropping it leaves the chain in the background, but the node ends with its runtime. So call
@@ -86,6 +86,7 @@ impl Node {
     async fn end(mut self, mode: CloseMode) -> Result<(), DeliveryError> {
         // Unlike the linger, a flush lasts as long as it makes progress.
         let sender = self.sender();
+        let departed = sender.shared().reader.departed();
         let mut settled = pin!(sender.settle());
         loop {
             tokio::select! {
@@ -95,7 +96,7 @@ impl Node {
         }
         self.close(mode, LINK_DELIVERY_TIMEOUT);
         while self.next().await.is_some() {}
-        sender.flush().await
+        sender.flush_knowing(&departed).await
     }
 }
 

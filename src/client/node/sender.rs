@@ -1,6 +1,6 @@
 //! [`NodeSender`], the cloneable half of a [`Node`](super::Node).
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use tokio::sync::{TryAcquireError, mpsc, oneshot, watch};
 
@@ -29,9 +29,10 @@ const COMMAND_BYTES: usize = 256;
 
 /// Sends for a [`Node`](super::Node), from any task or thread. It does not keep the node alive.
 ///
-/// A reliable message that was accepted is delivered once, in its sender's order, to each addressee
-/// that was a member then and stays one. Otherwise [`Self::flush`] fails, and an addressee that
-/// gets later messages gets [`NodeEvent::Gap`](crate::client::NodeEvent::Gap) first.
+/// A member is owed the reliable messages sent since it started, until it leaves, is removed, or
+/// has been absent for 30 seconds. It gets each once, in its sender's order. Otherwise
+/// [`Self::flush`] fails, and the member gets [`Gap`](crate::client::NodeEvent::Gap) before that
+/// sender's next message.
 #[derive(Clone, Debug)]
 pub struct NodeSender {
     pub(in crate::client) hop_by_hop: ChainSender,
@@ -115,21 +116,29 @@ impl NodeSender {
         self.hop_by_hop.send_reliable(part, message).await.map_err(SendError::of_link)
     }
 
-    /// Waits until every addressee has the reliable messages sent so far in its event queue, or
-    /// that has failed. It waits up to 15 seconds for a repair, and in a node that is alone, two
-    /// seconds for a newcomer.
+    /// Waits until every addressee that is present has the reliable messages sent so far in its
+    /// event queue, or that has failed. It waits up to 15 seconds for a repair, and in a node that
+    /// is alone, two seconds for a newcomer.
     ///
     /// # Errors
     /// If a message is not known to be delivered. Each loss is reported once, to whichever clone
     /// flushes first.
     pub async fn flush(&self) -> Result<(), DeliveryError> {
+        self.flush_knowing(&self.shared().reader.departed()).await
+    }
+
+    /// `departed` are the members that the program knew to be gone before it began to wait.
+    pub(super) async fn flush_knowing(
+        &self,
+        departed: &BTreeSet<MemberId>,
+    ) -> Result<(), DeliveryError> {
         if !self.settle().await {
             return Err(DeliveryError::Aborted);
         }
         let mut tally = self.shared().with_losses(std::mem::take);
         let [tail, head] = self.shared().take_undelivered();
         tally.lost = tally.lost.saturating_add(tail.max(head));
-        DeliveryError::check(tally)
+        DeliveryError::check(&tally, departed)
     }
 
     /// Waits until the fate of all messages so far is known. Returns false if it never will be.

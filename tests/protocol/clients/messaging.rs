@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use emnetchain::{
-    client::{self, Chain, DeliveryError, Event, MemberId, NodeEvent, Part, SendError},
+    client::{
+        self, Chain, ChainBuilder, DeliveryError, Event, MemberId, NodeEvent, Part, SendError,
+    },
     limits::{RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX},
 };
 use futures_util::StreamExt;
@@ -13,30 +15,44 @@ use super::*;
 use crate::support::PATIENCE;
 
 /// An instance, and the URL of its chain.
-struct Stage {
-    url: String,
+pub(super) struct Stage {
+    pub(super) url: String,
     _service: Service,
     _dir: TempDir,
 }
 
 impl Stage {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let dir = TempDir::new().unwrap();
         let service = Service::start(dir.path(), &[]);
         Self { url: service.chain().to_string(), _service: service, _dir: dir }
     }
 
-    async fn join(&self) -> client::Node {
-        let node = Chain::builder(&self.url).join().await.unwrap();
+    pub(super) async fn join(&self) -> client::Node {
+        self.join_with(|builder| builder).await
+    }
+
+    pub(super) async fn join_with(
+        &self,
+        options: impl Fn(ChainBuilder) -> ChainBuilder,
+    ) -> client::Node {
+        let node = options(Chain::builder(&self.url)).join().await.unwrap();
         timeout(PATIENCE, node.joined()).await.unwrap().unwrap();
         node
     }
 
     /// Joins nodes in this order, and waits for all their links.
-    async fn chain<const N: usize>(&self) -> [client::Node; N] {
+    pub(super) async fn chain<const N: usize>(&self) -> [client::Node; N] {
+        self.chain_with(|builder| builder).await
+    }
+
+    pub(super) async fn chain_with<const N: usize>(
+        &self,
+        options: impl Fn(ChainBuilder) -> ChainBuilder,
+    ) -> [client::Node; N] {
         let mut nodes: Vec<client::Node> = Vec::new();
         for _ in 0..N {
-            let node = self.join().await;
+            let node = self.join_with(&options).await;
             if let Some(tip) = nodes.last() {
                 wait_for_link(tip, Part::Head).await;
                 wait_for_link(&node, Part::Tail).await;
@@ -47,7 +63,7 @@ impl Stage {
     }
 }
 
-async fn wait_for_link(node: &client::Node, part: Part) {
+pub(super) async fn wait_for_link(node: &client::Node, part: Part) {
     let linked = async {
         while node.link(part).is_none() {
             sleep(Duration::from_millis(10)).await;
@@ -57,7 +73,7 @@ async fn wait_for_link(node: &client::Node, part: Part) {
 }
 
 /// Returns the next message with its sender, and panics at a gap.
-async fn receive(node: &mut client::Node) -> (Option<MemberId>, Vec<u8>) {
+pub(super) async fn receive(node: &mut client::Node) -> (Option<MemberId>, Vec<u8>) {
     loop {
         let event = timeout(4 * PATIENCE, node.next()).await.expect("a message arrives").unwrap();
         assert!(!matches!(event, NodeEvent::Gap { .. }), "{event:?}");
@@ -184,7 +200,7 @@ async fn a_tip_that_leaves_stalls_nobody() {
 #[ignore = "long"]
 async fn a_slow_reader_slows_the_sender_and_misses_nothing() {
     let stage = Stage::new();
-    let [sender, mut reader] = stage.chain().await;
+    let [sender, mut reader] = stage.chain_with(|it| it.event_queue_bytes(1 << 20)).await;
     let read = std::cell::Cell::new(0_u32);
     let send = async {
         for number in 0..5000_u32 {
@@ -207,7 +223,7 @@ async fn a_slow_reader_slows_the_sender_and_misses_nothing() {
 #[ignore = "long"]
 async fn two_nodes_that_send_before_they_read_are_told_what_they_missed() {
     let stage = Stage::new();
-    let [a, b] = stage.chain().await;
+    let [a, b] = stage.chain_with(|it| it.event_queue_bytes(1 << 20)).await;
     let send = async |node: &client::Node| {
         for _ in 0..120 {
             node.broadcast(vec![0; 100_000]).await.unwrap();
@@ -248,7 +264,7 @@ async fn pause_under_traffic(
     [paused, last]
 }
 
-fn lines_of(node: &Node, prefix: &str) -> Vec<String> {
+pub(super) fn lines_of(node: &Node, prefix: &str) -> Vec<String> {
     node.lines.lock().unwrap().iter().filter(|line| line.starts_with(prefix)).cloned().collect()
 }
 

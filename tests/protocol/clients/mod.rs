@@ -8,6 +8,7 @@ mod members;
 mod messaging;
 #[cfg(target_os = "linux")]
 mod network;
+mod owed;
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},

@@ -209,6 +209,36 @@ class Leaving(WheelCase):
                 await node.send_to("n999999", b"")
                 raise KeyError
 
+    async def test_a_message_for_a_member_that_is_known_to_be_gone_is_only_logged(self):
+        (host,) = await self.nodes(1)
+        with self.assertLogs("emnetchain") as logs:
+            async with emnetchain.Node(self.url, watch_members=True, watch_delivery=True) as node:
+                await bounded(node.linked())
+                await expect(node, emnetchain.Host)
+                await bounded(host.detach())
+                await node.send_to(host.id, b"too late")
+                self.assertEqual((await expect(node, emnetchain.Left)).id, host.id)
+                await node.send_to(host.id, b"later")
+                with self.assertRaises(DeliveryError) as caught:
+                    await bounded(node.flush())
+                event = await expect(node, emnetchain.Unreached)
+                await node.send_to(host.id, b"last")
+        self.assertEqual((caught.exception.reason, caught.exception.count), ("unconfirmed", 2))
+        self.assertEqual((event.to, event.is_final), (host.id, False))
+        self.assertRegex("\n".join(logs.output), "may still arrive: 1")
+
+    async def test_a_node_that_only_sends_need_not_read(self):
+        (first,) = await self.nodes(1)
+        publisher = await self.node(self.url, receive=False, event_queue_bytes=1000)
+        await bounded(asyncio.gather(first.linked(), publisher.linked()))
+        for _ in range(10):
+            await first.broadcast(bytes(1000))
+        await bounded(first.flush())
+        await publisher.broadcast(b"news")
+        self.assertEqual(await received(first, 1), [b"news"])
+        with self.assertRaisesRegex(ValueError, "is a size"):
+            emnetchain.Node(self.url, event_queue_bytes=-1)
+
     async def test_being_alone_or_behind_an_older_client_is_only_logged(self):
         url = await self.service()
         with self.assertLogs("emnetchain") as logs:

@@ -84,9 +84,11 @@ pub(crate) fn delivery(error: DeliveryError, trouble: Option<&Trouble>) -> PyErr
     let (reason, count) = match error {
         DeliveryError::Lost { messages, .. } => ("lost", messages),
         DeliveryError::NotReceived { messages, .. } => ("not_received", messages),
+        DeliveryError::NotConfirmed { messages, .. } => ("unconfirmed", messages),
         DeliveryError::Alone { messages, .. } => ("alone", messages),
         DeliveryError::Unconfirmed => ("unconfirmed", 0),
         DeliveryError::Aborted | _ => ("aborted", 0),
     };
-    class::DeliveryError::new_err((explain(&error.to_string(), trouble), count, reason))
+    let text = explain(&error.to_string(), trouble);
+    class::DeliveryError::new_err((text, count, reason, error.is_expected()))
 }

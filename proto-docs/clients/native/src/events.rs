@@ -78,6 +78,9 @@ fn node_event<'py>(py: Python<'py>, event: &NodeEvent) -> Object<'py> {
             new!(py, Received(text(from), PyBytes::new(py, bytes), is_broadcast))
         }
         NodeEvent::Gap { from, messages, .. } => new!(py, Gap(text(from), messages)),
+        NodeEvent::Unreached { to, messages, is_final, .. } => {
+            new!(py, Unreached(to.to_string(), messages, is_final))
+        }
         NodeEvent::Up { part, peer: info } => new!(py, Up(side(*part), peer(py, info)?)),
         NodeEvent::Link { part, info } => link(py, &(*part, *info)),
         NodeEvent::Down { part, why } => new!(py, Down(side(*part), why.to_string())),

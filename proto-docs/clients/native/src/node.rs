@@ -10,8 +10,8 @@ use std::{
 };
 
 use emnetchain::client::{
-    CloseMode, DeliveryError, LinkInfo, MembersError, Node, NodeEvent, NodeSender, Part, PeerInfo,
-    SendError, Status, Trouble,
+    ChainBuilder, CloseMode, DeliveryError, LinkInfo, MembersError, Node, NodeEvent, NodeSender,
+    Part, PeerInfo, SendError, Status, Trouble,
 };
 use emnetchain::limits::{LINK_MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX};
 use pyo3::{exceptions::PyValueError, prelude::*};
@@ -70,6 +70,9 @@ impl NodeHandle {
         require_encryption: bool,
         unreliable_rate: u64,
         watch_members: bool,
+        watch_delivery: bool,
+        receive: bool,
+        event_queue_bytes: Option<usize>,
     ) -> PyResult<Operation> {
         options.check_secret()?;
         let abandon_mode = options.abandon_mode();
@@ -77,7 +80,10 @@ impl NodeHandle {
             .builder()
             .require_encryption(require_encryption)
             .unreliable_rate(unreliable_rate)
-            .watch_members(watch_members);
+            .watch_members(watch_members)
+            .watch_delivery(watch_delivery)
+            .receive(receive);
+        let builder = event_queue_bytes.into_iter().fold(builder, ChainBuilder::event_queue_bytes);
         Ok(engine::start(async move {
             let node = builder.join().await?;
             let shared = Arc::new(SharedNode {
@@ -260,10 +266,7 @@ impl SharedNode {
     async fn flush(&self) -> PyResult<()> {
         let latest = self.sender.flush().await.err();
         let errors = [lock(&self.last_error).take(), latest];
-        let is_loss = |error: &DeliveryError| {
-            !matches!(error, DeliveryError::Alone { .. } | DeliveryError::Unconfirmed)
-        };
-        match errors.into_iter().flatten().min_by_key(|error| !is_loss(error)) {
+        match errors.into_iter().flatten().min_by_key(|error| error.is_expected()) {
             Some(error) => Err(errors::delivery(error, self.sender.status().trouble.as_deref())),
             None => Ok(()),
         }

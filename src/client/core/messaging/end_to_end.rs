@@ -11,6 +11,7 @@ use crate::{
         core::{
             channel::LinkChannels,
             multicast::{Delivery, LaneMode},
+            queue::ReliableMessage,
         },
         node_event::NodeEvent,
     },
@@ -85,9 +86,9 @@ impl Messaging {
     fn bridge(&mut self, part: Part, now: Instant) {
         while matches!(self.multicast.mode(part), LaneMode::Bridged(_) | LaneMode::Broken)
             && self.sides[part].has_capacity(now)
-            && let Some(message) = self.multicast.poll_bridged(part)
+            && let Some((broadcast, bytes)) = self.multicast.poll_bridged(part)
         {
-            self.sides[part].enqueue(message, None, now);
+            self.sides[part].enqueue(ReliableMessage { broadcast, bytes }, None, now);
         }
     }
 }

@@ -12,7 +12,7 @@ mod reader;
 mod side;
 mod unreliable;
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Duration};
 
 pub(crate) use self::{hop_by_hop::FlushMark, reader::ReaderRoom};
 use self::{
@@ -21,7 +21,7 @@ use self::{
 };
 use super::{
     channel::LinkChannels,
-    multicast::{LossTally, Multicast},
+    multicast::{LossTally, Multicast, Unreached},
 };
 use crate::{
     base::{
@@ -30,7 +30,12 @@ use crate::{
         limits::ALONE_LINGER,
     },
     client::{event::Trouble, node_event::NodeEvent},
-    wire::{link::BroadcastId, multicast::MessageLogId, v2::client::Beyond},
+    wire::{
+        link::BroadcastId,
+        multicast::MessageLogId,
+        presence::{PresenceReply, PresenceRequest},
+        v2::client::Beyond,
+    },
 };
 
 /// What messaging has for the rest of the node.
@@ -44,8 +49,19 @@ pub(super) enum MessagingEvent {
     Stalled { part: Part },
 }
 
+/// What the application takes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DeliveryOptions {
+    pub(crate) message_bytes_max: usize,
+    /// Whether it takes messages at all.
+    pub(crate) is_receiving: bool,
+    /// Whether it has asked for [`NodeEvent::Unreached`].
+    pub(crate) is_watching: bool,
+}
+
 /// The state of all messages that pass through a node.
 pub(super) struct Messaging {
+    options: DeliveryOptions,
     sides: Sides<NodeSide>,
     multicast: Multicast,
     routes: MemberRoutes,
@@ -62,11 +78,13 @@ pub(super) struct Messaging {
 }
 
 impl Messaging {
-    /// `origin` is random. The application takes messages of up to `message_bytes_max`.
-    pub(super) fn new(origin: u64, message_bytes_max: usize, now: Instant) -> Self {
+    /// `origin` is random.
+    pub(super) fn new(origin: u64, options: DeliveryOptions, now: Instant) -> Self {
         let mut multicast = Multicast::new(MessageLogId(!origin), now);
-        multicast.limits.message = message_bytes_max;
+        multicast.limits.message = options.message_bytes_max;
+        multicast.is_receiving = options.is_receiving;
         Self {
+            options,
             sides: Sides([NodeSide::new(now), NodeSide::new(now)]),
             multicast,
             routes: MemberRoutes::default(),
@@ -93,13 +111,30 @@ impl Messaging {
         sides.chain(self.multicast.deadlines()).chain([self.alone_by])
     }
 
-    /// Records the id that the service has assigned.
-    pub(super) fn set_id(&mut self, id: Option<MemberId>) {
-        self.multicast.set_id(id);
+    /// Begins a session with the service, which has assigned an id.
+    pub(super) fn handle_welcome(&mut self, id: Option<MemberId>, has_presence: bool) {
+        self.drive_multicast();
+        self.multicast.handle_welcome(id, has_presence);
+    }
+
+    /// Returns a question about who is present, if delivery depends on one.
+    pub(super) fn poll_question(&mut self) -> Option<PresenceRequest> {
+        self.multicast.poll_question()
+    }
+
+    pub(super) fn handle_answer(&mut self, reply: Option<PresenceReply>) {
+        self.drive_multicast();
+        self.multicast.handle_answer(reply);
+    }
+
+    /// Ages all messages by a time in which the system was suspended.
+    pub(super) fn handle_suspend(&mut self, time: Duration) {
+        self.multicast.handle_suspend(time);
     }
 
     /// Records what the service knows about the chain beyond a side.
     pub(super) fn set_beyond(&mut self, part: Part, beyond: Beyond) {
+        self.multicast.handle_link_update();
         let side = &mut self.sides[part];
         side.beyond = beyond;
         if beyond == Beyond::End {
@@ -222,6 +257,12 @@ impl Messaging {
         }
         self.drive_multicast();
         self.report_dropped();
+        while let Some(Unreached { to, messages, is_final }) = self.multicast.poll_unreached() {
+            tracing::debug!(%to, messages, is_final, "messages have not met their addressee");
+            if self.options.is_watching {
+                self.deliver(NodeEvent::Unreached { to, messages, is_final });
+            }
+        }
     }
 
     /// Starts to drain the queues, because the node is closing.
@@ -240,7 +281,9 @@ impl Messaging {
     }
 
     fn deliver(&mut self, event: NodeEvent) {
-        self.events.push_back(MessagingEvent::Deliver(event));
+        if self.options.is_receiving || !matches!(event, NodeEvent::Message { .. }) {
+            self.events.push_back(MessagingEvent::Deliver(event));
+        }
     }
 
     /// Delivers a message that a neighbour has sent to this node alone.

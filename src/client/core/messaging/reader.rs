@@ -9,13 +9,20 @@ pub(crate) struct ReaderRoom {
     pub(crate) bytes: usize,
     /// While set, no hop-by-hop or unreliable messages are accepted from neighbours.
     pub(crate) is_behind: bool,
+    /// While set, unreliable messages would be stale by the time they are read.
+    pub(crate) is_backlogged: bool,
     /// It has taken nothing for so long that end-to-end messages pass it by.
     pub(crate) is_stalled: bool,
 }
 
 impl ReaderRoom {
-    pub(crate) const UNLIMITED: Self =
-        Self { events: usize::MAX, bytes: usize::MAX, is_behind: false, is_stalled: false };
+    pub(crate) const UNLIMITED: Self = Self {
+        events: usize::MAX,
+        bytes: usize::MAX,
+        is_behind: false,
+        is_backlogged: false,
+        is_stalled: false,
+    };
 
     pub(crate) fn is_full(self) -> bool {
         self.events == 0 || self.bytes == 0

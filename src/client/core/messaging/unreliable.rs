@@ -82,10 +82,14 @@ impl Messaging {
                     None => parse_unreliable(frame),
                 },
             };
-            if let Some(bytes) = bytes.filter(|_| !self.reader.is_behind) {
+            if let Some(bytes) = bytes.filter(|_| self.takes_unreliable()) {
                 self.deliver_from_neighbour(part, bytes.to_vec());
             }
         }
+    }
+
+    fn takes_unreliable(&self) -> bool {
+        !self.reader.is_behind && !self.reader.is_backlogged
     }
 
     fn handle_routed(
@@ -114,7 +118,7 @@ impl Messaging {
         is_broadcast: bool,
         part: Option<Part>,
     ) {
-        if !self.reader.is_behind && !self.reader.is_stalled {
+        if self.takes_unreliable() && !self.reader.is_stalled {
             self.deliver(NodeEvent::Message { from, bytes: bytes.to_vec(), is_broadcast, part });
         }
     }

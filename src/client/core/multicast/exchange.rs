@@ -1,31 +1,36 @@
 //! The exchange of entries and acknowledgements with the neighbour on each side.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use super::{
     Multicast, PlantedFault,
-    log::{LaneCursor, Rotation, StoredEntry},
+    catch_up::Wanted,
+    log::{LaneCursor, Rotation, SenderLog, StoredEntry},
+    to_millis,
 };
 use crate::{
     base::{
+        clock::Instant,
         ids::{MemberId, Part, Sides},
         limits::LINK_MESSAGE_BYTES_MAX,
     },
-    client::core::queue::ReliableMessage,
     wire::{
         link::BroadcastId,
-        multicast::{ControlFrame, EntryFrame, LogOffset, LogProgress, MessageLogId},
+        multicast::{ControlFrame, EntryFrame, HoleCause, LogOffset, LogProgress, MessageLogId},
     },
 };
 
 /// The least time between two batches of acknowledgements on a link.
 const ACK_INTERVAL: Duration = Duration::from_millis(10);
 
+/// How often a slow reader shows that it makes progress, and a node passes that on at most.
+const BUSY_INTERVAL: Duration = Duration::from_secs(5);
+
 /// The most logs in a summary. Entries of the others are sent again, and dropped as duplicates.
 const SUMMARY_LOGS_MAX: usize = 512;
+
+/// More receipts than one log has chunks in memory.
+const RECEIPTS_MAX: usize = 1 << 18;
 
 /// The state of one side, as far as delivery is concerned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,7 +42,7 @@ pub(crate) enum LaneMode {
     Linked(Option<MemberId>),
     /// The neighbour is an older client, and gets what fits its protocol.
     Bridged(Option<MemberId>),
-    /// The chain ends here.
+    /// No member that is present lies on this side.
     End,
     /// There may be more nodes, and no link to them has come up in time.
     Broken,
@@ -48,7 +53,7 @@ impl LaneMode {
         matches!(self, Self::Linked(_) | Self::Bridged(_))
     }
 
-    fn is_linked(self) -> bool {
+    pub(super) fn is_linked(self) -> bool {
         matches!(self, Self::Linked(_))
     }
 
@@ -65,10 +70,24 @@ impl LaneMode {
 pub(super) struct LaneState {
     pub(super) mode: LaneMode,
     /// Whether the neighbour's summary has arrived, which says where to continue each log.
-    is_synced: bool,
+    pub(super) is_synced: bool,
+    /// When the mode began, and whether the neighbour has been told how old this node was then.
+    pub(super) since: i64,
+    has_sent_uptime: bool,
+    /// The neighbour wants nothing that was sent before this. An older release wants all.
+    pub(super) wants_since: Option<i64>,
     /// The logs that remain of this node's summary, until it has been sent.
     summary: Option<Vec<MessageLogId>>,
     sendable: Rotation,
+    /// Logs of which the neighbour has asked for a range.
+    pub(super) asked: Rotation,
+    /// The size of the entries that were fetched from this side, and wait for the other.
+    pub(super) fetched_bytes: usize,
+    /// When to look again at the logs that the neighbour should get from its other side.
+    pub(super) retry_at: Option<i64>,
+    /// Whether [`ControlFrame::Busy`] is to be sent, and the earliest time for that.
+    is_busy: bool,
+    next_busy_at: i64,
     /// Logs whose progress may have changed, for the next batch and in the current one.
     changed: BTreeSet<MessageLogId>,
     batch: BTreeSet<MessageLogId>,
@@ -76,17 +95,22 @@ pub(super) struct LaneState {
 }
 
 impl LaneState {
-    pub(super) fn schedule(&mut self, id: MessageLogId, has_unsent: bool) {
+    pub(super) fn schedule(&mut self, id: MessageLogId, log: &SenderLog, part: Part) {
+        let cursor = &log.cursors[part];
         if self.mode.is_linked() {
             self.changed.insert(id);
         }
-        if has_unsent && !matches!(self.mode, LaneMode::Waiting | LaneMode::End) {
+        if cursor.asked.is_some() {
+            self.asked.logs.insert(id);
+        }
+        if cursor.sent < log.end && !matches!(self.mode, LaneMode::Waiting | LaneMode::End) {
             self.sendable.logs.insert(id);
         }
     }
 
     pub(super) fn forget(&mut self, id: MessageLogId) {
-        for logs in [&mut self.sendable.logs, &mut self.changed, &mut self.batch] {
+        let Self { sendable, asked, changed, batch, .. } = self;
+        for logs in [&mut sendable.logs, &mut asked.logs, changed, batch] {
             logs.remove(&id);
         }
     }
@@ -110,18 +134,26 @@ impl Multicast {
             }
             has_changed = true;
             let summary = mode.is_linked().then(|| self.summary());
-            self.lanes[part] = LaneState { mode, summary, ..LaneState::default() };
+            self.lanes[part] =
+                LaneState { mode, summary, since: self.millis, ..LaneState::default() };
+            let logs: Vec<_> = self.logs.keys().copied().collect();
+            logs.into_iter().for_each(|id| self.abandon_fetch(part.opposite(), id));
             // Other nodes may be on this side now, so the acknowledgements of the old ones are
             // void.
             for log in self.logs.values_mut() {
                 let sent = if mode.is_linked() { LogOffset::default() } else { log.stable };
                 log.cursors[part] = LaneCursor { sent, acked: log.stable, ..LaneCursor::default() };
+                log.cursors[part.opposite()].is_wanting = false;
             }
         }
         if has_changed {
-            let logs: Vec<_> = self.logs.keys().copied().collect();
-            logs.into_iter().for_each(|id| self.touch(id));
+            self.touch_all();
         }
+    }
+
+    pub(super) fn touch_all(&mut self) {
+        let logs: Vec<_> = self.logs.keys().copied().collect();
+        logs.into_iter().for_each(|id| self.touch(id));
     }
 
     /// Returns the logs that were active last.
@@ -147,33 +179,73 @@ impl Multicast {
     pub(crate) fn handle_control(&mut self, part: Part, frame: ControlFrame) {
         match frame {
             ControlFrame::Progress(id, LogProgress { have, acked, loss }) => {
-                let log = self.log(id);
+                // A member that catches up acknowledges what is stable already.
+                if id == self.own && self.logs[&id].cursors[part].acked < acked {
+                    self.outbox.handle_progress(self.now);
+                }
+                let (now, log) = (self.millis, self.log(id));
                 let cursor = &mut log.cursors[part];
+                if cursor.sent < have {
+                    cursor.caught_up_at = now;
+                }
                 (cursor.sent, cursor.acked) = (cursor.sent.max(have), acked);
                 log.loss.add_lost(loss.lost);
                 log.loss.unconfirmed = log.loss.unconfirmed.max(loss.unconfirmed);
                 self.touch(id);
             }
             ControlFrame::Receipt(id, position) => self.handle_receipt(id, position, part),
-            ControlFrame::Synced => self.lanes[part].is_synced = true,
+            ControlFrame::Synced if self.lanes[part].is_synced => {}
+            ControlFrame::Synced => {
+                self.lanes[part].is_synced = true;
+                self.touch_all();
+            }
+            ControlFrame::Uptime(age) => {
+                self.lanes[part].wants_since = Some(self.lanes[part].time_of(age));
+            }
+            ControlFrame::Fetch { log, span, age } => {
+                let since = self.lanes[part].time_of(age);
+                self.log(log).cursors[part].asked = Some(Wanted { span, since });
+                self.touch(log);
+            }
+            ControlFrame::Doubt(id, end) => {
+                let log = self.log(id);
+                log.doubt = log.doubt.max(end);
+            }
+            ControlFrame::Busy => {
+                self.outbox.handle_progress(self.now);
+                self.lanes[part.opposite()].is_busy = true;
+            }
         }
     }
 
     /// Notes that the addressee, on one side, has a chunk, and tells the other side.
     fn handle_receipt(&mut self, id: MessageLogId, position: LogOffset, part: Part) {
         let Some(log) = self.logs.get_mut(&id) else { return };
-        let Some(chunk) = log.chunk_at(position).filter(|it| it.to.is_some()) else { return };
-        let onward = part.opposite();
-        if !std::mem::replace(&mut chunk.is_received, true) && position < log.cursors[onward].sent {
-            log.cursors[onward].receipts.insert(position);
+        let is_news = match log.chunk_at(position) {
+            Some(chunk) => chunk.to.is_some() && !std::mem::replace(&mut chunk.is_received, true),
+            // The chunk has only passed through, to a member that was catching up.
+            None => log.entry_at(position).is_some_and(|hole| hole.cause == HoleCause::Omitted),
+        };
+        // The neighbour may have the chunk, although it has not said so yet.
+        let is_linked = self.lanes[part.opposite()].mode.is_linked();
+        let receipts = &mut log.cursors[part.opposite()].receipts;
+        if is_news && is_linked && receipts.len() < RECEIPTS_MAX {
+            receipts.insert(position);
+        }
+        if id == self.own {
+            self.outcomes.handle_receipt(position);
         }
         self.touch(id);
     }
 
     pub(crate) fn handle_entry(&mut self, part: Part, frame: EntryFrame) {
-        let EntryFrame { log: id, sender, span, age, mut chunk } = frame;
+        let EntryFrame { log: id, sender, span, age, mut chunk, cause, is_fetched } = frame;
         let (sent_at, joined_at) = (self.millis - i64::from(age), self.joined_at);
-        let (own_id, is_own) = (self.id, id == self.own);
+        if is_fetched {
+            let hole = StoredEntry::hole(span, sent_at, false);
+            return self.handle_fetched(part, id, StoredEntry { chunk, cause, ..hole });
+        }
+        let (own_id, is_own) = (self.id.filter(|_| self.is_receiving), id == self.own);
         let takes_duplicates = self.is_planted(PlantedFault::NoDeduplication);
         let log = self.log(id);
         log.cursors[part].sent = log.cursors[part].sent.max(span.end);
@@ -187,9 +259,10 @@ impl Multicast {
         // A hole whose newest chunk predates the join hides nothing that was meant for this node.
         let hole_end = if chunk.is_some() { span.start } else { span.end };
         if log.end < hole_end {
+            let sent_at = if cause == HoleCause::Omitted { sent_at.min(-1) } else { sent_at };
             log.is_current |= sent_at >= joined_at;
             let hole = StoredEntry::hole(log.end..hole_end, sent_at, log.is_current);
-            self.append(id, hole);
+            self.append(id, StoredEntry { cause, ..hole });
         }
         let (Some(body), log) = (&mut chunk, self.log(id)) else { return };
         log.is_current |= span.start.chunk() == 0 && sent_at >= 0;
@@ -198,7 +271,7 @@ impl Multicast {
             body.is_received = true;
             log.cursors[part].receipts.insert(span.start);
         }
-        self.append(id, StoredEntry { span, sent_at, chunk, is_current, toward: None });
+        self.append(id, StoredEntry { chunk, ..StoredEntry::hole(span, sent_at, is_current) });
     }
 
     /// The neighbour did not know that this node has the entry, so it may lack its progress too.
@@ -210,7 +283,8 @@ impl Multicast {
         is_received: Option<bool>,
     ) {
         let log = self.log(id);
-        log.cursors[part].reported = LogProgress::default();
+        let cursor = &mut log.cursors[part];
+        (cursor.reported, cursor.reported_doubt) = (LogProgress::default(), 0);
         if is_received == Some(true) {
             self.handle_receipt(id, position, part);
         } else if log.chunk_at(position).is_some_and(|chunk| chunk.is_received) {
@@ -221,7 +295,15 @@ impl Multicast {
 
     /// Returns the next control frame for a linked neighbour. `is_urgent` ignores the rate limit.
     pub(crate) fn poll_control(&mut self, part: Part, is_urgent: bool) -> Option<ControlFrame> {
-        if let Some(summary) = &mut self.lanes[part].summary {
+        let lane = &mut self.lanes[part];
+        if !std::mem::replace(&mut lane.has_sent_uptime, true) {
+            return Some(ControlFrame::Uptime(lane.age_of(0)));
+        }
+        if lane.next_busy_at <= self.millis && std::mem::take(&mut lane.is_busy) {
+            lane.next_busy_at = self.millis + to_millis(BUSY_INTERVAL);
+            return Some(ControlFrame::Busy);
+        }
+        if let Some(summary) = &mut lane.summary {
             let Some(id) = summary.pop() else {
                 self.lanes[part].summary = None;
                 return Some(ControlFrame::Synced);
@@ -261,29 +343,49 @@ impl Multicast {
         if let Some(position) = cursor.receipts.pop_first() {
             return Some(ControlFrame::Receipt(id, position));
         }
+        if let Some(Wanted { span, since }) = cursor.fetch.as_mut().and_then(|it| it.request()) {
+            return Some(ControlFrame::Fetch {
+                log: id,
+                span,
+                age: self.lanes[part].age_of(since),
+            });
+        }
         let progress = LogProgress { acked, loss: log.loss.clone(), ..LogProgress::default() };
         // A log without entries is not passed on to newcomers, so those of former members die out.
         let is_shared = cursor.sent > LogOffset::default() || !log.entries.is_empty();
+        if is_shared && std::mem::replace(&mut cursor.reported_doubt, log.doubt) != log.doubt {
+            return Some(ControlFrame::Doubt(id, log.doubt));
+        }
         (is_shared && progress != cursor.reported).then(|| {
             cursor.reported = progress.clone();
             ControlFrame::Progress(id, LogProgress { have: log.end, ..progress })
         })
     }
 
-    /// Returns the next entry for a linked neighbour.
+    /// Tells the senders that a full queue is not a fault.
+    pub(super) fn signal_busy_reader(&mut self) {
+        for lane in self.lanes.iter_mut() {
+            lane.is_busy |= self.inbox.is_blocked() && lane.next_busy_at <= self.millis;
+        }
+    }
+
+    /// Returns the next entry for a linked neighbour. Those that it has fetched come last, because
+    /// they are not for itself.
     pub(crate) fn poll_entry(&mut self, part: Part) -> Option<EntryFrame> {
         if !self.lanes[part].is_synced {
             return None;
         }
-        let (id, entry) = self.next_unsent(part)?;
+        let unsent = self.next_unsent(part);
+        let is_fetched = unsent.is_none();
+        let (id, entry) = unsent.or_else(|| self.next_asked(part))?;
         let age = u32::try_from((self.millis - entry.sent_at).max(0)).unwrap_or(u32::MAX);
-        let (sender, StoredEntry { span, chunk, .. }) = (self.log(id).sender, entry);
-        Some(EntryFrame { log: id, sender, span, age, chunk })
+        let (sender, StoredEntry { span, chunk, cause, .. }) = (self.log(id).sender, entry);
+        Some(EntryFrame { log: id, sender, span, age, chunk, cause, is_fetched })
     }
 
     /// Passes over the entries for a side that cannot acknowledge them, and returns the next that
-    /// an older neighbour can take.
-    pub(crate) fn poll_bridged(&mut self, part: Part) -> Option<ReliableMessage> {
+    /// an older neighbour can take, with its id if it is a broadcast.
+    pub(crate) fn poll_bridged(&mut self, part: Part) -> Option<(Option<BroadcastId>, Arc<[u8]>)> {
         let mode = self.mode(part);
         while let Some((id, entry)) = self.next_unsent(part) {
             let (messages, log) = (entry.messages(), self.log(id));
@@ -295,8 +397,10 @@ impl Multicast {
                 is_wanted && mode.has_neighbour() && chunk.length <= LINK_MESSAGE_BYTES_MAX
             });
             let Some(chunk) = chunk else {
-                if is_wanted {
-                    log.loss.add_lost(messages);
+                match mode {
+                    _ if !is_wanted => {}
+                    LaneMode::Broken => log.add_doubt(messages),
+                    _ => log.loss.add_lost(messages),
                 }
                 self.touch(id);
                 continue;
@@ -306,8 +410,7 @@ impl Multicast {
             self.touch(id);
             if !chunk.is_received {
                 let broadcast = BroadcastId { origin: id.0, count: messages.end };
-                let broadcast = to.is_none().then_some(broadcast);
-                return Some(ReliableMessage { broadcast, bytes: chunk.bytes });
+                return Some((to.is_none().then_some(broadcast), chunk.bytes));
             }
         }
         None
@@ -315,25 +418,32 @@ impl Multicast {
 
     /// Takes the next entry that a side has not been given.
     fn next_unsent(&mut self, part: Part) -> Option<(MessageLogId, StoredEntry)> {
-        let other = part.opposite();
         while let Some(id) = self.lanes[part].sendable.next_turn() {
-            let is_other_linked = self.lanes[other].mode.is_linked();
-            if let Some(log) = self.logs.get_mut(&id)
-                && (log.cursors[part].sent > LogOffset::default() || !log.entries.is_empty())
-                && let Some(entry) = log.entry_at(log.cursors[part].sent)
-            {
-                // Once the addressee has it, this side needs no payload.
-                let awaits_receipt = entry.toward == Some(other)
-                    && is_other_linked
-                    && log.cursors[other].acked < entry.span.end
-                    && entry.chunk.as_ref().is_some_and(|chunk| !chunk.is_received);
-                if !awaits_receipt {
-                    log.cursors[part].sent = entry.span.end;
-                    return Some((id, entry));
-                }
+            if let Some(entry) = self.unsent_entry(part, id) {
+                self.log(id).cursors[part].sent = entry.span.end;
+                return Some((id, entry));
             }
             self.lanes[part].sendable.logs.remove(&id);
         }
         None
+    }
+
+    fn unsent_entry(&mut self, part: Part, id: MessageLogId) -> Option<StoredEntry> {
+        let (log, lane, other) = (self.logs.get(&id)?, &self.lanes[part], part.opposite());
+        let span = log.cursors[part].sent..log.end;
+        if span.is_empty() || (span.start == LogOffset::default() && log.entries.is_empty()) {
+            return None;
+        }
+        if !lane.mode.is_linked() {
+            return log.entry_at(span.start);
+        }
+        let (acked, since) = (log.cursors[other].acked, lane.wants_since.unwrap_or(i64::MIN));
+        let entry = self.next_owed(part, id, Wanted { span, since })?;
+        // Once the addressee has it, this side needs no payload.
+        let awaits_receipt = entry.toward == Some(other)
+            && self.lanes[other].mode.is_linked()
+            && acked < entry.span.end
+            && entry.chunk.as_ref().is_some_and(|chunk| !chunk.is_received);
+        (!awaits_receipt).then_some(entry)
     }
 }

@@ -73,6 +73,10 @@ impl Inbox {
         self.pending.logs.insert(id);
     }
 
+    pub(super) fn is_blocked(&self) -> bool {
+        !self.blocked.is_empty()
+    }
+
     pub(super) fn push_loopback(&mut self, bytes: Vec<u8>) {
         self.loopback_bytes += bytes.len() + ENTRY_OVERHEAD_BYTES;
         self.loopback.push_back(bytes);
@@ -122,7 +126,7 @@ impl Multicast {
                 }
                 *self.inbox.gaps.entry(self.own).or_default() += 1;
                 self.log(self.own).sender = self.id;
-                self.outbox.tally.lost += 1;
+                self.outcomes.tally.lost += 1;
                 continue;
             }
             let id = self.inbox.pending.next_turn()?;
@@ -131,14 +135,19 @@ impl Multicast {
                 continue;
             };
             let to = entry.chunk.as_ref().and_then(|chunk| chunk.to);
-            let is_wanted = entry.is_current && id != self.own && (to.is_none() || to == self.id);
+            let is_meant = entry.is_current && id != self.own && (to.is_none() || to == self.id);
+            let is_wanted = is_meant && self.is_receiving;
             if is_wanted && reader == ReaderState::Full {
                 self.inbox.pending.logs.remove(&id);
                 self.inbox.blocked.insert(id);
                 continue;
             }
             let number = entry.messages().end;
-            self.log(id).delivered = entry.span.end;
+            let log = self.log(id);
+            log.delivered = entry.span.end;
+            if is_meant && !is_wanted && to.is_some() {
+                log.loss.add_lost(entry.messages());
+            }
             let message = is_wanted.then(|| self.consume(id, entry, reader)).flatten();
             self.touch(id);
             if let Some(message) = message {

@@ -5,9 +5,10 @@ use std::{
     ops::{Bound, Range},
 };
 
+use super::catch_up::{Fetch, Wanted};
 use crate::{
     base::ids::{MemberId, Part, Sides},
-    wire::multicast::{LogOffset, LogProgress, LossReport, MessageChunk, MessageLogId},
+    wire::multicast::{HoleCause, LogOffset, LogProgress, LossReport, MessageChunk, MessageLogId},
 };
 
 /// What an entry takes in memory beside its payload.
@@ -22,13 +23,14 @@ pub(super) struct StoredEntry {
     pub(super) chunk: Option<MessageChunk>,
     /// Whether it was sent since this node started.
     pub(super) is_current: bool,
+    pub(super) cause: HoleCause,
     /// For an own chunk that is worth holding back, the side on which its addressee should be.
     pub(super) toward: Option<Part>,
 }
 
 impl StoredEntry {
     pub(super) fn hole(span: Range<LogOffset>, sent_at: i64, is_current: bool) -> Self {
-        Self { span, sent_at, chunk: None, is_current, toward: None }
+        Self { span, sent_at, chunk: None, is_current, cause: HoleCause::default(), toward: None }
     }
 
     pub(super) fn cost(&self) -> usize {
@@ -50,12 +52,19 @@ impl StoredEntry {
 pub(super) struct LaneCursor {
     /// The neighbour has, or has been sent, all entries before this.
     pub(super) sent: LogOffset,
+    /// Whether it lacks chunks that were not found, and when it last had more than it was sent.
+    pub(super) is_wanting: bool,
+    pub(super) caught_up_at: i64,
     /// All nodes on this side have processed all entries before this.
     pub(super) acked: LogOffset,
     /// What the neighbour was last told, without `have`.
     pub(super) reported: LogProgress,
+    pub(super) reported_doubt: u64,
     /// Received chunks that the neighbour has yet to learn of.
     pub(super) receipts: BTreeSet<LogOffset>,
+    /// What this node has asked the neighbour for, and the reverse.
+    pub(super) fetch: Option<Box<Fetch>>,
+    pub(super) asked: Option<Wanted>,
 }
 
 /// One sender's log.
@@ -64,8 +73,9 @@ pub(super) struct SenderLog {
     pub(super) sender: Option<MemberId>,
     /// The entries that are kept, without gaps between their spans.
     pub(super) entries: VecDeque<StoredEntry>,
-    /// The end of the newest entry.
+    /// The end of the newest entry, and when that was sent.
     pub(super) end: LogOffset,
+    pub(super) sent_at: Option<i64>,
     /// `sent_at` and `is_current` of the newest evicted entry.
     pub(super) evicted: (i64, bool),
     /// The entries before this are history, and `stable_count` of them are still kept.
@@ -78,6 +88,8 @@ pub(super) struct SenderLog {
     pub(super) missed_until: u64,
     pub(super) cursors: Sides<LaneCursor>,
     pub(super) loss: LossReport,
+    /// The lost messages below this number are only given up, and may still arrive.
+    pub(super) doubt: u64,
     /// Whether a message has been sent since this node started. All later ones have, too.
     pub(super) is_current: bool,
     /// The side on which the newest entry arrived, and when.
@@ -86,6 +98,12 @@ pub(super) struct SenderLog {
 }
 
 impl SenderLog {
+    /// Reports messages that are no longer waited for. Older senders know them only as lost.
+    pub(super) fn add_doubt(&mut self, messages: Range<u64>) {
+        self.doubt = self.doubt.max(messages.end);
+        self.loss.add_lost(messages);
+    }
+
     /// Returns the entry that covers a position. Evicted entries form a hole.
     pub(super) fn entry_at(&self, position: LogOffset) -> Option<StoredEntry> {
         let start = self.entries.front().map_or(self.end, |entry| entry.span.start);
@@ -105,7 +123,7 @@ impl SenderLog {
         self.entries.get_mut(index).filter(|entry| entry.span.start == position)?.chunk.as_mut()
     }
 
-    fn index_of(&self, position: LogOffset) -> usize {
+    pub(super) fn index_of(&self, position: LogOffset) -> usize {
         if position >= self.end {
             return self.entries.len();
         }

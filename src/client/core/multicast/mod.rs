@@ -5,35 +5,40 @@
 //! other. Acknowledgements start at both ends of the chain. An entry that both have acknowledged is
 //! *stable*; until then every node keeps it, and resends it to a new neighbour that lacks it.
 //!
+//! - `audience`: who is owed messages, by the service's word.
 //! - `log`: this node's copy of one log.
-//! - `outbox`: own messages, flow control, and the outcome of a flush.
+//! - `outbox`: own messages, and flow control.
+//! - `outcome`: what became of them.
 //! - `exchange`: the frames to and from both neighbours.
+//! - `catch_up`: which entries a newcomer or a returning member gets.
 //! - `inbox`: reassembly, and gaps.
 //! - `retention`: stability, the history for returning nodes, and the bounds on memory.
 
+mod audience;
+mod catch_up;
 mod exchange;
 mod inbox;
 mod log;
 mod outbox;
+mod outcome;
 mod retention;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, time::Duration};
 
+use self::{
+    audience::Audience, exchange::LaneState, inbox::Inbox, log::SenderLog, outbox::OwnMessages,
+    outcome::Outcomes, retention::Retention,
+};
 pub(crate) use self::{
     exchange::LaneMode,
     inbox::{Delivery, ReaderState},
-    outbox::LossTally,
-};
-use self::{
-    exchange::LaneState, inbox::Inbox, log::SenderLog, outbox::OwnMessages, retention::Retention,
+    outcome::{LossTally, Unreached},
 };
 use crate::{
     base::{
+        clock::Instant,
         ids::{MemberId, Part, Sides},
         limits::RELIABLE_BYTES_MAX,
     },
@@ -41,6 +46,10 @@ use crate::{
 };
 
 const MIB: usize = 1 << 20;
+
+/// A node that has or expects a neighbour is driven at this interval at least. If twice that has
+/// passed, its process was paused.
+const TICK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The sizes of the buffers, in bytes. The simulator scales them down.
 #[derive(Clone, Copy, Debug)]
@@ -95,11 +104,15 @@ enum PlantedFault {
 #[derive(Debug)]
 pub(crate) struct Multicast {
     pub(crate) limits: MulticastLimits,
+    /// Whether the application takes messages. Otherwise the node is owed none.
+    pub(crate) is_receiving: bool,
     own: MessageLogId,
     id: Option<MemberId>,
     logs: BTreeMap<MessageLogId, SenderLog>,
     lanes: Sides<LaneState>,
+    audience: Audience,
     outbox: OwnMessages,
+    outcomes: Outcomes,
     inbox: Inbox,
     retention: Retention,
     started_at: Instant,
@@ -108,6 +121,8 @@ pub(crate) struct Multicast {
     now: Instant,
     /// `now` in milliseconds since the start. Messages from before it have negative times.
     millis: i64,
+    /// The time that the system was suspended. It counts in `millis`, but not in an `Instant`.
+    suspended: Duration,
     /// Set only by the simulator.
     planted: Option<PlantedFault>,
 }
@@ -116,17 +131,21 @@ impl Multicast {
     pub(crate) fn new(own: MessageLogId, now: Instant) -> Self {
         Self {
             limits: MulticastLimits::default(),
+            is_receiving: true,
             own,
             id: None,
             logs: BTreeMap::from([(own, SenderLog::default())]),
             lanes: Sides::default(),
+            audience: Audience::default(),
             outbox: OwnMessages::new(now),
+            outcomes: Outcomes::default(),
             inbox: Inbox::default(),
             retention: Retention::default(),
             started_at: now,
             joined_at: i64::MAX,
             now,
             millis: 0,
+            suspended: Duration::ZERO,
             planted: None,
         }
     }
@@ -139,18 +158,18 @@ impl Multicast {
         self.id
     }
 
-    /// Records the id that the service has assigned.
-    pub(crate) fn set_id(&mut self, id: Option<MemberId>) {
-        if id.is_some() {
-            self.joined_at = self.joined_at.min(self.millis);
-        }
-        self.id = id;
+    /// Ages all messages by a time in which the system was suspended.
+    pub(crate) fn handle_suspend(&mut self, time: Duration) {
+        self.suspended += time;
+        self.set_time(self.now);
     }
 
     /// Advances the time, notes the state of both sides, and handles the timeouts that are due.
     pub(crate) fn drive(&mut self, modes: Sides<LaneMode>, now: Instant) {
         self.set_time(now);
-        self.set_modes(modes);
+        self.set_links(modes);
+        self.signal_busy_reader();
+        self.retry_catching_up();
         self.expire_own_messages();
         self.expire_partial_messages();
         self.evict();
@@ -159,11 +178,29 @@ impl Multicast {
     /// Returns when [`Self::drive`] is next due.
     pub(crate) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
         let lanes = [Part::Tail, Part::Head].map(|part| self.lanes[part].ack_deadline());
-        lanes.into_iter().chain(self.outbox_deadlines())
+        let times = self.audience_deadlines().into_iter().chain([self.outcomes.deadline()]);
+        let times = times.map(|time| time.map(|time| self.instant_of(time)));
+        let tick = self.is_ticking().then(|| self.now + TICK_INTERVAL);
+        lanes.into_iter().chain(self.outbox_deadlines()).chain(times).chain([tick])
     }
 
     fn set_time(&mut self, now: Instant) {
-        (self.now, self.millis) = (now, to_millis(now - self.started_at));
+        let millis = to_millis(now - self.started_at + self.suspended);
+        // The others are not to blame for a pause of this process, so their time starts anew.
+        if millis >= self.millis + 2 * to_millis(TICK_INTERVAL) && self.is_ticking() {
+            self.outbox.handle_progress(now);
+            self.audience.handle_pause(millis);
+        }
+        (self.now, self.millis) = (now, millis);
+    }
+
+    fn is_ticking(&self) -> bool {
+        self.lanes.iter().any(|lane| lane.mode.has_neighbour() || lane.mode == LaneMode::Waiting)
+    }
+
+    /// Converts from the unit of [`Self::millis`]. The past becomes the present.
+    fn instant_of(&self, time: i64) -> Instant {
+        self.now + Duration::from_millis(u64::try_from(time - self.millis).unwrap_or(0))
     }
 
     fn is_planted(&self, fault: PlantedFault) -> bool {

@@ -1,17 +1,19 @@
-//! This node's own messages: when they may enter its log, and what became of them.
+//! This node's own messages: when they may enter its log, and how long they wait for that.
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use super::{
     LaneMode, Multicast,
     log::{ENTRY_OVERHEAD_BYTES, StoredEntry},
+    outcome::{LossTally, Unreached},
     to_millis,
 };
 use crate::{
     base::{
+        clock::Instant,
         ids::MemberId,
         limits::{
             ALONE_LINGER, LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX, LINK_QUEUED_MAX,
@@ -24,7 +26,7 @@ use crate::{
 /// The application may add a message while less than this is waiting.
 const QUEUED_BYTES_MAX: usize = 64 * 1024;
 
-/// Without any acknowledgement for this long, the messages in flight count as lost. It exceeds a
+/// Without any progress for this long, the messages in flight are given up. It exceeds a
 /// repair and a stalled reader together, so only a faulty node causes it.
 const ACK_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -34,33 +36,13 @@ const IDLE_TIME: Duration = Duration::from_secs(1);
 /// A large message without a new chunk for this long no longer holds up others.
 const LARGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Own messages that are not known to have reached all their addressees.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LossTally {
-    /// An addressee has missed them, or may have.
-    pub(crate) lost: u64,
-    /// They have not met their addressee.
-    pub(crate) not_received: u64,
-    /// There was no other node.
-    pub(crate) alone: u64,
-    /// Some were handed to an older neighbour.
-    pub(crate) is_unconfirmed: bool,
-}
-
-impl LossTally {
-    pub(crate) fn add(&mut self, other: Self) {
-        self.lost = self.lost.saturating_add(other.lost);
-        self.not_received += other.not_received;
-        self.alone += other.alone;
-        self.is_unconfirmed |= other.is_unconfirmed;
-    }
-}
-
 #[derive(Debug)]
 struct WaitingMessage {
     to: Option<MemberId>,
     bytes: Vec<u8>,
-    since: Instant,
+    since: i64,
+    /// It was accepted without a neighbour, so a newcomer gets it too.
+    is_for_newcomer: bool,
 }
 
 /// A large message that is on its way.
@@ -79,17 +61,13 @@ pub(super) struct OwnMessages {
     pub(super) queued_bytes: usize,
     /// Bytes acknowledged since the last pause, by which the window has grown.
     growth: usize,
-    /// When an entry last became stable, or the first unstable one was appended.
+    /// When an acknowledgement last advanced, or the first unstable entry was appended.
     progress_at: Instant,
     /// Since when the node has had no neighbour, and expected none.
-    alone_since: Option<Instant>,
+    alone_since: Option<i64>,
     pub(super) large: BTreeMap<MessageLogId, LargeMessage>,
     /// The highest stamp seen.
     clock: u64,
-    pub(super) tally: LossTally,
-    /// The ends of the log's loss report that `tally` has covered.
-    counted_lost: u64,
-    counted_unconfirmed: u64,
 }
 
 impl OwnMessages {
@@ -102,18 +80,15 @@ impl OwnMessages {
             alone_since: None,
             large: BTreeMap::new(),
             clock: 0,
-            tally: LossTally::default(),
-            counted_lost: 0,
-            counted_unconfirmed: 0,
         }
     }
 
-    pub(super) fn handle_stable(&mut self, entry: &StoredEntry, now: Instant) {
-        (self.growth, self.progress_at) = (self.growth.saturating_add(entry.cost()), now);
-        let is_missing = entry.chunk.as_ref().is_some_and(|it| it.to.is_some() && !it.is_received);
-        if is_missing && entry.is_last() && entry.messages().end > self.counted_lost {
-            self.tally.not_received += 1;
-        }
+    pub(super) fn handle_stable(&mut self, cost: usize, now: Instant) {
+        (self.growth, self.progress_at) = (self.growth.saturating_add(cost), now);
+    }
+
+    pub(super) fn handle_progress(&mut self, now: Instant) {
+        self.progress_at = now;
     }
 
     fn pop(&mut self) {
@@ -136,7 +111,8 @@ impl Multicast {
             return self.inbox.push_loopback(bytes);
         }
         self.outbox.queued_bytes += bytes.len() + ENTRY_OVERHEAD_BYTES;
-        self.outbox.queue.push_back(WaitingMessage { to, bytes, since: now });
+        let (since, is_for_newcomer) = (self.millis, !self.has_neighbour());
+        self.outbox.queue.push_back(WaitingMessage { to, bytes, since, is_for_newcomer });
         self.admit();
     }
 
@@ -147,36 +123,45 @@ impl Multicast {
             && (self.outbox.queue.len() > LINK_QUEUED_MAX
                 || self.outbox.queued_bytes > RELIABLE_BYTES_MAX)
         {
-            self.drop_oldest();
+            self.retire_oldest();
         }
-        let has_neighbour = self.lanes.iter().any(|lane| lane.mode.has_neighbour());
-        while has_neighbour
-            && let Some(WaitingMessage { to, bytes, .. }) = self.outbox.queue.front()
+        while self.has_neighbour()
+            && let Some(message) = self.outbox.queue.front()
             && self.has_window()
             && self.is_own_turn()
         {
-            let (to, length, start) = (*to, bytes.len(), self.logs[&self.own].end);
-            let is_large = length > self.limits.large_min;
-            let stamp = match self.outbox.large.get(&self.own) {
-                Some(message) if start.chunk() > 0 => message.stamp,
-                Some(_) | None => u64::from(is_large) * (self.outbox.clock + 1),
-            };
-            // A shared buffer would stay in memory for as long as one of its chunks is history.
-            let bytes = bytes[start.span(length)].into();
-            let entry = StoredEntry {
-                span: start..start.after(length),
-                sent_at: self.millis,
-                chunk: Some(MessageChunk { to, length, stamp, is_received: false, bytes }),
-                is_current: true,
-                toward: to
-                    .filter(|_| length > LINK_MESSAGE_BYTES_MAX)
-                    .and_then(|to| self.side_of(to)),
-            };
-            if entry.is_last() {
-                self.outbox.pop();
-            }
-            self.append_own(entry);
+            let is_fresh = self.millis < message.since + to_millis(LINK_DELIVERY_TIMEOUT);
+            let is_new = message.is_for_newcomer && is_fresh;
+            self.append_next_chunk(if is_new { self.millis } else { message.since });
         }
+    }
+
+    fn has_neighbour(&self) -> bool {
+        self.lanes.iter().any(|lane| lane.mode.has_neighbour())
+    }
+
+    /// Moves a chunk of the oldest waiting message to the log. Returns whether it was the last.
+    fn append_next_chunk(&mut self, sent_at: i64) -> bool {
+        let Some(WaitingMessage { to, bytes, .. }) = self.outbox.queue.front() else { return true };
+        let (to, length, start) = (*to, bytes.len(), self.logs[&self.own].end);
+        let is_large = length > self.limits.large_min;
+        let stamp = match self.outbox.large.get(&self.own) {
+            Some(message) if start.chunk() > 0 => message.stamp,
+            Some(_) | None => u64::from(is_large) * (self.outbox.clock + 1),
+        };
+        // A shared buffer would stay in memory for as long as one of its chunks is history.
+        let bytes = bytes[start.span(length)].into();
+        let entry = StoredEntry {
+            chunk: Some(MessageChunk { to, length, stamp, is_received: false, bytes }),
+            toward: to.filter(|_| length > LINK_MESSAGE_BYTES_MAX).and_then(|to| self.side_of(to)),
+            ..StoredEntry::hole(start..start.after(length), sent_at, true)
+        };
+        let is_last = entry.is_last();
+        if is_last {
+            self.outbox.pop();
+        }
+        self.append_own(entry);
+        is_last
     }
 
     fn append_own(&mut self, entry: StoredEntry) {
@@ -224,24 +209,51 @@ impl Multicast {
         }
     }
 
+    fn has_two_ends(&self) -> bool {
+        self.lanes.iter().all(|lane| lane.mode == LaneMode::End)
+    }
+
+    /// Returns whether a message that no neighbour takes may be owed to a member. Before the first
+    /// join none is.
+    fn is_owed(&self, message: &WaitingMessage) -> bool {
+        if self.has_two_ends() {
+            self.audience.had_addressee(message.since)
+        } else {
+            self.id.is_some()
+        }
+    }
+
+    /// Ends the wait of the oldest message for a neighbour. If it is owed, the history keeps it.
+    fn retire_oldest(&mut self) {
+        let Some(message) = self.outbox.queue.front() else { return };
+        if !self.is_owed(message) {
+            return self.drop_oldest(self.has_two_ends());
+        }
+        let since = message.since;
+        let mut is_last = false;
+        while !is_last {
+            is_last = self.append_next_chunk(since);
+            let end = self.logs[&self.own].end;
+            if self.has_two_ends() {
+                self.stabilise(self.own, end);
+            }
+            self.give_up(self.own, end);
+        }
+    }
+
     /// Drops the oldest waiting message. A hole takes its place, so that a member that gets later
     /// ones learns of it.
-    fn drop_oldest(&mut self) {
-        let Some(since) = self.outbox.queue.front().map(|message| message.since) else { return };
-        let (start, sent_at) = (self.logs[&self.own].end, to_millis(since - self.started_at));
+    fn drop_oldest(&mut self, was_alone: bool) {
+        let Some(sent_at) = self.outbox.queue.front().map(|message| message.since) else { return };
+        let start = self.logs[&self.own].end;
         let end = start.next_message();
         self.give_up(self.own, start);
         self.outbox.pop();
-        if self.outbox.counted_lost < end.message() {
-            self.outbox.counted_lost = end.message();
-            let is_end = self.lanes.iter().all(|lane| lane.mode == LaneMode::End);
-            let tally = &mut self.outbox.tally;
-            *if is_end { &mut tally.alone } else { &mut tally.lost } += 1;
-        }
+        self.outcomes.count_dropped(start.message(), was_alone);
         let log = self.log(self.own);
         match log.entries.back_mut().filter(|last| last.chunk.is_none()) {
             Some(hole) => {
-                (hole.span.end, hole.sent_at) = (end, sent_at);
+                (hole.span.end, hole.sent_at) = (end, sent_at.max(hole.sent_at));
                 (log.end, log.delivered, log.stable) = (end, end, end);
                 self.touch(self.own);
             }
@@ -254,49 +266,42 @@ impl Multicast {
 
     /// Gives up messages that have waited too long for a neighbour or an acknowledgement.
     pub(super) fn expire_own_messages(&mut self) {
-        let now = self.now;
+        let now = self.millis;
         let is_alone =
             self.lanes.iter().all(|it| matches!(it.mode, LaneMode::End | LaneMode::Broken));
         self.outbox.alone_since = is_alone.then(|| self.outbox.alone_since.unwrap_or(now));
-        if self.outbox.alone_since.is_some_and(|since| since + ALONE_LINGER <= now) {
+        if self.outbox.alone_since.is_some_and(|since| since + to_millis(ALONE_LINGER) <= now) {
             if self.retention.unstable_bytes > 0 {
                 let logs: Vec<_> = self.logs.iter().map(|(id, log)| (*id, log.delivered)).collect();
                 self.give_up(self.own, self.logs[&self.own].end);
                 logs.into_iter().for_each(|(id, delivered)| self.stabilise(id, delivered));
             }
             while let Some(oldest) = self.outbox.queue.front()
-                && oldest.since + LINK_DELIVERY_TIMEOUT <= now
+                && oldest.since + to_millis(LINK_DELIVERY_TIMEOUT) <= now
             {
-                self.drop_oldest();
+                self.retire_oldest();
             }
         }
-        if self.outbox.progress_at + ACK_TIMEOUT <= now {
+        if self.outbox.progress_at + ACK_TIMEOUT <= self.now {
             self.give_up(self.own, self.logs[&self.own].end);
         }
+        self.outcomes.expire_questions(self.audience.is_known, now);
     }
 
     pub(super) fn outbox_deadlines(&self) -> [Option<Instant>; 5] {
         let outbox = &self.outbox;
         let is_in_flight = self.logs[&self.own].unstable_bytes > 0;
-        let mut lingers = outbox.queue.iter().map(|message| message.since + ALONE_LINGER);
+        let after = |time, wait| self.instant_of(time + to_millis(wait));
+        let mut lingers = outbox.queue.iter().map(|message| after(message.since, ALONE_LINGER));
+        let oldest = outbox.alone_since.and(outbox.queue.front());
         let turns = outbox.large.values().map(|message| message.expires_at);
         [
             is_in_flight.then(|| outbox.progress_at + ACK_TIMEOUT),
-            outbox.alone_since.map(|since| since + ALONE_LINGER),
-            outbox.alone_since.and(outbox.queue.front()).map(|it| it.since + LINK_DELIVERY_TIMEOUT),
+            outbox.alone_since.map(|since| after(since, ALONE_LINGER)),
+            oldest.map(|message| after(message.since, LINK_DELIVERY_TIMEOUT)),
             outbox.alone_since.and_then(|_| lingers.find(|at| *at > self.now)),
             outbox.queue.front().and_then(|_| turns.filter(|at| *at > self.now).min()),
         ]
-    }
-
-    /// Adds the news in the own log's loss report to the tally.
-    pub(super) fn count_reported_losses(&mut self) {
-        let (log, outbox) = (&self.logs[&self.own], &mut self.outbox);
-        let end = log.loss.lost.end.min(log.end.message() + 1);
-        outbox.tally.lost += end.saturating_sub(log.loss.lost.start.max(outbox.counted_lost));
-        outbox.counted_lost = outbox.counted_lost.max(end);
-        outbox.tally.is_unconfirmed |= log.loss.unconfirmed > outbox.counted_unconfirmed;
-        outbox.counted_unconfirmed = log.loss.unconfirmed;
     }
 
     /// Returns the number of messages accepted so far, which marks a flush.
@@ -304,29 +309,54 @@ impl Multicast {
         self.logs[&self.own].end.message() + self.outbox.queue.len() as u64
     }
 
-    /// Returns whether the fate of the first `count` messages is known. A node that is alone waits
-    /// briefly for a newcomer, and then drops them, so that they do not arrive after the error.
+    /// Returns whether the fate of the first `count` messages is known.
     pub(crate) fn try_flush(&mut self, count: u64) -> bool {
+        let settled = if self.outbox.alone_since.is_some() { self.flush_alone(count) } else { 0 };
+        self.outcomes.expire_questions(self.audience.is_known, self.millis);
+        self.logs[&self.own].stable.message() + settled >= count && self.outcomes.try_settle(count)
+    }
+
+    /// Settles the waiting ones among the first `count` messages, and returns how many of them may
+    /// go on waiting for a newcomer, because only absent members are owed them. Those that are
+    /// owed to nobody wait briefly, and are then dropped so that they do not arrive after the error.
+    fn flush_alone(&mut self, count: u64) -> u64 {
         let waiting = count.saturating_sub(self.logs[&self.own].end.message()) as usize;
-        if self.outbox.alone_since.is_some()
-            && let Some(newest) = waiting.checked_sub(1).map(|at| &self.outbox.queue[at])
-            && newest.since + ALONE_LINGER <= self.now
-        {
-            (0..waiting).for_each(|_| self.drop_oldest());
+        let messages = self.outbox.queue.range(..waiting);
+        let may_stay = |it: &&WaitingMessage| it.to.is_none() && self.is_owed(it);
+        let staying = messages.clone().rev().take_while(may_stay).count();
+        let staying = if self.has_two_ends() { staying } else { 0 };
+        let lingers = messages.take(waiting - staying).any(|message| {
+            !(self.has_two_ends() && self.is_owed(message))
+                && self.millis < message.since + to_millis(ALONE_LINGER)
+        });
+        if lingers {
+            return 0;
         }
-        self.logs[&self.own].stable.message() >= count
+        (staying..waiting).for_each(|_| self.retire_oldest());
+        staying as u64
     }
 
     /// Gives up all that is unsettled, because the node has ended.
     pub(crate) fn abandon(&mut self) {
-        while !self.outbox.queue.is_empty() {
-            self.drop_oldest();
+        while let Some(message) = self.outbox.queue.front() {
+            if self.has_two_ends() && self.is_owed(message) {
+                self.retire_oldest();
+            } else {
+                self.drop_oldest(self.has_two_ends());
+            }
         }
         self.give_up(self.own, self.logs[&self.own].end);
+        self.outcomes.expire_questions(self.audience.is_known, i64::MAX);
+        self.outcomes.try_settle(u64::MAX);
     }
 
     /// Returns the losses since the last call.
     pub(crate) fn take_losses(&mut self) -> LossTally {
-        std::mem::take(&mut self.outbox.tally)
+        std::mem::take(&mut self.outcomes.tally)
+    }
+
+    /// Returns the next news of messages that have not met their addressee.
+    pub(crate) fn poll_unreached(&mut self) -> Option<Unreached> {
+        self.outcomes.poll_notice()
     }
 }

@@ -5,6 +5,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use super::{
     LaneMode, Multicast, PlantedFault,
+    audience::ABSENCE_MAX,
     log::{SenderLog, StoredEntry},
     to_millis,
 };
@@ -13,8 +14,9 @@ use crate::{
     wire::multicast::{LogOffset, MessageLogId},
 };
 
-/// How long a stable entry is kept, unless the history is full.
-const HISTORY_TIME: Duration = Duration::from_secs(30);
+/// How long a stable entry is kept, unless the history is full. A member that returns at the last
+/// moment still has to be linked.
+const HISTORY_TIME: Duration = ABSENCE_MAX.saturating_add(Duration::from_secs(10));
 
 /// Beyond this many logs, the one that has been idle longest is forgotten.
 const LOGS_MAX: usize = 4096;
@@ -41,12 +43,14 @@ impl Multicast {
     }
 
     /// Appends an entry that starts at the end of its log.
-    pub(super) fn append(&mut self, id: MessageLogId, entry: StoredEntry) {
+    pub(super) fn append(&mut self, id: MessageLogId, mut entry: StoredEntry) {
         let (now, cost) = (self.millis, entry.cost());
         self.note_large_message(id, &entry);
         let log = self.log(id);
         let was_idle = log.unstable_bytes == 0;
-        (log.end, log.active_at) = (entry.span.end, now);
+        // Delays in transit vary, and a log's old entries must stay a prefix of it.
+        entry.sent_at = log.sent_at.map_or(entry.sent_at, |last| last.max(entry.sent_at));
+        (log.end, log.sent_at, log.active_at) = (entry.span.end, Some(entry.sent_at), now);
         log.unstable_bytes += cost;
         log.entries.push_back(entry);
         self.retention.unstable_bytes += cost;
@@ -59,7 +63,7 @@ impl Multicast {
     pub(super) fn acked(&self, log: &SenderLog, part: Part) -> LogOffset {
         let is_end = self.lanes[part].mode == LaneMode::End;
         // A node that was cut off can look like both ends at once, while its messages are nowhere.
-        if is_end && self.lanes[part.opposite()].mode.has_neighbour()
+        if is_end && (self.lanes[part.opposite()].mode.has_neighbour() || self.audience.is_empty())
             || self.is_planted(PlantedFault::HopByHopAck) && log.sender != self.id
         {
             return log.end;
@@ -76,10 +80,10 @@ impl Multicast {
             self.inbox.schedule(id);
         }
         for part in [Part::Tail, Part::Head] {
-            self.lanes[part].schedule(id, log.cursors[part].sent < log.end);
+            self.lanes[part].schedule(id, log, part);
         }
         if id == self.own {
-            self.count_reported_losses();
+            self.outcomes.count_losses(log);
         }
         self.stabilise(id, stable);
     }
@@ -92,7 +96,8 @@ impl Multicast {
         {
             let cost = entry.cost();
             if id == self.own {
-                self.outbox.handle_stable(entry, self.now);
+                self.outbox.handle_stable(cost, self.now);
+                self.outcomes.handle_stable(entry, &log.loss, now);
             }
             (log.stable, log.stable_count) = (entry.span.end, log.stable_count + 1);
             log.unstable_bytes -= cost;
@@ -103,12 +108,12 @@ impl Multicast {
         }
     }
 
-    /// Stops waiting for the acknowledgement of a log's entries before a position. They count as
-    /// lost, although the history may still deliver them.
+    /// Stops waiting for the acknowledgement of a log's entries before a position. The history may
+    /// still deliver them.
     pub(super) fn give_up(&mut self, id: MessageLogId, until: LogOffset) {
         let log = self.log(id);
         if log.stable < until {
-            log.loss.add_lost(log.stable.messages_until(until));
+            log.add_doubt(log.stable.messages_until(until));
             self.touch(id);
             self.stabilise(id, until);
         }
@@ -142,6 +147,7 @@ impl Multicast {
             self.stabilise(id, log.end);
             self.retention.history.retain(|(log, _)| *log != id);
         }
+        [Part::Tail, Part::Head].into_iter().for_each(|part| self.abandon_fetch(part, id));
         let kept = self.logs.remove(&id).into_iter().flat_map(|log| log.entries);
         self.retention.history_bytes -= kept.map(|entry| entry.cost()).sum::<usize>();
         self.inbox.forget(id);

@@ -59,7 +59,7 @@ impl ServiceClient {
             return self.emit(ServiceEvent::Refused(Trouble::new(text)));
         }
         (self.session.is_v2, self.session.phase, self.id) = (false, SessionPhase::Idle, None);
-        self.emit(ServiceEvent::Identified(None));
+        self.emit(ServiceEvent::Anonymous);
         self.members.handle_legacy_reply(self.now);
         self.set_trouble(None);
         self.failover.succeeded();

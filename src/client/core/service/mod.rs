@@ -71,6 +71,7 @@ use crate::{
     },
     wire::{
         link::LeaveId,
+        presence::PresenceReply,
         v2::client::{Beyond, Credentials, OfferedRelay, RelayRefusal},
     },
 };
@@ -82,10 +83,15 @@ pub(super) enum ServiceEvent {
     Act(Action),
     /// The id or the trouble has changed. The neighbours are not filled in.
     Status(Status),
-    /// The node's id has changed. The legacy protocol has none.
-    Identified(Option<MemberId>),
-    /// A session has begun, perhaps with another instance.
-    Welcomed,
+    /// The service has turned out to have only the legacy protocol, which has no ids.
+    Anonymous,
+    /// A session has begun, perhaps with another instance, which may answer PRESENCE.
+    Welcomed {
+        id: Option<MemberId>,
+        has_presence: bool,
+    },
+    /// The answer to PRESENCE, unless it was refused.
+    Presence(Option<PresenceReply>),
     /// A side is to have a link to this peer, which it may have already.
     Introduced {
         part: Part,

@@ -19,6 +19,7 @@ use crate::{
     wire::{
         Object,
         members::PageMessage,
+        presence::{PresenceReply, PresenceRequest},
         v2::{
             Secret,
             client::{Beyond, Credentials, IntroducedPeer, NodeRequest, ServerUpdate},
@@ -66,6 +67,8 @@ pub(super) struct ClientSession {
     pub(super) seq_retries: u32,
     /// Whether the node has ever received WELCOME.
     pub(super) was_established: bool,
+    /// Whether the instance answers PRESENCE.
+    has_presence: bool,
     ping_interval: Duration,
     ping_at: Instant,
     /// The deadline for any message after a PING.
@@ -108,6 +111,7 @@ impl ClientSession {
             credentials,
             seq,
             was_established: false,
+            has_presence: false,
             ping_interval: PING_INTERVAL_MIN,
             ping_at: now,
             pong_by: None,
@@ -183,23 +187,37 @@ impl ServiceClient {
         };
         (self.session.pong_by, self.session.doubted_until) = (None, None);
         match ServerUpdate::parse(object) {
-            Some(ServerUpdate::Hello { ping, servers, reflectors, has_members, .. })
-                if self.url.scheme != Scheme::Legacy =>
-            {
+            Some(ServerUpdate::Hello {
+                ping,
+                servers,
+                reflectors,
+                has_members,
+                has_presence,
+                ..
+            }) if self.url.scheme != Scheme::Legacy => {
                 let interval = Duration::from_secs_f64(ping).max(PING_INTERVAL_MIN);
                 self.session.ping_interval = self.members.ping_interval(interval);
                 self.members.handle_hello(has_members);
+                self.session.has_presence = has_presence;
                 self.handle_hello(parse_advertised(servers), parse_advertised(reflectors));
             }
             Some(update) if has_hello => return self.handle_update(update),
             None if has_hello => {
                 if let Some(message) = PageMessage::parse(object) {
                     self.members.handle_message(message, self.now);
+                } else if let Some(reply) = PresenceReply::parse(object) {
+                    self.emit(ServiceEvent::Presence(reply.ok()));
                 }
             }
             Some(_) | None => self.handle_connect_reply(object),
         }
         None
+    }
+
+    /// Asks who is present. The session must be established.
+    pub(crate) fn ask_presence(&mut self, request: PresenceRequest) {
+        self.send_request(request.encode());
+        self.session.expect_reply(self.now);
     }
 
     /// Handles a reply that no chain server would send.
@@ -261,7 +279,8 @@ impl ServiceClient {
         let previous = self.session.previous.take();
         self.disconnect(previous);
         info!(id, instance = self.session.instance.map(display), "joined");
-        self.emit(ServiceEvent::Welcomed);
+        let has_presence = self.session.has_presence;
+        self.emit(ServiceEvent::Welcomed { id: id.parse().ok(), has_presence });
         let is_new = self.id.as_deref() != Some(id);
         for side in self.sides.iter_mut() {
             side.awaits_update = true;
@@ -270,7 +289,6 @@ impl ServiceClient {
         }
         if is_new {
             (self.id, self.trouble) = (Some(id.into()), None);
-            self.emit(ServiceEvent::Identified(id.parse().ok()));
             self.emit(ServiceEvent::Status(self.status()));
         }
         self.set_trouble(None);

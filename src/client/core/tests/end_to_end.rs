@@ -19,7 +19,7 @@ struct Traffic {
 
 impl Traffic {
     fn new(nodes: usize, senders: &[usize], seed: u64, loss: u64) -> Self {
-        let mut world = World::new(SERVICES[2](), seed, loss);
+        let mut world = World::new(Box::new(Instance::newest()), seed, loss);
         (world.legacy_node, world.deliveries) = (None, Some(Vec::new()));
         (0..nodes).for_each(|_| world.join());
         world.until("they are one chain", World::is_whole);
@@ -120,5 +120,17 @@ fn survivors_miss_nothing_while_others_crash_leave_and_join() {
             traffic.send_for(time);
         }
         traffic.assert_delivered(&survivors);
+    }
+}
+
+#[test]
+fn a_crash_at_an_end_delays_a_flush_only_until_the_membership_ends() {
+    for (nodes, crashed, staying) in [(2, 0, &[1][..]), (4, 0, &[1, 2, 3]), (4, 3, &[0, 1, 2])] {
+        let mut traffic = Traffic::new(nodes, &[1], 1, 0);
+        traffic.world.kill(crashed);
+        traffic.send_for(Duration::from_secs(5));
+        traffic.assert_delivered(staying);
+        let longest = traffic.longest_flush;
+        assert!(longest < Duration::from_millis(3500), "{crashed} of {nodes}: {longest:?}");
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     wire::{
         AddressPolicy, Object,
         chain::ConnectRequest,
-        extensions::{self, V2Request},
+        extensions::{self, Capabilities, V2Request},
         presence::PresenceReply,
         repair::ReconnectRequest,
         v2::{ClientMessage, ErrorReply, ServerMessage, is_asked_for},
@@ -149,7 +149,10 @@ impl Service for Instance {
             V2Request::Connect(connect, caps, _) => {
                 let hello =
                     ServerMessage::Hello { v: 2, ping: 20, seen: local, servers: &[], udp: &[] };
-                let mut answers = vec![received(from, &hello.encode())];
+                let presence = Capabilities { presence: true, ..Capabilities::default() };
+                let hello =
+                    if self.probes() { presence.confirm_in(&hello) } else { hello.encode() };
+                let mut answers = vec![received(from, &hello)];
                 let (source, own) = (Source::of(local), (&ChainName::default(), false));
                 answers.extend(self.apply(sign_in(*connect, caps.ice, session, source, own)));
                 if caps.probe && self.probes() {

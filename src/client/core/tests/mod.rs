@@ -82,7 +82,12 @@ fn settings(url: &str, ports: [u16; 2], secret: &str) -> NodeSettings {
         watches_members: false,
     };
     let (key, transport) = (NodeKey::new([1; 32]), TransportOptions::default());
-    NodeSettings { join, key, transport, message_bytes_max: RELIABLE_BYTES_MAX }
+    let delivery = DeliveryOptions {
+        message_bytes_max: RELIABLE_BYTES_MAX,
+        is_receiving: true,
+        is_watching: false,
+    };
+    NodeSettings { join, key, transport, delivery }
 }
 
 fn seeded(chance: Seeded) -> RandomSource {

@@ -37,6 +37,7 @@ from ._events import (
     Received,
     Refused,
     Status,
+    Unreached,
     Up,
     WatchFailed,
 )
@@ -51,6 +52,6 @@ __all__ = [
     "HEAD", "MESSAGE_BYTES_MAX", "RELIABLE_BYTES_MAX", "TAIL", "UNRELIABLE_BYTES_MAX",
     "BlockingNode", "Broadcast", "Chain", "DeliveryError", "Down", "Event", "Gap", "Host", "Joined",
     "Left", "Link", "Member", "MembersError", "Message", "Missed", "NoNeighbour", "Node",
-    "NodeEvent", "Peer", "Received", "Refused", "Status", "Undelivered", "Up", "WatchFailed",
-    "join", "plain",
+    "NodeEvent", "Peer", "Received", "Refused", "Status", "Undelivered", "Unreached", "Up",
+    "WatchFailed", "join", "plain",
 ]  # fmt: skip

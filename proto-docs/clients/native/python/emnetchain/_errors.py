@@ -18,16 +18,22 @@ class Undelivered(ConnectionError):
 class DeliveryError(Undelivered):
     """A `Node` cannot confirm that `count` messages were delivered. `reason` is one of:
 
-    - "lost": an addressee has missed them, or may have.
-    - "not_received": their addressee is not in the chain, or is beyond an older client.
+    - "lost": an addressee has missed them.
+    - "not_received": their addressee has left, or never was in the chain.
     - "alone": there was no other node.
-    - "unconfirmed": no loss is known, but nothing is confirmed beyond an older client.
+    - "unconfirmed": they may still arrive, because their addressee is absent or a gap has stayed
+      open. With a `count` of 0, no loss is known, but nothing is confirmed beyond an older client.
     - "aborted": the engine has failed.
+
+    `is_expected` is true if the node was alone, the count is 0, or each addressee had just left or
+    the program had read its `Left`. The end of `with` then only logs a warning.
     """
 
-    def __init__(self, text: str, count: int = 0, reason: str = "lost") -> None:
+    def __init__(
+        self, text: str, count: int = 0, reason: str = "lost", is_expected: bool = False
+    ) -> None:
         super().__init__(text, count)
-        self.reason = reason
+        self.reason, self.is_expected = reason, is_expected
 
 
 class MembersError(ConnectionError):

@@ -86,6 +86,16 @@ class Gap:
 
 
 @dataclass(frozen=True)
+class Unreached:
+    """With `watch_delivery`: this many messages for one member have not met it."""
+
+    to: str
+    messages: int
+    #: It has left. Otherwise it is absent, and still gets them if it returns within 30 seconds.
+    is_final: bool
+
+
+@dataclass(frozen=True)
 class Link:
     """How a link of a `Node` runs. It follows each `Up`, and each change of path."""
 
@@ -171,4 +181,6 @@ class Missed:
 Event = Union[Up, Down, Message, Broadcast, Status, Refused, Missed]
 
 #: What a `Node` or a `BlockingNode` yields. Later releases may add to it.
-NodeEvent = Union[Received, Gap, Joined, Left, Host, WatchFailed, Up, Down, Link, Status, Refused]
+NodeEvent = Union[
+    Received, Gap, Unreached, Joined, Left, Host, WatchFailed, Up, Down, Link, Status, Refused
+]

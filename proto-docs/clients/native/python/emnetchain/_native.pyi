@@ -53,7 +53,13 @@ class ChainHandle:
 class NodeHandle:
     @staticmethod
     def join(
-        options: Options, require_encryption: bool, unreliable_rate: int, watch_members: bool
+        options: Options,
+        require_encryption: bool,
+        unreliable_rate: int,
+        watch_members: bool,
+        watch_delivery: bool,
+        receive: bool,
+        event_queue_bytes: int | None,
     ) -> Operation[NodeHandle]: ...
     def try_next(self) -> NodeEvent | None: ...
     def next(self) -> Operation[NodeEvent]: ...

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import sys
 from collections.abc import AsyncIterator, Iterator
 from time import monotonic
 from typing import Union
@@ -32,6 +33,9 @@ class _NodeBase:
         require_encryption: bool = False,
         unreliable_rate: int = 0,
         watch_members: bool = False,
+        watch_delivery: bool = False,
+        receive: bool = True,
+        event_queue_bytes: int | None = None,
     ) -> None:
         """Describe a node. It joins the chain as its newest member when `with` is entered.
 
@@ -43,12 +47,18 @@ class _NodeBase:
         or the end of `with` without an exception, gives the id up.
         `require_encryption` refuses links to older clients.
         `unreliable_rate`, in bits per second, exempts unreliable messages from congestion control.
-        `watch_members` adds the events `Joined`, `Left` and `Host`.
+        `watch_members` adds the events `Joined`, `Left` and `Host`; `watch_delivery`, `Unreached`.
+        `receive=False` is for a node that only sends: it gets no messages, and need not read.
+        `event_queue_bytes` are the unread bytes at which senders wait; 32 MiB by default.
         """
         if not 0 <= unreliable_rate < 2**64:
             raise ValueError(f"unreliable_rate is in bits per second, not {unreliable_rate}")
+        if event_queue_bytes is not None and not 0 <= event_queue_bytes <= sys.maxsize:
+            raise ValueError(f"event_queue_bytes is a size, not {event_queue_bytes}")
         self._options = Options(url, name, data, token, secret_file, ca)
         self._settings = bool(require_encryption), int(unreliable_rate), bool(watch_members)
+        queue_bytes = None if event_queue_bytes is None else int(event_queue_bytes)
+        self._delivery = bool(watch_delivery), bool(receive), queue_bytes
         self._handle: NodeHandle | None = None
         self._slice = TimeSlice()
 
@@ -76,7 +86,7 @@ class _NodeBase:
     def _join(self) -> Operation[NodeHandle]:
         if self._handle is not None:
             raise RuntimeError("a node joins only once")
-        return NodeHandle.join(self._options, *self._settings)
+        return NodeHandle.join(self._options, *self._settings, *self._delivery)
 
     def _joined(self) -> NodeHandle:
         if self._handle is None:
@@ -107,7 +117,7 @@ class _NodeBase:
             with self._closing(detach=False) as closed:
                 yield closed
         except DeliveryError as found:
-            if error is None and found.reason not in ("alone", "unconfirmed"):
+            if error is None and not found.is_expected:
                 raise
             LOG.warning("emnetchain: on leaving: %s", found)
 
@@ -115,10 +125,11 @@ class _NodeBase:
 class Node(_NodeBase):
     """A member of a chain: an async context manager, and an async iterator of events.
 
-    A reliable message is delivered once, in its sender's order, to each addressee that was a member
-    when it was sent and stays one. Otherwise `flush` raises, and the addressee gets a `Gap`.
+    A member is owed the reliable messages sent since it started, until it leaves, is removed, or
+    has been absent for 30 seconds. It gets each once, in its sender's order. Otherwise `flush`
+    raises, and the member gets a `Gap`.
 
-    Keep reading events: a node that leaves 1 MiB unread slows the senders, and after 8 seconds
+    Keep reading events: a node that leaves 32 MiB unread slows the senders, and after 8 seconds
     misses messages. Every call may be cancelled, without losing an event or sending its message.
     The end of `async with` flushes and leaves, and raises `DeliveryError` if messages were lost.
     """

@@ -2,14 +2,29 @@
 
 use std::collections::BTreeMap;
 
-use super::super::{log::ENTRY_OVERHEAD_BYTES, *};
-use crate::wire::multicast::CHUNK_BYTES;
+use super::{
+    super::{log::ENTRY_OVERHEAD_BYTES, *},
+    world::{SECOND, TICK},
+};
+use crate::wire::multicast::{CHUNK_BYTES, EntryFrame};
+
+/// The times of the guide: how long an absent member is owed messages, and a node without a
+/// neighbour keeps them for a newcomer.
+const ABSENCE: u64 = 30 * SECOND;
+const KEPT: u64 = 15 * SECOND;
+
+/// What late frames can add up to along a chain.
+const TRANSIT: u64 = 6 * SECOND;
 
 struct SentMessage {
     length: usize,
     /// Each addressee that had joined, and whether it had been linked.
     addressees: Vec<(usize, bool)>,
     to: Option<usize>,
+    sent_at: u64,
+    /// Whether another node was there, was absent, or had only just left.
+    had_company: bool,
+    is_delivered: bool,
 }
 
 /// What a node has had from one sender.
@@ -23,7 +38,13 @@ struct ReceivedFrom {
 
 #[derive(Default)]
 pub(super) struct NodeRecord {
-    pub(super) is_gone: bool,
+    started_at: u64,
+    has_answers: bool,
+    pub(super) gone_at: Option<u64>,
+    pub(super) has_left: bool,
+    /// When it last got a message, and how long after that was sent.
+    pub(super) latest: Option<(u64, u64)>,
+    pub(super) first_at: Option<u64>,
     pub(super) was_cut_off: bool,
     pub(super) is_linked: bool,
     sent: Vec<SentMessage>,
@@ -41,6 +62,11 @@ pub(super) struct Ledger {
     pub(super) violation: Option<String>,
     pub(super) deliveries: u64,
     pub(super) gaps: u64,
+    pub(super) tick: u64,
+    /// When the network was last not whole.
+    pub(super) disturbed_at: u64,
+    /// Whether a message must arrive in time once the network is whole.
+    pub(super) is_timed: bool,
 }
 
 impl Ledger {
@@ -48,8 +74,8 @@ impl Ledger {
         self.violation.get_or_insert(what);
     }
 
-    pub(super) fn join(&mut self) {
-        self.nodes.push(NodeRecord::default());
+    pub(super) fn join(&mut self, has_answers: bool) {
+        self.nodes.push(NodeRecord { started_at: self.tick, has_answers, ..NodeRecord::default() });
     }
 
     /// Returns the number of the message.
@@ -59,8 +85,29 @@ impl Ledger {
             .filter(|(other, _)| *other != node && to.is_none_or(|to| to == *other))
             .map(|(other, record)| (other, is_linked && record.is_linked))
             .collect();
-        self.nodes[node].sent.push(SentMessage { length, addressees, to });
+        let had_company = self.nodes.iter().enumerate().any(|(other, record)| {
+            let owed = if record.has_left { SECOND } else { ABSENCE };
+            let is_owed = record.gone_at.is_none_or(|at| self.tick < at + owed);
+            other != node
+                && is_linked
+                && record.is_linked
+                && is_owed
+                && !(record.has_left && self.nodes[node].was_cut_off)
+        });
+        let (sent_at, is_delivered) = (self.tick, false);
+        let message = SentMessage { length, addressees, to, sent_at, had_company, is_delivered };
+        self.nodes[node].sent.push(message);
         self.nodes[node].sent.len() - 1
+    }
+
+    /// Checks that a node is sent a chunk only if it is owed that, or has asked for it.
+    pub(super) fn transmit(&mut self, node: usize, frame: &EntryFrame) {
+        let age = u64::from(frame.age) / TICK.as_millis() as u64;
+        // Each link that a request crosses adds half a second.
+        let margin = self.nodes.len() as u64 * SECOND / 2;
+        if !frame.is_fetched && self.tick + margin < self.nodes[node].started_at + age {
+            self.violate(format!("node {node} is sent history that it is not owed"));
+        }
     }
 
     pub(super) fn deliver(&mut self, node: usize, delivery: &Delivery) {
@@ -76,7 +123,14 @@ impl Ledger {
         let is_after_gap = std::mem::take(&mut from.is_after_gap);
         from.numbers.push(number);
         self.deliveries += 1;
-        let sent = &self.nodes[sender].sent;
+        self.nodes[sender].sent[number].is_delivered = true;
+        let sent_at = self.nodes[sender].sent[number].sent_at;
+        self.nodes[node].latest = Some((self.tick, self.tick - sent_at));
+        self.nodes[node].first_at.get_or_insert(self.tick);
+        let NodeRecord { sent, gone_at, was_cut_off, .. } = &self.nodes[sender];
+        // Without its sender, an earlier message is searched for as long as a repair may take.
+        let is_orphan = gone_at.is_some() || *was_cut_off;
+        let due = sent_at.max(self.disturbed_at) + if is_orphan { KEPT } else { 0 };
         let what = if number < next {
             "a duplicate, or out of order"
         } else if (bytes.len(), *is_broadcast) != (sent[number].length, sent[number].to.is_none()) {
@@ -87,6 +141,10 @@ impl Ledger {
             && sent[next..number].iter().any(|it| it.addressees.iter().any(|it| it.0 == node))
         {
             "after a loss without a gap event"
+        } else if sent_at + KEPT + TRANSIT < self.nodes[node].started_at {
+            "old, and delivered as new"
+        } else if self.is_timed && due + TRANSIT + self.nodes.len() as u64 * SECOND < self.tick {
+            "late"
         } else {
             return;
         };
@@ -105,6 +163,7 @@ impl Ledger {
             && kept <= limits.unstable
             && kept + engine.retention.history_bytes
                 <= limits.unstable + limits.history + CHUNK_BYTES + ENTRY_OVERHEAD_BYTES
+            && engine.lanes.iter().all(|it| it.fetched_bytes <= limits.unstable + limits.history)
             && engine.inbox.partial_bytes <= limits.reassembly
             && engine.outbox.queued_bytes <= 2 * RELIABLE_BYTES_MAX;
         if !is_bounded {
@@ -112,33 +171,89 @@ impl Ledger {
         }
     }
 
+    fn has(&self, node: usize, sender: usize, number: usize) -> bool {
+        let from = self.nodes[node].received.get(&sender);
+        from.is_some_and(|from| from.numbers.binary_search(&number).is_ok())
+    }
+
     /// Checks that each survivor has all messages whose sender was told of no loss. If `is_benign`,
     /// there was no reason for any loss between survivors.
     pub(super) fn check_losses(&mut self, is_benign: bool) {
         let mut found = None;
         for (sender, record) in self.nodes.iter().enumerate() {
-            let LossTally { lost, not_received, alone, .. } = record.losses;
+            let LossTally { lost, not_received, not_confirmed, alone, .. } = record.losses;
+            let is_survivor = record.gone_at.is_none();
             for (number, message) in record.sent.iter().enumerate().take(record.settled) {
-                let is_reported = lost + alone > 0 || (message.to.is_some() && not_received > 0);
+                let is_reported =
+                    lost + alone + not_confirmed > 0 || (message.to.is_some() && not_received > 0);
+                // A member catches up from those who have the message, and a newcomer does not.
+                let may_lack_source = record.was_cut_off
+                    && self.nodes.last().is_some_and(|it| message.sent_at < it.started_at);
+                let is_owed = is_benign && is_survivor && !may_lack_source;
                 for &(node, was_linked) in &message.addressees {
-                    let (receiver, from) =
-                        (&self.nodes[node], self.nodes[node].received.get(&sender));
-                    if receiver.is_gone
-                        || from.is_some_and(|it| it.numbers.binary_search(&number).is_ok())
-                    {
+                    let receiver = &self.nodes[node];
+                    if receiver.gone_at.is_some() || self.has(node, sender, number) {
                         continue;
                     }
                     let stayed = was_linked && !receiver.was_cut_off;
-                    let had_gap = from.is_some_and(|from| from.had_gap);
-                    let must_know = stayed || (had_gap && !record.is_gone);
-                    if (must_know && !is_reported) || (is_benign && !record.is_gone && alone == 0) {
+                    let had_gap = receiver.received.get(&sender).is_some_and(|from| from.had_gap);
+                    let must_know = stayed || (had_gap && is_survivor);
+                    if (must_know && !is_reported) || (is_owed && (was_linked || alone == 0)) {
                         found = Some(format!(
                             "message {number} of node {sender} is lost at node {node}"
                         ));
                     }
                 }
             }
+            found = found.or_else(|| self.false_alarm(sender, is_benign));
         }
         found.into_iter().for_each(|what| self.violate(what));
+    }
+
+    /// Checks that what a sender was told is true, and has stayed so.
+    fn false_alarm(&self, sender: usize, is_benign: bool) -> Option<String> {
+        let record = &self.nodes[sender];
+        let count = |is_counted: &dyn Fn(usize, &SentMessage) -> bool| {
+            record.sent.iter().enumerate().filter(|(number, it)| is_counted(*number, it)).count()
+                as u64
+        };
+        let is_missed = |number, message: &SentMessage| {
+            !message.is_delivered
+                || (0..self.nodes.len()).any(|node| {
+                    let had_gap =
+                        self.nodes[node].received.get(&sender).is_some_and(|it| it.had_gap);
+                    had_gap && !self.has(node, sender, number)
+                })
+        };
+        let to = |message: &SentMessage| message.to.map(|to| self.nodes.get(to));
+        let has_left = |it: &SentMessage| to(it).is_some_and(|to| to.is_none_or(|to| to.has_left));
+        let was_away = |it: &SentMessage| {
+            let is_new = it.addressees.iter().any(|(_, was_linked)| !was_linked);
+            to(it).flatten().is_some_and(|to| is_new || to.was_cut_off || record.was_cut_off)
+        };
+        let had_gap =
+            self.nodes.iter().any(|it| it.received.get(&sender).is_some_and(|it| it.had_gap));
+        let LossTally { lost, not_received, not_confirmed, alone, .. } = record.losses;
+        // With an older service or neighbour, an outcome is only an estimate.
+        let what = if self.nodes.iter().any(|node| !node.has_answers) {
+            return None;
+        } else if lost > 0 && !had_gap && (is_benign || count(&is_missed) == 0 && !self.has_gone())
+        {
+            "lost"
+        } else if not_received > count(&|_, it| has_left(it)) {
+            "not received"
+        } else if alone > count(&|_, it| !it.is_delivered && !(is_benign && it.had_company)) {
+            "alone"
+        } else if is_benign && not_confirmed > count(&|_, it| was_away(it)) {
+            "not confirmed"
+        } else {
+            return None;
+        };
+        Some(format!("node {sender} has a false alarm, {what}: {:?}", record.losses))
+    }
+
+    /// A node that has gone may have missed a message without reading its gap event.
+    fn has_gone(&self) -> bool {
+        self.nodes.iter().any(|node| node.gone_at.is_some())
     }
 }

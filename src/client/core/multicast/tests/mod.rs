@@ -1,11 +1,13 @@
 //! The delivery simulator. `EMNETCHAIN_DELIVERY_SEEDS=10000` selects the long form.
 
 mod ledger;
+mod ordinary;
+mod service;
 mod world;
 
-use self::world::{Life, SECOND, World};
+use self::world::{Life, SECOND, SLOW_LINE, World};
 use super::*;
-use crate::wire::multicast::CHUNK_BYTES;
+use crate::wire::multicast::{CHUNK_BYTES, EntryFrame, HoleCause};
 
 /// Limits that a few dozen messages reach.
 const TIGHT: MulticastLimits = MulticastLimits {
@@ -20,15 +22,28 @@ const TIGHT: MulticastLimits = MulticastLimits {
     message: 4 * CHUNK_BYTES,
 };
 
-/// Runs 20 s of traffic and faults. Even seeds have only faults that must lose nothing between
-/// survivors; odd ones have tight limits, long pauses, stalled readers and outages too.
+const TRAFFIC_TICKS: u64 = 25 * SECOND;
+
+/// Runs traffic and faults. Even seeds have only faults that must lose nothing between survivors;
+/// odd ones have tight limits, stalled readers, long outages, and older nodes and services too.
 fn simulate(seed: u64, planted: Option<PlantedFault>) -> World {
     let is_benign = seed.is_multiple_of(2);
     let mut world =
         World::new(seed, if is_benign { MulticastLimits::default() } else { TIGHT }, planted);
     world.loss = world.chance.between(0, 10);
-    (0..world.chance.between(2, 6)).for_each(|_| world.join());
-    for _ in 0..20 * SECOND {
+    world.ledger.is_timed = is_benign;
+    let has_answers = seed % 10 != 1;
+    let join = |world: &mut World| {
+        let is_older = seed % 10 == 3 && world.chance.between(0, 1) == 0;
+        world.join_as(is_older, has_answers && !is_older);
+        world.nodes.last_mut().unwrap().line =
+            (world.chance.between(0, 3) == 0).then_some(SLOW_LINE);
+    };
+    // Most chains are short.
+    let length = if world.chance.between(0, 1) == 0 { 2 } else { world.chance.between(1, 6) };
+    (0..length).for_each(|_| join(&mut world));
+    let fault_ticks = world.chance.between(2, 10) * SECOND;
+    for _ in 0..TRAFFIC_TICKS {
         let last = world.nodes.len() as u64 - 1;
         let [node, other] = [(); 2].map(|()| world.chance.between(0, last) as usize);
         if world.chance.between(0, 1) == 0 {
@@ -37,29 +52,61 @@ fn simulate(seed: u64, planted: Option<PlantedFault>) -> World {
             let length = world.chance.between(0, longest as u64) as usize;
             world.send(node, to, length);
         }
-        if world.chance.between(0, 2 * SECOND) == 0 && world.nodes[other].life == Life::Running {
-            inject_fault(&mut world, other, is_benign);
+        if world.chance.between(0, fault_ticks / 2) == 0 && world.nodes[other].life == Life::Running
+        {
+            match world.chance.between(0, 4) {
+                0 if world.service.is_up() => join(&mut world),
+                _ => inject_fault(&mut world, other, is_benign),
+            }
         }
         world.pass(1);
     }
     world.settle();
+    if world.chance.between(0, 1) == 0 {
+        quit_together(&mut world);
+    }
     world.ledger.check_losses(is_benign);
     world
 }
 
 fn inject_fault(world: &mut World, node: usize, is_benign: bool) {
-    let until = world.tick + world.chance.between(1, if is_benign { 7 } else { 25 } * SECOND);
+    let tick = world.tick;
+    // In a benign run, all absences together stay within the 30 s of the guide.
+    let away = if is_benign { 30 * SECOND - tick } else { 45 * SECOND };
+    let back_at = tick + world.chance.between(1, away);
+    let until = tick + world.chance.between(1, if is_benign { 7 } else { 25 } * SECOND);
     match world.chance.between(0, 8) {
-        0 => world.end(node),
+        0 => world.crash(node),
         1 => world.nodes[node].life = Life::Leaving,
-        2 => world.nodes[node].life = Life::Paused { until },
-        3 => world.break_link(node, Part::Tail),
-        4 => world.break_link(node, Part::Head),
-        5 if world.nodes[node].busy.end < world.tick => world.nodes[node].busy = world.tick..until,
-        6 if !is_benign => world.service_down_until = until,
-        _ if world.tick >= world.service_down_until => world.join(),
+        2 => world.nodes[node].life = Life::Paused { until: back_at },
+        3 => world.nodes[node].life = Life::Suspended { since: tick, until: back_at },
+        4 => world.break_link(node, Part::Tail),
+        5 => world.break_link(node, Part::Head),
+        6 if world.nodes[node].busy.end < tick => world.nodes[node].busy = tick..until,
+        7 if !is_benign || world.ledger.disturbed_at < tick => world.stop_relay(until),
+        8 if !is_benign => world.service.down_until = until,
         _ => {}
     }
+}
+
+/// All say goodbye and leave, within half a second. Returns the ticks until the last has gone.
+fn quit_together(world: &mut World) -> u64 {
+    let start = world.tick;
+    let times: Vec<_> =
+        world.nodes.iter().map(|_| start + world.chance.between(0, SECOND / 2)).collect();
+    while world.nodes.iter().any(|node| node.life != Life::Gone) {
+        for (node, at) in times.iter().enumerate() {
+            if *at == world.tick && world.send(node, None, 8) {
+                world.nodes[node].life = Life::Leaving;
+            }
+        }
+        world.pass(1);
+        if world.tick > start + 60 * SECOND {
+            world.ledger.violate("a node cannot leave".into());
+            break;
+        }
+    }
+    world.tick - start
 }
 
 #[test]
@@ -155,8 +202,9 @@ fn a_sender_learns_why_a_message_was_not_delivered() {
     world.nodes[2].busy = world.tick..world.tick + 10 * SECOND;
     (0..5).for_each(|_| assert!(world.send(0, None, 8)));
     world.settle();
-    let expected = LossTally { lost: 5, not_received: 1, ..LossTally::default() };
-    assert_eq!((world.ledger.nodes[0].losses, world.ledger.gaps), (expected, 1));
+    let addressees = [(MemberId(9), 1)].into();
+    let expected = LossTally { lost: 5, not_received: 1, addressees, ..LossTally::default() };
+    assert_eq!((&world.ledger.nodes[0].losses, world.ledger.gaps), (&expected, 1));
 }
 
 #[test]
@@ -166,8 +214,8 @@ fn a_neighbour_that_invents_logs_fills_no_memory() {
     for log in 0..5000 {
         let start = crate::wire::multicast::LogOffset::default();
         let (log, span) = (MessageLogId(log), start..start.next_message());
-        let hole =
-            crate::wire::multicast::EntryFrame { log, sender: None, span, age: 0, chunk: None };
+        let (sender, chunk, cause, is_fetched) = (None, None, HoleCause::Evicted, false);
+        let hole = EntryFrame { log, sender, span, age: 0, chunk, cause, is_fetched };
         engine.handle_entry(Part::Head, hole);
     }
     let kept = engine.logs.values().flat_map(|log| &log.entries).map(|entry| entry.cost());

@@ -1,0 +1,113 @@
+//! Who is owed a message, on real sockets: the rules of the guide in the smallest chains.
+
+use std::time::Duration;
+
+use emnetchain::client::{DeliveryError, MemberId, NodeEvent, Part};
+use futures_util::future::join_all;
+use tokio::time::{interval, timeout};
+
+use super::{
+    messaging::{Stage, lines_of, receive, wait_for_link},
+    *,
+};
+use crate::support::PATIENCE;
+
+/// Starts `EMNetChain node` behind the tip.
+async fn process_behind(stage: &Stage, tip: &emnetchain::client::Node) -> (Node, MemberId) {
+    let process = Node::command(&stage.url, &[]);
+    wait_for_link(tip, Part::Head).await;
+    let id = process.hears("knows this node").rsplit(' ').next().unwrap().parse().unwrap();
+    (process, id)
+}
+
+fn signal(process: &Node, name: &str) {
+    let pid = process.child.id().to_string();
+    assert!(Command::new("kill").args([name, &pid]).status().unwrap().success());
+}
+
+#[tokio::test]
+async fn players_that_say_goodbye_and_quit_get_no_error() {
+    let stage = Stage::new();
+    let players = stage.chain::<4>().await.map(async |player| {
+        player.broadcast("bye").await.unwrap();
+        player.leave().await
+    });
+    assert_eq!(timeout(PATIENCE, join_all(players)).await.unwrap(), [Ok(()); 4]);
+}
+
+#[tokio::test]
+async fn nodes_that_flush_before_they_read_miss_nothing() {
+    let stage = Stage::new();
+    let nodes = stage.chain::<3>().await.map(async |mut node| {
+        node.broadcast(vec![7; 1_100_000]).await.unwrap();
+        assert_eq!(node.flush().await, Ok(()));
+        for _ in 0..2 {
+            assert_eq!(receive(&mut node).await.1.len(), 1_100_000);
+        }
+        node
+    });
+    timeout(4 * PATIENCE, join_all(nodes)).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_node_that_only_sends_need_not_read() {
+    let stage = Stage::new();
+    let sender = stage.join().await;
+    let mut publisher = stage.join_with(|it| it.receive(false).event_queue_bytes(0)).await;
+    wait_for_link(&sender, Part::Head).await;
+    sender.broadcast("for readers").await.unwrap();
+    assert_eq!(sender.flush().await, Ok(()));
+    sender.send_to(publisher.id().unwrap(), "for you").await.unwrap();
+    assert!(matches!(sender.flush().await, Err(DeliveryError::Lost { messages: 1, .. })));
+    let mut events = std::iter::from_fn(|| publisher.try_next());
+    assert!(!events.any(|it| matches!(it, NodeEvent::Message { .. } | NodeEvent::Gap { .. })));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "long"]
+async fn one_of_two_pauses_and_misses_nothing() {
+    let stage = Stage::new();
+    let sender = stage.join().await;
+    let (sleeper, _) = process_behind(&stage, &sender).await;
+    signal(&sleeper, "-STOP");
+    let lines = Vec::from_iter((0..480).map(|number| format!("line {number}")));
+    let mut ticker = interval(Duration::from_secs(1) / 60);
+    for line in &lines {
+        ticker.tick().await;
+        sender.broadcast(line.clone()).await.unwrap();
+    }
+    assert_eq!(timeout(PATIENCE, sender.flush()).await, Ok(Ok(())));
+    signal(&sleeper, "-CONT");
+    sleeper.hears("line 479");
+    assert_eq!((lines_of(&sleeper, "line"), lines_of(&sleeper, "* missed")), (lines, vec![]));
+    assert_eq!(sender.leave().await, Ok(()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "long"]
+async fn a_message_for_an_absent_member_is_unconfirmed_and_arrives_once() {
+    let stage = Stage::new();
+    let mut sender = stage.join_with(|it| it.watch_delivery(true).watch_members(true)).await;
+    let (sleeper, id) = process_behind(&stage, &sender).await;
+    signal(&sleeper, "-STOP");
+    sender.send_to(id, "first").await.unwrap();
+    let error = timeout(PATIENCE, sender.flush()).await.unwrap().unwrap_err();
+    assert!(matches!(error, DeliveryError::NotConfirmed { messages: 1, .. }), "{error:?}");
+    assert!(!error.is_expected());
+
+    let (mut has_left, mut unreached) = (false, None);
+    while !has_left || unreached.is_none() {
+        let event = timeout(PATIENCE, sender.next()).await.unwrap().unwrap();
+        has_left |= event == NodeEvent::Left(id);
+        if let NodeEvent::Unreached { to, messages, is_final, .. } = event {
+            unreached = Some((to, messages, is_final));
+        }
+    }
+    assert_eq!(unreached, Some((id, 1, false)));
+    sender.send_to(id, "second").await.unwrap();
+    assert!(sender.flush().await.unwrap_err().is_expected());
+
+    signal(&sleeper, "-CONT");
+    sleeper.hears("second");
+    assert_eq!(lines_of(&sleeper, "* from").len(), 2);
+}
