@@ -24,6 +24,7 @@ mod hosting;
 mod joining;
 mod ledger;
 mod links;
+mod lobby;
 mod manual;
 mod readme;
 mod recovery;
