@@ -282,8 +282,8 @@ fn thirty_percent_of_two_hundred_are_killed_at_once() {
     for (at, pair) in path.windows(2).enumerate().skip(1) {
         expect_neighbours(&service, pair[0], Some(path[at - 1]), pair[1]);
     }
-    // The first survivor missed its neighbour alone: of those before that one none has heard.
-    let links = (path.len() - 1) + unheard.saturating_sub(2);
+    // The dead before the first survivor stay in the path, and nobody has reported their links.
+    let links = (path.len() - 1) + unheard.saturating_sub(1);
     service.expect_metric("emnetchain_links", links as f64);
 }
 

@@ -30,6 +30,10 @@ fn fuzz_packets_on_the_path_change_nothing() {
         seen.extend(world.flying.iter().filter(|it| !it.3.is_empty()).cloned());
         for _ in 0..20 {
             let Some((_, to, from, mut bytes)) = chance.pick_any(&seen) else { break };
+            // A mutated answer to the third address would look like one that the node has sent.
+            if to == third {
+                continue;
+            }
             let at = chance.below(bytes.len());
             match chance.below(4) {
                 0 => bytes.truncate(at),
