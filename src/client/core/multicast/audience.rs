@@ -22,6 +22,8 @@ const QUESTION_INTERVAL: Duration = Duration::from_millis(125);
 const REPAIR_POLL: Duration = Duration::from_millis(250);
 const BROKEN_POLL: Duration = Duration::from_secs(2);
 
+/// The wait for an answer, and after a refusal. A congested connection may drop a question.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(10);
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 
 /// What the service has said about the other members.
@@ -132,7 +134,7 @@ impl Multicast {
     /// Returns when the next question is due, if there is one.
     pub(super) fn question_due(&self) -> Option<i64> {
         let audience = &self.audience;
-        if !audience.is_known || audience.pending.is_some() {
+        if !audience.is_known {
             return None;
         }
         let has_work = self.retention.unstable_bytes > 0 || self.outbox.queued_bytes > 0;
@@ -145,6 +147,7 @@ impl Multicast {
             true => BROKEN_POLL,
             false => return None,
         };
+        let interval = if audience.pending.is_some() { QUESTION_TIMEOUT } else { interval };
         Some(audience.asked_at.map_or(0, |at| at + to_millis(interval)))
     }
 
