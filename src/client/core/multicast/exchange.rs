@@ -133,6 +133,9 @@ impl Multicast {
                 continue;
             }
             has_changed = true;
+            if self.logs[&self.own].unstable_bytes == 0 {
+                self.outbox.handle_progress(self.now);
+            }
             let summary = mode.is_linked().then(|| self.summary());
             self.lanes[part] =
                 LaneState { mode, summary, since: self.millis, ..LaneState::default() };
@@ -142,7 +145,9 @@ impl Multicast {
             // void.
             for log in self.logs.values_mut() {
                 let sent = if mode.is_linked() { LogOffset::default() } else { log.stable };
-                log.cursors[part] = LaneCursor { sent, acked: log.stable, ..LaneCursor::default() };
+                // A member that returns may lack stable entries too, and a flush waits for it.
+                let acked = if log.entries.is_empty() { log.stable } else { sent };
+                log.cursors[part] = LaneCursor { sent, acked, ..LaneCursor::default() };
                 log.cursors[part.opposite()].is_wanting = false;
             }
         }
@@ -181,7 +186,7 @@ impl Multicast {
             ControlFrame::Progress(id, LogProgress { have, acked, loss }) => {
                 // A member that catches up acknowledges what is stable already.
                 if id == self.own && self.logs[&id].cursors[part].acked < acked {
-                    self.outbox.handle_progress(self.now);
+                    self.outbox.handle_acked(acked, self.now);
                 }
                 let (now, log) = (self.millis, self.log(id));
                 let cursor = &mut log.cursors[part];
@@ -406,6 +411,9 @@ impl Multicast {
                 continue;
             };
             log.loss.unconfirmed = log.loss.unconfirmed.max(messages.end);
+            if id == self.own {
+                self.outbox.handle_acked(entry.span.end, self.now);
+            }
             self.handle_receipt(id, entry.span.start, part);
             self.touch(id);
             if !chunk.is_received {

@@ -14,13 +14,13 @@ use super::{
 use crate::{
     base::{
         clock::Instant,
-        ids::MemberId,
+        ids::{MemberId, Part},
         limits::{
             ALONE_LINGER, LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX, LINK_QUEUED_MAX,
             RELIABLE_BYTES_MAX,
         },
     },
-    wire::multicast::{MessageChunk, MessageLogId},
+    wire::multicast::{LogOffset, MessageChunk, MessageLogId},
 };
 
 /// The application may add a message while less than this is waiting.
@@ -63,6 +63,8 @@ pub(super) struct OwnMessages {
     growth: usize,
     /// When an acknowledgement last advanced, or the first unstable entry was appended.
     progress_at: Instant,
+    /// The highest acknowledgement that a neighbour has sent, or what an older one was given.
+    shared_until: LogOffset,
     /// Since when the node has had no neighbour, and expected none.
     alone_since: Option<i64>,
     pub(super) large: BTreeMap<MessageLogId, LargeMessage>,
@@ -77,6 +79,7 @@ impl OwnMessages {
             queued_bytes: 0,
             growth: 0,
             progress_at: now,
+            shared_until: LogOffset::default(),
             alone_since: None,
             large: BTreeMap::new(),
             clock: 0,
@@ -85,6 +88,10 @@ impl OwnMessages {
 
     pub(super) fn handle_stable(&mut self, cost: usize, now: Instant) {
         (self.growth, self.progress_at) = (self.growth.saturating_add(cost), now);
+    }
+
+    pub(super) fn handle_acked(&mut self, acked: LogOffset, now: Instant) {
+        (self.shared_until, self.progress_at) = (self.shared_until.max(acked), now);
     }
 
     pub(super) fn handle_progress(&mut self, now: Instant) {
@@ -313,7 +320,23 @@ impl Multicast {
     pub(crate) fn try_flush(&mut self, count: u64) -> bool {
         let settled = if self.outbox.alone_since.is_some() { self.flush_alone(count) } else { 0 };
         self.outcomes.expire_questions(self.audience.is_known, self.millis);
-        self.logs[&self.own].stable.message() + settled >= count && self.outcomes.try_settle(count)
+        self.logs[&self.own].stable.message() + settled >= count
+            && !self.is_member_catching_up(count)
+            && self.outcomes.try_settle(count)
+    }
+
+    /// Returns whether a member that was absent has yet to get the first `count` messages from the
+    /// history. A side without a link matters only if no other node has them.
+    fn is_member_catching_up(&self, count: u64) -> bool {
+        let log = &self.logs[&self.own];
+        let lags = |part: Part| match self.lanes[part].mode {
+            LaneMode::Linked(_) => log.cursors[part].acked.message() < count,
+            LaneMode::Waiting => self.outbox.shared_until.message() < count,
+            LaneMode::Bridged(_) | LaneMode::End | LaneMode::Broken => false,
+        };
+        log.entries.iter().any(|entry| entry.chunk.is_some())
+            && self.now < self.outbox.progress_at + ACK_TIMEOUT
+            && (lags(Part::Tail) || lags(Part::Head))
     }
 
     /// Settles the waiting ones among the first `count` messages, and returns how many of them may

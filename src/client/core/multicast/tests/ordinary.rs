@@ -193,3 +193,18 @@ fn an_outage_of_the_relay_loses_nothing_and_claims_no_loss() {
     assert_eq!((lost, world.ledger.gaps), (0, 0));
     assert!(not_confirmed > 0 && world.ledger.deliveries == world.nodes[0].engine.accepted());
 }
+
+#[test]
+fn a_node_that_leaves_waits_for_a_member_that_has_returned() {
+    for (nodes, delay) in [2, 3].into_iter().flat_map(|it| [15, 20, 30].map(|delay| (it, delay))) {
+        let mut world = chain(nodes);
+        world.nodes[1].life = Life::Paused { until: world.tick + 25 * SECOND };
+        world.nodes[1].line = Some(SLOW_LINE);
+        play(&mut world, 0, 1700, 9);
+        world.pass(16 * SECOND + delay);
+        world.nodes[0].life = Life::Leaving;
+        world.settle();
+        let sent = world.nodes[0].engine.accepted();
+        assert_eq!(world.ledger.deliveries, sent * (nodes as u64 - 1), "{nodes}, {delay}");
+    }
+}
