@@ -168,7 +168,8 @@ class Members(WheelCase):
         for node in (a, b):
             self.assertEqual((await node.members(), await node.host()), (both, host))
         await bounded(a.leave())
-        self.assertEqual(await expect(b, emnetchain.Left), emnetchain.Left(both[0].id))
+        left = await expect(b, emnetchain.Left)
+        self.assertEqual((left, left.why), (emnetchain.Left(both[0].id), "left"))
         successor = await expect(b, emnetchain.Host)
         self.assertEqual(successor.id, b.id)
         self.assertGreater(successor.epoch, host.epoch)

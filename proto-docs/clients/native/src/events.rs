@@ -1,7 +1,8 @@
 //! Turns the client's events into the data classes of `emnetchain._events`.
 
 use emnetchain::client::{
-    Event, Host, LinkInfo, Member, MemberId, Neighbour, NodeEvent, Part, PeerInfo, Status, Trouble,
+    DepartureReason, Event, Host, LinkInfo, Member, MemberId, Neighbour, NodeEvent, Part, PeerInfo,
+    Status, Trouble,
 };
 use pyo3::{
     call::PyCallArgs,
@@ -32,6 +33,9 @@ fn construct<'py>(
     class.import(py, "emnetchain._events", name)?.call1(arguments)
 }
 
+/// An event, with its reason if it is a departure.
+pub(crate) type ExplainedEvent = (NodeEvent, Option<DepartureReason>);
+
 /// Gives one of the client's types a conversion to Python.
 pub(crate) struct Converted<T>(pub(crate) T);
 
@@ -50,7 +54,7 @@ macro_rules! convert {
 }
 
 convert!(Event, chain_event);
-convert!(NodeEvent, node_event);
+convert!(ExplainedEvent, node_event);
 convert!(Status, status);
 convert!((Part, LinkInfo), link);
 convert!(PeerInfo, peer);
@@ -71,7 +75,7 @@ fn chain_event<'py>(py: Python<'py>, event: &Event) -> Object<'py> {
     }
 }
 
-fn node_event<'py>(py: Python<'py>, event: &NodeEvent) -> Object<'py> {
+fn node_event<'py>(py: Python<'py>, (event, why): &ExplainedEvent) -> Object<'py> {
     let text = |id: &Option<MemberId>| id.map(|id| id.to_string());
     match event {
         NodeEvent::Message { from, bytes, is_broadcast, .. } => {
@@ -85,7 +89,7 @@ fn node_event<'py>(py: Python<'py>, event: &NodeEvent) -> Object<'py> {
         NodeEvent::Link { part, info } => link(py, &(*part, *info)),
         NodeEvent::Down { part, why } => new!(py, Down(side(*part), why.to_string())),
         NodeEvent::Joined(who) => new!(py, Joined(member(py, who)?)),
-        NodeEvent::Left(id) => new!(py, Left(id.to_string())),
+        NodeEvent::Left(id) => new!(py, Left(id.to_string(), why.map(DepartureReason::as_str))),
         NodeEvent::Host(who) => host(py, who),
         NodeEvent::WatchFailed(error) => {
             new!(py, WatchFailed(members_reason(*error), error.to_string()))

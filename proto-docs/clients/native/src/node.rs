@@ -21,7 +21,7 @@ use crate::{
     arguments::{self, Options},
     engine::{self, CloseRequest, HURRIED_LINGER},
     errors,
-    events::{self, Converted},
+    events::{self, Converted, ExplainedEvent},
     fork::ProcessLocal,
     lock::lock,
     operation::Operation,
@@ -102,14 +102,14 @@ impl NodeHandle {
         })?)
     }
 
-    fn try_next(&self) -> PyResult<Option<Converted<NodeEvent>>> {
+    fn try_next(&self) -> PyResult<Option<Converted<ExplainedEvent>>> {
         let shared = self.shared()?;
         // Read first, so that no event can arrive between an empty queue and the end.
         let has_ended = shared.sender.has_ended();
         let event = lock(&shared.reader).try_next();
         match event {
             None if has_ended => Err(shared.ended()),
-            event => Ok(event.map(Converted)),
+            event => Ok(event.map(|event| shared.explain(event))),
         }
     }
 
@@ -118,7 +118,7 @@ impl NodeHandle {
         Ok(Operation::new(async move {
             let _turn = shared.turn.lock().await;
             let event = poll_fn(|context| lock(&shared.reader).poll_next(context)).await;
-            event.map(Converted).ok_or_else(|| shared.ended())
+            event.map(|event| shared.explain(event)).ok_or_else(|| shared.ended())
         }))
     }
 
@@ -263,6 +263,11 @@ impl NodeHandle {
 }
 
 impl SharedNode {
+    fn explain(&self, event: NodeEvent) -> Converted<ExplainedEvent> {
+        let why = if let NodeEvent::Left(id) = event { self.sender.why_left(id) } else { None };
+        Converted((event, why))
+    }
+
     async fn flush(&self) -> PyResult<()> {
         let latest = self.sender.flush().await.err();
         let errors = [lock(&self.last_error).take(), latest];

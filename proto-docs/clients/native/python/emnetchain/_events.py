@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Union
 
 #: The service names an address in this network if it could not verify the neighbour's.
@@ -127,9 +127,14 @@ class Left:
     """A member, possibly this node, has left, crashed or lost the service.
 
     Its last messages may still follow, and it may join again with the same id.
+
+    `why` is "left", "silent" (crashed, asleep or offline), "removed" (by the service) or
+    "restarted". It is None if the service is too old, or if this node found the departure after
+    a reconnect. Comparisons ignore it.
     """
 
     id: str
+    why: str | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True)
