@@ -10,6 +10,8 @@ pub(crate) mod departure;
 pub(crate) mod host_port;
 pub(crate) mod ids;
 pub(crate) mod limits;
+#[cfg(feature = "client")]
+pub(crate) mod mutex;
 #[cfg(feature = "server")]
 pub mod runtime;
 pub mod sanitise;

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     ffi::OsString,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -17,6 +17,7 @@ use super::{
     relay::RelaySettings,
     template,
 };
+use crate::base::mutex;
 
 /// The flags, environment variables and file that configure an instance. Each read opens the file
 /// again, which is how a running instance reloads it.
@@ -79,9 +80,8 @@ impl Sources {
         let mut raw = self.collect();
         match read(&mut raw) {
             Some((config, extra)) if raw.errors.is_empty() => {
-                *self.automatic.lock().unwrap_or_else(PoisonError::into_inner) =
-                    Automatic::of(&raw);
-                *self.extra.lock().unwrap_or_else(PoisonError::into_inner) = extra;
+                *mutex::lock(&self.automatic) = Automatic::of(&raw);
+                *mutex::lock(&self.extra) = extra;
                 Ok(config)
             }
             Some(_) | None => Err(ConfigErrors(raw.errors)),
@@ -90,27 +90,27 @@ impl Sources {
 
     /// Returns the keys that were `auto` in the configuration that was read last.
     pub(crate) fn automatic(&self) -> Automatic {
-        *self.automatic.lock().unwrap_or_else(PoisonError::into_inner)
+        *mutex::lock(&self.automatic)
     }
 
     /// Returns how long abandoned clients are kept under `config`, which was read last.
     pub(crate) fn abandoned_retention(&self, config: &Config) -> Duration {
-        self.extra.lock().unwrap_or_else(PoisonError::into_inner).abandoned_retention(config)
+        mutex::lock(&self.extra).abandoned_retention(config)
     }
 
     /// Returns whether `member_list` is on in the configuration that was read last.
     pub(crate) fn member_list(&self) -> bool {
-        !self.extra.lock().unwrap_or_else(PoisonError::into_inner).is_member_list_off
+        !mutex::lock(&self.extra).is_member_list_off
     }
 
     /// Returns whether `metrics_chain_names` is on in the configuration that was read last.
     pub(crate) fn metrics_chain_names(&self) -> bool {
-        !self.extra.lock().unwrap_or_else(PoisonError::into_inner).hides_chain_names
+        !mutex::lock(&self.extra).hides_chain_names
     }
 
     /// Returns the relay's settings in the configuration that was read last.
     pub(crate) fn relay(&self) -> RelaySettings {
-        self.extra.lock().unwrap_or_else(PoisonError::into_inner).relay.clone()
+        mutex::lock(&self.extra).relay.clone()
     }
 
     /// Validates as [`Self::read`] does. Also opens the files that the configuration names, and

@@ -1,7 +1,7 @@
 //! [`Running`]: the [`Backend`] of a real instance, over its cluster member, metrics and lifecycle
 //! phase.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::sync::watch;
@@ -13,7 +13,7 @@ use super::{
     link_health::LinkHealth,
 };
 use crate::{
-    base::clock,
+    base::{clock, mutex},
     cluster::{
         Cluster,
         membership::change::{Change, ChangeError},
@@ -46,7 +46,7 @@ impl Backend for Running {
     fn refresh(&self) {
         let names_chains = *self.chain_names.borrow();
         gauges::refresh_with(&self.cluster, &self.image, &self.metrics, names_chains);
-        let mut health = self.link_health.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut health = mutex::lock(&self.link_health);
         if self.metrics.raft_has_leader.get() == 0 {
             // The replica stands still, so what it shows as failing may have recovered.
             *health = LinkHealth::default();

@@ -2,7 +2,7 @@
 //! It passes TURN datagrams on to the relay.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -11,7 +11,7 @@ use tokio::{select, sync::watch, task::yield_now, time::sleep};
 
 use super::{LiveOptions, Phase, listener::reached, relay::RelayService};
 use crate::{
-    base::{clock, ids::Endpoint},
+    base::{clock, ids::Endpoint, mutex},
     net::{
         listen::{Batch, Datagrams, Ends},
         ratelimit::RateLimit,
@@ -37,7 +37,7 @@ impl SharedRateLimit {
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut RateLimit) -> T) -> T {
-        act(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut mutex::lock(&self.0))
     }
 }
 

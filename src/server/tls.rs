@@ -9,7 +9,7 @@ use std::{
     io::{self, Read as _, Write as _},
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError,
+        Arc, Mutex, MutexGuard, Once, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Poll, ready},
@@ -22,8 +22,11 @@ use tokio_rustls::rustls::{
 };
 
 use super::{proxy, stream::ClientStream};
-use crate::net::certificates::{
-    CertificateFileError, Dates, check_chain_dates, read_certificates, read_key,
+use crate::{
+    base::mutex,
+    net::certificates::{
+        CertificateFileError, Dates, check_chain_dates, read_certificates, read_key,
+    },
 };
 
 /// The first byte of a handshake.
@@ -132,7 +135,7 @@ impl MaybeTls {
     /// Returns the TLS state, if the client uses TLS.
     fn secure(&self) -> Option<MutexGuard<'_, TlsState>> {
         let secure = self.secure.get()?.as_ref()?;
-        Some(secure.lock().unwrap_or_else(PoisonError::into_inner))
+        Some(mutex::lock(secure))
     }
 
     fn read_past_proxy_header(&self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -230,9 +233,7 @@ impl ClientStream for MaybeTls {
         match self.secure.get() {
             None => self.begin(buffer),
             Some(None) => self.tcp.try_read(buffer),
-            Some(Some(secure)) => {
-                secure.lock().unwrap_or_else(PoisonError::into_inner).read(buffer, &self.tcp)
-            }
+            Some(Some(secure)) => mutex::lock(secure).read(buffer, &self.tcp),
         }
     }
 

@@ -6,14 +6,14 @@
 //! The log and the state machine share one [`LogGuard`]. Whichever sees a contradiction first
 //! rejects it, and the instance exits with code 78.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use super::{
     fault::{DataFault, FaultReporter},
     wal::SharedLog,
 };
 use crate::{
-    base::ids::StoreId,
+    base::{ids::StoreId, mutex},
     storage::raft_types::{Entry, LogId, Vote},
 };
 
@@ -47,12 +47,12 @@ impl LogGuard {
 
     /// Returns the last entry that was applied.
     pub(super) fn applied(&self) -> Option<LogId> {
-        *self.0.applied.lock().unwrap_or_else(PoisonError::into_inner)
+        *mutex::lock(&self.0.applied)
     }
 
     /// Notes the last entry that was applied, or that a snapshot stands for.
     pub(super) fn set_applied(&self, id: Option<LogId>) {
-        *self.0.applied.lock().unwrap_or_else(PoisonError::into_inner) = id;
+        *mutex::lock(&self.0.applied) = id;
     }
 
     /// Returns the id of our own entry at an index, if it is known.

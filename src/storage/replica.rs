@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     time::Instant,
@@ -18,12 +18,15 @@ use super::{
 #[cfg(test)]
 use crate::registry::Command;
 use crate::{
-    base::{clock, ids::Timestamp, limits::HISTORY_EVENTS},
+    base::{clock, ids::Timestamp, limits::HISTORY_EVENTS, mutex},
     registry::{EventLog, Image, Registry, RegistryAndLog},
     storage::raft_types::SnapshotMeta,
 };
 
 /// The registry after some entry, and what is known beside it.
+///
+/// Its lock ignores poisoning. Between entries the registry is whole, even if a reader has
+/// panicked; and a panic while an entry is applied ends the task that applies.
 #[derive(Debug)]
 pub(super) struct Replica {
     pub(super) registry: Registry,
@@ -63,12 +66,12 @@ impl RegistryView {
     /// Looks at the registry. Entries wait meanwhile, so be quick; for a long look take a clone
     /// of [`Registry::image`], which is cheap.
     pub fn read<T>(&self, look: impl FnOnce(&Registry) -> T) -> T {
-        look(&lock(&self.replica).registry)
+        look(&mutex::lock(&self.replica).registry)
     }
 
     /// Looks at the registry and at what happened lately. Entries wait meanwhile.
     pub fn look<T>(&self, look: impl FnOnce(RegistryAndLog<'_>) -> T) -> T {
-        let replica = lock(&self.replica);
+        let replica = mutex::lock(&self.replica);
         let since = clock::now().duration_since(replica.applied_at).as_millis();
         look(RegistryAndLog {
             registry: &replica.registry,
@@ -81,33 +84,33 @@ impl RegistryView {
     /// Returns a copy of the registry, and the index of the entry that it is as of. It is cheap to
     /// make.
     pub fn image(&self) -> (u64, Image) {
-        let replica = lock(&self.replica);
+        let replica = mutex::lock(&self.replica);
         (index_of(&replica.at), replica.registry.image().clone())
     }
 
     /// Returns the digest of the registry, and the entry that it is as of.
     pub fn digest(&self) -> DigestPoint {
-        let Replica { registry, at, points, .. } = &mut *lock(&self.replica);
+        let Replica { registry, at, points, .. } = &mut *mutex::lock(&self.replica);
         points.newest(index_of(at), registry)
     }
 
     /// Returns the digests of the registry as some entries left it, to be held against other
     /// replicas'.
     pub fn digests(&self) -> Digests {
-        lock(&self.replica).points.all()
+        mutex::lock(&self.replica).points.all()
     }
 
     /// Changes the registry by no entry, as memory that was damaged does.
     #[cfg(test)]
     pub(crate) fn damage(&self, command: Command) {
-        let registry = &mut lock(&self.replica).registry;
+        let registry = &mut mutex::lock(&self.replica).registry;
         let (at, batch, commands) = (registry.now(), None, vec![command]);
         registry.apply(&crate::registry::Proposal { at, batch, commands });
     }
 
     /// Marks this registry as diverged: it reports no digests until a snapshot is installed.
     pub fn disown(&self) {
-        lock(&self.replica).points.disown();
+        mutex::lock(&self.replica).points.disown();
     }
 
     /// Returns the number of snapshots that have replaced the registry. The effects of the entries
@@ -120,12 +123,6 @@ impl RegistryView {
     pub fn next_deadline(&self) -> watch::Receiver<Option<Timestamp>> {
         self.deadline.clone()
     }
-}
-
-/// Between entries the registry is whole, even if a thread that looked at it has panicked; and a
-/// panic *while* it is applied to ends the task that applies.
-pub(super) fn lock(replica: &Mutex<Replica>) -> MutexGuard<'_, Replica> {
-    replica.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns the index of the last entry; 0 before the first.

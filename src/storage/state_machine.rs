@@ -30,7 +30,7 @@ use super::{
     guard::LogGuard,
     image::{self, DirtyPages, ImageNotifier, ImageProgress},
     image_store::RunningDigest,
-    replica::{RegistryView, Replica, index_of, lock},
+    replica::{RegistryView, Replica, index_of},
     snapshot::{SnapshotDir, SnapshotFile, SnapshotSurvey},
     start::{self, LogEnds, Restored},
 };
@@ -39,6 +39,7 @@ use crate::{
         clock,
         codec::Newer,
         ids::{InstanceId, Timestamp},
+        mutex,
         runtime::spawn_blocking,
     },
     registry::{Applied, ApplyOutcome, Command, Image, Registry, Rules, Verdict},
@@ -119,7 +120,7 @@ impl StateMachine {
         let (deadline, watch) = watch::channel(registry.next_deadline());
         let replica = Arc::new(Mutex::new(Replica::new(registry, at, digest)));
         let given_up = options.metrics.image_given_up.clone();
-        lock(&replica).unsaved = Some(DirtyPages::new(image.is_some(), given_up));
+        mutex::lock(&replica).unsaved = Some(DirtyPages::new(image.is_some(), given_up));
         let behind = Arc::clone(&replica);
         let start = image::Start {
             path: dir.registry_dir(),
@@ -129,7 +130,7 @@ impl StateMachine {
             store,
             image,
             at: last,
-            source: Box::new(move || lock(&behind).take_dirty()),
+            source: Box::new(move || mutex::lock(&behind).take_dirty()),
         };
         let (image, progress) = image::spawn(start, &options.metrics, &options.faults)?;
         dir.mark_initialised(options.guard.store())?;
@@ -156,7 +157,7 @@ impl StateMachine {
     /// Has the machine know no newer rules than these.
     pub(super) fn limit_rules(&mut self, newest: Rules) -> Result<(), Newer> {
         self.options.newest_rules = newest;
-        check_rules(lock(&self.replica).registry.rules(), newest)
+        check_rules(mutex::lock(&self.replica).registry.rules(), newest)
     }
 
     /// Sends each entry's whole [`ApplyOutcome`] to `outcomes`, instead of a part of it to
@@ -201,7 +202,7 @@ impl StateMachine {
 
     /// Does the part that needs the lock.
     fn advance(&mut self, entry: Entry) -> ApplyOutcome {
-        let mut replica = lock(&self.replica);
+        let mut replica = mutex::lock(&self.replica);
         let Replica { registry, at, history, points, unsaved, applied_at } = &mut *replica;
         let index = entry.log_id.index;
         let outcome = apply_to(registry, at, entry);
@@ -239,7 +240,7 @@ impl StateMachine {
         let at = snapshot.meta();
         tracing::info!(entry = gauge_of(at), records = snapshot.records(), "snapshot installed");
         let calls_writer = {
-            let mut replica = lock(&self.replica);
+            let mut replica = mutex::lock(&self.replica);
             installed.unsaved = replica.unsaved.take();
             *replica = installed;
             publish_deadline(&self.deadline, &replica.registry);
@@ -260,7 +261,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, Membership), io::Error> {
-        let at = &lock(&self.replica).at;
+        let at = &mutex::lock(&self.replica).at;
         Ok((at.last_log_id, at.last_membership.clone()))
     }
 
@@ -279,7 +280,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
-        let replica = lock(&self.replica);
+        let replica = mutex::lock(&self.replica);
         SnapshotBuilder {
             image: replica.registry.image().clone(),
             at: replica.at.clone(),

@@ -1,7 +1,7 @@
 //! What the application's handles send to the node's task, and the state that they share with it.
 
 use std::sync::{
-    Arc, Mutex, PoisonError,
+    Arc, Mutex,
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
@@ -9,7 +9,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
 use super::{events::ReaderSignals, members::DepartureLog};
 use crate::{
-    base::ids::{MemberId, Part, Sides},
+    base::{
+        ids::{MemberId, Part, Sides},
+        mutex,
+    },
     client::{core::multicast::LossTally, event::LinkInfo},
 };
 
@@ -62,7 +65,7 @@ impl NodeShared {
     }
 
     pub(crate) fn with_losses<T>(&self, act: impl FnOnce(&mut LossTally) -> T) -> T {
-        act(&mut self.losses.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut mutex::lock(&self.losses))
     }
 
     /// Waits until the node has ended. Returns false if its runtime was shut down before that.

@@ -5,7 +5,7 @@
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
     },
     task::{Context, Poll},
@@ -16,7 +16,7 @@ use tokio::sync::{Notify, broadcast, mpsc};
 
 use super::pacing::{EVENTS_HIGH_WATER, ReaderPace};
 use crate::{
-    base::{ids::MemberId, limits::RELIABLE_BYTES_MAX},
+    base::{ids::MemberId, limits::RELIABLE_BYTES_MAX, mutex},
     client::{core::ReaderRoom, event::Event, node_event::NodeEvent},
 };
 
@@ -51,11 +51,11 @@ pub(crate) struct ReaderSignals {
 impl ReaderSignals {
     /// Returns the members that the application knows to be gone.
     pub(crate) fn departed(&self) -> Arc<BTreeSet<MemberId>> {
-        Arc::clone(&self.departed.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&mutex::lock(&self.departed))
     }
 
     fn set_departed(&self, member: MemberId, has_departed: bool) {
-        let mut departed = self.departed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut departed = mutex::lock(&self.departed);
         let departed = Arc::make_mut(&mut departed);
         _ = if has_departed { departed.insert(member) } else { departed.remove(&member) };
         if departed.len() > DEPARTED_MAX {

@@ -3,19 +3,21 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
 };
 
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{
-    base::{clock, departure::DepartureReason, ids::MemberId},
-    client::core::{
-        Core,
-        action::{MemberQueryId, MemberQueryResult},
-        service::MemberQueryKind,
+    base::{clock, departure::DepartureReason, ids::MemberId, mutex},
+    client::{
+        core::{
+            Core,
+            action::{MemberQueryId, MemberQueryResult},
+            service::MemberQueryKind,
+        },
+        members::Departure,
     },
-    client::members::Departure,
 };
 
 /// Queries that may wait for the node's task. Further callers wait for room.
@@ -31,7 +33,7 @@ pub(crate) struct DepartureLog(Mutex<VecDeque<Departure>>);
 impl DepartureLog {
     pub(super) fn record(&self, departures: Vec<Departure>) {
         for departure in departures {
-            let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut kept = mutex::lock(&self.0);
             if kept.len() == DEPARTURES_MAX {
                 kept.pop_front();
             }
@@ -40,7 +42,7 @@ impl DepartureLog {
     }
 
     pub(crate) fn reason_of(&self, id: MemberId) -> Option<DepartureReason> {
-        let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = mutex::lock(&self.0);
         kept.iter().rev().find(|departure| departure.id == id)?.why
     }
 }

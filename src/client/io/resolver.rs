@@ -5,13 +5,13 @@ use std::{
     collections::BTreeMap,
     io,
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use tokio::{net::lookup_host, sync::watch, task::JoinSet, time::timeout};
 
-use crate::client::url::HostPort;
+use crate::{base::mutex, client::url::HostPort};
 
 /// How long to wait for a fresh result when a cached one exists.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(50);
@@ -97,7 +97,7 @@ impl Resolver {
     }
 
     fn entry(&self, host: &str) -> watch::Sender<CachedName> {
-        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = mutex::lock(&self.names);
         if names.len() == NAMES_MAX && !names.contains_key(host) {
             names.pop_last();
         }

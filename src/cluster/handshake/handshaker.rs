@@ -25,7 +25,7 @@ use std::{
     collections::BTreeMap,
     io,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -37,7 +37,7 @@ use super::peers::Peers;
 use crate::{
     base::{
         ids::{InstanceId, StoreId},
-        runtime,
+        mutex, runtime,
     },
     cluster::{
         rpc::{
@@ -221,12 +221,12 @@ impl Handshaker {
 
     /// Returns the list that this instance was started with; `None` until that is known.
     pub fn list(&self) -> Option<BTreeMap<InstanceId, String>> {
-        self.0.list.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        mutex::lock(&self.0.list).clone()
     }
 
     /// Takes note of the list that this instance was started with.
     pub fn set_list(&self, list: BTreeMap<InstanceId, String>) {
-        *self.0.list.lock().unwrap_or_else(PoisonError::into_inner) = Some(list);
+        *mutex::lock(&self.0.list) = Some(list);
     }
 
     /// Returns the facts that this instance has learnt about itself from others.

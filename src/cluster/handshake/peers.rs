@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
@@ -16,6 +16,7 @@ use crate::{
     base::{
         clock,
         ids::{InstanceId, StoreId},
+        mutex,
     },
     cluster::{
         rpc::hello::{PeerFacts, PeerRefusal},
@@ -80,7 +81,7 @@ pub enum Reachability {
 
 impl Peers {
     fn guard(&self) -> MutexGuard<'_, BTreeMap<InstanceId, PeerEntry>> {
-        self.0.table.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.0.table)
     }
 
     /// Records a peer whose handshake was accepted.

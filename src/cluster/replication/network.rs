@@ -5,7 +5,7 @@ use std::{
     future::Future,
     io,
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -32,7 +32,10 @@ use super::{
     proposer::{WriteError, WrittenEntry},
 };
 use crate::{
-    base::ids::{InstanceId, StoreId},
+    base::{
+        ids::{InstanceId, StoreId},
+        mutex,
+    },
     cluster::{
         handshake::peers::Peers,
         rpc::{
@@ -141,7 +144,7 @@ impl MemberNetwork {
 
     /// Gives up the connection for calls to an instance; the next call opens another one.
     pub fn forget(&self, target: InstanceId) {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner).remove(&target);
+        mutex::lock(&self.calls).remove(&target);
     }
 
     /// Finds out which store answers as `target` at an address, if it is there. Its
@@ -193,7 +196,7 @@ impl MemberNetwork {
 
     /// Returns the link for calls to a member, a new one if its address has changed.
     fn calls(&self, target: InstanceId, member: &Member) -> Arc<Link> {
-        let mut calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut calls = mutex::lock(&self.calls);
         match calls.get(&target) {
             Some((known, link)) if known.raft_addr == member.raft_addr => Arc::clone(link),
             // The old way ends with its last caller.
@@ -209,7 +212,7 @@ impl MemberNetwork {
     /// they were created with, and a replaced link loses its calls in flight, because the member
     /// closes the older connection.
     fn current_calls(&self, target: InstanceId, fallback: &Member) -> Arc<Link> {
-        let mut calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut calls = mutex::lock(&self.calls);
         let open = || (fallback.clone(), Arc::new(self.link(target, fallback, Lane::Calls)));
         Arc::clone(&calls.entry(target).or_insert_with(open).1)
     }

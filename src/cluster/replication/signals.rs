@@ -7,7 +7,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -16,7 +16,7 @@ use tokio::{sync::mpsc, time::timeout_at};
 
 use super::network::MemberNetwork;
 use crate::{
-    base::{clock, ids::InstanceId, limits::ENTRY_COMMANDS_MAX, runtime},
+    base::{clock, ids::InstanceId, limits::ENTRY_COMMANDS_MAX, mutex, runtime},
     cluster::rpc::{RpcRequest, SignalBatch},
     registry::LinkSignal,
     storage::{RegistryView, StateMachine, raft_types::TypeConfig},
@@ -111,7 +111,7 @@ impl SignalRouter {
         if target.0 == *self.raft.node_id() {
             return self.local.push(signal, after);
         }
-        let mut remote = self.remote.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut remote = mutex::lock(&self.remote);
         let queue = remote.entry(target).or_insert_with(|| {
             let (queue, signals) = SignalQueue::new(&self.local.metrics);
             runtime::spawn(forward(self.raft.clone(), self.network.clone(), target, signals));

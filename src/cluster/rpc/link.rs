@@ -7,8 +7,10 @@
 use std::{
     collections::BTreeMap,
     io,
-    sync::atomic::{AtomicU64, Ordering},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -24,7 +26,7 @@ use super::{
     frame::{self, RpcFrameError, RpcFrameReader},
 };
 use crate::{
-    base::{ids::InstanceId, runtime},
+    base::{ids::InstanceId, mutex, runtime},
     cluster::rpc::transport::{Lane, Stream, Transport},
     storage::raft_types::{Member, TypeConfig},
 };
@@ -253,7 +255,7 @@ struct InFlight(Mutex<BTreeMap<u64, ResponseSender>>);
 
 impl InFlight {
     fn guard(&self) -> MutexGuard<'_, BTreeMap<u64, ResponseSender>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.0)
     }
 
     fn oldest(&self) -> Option<u64> {

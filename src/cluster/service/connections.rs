@@ -2,15 +2,14 @@
 //! one, whose peer is usually gone. That bounds what a member can hold, and a restarted member need
 //! not wait for its old connection to time out.
 
-use std::{
-    collections::BTreeMap,
-    convert::Infallible,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, convert::Infallible, sync::Mutex};
 
 use tokio::sync::oneshot;
 
-use crate::{base::ids::InstanceId, cluster::rpc::transport::Lane};
+use crate::{
+    base::{ids::InstanceId, mutex},
+    cluster::rpc::transport::Lane,
+};
 
 /// The connections that were let in.
 #[derive(Debug, Default)]
@@ -23,20 +22,20 @@ impl OpenConnections {
     /// Registers a connection. The returned channel closes when a newer one replaces it.
     pub(super) fn register(&self, peer: InstanceId, lane: Lane) -> oneshot::Receiver<Infallible> {
         let (place, superseded) = oneshot::channel();
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = mutex::lock(&self.open);
         open.insert((peer, lane), place);
         superseded
     }
 
     /// Ends the connections of a peer.
     pub(super) fn close_all(&self, peer: InstanceId) {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = mutex::lock(&self.open);
         open.retain(|(other, _), _| *other != peer);
     }
 
     /// Forgets the connections that have ended.
     pub(super) fn remove_closed(&self) {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = mutex::lock(&self.open);
         open.retain(|_, place| !place.is_closed());
     }
 }

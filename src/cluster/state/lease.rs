@@ -3,7 +3,7 @@
 //! whether it may campaign.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
@@ -11,7 +11,7 @@ use openraft::{Instant as _, RaftMetrics};
 use tokio::sync::Notify;
 
 use crate::{
-    base::{clock, runtime::VOTE_TTL},
+    base::{clock, mutex, runtime::VOTE_TTL},
     storage::raft_types::TypeConfig,
 };
 
@@ -115,7 +115,7 @@ impl LeaderLease {
     }
 
     fn heard(&self) -> MutexGuard<'_, ContactTimes> {
-        self.0.heard.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.0.heard)
     }
 }
 

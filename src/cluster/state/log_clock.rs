@@ -9,11 +9,11 @@
 //! keeps its term then, but serves no client.
 
 use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
-use crate::base::{clock, ids::Timestamp};
+use crate::base::{clock, ids::Timestamp, mutex};
 
 /// A gap between two looks counts as this much time at most. A leader whose other tasks keep the
 /// looks further apart lets log time go more slowly, which does no harm.
@@ -106,7 +106,7 @@ impl LogClock {
 
     /// A thread that panicked between two assignments left the time of some moment.
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.0)
     }
 }
 

@@ -21,13 +21,16 @@
 use std::{
     cmp::Ordering,
     fmt, io,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use openraft::{RaftLogReader as _, storage::RaftLogStorage, vote::RaftLeaderId as _};
 use serde::{Deserialize, Serialize};
 
-use crate::storage::raft_types::{LogId, TypeConfig, Vote};
+use crate::{
+    base::mutex,
+    storage::raft_types::{LogId, TypeConfig, Vote},
+};
 
 /// A vote, and a log id that was acknowledged under it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,17 +117,17 @@ impl Acknowledged {
 
     /// Returns the highest progress that this instance reports in handshakes.
     pub fn now(&self) -> Progress {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).vouched
+        mutex::lock(&self.0).vouched
     }
 
     /// Returns the highest acknowledgement since the start, to be remembered by others.
     pub fn since_start(&self) -> Option<Progress> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).since_start
+        mutex::lock(&self.0).since_start
     }
 
     /// Takes note of an acknowledgement, before it leaves.
     pub fn note(&self, progress: Progress) {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = mutex::lock(&self.0);
         state.vouched = state.vouched.further(progress);
         let before = state.since_start.unwrap_or_default();
         state.since_start = Some(before.further(progress));

@@ -6,7 +6,7 @@ use std::{
     future::pending,
     io,
     net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -24,7 +24,7 @@ use super::{
     slots::{ConnectionSlot, Slots},
 };
 use crate::{
-    base::clock,
+    base::{clock, mutex},
     cluster::{
         handshake::handshaker::VerifiedPeer,
         rpc::{
@@ -161,7 +161,7 @@ impl AcceptChecks {
     /// Logs a failed TLS handshake, rate-limited because anyone can connect.
     fn tell(&self, address: SocketAddr, error: &io::Error) {
         let now = clock::now();
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut told = mutex::lock(&self.told);
         if told.is_none_or(|told| now - told >= QUIET) {
             *told = Some(now);
             tracing::warn!(%address, %error, "a raft connection was refused: TLS failed");

@@ -6,13 +6,13 @@
 use std::{
     convert::Infallible,
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use tokio::sync::oneshot;
 
 use crate::{
-    base::{ids::Source, limits::RPC_CONNECTIONS_MAX},
+    base::{ids::Source, limits::RPC_CONNECTIONS_MAX, mutex},
     net::{
         eviction::{Arrival, EvictionQueue},
         fd_budget::FdBudget,
@@ -82,7 +82,7 @@ impl Slots {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.state)
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
     convert::Infallible,
     io,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -31,8 +31,11 @@ use super::{
     NodeName,
     names::{PeerVerifier, is_of, server_name},
 };
-use crate::net::certificates::{
-    CertificateFileError, Dates, Reminder, check_chain_dates, read_certificates, read_key,
+use crate::{
+    base::mutex,
+    net::certificates::{
+        CertificateFileError, Dates, Reminder, check_chain_dates, read_certificates, read_key,
+    },
 };
 
 /// Where certificates and key are, in PEM.
@@ -108,7 +111,7 @@ impl Tls {
         check_dates(&self.files)?;
         let loaded = Arc::new(read(&self.files, self.me)?);
         let before = {
-            let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut current = mutex::lock(&self.current);
             std::mem::replace(&mut *current, Arc::clone(&loaded))
         };
         if before.ca != loaded.ca {
@@ -152,7 +155,7 @@ impl Tls {
     }
 
     fn current(&self) -> Arc<LoadedTls> {
-        Arc::clone(&self.current.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&mutex::lock(&self.current))
     }
 
     /// Makes a connection secure that we opened, and sure that `target` is at its other end.

@@ -10,7 +10,7 @@ use std::{
     error::Error,
     fmt,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
     time::Duration,
 };
 
@@ -19,7 +19,7 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 pub use dates::{Dates, Stage, now};
 pub use pem::{read_certificates, read_key};
 
-use crate::platform::secrets::Exposed;
+use crate::{base::mutex, platform::secrets::Exposed};
 
 /// How often a running instance checks for expiry.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -121,7 +121,7 @@ impl Reminder {
     /// Returns the stage at `now`, and whether it has changed.
     fn check(&self, dates: Option<Dates>, now: i64) -> (Stage, bool) {
         let stage = dates.map_or(Stage::Good, |dates| dates.stage(now));
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = mutex::lock(&self.logged);
         (stage, std::mem::replace(&mut *logged, stage) != stage)
     }
 }

@@ -3,7 +3,7 @@
 use std::{
     io,
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
@@ -19,7 +19,7 @@ use super::{
     output::{LimitedPorts, RelayPorts},
 };
 use crate::{
-    base::{clock, ids::Part, runtime},
+    base::{clock, ids::Part, mutex, runtime},
     net::{
         directory::{ClientAddrs, Route},
         listen::Datagrams,
@@ -102,7 +102,7 @@ impl RelayService {
     }
 
     pub(in crate::server) fn lock(&self) -> MutexGuard<'_, RelayState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.state)
     }
 
     /// Returns whether the built-in relay is switched on.

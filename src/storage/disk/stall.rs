@@ -6,11 +6,11 @@
 //! same way.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
-use crate::base::clock;
+use crate::base::{clock, mutex};
 
 /// Operations of this length are compared with each other: the slowest of this stretch of time and
 /// of the one before it counts.
@@ -90,7 +90,7 @@ impl StallMonitor {
     }
 
     fn state(&self) -> MutexGuard<'_, Operations> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.0)
     }
 }
 

@@ -8,11 +8,11 @@ use std::{
     fs::{self, Metadata},
     mem,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
 };
 
 use crate::{
-    base::runtime,
+    base::{mutex, runtime},
     platform,
     storage::{
         StorageError,
@@ -35,7 +35,7 @@ const TRIES_MAX: usize = 10;
 static PATHS: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 fn paths() -> MutexGuard<'static, BTreeSet<PathBuf>> {
-    PATHS.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex::lock(&PATHS)
 }
 
 /// A file or directory that is gone when this is dropped, unless it has another name by then.

@@ -20,7 +20,7 @@ pub use inbox::{SnapshotDraft, SnapshotInbox};
 use std::{
     io::{self, BufReader, BufWriter, Write as _},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use super::{
@@ -34,7 +34,7 @@ use super::{
     fault::DiskFault,
 };
 use crate::{
-    base::ids::ClusterId,
+    base::{ids::ClusterId, mutex},
     registry::{Image, Record, Registry, Serial, Table},
     storage::raft_types::SnapshotMeta,
 };
@@ -290,7 +290,7 @@ impl SnapshotDir {
 
     /// The slot is always consistent, so a poisoned lock is harmless.
     fn guard(&self) -> MutexGuard<'_, Option<SnapshotFile>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.current)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{
     fmt, io,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
 };
 
 use openraft::storage::IOFlushed;
@@ -12,7 +12,10 @@ use super::{
     frame::{Encoded, Seal},
     log::Log,
 };
-use crate::storage::raft_types::{LogId, TypeConfig, Vote};
+use crate::{
+    base::mutex,
+    storage::raft_types::{LogId, TypeConfig, Vote},
+};
 
 /// Tells the caller once the job is durable, or why it will never be.
 pub(in crate::storage) type Done = oneshot::Sender<io::Result<()>>;
@@ -90,7 +93,7 @@ impl SharedLog {
 
     /// Locks the log in memory; never held across a read, a write or a sync.
     pub(in crate::storage) fn lock(&self) -> MutexGuard<'_, Log> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.log)
     }
 
     /// Says that nothing more will become durable.

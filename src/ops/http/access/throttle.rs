@@ -18,7 +18,7 @@
 use std::{
     collections::BTreeSet,
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -33,6 +33,7 @@ use crate::{
         clock,
         ids::{Source, is_local},
         limits::{TOKEN_GUESS_INTERVAL, TOKEN_GUESSES_BURST},
+        mutex,
     },
     net::ratelimit::{Clocks, Rate},
     telemetry::metrics::Metrics,
@@ -80,7 +81,7 @@ impl TokenThrottle {
     }
 
     fn clocks(&self) -> MutexGuard<'_, Clocks> {
-        self.clocks.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.clocks)
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::{
     any::Any,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -13,7 +13,7 @@ use noq_proto::{
 };
 
 use super::floor::{PacketFate, RateFloor};
-use crate::base::clock::Instant;
+use crate::base::{clock::Instant, mutex};
 
 /// The UDP payload that every IPv6 path carries: 1,280 bytes less the IP and UDP headers.
 pub(super) const PACKET_BYTES_MAX: u16 = 1232;
@@ -210,7 +210,7 @@ impl SharedController {
     }
 
     fn state(&self) -> MutexGuard<'_, ControllerState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.0)
     }
 }
 
