@@ -25,8 +25,8 @@ pub(super) const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(50);
 /// minimum round-trip time, so that it does not grow with a queue that it has caused.
 const DELAY_ALLOWANCE: Duration = Duration::from_millis(60);
 
-/// A round trip that exceeds the minimum by this much shows a queue. It is above the 25 ms for which
-/// a peer may delay an acknowledgement.
+/// A round trip that exceeds the minimum by this much shows a queue. It is above the 25 ms for
+/// which a peer may delay an acknowledgement.
 const QUEUE_DELAY: Duration = Duration::from_millis(30);
 
 /// The library's pacer saves up only 2 ms of its rate, so a task that is woken late would fall
@@ -101,8 +101,8 @@ impl ControllerState {
         self.inner.window().max(self.floor_window()).saturating_add(self.earlier_in_flight)
     }
 
-    /// Returns whether only the floor admits the next packet. The algorithm's rate does not apply to
-    /// it: BBR starts with hundreds of Mbit/s, and relies on its window.
+    /// Returns whether only the floor admits the next packet. The algorithm's rate does not apply
+    /// to it: BBR starts with hundreds of Mbit/s, and relies on its window.
     fn is_beyond_inner_window(&self) -> bool {
         let needed =
             self.in_flight.saturating_sub(self.earlier_in_flight) + u64::from(PACKET_BYTES_MAX);
