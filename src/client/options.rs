@@ -101,7 +101,7 @@ fn load_or_create_secret(path: &Path) -> io::Result<String> {
     let mut file =
         for_owner_only(OpenOptions::new().write(true).create(true).truncate(true)).open(path)?;
     writeln!(file, "{secret}")?;
-    file.sync_all()?;
+    crate::platform::sync::sync_all(&file)?;
     Ok(secret)
 }
 

@@ -94,10 +94,9 @@ mod system {
     };
 
     #[cfg(any(target_os = "linux", target_vendor = "apple"))]
-    use rustix::{
-        fs::{CWD, RenameFlags, renameat_with},
-        io::Errno,
-    };
+    use rustix::fs::{CWD, RenameFlags, renameat_with};
+
+    use crate::platform::sync;
 
     pub(super) const FAILURES: [i32; 3] = [libc::EIO, libc::EMFILE, libc::ENFILE];
 
@@ -119,7 +118,7 @@ mod system {
     }
 
     pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
-        File::open(dir)?.sync_all()
+        sync::sync_all(&File::open(dir)?)
     }
 
     pub(super) fn read_exact_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
@@ -138,10 +137,10 @@ mod system {
 
     #[cfg(any(target_os = "linux", target_vendor = "apple"))]
     pub(super) fn rename_new(from: &Path, to: &Path) -> io::Result<bool> {
-        match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+        match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE).map_err(io::Error::from) {
             Ok(()) => Ok(true),
-            Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => Ok(false),
-            Err(error) => Err(error.into()),
+            Err(error) if sync::is_unsupported(&error) => Ok(false),
+            Err(error) => Err(error),
         }
     }
 

@@ -16,6 +16,7 @@
 //! | [`process`]: metrics named `process_*` | `/proc` | none | none |
 //! | [`signals`]: reload without a restart | SIGHUP | SIGHUP | none |
 //! | [`stdout`]: a closed standard output is an error | yes | yes | not noticed |
+//! | [`sync`]: the drive's cache is flushed | yes | if the file system can | yes |
 
 #[cfg(feature = "server")]
 pub(crate) mod console;
@@ -38,4 +39,5 @@ pub(crate) mod sockets;
 #[cfg(feature = "server")]
 pub(crate) mod stdout;
 pub(crate) mod suspend;
+pub(crate) mod sync;
 pub(crate) mod text;

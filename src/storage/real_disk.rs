@@ -127,7 +127,7 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self) -> Result<(), DiskFault> {
-        self.file.sync_data().map_err(failed("sync", &self.path))
+        platform::sync::sync_data(&self.file).map_err(failed("sync", &self.path))
     }
 
     fn in_place(&self) -> Result<(), DiskFault> {

@@ -164,7 +164,9 @@ fn write_all(dir: &Path, files: &[(PathBuf, String)]) -> Result<(), CertsError> 
             .write(true)
             .create_new(true)
             .open(path)
-            .and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
+            .and_then(|mut file| {
+                file.write_all(text.as_bytes()).and_then(|()| platform::sync::sync_all(&file))
+            })
             .map_err(|source| failed(path, source))?;
     }
     Ok(())

@@ -54,7 +54,7 @@ pub(in crate::storage) struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { open_deadline: Duration::from_secs(120), sync: Arc::new(File::sync_data) }
+        Self { open_deadline: Duration::from_secs(120), sync: Arc::new(platform::sync::sync_data) }
     }
 }
 
