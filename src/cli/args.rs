@@ -29,7 +29,7 @@ pub(super) enum CliCommand {
     /// Join a chain as a client, to chat or measure round trips
     #[command(long_about = help::NODE, after_long_help = help::NODE_APPENDIX)]
     Node(NodeArgs),
-    /// Send a file to all receivers in a chain
+    /// Send files to all receivers in a chain
     #[command(long_about = help::SEND)]
     Send(SendArgs),
     /// Save the files that are sent in a chain
@@ -177,12 +177,13 @@ pub(super) struct TransferArgs {
 pub(super) struct SendArgs {
     #[command(flatten)]
     pub(super) transfer: TransferArgs,
-    /// File to send
-    #[arg(value_parser = parse::path(), value_hint = ValueHint::FilePath)]
-    pub(super) file: PathBuf,
-    /// Name of the file at the receivers [default: its own]
+    /// Files, folders or pipes to send; - is standard input
+    #[arg(required = true, value_name = "FILE")]
+    #[arg(value_parser = parse::path(), value_hint = ValueHint::AnyPath)]
+    pub(super) files: Vec<PathBuf>,
+    /// Name of a single FILE at the receivers [default: its own]
     #[arg(long, value_name = "NAME")]
-    pub(super) save_as: Option<String>,
+    pub(super) save_as: Option<OsString>,
     /// Start when this many receivers have answered
     #[arg(long, value_name = "COUNT", default_value = "1", value_parser = parse::receivers)]
     #[arg(allow_negative_numbers = true)]
@@ -199,10 +200,13 @@ pub(super) struct ReceiveArgs {
     /// Directory for the files; created if missing
     #[arg(value_parser = parse::output_path(), value_hint = ValueHint::DirPath)]
     pub(super) dir: PathBuf,
-    /// Exit when the first sender is done, with 0 only if its file was saved
+    /// Exit after the first transfer, with 0 only if all its files were saved
     #[arg(long)]
     pub(super) once: bool,
-    /// Refuse files over this size, such as 500MB or 2GiB
+    /// If a different file has the name, save the new one beside it instead of refusing it
+    #[arg(long)]
+    pub(super) keep_both: bool,
+    /// Refuse transfers over this size, such as 500MB or 2GiB
     #[arg(long, value_name = "SIZE", value_parser = parse::size, allow_negative_numbers = true)]
     pub(super) max_size: Option<u64>,
 }

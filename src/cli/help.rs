@@ -160,23 +160,26 @@ neighbours have closed the gap, which takes about two seconds.
 Links are encrypted hop by hop, except those to older clients: see --require-encryption.";
 
 pub(super) const SEND: &str = "\
-Send a file to every `EMNetChain receive` in a chain. It is uploaded once: each node forwards it
-while it receives it.
+Send files, folders or standard input to every `EMNetChain receive` in a chain. They are uploaded
+once: each node forwards them while it receives them. Symbolic links in folders are skipped.
 
 The command waits for a receiver, and runs until each one that has answered has verified and saved
-the file, refused it, or gone. A receiver that joins late or is cut off gets what it lacks.
+the files, refused one, or gone. A receiver that joins late or is cut off gets what it lacks. After
+an interruption, the same command continues the transfer.
 
-Exits with 0 if all of them have confirmed the file, and otherwise with 69; with 74 if FILE cannot
-be read.";
+Exits with 0 if all of them have confirmed the files, and otherwise with 69; with 74 if a FILE
+cannot be read.";
 
 pub(super) const RECEIVE: &str = "\
 Save the files that `EMNetChain send` offers in a chain, and forward them, until Ctrl-C.
 
 A file gets its name once its SHA-256 digest is verified. It never leaves DIR or replaces a file.
-Any member of the chain can send, so use a chain with a token.
+A name that is hidden or not allowed here is escaped: .env becomes %2Eenv. An incomplete file is
+kept for a week, so that it can be resumed. Any member of the chain can send, so use a chain with a
+token.
 
-With --once, exits with 0 if the file was saved, with 74 if the disk is full or fails, and otherwise
-with 69.";
+With --once, exits with 0 if all files were saved, with 74 if the disk is full or fails, and
+otherwise with 69.";
 
 pub(super) const DOCTOR: &str = "\
 Check a service as a node on this host would use it, and say what to change.

@@ -1,6 +1,6 @@
-//! Queries the total and free space of a file system.
+//! Queries the total and free space of a file system, and the space that a file takes.
 
-use std::{io, path::Path};
+use std::{fs::File, io, path::Path};
 
 /// The size of a file system, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +18,14 @@ pub(crate) struct DiskSize {
 pub(crate) fn size(path: &Path) -> io::Result<DiskSize> {
     let told = fs4::statvfs(path)?;
     Ok(DiskSize { free: told.available_space(), all: told.total_space() })
+}
+
+/// Returns the bytes that a file takes on its disk, which its holes do not.
+///
+/// # Errors
+/// If the query fails.
+pub(crate) fn allocated(file: &File) -> io::Result<u64> {
+    fs4::FileExt::allocated_size(file)
 }
 
 #[cfg(test)]

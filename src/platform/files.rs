@@ -5,7 +5,7 @@
 //! as private as its parent.
 
 use std::{
-    fs::{DirBuilder, File, Metadata},
+    fs::{DirBuilder, File, Metadata, OpenOptions},
     io,
     path::Path,
 };
@@ -31,6 +31,26 @@ pub(crate) fn make_private(path: &Path) -> io::Result<()> {
 /// file is refused for being readable by others.
 pub(crate) fn mode_and_owner(about: &Metadata) -> Option<(u32, u32)> {
     system::mode_and_owner(about)
+}
+
+/// Returns false if a file has further hard links. Windows does not tell.
+pub(crate) fn has_one_name(about: &Metadata) -> bool {
+    system::has_one_name(about)
+}
+
+/// Opens an existing regular file, without following a symbolic link in its place or waiting at a
+/// named pipe.
+///
+/// # Errors
+/// If the path is anything else, or the system refuses it.
+pub(crate) fn open_regular(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
+    let check = |about: Metadata| {
+        if about.is_file() { Ok(()) } else { Err(io::Error::other("not a regular file")) }
+    };
+    check(path.symlink_metadata()?)?;
+    // It may have been replaced since.
+    let file = system::without_following(options).open(path)?;
+    check(file.metadata()?).map(|()| file)
 }
 
 /// Makes a directory's entries durable. NTFS journals them and writes the journal when a directory
@@ -87,9 +107,12 @@ pub(crate) fn is_of_the_system(error: &io::Error) -> bool {
 #[cfg(unix)]
 mod system {
     use std::{
-        fs::{self, DirBuilder, File, Metadata, Permissions},
+        fs::{self, DirBuilder, File, Metadata, OpenOptions, Permissions},
         io,
-        os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, PermissionsExt as _},
+        os::unix::fs::{
+            DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _,
+            PermissionsExt as _,
+        },
         path::Path,
     };
 
@@ -115,6 +138,14 @@ mod system {
     #[expect(clippy::unnecessary_wraps, reason = "other systems have neither")]
     pub(super) fn mode_and_owner(about: &Metadata) -> Option<(u32, u32)> {
         Some((about.mode() & 0o777, about.uid()))
+    }
+
+    pub(super) fn has_one_name(about: &Metadata) -> bool {
+        about.nlink() <= 1
+    }
+
+    pub(super) fn without_following(options: &mut OpenOptions) -> &mut OpenOptions {
+        options.custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK)
     }
 
     pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
@@ -185,6 +216,15 @@ mod system {
 
     pub(super) fn mode_and_owner(_about: &Metadata) -> Option<(u32, u32)> {
         None
+    }
+
+    pub(super) fn has_one_name(_about: &Metadata) -> bool {
+        true
+    }
+
+    /// The flag for this would also bypass the drivers of cloud and deduplicated files.
+    pub(super) fn without_following(options: &mut OpenOptions) -> &mut OpenOptions {
+        options
     }
 
     pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {

@@ -48,3 +48,23 @@ fn a_current_sender_reaches_both_versions() {
         transfer(server, Current, [Current, Released]);
     }
 }
+
+#[test]
+#[ignore = "needs the released binary: make compat"]
+fn a_released_receiver_takes_a_substitute_name_and_refuses_a_folder() {
+    let (service, dir) = Current.serve_alone();
+    let url = format!("emnet://{}/files", service.chain());
+    let start = |name, version: Version, arguments: &[&str]| {
+        Node::start(name, version.command().current_dir(&dir).args(arguments))
+    };
+    fs::create_dir(dir.path().join("folder")).unwrap();
+    fs::write(dir.path().join("folder/14:00"), "x").unwrap();
+    let receiver = start("receiver", Released, &["receive", &url, "in"]);
+    receiver.wait_for("waiting for files");
+    assert!(start("file", Current, &["send", &url, "folder/14:00"]).wait().success());
+    let mut sender = start("folder", Current, &["send", &url, "folder"]);
+    sender.wait_for("its version takes single files only");
+    assert_eq!(sender.wait().code(), Some(69));
+    assert_eq!(fs::read(dir.path().join("in/14%3A00")).unwrap(), b"x");
+    assert_eq!(fs::read_dir(dir.path().join("in")).unwrap().count(), 1);
+}

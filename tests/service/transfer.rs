@@ -1,12 +1,16 @@
 //! `EMNetChain send` and `receive` on loopback: outcomes, errors, and a peer that breaks the rules.
 
 use std::{
+    ffi::OsStr,
     fs::{self, File},
+    os::unix::{ffi::OsStrExt as _, fs::symlink},
     path::PathBuf,
     process::{Child, Command, Stdio},
+    time::UNIX_EPOCH,
 };
 
-use emnetchain::client::{BlockingNode, Chain};
+use emnetchain::client::{BlockingNode, Chain, MemberId, NodeEvent};
+use ring::digest::{SHA256, digest};
 use tempfile::TempDir;
 
 use crate::support::{PATIENCE, Service, eventually, mount::Mount, privileged::require};
@@ -15,6 +19,8 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_EMNetChain");
 
 /// The SHA-256 digest of `abc`, from FIPS 180.
 const ABC_DIGEST: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+
+const BLOCK: usize = 1 << 16;
 
 /// An instance, and a directory in which the commands run.
 struct Scene {
@@ -43,6 +49,10 @@ impl Scene {
         self.dir.path().join(name)
     }
 
+    fn read(&self, name: &str) -> Vec<u8> {
+        fs::read(self.path(name)).unwrap()
+    }
+
     fn names(&self, dir: &str) -> Vec<String> {
         let entries = fs::read_dir(self.path(dir)).unwrap();
         let mut names =
@@ -65,13 +75,38 @@ impl Scene {
         Running { child: command.spawn().unwrap(), output }
     }
 
+    /// Starts a command line through a shell script, which finds it in `"$@"`.
+    fn start_in_shell(&self, script: &str, line: &str) -> Running {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", script, "sh", PROGRAM]);
+        self.start_with(shell, line)
+    }
+
+    fn start_on(&self, disk: &Mount, line: &str) -> Running {
+        let wrapper = disk.wrapper(&[PROGRAM]);
+        let mut command = Command::new(wrapper[0]);
+        command.args(&wrapper[1..]);
+        self.start_with(command, line)
+    }
+
+    /// Writes a file, and sends its first blocks from a peer. Returns once they have been stored.
+    fn send_part(&self, receiver: &Running, name: &str, blocks: u8, of: usize) -> BlockingNode {
+        let (peer, bytes) = (self.peer(), vec![name.as_bytes()[0]; of * BLOCK]);
+        fs::write(self.path(name), &bytes).unwrap();
+        peer.broadcast(true_offer(0, name, &bytes)).unwrap();
+        (0..blocks).for_each(|index| peer.broadcast(block(0, index, &bytes[..BLOCK])).unwrap());
+        peer.broadcast(offer(1, &format!("/after {name}"), 1)).unwrap();
+        receiver.expect(&format!("refused /after {name}"));
+        peer
+    }
+
     fn receiver(&self, arguments: &str) -> Running {
         let receiver = self.start(&format!("receive {arguments}"));
         receiver.expect("waiting for files");
         receiver
     }
 
-    /// Joins with a node that sends the messages of `proto-docs/transfer.md` by itself.
+    /// Joins with a node that sends the messages of `proto-docs/protocol/transfer.md` by itself.
     fn peer(&self) -> BlockingNode {
         let node = Chain::builder(&self.url()).join_blocking().unwrap();
         assert!(node.linked(PATIENCE));
@@ -138,6 +173,25 @@ fn offer(transfer: u8, name: &str, size: u64) -> Vec<u8> {
     message(transfer, &[&b"\0\0\x04\x1b[2J"[..], &name, &varint(size), &[0; 32]].concat())
 }
 
+fn true_offer(transfer: u8, name: &str, bytes: &[u8]) -> Vec<u8> {
+    let offer = offer(transfer, name, bytes.len() as u64);
+    [&offer[..offer.len() - 32], digest(&SHA256, bytes).as_ref()].concat()
+}
+
+fn block(transfer: u8, index: u8, bytes: &[u8]) -> Vec<u8> {
+    message(transfer, &[&[1, index], bytes].concat())
+}
+
+/// Returns the sender of the next transfer message, its bytes before the kind, and the rest.
+fn next_message(node: &mut BlockingNode) -> (MemberId, Vec<u8>, Vec<u8>) {
+    loop {
+        if let NodeEvent::Message { from, mut bytes, .. } = node.next_timeout(PATIENCE).unwrap() {
+            let body = bytes.split_off(6 + bytes[5..].iter().position(|it| *it < 0x80).unwrap());
+            return (from.unwrap(), bytes, body);
+        }
+    }
+}
+
 #[test]
 fn a_sender_that_starts_first_waits_for_its_receivers() {
     let scene = Scene::new();
@@ -197,7 +251,7 @@ fn a_latecomer_gets_what_was_sent_before_it_joined() {
     early.expect("saved abc");
     let late = scene.receiver("late");
     late.expect("saved abc");
-    assert_eq!(scene.names("busy").len(), 4);
+    assert!(scene.names("busy").is_empty());
     peer.broadcast(message(0, b"\x02")).unwrap();
     sender.exits(0, &["3 of 3 receivers confirmed"]);
     busy.stop();
@@ -208,9 +262,13 @@ fn a_latecomer_gets_what_was_sent_before_it_joined() {
 #[test]
 fn mistakes_are_reported_with_their_exit_codes() {
     let scene = Scene::new();
+    fs::create_dir_all(scene.path(&"d/".repeat(34))).unwrap();
     for (line, code, text) in [
         ("send missing", 74, "cannot read \"missing\""),
-        ("send data", 2, "is not a regular file"),
+        ("send abc missing", 74, "cannot read \"missing\""),
+        ("send abc ./abc", 2, "an earlier argument has the same name"),
+        ("send abc data --save-as x", 2, "several are given"),
+        ("send d", 2, "nested more than 32 deep"),
         ("send abc --save-as ../abc", 2, "choose another with --save-as"),
         ("send abc --receivers 0", 2, "--receivers"),
         ("send abc --timeout 1s", 2, "at least 3s"),
@@ -226,7 +284,7 @@ fn mistakes_are_reported_with_their_exit_codes() {
 fn a_sender_that_breaks_the_rules_creates_nothing() {
     let scene = Scene::new();
     let (receiver, peer) = (scene.receiver("outer/in"), scene.peer());
-    std::os::unix::fs::symlink("../target", scene.path("outer/in/link")).unwrap();
+    symlink("../target", scene.path("outer/in/link")).unwrap();
     let (absolute, long) = (scene.path("outer/absolute").display().to_string(), "x".repeat(256));
     let names = ["../up", &absolute, "..", "a\\b", "\x1b[2J\r", ".profile", "NUL", &long, "link"];
     let offers = names.iter().map(|name| (*name, 1)).chain([("huge", u64::MAX), ("wrong", 1)]);
@@ -245,7 +303,7 @@ fn a_symbolic_link_that_appears_during_a_transfer_is_not_followed() {
     let scene = Scene::new();
     let (receiver, sender) = (scene.receiver("a --once"), scene.start("send abc --receivers 2"));
     receiver.expect("receiving abc");
-    std::os::unix::fs::symlink("../target", scene.path("a/abc")).unwrap();
+    symlink("../target", scene.path("a/abc")).unwrap();
     let _second = scene.receiver("b");
     sender.exits(69, &["a different file has that name", "1 of 2 receivers"]);
     receiver.exits(69, &["refused abc"]);
@@ -254,15 +312,15 @@ fn a_symbolic_link_that_appears_during_a_transfer_is_not_followed() {
 }
 
 #[test]
-fn a_dead_sender_leaves_no_file() {
+fn a_dead_sender_leaves_only_a_draft() {
     let scene = Scene::new();
     let (receiver, peer) = (scene.receiver("in --once --timeout 3s"), scene.peer());
     peer.broadcast(offer(0, "half", 2 << 16)).unwrap();
     peer.broadcast(message(0, &[&[1, 0][..], &[7; 1 << 16]].concat())).unwrap();
     receiver.expect("receiving half");
     drop(peer);
-    receiver.exits(69, &["discarded the incomplete half", "is gone"]);
-    assert!(scene.names("in").is_empty());
+    receiver.exits(69, &["kept the incomplete half", "is gone"]);
+    assert_eq!(scene.names("in"), [format!(".emnetchain-{}.part", "0".repeat(32))]);
 }
 
 #[test]
@@ -283,10 +341,7 @@ fn a_disk_that_fills_during_a_transfer_is_reported_at_both_ends() {
     require(&["unshare", "nsenter"]);
     let (scene, disk) = (Scene::new(), Mount::new("mount -t tmpfs -o size=1m tmpfs \"$0\""));
     fs::write(scene.path("large"), vec![7; 500_000]).unwrap();
-    let wrapper = disk.wrapper(&[PROGRAM]);
-    let mut command = Command::new(wrapper[0]);
-    command.args(&wrapper[1..]);
-    let full = scene.start_with(command, &format!("receive {} --once", disk.data().display()));
+    let full = scene.start_on(&disk, &format!("receive {} --once", disk.data().display()));
     let sender = scene.start("send large --receivers 2");
     full.expect("receiving large");
     disk.run("head -c 900000 /dev/zero > \"$0/filler\"");
@@ -295,4 +350,212 @@ fn a_disk_that_fills_during_a_transfer_is_reported_at_both_ends() {
     full.exits(74, &["No space left"]);
     other.exits(0, &["saved large"]);
     disk.run("rmdir \"$0/data\"");
+}
+
+#[test]
+fn a_receiver_that_answers_after_all_others_have_confirmed_is_served() {
+    let (scene, [offer, block, end]) = (Scene::new(), [0, 1, 2]);
+    let sender = scene.start("send abc");
+    let (mut early, late) = (scene.peer(), scene.peer());
+    let (id, start, _) = next_message(&mut early);
+    let report = |state: &[u8]| [&start[..], b"\x03\x01r", state].concat();
+    // A long transfer, as the sender sees it.
+    early.send_to(id, report(b"\0\0\0\0")).unwrap();
+    (0..5).for_each(|_| assert_eq!(next_message(&mut early).2[0], offer));
+    early.send_to(id, report(b"\x01")).unwrap();
+    assert_eq!(next_message(&mut early).2[0], offer);
+    late.send_to(id, report(b"\0\0\0\x01\0\x01")).unwrap();
+    let mut bodies = std::iter::repeat_with(|| next_message(&mut early).2);
+    assert_eq!(bodies.find(|it| it[0] != offer).unwrap(), [block, 0, b'a', b'b', b'c']);
+    late.send_to(id, report(b"\x01")).unwrap();
+    assert_eq!(bodies.find(|it| it[0] != offer).unwrap(), [end]);
+    sender.exits(0, &["2 of 2 receivers confirmed"]);
+}
+
+/// The first sender waits for a second receiver until it is killed.
+fn kill_and_send_again(bytes: &str) {
+    let scene = Scene::new();
+    let receiver = scene.receiver("in --once --timeout 5min");
+    let killed = scene.start("send abc --receivers 2");
+    receiver.expect("receiving abc");
+    drop(killed);
+    fs::write(scene.path("abc"), bytes).unwrap();
+    scene.start("send abc").exits(0, &["1 of 1 receiver confirmed"]);
+    receiver.exits(0, &["saved abc"]);
+    assert_eq!((scene.read("in/abc"), scene.names("in")), (bytes.into(), vec!["abc".into()]));
+}
+
+#[test]
+fn a_sender_that_was_killed_can_be_run_again() {
+    kill_and_send_again("abc");
+}
+
+#[test]
+fn a_sender_that_was_killed_can_be_run_again_with_a_changed_file() {
+    kill_and_send_again("changed");
+}
+
+#[test]
+fn what_has_arrived_is_not_sent_again() {
+    let scene = Scene::new();
+    let receiver = scene.receiver("in --timeout 5min");
+    // The sender is interrupted.
+    let peer = scene.send_part(&receiver, "first", 3, 4);
+    peer.broadcast(message(0, b"\x02")).unwrap();
+    receiver.expect("the incomplete first");
+    peer.leave().unwrap();
+    scene.start("send first").exits(0, &["uploaded 64.00 KiB"]);
+    // The receiver is killed.
+    scene.send_part(&receiver, "second", 2, 4).leave().unwrap();
+    drop(receiver);
+    let stale = File::create(scene.path("in/.emnetchain-0123456789abcdef.part")).unwrap();
+    stale.set_modified(UNIX_EPOCH).unwrap();
+    let _receiver = scene.receiver("in");
+    scene.start("send second").exits(0, &["uploaded 128.00 KiB"]);
+    assert_eq!(scene.names("in"), ["first", "second"]);
+    assert!(["first", "second"].iter().all(|it| scene.read(it) == scene.read(&format!("in/{it}"))));
+}
+
+#[test]
+#[ignore = "needs root, unshare, nsenter"]
+fn a_draft_on_a_small_disk_is_reused_or_gives_way() {
+    require(&["unshare", "nsenter"]);
+    let (scene, disk) = (Scene::new(), Mount::new("mount -t tmpfs -o size=1m tmpfs \"$0\""));
+    let receiver = scene.start_on(&disk, &format!("receive {}", disk.data().display()));
+    receiver.expect("waiting for files");
+    fs::write(scene.path("other"), vec![7; 12 * BLOCK]).unwrap();
+    for (part, sent, uploaded) in [("same", "same", "128.00 KiB"), ("lost", "other", "768.00 KiB")]
+    {
+        let peer = scene.send_part(&receiver, part, 10, 12);
+        peer.broadcast(message(0, b"\x02")).unwrap();
+        receiver.expect(&format!("kept the incomplete {part}"));
+        peer.leave().unwrap();
+        scene.start(&format!("send {sent}")).exits(0, &[uploaded]);
+        disk.run(&format!("test \"$(ls -A \"$0/data\")\" = {sent}; rm \"$0/data/{sent}\""));
+    }
+}
+
+#[test]
+fn a_link_in_the_place_of_a_draft_is_not_written_through() {
+    let scene = Scene::new();
+    let _receivers = ["soft", "hard"].map(|dir| scene.receiver(dir));
+    let draft = |dir| scene.path(&format!("{dir}/.emnetchain-{}.part", &ABC_DIGEST[..32]));
+    fs::write(scene.path("target"), "x").unwrap();
+    symlink("../target", draft("soft")).unwrap();
+    fs::hard_link(scene.path("target"), draft("hard")).unwrap();
+    scene.start("send abc --receivers 2").exits(0, &["2 of 2 receivers"]);
+    assert_eq!(
+        ["soft/abc", "hard/abc", "target"].map(|it| scene.read(it)),
+        [&b"abc"[..], b"abc", b"x"]
+    );
+}
+
+#[test]
+fn files_arrive_whatever_their_names() {
+    let names = [
+        (&b".env"[..], "%2Eenv"),
+        (b"Why?.mp3", "Why?.mp3"),
+        (b"aux.c", "aux.c"),
+        (b"backup-2026-01-31T14:00:00.tar", "backup-2026-01-31T14:00:00.tar"),
+        (b"caf\xe8", "caf%E8"),
+        (b"caf\xe9", "caf%E9"),
+        (b"\x1b[2J", "%1B[2J"),
+    ];
+    let scene = Scene::new();
+    let receiver = scene.receiver("in");
+    fs::create_dir(scene.path("all")).unwrap();
+    for (name, _) in names {
+        fs::write(scene.path("all").join(OsStr::from_bytes(name)), name).unwrap();
+    }
+    // A single file is offered in another way than a list.
+    let script = r#"for it in all/.env all/W* all/caf*; do "$@" "$it" || exit; done; "$@" all"#;
+    scene.start_in_shell(script, "send --name=sender").exits(0, &[]);
+    for (name, saved) in names {
+        assert_eq!(scene.read(&format!("in/all/{saved}")), name);
+    }
+    assert_eq!(scene.names("in"), ["%2Eenv", "Why?.mp3", "all", "caf%E8", "caf%E9"]);
+    receiver.stop();
+    receiver.exits(0, &["saved %2Eenv (", "), sent as .env\n", "saved all/caf%E9 ("]);
+}
+
+#[test]
+fn files_folders_and_streams_arrive_in_one_session() {
+    let scene = Scene::new();
+    let large = Vec::from_iter((0..40_000_u32).flat_map(u32::to_le_bytes));
+    ["dir/inner", "dir/void"].iter().for_each(|it| fs::create_dir_all(scene.path(it)).unwrap());
+    fs::write(scene.path("dir/inner/large"), &large).unwrap();
+    fs::write(scene.path("dir/empty"), "").unwrap();
+    symlink("../abc", scene.path("dir/link")).unwrap();
+    let receivers = ["a --once", "b --once"].map(|it| scene.receiver(it));
+    let script = r#"mkfifo fifo dir/fifo; echo named >fifo & echo piped | "$@""#;
+    let sender = scene.start_in_shell(script, "send abc dir/ - fifo /proc/version --receivers 2");
+    sender.exits(0, &["offering 6 files", "skipped \"dir/link\"", "skipped \"dir/fifo\""]);
+    for (receiver, dir) in receivers.into_iter().zip(["a", "b"]) {
+        receiver.exits(0, &["saved dir/inner/large", "received 6 files"]);
+        assert_eq!(scene.names(dir), ["abc", "dir", "fifo", "stdin", "version"]);
+        assert_eq!(scene.names(&format!("{dir}/dir")), ["empty", "inner", "void"]);
+        let read = |name| scene.read(&format!("{dir}/{name}"));
+        assert_eq!(["abc", "stdin", "fifo"].map(read), [&b"abc"[..], b"piped\n", b"named\n"]);
+        assert!(read("dir/inner/large") == large && read("dir/empty").is_empty());
+        assert_eq!(read("version"), fs::read("/proc/version").unwrap());
+    }
+}
+
+#[test]
+fn a_link_or_a_taken_name_costs_only_the_files_concerned() {
+    let scene = Scene::new();
+    for dir in ["dir/linked", "in/dir", "outside"] {
+        fs::create_dir_all(scene.path(dir)).unwrap();
+    }
+    for name in ["dir/linked/file", "dir/taken", "dir/wanted"] {
+        fs::write(scene.path(name), "new").unwrap();
+    }
+    fs::write(scene.path("in/dir/taken"), "old").unwrap();
+    symlink("../../outside", scene.path("in/dir/linked")).unwrap();
+    let [receiver, small] = ["in --once", "small --once --max-size 8"].map(|it| scene.receiver(it));
+    let texts = ["3 entries, first dir/linked: a file or a symbolic link", "limit of 8 B"];
+    scene.start("send dir --receivers 2").exits(69, &texts);
+    receiver.exits(69, &["refused dir/linked/file", "refused dir/taken", "saved dir/wanted"]);
+    small.exits(69, &["refused 3 files"]);
+    assert!(scene.names("outside").is_empty() && scene.names("small").is_empty());
+    assert_eq!(scene.read("in/dir/taken"), b"old");
+}
+
+#[test]
+fn a_list_that_breaks_the_rules_stays_in_the_directory() {
+    let scene = Scene::new();
+    let (receiver, peer) = (scene.receiver("outer/in"), scene.peer());
+    let empty = |entry: &[u8]| [entry, b"\x01\0", digest(&SHA256, b"").as_ref()].concat();
+    let upwards = [b"\0\x02..\0".to_vec(), empty(b"\x01\x04../a"), empty(b"\0\x08.profile")];
+    let deep = Vec::from_iter((0..34).flat_map(|depth| [depth, 1, b'd', 0]));
+    // The last has more files than its offer says.
+    for (transfer, (list, files)) in
+        (0..).zip([(upwards.concat(), 2), (deep, 0), (empty(b"\0\x01a"), 0)])
+    {
+        peer.broadcast([true_offer(transfer, "x/", &list), vec![1, files, 0]].concat()).unwrap();
+        peer.broadcast(block(transfer, 0, &list)).unwrap();
+    }
+    peer.broadcast([offer(3, "x/", u64::MAX), vec![1, 0, 0]].concat()).unwrap();
+    for text in ["received 2 files", "more than 32 deep", "is invalid", "larger than 16.00 MiB"] {
+        receiver.expect(text);
+    }
+    assert_eq!(scene.names("outer"), ["in"]);
+    assert_eq!(scene.names("outer/in"), ["%2E.", "%2Eprofile"]);
+    assert_eq!(scene.names("outer/in/%2E."), ["%2E.%2Fa"]);
+}
+
+#[test]
+fn a_receiver_can_keep_both_versions_of_a_file() {
+    let scene = Scene::new();
+    let receiver = scene.receiver("in --keep-both");
+    fs::write(scene.path("in/notes.txt"), "old").unwrap();
+    for uploaded in ["uploaded 3 B", "uploaded 0 B"] {
+        scene.start("send abc --save-as notes.txt").exits(0, &[uploaded]);
+    }
+    receiver.expect("saved notes-ba7816bf.txt (");
+    assert_eq!(scene.names("in"), ["notes-ba7816bf.txt", "notes.txt"]);
+    assert_eq!(
+        ["in/notes.txt", "in/notes-ba7816bf.txt"].map(|it| scene.read(it)),
+        [b"old", b"abc"]
+    );
 }

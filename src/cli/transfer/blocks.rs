@@ -50,6 +50,10 @@ impl BlockSet {
         index
     }
 
+    pub(super) fn into_ranges(self) -> impl Iterator<Item = Range<u64>> {
+        self.0.into_iter()
+    }
+
     pub(super) fn count(&self) -> u64 {
         count(&self.0)
     }

@@ -1,244 +1,231 @@
-//! One file on a receiver's disk, from its offer until it is verified and has its name.
+//! One file on a receiver's disk, from its first block until it is verified and has its name.
 
-use std::{
-    fs::{self, File},
-    io,
-    ops::Range,
-    path::{Path, PathBuf},
-};
-
-use indicatif::HumanBytes;
-use ring::digest::{Context, SHA256};
+use std::{io, ops::Range};
 
 use super::{
-    blocks::{BlockSet, block_count, block_length, bytes_in},
-    draft::DraftName,
-    message::{OfferedFile, REQUEST_RANGES_MAX},
-    name::{UnsafeName, check_name},
+    blocks::{BLOCK_BYTES, BlockSet, block_count, bytes_in},
+    content::{ContentCheck, FileContent, STEP_BLOCKS},
+    draft::DraftFile,
+    inbox::{DownloadError, FilePlace, InboxDir, InboxPath, PlaceSearch},
 };
-use crate::platform::{
-    disk,
-    files::{read_exact_at, write_all_at},
-};
-
-/// Blocks that are hashed in one step. A backlog must not keep the receiver from its events.
-const HASH_STEP_BLOCKS: u64 = 16;
+use crate::platform::{disk, files::write_all_at, sync::sync_data};
 
 /// Blocks between two syncs. One sync at the end could outlast the sender's timeout.
 const SYNC_BLOCKS: u64 = 1024;
 
-/// Why a receiver will not have a file. The sender is told, so no text has a local path.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum DownloadError {
-    #[error(transparent)]
-    Name(#[from] UnsafeName),
-    #[error("the file is larger than the receiver's limit of {}", HumanBytes(*.0))]
-    TooLarge(u64),
-    #[error("the disk has too little free space")]
-    NoSpace,
-    #[error("a different file has that name")]
-    NameTaken,
-    #[error("the data does not match its digest; the file may have changed while it was sent")]
-    Mismatch,
-    #[error("the file cannot be saved: {0}")]
-    Disk(#[from] io::Error),
-}
-
-/// What a receiver has room for.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct DownloadRoom {
-    pub(super) size_max: Option<u64>,
-    /// Bytes that other downloads have yet to write.
-    pub(super) reserved: u64,
-}
-
 pub(super) struct Download {
-    offer: OfferedFile,
-    dir: PathBuf,
-    file: File,
-    /// `None` if the file has its name already, and is only compared with the offer.
-    draft: Option<DraftName>,
+    content: FileContent,
+    draft: DraftFile,
     present: BlockSet,
-    hasher: Context,
-    hashed: u64,
+    /// The blocks of an earlier transfer that have not been looked at.
+    unscanned: Range<u64>,
+    /// The disk space that an earlier transfer has filled.
+    inherited_bytes: u64,
+    /// Whether any present block is from an earlier transfer.
+    has_inherited_blocks: bool,
+    check: ContentCheck,
+    place: PlaceSearch,
 }
 
 impl Download {
-    pub(super) fn start(
-        dir: &Path,
-        offer: &OfferedFile,
-        room: DownloadRoom,
-    ) -> Result<Self, DownloadError> {
-        check_name(&offer.name)?;
-        if let Some(limit) = room.size_max.filter(|limit| offer.size > *limit) {
-            return Err(DownloadError::TooLarge(limit));
-        }
-        if let Some(existing) = Self::of_existing(dir, offer)? {
-            return Ok(existing);
-        }
-        if offer.size > disk::size(dir)?.free.saturating_sub(room.reserved) {
-            return Err(DownloadError::NoSpace);
-        }
-        let (file, draft) = DraftName::create(dir)?;
-        Ok(Self::new(dir, offer, file, Some(draft)))
-    }
-
-    /// Starts to verify the file that has the offered name, so that sending a file twice succeeds.
-    fn of_existing(dir: &Path, offer: &OfferedFile) -> Result<Option<Self>, DownloadError> {
-        let path = dir.join(&offer.name);
-        match fs::symlink_metadata(&path) {
-            Ok(found) if found.is_file() && found.len() == offer.size => {
-                let mut download = Self::new(dir, offer, File::open(path)?, None);
-                download.present.insert(0..block_count(offer.size));
-                Ok(Some(download))
-            }
-            Ok(_) => Err(DownloadError::NameTaken),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    fn new(dir: &Path, offer: &OfferedFile, file: File, draft: Option<DraftName>) -> Self {
-        let (present, hasher) = (BlockSet::default(), Context::new(&SHA256));
-        Self { offer: offer.clone(), dir: dir.to_owned(), file, draft, present, hasher, hashed: 0 }
+    /// Starts with whatever the draft holds.
+    pub(super) fn new(path: InboxPath, content: FileContent, draft: DraftFile) -> io::Result<Self> {
+        let length = draft.file.metadata()?.len();
+        let is_full = length == content.size;
+        let blocks = if is_full { block_count(length) } else { length / BLOCK_BYTES as u64 };
+        Ok(Self {
+            content,
+            present: BlockSet::default(),
+            unscanned: 0..blocks,
+            inherited_bytes: disk::allocated(&draft.file)?,
+            has_inherited_blocks: false,
+            draft,
+            check: ContentCheck::new(content),
+            place: PlaceSearch::new(path, content),
+        })
     }
 
     /// Stores a block, unless it is a duplicate or does not fit the offer.
-    pub(super) fn write(&mut self, index: u64, block: &[u8]) -> Result<(), DownloadError> {
-        let is_valid = !block.is_empty() && block.len() == block_length(index, self.offer.size);
-        if is_valid && self.present.insert(index..index + 1) > 0 {
-            write_all_at(&self.file, block, bytes_in(index, self.offer.size))?;
+    pub(super) fn write(&mut self, index: u64, block: &[u8]) -> io::Result<()> {
+        if self.content.has_block(index, block) && self.present.insert(index..index + 1) > 0 {
+            write_all_at(&self.draft.file, block, bytes_in(index, self.content.size))?;
             if self.blocks().is_multiple_of(SYNC_BLOCKS) {
-                self.file.sync_data()?;
+                sync_data(&self.draft.file)?;
             }
         }
         Ok(())
     }
 
-    /// Returns whether [`Self::advance`] can do something without further blocks.
+    /// Returns whether [`Self::step`] can do something without further blocks.
     pub(super) fn has_work(&self) -> bool {
-        self.hashed < self.present.first_missing() || self.hashed == block_count(self.offer.size)
+        !self.unscanned.is_empty() || self.check.has_work(self.present.first_missing())
     }
 
-    /// Hashes some blocks as the file has them. Returns true once it is verified and has its name.
-    pub(super) fn advance(&mut self) -> Result<bool, DownloadError> {
-        let size = self.offer.size;
-        for index in self.hashed..self.present.first_missing().min(self.hashed + HASH_STEP_BLOCKS) {
-            let mut block = vec![0; block_length(index, size)];
-            read_exact_at(&self.file, &mut block, bytes_in(index, size))?;
-            self.hasher.update(&block);
-            self.hashed = index + 1;
+    /// Reads some blocks as the disk has them. Returns the file's place once it is there.
+    pub(super) fn step(&mut self, inbox: &InboxDir) -> Result<Option<FilePlace>, DownloadError> {
+        if !self.unscanned.is_empty() {
+            self.scan()?;
+            return Ok(None);
         }
-        if self.hashed < block_count(size) {
-            return Ok(false);
+        match self.check.step(&self.draft.file, self.present.first_missing())? {
+            None => Ok(None),
+            Some(true) => self.publish(inbox),
+            Some(false) if self.has_inherited_blocks => {
+                // A power cut may have torn one of them.
+                self.draft.file.set_len(0)?;
+                (self.present, self.check) = (BlockSet::default(), ContentCheck::new(self.content));
+                (self.inherited_bytes, self.has_inherited_blocks) = (0, false);
+                Ok(None)
+            }
+            Some(false) => Err(DownloadError::Mismatch),
         }
-        let is_intact = self.hasher.clone().finish().as_ref() == self.offer.digest;
-        match &self.draft {
-            None if is_intact => Ok(true),
-            None => Err(DownloadError::NameTaken),
-            Some(_) if !is_intact => Err(DownloadError::Mismatch),
-            Some(draft) => {
-                match self.file.sync_all().and_then(|()| draft.publish(&self.offer.name)) {
-                    Ok(()) => Ok(true),
-                    // Perhaps by the same file from another sender.
-                    Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                        *self = Self::of_existing(&self.dir, &self.offer)?.ok_or(error)?;
-                        Ok(false)
-                    }
-                    Err(error) => Err(error.into()),
-                }
+    }
+
+    /// A block that was never written reads as zeros, so a draft needs no index that a crash could
+    /// leave out of date. Real blocks of zeros are sent again.
+    fn scan(&mut self) -> io::Result<()> {
+        static ZEROS: [u8; BLOCK_BYTES] = [0; _];
+        for index in self.unscanned.by_ref().take(STEP_BLOCKS as usize) {
+            if !ZEROS.starts_with(&self.content.read_block(&self.draft.file, 0, index)?) {
+                self.has_inherited_blocks |= self.present.insert(index..index + 1) > 0;
             }
         }
+        Ok(())
     }
 
-    /// Returns whether the file was there before.
-    pub(super) fn is_existing(&self) -> bool {
-        self.draft.is_none()
+    /// The place is searched only now, because the directory may have changed since the offer.
+    fn publish(&mut self, inbox: &InboxDir) -> Result<Option<FilePlace>, DownloadError> {
+        let Some(place) = self.place.step(inbox)? else { return Ok(None) };
+        if place.is_existing {
+            return Ok(Some(place));
+        }
+        match self.draft.publish(&inbox.resolve(&place.path)?) {
+            Ok(()) => Ok(Some(place)),
+            // The next step looks at what has taken the name.
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Keeps the draft if it holds anything, and returns whether it did.
+    pub(super) fn suspend(self) -> bool {
+        (self.blocks() > 0 || !self.unscanned.is_empty()) && self.draft.keep()
     }
 
     pub(super) fn blocks(&self) -> u64 {
         self.present.count()
     }
 
-    pub(super) fn bytes(&self) -> u64 {
-        bytes_in(self.blocks(), self.offer.size)
+    /// Returns the disk space that it still needs.
+    pub(super) fn lacking_bytes(&self) -> u64 {
+        let held = bytes_in(self.blocks(), self.content.size).max(self.inherited_bytes);
+        self.content.size.saturating_sub(held)
     }
 
-    /// Returns the first ranges that are missing.
-    pub(super) fn missing(&self) -> Vec<Range<u64>> {
-        self.present.missing(0..block_count(self.offer.size)).take(REQUEST_RANGES_MAX).collect()
+    /// Returns the blocks that are known to be missing.
+    pub(super) fn missing(&self) -> impl Iterator<Item = Range<u64>> {
+        let end = if self.unscanned.is_empty() { block_count(self.content.size) } else { 0 };
+        self.present.missing(0..end)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use tempfile::{TempDir, tempdir};
 
-    use super::{super::blocks::BLOCK_BYTES, *};
+    use super::*;
 
-    fn start(dir: &TempDir, bytes: &[u8]) -> Result<Download, DownloadError> {
-        let digest = ring::digest::digest(&SHA256, bytes).as_ref().try_into().unwrap();
-        let offer = OfferedFile { name: "f".into(), size: bytes.len() as u64, digest };
-        Download::start(dir.path(), &offer, DownloadRoom::default())
+    struct Rig {
+        inbox: InboxDir,
+        dir: TempDir,
     }
 
-    fn finish(mut download: Download) -> Result<(), DownloadError> {
-        while !download.advance()? {
-            assert!(download.has_work());
+    impl Rig {
+        fn new() -> Self {
+            let dir = tempdir().unwrap();
+            Self { inbox: InboxDir::open(dir.path(), false).unwrap(), dir }
         }
-        Ok(())
-    }
 
-    fn names(dir: &TempDir) -> Vec<String> {
-        let entries = fs::read_dir(dir).unwrap();
-        entries.map(|it| it.unwrap().file_name().into_string().unwrap()).collect()
+        fn start(&self, bytes: &[u8]) -> Download {
+            let (content, drafts) = (FileContent::of(bytes), &self.inbox.drafts);
+            let draft = drafts.resume(&content).unwrap_or_else(|| drafts.create(&content).unwrap());
+            Download::new(self.inbox.local_path(&[b"f"]), content, draft).unwrap()
+        }
+
+        /// Returns the blocks that are missing when all work is done.
+        fn work(&self, download: &mut Download) -> Result<Vec<u64>, DownloadError> {
+            while download.has_work() && download.step(&self.inbox)?.is_none() {}
+            Ok(download.missing().flatten().collect())
+        }
+
+        fn files(&self) -> Vec<(String, Vec<u8>)> {
+            let entries = fs::read_dir(&self.dir).unwrap().map(Result::unwrap);
+            let name = |it: &fs::DirEntry| it.file_name().into_string().unwrap();
+            entries.map(|it| (name(&it), fs::read(it.path()).unwrap())).collect()
+        }
     }
 
     #[test]
     fn blocks_arrive_in_any_order_and_wrong_ones_are_ignored() {
-        let (dir, bytes) = (tempdir().unwrap(), [[1; BLOCK_BYTES], [2; BLOCK_BYTES]].concat());
-        let bytes = &bytes[..BLOCK_BYTES + 2];
-        let mut download = start(&dir, bytes).unwrap();
+        let (rig, bytes) = (Rig::new(), [&[1; BLOCK_BYTES][..], &[2, 2]].concat());
+        let mut download = rig.start(&bytes);
         for (index, block) in
             [(0, &[7][..]), (2, &[]), (u64::MAX, &[7]), (1, &[2, 2]), (1, &[7, 7])]
         {
             download.write(index, block).unwrap();
         }
-        assert_eq!(download.missing().into_iter().flatten().collect::<Vec<_>>(), [0]);
-        assert!(!download.has_work() && !download.advance().unwrap());
+        assert_eq!(rig.work(&mut download).unwrap(), [0]);
         download.write(0, &bytes[..BLOCK_BYTES]).unwrap();
-        assert!(!dir.path().join("f").exists());
-        finish(download).unwrap();
-        assert!(fs::read(dir.path().join("f")).unwrap() == bytes && names(&dir) == ["f"]);
+        assert!(!rig.dir.path().join("f").exists());
+        rig.work(&mut download).unwrap();
+        drop(download);
+        assert!(rig.files() == [("f".into(), bytes)]);
     }
 
     #[test]
     fn wrong_data_leaves_no_file() {
-        let dir = tempdir().unwrap();
-        let mut download = start(&dir, b"right").unwrap();
+        let rig = Rig::new();
+        let mut download = rig.start(b"right");
         download.write(0, b"wrong").unwrap();
-        assert!(matches!(finish(download), Err(DownloadError::Mismatch)));
-        assert!(names(&dir).is_empty());
+        assert!(matches!(rig.work(&mut download), Err(DownloadError::Mismatch)));
+        drop(download);
+        assert!(rig.files().is_empty());
     }
 
     #[test]
     fn a_name_that_is_taken_meanwhile_is_not_overwritten() {
         for (other, is_confirmed) in [("new", true), ("old", false), ("longer", false)] {
-            let dir = tempdir().unwrap();
-            let mut download = start(&dir, b"new").unwrap();
+            let rig = Rig::new();
+            let mut download = rig.start(b"new");
             download.write(0, b"new").unwrap();
-            fs::write(dir.path().join("f"), other).unwrap();
-            assert_eq!(finish(download).is_ok(), is_confirmed);
-            assert_eq!(fs::read_to_string(dir.path().join("f")).unwrap(), other);
-            assert_eq!(names(&dir), ["f"]);
+            fs::write(rig.dir.path().join("f"), other).unwrap();
+            assert_eq!(rig.work(&mut download).is_ok(), is_confirmed);
+            drop(download);
+            assert_eq!(rig.files(), [("f".into(), other.into())]);
         }
     }
 
     #[test]
-    fn space_that_other_downloads_need_is_not_free() {
-        let dir = tempdir().unwrap();
-        let offer = OfferedFile { name: "f".into(), size: 1, digest: [0; _] };
-        let room = DownloadRoom { size_max: None, reserved: u64::MAX };
-        assert!(matches!(Download::start(dir.path(), &offer, room), Err(DownloadError::NoSpace)));
+    fn a_draft_with_holes_is_resumed_and_a_damaged_one_starts_again() {
+        for (earlier, missing_after) in [(1, &[][..]), (7, &[0, 1, 2, 3])] {
+            let (rig, bytes) = (Rig::new(), vec![1; 4 * BLOCK_BYTES]);
+            let write = |download: &mut Download, indexes: &[u64], byte: u8| {
+                indexes.iter().for_each(|it| download.write(*it, &[byte; BLOCK_BYTES]).unwrap());
+                rig.work(download).unwrap()
+            };
+            let mut first = rig.start(&bytes);
+            write(&mut first, &[0, 2], earlier);
+            assert!(first.suspend());
+            let mut second = rig.start(&bytes);
+            assert_eq!(rig.work(&mut second).unwrap(), [1, 3]);
+            assert_eq!(write(&mut second, &[1, 3], 1), missing_after);
+            if !missing_after.is_empty() {
+                write(&mut second, missing_after, 1);
+            }
+            drop(second);
+            assert!(rig.files() == [("f".into(), bytes)]);
+        }
     }
 }

@@ -1,46 +1,239 @@
-//! A file that has a hidden, temporary name until it is complete.
+//! Incomplete files. Each has a hidden name that comes from its digest, so a later transfer of the
+//! same bytes finds it. A draft is locked while it is in use, because receivers may share a folder.
 
 use std::{
-    fs::{self, File},
+    cmp::Reverse,
+    fs::{self, File, Metadata, TryLockError},
     io,
     path::{Path, PathBuf},
+    time::UNIX_EPOCH,
 };
 
-use crate::platform::files::{rename_new, sync_dir};
+use super::content::FileContent;
+use crate::{
+    base::clock,
+    platform::{
+        disk,
+        files::{has_one_name, leads_to, mode_and_owner, open_regular, rename_new, sync_dir},
+        sync::sync_all,
+    },
+};
 
-/// The temporary name of a file, which is removed on drop.
+const PREFIX: &str = ".emnetchain-";
+const SUFFIX: &str = ".part";
+
+/// The most drafts that are kept while no transfer uses them.
+const IDLE_DRAFTS_MAX: usize = 16;
+
+/// How long after its last write a draft is kept.
+const IDLE_SECONDS_MAX: u64 = 7 * 24 * 3600;
+
+/// An open draft. It is deleted on drop, unless it is kept or has been published.
 #[derive(Debug)]
-pub(super) struct DraftName {
-    dir: PathBuf,
+pub(super) struct DraftFile {
+    pub(super) file: File,
     path: PathBuf,
+    /// Whether a later transfer would find it.
+    is_findable: bool,
+    is_kept: bool,
 }
 
-impl DraftName {
-    /// Creates an empty file. No sender can choose its name, which is random and starts with a dot.
-    pub(super) fn create(dir: &Path) -> io::Result<(File, Self)> {
-        let path = dir.join(format!(".emnetchain-{:016x}.part", getrandom::u64()?));
+impl DraftFile {
+    fn create(path: PathBuf, is_findable: bool) -> io::Result<Self> {
         let file = File::options().read(true).write(true).create_new(true).open(&path)?;
-        Ok((file, Self { dir: dir.to_owned(), path }))
+        Ok(Self { file, path, is_findable, is_kept: false })
+    }
+
+    /// Leaves the draft for a later transfer, and returns whether that would find it.
+    pub(super) fn keep(mut self) -> bool {
+        self.is_kept = self.is_findable;
+        self.is_kept
     }
 
     /// Gives the file its final name, durably.
     ///
     /// # Errors
     /// [`io::ErrorKind::AlreadyExists`] if anything has that name, even a dangling symbolic link.
-    pub(super) fn publish(&self, name: &str) -> io::Result<()> {
-        let target = self.dir.join(name);
-        if !rename_new(&self.path, &target)? && fs::hard_link(&self.path, &target).is_err() {
+    pub(super) fn publish(&self, target: &Path) -> io::Result<()> {
+        sync_all(&self.file)?;
+        if !rename_new(&self.path, target)? && fs::hard_link(&self.path, target).is_err() {
             // The file system has no links either. Reserve the name, and replace the reservation.
-            File::create_new(&target)?;
-            fs::rename(&self.path, &target).inspect_err(|_| _ = fs::remove_file(&target))?;
+            File::create_new(target)?;
+            fs::rename(&self.path, target).inspect_err(|_| _ = fs::remove_file(target))?;
         }
-        sync_dir(&self.dir)
+        target.parent().map_or(Ok(()), sync_dir)
     }
 }
 
-impl Drop for DraftName {
+impl Drop for DraftFile {
     fn drop(&mut self) {
-        // It is gone already if the file was renamed.
-        let _ = fs::remove_file(&self.path);
+        // After a rename, the name may be that of another receiver's draft.
+        if !self.is_kept && leads_to(&self.path, &self.file).unwrap_or(false) {
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+}
+
+/// A draft that no receiver has locked.
+struct IdleDraft {
+    path: PathBuf,
+    written_at: u64,
+    bytes: u64,
+}
+
+impl IdleDraft {
+    fn inspect(path: PathBuf) -> Option<Self> {
+        let file = open_if_idle(&path)?;
+        let written_at = file.metadata().ok()?.modified().ok()?.duration_since(UNIX_EPOCH);
+        let written_at = written_at.unwrap_or_default().as_secs();
+        Some(Self { path, written_at, bytes: disk::allocated(&file).ok()? })
+    }
+
+    fn remove(&self) -> bool {
+        open_if_idle(&self.path).is_some_and(|_lock| fs::remove_file(&self.path).is_ok())
+    }
+}
+
+fn open_if_idle(path: &Path) -> Option<File> {
+    let file = open_regular(path, File::options().read(true).write(true)).ok()?;
+    (!matches!(file.try_lock(), Err(TryLockError::WouldBlock))).then_some(file)
+}
+
+/// The drafts in a receiver's directory.
+#[derive(Debug)]
+pub(super) struct DraftStore {
+    dir: PathBuf,
+    /// The owner of new files, which a mount may choose.
+    owner: Option<u32>,
+}
+
+impl DraftStore {
+    /// # Errors
+    /// If no file can be created there.
+    pub(super) fn open(dir: &Path) -> io::Result<Self> {
+        let mut store = Self { dir: dir.to_owned(), owner: None };
+        store.owner = owner(&store.create_random("")?.file.metadata()?);
+        store.expire();
+        Ok(store)
+    }
+
+    /// Creates a draft that no transfer will look for, with this text in its name.
+    pub(super) fn create_random(&self, text: &str) -> io::Result<DraftFile> {
+        let name = format!("{PREFIX}{:016x}{text}{SUFFIX}", getrandom::u64()?);
+        let draft = DraftFile::create(self.dir.join(name), false)?;
+        // Only keeps others from expiring it.
+        let _ = draft.file.try_lock();
+        Ok(draft)
+    }
+
+    pub(super) fn create(&self, content: &FileContent) -> io::Result<DraftFile> {
+        match DraftFile::create(self.path(content), true) {
+            Ok(draft) if draft.file.try_lock().is_ok() => Ok(draft),
+            // Another transfer has the name, or the file system has no locks.
+            Ok(_) | Err(_) => self.create_random(""),
+        }
+    }
+
+    /// Takes the draft that an earlier transfer of this content has left.
+    pub(super) fn resume(&self, content: &FileContent) -> Option<DraftFile> {
+        let path = self.path(content);
+        let file = open_regular(&path, File::options().read(true).write(true)).ok()?;
+        file.try_lock().ok()?;
+        let about = file.metadata().ok()?;
+        // Its name can be predicted, so another user may have put something there.
+        let is_own = owner(&about) == self.owner && has_one_name(&about);
+        let is_usable = is_own && about.len() <= content.size && leads_to(&path, &file).ok()?;
+        is_usable.then(|| DraftFile { file, path, is_findable: true, is_kept: false })
+    }
+
+    fn path(&self, content: &FileContent) -> PathBuf {
+        self.dir.join(format!("{PREFIX}{}{SUFFIX}", &content.hex_digest()[..32]))
+    }
+
+    /// Deletes the idle drafts that are too old or too many.
+    pub(super) fn expire(&self) {
+        let now = clock::unix_seconds();
+        for (newer, draft) in self.idle().iter().enumerate() {
+            if newer >= IDLE_DRAFTS_MAX || now.saturating_sub(draft.written_at) > IDLE_SECONDS_MAX {
+                draft.remove();
+            }
+        }
+    }
+
+    /// Returns whether this many bytes are free. Deletes idle drafts, oldest first, if that helps.
+    pub(super) fn make_room(&self, bytes: u64) -> io::Result<bool> {
+        let mut lacking = bytes.saturating_sub(disk::size(&self.dir)?.free);
+        let mut idle = if lacking > 0 { self.idle() } else { Vec::new() };
+        if lacking > idle.iter().map(|it| it.bytes).sum() {
+            return Ok(false);
+        }
+        while lacking > 0
+            && let Some(draft) = idle.pop()
+        {
+            if draft.remove() {
+                lacking = lacking.saturating_sub(draft.bytes);
+            }
+        }
+        Ok(lacking == 0)
+    }
+
+    /// Returns the idle drafts, newest first.
+    fn idle(&self) -> Vec<IdleDraft> {
+        let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        let drafts = entries.filter(|it| it.file_name().to_str().is_some_and(is_draft_name));
+        let mut idle: Vec<_> = drafts.filter_map(|it| IdleDraft::inspect(it.path())).collect();
+        idle.sort_by_key(|it| Reverse(it.written_at));
+        idle
+    }
+}
+
+fn is_draft_name(name: &str) -> bool {
+    let id = name.strip_prefix(PREFIX).and_then(|it| it.strip_suffix(SUFFIX));
+    id.is_some_and(|id| matches!(id.len(), 16 | 32) && id.bytes().all(|it| it.is_ascii_hexdigit()))
+}
+
+fn owner(about: &Metadata) -> Option<u32> {
+    mode_and_owner(about).map(|(_, owner)| owner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn aged(store: &DraftStore, number: u8, seconds: u64) -> DraftFile {
+        let draft = store.create(&FileContent::of(&[number])).unwrap();
+        let time = UNIX_EPOCH + Duration::from_secs(clock::unix_seconds() - seconds);
+        draft.file.set_modified(time).unwrap();
+        draft
+    }
+
+    #[test]
+    fn idle_drafts_expire_by_age_and_number() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = DraftStore::open(dir.path()).unwrap();
+        let exists = |number: u8| store.path(&FileContent::of(&[number])).exists();
+        let _in_use = aged(&store, 100, 2 * IDLE_SECONDS_MAX);
+        assert!(aged(&store, 101, IDLE_SECONDS_MAX + 60).keep());
+        assert!(aged(&store, 102, IDLE_SECONDS_MAX - 60).keep());
+        store.expire();
+        assert_eq!([100, 101, 102].map(exists), [true, false, true]);
+
+        (0..16).for_each(|number| assert!(aged(&store, number, 0).keep()));
+        // A file that cannot fit costs no draft.
+        assert!(!store.make_room(u64::MAX).unwrap() && exists(102));
+        store.expire();
+        assert!((0..16).all(exists) && exists(100) && !exists(102));
+    }
+
+    #[test]
+    fn a_draft_has_one_user() {
+        let (dir, content) = (tempfile::tempdir().unwrap(), FileContent::of(b"x"));
+        let store = DraftStore::open(dir.path()).unwrap();
+        let first = store.create(&content).unwrap();
+        assert!(store.resume(&content).is_none() && !store.create(&content).unwrap().keep());
+        assert!(leads_to(&store.path(&content), &first.file).unwrap());
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 }

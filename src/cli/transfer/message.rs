@@ -1,8 +1,10 @@
-//! The messages of a transfer: a prefix, a header in postcard's encoding, and a block's bytes.
+//! The messages of a transfer: a prefix, a header in postcard's encoding, and a payload.
 
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
+
+use super::{content::FileContent, list::ListTotals};
 
 /// Tells these messages from those of other programs in the chain. The last byte is the version.
 const PREFIX: &[u8] = b"EMFT\x01";
@@ -13,15 +15,12 @@ const HEADER_BYTES_MAX: usize = 4096;
 /// The most ranges in one request. A receiver asks for further ones in later rounds.
 pub(super) const REQUEST_RANGES_MAX: usize = 64;
 
-/// A SHA-256 digest.
-pub(super) type FileDigest = [u8; 32];
-
 /// A message about one transfer, which its sender identifies by a random number.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct TransferMessage<'a> {
     pub(super) transfer: u64,
     pub(super) header: TransferHeader,
-    /// Empty, except after [`TransferHeader::Block`].
+    /// The data of a block, or the [`OfferDetails`] of an offer.
     pub(super) payload: &'a [u8],
 }
 
@@ -39,18 +38,57 @@ pub(super) enum TransferHeader {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct OfferedFile {
+    /// Of a file, one that every system allows.
     pub(super) name: String,
-    pub(super) size: u64,
-    pub(super) digest: FileDigest,
+    pub(super) content: FileContent,
+}
+
+/// What the header of an offer has no field for. Older receivers ignore it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum OfferDetails {
+    /// The file's own name, where the header has a substitute.
+    Name(Vec<u8>),
+    /// The offered file is a list of files, whose blocks follow its own.
+    List(ListTotals),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct TransferOffer {
+    pub(super) file: OfferedFile,
+    pub(super) details: Option<OfferDetails>,
+}
+
+impl TransferOffer {
+    pub(super) fn new(file: OfferedFile, payload: &[u8]) -> Self {
+        let details = postcard::from_bytes(&payload[..payload.len().min(HEADER_BYTES_MAX)]);
+        Self { file, details: details.ok() }
+    }
+
+    pub(super) fn payload(&self) -> Vec<u8> {
+        let encode = |it| postcard::to_stdvec(it).expect("all details can be encoded");
+        self.details.as_ref().map(encode).unwrap_or_default()
+    }
+
+    pub(super) fn is_list(&self) -> bool {
+        matches!(self.details, Some(OfferDetails::List(_)))
+    }
+
+    /// Returns the size of all its files.
+    pub(super) fn bytes(&self) -> u64 {
+        match &self.details {
+            Some(OfferDetails::List(totals)) => totals.bytes,
+            Some(OfferDetails::Name(_)) | None => self.file.content.size,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum ReceiverState {
     /// It has `blocks` blocks and asks for `missing`, having seen the offer of `round`.
     Receiving { round: u64, blocks: u64, missing: Vec<Range<u64>> },
-    /// It has the whole file under its name, and the digest matches.
+    /// It has every file under its name, and the digests match.
     Confirmed,
-    /// It will not have the file.
+    /// It will not have every file.
     Refused { reason: String },
     /// It is leaving the chain without the file.
     Stopped,
@@ -94,9 +132,12 @@ mod tests {
         report(ReceiverState::Receiving { round: 1, blocks: 2, missing: vec![2..300; ranges] })
     }
 
+    fn file() -> OfferedFile {
+        OfferedFile { name: "f".into(), content: FileContent { size: 128, digest: [9; 32] } }
+    }
+
     fn examples() -> [(TransferMessage<'static>, Vec<u8>); 7] {
-        let file = OfferedFile { name: "f".into(), size: 128, digest: [9; 32] };
-        let offer = TransferHeader::Offer { round: 1, sender: "a".into(), file };
+        let offer = TransferHeader::Offer { round: 1, sender: "a".into(), file: file() };
         let block = TransferHeader::Block { index: 3 };
         [
             (TransferMessage::new(7, offer), [&b"\0\x01\x01a\x01f\x80\x01"[..], &[9; 32]].concat()),
@@ -115,6 +156,15 @@ mod tests {
             let bytes = [&b"EMFT\x01\x07"[..], &body].concat();
             assert_eq!(message.encode(), bytes);
             assert_eq!(TransferMessage::decode(&bytes), Some(message));
+        }
+        for (details, payload) in [
+            (None, &b""[..]),
+            (Some(OfferDetails::Name(b"f?".into())), b"\0\x02f?"),
+            (Some(OfferDetails::List(ListTotals { files: 2, bytes: 3 })), b"\x01\x02\x03"),
+        ] {
+            let offer = TransferOffer { file: file(), details };
+            assert_eq!(offer.payload(), payload);
+            assert_eq!(TransferOffer::new(file(), payload), offer);
         }
     }
 

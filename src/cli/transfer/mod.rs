@@ -1,17 +1,25 @@
 //! `EMNetChain send` and `EMNetChain receive`, on the public API of [`crate::client`].
-//! `proto-docs/transfer.md` has the protocol.
+//! `proto-docs/protocol/transfer.md` has the protocol.
 //!
 //! The sender broadcasts an offer, and then the blocks that receivers ask for. Both sides repeat
 //! their state every second, so the first pass, a late start and a resumption are the same case.
 //!
-//! - `message`, `blocks`, `name`: the messages, sets of blocks, and which names are safe.
-//! - `send`, with the file (`source`) and the state of its receivers (`upload`).
-//! - `receive`, with each file that is arriving (`download`) under a temporary name (`draft`).
-//! - `screen`: result lines and progress bars.
+//! - Both sides: the messages (`message`), the files in a transfer (`list`), their digests
+//!   (`content`), sets of blocks (`blocks`), safe names (`name`), and the output (`screen`).
+//! - `send` reads its arguments (`gather`), serves them as blocks (`source`), and follows its
+//!   receivers (`upload`).
+//! - `receive` follows its senders. An offer (`incoming`) has files (`batch`), each of which
+//!   arrives (`download`) under a temporary name (`draft`), and gets its place in `inbox`.
 
+mod batch;
 mod blocks;
+mod content;
 mod download;
 mod draft;
+mod gather;
+mod inbox;
+mod incoming;
+mod list;
 mod message;
 mod name;
 pub(super) mod receive;

@@ -1,13 +1,27 @@
-//! Which file names a receiver accepts. The rules are the same on every system, so that a file that
-//! one receiver takes is not refused by the next.
+//! File names that are safe to create and to print, and a substitute for every other name.
 
+use super::content::FileContent;
 use crate::base::sanitise::plain;
 
 /// The limit of most file systems.
 const NAME_BYTES_MAX: usize = 255;
 
-/// Separators, and what Windows reserves for drives, streams and patterns.
-const RESERVED_CHARACTERS: [char; 9] = ['/', '\\', ':', '*', '?', '"', '<', '>', '|'];
+/// What follows a later dot is no extension.
+const EXTENSION_BYTES_MAX: usize = 16;
+
+const SEPARATORS: [char; 2] = ['/', '\\'];
+
+/// What Windows reserves for drives, streams and patterns.
+pub(super) const WINDOWS_CHARACTERS: &str = ":*?\"<>|";
+
+/// Which names a file system allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NameRules {
+    /// Only those that [`check_name`] accepts.
+    Portable,
+    /// Also those that are special only on Windows.
+    Unix,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum UnsafeName {
@@ -25,11 +39,11 @@ pub(super) enum UnsafeName {
     Device,
 }
 
-/// Checks that a name means one ordinary file within a directory, and is safe to print.
+/// Checks that a name means one ordinary file within a directory on every system.
 pub(super) fn check_name(name: &str) -> Result<(), UnsafeName> {
     if !(1..=NAME_BYTES_MAX).contains(&name.len()) {
         Err(UnsafeName::Length)
-    } else if name.contains(RESERVED_CHARACTERS) || plain(name) != name {
+    } else if !name.chars().all(|c| is_allowed(c, NameRules::Portable)) {
         Err(UnsafeName::Character)
     } else if name.starts_with('.') {
         Err(UnsafeName::Hidden)
@@ -42,6 +56,47 @@ pub(super) fn check_name(name: &str) -> Result<(), UnsafeName> {
     }
 }
 
+/// Returns the name, with each byte that is not allowed where it stands written as `%` and two hex
+/// digits. Unlike one replacement character for all, that keeps different names apart.
+pub(super) fn safe_name(name: &[u8], rules: NameRules) -> String {
+    let escaped = |bytes: &[u8]| bytes.iter().map(|it| format!("%{it:02X}")).collect::<String>();
+    let mut safe = String::new();
+    for chunk in name.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if is_allowed(c, rules) {
+                safe.push(c);
+            } else {
+                safe += &escaped(c.to_string().as_bytes());
+            }
+        }
+        safe += &escaped(chunk.invalid());
+    }
+    let is_portable = rules == NameRules::Portable;
+    if safe.starts_with('.') || (is_portable && is_device(&safe)) {
+        safe = escaped(&safe.as_bytes()[..1]) + &safe[1..];
+    }
+    if is_portable && safe.ends_with(['.', ' ']) {
+        let last = safe.split_off(safe.len() - 1);
+        safe += &escaped(last.as_bytes());
+    }
+    let fits = (1..=NAME_BYTES_MAX).contains(&safe.len());
+    if fits { safe } else { tagged(&safe, &FileContent::of(name)) }
+}
+
+/// Puts the start of a digest before the extension of a safe name, and shortens it to fit.
+pub(super) fn tagged(name: &str, content: &FileContent) -> String {
+    let dot = name.rfind(".tar.").or_else(|| name.rfind('.'));
+    let dot = dot.filter(|at| name.len() - at <= EXTENSION_BYTES_MAX);
+    let (stem, extension) = name.split_at(dot.unwrap_or(name.len()));
+    let end = format!("-{}{extension}", &content.hex_digest()[..8]);
+    stem[..stem.floor_char_boundary(NAME_BYTES_MAX - end.len())].to_owned() + &end
+}
+
+fn is_allowed(c: char, rules: NameRules) -> bool {
+    let is_reserved = rules == NameRules::Portable && WINDOWS_CHARACTERS.contains(c);
+    !is_reserved && !SEPARATORS.contains(&c) && plain(c.encode_utf8(&mut [0; 4])).starts_with(c)
+}
+
 fn is_device(name: &str) -> bool {
     let stem = name.split('.').next().unwrap_or(name).trim_end().to_ascii_uppercase();
     let port = stem.strip_suffix(|c: char| c.is_ascii_digit() || "¹²³".contains(c));
@@ -51,7 +106,52 @@ fn is_device(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    #[test]
+    fn substitutes_are_the_documented_ones() {
+        for (name, unix, portable) in [
+            (&b"100% a.txt"[..], "100% a.txt", "100% a.txt"),
+            (b"14:00.tar", "14:00.tar", "14%3A00.tar"),
+            (b"Why?.mp3", "Why?.mp3", "Why%3F.mp3"),
+            (b"aux.c", "aux.c", "%61ux.c"),
+            (b"etc.", "etc.", "etc%2E"),
+            (b".env", "%2Eenv", "%2Eenv"),
+            (b"..", "%2E.", "%2E%2E"),
+            (b"caf\xe9", "caf%E9", "caf%E9"),
+            (b"a/b\\c\n", "a%2Fb%5Cc%0A", "a%2Fb%5Cc%0A"),
+        ] {
+            let safe = [NameRules::Unix, NameRules::Portable].map(|it| safe_name(name, it));
+            assert_eq!(safe, [unix, portable]);
+        }
+        let tagged = ["a", "a.b.pdf", "a.tar.gz"].map(|it| tagged(it, &FileContent::of(b"abc")));
+        assert_eq!(tagged, ["a-ba7816bf", "a.b-ba7816bf.pdf", "a-ba7816bf.tar.gz"]);
+        let long =
+            |end| safe_name(format!("{}{end}.txt", "日".repeat(99)).as_bytes(), NameRules::Unix);
+        assert!(long(1) != long(2) && long(1).len() <= 255 && long(1).ends_with(".txt"));
+    }
+
+    proptest! {
+        #[test]
+        fn every_name_has_a_safe_form(
+            parts in prop::collection::vec(prop_oneof![
+                "(\\.|/| |:|nul|COM1|a|\u{202e}|é{130})".prop_map(String::into_bytes),
+                prop::collection::vec(any::<u8>(), 1),
+            ], 0..6),
+        ) {
+            let name = parts.concat();
+            let [portable, unix] =
+                [NameRules::Portable, NameRules::Unix].map(|it| safe_name(&name, it));
+            prop_assert_eq!(check_name(&portable), Ok(()));
+            prop_assert!(!unix.starts_with('.') && !unix.contains(SEPARATORS));
+            prop_assert!(plain(&unix) == unix && (1..=255).contains(&unix.len()));
+            if str::from_utf8(&name).is_ok_and(|it| check_name(it).is_ok()) {
+                prop_assert!(portable.as_bytes() == name && unix == portable);
+            }
+        }
+    }
 
     #[test]
     fn ordinary_names_pass() {

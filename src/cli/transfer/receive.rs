@@ -1,16 +1,14 @@
-//! `EMNetChain receive`: answers offers, and saves their files.
+//! `EMNetChain receive`: answers offers, and keeps track of their senders.
 
-use std::{collections::BTreeMap, fs, pin::pin};
-
-use indicatif::ProgressBar;
+use std::{collections::BTreeMap, pin::pin, time::Duration};
 
 use super::{
-    download::{Download, DownloadError, DownloadRoom},
-    draft::DraftName,
     heartbeats,
-    message::{OfferedFile, ReceiverState, TransferHeader, TransferMessage},
+    inbox::InboxDir,
+    incoming::{IncomingTransfer, Reception},
+    message::{ReceiverState, TransferHeader, TransferMessage, TransferOffer},
     message_of,
-    screen::{TransferScreen, describe_file, describe_node, shown},
+    screen::{TransferScreen, describe_node, shown},
 };
 use crate::{
     cli::{args::ReceiveArgs, failure::Failure, joining},
@@ -18,11 +16,16 @@ use crate::{
     platform::{console::Exit, signals},
 };
 
-/// The most files that arrive at once. Further senders wait.
-const DOWNLOADS_MAX: usize = 4;
+/// The most transfers that arrive at once. Further senders wait.
+const ARRIVING_MAX: usize = 4;
 
-/// The most transfers that are remembered, including those that wait for their sender to end.
-const TRANSFERS_MAX: usize = 64;
+/// The most senders that are remembered, including those whose files have arrived.
+const SENDERS_MAX: usize = 64;
+
+/// The silence after which a sender counts as dead, if another has taken its place.
+const REPLACED_TICKS: u64 = 3;
+
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// A sender, and its number for a transfer.
 type TransferKey = (MemberId, u64);
@@ -31,20 +34,15 @@ pub(in crate::cli) fn run(args: &ReceiveArgs) -> Result<Exit, Failure> {
     if args.dir.is_file() {
         return Err(Failure::disk(format!("cannot save files in {:?}: not a directory", args.dir)));
     }
-    // A directory that cannot be written should fail now, not at the first offer.
-    fs::create_dir_all(&args.dir)
-        .and_then(|()| DraftName::create(&args.dir))
+    let inbox = InboxDir::open(&args.dir, args.keep_both)
         .map_err(|error| Failure::disk(format!("cannot save files in {:?}: {error}", args.dir)))?;
+    let reception = Reception { inbox, screen: TransferScreen::default(), size_max: args.max_size };
     joining::run_node(
         &args.transfer.join,
         |builder| builder,
         async |node, name| {
-            let mut receiver = FileReceiver {
-                args,
-                reporter: TransferReporter { node: node.sender(), name: shown(&name) },
-                screen: TransferScreen::default(),
-                transfers: BTreeMap::new(),
-            };
+            let reporter = TransferReporter { node: node.sender(), name: shown(&name) };
+            let mut receiver = FileReceiver { args, reporter, reception, transfers: Vec::new() };
             let outcome = receiver.listen(node).await;
             receiver.stop(outcome)
         },
@@ -62,215 +60,205 @@ impl TransferReporter {
         // If the buffer is full, the next heartbeat repeats it.
         let _ = self.node.try_send_to(sender, TransferMessage::new(transfer, header).encode());
     }
+
+    fn report_to_all(&self, transfer: &TrackedTransfer) {
+        for (key, sender) in &transfer.senders {
+            self.report(*key, transfer.incoming.state(sender.round));
+        }
+    }
 }
 
-enum IncomingStage {
-    Downloading(Box<Download>, ProgressBar),
-    Saved,
-    Failed(DownloadError),
-}
-
-/// A transfer, from its first offer until its sender has ended.
-struct IncomingTransfer {
-    file: OfferedFile,
-    sender: String,
-    stage: IncomingStage,
+struct OfferingNode {
+    label: String,
     round: u64,
     silent_ticks: u64,
-    has_ended: bool,
 }
 
-impl IncomingTransfer {
-    fn download(&self) -> Option<&Download> {
-        if let IncomingStage::Downloading(download, _) = &self.stage {
-            Some(download)
-        } else {
-            None
+/// A transfer with all that make its offer. So a restarted sender continues where the dead one
+/// stopped, without anybody having to know that it is dead.
+struct TrackedTransfer {
+    incoming: IncomingTransfer,
+    senders: BTreeMap<TransferKey, OfferingNode>,
+    /// Whether a sender has ended in order.
+    has_seen_end: bool,
+    /// How the latest sender went.
+    cause: String,
+}
+
+impl TrackedTransfer {
+    fn forget_silent(&mut self, timeout_ticks: u64) {
+        let is_over = self.has_seen_end && self.incoming.is_settled();
+        let limit = if is_over { REPLACED_TICKS } else { timeout_ticks };
+        for (_, sender) in self.senders.extract_if(.., |_, it| it.silent_ticks > limit) {
+            self.cause = format!("{} is gone", sender.label);
         }
     }
 
-    fn has_work(&self) -> bool {
-        self.download().is_some_and(Download::has_work)
-    }
-
-    fn state(&self) -> ReceiverState {
-        match &self.stage {
-            IncomingStage::Downloading(download, _) => ReceiverState::Receiving {
-                round: self.round,
-                blocks: download.blocks(),
-                missing: download.missing(),
-            },
-            IncomingStage::Saved => ReceiverState::Confirmed,
-            IncomingStage::Failed(error) => ReceiverState::Refused { reason: error.to_string() },
-        }
-    }
-
-    /// Stores a block if one is given, and continues to verify. Returns whether that has decided
-    /// the outcome.
-    fn advance(&mut self, block: Option<(u64, &[u8])>, screen: &TransferScreen) -> bool {
-        let IncomingStage::Downloading(download, bar) = &mut self.stage else { return false };
-        let written = block.map_or(Ok(()), |(index, bytes)| download.write(index, bytes));
-        bar.set_position(download.bytes());
-        match written.and_then(|()| download.advance()) {
-            Ok(false) => return false,
-            Ok(true) => {
-                let verb = if download.is_existing() { "already have" } else { "saved" };
-                self.stage = IncomingStage::Saved;
-                screen.say(&format!("{verb} {}", describe_file(&self.file)));
-            }
-            Err(error) => {
-                self.stage = IncomingStage::Failed(error);
-                self.warn_if_failed(screen);
-            }
-        }
-        true
-    }
-
-    fn warn_if_failed(&self, screen: &TransferScreen) {
-        if let IncomingStage::Failed(error) = &self.stage {
-            let name = shown(&self.file.name);
-            screen.warn(&format!("refused {name} from {}: {error}", self.sender));
-        }
-    }
-
-    /// Discards an incomplete file, and returns the exit code for `--once`.
-    fn close(self, cause: &str, screen: &TransferScreen) -> Exit {
-        match self.stage {
-            IncomingStage::Downloading(download, bar) => {
-                drop((download, bar));
-                screen.warn(&format!("discarded the incomplete {}: {cause}", self.file.name));
-                Exit::Unavailable
-            }
-            IncomingStage::Saved => screen.success(),
-            IncomingStage::Failed(DownloadError::NoSpace | DownloadError::Disk(_)) => Exit::Disk,
-            IncomingStage::Failed(_) => Exit::Unavailable,
-        }
+    /// Returns whether an offer is a new attempt at this transfer, whose files have changed.
+    fn is_replaced_by(&self, offer: &TransferOffer) -> bool {
+        self.incoming.offer.file.name == offer.file.name
+            && !self.incoming.is_settled()
+            && self.senders.values().all(|it| it.silent_ticks >= REPLACED_TICKS)
     }
 }
 
 struct FileReceiver<'a> {
     args: &'a ReceiveArgs,
     reporter: TransferReporter,
-    screen: TransferScreen,
-    transfers: BTreeMap<TransferKey, IncomingTransfer>,
+    reception: Reception,
+    transfers: Vec<TrackedTransfer>,
 }
 
 impl FileReceiver<'_> {
     /// Runs until a signal, or with `--once` until a transfer is over and gives the exit code.
     async fn listen(&mut self, node: &mut Node) -> Result<Option<Exit>, Failure> {
         let (mut heartbeats, mut stop) = (heartbeats(), pin!(signals::stopped()));
-        let mut has_joined = false;
+        let (mut expiry, mut has_joined) = (tokio::time::interval(EXPIRY_INTERVAL), false);
         loop {
-            let has_work = self.transfers.values().any(IncomingTransfer::has_work);
+            let has_work = self.transfers.iter().any(|it| it.incoming.has_work());
             tokio::select! {
                 () = &mut stop => return Ok(None),
                 event = node.next() => {
-                    if let Some((from, message)) = message_of(event.as_ref(), &self.screen)? {
+                    let screen = &self.reception.screen;
+                    if let Some((from, message)) = message_of(event.as_ref(), screen)? {
                         self.handle_message(from, message);
                     }
                 }
                 _ = heartbeats.tick() => {
-                    for (key, transfer) in &mut self.transfers {
-                        transfer.silent_ticks += 1;
-                        self.reporter.report(*key, transfer.state());
+                    for transfer in &mut self.transfers {
+                        transfer.senders.values_mut().for_each(|it| it.silent_ticks += 1);
+                        self.reporter.report_to_all(transfer);
                     }
                 }
+                _ = expiry.tick() => self.reception.inbox.drafts.expire(),
                 () = tokio::task::yield_now(), if has_work => {}
             }
             if !has_joined && let Some(id) = node.id() {
                 has_joined = true;
                 let own = describe_node(&self.reporter.name, id);
-                self.screen.say(&format!("waiting for files as {own}"));
+                self.reception.screen.say(&format!("waiting for files as {own}"));
             }
-            for (key, transfer) in self.transfers.iter_mut().filter(|(_, it)| it.has_work()) {
-                if transfer.advance(None, &self.screen) {
-                    self.reporter.report(*key, transfer.state());
-                }
-            }
-            // Until its sender ends, other receivers may need this node to forward the file.
+            self.work();
+            // Until its sender ends, other receivers may need this node to forward the files.
             if let Some(exit) = self.close_ended().filter(|_| self.args.once) {
                 return Ok(Some(exit));
             }
         }
     }
 
+    fn work(&mut self) {
+        for index in 0..self.transfers.len() {
+            if self.transfers[index].incoming.has_work() {
+                let others = self.lacking_bytes() - self.transfers[index].incoming.lacking_bytes();
+                let transfer = &mut self.transfers[index];
+                transfer.incoming.work(&self.reception, others);
+                if !transfer.incoming.has_work() {
+                    self.reporter.report_to_all(transfer);
+                }
+            }
+        }
+    }
+
+    fn lacking_bytes(&self) -> u64 {
+        self.transfers.iter().map(|it| it.incoming.lacking_bytes()).fold(0, u64::saturating_add)
+    }
+
     fn handle_message(&mut self, from: MemberId, message: TransferMessage<'_>) {
         let key = (from, message.transfer);
-        let Some(transfer) = self.transfers.get_mut(&key) else {
+        let Some(transfer) = self.transfers.iter_mut().find(|it| it.senders.contains_key(&key))
+        else {
             if let TransferHeader::Offer { round, sender, file } = message.header {
-                self.handle_new_offer(key, round, &sender, file);
+                let label = describe_node(&sender, from);
+                let sender = OfferingNode { label, round, silent_ticks: 0 };
+                self.handle_new_offer(key, sender, TransferOffer::new(file, message.payload));
             }
             return;
         };
-        transfer.silent_ticks = 0;
+        let sender = transfer.senders.get_mut(&key).expect("it was found by this key");
+        sender.silent_ticks = 0;
         let is_report_due = match message.header {
             TransferHeader::Offer { round, .. } => {
-                std::mem::replace(&mut transfer.round, round) != round
+                std::mem::replace(&mut sender.round, round) != round
             }
             TransferHeader::Block { index } => {
-                transfer.advance(Some((index, message.payload)), &self.screen)
+                transfer.incoming.write(index, message.payload, &self.reception)
             }
             TransferHeader::End => {
-                transfer.has_ended = true;
+                transfer.cause = format!("{} has stopped sending", sender.label);
+                transfer.has_seen_end = true;
+                transfer.senders.remove(&key);
                 false
             }
             TransferHeader::Report { .. } => false,
         };
         if is_report_due {
-            self.reporter.report(key, transfer.state());
+            self.reporter.report_to_all(transfer);
         }
     }
 
-    fn handle_new_offer(&mut self, key: TransferKey, round: u64, sender: &str, file: OfferedFile) {
-        if self.args.once && !self.transfers.is_empty() {
-            return;
+    fn handle_new_offer(&mut self, key: TransferKey, sender: OfferingNode, offer: TransferOffer) {
+        let same = self.transfers.iter().position(|it| it.incoming.offer == offer);
+        if self.args.once && same.is_none() {
+            let cause = format!("{} sends another version", sender.label);
+            for replaced in self.transfers.extract_if(.., |it| it.is_replaced_by(&offer)) {
+                replaced.incoming.close(&cause, &self.reception);
+            }
+            if !self.transfers.is_empty() {
+                return;
+            }
         }
-        let remaining = |it: &IncomingTransfer| Some(it.file.size - it.download()?.bytes());
-        let remaining: Vec<u64> = self.transfers.values().filter_map(remaining).collect();
-        if remaining.len() >= DOWNLOADS_MAX || self.transfers.len() >= TRANSFERS_MAX {
+        // A settled transfer starts again, because the directory may have changed since.
+        let must_start = same.is_none_or(|index| self.transfers[index].incoming.is_settled());
+        let arriving = self.transfers.iter().filter(|it| !it.incoming.is_settled()).count();
+        let senders: usize = self.transfers.iter().map(|it| it.senders.len()).sum();
+        if (must_start && arriving >= ARRIVING_MAX) || senders >= SENDERS_MAX {
             // Asking for nothing keeps the sender waiting, and repeating its offer.
+            let round = sender.round;
             let waiting = ReceiverState::Receiving { round, blocks: 0, missing: Vec::new() };
             return self.reporter.report(key, waiting);
         }
-        let sender = describe_node(sender, key.0);
-        let room = DownloadRoom { size_max: self.args.max_size, reserved: remaining.iter().sum() };
-        let stage = match Download::start(&self.args.dir, &file, room) {
-            Ok(download) => {
-                self.screen.say(&format!("receiving {} from {sender}", file.name));
-                IncomingStage::Downloading(download.into(), self.screen.bar(&file.name, file.size))
+        let mut transfer = match same.map(|index| self.transfers.remove(index)) {
+            Some(running) if !must_start => running,
+            settled => {
+                let (label, reserved) = (sender.label.clone(), self.lacking_bytes());
+                TrackedTransfer {
+                    incoming: IncomingTransfer::start(offer, label, &self.reception, reserved),
+                    senders: settled.map(|it| it.senders).unwrap_or_default(),
+                    has_seen_end: false,
+                    cause: String::new(),
+                }
             }
-            Err(error) => IncomingStage::Failed(error),
         };
-        let transfer =
-            IncomingTransfer { file, sender, stage, round, silent_ticks: 0, has_ended: false };
-        transfer.warn_if_failed(&self.screen);
-        self.reporter.report(key, transfer.state());
-        self.transfers.insert(key, transfer);
+        transfer.senders.insert(key, sender);
+        self.reporter.report_to_all(&transfer);
+        self.transfers.push(transfer);
     }
 
-    /// Closes the transfers whose sender has ended or is silent. Returns the last one's exit code.
+    /// Closes the transfers whose senders have ended or are silent. Returns the last exit code.
     fn close_ended(&mut self) -> Option<Exit> {
         let timeout = self.args.transfer.timeout.as_secs();
-        let ended = self
-            .transfers
-            .extract_if(.., |_, it| (it.has_ended || it.silent_ticks > timeout) && !it.has_work());
+        self.transfers.iter_mut().for_each(|it| it.forget_silent(timeout));
         let mut exit = None;
-        for (_, transfer) in ended {
-            let cause = if transfer.has_ended { "has stopped sending" } else { "is gone" };
-            let cause = format!("{} {cause}", transfer.sender);
-            exit = Some(transfer.close(&cause, &self.screen));
+        for ended in
+            self.transfers.extract_if(.., |it| it.senders.is_empty() && !it.incoming.has_work())
+        {
+            exit = Some(ended.incoming.close(&ended.cause, &self.reception));
         }
         exit
     }
 
-    /// Tells the senders not to wait, and discards incomplete files.
+    /// Tells the senders not to wait, and puts incomplete files aside.
     fn stop(self, outcome: Result<Option<Exit>, Failure>) -> Result<Exit, Failure> {
         let mut last = Exit::Unavailable;
-        for (key, transfer) in self.transfers {
-            let state = transfer.download().map_or(transfer.state(), |_| ReceiverState::Stopped);
-            self.reporter.report(key, state);
-            last = transfer.close("the receiver is stopping", &self.screen);
+        for transfer in self.transfers {
+            if transfer.incoming.is_settled() {
+                self.reporter.report_to_all(&transfer);
+            } else {
+                let senders = transfer.senders.keys();
+                senders.for_each(|key| self.reporter.report(*key, ReceiverState::Stopped));
+            }
+            last = transfer.incoming.close("the receiver is stopping", &self.reception);
         }
-        Ok(outcome?.unwrap_or(if self.args.once { last } else { self.screen.success() }))
+        Ok(outcome?.unwrap_or(if self.args.once { last } else { self.reception.screen.success() }))
     }
 }

@@ -5,7 +5,10 @@ use std::cell::Cell;
 
 use indicatif::{HumanBytes, MultiProgress, ProgressBar, ProgressFinish, ProgressStyle};
 
-use super::message::OfferedFile;
+use super::{
+    content::FileContent,
+    message::{OfferDetails, TransferOffer},
+};
 use crate::{
     base::sanitise::plain,
     client::MemberId,
@@ -57,7 +60,35 @@ pub(super) fn describe_node(name: &str, id: MemberId) -> String {
     format!("{} ({id})", shown(name))
 }
 
-pub(super) fn describe_file(file: &OfferedFile) -> String {
-    let digest: String = file.digest.iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("{} ({}, SHA-256 {digest})", shown(&file.name), HumanBytes(file.size))
+/// Makes the names in a sender's path safe to print.
+pub(super) fn shown_path(names: &[&[u8]]) -> String {
+    shown(&String::from_utf8_lossy(&names.join(&b'/')))
+}
+
+/// Returns the name of an offered file, or the number of files.
+pub(super) fn label(offer: &TransferOffer) -> String {
+    match &offer.details {
+        None => shown(&offer.file.name),
+        Some(OfferDetails::Name(name)) => shown_path(&[name]),
+        Some(OfferDetails::List(totals)) => counted(totals.files, "file"),
+    }
+}
+
+pub(super) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+pub(super) fn describe_file(name: &str, content: &FileContent) -> String {
+    format!("{name} ({}, SHA-256 {})", HumanBytes(content.size), content.hex_digest())
+}
+
+/// The digest of a list covers all its names and digests.
+pub(super) fn describe_offer(offer: &TransferOffer) -> String {
+    describe_file(&label(offer), &FileContent { size: offer.bytes(), ..offer.file.content })
+}
+
+/// Sets a bar of bytes by a share of blocks.
+pub(super) fn show_progress(bar: &ProgressBar, blocks: u64, of: u64) {
+    let bytes = u128::from(bar.length().unwrap_or_default()) * u128::from(blocks.min(of));
+    bar.set_position((bytes / u128::from(of.max(1))) as u64);
 }

@@ -1,4 +1,4 @@
-//! `EMNetChain send`: offers a file, sends what receivers ask for, and reports who has it.
+//! `EMNetChain send`: offers files, sends what receivers ask for, and reports who has them.
 
 use std::{
     cell::{Cell, RefCell},
@@ -7,16 +7,20 @@ use std::{
 };
 
 use indicatif::HumanBytes;
-use tokio::{sync::Notify, time::timeout};
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
 
 use super::{
     HEARTBEAT,
-    blocks::{block_count, bytes_in},
+    gather::gather,
     heartbeats,
     message::{TransferHeader, TransferMessage},
     message_of,
-    screen::{TransferScreen, describe_file, shown},
-    source::SourceFile,
+    name::UnsafeName,
+    screen::{TransferScreen, counted, describe_offer, label, show_progress, shown},
+    source::TransferSource,
     upload::{Fate, Upload, UploadStep},
 };
 use crate::{
@@ -26,13 +30,17 @@ use crate::{
         failure::Failure,
         joining::{self, STOP_LINGER},
     },
-    client::{Node, NodeSender, SendError},
+    client::{Node, NodeSender},
     platform::{console::Exit, signals},
 };
 
+/// The most blocks between two offers. The node buffers many seconds of a slow line at once, so by
+/// the clock alone a latecomer would see no offer among them.
+const OFFER_BLOCKS: u64 = 16;
+
 pub(in crate::cli) fn run(args: &SendArgs) -> Result<Exit, Failure> {
     let screen = TransferScreen::default();
-    let source = SourceFile::open(&args.file, args.save_as.as_deref(), &screen)?;
+    let source = TransferSource::new(gather(&args.files, args.save_as.as_deref(), &screen)?)?;
     let transfer = getrandom::u64()
         .map_err(|error| Failure::internal(format!("cannot generate random bytes: {error}")))?;
     joining::run_node(
@@ -44,11 +52,13 @@ pub(in crate::cli) fn run(args: &SendArgs) -> Result<Exit, Failure> {
                 name,
                 transfer,
                 node: node.sender(),
-                upload: RefCell::new(Upload::new(block_count(source.offer.size))),
+                upload: RefCell::new(Upload::new(source.block_count())),
                 source,
                 screen,
                 has_news: Notify::new(),
-                earliest_end: Cell::new(None),
+                has_started: Cell::new(false),
+                is_idle: Notify::new(),
+                was_busy: Cell::new(false),
                 uploaded: Cell::new(0),
             };
             sender.run(node).await
@@ -62,32 +72,36 @@ struct FileSender<'a> {
     name: String,
     transfer: u64,
     node: NodeSender,
-    source: SourceFile,
+    source: TransferSource,
     upload: RefCell<Upload>,
     screen: TransferScreen,
     /// Notified at each report, once enough receivers have answered.
     has_news: Notify,
-    /// When every receiver has had time to answer. `None` until the upload starts.
-    earliest_end: Cell<Option<Instant>>,
+    has_started: Cell<bool>,
+    /// Notified while the upload has started and the fate of every receiver is known.
+    is_idle: Notify,
+    /// Whether a receiver has been at work since the last call began.
+    was_busy: Cell<bool>,
     uploaded: Cell<u64>,
 }
 
 impl FileSender<'_> {
     async fn run(&self, node: &mut Node) -> Result<Exit, Failure> {
-        let (file, wanted) = (describe_file(&self.source.offer), self.args.receivers);
+        let (file, wanted) = (describe_offer(&self.source.offer), self.args.receivers);
         self.screen.say(&format!("offering {file}\nwaiting for {}", receivers(wanted)));
         let outcome = tokio::select! {
             // If the node ends, its last event says why.
             biased;
             () = signals::stopped() => Err(Failure::unavailable("interrupted")),
-            outcome = self.listen(node) => outcome,
+            Err(failure) = self.listen(node) => Err(failure),
+            outcome = self.conclude() => outcome,
             Err(failure) = self.transmit() => Err(failure),
         };
         // Receivers that miss this time out.
         let _ = timeout(STOP_LINGER, self.broadcast(TransferHeader::End, &[])).await;
         let upload = self.upload.borrow();
         let (confirmed, answered) = (upload.confirmed(), upload.answered());
-        let summary = format!("{confirmed} of {} confirmed the file", receivers(answered));
+        let summary = format!("{confirmed} of {} confirmed {}", receivers(answered), self.noun());
         outcome.map_err(|failure| failure.with_outcome(&summary))?;
         self.screen.say(&format!("uploaded {}", HumanBytes(self.uploaded.get())));
         if upload.is_overfull {
@@ -101,10 +115,14 @@ impl FileSender<'_> {
         Ok(self.screen.success())
     }
 
-    /// Handles reports until the fate of every receiver is known.
-    async fn listen(&self, node: &mut Node) -> Result<(), Failure> {
+    fn noun(&self) -> &'static str {
+        if self.source.offer.is_list() { "the files" } else { "the file" }
+    }
+
+    /// Handles reports, and notices silence.
+    async fn listen(&self, node: &mut Node) -> Result<Infallible, Failure> {
         let (mut heartbeats, began_at) = (heartbeats(), clock::now());
-        let (size, mut bar) = (self.source.offer.size, None);
+        let (offer, mut bar) = (&self.source.offer, None);
         loop {
             tokio::select! {
                 event = node.next() => {
@@ -124,17 +142,37 @@ impl FileSender<'_> {
                     gone.iter().for_each(|receiver| self.announce(receiver, &Fate::Gone));
                 }
             }
-            let Some(earliest_end) = self.earliest_end.get() else {
+            if !self.has_started.get() {
                 self.upload.borrow_mut().forget_gone();
                 self.check_wait(began_at)?;
+            } else if let Some(blocks) = self.upload.borrow().slowest() {
+                self.was_busy.set(true);
+                let bar = bar.get_or_insert_with(|| self.screen.bar(&label(offer), offer.bytes()));
+                show_progress(bar, blocks, self.source.block_count());
+            } else {
+                self.is_idle.notify_one();
+            }
+        }
+    }
+
+    /// Returns when a last call has found nobody who lacks anything. A receiver that is far away,
+    /// or has joined late, may not have seen an offer by the time that the others have confirmed.
+    async fn conclude(&self) -> Result<(), Failure> {
+        loop {
+            self.is_idle.notified().await;
+            if self.upload.borrow().slowest().is_some() {
                 continue;
-            };
-            match self.upload.borrow().slowest() {
-                Some(blocks) => bar
-                    .get_or_insert_with(|| self.screen.bar(&self.source.offer.name, size))
-                    .set_position(bytes_in(blocks, size)),
-                None if clock::now() >= earliest_end => return Ok(()),
-                None => {}
+            }
+            self.was_busy.set(false);
+            let offered_at = clock::now();
+            self.offer().await?;
+            // Whoever has missed it is cut off, and cannot be served.
+            let _ = self.node.flush().await;
+            // Answers take as long as acknowledgements, but the flush may also have waited for a
+            // backlog or a repair.
+            sleep(HEARTBEAT + (clock::now() - offered_at).min(2 * HEARTBEAT)).await;
+            if !self.was_busy.get() {
+                return Ok(());
             }
         }
     }
@@ -156,7 +194,14 @@ impl FileSender<'_> {
 
     fn announce(&self, receiver: &str, fate: &Fate) {
         match fate {
-            Fate::Confirmed => self.screen.say(&format!("{receiver} has the file")),
+            Fate::Confirmed => self.screen.say(&format!("{receiver} has {}", self.noun())),
+            // How older receivers answer the slash in the name of a list.
+            Fate::Refused { reason }
+                if self.source.offer.is_list() && *reason == UnsafeName::Character.to_string() =>
+            {
+                self.screen
+                    .warn(&format!("{receiver} refused: its version takes single files only"));
+            }
             Fate::Refused { reason } => self.screen.warn(&format!("{receiver} refused: {reason}")),
             Fate::Gone => self.screen.warn(&format!("{receiver} is gone")),
             Fate::Dropped => self.screen.warn(&format!("{receiver} keeps losing the file's data")),
@@ -166,57 +211,59 @@ impl FileSender<'_> {
     /// Broadcasts offers and blocks.
     async fn transmit(&self) -> Result<Infallible, Failure> {
         self.wait_for_receivers().await?;
-        let mut offered_at = clock::now();
+        self.has_started.set(true);
+        let (mut offered_at, mut blocks_since) = (clock::now(), 0);
         loop {
+            self.linked().await?;
             let step = self.upload.borrow_mut().next_step();
             match step {
                 UploadStep::SendBlock(index) => {
                     let block = self.source.read(index)?;
                     self.broadcast(TransferHeader::Block { index }, &block).await?;
                     self.uploaded.set(self.uploaded.get() + block.len() as u64);
+                    blocks_since += 1;
                 }
                 UploadStep::AnnounceRound => {}
                 UploadStep::Wait => _ = timeout(HEARTBEAT, self.has_news.notified()).await,
             }
-            if step == UploadStep::AnnounceRound || clock::now() >= offered_at + HEARTBEAT {
+            let is_due = blocks_since >= OFFER_BLOCKS || clock::now() >= offered_at + HEARTBEAT;
+            if is_due || step == UploadStep::AnnounceRound {
                 self.offer().await?;
-                offered_at = clock::now();
+                (offered_at, blocks_since) = (clock::now(), 0);
             }
         }
     }
 
     async fn wait_for_receivers(&self) -> Result<(), Failure> {
         loop {
+            self.linked().await?;
             self.offer().await?;
-            let offered_at = clock::now();
             // A node that has missed this offer gets a later one.
             let _ = self.node.flush().await;
             if self.has_enough_receivers() {
-                // The first receiver may confirm a small file before the farthest has answered.
-                let now = clock::now();
-                self.earliest_end.set(Some(now + (now - offered_at) + HEARTBEAT));
                 return Ok(());
             }
             let _ = timeout(HEARTBEAT, self.has_news.notified()).await;
         }
     }
 
+    /// A node without links would accept all blocks at once, and drop them.
+    async fn linked(&self) -> Result<(), Failure> {
+        self.node.linked().await.map_err(Failure::unavailable)
+    }
+
     async fn offer(&self) -> Result<(), Failure> {
-        let (round, file) = (self.upload.borrow().round, self.source.offer.clone());
-        self.broadcast(TransferHeader::Offer { round, sender: shown(&self.name), file }, &[]).await
+        let (round, offer) = (self.upload.borrow().round, &self.source.offer);
+        let (sender, file) = (shown(&self.name), offer.file.clone());
+        self.broadcast(TransferHeader::Offer { round, sender, file }, &offer.payload()).await
     }
 
     async fn broadcast(&self, header: TransferHeader, payload: &[u8]) -> Result<(), Failure> {
-        let failed = |error: SendError| Failure::unavailable(error);
-        // A node without links would accept the whole file at once, and drop it.
-        if header != TransferHeader::End {
-            self.node.linked().await.map_err(failed)?;
-        }
         let message = TransferMessage { transfer: self.transfer, header, payload };
-        self.node.broadcast(message.encode()).await.map_err(failed)
+        self.node.broadcast(message.encode()).await.map_err(Failure::unavailable)
     }
 }
 
 fn receivers(count: u64) -> String {
-    format!("{count} receiver{}", if count == 1 { "" } else { "s" })
+    counted(count, "receiver")
 }

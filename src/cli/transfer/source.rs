@@ -1,72 +1,78 @@
-//! The file that is being sent.
+//! What is being sent, as an offer and numbered blocks.
 
-use std::{
-    fs::{self, File},
-    io,
-    path::{Path, PathBuf},
-};
-
-use ring::digest::{Context, SHA256};
+use std::{cell::RefCell, fs::File};
 
 use super::{
-    blocks::{block_count, block_length, bytes_in},
-    message::OfferedFile,
-    name::check_name,
-    screen::TransferScreen,
+    blocks::{BLOCK_BYTES, block_count},
+    content::FileContent,
+    gather::{EntryOrigin, Gathered, beyond_limit, open_source, unreadable},
+    list::{FileList, ListEntry},
+    message::{OfferDetails, OfferedFile, TransferOffer},
+    name::{NameRules, safe_name},
 };
-use crate::{cli::failure::Failure, platform::files::read_exact_at};
+use crate::cli::failure::Failure;
 
 #[derive(Debug)]
-pub(super) struct SourceFile {
-    file: File,
-    path: PathBuf,
-    pub(super) offer: OfferedFile,
+pub(super) struct TransferSource {
+    pub(super) offer: TransferOffer,
+    /// The first blocks. Empty for a single file.
+    encoded_list: Vec<u8>,
+    list: FileList,
+    origins: Vec<EntryOrigin>,
+    spool: Option<File>,
+    latest: RefCell<Option<(usize, File)>>,
 }
 
-impl SourceFile {
-    /// Opens a file, and reads it once for its digest.
-    pub(super) fn open(
-        path: &Path,
-        name: Option<&str>,
-        screen: &TransferScreen,
-    ) -> Result<Self, Failure> {
-        let failed = |error| unreadable(path, &error);
-        // Before it is opened, which would block on a named pipe.
-        if !fs::metadata(path).map_err(failed)?.is_file() {
-            return Err(Failure::usage(format!(
-                "{path:?} is not a regular file; pack a directory or a stream into one first"
-            )));
-        }
-        let own_name = path.file_name().unwrap_or_default().to_string_lossy();
-        let name = name.unwrap_or(&own_name).to_owned();
-        check_name(&name).map_err(|error| {
-            Failure::usage(format!("cannot send {name:?}: {error}; choose another with --save-as"))
-        })?;
-        let file = File::open(path).map_err(failed)?;
-        let size = file.metadata().map_err(failed)?.len();
-        let offer = OfferedFile { name, size, digest: [0; _] };
-        let mut source = Self { file, path: path.to_owned(), offer };
-        let (mut hasher, bar) = (Context::new(&SHA256), screen.bar("hashing", size));
-        for index in 0..block_count(size) {
-            hasher.update(&source.read(index)?);
-            bar.set_position(bytes_in(index + 1, size));
-        }
-        source.offer.digest.copy_from_slice(hasher.finish().as_ref());
-        Ok(source)
+impl TransferSource {
+    pub(super) fn new(found: Gathered) -> Result<Self, Failure> {
+        let Gathered { entries, origins, spool, latest } = found;
+        let single = if let [ListEntry { content, .. }] = entries[..] { content } else { None };
+        let encoded_list = match single {
+            Some(_) => Vec::new(),
+            None => FileList::encode(&entries).map_err(beyond_limit)?,
+        };
+        let first_block = block_count(encoded_list.len() as u64);
+        let list = FileList::new(entries, first_block).map_err(beyond_limit)?;
+        let own_name = list.path(0)[0];
+        let name = safe_name(own_name, NameRules::Portable);
+        let offer = if let Some(content) = single {
+            let is_changed = name.as_bytes() != own_name;
+            let details = is_changed.then(|| OfferDetails::Name(own_name.to_vec()));
+            TransferOffer { file: OfferedFile { name, content }, details }
+        } else {
+            // The slash makes a receiver that knows no lists refuse, instead of saving the list.
+            let file = OfferedFile { name: name + "/", content: FileContent::of(&encoded_list) };
+            TransferOffer { file, details: Some(OfferDetails::List(list.totals)) }
+        };
+        Ok(Self { offer, encoded_list, list, origins, spool, latest: latest.into() })
     }
 
-    pub(super) fn read(&self, index: u64) -> Result<Vec<u8>, Failure> {
-        let mut block = vec![0; block_length(index, self.offer.size)];
-        read_exact_at(&self.file, &mut block, bytes_in(index, self.offer.size))
-            .map_err(|error| unreadable(&self.path, &error))?;
-        Ok(block)
+    pub(super) fn block_count(&self) -> u64 {
+        self.list.block_count()
     }
-}
 
-fn unreadable(path: &Path, error: &io::Error) -> Failure {
-    Failure::disk(if error.kind() == io::ErrorKind::UnexpectedEof {
-        format!("{path:?} has shrunk while it was read")
-    } else {
-        format!("cannot read {path:?}: {error}")
-    })
+    pub(super) fn read(&self, block: u64) -> Result<Vec<u8>, Failure> {
+        let Some((entry, index)) = self.list.locate(block) else {
+            let part = self.encoded_list.chunks(BLOCK_BYTES).nth(block as usize);
+            return Ok(part.unwrap_or_default().to_vec());
+        };
+        let content = self.list.content(entry).expect("only files have blocks");
+        match &self.origins[entry] {
+            EntryOrigin::Spool { start } => {
+                let spool = self.spool.as_ref().expect("it was created for the first byte");
+                let block = content.read_block(spool, *start, index);
+                block.map_err(|error| unreadable(&std::env::temp_dir(), &error))
+            }
+            EntryOrigin::Path { path, is_named } => {
+                let failed = |error| unreadable(path, &error);
+                let file = match self.latest.take() {
+                    Some((latest, file)) if latest == entry => file,
+                    Some(_) | None => open_source(path, *is_named).map_err(failed)?,
+                };
+                let block = content.read_block(&file, 0, index).map_err(failed);
+                self.latest.replace(Some((entry, file)));
+                block
+            }
+        }
+    }
 }

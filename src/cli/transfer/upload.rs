@@ -103,6 +103,10 @@ impl Upload {
     }
 
     pub(super) fn next_step(&mut self) -> UploadStep {
+        if self.slowest().is_none() {
+            // Those who asked have refused or gone.
+            self.pending = BlockSet::default();
+        }
         if let Some(index) = self.pending.pop_first() {
             self.sent_in_round.insert(index..index + 1);
             UploadStep::SendBlock(index)

@@ -75,15 +75,16 @@ impl Lab {
 
     /// Starts receivers on the hosts after the first. They are in the chain in this order.
     pub(super) fn receivers(&self, chain: &str, count: usize) -> Vec<Receiver> {
-        let start = |site: &u8| {
-            let dir = self.dir.path().join(format!("{chain}-{site}"));
-            let mut command = self.net.host(*site).command(program());
-            command.args(["receive", &self.url(chain), "--timeout", "5min"]).arg(&dir);
-            let terminal = Terminal::start(command);
-            terminal.expect("waiting for files");
-            Receiver { terminal, dir }
-        };
-        self.sites[1..=count].iter().map(start).collect()
+        (1..=count).map(|host| self.receiver(chain, host)).collect()
+    }
+
+    fn receiver(&self, chain: &str, host: usize) -> Receiver {
+        let dir = self.dir.path().join(format!("{chain}-{host}"));
+        let mut command = self.net.host(self.sites[host]).command(program());
+        command.args(["receive", &self.url(chain), "--timeout", "5min"]).arg(&dir);
+        let terminal = Terminal::start(command);
+        terminal.expect("waiting for files");
+        Receiver { terminal, dir }
     }
 
     /// Starts a sender on the first host. It follows the last receiver in the chain.
@@ -143,4 +144,20 @@ fn a_receiver_that_was_cut_off_gets_only_what_it_lacks() {
     let uploaded = output.lines().find_map(|it| it.strip_prefix("uploaded ")?.strip_suffix(" MiB"));
     let resent = uploaded.unwrap().parse::<f64>().unwrap() - 24.0;
     assert!(resent > 0.0 && resent <= 20.0, "{output}");
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn a_receiver_that_starts_behind_the_senders_backlog_gets_the_file() {
+    let (_exclusive, mut lab) = (exclusive(), Lab::new(3));
+    let line = Bottleneck { bits_per_second: 8 * MB, queue: Duration::from_millis(50), loss: 0.0 };
+    lab.net.throttle(lab.sites[0], line);
+    // The sender's node accepts all of it at once.
+    let (file, early) = (lab.random_file(4 * MB), lab.receiver("files", 1));
+    let mut sender = lab.sender("files", &file, 1, "5min");
+    patiently("it has half", || (early.bytes() >= 2 * MB).then_some(()));
+    let late = lab.receiver("files", 2);
+    assert!(patiently("the sender exits", || sender.exit_status()).success());
+    sender.expect("2 of 2 receivers confirmed");
+    [early, late].iter().for_each(|receiver| receiver.assert_has_only(&file));
 }

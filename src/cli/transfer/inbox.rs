@@ -1,0 +1,168 @@
+//! A receiver's directory: where each offered path goes, without leaving it or replacing anything.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+};
+
+use indicatif::HumanBytes;
+
+use super::{
+    blocks::block_count,
+    content::{ContentCheck, FileContent},
+    draft::DraftStore,
+    list::ListError,
+    name::{NameRules, UnsafeName, WINDOWS_CHARACTERS, safe_name, tagged},
+};
+use crate::platform::files::{open_regular, sync_dir};
+
+/// Why a receiver will not have a file. The sender is told, so no text has a local path.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DownloadError {
+    #[error(transparent)]
+    Name(#[from] UnsafeName),
+    #[error(transparent)]
+    List(#[from] ListError),
+    #[error("the file is larger than the receiver's limit of {}", HumanBytes(*.0))]
+    TooLarge(u64),
+    #[error("the disk has too little free space")]
+    NoSpace,
+    #[error("a different file has that name; `receive --keep-both` saves both")]
+    NameTaken,
+    #[error("a file or a symbolic link has the folder's name")]
+    NotAFolder,
+    #[error("the data does not match its digest; the file may have changed while it was sent")]
+    Mismatch,
+    #[error("the file cannot be saved: {0}")]
+    Disk(#[from] io::Error),
+}
+
+impl DownloadError {
+    /// Returns whether further files would fail too.
+    pub(super) fn is_lack_of_space(&self) -> bool {
+        use io::ErrorKind::{QuotaExceeded, StorageFull};
+        matches!(self, Self::NoSpace)
+            || matches!(self, Self::Disk(it) if matches!(it.kind(), StorageFull | QuotaExceeded))
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct InboxDir {
+    dir: PathBuf,
+    rules: NameRules,
+    keeps_both: bool,
+    pub(super) drafts: DraftStore,
+}
+
+impl InboxDir {
+    /// Creates the directory if it is missing, and checks that it can be written.
+    pub(super) fn open(dir: &Path, keeps_both: bool) -> io::Result<Self> {
+        // An empty path joins like the current directory, but cannot be listed.
+        let dir = std::path::absolute(dir)?;
+        fs::create_dir_all(&dir)?;
+        let drafts = DraftStore::open(&dir)?;
+        // The file system decides, not the OS: Linux may write to FAT or to a Windows share.
+        let is_lenient = drafts.create_random(WINDOWS_CHARACTERS).is_ok();
+        let rules = if is_lenient { NameRules::Unix } else { NameRules::Portable };
+        Ok(Self { dir, rules, keeps_both, drafts })
+    }
+
+    /// Returns the local form of the names in a sender's path.
+    pub(super) fn local_path(&self, names: &[&[u8]]) -> InboxPath {
+        let mut folders: Vec<_> = names.iter().map(|it| safe_name(it, self.rules)).collect();
+        InboxPath { name: folders.pop().expect("a path has a name"), folders }
+    }
+
+    /// Creates a folder unless it is there.
+    pub(super) fn create_folder(&self, path: &InboxPath) -> Result<(), DownloadError> {
+        let full = self.resolve(path)?;
+        match fs::create_dir(&full) {
+            Ok(()) => Ok(full.parent().map_or(Ok(()), sync_dir)?),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => check_folder(&full),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns the full path, having checked that no link leads to it.
+    pub(super) fn resolve(&self, path: &InboxPath) -> Result<PathBuf, DownloadError> {
+        let mut full = self.dir.clone();
+        for folder in &path.folders {
+            full.push(folder);
+            check_folder(&full)?;
+        }
+        Ok(full.join(&path.name))
+    }
+}
+
+fn check_folder(path: &Path) -> Result<(), DownloadError> {
+    if fs::symlink_metadata(path)?.is_dir() { Ok(()) } else { Err(DownloadError::NotAFolder) }
+}
+
+/// A path of safe names, relative to the directory.
+#[derive(Clone, Debug)]
+pub(super) struct InboxPath {
+    folders: Vec<String>,
+    name: String,
+}
+
+impl std::fmt::Display for InboxPath {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.folders.iter().try_for_each(|folder| write!(f, "{folder}/"))?;
+        f.write_str(&self.name)
+    }
+}
+
+/// Where a file belongs.
+#[derive(Debug)]
+pub(super) struct FilePlace {
+    pub(super) path: InboxPath,
+    /// Whether the same bytes are there already. Otherwise the name is free.
+    pub(super) is_existing: bool,
+}
+
+/// Finds a file's place in steps, because a file that has its name may have to be hashed.
+pub(super) struct PlaceSearch {
+    path: InboxPath,
+    content: FileContent,
+    is_tagged: bool,
+    existing: Option<(File, ContentCheck)>,
+}
+
+impl PlaceSearch {
+    pub(super) fn new(path: InboxPath, content: FileContent) -> Self {
+        Self { path, content, is_tagged: false, existing: None }
+    }
+
+    pub(super) fn step(&mut self, inbox: &InboxDir) -> Result<Option<FilePlace>, DownloadError> {
+        if self.existing.is_none() {
+            let full = inbox.resolve(&self.path)?;
+            match fs::symlink_metadata(&full) {
+                Ok(found) if found.is_file() && found.len() == self.content.size => {
+                    let file = open_regular(&full, File::options().read(true))?;
+                    self.existing = Some((file, ContentCheck::new(self.content)));
+                }
+                Ok(_) => {}
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    return Ok(Some(FilePlace { path: self.path.clone(), is_existing: false }));
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let is_same = match &mut self.existing {
+            Some((file, check)) => check.step(file, block_count(self.content.size))?,
+            None => Some(false),
+        };
+        match is_same {
+            None => Ok(None),
+            Some(true) => Ok(Some(FilePlace { path: self.path.clone(), is_existing: true })),
+            Some(false) if inbox.keeps_both && !self.is_tagged => {
+                // Unlike a counter, the digest gives a version the same name each time it is sent.
+                self.path.name = tagged(&self.path.name, &self.content);
+                (self.is_tagged, self.existing) = (true, None);
+                Ok(None)
+            }
+            Some(false) => Err(DownloadError::NameTaken),
+        }
+    }
+}
