@@ -78,8 +78,8 @@ impl FileBatch {
         inbox: &InboxDir,
         reserved: u64,
     ) -> Result<Option<FilePlace>, DownloadError> {
-        let path = self.local_path(entry, inbox);
         if let Some(content) = self.list.content(entry) {
+            let path = self.local_path(entry, inbox);
             let search = self.search.get_or_insert_with(|| PlaceSearch::new(path.clone(), content));
             match search.step(inbox)? {
                 Some(place) if !place.is_existing => {}
@@ -87,7 +87,7 @@ impl FileBatch {
             }
             self.want(entry, path, content, inbox, reserved)?;
         } else {
-            inbox.create_folder(&path)?;
+            inbox.create_folder(&self.list.path(entry))?;
         }
         (self.examined, self.search) = (entry + 1, None);
         Ok(None)

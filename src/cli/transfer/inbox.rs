@@ -13,7 +13,7 @@ use super::{
     content::{ContentCheck, FileContent},
     draft::DraftStore,
     list::ListError,
-    name::{NameRules, UnsafeName, WINDOWS_CHARACTERS, safe_name, tagged},
+    name::{NameRules, UnsafeName, WINDOWS_CHARACTERS, safe_folder_name, safe_name, tagged},
 };
 use crate::platform::files::{open_regular, sync_dir};
 
@@ -68,15 +68,20 @@ impl InboxDir {
         Ok(Self { dir, rules, keeps_both, drafts })
     }
 
-    /// Returns the local form of the names in a sender's path.
+    /// Returns the local form of the path that a sender gives a file.
     pub(super) fn local_path(&self, names: &[&[u8]]) -> InboxPath {
-        let mut folders: Vec<_> = names.iter().map(|it| safe_name(it, self.rules)).collect();
-        InboxPath { name: folders.pop().expect("a path has a name"), folders }
+        self.local_path_with(names, safe_name)
     }
 
-    /// Creates a folder unless it is there.
-    pub(super) fn create_folder(&self, path: &InboxPath) -> Result<(), DownloadError> {
-        let full = self.resolve(path)?;
+    fn local_path_with(&self, names: &[&[u8]], last: fn(&[u8], NameRules) -> String) -> InboxPath {
+        let (name, folders) = names.split_last().expect("a path has a name");
+        let folders = folders.iter().map(|it| safe_folder_name(it, self.rules)).collect();
+        InboxPath { folders, name: last(name, self.rules) }
+    }
+
+    /// Creates the folder of a sender's path, unless it is there.
+    pub(super) fn create_folder(&self, names: &[&[u8]]) -> Result<(), DownloadError> {
+        let full = self.resolve(&self.local_path_with(names, safe_folder_name))?;
         match fs::create_dir(&full) {
             Ok(()) => Ok(full.parent().map_or(Ok(()), sync_dir)?),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => check_folder(&full),

@@ -72,7 +72,9 @@ pub(super) fn safe_name(name: &[u8], rules: NameRules) -> String {
         safe += &escaped(chunk.invalid());
     }
     let is_portable = rules == NameRules::Portable;
-    if safe.starts_with('.') || (is_portable && is_device(&safe)) {
+    if safe.trim_start_matches(is_ignored_by_hfs).starts_with('.') {
+        safe = safe.replacen('.', &escaped(b"."), 1);
+    } else if is_portable && is_device(&safe) {
         safe = escaped(&safe.as_bytes()[..1]) + &safe[1..];
     }
     if is_portable && safe.ends_with(['.', ' ']) {
@@ -81,6 +83,14 @@ pub(super) fn safe_name(name: &[u8], rules: NameRules) -> String {
     }
     let fits = (1..=NAME_BYTES_MAX).contains(&safe.len());
     if fits { safe } else { tagged(&safe, &FileContent::of(name)) }
+}
+
+/// As [`safe_name`]. A folder is entered if it exists, so it must not be the short name that
+/// Windows gives a hidden one, as `GIT~1` is for `.git`.
+pub(super) fn safe_folder_name(name: &[u8], rules: NameRules) -> String {
+    let safe = safe_name(name, rules);
+    let may_be_short = rules == NameRules::Portable && safe.chars().count() <= "FILENAME.EXT".len();
+    if may_be_short { safe.replace('~', "%7E") } else { safe }
 }
 
 /// Puts the start of a digest before the extension of a safe name, and shortens it to fit.
@@ -95,6 +105,11 @@ pub(super) fn tagged(name: &str, content: &FileContent) -> String {
 fn is_allowed(c: char, rules: NameRules) -> bool {
     let is_reserved = rules == NameRules::Portable && WINDOWS_CHARACTERS.contains(c);
     !is_reserved && !SEPARATORS.contains(&c) && plain(c.encode_utf8(&mut [0; 4])).starts_with(c)
+}
+
+/// HFS+ compares names without these.
+fn is_ignored_by_hfs(c: char) -> bool {
+    matches!(c, '\u{200c}' | '\u{200d}' | '\u{206a}'..='\u{206f}' | '\u{feff}')
 }
 
 fn is_device(name: &str) -> bool {
@@ -131,6 +146,13 @@ mod tests {
         let long =
             |end| safe_name(format!("{}{end}.txt", "日".repeat(99)).as_bytes(), NameRules::Unix);
         assert!(long(1) != long(2) && long(1).len() <= 255 && long(1).ends_with(".txt"));
+    }
+
+    #[test]
+    fn no_other_spelling_leads_into_a_hidden_folder() {
+        assert_eq!(safe_folder_name(b"GIT~1", NameRules::Portable), "GIT%7E1");
+        assert_eq!(safe_folder_name(b"GIT~1", NameRules::Unix), "GIT~1");
+        assert_eq!(safe_folder_name("\u{200c}.git".as_bytes(), NameRules::Unix), "\u{200c}%2Egit");
     }
 
     proptest! {

@@ -149,7 +149,7 @@ fn a_receiver_that_was_cut_off_gets_only_what_it_lacks() {
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn a_receiver_that_starts_behind_the_senders_backlog_gets_the_file() {
-    let (_exclusive, mut lab) = (exclusive(), Lab::new(3));
+    let (_exclusive, lab) = (exclusive(), Lab::new(3));
     let line = Bottleneck { bits_per_second: 8 * MB, queue: Duration::from_millis(50), loss: 0.0 };
     lab.net.throttle(lab.sites[0], line);
     // The sender's node accepts all of it at once.
