@@ -203,7 +203,7 @@ pub(super) struct ReceiveArgs {
     /// Exit after the first transfer, with 0 only if all its files were saved
     #[arg(long)]
     pub(super) once: bool,
-    /// If a different file has the name, save the new one beside it instead of refusing it
+    /// Keep both files if a different one has the name
     #[arg(long)]
     pub(super) keep_both: bool,
     /// Refuse transfers over this size, such as 500MB or 2GiB
