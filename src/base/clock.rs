@@ -3,13 +3,55 @@
 
 #![expect(clippy::disallowed_methods, reason = "the one place that asks the time")]
 
-// The client's core takes its `Instant` from here, because a browser lacks the standard one.
-pub(crate) use std::time::Instant;
-use std::time::{SystemTime, UNIX_EPOCH};
+#[cfg(feature = "client")]
+use std::time::Instant as StdInstant;
+
+// A browser lacks the standard clocks, so the client's core takes its `Instant` from here.
+#[cfg(target_arch = "wasm32")]
+pub(crate) use web_time::{Instant, SystemTime};
+
+#[cfg(not(target_arch = "wasm32"))]
+pub(crate) use std::time::{Instant, SystemTime};
 
 /// Returns the monotonic time now; in tests that move tokio's time, that.
 pub fn now() -> Instant {
-    tokio::time::Instant::now().into_std()
+    #[cfg(not(target_arch = "wasm32"))]
+    return tokio::time::Instant::now().into_std();
+    #[cfg(target_arch = "wasm32")]
+    return Instant::now();
+}
+
+/// Converts times for a library that insists on the standard `Instant`. It reads no clock.
+#[cfg(feature = "client")]
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StdTimeline {
+    start: Instant,
+    std_start: StdInstant,
+}
+
+#[cfg(feature = "client")]
+impl StdTimeline {
+    #[cfg(not(target_arch = "wasm32"))]
+    pub(crate) fn starting_at(start: Instant) -> Self {
+        Self { start, std_start: start }
+    }
+
+    #[cfg(target_arch = "wasm32")]
+    #[expect(unsafe_code, reason = "no safe code can make a standard `Instant` in a browser")]
+    pub(crate) fn starting_at(start: Instant) -> Self {
+        // SAFETY: on this target the type wraps a `Duration`, and `transmute` checks the size.
+        let zero: StdInstant = unsafe { std::mem::transmute(std::time::Duration::ZERO) };
+        // The library may subtract from it.
+        Self { start, std_start: zero + std::time::Duration::from_secs(86_400) }
+    }
+
+    pub(crate) fn std_time(self, at: Instant) -> StdInstant {
+        self.std_start + at.saturating_duration_since(self.start)
+    }
+
+    pub(crate) fn own_time(self, at: StdInstant) -> Instant {
+        self.start + at.saturating_duration_since(self.std_start)
+    }
 }
 
 /// Seconds since 1970 by the wall clock, for people, their tools and
@@ -21,6 +63,6 @@ pub fn unix_seconds() -> u64 {
 /// Milliseconds since 1970 by the wall clock: a node numbers its requests from there, so that those
 /// of its next run have higher numbers.
 pub fn unix_milliseconds() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }

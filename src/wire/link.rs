@@ -5,7 +5,7 @@
 //! to that end must carry the tag, like SCTP's verification tag (RFC 9260, 8.5). An off-path
 //! attacker can therefore neither close the link nor inject messages, even with a spoofed source
 //! address. Against on-path attackers, nodes that have keys replace the tag with a MAC (see
-//! `client::core::link::auth`). Nothing is encrypted.
+//! `client::core::link::datagram::auth`). Nothing is encrypted.
 
 use std::fmt;
 

@@ -14,7 +14,7 @@ mapfile -t PROGRAMS < <(
 # The `compat` stages run this one whole.
 COMPAT_PROGRAM=releases
 
-STAGES=(fmt python deny clippy doc test ignored-lib)
+STAGES=(fmt python deny clippy doc wasm test ignored-lib)
 for program in "${PROGRAMS[@]}"; do
     [ "$program" != "$COMPAT_PROGRAM" ] || continue
     mapfile -t -O "${#STAGES[@]}" STAGES < <(ignored_stages "$program")
@@ -73,6 +73,22 @@ stage_doc() {
     # `--examples` enables the dev-dependencies' features, so clippy has checked every dependency.
     RUSTDOCFLAGS='-D warnings' cargo doc --locked --quiet --no-deps --all-features \
         --document-private-items --lib --bins --examples
+}
+
+# The client's core must stay fit for a browser.
+stage_wasm() {
+    local target=wasm32-unknown-unknown toolchain
+    toolchain=$(rustc --print sysroot)
+    [ -d "$toolchain/lib/rustlib/$target" ] ||
+        toolchain=${XDG_CACHE_HOME:-$HOME/.cache}/emnetchain/wasm-rust
+    if [ ! -d "$toolchain/lib/rustlib/$target" ]; then
+        echo "the standard library for $target is missing: run \`.ci/install wasm\`" >&2
+        return 1
+    fi
+    # Nothing is linked, so the compilers of C and of archives need not do anything.
+    CC_wasm32_unknown_unknown=true AR_wasm32_unknown_unknown=true RUSTC=$toolchain/bin/rustc \
+        cargo check --locked --quiet --lib --no-default-features --features client \
+        --target "$target" --target-dir "${CARGO_TARGET_DIR:-target}/wasm"
 }
 
 # These predate the linters, and get functional changes only.

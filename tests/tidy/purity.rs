@@ -31,6 +31,7 @@ const BANNED_PATHS: &[&str] = &[
     "tokio",
     "tokio_rustls",
     "tracing",
+    "web_time",
 ];
 
 /// Impure code that no import reveals.
@@ -44,7 +45,10 @@ fn is_exempt(module: &str, path: &str) -> bool {
     let is_scoped = module == "registry" && ["std::thread", "std::thread::scope"].contains(&path);
     // Log events change no result, and are how a user learns why a link failed.
     let is_logging = is_within(module, "client::core") && is_within(path, "tracing");
-    is_time_value || is_scoped || is_logging
+    // This one converts times, and reads no clock.
+    let is_conversion =
+        is_within(module, "client::core") && is_within(path, "crate::base::clock::StdTimeline");
+    is_time_value || is_scoped || is_logging || is_conversion
 }
 
 fn is_banned(path: &str) -> bool {

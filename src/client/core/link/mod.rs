@@ -314,9 +314,9 @@ impl Links {
     }
 
     fn insert(&mut self, spec: LinkSpec, protocol: LinkProtocol) {
-        let is_encrypted = matches!(protocol, LinkProtocol::Ice(_));
+        let has_ice = matches!(protocol, LinkProtocol::Ice(_));
         let entry = LinkEntry { spec, opened_at: self.now, protocol };
-        debug!(link = %spec.id, peer = %entry.peer(), role = ?spec.role, is_encrypted, "connecting");
+        debug!(link = %spec.id, peer = %entry.peer(), role = ?spec.role, has_ice, "connecting");
         self.table.insert(entry);
         self.events.push_back(LinkEvent::Opened { id: spec.id });
     }

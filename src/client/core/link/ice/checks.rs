@@ -12,7 +12,7 @@ use is::{
     stun::{StunMessage, StunPacket, TransId},
 };
 
-use crate::base::clock::Instant;
+use crate::base::clock::{Instant, StdTimeline};
 
 /// Least time between two checks.
 const PACING: Duration = Duration::from_millis(10);
@@ -53,6 +53,8 @@ struct RemoteAddress {
 #[derive(Debug)]
 pub(super) struct Checks {
     agent: IceAgent,
+    /// The agent's time, from its first use.
+    timeline: Option<StdTimeline>,
     addresses: Vec<RemoteAddress>,
     /// The agent does not compare a response's source with the request's destination.
     requests: VecDeque<(TransId, SocketAddr)>,
@@ -91,7 +93,15 @@ impl Checks {
             agent.add_local_candidate(base);
         }
         let (addresses, requests) = (Vec::new(), VecDeque::new());
-        Self { agent, addresses, requests, nominated: None, due_at: None, checked_at: None }
+        Self {
+            agent,
+            timeline: None,
+            addresses,
+            requests,
+            nominated: None,
+            due_at: None,
+            checked_at: None,
+        }
     }
 
     /// Starts to check an address. An interface's address is preferred to a reflexive one.
@@ -137,7 +147,8 @@ impl Checks {
         };
         let destination = BASES[usize::from(source.is_ipv6())];
         let packet = StunPacket { proto: Protocol::Udp, source, destination, message };
-        if !is_expected || !self.agent.handle_packet(now, packet) {
+        let agent_now = self.timeline(now).std_time(now);
+        if !is_expected || !self.agent.handle_packet(agent_now, packet) {
             return CheckOutcome::Rejected;
         }
         self.due_at = None;
@@ -158,8 +169,9 @@ impl Checks {
         }
         // Each call may send one check, so the pacing is the caller's duty.
         let paused_until = self.checked_at.map(|at| at + PACING).filter(|until| now < *until);
+        let timeline = self.timeline(now);
         if paused_until.is_none() {
-            self.agent.handle_timeout(now);
+            self.agent.handle_timeout(timeline.std_time(now));
         }
         while let Some(transmit) = self.agent.poll_transmit() {
             if let Ok(message) = StunMessage::parse(&transmit.contents)
@@ -178,7 +190,11 @@ impl Checks {
                 self.nominated = Some(destination);
             }
         }
-        self.due_at = paused_until.or_else(|| self.agent.poll_timeout());
+        self.due_at = paused_until.or_else(|| Some(timeline.own_time(self.agent.poll_timeout()?)));
+    }
+
+    fn timeline(&mut self, now: Instant) -> StdTimeline {
+        *self.timeline.get_or_insert(StdTimeline::starting_at(now))
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {

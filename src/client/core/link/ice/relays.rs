@@ -1,8 +1,8 @@
 //! The relayed paths of a link: when to ask the service for a relay, and which tickets to keep.
 //!
-//! The initiator asks its instance at once. The responder asks its own if no direct path works after
-//! a second, so a relayed link usually has a standby on another instance. A node that moves to
-//! another instance asks again, and the link follows.
+//! The initiator asks its instance at once. The responder asks its own if no direct path works
+//! after a second, so a relayed link usually has a standby on another instance. A node that moves
+//! to another instance asks again, and the link follows.
 //!
 //! Two ends that ask the same instance get the same ticket. So they allocate there only once, and
 //! can meet there without a signal, as they must while the service has no quorum.
