@@ -4,8 +4,28 @@
 //! two neighbours, and links them across the gap when a node disappears. Nodes then exchange
 //! messages directly.
 //!
-//! **To write an application, use [`client`].** With `default-features = false, features =
-//! ["client"]`, none of the server is built.
+//! **To write an application, start with [`Node::builder`](client::Node::builder).** This program
+//! joins the chain `blue`, greets its members, and prints what they send:
+//!
+//! ```no_run
+//! use emnetchain::client::{Node, NodeEvent};
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let mut node = Node::builder("emnet://chain.example/blue").name("ada").join().await?;
+//!     node.linked().await?;
+//!     node.broadcast("hello, all").await?;
+//!     while let Some(event) = node.next().await {
+//!         if let NodeEvent::Message { bytes, .. } = event {
+//!             println!("{:?}", String::from_utf8_lossy(&bytes));
+//!         }
+//!     }
+//!     Ok(())
+//! }
+//! ```
+//!
+//! [`client`] has the rest. With `default-features = false, features = ["client"]`, none of the
+//! server is built.
 //!
 //! The other modules implement the service, a raft cluster that syncs every change to a quorum
 //! before it responds. Their public items stay compatible between releases, but exist for the
@@ -26,6 +46,10 @@
 #![cfg_attr(
     not(feature = "server"),
     allow(rustdoc::broken_intra_doc_links, reason = "most layers above are the service's")
+)]
+#![cfg_attr(
+    target_arch = "wasm32",
+    allow(dead_code, unused_imports, reason = "nothing drives the client's core in a browser")
 )]
 
 #[cfg(test)]
@@ -53,7 +77,7 @@ pub mod instance;
 mod net;
 #[cfg(feature = "server")]
 pub mod ops;
-#[cfg(feature = "client")]
+#[cfg(all(feature = "client", not(target_arch = "wasm32")))]
 mod platform;
 #[cfg(feature = "server")]
 pub mod registry;

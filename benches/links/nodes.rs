@@ -3,7 +3,7 @@
 use std::{future::pending, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use emnetchain::{
-    client::{Chain, Congestion, LinkPath, Node, NodeEvent, Part},
+    client::{Congestion, LinkPath, Node, NodeEvent, Part},
     clock,
 };
 use tokio::time::sleep;
@@ -43,7 +43,7 @@ impl NodePlan<'_> {
 
     /// Joins with the floor of `Chain::join`, and waits for a direct, encrypted link.
     async fn join(self) -> Node {
-        let builder = Chain::builder(self.url).congestion(self.congestion);
+        let builder = Node::builder(self.url).congestion(self.congestion);
         let node = builder.unreliable_rate(u64::MAX).join().await.unwrap();
         loop {
             for part in [Part::Tail, Part::Head] {

@@ -1,28 +1,29 @@
-//! [`ChainBuilder`], which collects a node's options and starts it.
+//! [`ChainBuilder`], which collects a node's options and starts it, and the constructors of the
+//! handles that use it.
 
 use std::{
     path::PathBuf,
-    sync::{Arc, Mutex, atomic::AtomicBool},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use tokio::{
-    sync::{Semaphore, broadcast, mpsc, oneshot, watch},
+    sync::{Semaphore, mpsc, oneshot, watch},
     time::timeout,
 };
 
 use super::{
     BlockingNode, Chain, ChainSender, CloseMode, Congestion, JoinFailed, Node, NodeOptions,
     NodeSender, Scheme, ServiceUrl, Status,
+    chain::ChainReader,
     core::{
         Core, DeliveryOptions, NodeSettings, link::quic::TransportOptions, service::JoinSettings,
     },
     io::{
         commands::NodeShared,
-        events::{EventQueue, QUEUE_BYTES, ReaderSignals},
+        events::{EventQueue, EventSink, NodeEventReceiver, QUEUE_BYTES, ReaderSignals},
         intake::CommandIntake,
         members::MemberQueries,
-        pacing::EVENTS_MAX,
         resolver::{Resolver, is_unknown_name},
         task::NodeTask,
         tls::TlsClient,
@@ -51,7 +52,7 @@ const UNRELIABLE_COMMANDS_MAX: usize = 2048;
 /// Ends a node's task.
 type CloseHandle = Option<oneshot::Sender<(CloseMode, Duration)>>;
 
-/// The options of a node that is about to join. Created by [`Chain::builder`].
+/// The options of a node that is about to join. Created by [`Node::builder`].
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until `join` is awaited"]
 pub struct ChainBuilder {
@@ -64,9 +65,11 @@ pub struct ChainBuilder {
     event_queue_bytes: usize,
 }
 
-impl ChainBuilder {
-    pub(super) fn new(url: &str) -> Self {
-        Self {
+impl Node {
+    /// Begins to join the chain at `url`; see [`ServiceUrl`] for its syntax. Set any options, and
+    /// then call [`ChainBuilder::join`] or [`ChainBuilder::join_blocking`].
+    pub fn builder(url: &str) -> ChainBuilder {
+        ChainBuilder {
             url: url.to_owned(),
             options: NodeOptions::default(),
             transport: TransportOptions::default(),
@@ -80,7 +83,43 @@ impl ChainBuilder {
             event_queue_bytes: QUEUE_BYTES,
         }
     }
+}
 
+impl Chain {
+    /// Joins a chain as its newest node. See [`ServiceUrl`] for the URL syntax.
+    ///
+    /// Returns as soon as the sockets are open. [`Event::Up`](super::Event::Up) then reports each
+    /// neighbour.
+    ///
+    /// # Errors
+    /// If the URL is invalid, its host does not exist, no sockets can be opened or, for
+    /// `emnets://`, the system has no certificate authorities.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime with time and IO enabled.
+    pub async fn join(url: &str) -> Result<Self, JoinFailed> {
+        Self::join_with(url, &NodeOptions::default()).await
+    }
+
+    /// Like [`Self::join`], with options such as a name, a token or a persistent identity.
+    ///
+    /// # Errors
+    /// As [`Self::join`], or if the options are invalid.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime with time and IO enabled.
+    pub async fn join_with(url: &str, options: &NodeOptions) -> Result<Self, JoinFailed> {
+        // Unreliable messages were never congestion controlled for these programs.
+        Node::builder(url).options(options.clone()).unreliable_rate(u64::MAX).start_chain().await
+    }
+
+    /// The earlier name of [`Node::builder`].
+    pub fn builder(url: &str) -> ChainBuilder {
+        Node::builder(url)
+    }
+}
+
+impl ChainBuilder {
     /// Sets the name, data, token, certificate authority and secret file at once.
     pub fn options(self, options: NodeOptions) -> Self {
         Self { options, ..self }
@@ -173,14 +212,16 @@ impl ChainBuilder {
     /// Joins the chain as its newest node. Returns as soon as the sockets are open.
     ///
     /// # Errors
-    /// As [`Chain::join_with`].
+    /// If the URL or the options are invalid, the URL's host does not exist, no sockets can be
+    /// opened or, for `emnets://`, there is no certificate authority.
     ///
     /// # Panics
     /// Outside a tokio runtime with time and IO enabled.
     pub async fn join(self) -> Result<Node, JoinFailed> {
         let reader = Arc::<ReaderSignals>::default();
-        let (queue, events) = EventQueue::of_node(self.event_queue_bytes, Arc::clone(&reader));
-        let (sender, close) = self.start(queue, reader).await?;
+        let (sink, events) =
+            NodeEventReceiver::channel(self.event_queue_bytes, Arc::clone(&reader));
+        let (sender, close) = self.start(sink, reader).await?;
         Ok(Node { sender, events, close })
     }
 
@@ -197,19 +238,17 @@ impl ChainBuilder {
         Ok(BlockingNode::spawn(node, runtime)?)
     }
 
-    pub(super) async fn start_chain(mut self) -> Result<Chain, JoinFailed> {
+    async fn start_chain(mut self) -> Result<Chain, JoinFailed> {
         self.delivery.message_bytes_max = LINK_MESSAGE_BYTES_MAX;
-        let reader = Arc::<ReaderSignals>::default();
-        let (emitter, events) = broadcast::channel(EVENTS_MAX);
-        let queue = EventQueue::of_chain(emitter, Arc::clone(&reader));
-        let (sender, close) = self.start(queue, reader).await?;
-        Ok(Chain { sender: sender.hop_by_hop, events, status: sender.status, close })
+        let (sink, reader) = ChainReader::channel();
+        let (sender, close) = self.start(sink, Arc::default()).await?;
+        Ok(Chain::new(sender.hop_by_hop, reader, sender.status, close))
     }
 
     /// Spawns the node's task.
     async fn start(
         self,
-        events: EventQueue,
+        sink: Box<dyn EventSink>,
         reader: Arc<ReaderSignals>,
     ) -> Result<(NodeSender, CloseHandle), JoinFailed> {
         let service: Arc<ServiceUrl> = Arc::new(self.url.parse()?);
@@ -253,7 +292,6 @@ impl ChainBuilder {
             finished: finished.subscribe(),
             links: links.subscribe(),
             departures: Default::default(),
-            backpressure: AtomicBool::new(false),
             reader,
             send_budget: Arc::new(Semaphore::new(SEND_BUDGET_BYTES)),
         });
@@ -265,7 +303,7 @@ impl ChainBuilder {
             head,
             commands: CommandIntake::new(command_queue, reliable_queue, unreliable_queue),
             queries: query_queue,
-            events,
+            events: EventQueue::new(sink),
             status: changed,
             links,
             resolver,

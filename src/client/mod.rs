@@ -1,11 +1,11 @@
-//! Joins a peer-to-peer chain as a node. One call joins; the node then maintains its links to both
-//! neighbours in the background.
+//! Joins a peer-to-peer chain as a node. [`Node::builder`] joins; the node then maintains its
+//! links to both neighbours in the background.
 //!
 //! ```no_run
-//! use emnetchain::client::{Chain, NodeEvent};
+//! use emnetchain::client::{Node, NodeEvent};
 //!
 //! # async fn chat() -> Result<(), Box<dyn std::error::Error>> {
-//! let mut node = Chain::builder("emnet://chain.example/blue").name("ada").join().await?;
+//! let mut node = Node::builder("emnet://chain.example/blue").name("ada").join().await?;
 //! node.linked().await?;
 //! node.broadcast("hello, all").await?;
 //! while let Some(event) = node.next().await {
@@ -67,40 +67,50 @@
 //! Datagrams to and from a legacy neighbour are not authenticated. They carry a random tag, which
 //! only stops off-path attackers. An operator can exclude legacy clients from a chain.
 //!
+//! # Logs
+//!
+//! The node logs through [`tracing`], under the target `emnetchain::client`. `info` has links that
+//! come up or end, and why checks, a relay or a handshake failed; `debug` adds each attempt.
+//! Install any subscriber to see them, such as `tracing_subscriber::fmt::init()`.
+//!
 //! # Other languages
 //!
 //! The Python package `emnetchain-native` has this engine, and `emnetchain` is a Python client
 //! without dependencies. Their nodes share a chain with these.
 
+// A browser has no sockets and no threads, so it gets only the core and its types.
+#[cfg(not(target_arch = "wasm32"))]
 mod builder;
+#[cfg(not(target_arch = "wasm32"))]
+mod chain;
 mod core;
 #[cfg(feature = "server")]
 pub(crate) mod doctor;
 mod event;
+#[cfg(not(target_arch = "wasm32"))]
 mod io;
 mod members;
+#[cfg(not(target_arch = "wasm32"))]
 mod node;
 mod node_event;
+#[cfg(not(target_arch = "wasm32"))]
 mod options;
-mod sender;
 mod url;
 
-use std::{path::PathBuf, sync::atomic::Ordering, time::Duration};
+use std::path::PathBuf;
 
-use tokio::sync::{
-    broadcast::{self, error::RecvError},
-    oneshot, watch,
-};
-
+#[cfg(not(target_arch = "wasm32"))]
 pub use self::{
     builder::ChainBuilder,
+    chain::{Chain, ChainSender, FlushError},
+    node::{BlockingNode, DeliveryError, Node, NodeSender, SendError},
+    options::NodeOptions,
+};
+pub use self::{
     core::{CloseMode, link::quic::Congestion},
     event::{Event, LinkInfo, LinkPath, Loss, Neighbour, PeerInfo, Status, Trouble},
     members::{Host, Member, MembersError},
-    node::{BlockingNode, DeliveryError, Node, NodeSender, SendError},
     node_event::NodeEvent,
-    options::NodeOptions,
-    sender::{ChainSender, FlushError},
     url::{HostPort, Scheme, ServiceUrl, UrlError},
 };
 pub use crate::base::{
@@ -108,50 +118,9 @@ pub use crate::base::{
     ids::{InvalidMemberId, MemberId, Part},
 };
 
-use self::io::commands::NodeCommand;
-use crate::base::limits::{LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX};
+use crate::base::limits::LINK_MESSAGE_BYTES_MAX;
 
-/// A handle to a node with hop-by-hop delivery. Dropping it leaves the chain. New programs should
-/// use [`Self::builder`].
-///
-/// It shares a chain with [`Node`]s, and forwards all their messages. It gets those of up to 1,200
-/// bytes, and [`Event::Missed`] for larger ones.
-///
-/// # Messages
-///
-/// A message is at most 1,200 bytes ([`LINK_MESSAGE_BYTES_MAX`](crate::limits)).
-///
-/// | method | destination | delivery |
-/// |---|---|---|
-/// | [`Chain::send`] | one neighbour | best effort, like UDP |
-/// | [`Chain::send_reliable`] | one neighbour | once and in order |
-/// | [`Chain::broadcast`] | every other node | once, and in order per sender |
-///
-/// The last two are acknowledged hop by hop. Each side queues 128 messages, or more on a fast link,
-/// and keeps them for up to 15 seconds while it has no neighbour.
-///
-/// When a queue is full, the sender waits if that side has a neighbour or expects one: during the
-/// first 15 seconds after joining, and for five seconds after a loss, so that a typical repair
-/// loses nothing. Otherwise, and at an end of the chain, the oldest message is dropped.
-/// [`Chain::flush`] and [`Trouble::UNDELIVERED`] report undelivered messages. Flush or leave before
-/// `main` returns, because the node stops with its runtime.
-///
-/// A message is lost if a neighbour acknowledges it and crashes before forwarding it. A message to
-/// a single neighbour arrives twice if the link breaks before the acknowledgement and is then
-/// re-established.
-#[derive(Debug)]
-pub struct Chain {
-    sender: ChainSender,
-    events: broadcast::Receiver<Event>,
-    status: watch::Receiver<Status>,
-    close: Option<oneshot::Sender<(CloseMode, Duration)>>,
-}
-
-// Part of the released API. `oneshot::Sender` lacks both, but a panic cannot leave it half-updated.
-impl std::panic::UnwindSafe for Chain {}
-impl std::panic::RefUnwindSafe for Chain {}
-
-/// An error from [`Chain::join`]. An unreachable service is not an error: the node keeps retrying,
+/// An error from joining a chain. An unreachable service is not an error: the node keeps retrying,
 /// and reports the cause in [`Status::trouble`].
 #[derive(Debug, thiserror::Error)]
 pub enum JoinFailed {
@@ -201,153 +170,4 @@ pub enum SendFailed {
     /// The message exceeds 1,200 bytes; holds its size.
     #[error("the message has {0} bytes, over the limit of {LINK_MESSAGE_BYTES_MAX}")]
     TooLarge(usize),
-}
-
-impl Chain {
-    /// Joins a chain as its newest node. See [`ServiceUrl`] for the URL syntax.
-    ///
-    /// Returns as soon as the sockets are open. [`Event::Up`] then reports each neighbour.
-    ///
-    /// # Errors
-    /// If the URL is invalid, its host does not exist, no sockets can be opened or, for
-    /// `emnets://`, the system has no certificate authorities.
-    ///
-    /// # Panics
-    /// Outside a tokio runtime with time and IO enabled.
-    pub async fn join(url: &str) -> Result<Self, JoinFailed> {
-        Self::join_with(url, &NodeOptions::default()).await
-    }
-
-    /// Like [`Self::join`], with options such as a name, a token or a persistent identity.
-    ///
-    /// # Errors
-    /// As [`Self::join`], or if the options are invalid.
-    ///
-    /// # Panics
-    /// Outside a tokio runtime with time and IO enabled.
-    pub async fn join_with(url: &str, options: &NodeOptions) -> Result<Self, JoinFailed> {
-        // Unreliable messages were never congestion controlled for these programs.
-        Self::builder(url).options(options.clone()).unreliable_rate(u64::MAX).start_chain().await
-    }
-
-    /// Returns a builder for a [`Node`], which has end-to-end delivery, addressing and members.
-    pub fn builder(url: &str) -> ChainBuilder {
-        ChainBuilder::new(url)
-    }
-
-    /// Waits for the next event. Returns `None` once the node has stopped. This method is cancel
-    /// safe.
-    pub async fn next(&mut self) -> Option<Event> {
-        let event = self.events.recv().await;
-        self.sender.shared.reader.has_read.notify_one();
-        match event {
-            Ok(event) => Some(event),
-            Err(RecvError::Lagged(count)) => Some(Event::Missed { count }),
-            Err(RecvError::Closed) => None,
-        }
-    }
-
-    /// Returns how the link on one side runs, if it is up.
-    pub fn link(&self, part: Part) -> Option<LinkInfo> {
-        self.sender.shared.links.borrow()[part]
-    }
-
-    /// Makes senders wait for this node's reader, which otherwise gets [`Event::Missed`] when it is
-    /// 1,024 events behind. The program must then keep reading while it sends: see
-    /// [`Self::sender`]. Neighbours drop a link that accepts nothing for 10 seconds.
-    pub fn set_backpressure(&self, enabled: bool) {
-        self.sender.shared.backpressure.store(enabled, Ordering::Relaxed);
-    }
-
-    /// Returns a handle for sending while [`Self::next`] is awaited.
-    pub fn sender(&self) -> ChainSender {
-        self.sender.clone()
-    }
-
-    /// Returns the current state of both links and of the connection to the service.
-    pub fn status(&self) -> Status {
-        self.status.borrow().clone()
-    }
-
-    /// Sends an unreliable message to the neighbour on one side. It may be lost in transit, and is
-    /// dropped if the link is congested.
-    ///
-    /// # Errors
-    /// If the message is too large, that side has no neighbour, or the node has stopped.
-    pub async fn send(&self, part: Part, message: impl Into<Vec<u8>>) -> Result<(), SendFailed> {
-        let status = self.status();
-        let neighbour = if part == Part::Head { status.head } else { status.tail };
-        if !matches!(neighbour, Neighbour::Up { .. }) {
-            return Err(SendFailed::NoNeighbour);
-        }
-        self.sender
-            .submit(message.into(), |bytes| NodeCommand::Send { part, bytes, reliable: false })
-            .await
-    }
-
-    /// Sends a message to the neighbour on one side, to be delivered once and in order. A full
-    /// queue has the same effect as for [`Self::broadcast`].
-    ///
-    /// # Errors
-    /// If the message is too large, or the node has stopped.
-    pub async fn send_reliable(
-        &self,
-        part: Part,
-        message: impl Into<Vec<u8>>,
-    ) -> Result<(), SendFailed> {
-        self.sender.send_reliable(part, message).await
-    }
-
-    /// Sends a message to every other node of the chain.
-    ///
-    /// Each side queues 128 messages or more. If a queue is full and that side has or expects a
-    /// neighbour, this waits for space. Otherwise, for example in a node that the service has
-    /// reported to be alone in its chain, it returns at once and the oldest queued message is
-    /// dropped. See [Messages](Self#messages) for the time limits, and use [`Self::flush`] to
-    /// confirm delivery.
-    ///
-    /// # Errors
-    /// If the message is too large, or the node has stopped.
-    pub async fn broadcast(&self, message: impl Into<Vec<u8>>) -> Result<(), SendFailed> {
-        self.sender.broadcast(message).await
-    }
-
-    /// Waits until the neighbours have acknowledged all reliable messages sent so far. A missing
-    /// neighbour is awaited until 15 seconds after the join, or after the loss of the last one.
-    ///
-    /// # Errors
-    /// If messages were dropped since the last flush. That includes broadcasts that reached no
-    /// other node, for which a node that is alone waits two seconds.
-    pub async fn flush(&self) -> Result<(), FlushError> {
-        self.sender.flush().await
-    }
-
-    /// Flushes for at most 15 seconds, leaves the chain, and returns once both neighbours have been
-    /// notified. The service links them to each other at once, and forgets this node.
-    pub async fn leave(self) {
-        self.end(CloseMode::Leave).await;
-    }
-
-    /// Flushes for at most 15 seconds, and disconnects without leaving: a program that joins with
-    /// the same [`NodeOptions::secret_file`] resumes as this node. The neighbours close the gap
-    /// after about two seconds. A node that never had a neighbour has no position to keep, and is
-    /// forgotten.
-    pub async fn detach(self) {
-        self.end(CloseMode::Detach).await;
-    }
-
-    /// Starts to leave or detach, flushing for at most `linger`. [`Self::next`] then returns the
-    /// remaining events and `None`, and [`Self::flush`] reports what was not delivered. Only the
-    /// first call has an effect.
-    pub fn close(&mut self, mode: CloseMode, linger: Duration) {
-        if let Some(close) = self.close.take() {
-            // A refused node has ended already.
-            let _ = close.send((mode, linger));
-        }
-    }
-
-    async fn end(mut self, mode: CloseMode) {
-        self.close(mode, LINK_DELIVERY_TIMEOUT);
-        while self.next().await.is_some() {}
-    }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{
-    event::{Event, LinkInfo, Loss, PeerInfo, Status, Trouble},
+    event::{LinkInfo, Loss, PeerInfo, Status, Trouble},
     members::{Host, Member, MembersError},
 };
 use crate::base::ids::{MemberId, Part};
@@ -84,28 +84,4 @@ pub enum NodeEvent {
     Status(Status),
     /// The service has rejected this node permanently. This is the last event.
     Refused(Arc<Trouble>),
-}
-
-impl NodeEvent {
-    /// Returns the event as a [`Chain`](super::Chain) gets it, if it does.
-    pub(super) fn into_chain_event(self) -> Option<Event> {
-        Some(match self {
-            // A `Chain` cannot send to itself, so its messages all have a side.
-            Self::Message { bytes, is_broadcast: true, part, .. } => {
-                Event::Broadcast { part: part?, bytes }
-            }
-            Self::Message { bytes, part, .. } => Event::Message { part: part?, bytes },
-            Self::Gap { messages, .. } => Event::Missed { count: messages },
-            Self::Up { part, peer } => Event::Up { part, peer },
-            Self::Down { part, why } => Event::Down { part, why },
-            Self::Status(status) => Event::Status(status),
-            Self::Refused(trouble) => Event::Refused(trouble),
-            Self::Link { .. }
-            | Self::Joined(_)
-            | Self::Left(_)
-            | Self::Host(_)
-            | Self::Unreached { .. }
-            | Self::WatchFailed(_) => return None,
-        })
-    }
 }

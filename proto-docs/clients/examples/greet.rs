@@ -1,9 +1,9 @@
-use emnetchain::client::{Chain, NodeEvent, Status};
+use emnetchain::client::{Node, NodeEvent, Status};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let url = std::env::args().nth(1).ok_or("which service?")?;
-    let mut node = Chain::builder(&url).join().await?;
+    let mut node = Node::builder(&url).join().await?;
     while let Some(event) = node.next().await {
         match event {
             NodeEvent::Up { .. } => node.broadcast("hello, all").await?,

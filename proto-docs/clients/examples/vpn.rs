@@ -40,7 +40,7 @@ async fn main() -> Result<(), Error> {
 pub(crate) mod linux {
     use std::{collections::BTreeMap, net::Ipv4Addr, pin::pin, time::Duration};
 
-    use emnetchain::client::{Chain, MemberId, NodeEvent, Status};
+    use emnetchain::client::{MemberId, Node, NodeEvent, Status};
     use tokio_tun::Tun;
 
     use super::Error;
@@ -62,7 +62,7 @@ pub(crate) mod linux {
     ) -> Result<(), Error> {
         let device = Tun::builder().mtu(MTU.into()).address(address).netmask(NETMASK).up().build();
         let device = device.map_err(|error| format!("no TUN device: {error}"))?.remove(0);
-        let builder = Chain::builder(url).name(address.to_string()).token(token);
+        let builder = Node::builder(url).name(address.to_string()).token(token);
         let mut node = builder.require_encryption(true).join().await?;
         println!("{} has the address {address}", device.name());
 

@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc, Mutex,
-    atomic::{AtomicBool, AtomicU64, Ordering},
+    atomic::{AtomicU64, Ordering},
 };
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
@@ -52,7 +52,6 @@ pub(crate) struct NodeShared {
     pub(crate) finished: watch::Receiver<bool>,
     pub(crate) links: watch::Receiver<Sides<Option<LinkInfo>>>,
     pub(crate) departures: DepartureLog,
-    pub(crate) backpressure: AtomicBool,
     pub(crate) reader: Arc<ReaderSignals>,
     /// A permit for each byte that may wait as a [`ReliableCommand`].
     pub(crate) send_budget: Arc<Semaphore>,

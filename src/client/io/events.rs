@@ -1,9 +1,9 @@
-//! The queue of events from the node's task to the application, in its two forms: a
-//! [`Chain`](crate::client::Chain)'s drops the oldest, and a [`Node`](crate::client::Node)'s slows
-//! the senders.
+//! The queue of events from the node's task to the application. A [`Node`](crate::client::Node)'s
+//! slows the senders; another handle brings its own [`EventSink`].
 
 use std::{
     collections::BTreeSet,
+    fmt,
     sync::{
         Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
@@ -12,12 +12,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tokio::sync::{Notify, broadcast, mpsc};
+use tokio::sync::{Notify, mpsc};
 
-use super::pacing::{EVENTS_HIGH_WATER, ReaderPace};
 use crate::{
     base::{ids::MemberId, limits::RELIABLE_BYTES_MAX, mutex},
-    client::{core::ReaderRoom, event::Event, node_event::NodeEvent},
+    client::{core::ReaderRoom, node_event::NodeEvent},
 };
 
 /// A reader whose queue is full, and that takes nothing for this long, is skipped. Older neighbours
@@ -64,92 +63,49 @@ impl ReaderSignals {
     }
 }
 
+/// Where the events of one kind of handle go.
+pub(crate) trait EventSink: fmt::Debug + Send + Sync {
+    /// Returns how much the queue takes. `is_overdue` if it has been full for too long.
+    fn room(&mut self, is_overdue: bool, now: Instant) -> ReaderRoom;
+
+    /// Notes that delivery has filled the room.
+    fn handle_full(&mut self, _now: Instant) {}
+
+    /// Returns when the room may grow without a read.
+    fn poll_timeout(&self) -> Option<Instant> {
+        None
+    }
+
+    fn emit(&mut self, event: NodeEvent, is_stalled: bool);
+}
+
 /// The task's end of the queue.
 #[derive(Debug)]
 pub(crate) struct EventQueue {
-    sink: EventSink,
-    signals: Arc<ReaderSignals>,
+    sink: Box<dyn EventSink>,
     /// Since when the queue has been full without a read.
     full_since: Option<Instant>,
     is_stalled: bool,
 }
 
-#[derive(Debug)]
-enum EventSink {
-    Chain {
-        events: broadcast::Sender<Event>,
-        pace: ReaderPace,
-    },
-    /// `dropped` counts the events that the reader has yet to be told of.
-    Node {
-        events: mpsc::UnboundedSender<NodeEvent>,
-        capacity: usize,
-        dropped: u64,
-    },
-}
-
 impl EventQueue {
-    pub(crate) fn of_chain(events: broadcast::Sender<Event>, signals: Arc<ReaderSignals>) -> Self {
-        let sink = EventSink::Chain { events, pace: ReaderPace::default() };
-        Self { sink, signals, full_since: None, is_stalled: false }
+    pub(crate) fn new(sink: Box<dyn EventSink>) -> Self {
+        Self { sink, full_since: None, is_stalled: false }
     }
 
-    pub(crate) fn of_node(
-        capacity: usize,
-        signals: Arc<ReaderSignals>,
-    ) -> (Self, NodeEventReceiver) {
-        let (events, receiver) = mpsc::unbounded_channel();
-        let receiver = NodeEventReceiver { events: receiver, signals: Arc::clone(&signals) };
-        (
-            Self {
-                sink: EventSink::Node { events, capacity: capacity.max(1), dropped: 0 },
-                signals,
-                full_since: None,
-                is_stalled: false,
-            },
-            receiver,
-        )
-    }
-
-    /// Returns how much the queue takes. `has_backpressure` is a `Chain`'s option.
-    pub(super) fn room(&mut self, has_backpressure: bool, now: Instant) -> ReaderRoom {
-        let mut room = ReaderRoom::UNLIMITED;
-        match &mut self.sink {
-            EventSink::Chain { events, pace } if has_backpressure => {
-                *pace = ReaderPace::default();
-                room.events = EVENTS_HIGH_WATER.saturating_sub(events.len());
-                room.is_behind = room.events == 0;
-            }
-            EventSink::Chain { events, pace } => room.events = pace.room(events.len(), now),
-            // The application has dropped its node, which is leaving.
-            EventSink::Node { events, .. } if events.is_closed() => {}
-            &mut EventSink::Node { capacity, .. } => {
-                room.bytes = capacity.saturating_sub(self.unread_bytes());
-                room.is_backlogged = self.unread_bytes() >= BACKLOG_BYTES;
-                room.events = room.bytes.div_ceil(EVENT_BYTES);
-            }
-        }
+    /// Returns how much the queue takes.
+    pub(super) fn room(&mut self, now: Instant) -> ReaderRoom {
+        let is_overdue = self.full_since.is_some_and(|since| since + READER_TIMEOUT <= now);
+        let room = self.sink.room(is_overdue, now);
         self.full_since = self.full_since.filter(|_| room.is_full());
-        room.is_stalled = self.full_since.is_some_and(|since| since + READER_TIMEOUT <= now);
         self.is_stalled = room.is_stalled;
-        if let EventSink::Node { dropped, .. } = &mut self.sink {
-            room.is_behind = room.is_full() && !room.is_stalled;
-            if !room.is_full() && *dropped > 0 {
-                let messages = std::mem::take(dropped);
-                self.push(NodeEvent::Gap { from: None, messages });
-            }
-        }
         room
     }
 
     /// Starts the timeouts for a reader that may never read, once the queue has filled.
-    pub(super) fn handle_full(&mut self, has_backpressure: bool, now: Instant) {
+    pub(super) fn handle_full(&mut self, now: Instant) {
         self.full_since.get_or_insert(now);
-        if let EventSink::Chain { pace, .. } = &mut self.sink
-            && !has_backpressure
-        {
-            pace.room(EVENTS_HIGH_WATER, now);
-        }
+        self.sink.handle_full(now);
     }
 
     pub(super) fn handle_read(&mut self) {
@@ -159,42 +115,58 @@ impl EventQueue {
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let stall =
             self.full_since.map(|since| since + READER_TIMEOUT).filter(|_| !self.is_stalled);
-        match &self.sink {
-            EventSink::Chain { pace, .. } => stall.into_iter().chain(pace.poll_timeout()).min(),
-            EventSink::Node { .. } => stall,
-        }
+        stall.into_iter().chain(self.sink.poll_timeout()).min()
     }
 
-    /// Queues an event in the form that the reader takes.
     pub(super) fn emit(&mut self, event: NodeEvent) {
-        match &mut self.sink {
-            // An application that only sends has no receiver.
-            EventSink::Chain { events, .. } => {
-                _ = event.into_chain_event().map(|it| events.send(it))
-            }
-            // The core accepts hop-by-hop messages for a stalled reader, to keep the link.
-            EventSink::Node { dropped, .. }
-                if self.is_stalled && matches!(event, NodeEvent::Message { .. }) =>
-            {
-                *dropped += 1;
-            }
-            EventSink::Node { .. } => self.push(event),
+        self.sink.emit(event, self.is_stalled);
+    }
+}
+
+/// The sink of a `Node`.
+#[derive(Debug)]
+struct NodeSink {
+    events: mpsc::UnboundedSender<NodeEvent>,
+    signals: Arc<ReaderSignals>,
+    capacity: usize,
+    /// The events that the reader has yet to be told of.
+    dropped: u64,
+}
+
+impl EventSink for NodeSink {
+    fn room(&mut self, is_overdue: bool, _now: Instant) -> ReaderRoom {
+        let mut room = ReaderRoom::UNLIMITED;
+        // Otherwise the application has dropped its node, which is leaving.
+        if !self.events.is_closed() {
+            room.bytes = self.capacity.saturating_sub(self.unread_bytes());
+            room.is_backlogged = self.unread_bytes() >= BACKLOG_BYTES;
+            room.events = room.bytes.div_ceil(EVENT_BYTES);
         }
+        room.is_stalled = room.is_full() && is_overdue;
+        room.is_behind = room.is_full() && !is_overdue;
+        if !room.is_full() && self.dropped > 0 {
+            let messages = std::mem::take(&mut self.dropped);
+            self.emit(NodeEvent::Gap { from: None, messages }, false);
+        }
+        room
     }
 
-    fn push(&mut self, event: NodeEvent) {
-        let (cost, unread) = (cost(&event), self.unread_bytes());
-        let EventSink::Node { events, capacity, dropped } = &mut self.sink else { return };
-        if unread + cost > capacity.saturating_add(OVERFLOW_BYTES)
-            && !matches!(event, NodeEvent::Refused(_))
+    fn emit(&mut self, event: NodeEvent, is_stalled: bool) {
+        let cost = cost(&event);
+        let is_over = self.unread_bytes() + cost > self.capacity.saturating_add(OVERFLOW_BYTES);
+        // The core accepts hop-by-hop messages for a stalled reader, to keep the link.
+        if (is_stalled && matches!(event, NodeEvent::Message { .. }))
+            || (is_over && !matches!(event, NodeEvent::Refused(_)))
         {
-            *dropped += 1;
+            self.dropped += 1;
             return;
         }
         self.signals.unread_bytes.fetch_add(cost, Ordering::Relaxed);
-        let _ = events.send(event);
+        let _ = self.events.send(event);
     }
+}
 
+impl NodeSink {
     fn unread_bytes(&self) -> usize {
         self.signals.unread_bytes.load(Ordering::Relaxed)
     }
@@ -212,6 +184,21 @@ pub(crate) struct NodeEventReceiver {
 }
 
 impl NodeEventReceiver {
+    /// Returns both ends of a new queue.
+    pub(crate) fn channel(
+        capacity: usize,
+        signals: Arc<ReaderSignals>,
+    ) -> (Box<dyn EventSink>, Self) {
+        let (sender, events) = mpsc::unbounded_channel();
+        let sink = NodeSink {
+            events: sender,
+            signals: Arc::clone(&signals),
+            capacity: capacity.max(1),
+            dropped: 0,
+        };
+        (Box::new(sink), Self { events, signals })
+    }
+
     pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<NodeEvent>> {
         self.events.poll_recv(context).map(|event| event.inspect(|event| self.mark_read(event)))
     }

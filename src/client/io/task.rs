@@ -1,11 +1,7 @@
 //! The node's event loop. It feeds datagrams, connection events, commands and timeouts into the
 //! [`Core`], and executes the actions that the core returns. It contains no protocol logic.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -18,10 +14,10 @@ use super::{
     dial::{self, Destination},
     events::EventQueue,
     intake::CommandIntake,
+    interfaces,
     members::MemberQueries,
     relay::{RelayChannel, RelayReport},
     resolver::Resolver,
-    route,
     tls::TlsClient,
     udp::LinkSocket,
 };
@@ -193,12 +189,11 @@ impl NodeTask {
     /// waits for the reader.
     async fn drive(&mut self, operations: &mut NodeOperations) -> bool {
         self.note_suspend();
-        let (now, has_backpressure) =
-            (clock::now(), self.shared.backpressure.load(Ordering::Relaxed));
-        let room = self.events.room(has_backpressure, now);
+        let now = clock::now();
+        let room = self.events.room(now);
         let CoreOutput { actions, is_reader_full } = self.core.drive(room, now);
         if is_reader_full {
-            self.events.handle_full(has_backpressure, now);
+            self.events.handle_full(now);
         }
         // Publish the status first: an application may send as soon as it sees `Event::Up`.
         let (status, links) = (self.core.status(), self.core.links());
@@ -239,8 +234,9 @@ impl NodeTask {
                 let (service, resolver) = (self.service.clone(), self.resolver.clone());
                 let reporter = operations.reporter.clone();
                 let task = tokio::spawn(async move {
-                    let _ = reporter.send(Input::Interfaces(route::interfaces())).await;
-                    let found = route::discover(&resolver, &service, &reflectors, prefers_v4).await;
+                    let _ = reporter.send(Input::Interfaces(interfaces::addresses())).await;
+                    let found =
+                        interfaces::discover(&resolver, &service, &reflectors, prefers_v4).await;
                     let _ = reporter.send(Input::Discovered(found)).await;
                 });
                 operations.discovery = Some(AbortOnDrop(task.abort_handle()));

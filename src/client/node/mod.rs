@@ -24,7 +24,8 @@ pub use self::{
 use super::{core::CloseMode, io::events::NodeEventReceiver, node_event::NodeEvent};
 use crate::base::limits::LINK_DELIVERY_TIMEOUT;
 
-/// A node in a chain: a [`Stream`] of events, with all methods of [`NodeSender`].
+/// A node in a chain: a [`Stream`] of events, with all methods of [`NodeSender`]. It is made by
+/// [`Self::builder`].
 ///
 /// Keep reading events. A node that leaves 32 MiB unread slows the senders, and after 8 seconds
 /// without a read it misses messages ([`NodeEvent::Gap`]).

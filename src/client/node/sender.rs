@@ -12,12 +12,12 @@ use crate::{
         limits::{RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX},
     },
     client::{
+        chain::ChainSender,
         core::{action::MemberQueryResult, service::MemberQueryKind},
         event::{LinkInfo, Status},
         io::commands::{BudgetedCommand, NodeShared, ReliableCommand, UnreliableCommand},
         io::members::MemberQuery,
         members::{Host, Member, MembersError},
-        sender::ChainSender,
     },
 };
 

@@ -3,7 +3,7 @@
 use std::{error::Error, time::Duration};
 
 use emnetchain::{
-    client::{Chain, NodeEvent},
+    client::{Node, NodeEvent},
     clock,
 };
 
@@ -15,7 +15,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         return Err("usage: goodput URL send|receive SIZE SECONDS".into());
     };
     let (size, time): (usize, _) = (size.parse()?, Duration::try_from_secs_f64(seconds.parse()?)?);
-    let mut node = Chain::builder(url).require_encryption(true).join().await?;
+    let mut node = Node::builder(url).require_encryption(true).join().await?;
     node.linked().await?;
     if role == "send" {
         for number in 0_u64.. {

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 /// Capacity of the event queue. Beyond it, the oldest events are dropped.
-pub(crate) const EVENTS_MAX: usize = 1024;
+pub(super) const EVENTS_MAX: usize = 1024;
 
 /// Unread events at which delivery pauses. The rest of the queue takes the receive windows, and the
 /// events that cannot be held back.

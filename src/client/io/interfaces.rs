@@ -1,5 +1,5 @@
-//! Finds the local address that routes to the service, and the STUN servers (*reflectors*) of the
-//! same address family.
+//! Finds the host's addresses, the one among them that routes to the service, and the STUN servers
+//! (*reflectors*) of its address family.
 
 use std::{
     io,
@@ -57,7 +57,7 @@ pub(super) async fn discover(
 }
 
 /// Returns the addresses of the host's interfaces. Without them, a link only lacks its LAN path.
-pub(super) fn interfaces() -> Vec<IpAddr> {
+pub(super) fn addresses() -> Vec<IpAddr> {
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
     interfaces.iter().map(if_addrs::Interface::ip).collect()
 }

@@ -4,17 +4,19 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::{
-    SendFailed,
-    io::commands::{NodeCommand, NodeShared},
+use crate::{
+    base::{ids::Part, limits::LINK_MESSAGE_BYTES_MAX},
+    client::{
+        SendFailed,
+        io::commands::{NodeCommand, NodeShared},
+    },
 };
-use crate::base::{ids::Part, limits::LINK_MESSAGE_BYTES_MAX};
 
 /// Sends reliable messages for a [`Chain`](super::Chain). It does not keep the node alive.
 #[derive(Clone, Debug)]
 pub struct ChainSender {
-    pub(super) commands: mpsc::Sender<NodeCommand>,
-    pub(super) shared: Arc<NodeShared>,
+    pub(in crate::client) commands: mpsc::Sender<NodeCommand>,
+    pub(in crate::client) shared: Arc<NodeShared>,
 }
 
 /// Why a flush cannot confirm delivery.
@@ -73,7 +75,7 @@ impl ChainSender {
     }
 
     /// Waits until the send queues are past all messages so far. Returns false if the node ends.
-    pub(super) async fn settle(&self) -> bool {
+    pub(in crate::client) async fn settle(&self) -> bool {
         let (done, flushed) = oneshot::channel();
         self.commands.send(NodeCommand::Flush(done)).await.is_ok() && flushed.await.is_ok()
     }
