@@ -10,7 +10,10 @@ use clap::{Args, Parser, Subcommand, ValueHint};
 use clap_complete::Shell;
 
 use super::{flags, help, parse};
-use crate::{base::ids::InstanceId, config::Setting as _, storage::raft_types::Member};
+use crate::{
+    base::ids::InstanceId, config::Setting, storage::raft_types::Member,
+    telemetry::logging::LogLevel,
+};
 
 /// A parsed command line.
 #[derive(Debug, Parser)]
@@ -139,6 +142,11 @@ pub(super) struct JoinArgs {
     /// Refuse links that would not be encrypted
     #[arg(long)]
     pub(super) require_encryption: bool,
+    /// Log to stderr: `info` shows why a link failed, `debug` each attempt
+    // An id of its own, because `log_level` is the instance's setting.
+    #[arg(id = "node_log_level", long = "log-level", value_name = "LEVEL")]
+    #[arg(value_parser = <LogLevel as Setting>::parse)]
+    pub(super) log_level: Option<LogLevel>,
 }
 
 #[derive(Debug, Args)]

@@ -8,11 +8,12 @@ use super::{
     join_policy::read_token_file,
 };
 use crate::{
-    client::{Chain, ChainBuilder, CloseMode, Node, NodeOptions, Scheme, ServiceUrl},
+    client::{ChainBuilder, CloseMode, Node, NodeOptions, Scheme, ServiceUrl},
     platform::{
         console::{Exit, complain},
         signals,
     },
+    telemetry::logging::{self, LogFormat},
 };
 
 /// The time to flush after a signal.
@@ -33,12 +34,14 @@ pub(super) fn run_node(
     let name = name.unwrap_or_else(|| format!("node-{}", std::process::id()));
     let options = NodeOptions { name: name.clone(), ..options(&args.access)? };
     warn_of_plaintext_token(&url, &options);
-    let builder = Chain::builder(&url).options(options).require_encryption(args.require_encryption);
+    let builder = Node::builder(&url).options(options).require_encryption(args.require_encryption);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build()
         .map_err(|error| Failure::internal(format!("the node cannot start: {error}")))?;
+    let logs = args.log_level.as_ref().map(|level| logging::start(level, LogFormat::Text, None));
+    let logs = logs.transpose().map_err(|error| Failure::internal(error.to_string()))?;
     let outcome = runtime.block_on(async {
         let mut node = configure(builder).join().await?;
         tokio::spawn(exit_if_stuck());
@@ -49,6 +52,7 @@ pub(super) fn run_node(
     });
     // A thread that reads standard input or looks up a name may block forever.
     runtime.shutdown_background();
+    logs.inspect(logging::LogHandle::finish);
     outcome
 }
 

@@ -4,6 +4,7 @@
 #![expect(clippy::print_stderr, reason = "a test that fails shows what its nodes read")]
 
 mod delivery;
+mod log;
 mod members;
 mod messaging;
 #[cfg(target_os = "linux")]

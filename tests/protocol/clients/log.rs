@@ -1,0 +1,44 @@
+//! `--log-level` shows why a link failed.
+
+use std::{
+    fs::{self, File},
+    net::{TcpStream, UdpSocket},
+};
+
+use super::*;
+
+#[test]
+fn the_log_tells_a_failed_link_from_a_working_one_and_has_no_secret() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(&dir.path().join("data"), &[]);
+    let (url, log, secret) =
+        (service.chain().to_string(), dir.path().join("log"), dir.path().join("secret"));
+    let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
+    command.args(["node", &url, "--log-level", "debug", "--secret-file"]).arg(&secret);
+    command.stderr(File::create(&log).unwrap());
+    let _node = Node::start(command);
+    let logged = |parts: &[&str]| {
+        eventually(&format!("the log has {parts:?}"), || {
+            let text = fs::read_to_string(&log).unwrap();
+            text.lines().any(|line| parts.iter().all(|part| line.contains(part))).then_some(())
+        });
+    };
+    logged(&["INFO", "emnetchain::client", "joined"]);
+
+    // A neighbour that offers ICE, and then does nothing.
+    let sockets = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
+    let [head, tail] = sockets.each_ref().map(|it| it.local_addr().unwrap().to_string());
+    let connect = serde_json::json!({
+        "msg": "CONNECT", "v": 2, "head": head, "tail": tail, "caps": ["ice"],
+        "seq": 1, "secret": "s".repeat(32),
+    });
+    let mut mute = TcpStream::connect(service.chain()).unwrap();
+    writeln!(mute, "{connect}").unwrap();
+    logged(&["INFO", "head", "the ICE checks failed", "it has sent no candidates"]);
+    writeln!(mute, r#"{{"msg":"LEAVE"}}"#).unwrap();
+
+    let _other = Node::command(&url, &["--name", "bob"]);
+    logged(&["INFO", "the link is up", "bob", "direct, encrypted"]);
+    let secret = fs::read_to_string(secret).unwrap();
+    assert!(!fs::read_to_string(&log).unwrap().contains(secret.trim()));
+}
