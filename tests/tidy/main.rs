@@ -3,6 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod client_core;
 mod errors;
 mod modules;
 mod names;
@@ -73,7 +74,7 @@ const LAYERS: [(&str, &str); 17] = [
     ("ops", "base cluster net platform registry server storage telemetry"),
     ("config", "base cluster net ops platform registry relay server storage telemetry wire"),
     ("instance", "base cluster config net ops platform registry relay server storage telemetry"),
-    ("cli", "base client cluster config ops platform storage"),
+    ("cli", "base client cluster config ops platform storage telemetry"),
     ("main", "base cli config emnetchain instance platform telemetry"),
     // The fuzzer is used by the tests of every layer.
     ("fuzz", "base"),
@@ -144,6 +145,15 @@ fn what_is_the_systems_stays_in_its_room() {
         let found = foreign.iter().find(|word| code.contains(**word))?;
         Some(format!("{found} belongs in src/platform"))
     });
+}
+
+/// A browser has no `platform`. It differs in its clock, and in the modules that it leaves out.
+#[test]
+fn the_browser_is_known_in_three_files() {
+    let mut all = files("src", &[".rs"]);
+    let known = ["src/base/clock.rs", "src/client/mod.rs", "src/lib.rs"];
+    all.retain(|path| !known.iter().any(|it| path.ends_with(it)));
+    no_line(&all, |line| line.contains("wasm32").then(|| format!("it belongs in {known:?}")));
 }
 
 /// The reason is all that `cargo test` prints about a test that it did not run.

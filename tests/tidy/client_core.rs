@@ -1,0 +1,92 @@
+//! The client's core is divided: `Core` routes between parts that know neither it nor each other.
+
+use crate::modules::{Modules, Source, is_within, sources};
+
+const CORE: &str = "client::core";
+
+/// The parts, each with its modules.
+const PARTS: [&[&str]; 3] = [&["service"], &["link"], &["messaging", "multicast"]];
+
+/// The modules that serve only `Core`, and may name a part. All others are shared by the parts.
+const ROUTER: [&str; 2] = ["input", "shutdown"];
+
+/// Returns the module directly below the core that a path leads into.
+fn child(path: &str) -> Option<&str> {
+    path.strip_prefix(CORE)?.strip_prefix("::")?.split("::").next()
+}
+
+fn part_of(module: &str) -> Option<usize> {
+    PARTS.iter().position(|part| part.contains(&module))
+}
+
+fn violations(all: &[Source]) -> Vec<String> {
+    let modules = Modules::new(all);
+    let mut found = Vec::new();
+    for Source { path, code } in all.iter().filter(|it| is_within(&it.path, "client")) {
+        let words = |text: &str| -> Vec<String> {
+            text.split(|c: char| !c.is_alphanumeric() && c != '_').map(str::to_owned).collect()
+        };
+        let names_core = |text: &str| words(text).contains(&"Core".to_owned());
+        let is_impl = |line: &str| line.trim_start().starts_with("impl") && names_core(line);
+        if path != CORE && code.lines().any(is_impl) {
+            found.push(format!("{path} implements Core"));
+        }
+        let Some(user) = child(path) else { continue };
+        if names_core(code) {
+            found.push(format!("{path} names Core"));
+        }
+        for used in modules.resolved_paths(path).iter().filter(|_| !ROUTER.contains(&user)) {
+            let Some(target) = used.strip_prefix("crate::").and_then(child) else { continue };
+            let is_shared = part_of(target).is_none()
+                && !ROUTER.contains(&target)
+                && all.iter().any(|it| child(&it.path) == Some(target));
+            if !is_shared && (part_of(target).is_none() || part_of(target) != part_of(user)) {
+                found.push(format!("{path} uses {used}"));
+            }
+        }
+    }
+    found
+}
+
+#[test]
+fn the_parts_know_neither_the_core_nor_each_other() {
+    let all = sources(false);
+    for module in PARTS.concat().into_iter().chain(ROUTER) {
+        assert!(all.iter().any(|it| child(&it.path) == Some(module)), "{module} has moved");
+    }
+    let found = violations(&all);
+    assert!(found.is_empty(), "{found:#?}");
+}
+
+fn is_rejected(module: &str, code: &str) -> bool {
+    let source = |path: &str, code: &str| Source { path: path.into(), code: code.into() };
+    let mut all =
+        vec![source("", ""), source("client", ""), source(CORE, "use self::link::Links;")];
+    for name in PARTS.concat().into_iter().chain(ROUTER).chain(["action"]) {
+        all.push(source(&format!("{CORE}::{name}"), ""));
+    }
+    all.push(source(&format!("client::{module}"), code));
+    !violations(&all).is_empty()
+}
+
+#[test]
+fn a_planted_violation_of_each_rule_is_found() {
+    for (module, code) in [
+        ("io", "impl Core {}"),
+        ("core::link::ice", "fn f(core: &mut Core) {}"),
+        ("core::link::ice", "use crate::client::core::service::ServiceClient;"),
+        ("core::link::ice", "use crate::client::core::input::Input;"),
+        ("core::link::ice", "fn f() { crate::client::core::neighbour_link() }"),
+        ("core::messaging::side", "use crate::client::core::Links;"),
+        ("core::action::kinds", "use crate::client::core::link::Links;"),
+    ] {
+        assert!(is_rejected(module, code), "{module}: {code}");
+    }
+    for (module, code) in [
+        ("io", "fn f(core: &mut Core) {}"),
+        ("core::link::ice", "use crate::client::core::action::Action;"),
+        ("core::messaging::side", "use crate::client::core::multicast::Multicast;"),
+    ] {
+        assert!(!is_rejected(module, code), "{module}: {code}");
+    }
+}
