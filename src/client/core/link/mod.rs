@@ -79,7 +79,7 @@ pub(super) enum LinkEvent {
     RelaySilent,
     Closed {
         id: LinkId,
-        end: LinkEnd,
+        end: LinkClosure,
     },
     /// It was given up before it came up, without a word to the peer.
     Abandoned {
@@ -89,7 +89,7 @@ pub(super) enum LinkEvent {
 
 /// How a link has ended.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct LinkEnd {
+pub(super) struct LinkClosure {
     pub(super) why: Loss,
     pub(super) was_up: bool,
     pub(super) lasted: Duration,
@@ -349,7 +349,7 @@ impl Links {
         }
         self.remove(id);
         self.renew_leave_id();
-        let end = LinkEnd { why, was_up, lasted, repair_id, last_ack };
+        let end = LinkClosure { why, was_up, lasted, repair_id, last_ack };
         self.events.push_back(LinkEvent::Closed { id, end });
     }
 
