@@ -45,8 +45,8 @@ impl SendError {
 }
 
 /// Why a flush cannot confirm that all messages since the last flush were delivered. If there are
-/// several reasons, it is the first of `Lost`, `NotConfirmed`, `NotReceived` and `Alone`, and `messages` counts them all. A count is an
-/// estimate if several nodes have missed different messages.
+/// several reasons, it is the first of `Lost`, `NotConfirmed`, `NotReceived` and `Alone`, and
+/// `messages` counts them all. A count is an estimate if several nodes have missed different ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DeliveryError {
@@ -96,7 +96,7 @@ pub enum DeliveryError {
 impl DeliveryError {
     /// Returns whether no member that the program could count on has missed a message: the node was
     /// alone, an older client confirms nothing, or each addressee had just left or the program had
-    /// read its [`Left`](crate::client::NodeEvent::Left). A program that ends may ignore such errors.
+    /// read its [`Left`](crate::client::NodeEvent::Left). A program that ends may ignore it.
     pub fn is_expected(self) -> bool {
         match self {
             Self::NotReceived { is_expected, .. } | Self::NotConfirmed { is_expected, .. } => {

@@ -3,65 +3,17 @@
 //! A newcomer is sent a hole in place of what predates it. A member that returns behind it may be
 //! owed just that, so the newcomer fetches it from its other side, and passes it on.
 
-use std::{collections::VecDeque, ops::Range, time::Duration};
+use std::{collections::VecDeque, ops::Range};
 
-use super::{LaneMode, Multicast, exchange::LaneState, log::StoredEntry, to_millis};
+use super::{
+    LaneMode, Multicast,
+    log::{Fetch, StoredEntry, Wanted},
+    to_millis,
+};
 use crate::{
     base::{ids::Part, limits::LINK_DELIVERY_TIMEOUT},
     wire::multicast::{HoleCause, LogOffset, MessageLogId},
 };
-
-/// Ages refer to the start of a link, which its two ends see up to this far apart.
-const LINK_SKEW: Duration = Duration::from_millis(500);
-
-/// Older than any entry.
-const AGE_MAX: u64 = 1 << 40;
-
-/// A range of a log, for a node that is owed what was sent from `since` on.
-#[derive(Clone, Debug)]
-pub(super) struct Wanted {
-    pub(super) span: Range<LogOffset>,
-    pub(super) since: i64,
-}
-
-/// A request to one side for what the other wants. A log has one at a time, so that answers cannot
-/// be confused.
-#[derive(Debug)]
-pub(super) struct Fetch {
-    /// What has yet to arrive.
-    missing: Wanted,
-    /// No entry of the range was sent after this.
-    sent_at: i64,
-    is_requested: bool,
-    /// The entries that wait for the other side, or `None` if that no longer wants them.
-    arrived: Option<VecDeque<StoredEntry>>,
-}
-
-impl Fetch {
-    /// Returns the request, once.
-    pub(super) fn request(&mut self) -> Option<Wanted> {
-        (!std::mem::replace(&mut self.is_requested, true)).then(|| self.missing.clone())
-    }
-
-    fn serves(&self, wanted: &Wanted) -> bool {
-        let Some(arrived) = &self.arrived else { return false };
-        let start = arrived.front().map_or(self.missing.span.start, |entry| entry.span.start);
-        self.missing.since <= wanted.since
-            && (start..self.missing.span.end).contains(&wanted.span.start)
-    }
-}
-
-impl LaneState {
-    /// Returns how long before the link a time was.
-    pub(super) fn age_of(&self, time: i64) -> u64 {
-        u64::try_from(self.since.saturating_sub(time)).unwrap_or(0).min(AGE_MAX)
-    }
-
-    /// Returns the earliest time that the neighbour can mean by an age.
-    pub(super) fn time_of(&self, age: u64) -> i64 {
-        self.since - age.min(AGE_MAX) as i64 - to_millis(LINK_SKEW)
-    }
-}
 
 impl Multicast {
     /// Takes the next entry of the ranges that a neighbour has asked for.

@@ -1,16 +1,15 @@
 //! The exchange of entries and acknowledgements with the neighbour on each side.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use super::{
     Multicast, PlantedFault,
-    catch_up::Wanted,
-    log::{LaneCursor, Rotation, SenderLog, StoredEntry},
+    lane::{LaneMode, LaneState},
+    log::{LaneCursor, StoredEntry, Wanted},
     to_millis,
 };
 use crate::{
     base::{
-        clock::Instant,
         ids::{MemberId, Part, Sides},
         limits::LINK_MESSAGE_BYTES_MAX,
     },
@@ -31,94 +30,6 @@ const SUMMARY_LOGS_MAX: usize = 512;
 
 /// More receipts than one log has chunks in memory.
 const RECEIPTS_MAX: usize = 1 << 18;
-
-/// The state of one side, as far as delivery is concerned.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum LaneMode {
-    /// A neighbour is expected, so nothing becomes stable.
-    #[default]
-    Waiting,
-    /// The neighbour, with this id, takes part in this protocol.
-    Linked(Option<MemberId>),
-    /// The neighbour is an older client, and gets what fits its protocol.
-    Bridged(Option<MemberId>),
-    /// No member that is present lies on this side.
-    End,
-    /// There may be more nodes, and no link to them has come up in time.
-    Broken,
-}
-
-impl LaneMode {
-    pub(super) fn has_neighbour(self) -> bool {
-        matches!(self, Self::Linked(_) | Self::Bridged(_))
-    }
-
-    pub(super) fn is_linked(self) -> bool {
-        matches!(self, Self::Linked(_))
-    }
-
-    fn neighbour(self) -> Option<MemberId> {
-        match self {
-            Self::Linked(id) | Self::Bridged(id) => id,
-            Self::Waiting | Self::End | Self::Broken => None,
-        }
-    }
-}
-
-/// The pending work of one side.
-#[derive(Debug, Default)]
-pub(super) struct LaneState {
-    pub(super) mode: LaneMode,
-    /// Whether the neighbour's summary has arrived, which says where to continue each log.
-    pub(super) is_synced: bool,
-    /// When the mode began, and whether the neighbour has been told how old this node was then.
-    pub(super) since: i64,
-    has_sent_uptime: bool,
-    /// The neighbour wants nothing that was sent before this. An older release wants all.
-    pub(super) wants_since: Option<i64>,
-    /// The logs that remain of this node's summary, until it has been sent.
-    summary: Option<Vec<MessageLogId>>,
-    sendable: Rotation,
-    /// Logs of which the neighbour has asked for a range.
-    pub(super) asked: Rotation,
-    /// The size of the entries that were fetched from this side, and wait for the other.
-    pub(super) fetched_bytes: usize,
-    /// When to look again at the logs that the neighbour should get from its other side.
-    pub(super) retry_at: Option<i64>,
-    /// Whether [`ControlFrame::Busy`] is to be sent, and the earliest time for that.
-    is_busy: bool,
-    next_busy_at: i64,
-    /// Logs whose progress may have changed, for the next batch and in the current one.
-    changed: BTreeSet<MessageLogId>,
-    batch: BTreeSet<MessageLogId>,
-    next_batch_at: Option<Instant>,
-}
-
-impl LaneState {
-    pub(super) fn schedule(&mut self, id: MessageLogId, log: &SenderLog, part: Part) {
-        let cursor = &log.cursors[part];
-        if self.mode.is_linked() {
-            self.changed.insert(id);
-        }
-        if cursor.asked.is_some() {
-            self.asked.logs.insert(id);
-        }
-        if cursor.sent < log.end && !matches!(self.mode, LaneMode::Waiting | LaneMode::End) {
-            self.sendable.logs.insert(id);
-        }
-    }
-
-    pub(super) fn forget(&mut self, id: MessageLogId) {
-        let Self { sendable, asked, changed, batch, .. } = self;
-        for logs in [&mut sendable.logs, &mut asked.logs, changed, batch] {
-            logs.remove(&id);
-        }
-    }
-
-    pub(super) fn ack_deadline(&self) -> Option<Instant> {
-        self.next_batch_at.filter(|_| !self.changed.is_empty())
-    }
-}
 
 impl Multicast {
     pub(crate) fn mode(&self, part: Part) -> LaneMode {
@@ -402,10 +313,10 @@ impl Multicast {
                 is_wanted && mode.has_neighbour() && chunk.length <= LINK_MESSAGE_BYTES_MAX
             });
             let Some(chunk) = chunk else {
-                match mode {
-                    _ if !is_wanted => {}
-                    LaneMode::Broken => log.add_doubt(messages),
-                    _ => log.loss.add_lost(messages),
+                if is_wanted && mode.has_neighbour() {
+                    log.loss.add_lost(messages);
+                } else if is_wanted {
+                    log.add_doubt(messages);
                 }
                 self.touch(id);
                 continue;

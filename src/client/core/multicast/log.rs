@@ -5,7 +5,6 @@ use std::{
     ops::{Bound, Range},
 };
 
-use super::catch_up::{Fetch, Wanted};
 use crate::{
     base::ids::{MemberId, Part, Sides},
     wire::multicast::{HoleCause, LogOffset, LogProgress, LossReport, MessageChunk, MessageLogId},
@@ -44,6 +43,40 @@ impl StoredEntry {
     /// Returns whether it ends a message.
     pub(super) fn is_last(&self) -> bool {
         self.span.end.chunk() == 0
+    }
+}
+
+/// A range of a log, for a node that is owed what was sent from `since` on.
+#[derive(Clone, Debug)]
+pub(super) struct Wanted {
+    pub(super) span: Range<LogOffset>,
+    pub(super) since: i64,
+}
+
+/// A request to one side for what the other wants. A log has one at a time, so that answers cannot
+/// be confused.
+#[derive(Debug)]
+pub(super) struct Fetch {
+    /// What has yet to arrive.
+    pub(super) missing: Wanted,
+    /// No entry of the range was sent after this.
+    pub(super) sent_at: i64,
+    pub(super) is_requested: bool,
+    /// The entries that wait for the other side, or `None` if that no longer wants them.
+    pub(super) arrived: Option<VecDeque<StoredEntry>>,
+}
+
+impl Fetch {
+    /// Returns the request, once.
+    pub(super) fn request(&mut self) -> Option<Wanted> {
+        (!std::mem::replace(&mut self.is_requested, true)).then(|| self.missing.clone())
+    }
+
+    pub(super) fn serves(&self, wanted: &Wanted) -> bool {
+        let Some(arrived) = &self.arrived else { return false };
+        let start = arrived.front().map_or(self.missing.span.start, |entry| entry.span.start);
+        self.missing.since <= wanted.since
+            && (start..self.missing.span.end).contains(&wanted.span.start)
     }
 }
 

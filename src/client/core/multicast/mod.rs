@@ -9,6 +9,7 @@
 //! - `log`: this node's copy of one log.
 //! - `outbox`: own messages, and flow control.
 //! - `outcome`: what became of them.
+//! - `lane`: the state of one side.
 //! - `exchange`: the frames to and from both neighbours.
 //! - `catch_up`: which entries a newcomer or a returning member gets.
 //! - `inbox`: reassembly, and gaps.
@@ -18,6 +19,7 @@ mod audience;
 mod catch_up;
 mod exchange;
 mod inbox;
+mod lane;
 mod log;
 mod outbox;
 mod outcome;
@@ -28,12 +30,12 @@ mod tests;
 use std::{collections::BTreeMap, time::Duration};
 
 use self::{
-    audience::Audience, exchange::LaneState, inbox::Inbox, log::SenderLog, outbox::OwnMessages,
+    audience::Audience, inbox::Inbox, lane::LaneState, log::SenderLog, outbox::OwnMessages,
     outcome::Outcomes, retention::Retention,
 };
 pub(crate) use self::{
-    exchange::LaneMode,
     inbox::{Delivery, ReaderState},
+    lane::LaneMode,
     outcome::{LossTally, Unreached},
 };
 use crate::{

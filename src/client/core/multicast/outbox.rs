@@ -341,7 +341,7 @@ impl Multicast {
 
     /// Settles the waiting ones among the first `count` messages, and returns how many of them may
     /// go on waiting for a newcomer, because only absent members are owed them. Those that are
-    /// owed to nobody wait briefly, and are then dropped so that they do not arrive after the error.
+    /// owed to nobody wait briefly, and are dropped so that they do not arrive after the error.
     fn flush_alone(&mut self, count: u64) -> u64 {
         let waiting = count.saturating_sub(self.logs[&self.own].end.message()) as usize;
         let messages = self.outbox.queue.range(..waiting);

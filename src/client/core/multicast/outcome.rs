@@ -162,10 +162,10 @@ impl Outcomes {
             let gone = self.unmet.extract_if(.., |_, member| *member == to);
             let count = gone.count() as u64;
             self.tally.not_received += count;
-            match state {
-                Addressee::JustLeft => self.tally.just_left += count,
-                _ if count > 0 => self.tally.add_addressee(to, count),
-                _ => {}
+            if state == Addressee::JustLeft {
+                self.tally.just_left += count;
+            } else if count > 0 {
+                self.tally.add_addressee(to, count);
             }
         }
     }

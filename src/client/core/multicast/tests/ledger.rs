@@ -242,7 +242,7 @@ impl Ledger {
             "lost"
         } else if not_received > count(&|_, it| has_left(it)) {
             "not received"
-        } else if alone > count(&|_, it| !it.is_delivered && !(is_benign && it.had_company)) {
+        } else if alone > count(&|_, it| !(it.is_delivered || is_benign && it.had_company)) {
             "alone"
         } else if is_benign && not_confirmed > count(&|_, it| was_away(it)) {
             "not confirmed"

@@ -266,7 +266,8 @@ impl World {
                 engine.handle_suspend(TICK * (until - since) as u32);
                 (*life, *lag) = (Life::Running, *lag + until - since);
             }
-            _ => return,
+            Life::Running | Life::Paused { .. } | Life::Suspended { .. } => return,
+            Life::Leaving | Life::Gone => return,
         }
         self.ledger.disturbed_at = self.tick;
     }
