@@ -67,6 +67,9 @@ pub struct Datagrams {
     socket: UdpSocket,
     /// `None` if the system does not tell where a datagram was sent to.
     state: Option<UdpSocketState>,
+    /// Read once. On older kernels, a segmented send to one client with a small path MTU fails
+    /// with an error at which quinn-udp would end segmentation for all.
+    segments_max: usize,
     address: SocketAddr,
 }
 
@@ -144,7 +147,8 @@ impl Datagrams {
         socket.bind(&address.into())?;
         let socket = UdpSocket::from_std(socket.into())?;
         let state = platform::sockets::packet_info(&socket)?;
-        Ok(Self { address: socket.local_addr()?, state, socket })
+        let segments_max = state.as_ref().map_or(1, UdpSocketState::max_gso_segments);
+        Ok(Self { address: socket.local_addr()?, state, segments_max, socket })
     }
 
     /// Moves the socket to another runtime, with buffers for relayed traffic.
@@ -229,7 +233,7 @@ impl Datagrams {
             self.answer(single).iter().filter(|sent| sent.is_err()).count()
         };
         let (mut single, mut failures) = (Vec::new(), 0);
-        let segments_max = self.state.as_ref().map_or(1, UdpSocketState::max_gso_segments);
+        let segments_max = self.segments_max;
         for run in datagrams.chunk_by(|a, b| a.0 == b.0 && a.1.len() == b.1.len()) {
             let (ends, size) = (run[0].0, run[0].1.len());
             for run in run.chunks((SEGMENTED_BYTES_MAX / size.max(1)).clamp(1, segments_max)) {

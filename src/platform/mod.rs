@@ -25,6 +25,8 @@ pub(crate) mod disk;
 #[cfg(feature = "server")]
 pub(crate) mod files;
 #[cfg(feature = "server")]
+mod fragments;
+#[cfg(feature = "server")]
 pub(crate) mod notify;
 pub(crate) mod offload;
 pub(crate) mod private;

@@ -99,7 +99,7 @@ pub(crate) fn reuse_address(socket: &Socket) -> io::Result<()> {
 
 /// Enables reporting of each datagram's destination address. Returns `None` on Windows before 10
 /// and on Wine. The system then chooses the source address of an answer, which may be the wrong one
-/// on a multi-homed host.
+/// on a multi-homed host. Datagrams may still be fragmented.
 ///
 /// # Errors
 /// If the option cannot be set.
@@ -111,6 +111,7 @@ pub(crate) fn packet_info(socket: &UdpSocket) -> io::Result<Option<UdpSocketStat
             || error.raw_os_error().is_some_and(|code| UNKNOWN.contains(&code))
     };
     let state = UdpSocketState::new(socket.into());
+    super::fragments::allow_fragmentation(socket);
     #[cfg(target_os = "linux")]
     linux::disable_extra_cmsgs(socket);
     match state {
@@ -299,17 +300,13 @@ mod linux {
     /// Disables the control messages that quinn-udp enables besides the address. If one socket
     /// wants timestamps, the kernel reads its clock for every packet of the host.
     pub(super) fn disable_extra_cmsgs(socket: &UdpSocket) {
-        let off: libc::c_int = 0;
-        let (value, length) = ((&raw const off).cast(), size_of_val(&off) as libc::socklen_t);
         for (level, option) in [
             (libc::SOL_SOCKET, libc::SO_TIMESTAMPNS),
             (libc::IPPROTO_IP, libc::IP_RECVTOS),
             (libc::IPPROTO_IPV6, libc::IPV6_RECVTCLASS),
         ] {
             // An option that the socket refuses is not on.
-            // SAFETY: the descriptor is open for as long as `socket` is borrowed, and the call
-            // reads one int, whose size is told.
-            unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, value, length) };
+            crate::platform::fragments::set_option(socket, level, option, 0);
         }
     }
 
