@@ -16,6 +16,13 @@ use crate::platform::offload::enable_receive_offload;
 /// The size requested for each socket buffer. Linux silently grants less; others refuse.
 const BUFFER_BYTES: [usize; 2] = [4 << 20, 1 << 20];
 
+/// Reads and writes a socket option that limits the hops of a datagram.
+type HopOption = (fn(&Socket) -> io::Result<u32>, fn(&Socket, u32) -> io::Result<()>);
+
+/// On a dual-stack socket, Linux applies this to IPv4. macOS refuses it, and applies the other.
+const TTL: HopOption = (Socket::ttl_v4, Socket::set_ttl_v4);
+const HOP_LIMIT: HopOption = (Socket::unicast_hops_v6, Socket::set_unicast_hops_v6);
+
 /// The socket of one side. Callers never see IPv4-mapped addresses.
 pub(crate) struct LinkSocket {
     socket: UdpSocket,
@@ -76,17 +83,10 @@ impl LinkSocket {
     /// Sends a datagram that expires after `ttl` hops, or nothing if the limit cannot be set.
     pub(crate) fn send_with_ttl(&self, to: SocketAddr, bytes: &[u8], ttl: u32) {
         let socket = SockRef::from(&self.socket);
-        let set = |ttl| match to {
-            SocketAddr::V4(_) => socket.set_ttl_v4(ttl),
-            SocketAddr::V6(_) => socket.set_unicast_hops_v6(ttl),
-        };
-        let usual = if to.is_ipv4() { socket.ttl_v4() } else { socket.unicast_hops_v6() };
-        if let Ok(usual) = usual
-            && set(ttl).is_ok()
-        {
+        let options = if to.is_ipv4() { &[TTL, HOP_LIMIT][..] } else { &[HOP_LIMIT] };
+        with_hop_limit(&socket, options, ttl, || {
             let _ = socket.send_to(bytes, &self.destination(to).into());
-            let _ = set(usual);
-        }
+        });
     }
 
     /// Waits until [`Self::try_receive`] may find something.
@@ -129,6 +129,19 @@ impl LinkSocket {
             to.set_ip(v4.ip().to_ipv6_mapped().into());
         }
         to
+    }
+}
+
+/// Calls `send` while the first of `options` that the socket accepts is set to `hops`.
+fn with_hop_limit(socket: &Socket, options: &[HopOption], hops: u32, send: impl FnOnce()) {
+    for (get, set) in options {
+        if let Ok(usual) = get(socket)
+            && set(socket, hops).is_ok()
+        {
+            send();
+            let _ = set(socket, usual);
+            return;
+        }
     }
 }
 
@@ -189,5 +202,14 @@ mod tests {
         socket.send_with_ttl(local, b"short", 3);
         assert_eq!(collect(&socket, 1).await, [(local, b"short".to_vec())]);
         assert_eq!(socket.socket.ttl().unwrap(), usual);
+    }
+
+    #[test]
+    fn a_socket_that_refuses_a_ttl_gets_a_hop_limit() {
+        let socket = Socket::from(bind_dual_stack().unwrap());
+        let (usual, mut used) = (socket.unicast_hops_v6().unwrap(), None);
+        let refused: HopOption = (TTL.0, |_, _| Err(io::ErrorKind::InvalidInput.into()));
+        with_hop_limit(&socket, &[refused, HOP_LIMIT], 3, || used = socket.unicast_hops_v6().ok());
+        assert_eq!((used, socket.unicast_hops_v6().unwrap()), (Some(3), usual));
     }
 }
