@@ -12,6 +12,8 @@ pub(crate) mod ids;
 pub(crate) mod limits;
 #[cfg(feature = "client")]
 pub(crate) mod mutex;
+#[cfg(feature = "client")]
+pub(crate) mod network;
 #[cfg(feature = "server")]
 pub mod runtime;
 pub mod sanitise;

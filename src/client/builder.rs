@@ -24,6 +24,7 @@ use super::{
         events::{EventQueue, EventSink, NodeEventReceiver, QUEUE_BYTES, ReaderSignals},
         intake::CommandIntake,
         members::MemberQueries,
+        proxy::HttpProxy,
         resolver::{Resolver, is_unknown_name},
         task::NodeTask,
         tls::TlsClient,
@@ -255,7 +256,11 @@ impl ChainBuilder {
         let identity = self.options.identity(&service.name)?;
         let tls = self.tls(service.scheme)?;
         let resolver = Resolver::default();
-        if let Ok(Err(source)) = timeout(NAME_CHECK_TIMEOUT, resolver.resolve(&service.chain)).await
+        let proxy = HttpProxy::from_env(&service, &resolver);
+        // A proxy may know a name that DNS does not.
+        if proxy.is_none()
+            && let Ok(Err(source)) =
+                timeout(NAME_CHECK_TIMEOUT, resolver.resolve(&service.chain)).await
             && is_unknown_name(&source)
         {
             return Err(JoinFailed::Name { host: service.chain.host.clone(), source });
@@ -299,6 +304,7 @@ impl ChainBuilder {
             core,
             service,
             tls,
+            proxy,
             tail,
             head,
             commands: CommandIntake::new(command_queue, reliable_queue, unreliable_queue),

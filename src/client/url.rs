@@ -144,7 +144,8 @@ impl ServiceUrl {
                 Some(("udp", value)) => (&mut udp, value, REFLECTOR_PORT),
                 Some(_) | None => return Err(UrlErrorKind::UnknownOption),
             };
-            let value = percent_decode(value);
+            // Within literal brackets, `%` starts an IPv6 zone.
+            let value = if value.contains('[') { value.to_owned() } else { percent_decode(value) };
             let at = HostPort::parse(value.strip_suffix('/').unwrap_or(&value), &chain.host, port)?;
             if *slot.get_or_insert_with(|| at.clone()) != at {
                 return Err(UrlErrorKind::RepeatedOption);
@@ -164,11 +165,7 @@ fn redact(url: &str) -> String {
     format!("{before}{}{after}", &url[start..end])
 }
 
-/// Decodes the value of an option. Within literal brackets, `%` starts an IPv6 zone instead.
-fn percent_decode(value: &str) -> String {
-    if value.contains('[') {
-        return value.to_owned();
-    }
+pub(super) fn percent_decode(value: &str) -> String {
     let mut pieces = value.split('%');
     let mut bytes = pieces.next().unwrap_or_default().as_bytes().to_vec();
     for piece in pieces {

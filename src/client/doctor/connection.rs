@@ -15,7 +15,10 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use super::finding::quote;
 use crate::{
-    client::io::tls::{TlsClient, TlsConnectError},
+    client::io::{
+        proxy::{self, HttpProxy},
+        tls::{TlsClient, TlsConnectError},
+    },
     wire::{
         Decoder, Dialect, Object,
         v2::client::{NodeRequest, ServerUpdate},
@@ -34,6 +37,7 @@ pub(super) struct InstanceAddress {
     pub(super) at: SocketAddr,
     /// With TLS: the trust, and the name that the certificate must have.
     pub(super) tls: Option<(TlsClient, String)>,
+    pub(super) proxy: Option<HttpProxy>,
 }
 
 /// Why a step failed.
@@ -60,6 +64,8 @@ pub(super) struct DoctorConnection {
     decoder: Decoder,
     read_bytes: u64,
     pub(super) local_ip: IpAddr,
+    /// Whether it runs through the HTTP proxy.
+    pub(super) is_tunnelled: bool,
     /// The chain that the instance presented; empty without TLS.
     pub(super) certificates: Vec<CertificateDer<'static>>,
 }
@@ -67,12 +73,16 @@ pub(super) struct DoctorConnection {
 impl DoctorConnection {
     pub(super) async fn open(address: &InstanceAddress) -> Result<Self, StepError> {
         let connect = async {
-            let stream = timeout(STEP_TIMEOUT, TcpStream::connect(address.at)).await;
-            let stream = stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+            let direct = async {
+                let stream = timeout(STEP_TIMEOUT, TcpStream::connect(address.at)).await;
+                stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+            };
+            let (stream, is_tunnelled) =
+                proxy::connect(address.at, direct, address.proxy.as_ref()).await?;
             stream.set_nodelay(true)?;
-            Ok((stream.local_addr()?.ip(), stream))
+            Ok((stream.local_addr()?.ip(), stream, is_tunnelled))
         };
-        let (local_ip, stream) = connect.await.map_err(StepError::Connect)?;
+        let (local_ip, stream, is_tunnelled) = connect.await.map_err(StepError::Connect)?;
         let (stream, certificates): (Box<dyn ByteStream>, _) = match &address.tls {
             None => (Box::new(stream), Vec::new()),
             Some((tls, host)) => {
@@ -85,7 +95,7 @@ impl DoctorConnection {
             }
         };
         let (stream, decoder) = (BufReader::new(stream), Decoder::new(Dialect::Seed));
-        Ok(Self { stream, decoder, read_bytes: 0, local_ip, certificates })
+        Ok(Self { stream, decoder, read_bytes: 0, local_ip, is_tunnelled, certificates })
     }
 
     /// Sends a request, and waits for the message named `awaited`.

@@ -1,6 +1,6 @@
 //! Greets one instance without joining: TCP, TLS, HELLO and a round trip.
 
-use std::{io::ErrorKind, net::IpAddr};
+use std::{io::ErrorKind, net::IpAddr, time::Duration};
 
 use tokio_rustls::rustls::{self, CertificateError, pki_types::CertificateDer};
 
@@ -33,6 +33,8 @@ pub(super) struct GreetedInstance {
     pub(super) local_ip: IpAddr,
     pub(super) seen_ip: Option<IpAddr>,
     pub(super) has_ice: bool,
+    pub(super) is_tunnelled: bool,
+    pub(super) round_trip: Duration,
     pub(super) servers: Vec<HostPort>,
     pub(super) reflectors: Vec<HostPort>,
     pub(super) certificates: Vec<CertificateDer<'static>>,
@@ -52,6 +54,8 @@ pub(super) async fn greet(
             local_ip: connection.local_ip,
             seen_ip: None,
             has_ice: false,
+            is_tunnelled: connection.is_tunnelled,
+            round_trip: Duration::ZERO,
             servers: Vec::new(),
             reflectors: Vec::new(),
             certificates: connection.certificates.clone(),
@@ -63,7 +67,8 @@ pub(super) async fn greet(
         connection.expect("PONG").await?;
         let sent_at = clock::now();
         connection.ask(&NodeRequest::Ping, "PONG", STEP_TIMEOUT).await?;
-        let millis = clock::now().duration_since(sent_at).as_secs_f64() * 1e3;
+        instance.round_trip = clock::now().duration_since(sent_at);
+        let millis = instance.round_trip.as_secs_f64() * 1e3;
         if let Some(ServerUpdate::Hello { seen, servers, reflectors, has_ice, .. }) =
             ServerUpdate::parse(&hello)
         {
@@ -74,7 +79,9 @@ pub(super) async fn greet(
             (instance.seen_ip, instance.has_ice) = (seen, has_ice);
         }
         let offer = if instance.has_ice { "offers ICE" } else { "does not offer ICE" };
-        Ok((topic.ok(format!("protocol 2, round trip {millis:.1} ms, {offer}")), Some(instance)))
+        let way = if instance.is_tunnelled { ", only through HTTPS_PROXY" } else { "" };
+        let detail = format!("protocol 2, round trip {millis:.1} ms, {offer}{way}");
+        Ok((topic.ok(detail), Some(instance)))
     };
     attempt.await.unwrap_or_else(|error| (explain(&address, &error), None))
 }
@@ -91,6 +98,11 @@ pub(super) fn explain(address: &InstanceAddress, error: &StepError) -> Diagnosis
         StepError::Connect(error) if error.kind() == ErrorKind::NetworkUnreachable => {
             "check this network's connection, or use an address of the other family".into()
         }
+        StepError::Connect(_) if address.proxy.is_some() => format!(
+            "check that the host is up, and that this network or the proxy in HTTPS_PROXY admits \
+             TCP port {}",
+            address.at.port()
+        ),
         StepError::Connect(_) => format!(
             "check that the host is up; allow TCP port {} in {SERVER_FILTERS}, and in this \
              network",
@@ -147,12 +159,13 @@ pub(super) fn is_hidden(local: IpAddr, server: IpAddr, seen: IpAddr) -> bool {
 impl GreetedInstance {
     /// Returns whether the instance sees the address of something in front of it.
     pub(super) fn is_behind_proxy(&self) -> bool {
-        self.seen_ip.is_some_and(|seen| is_hidden(self.local_ip, self.address.at.ip(), seen))
+        let seen = self.seen_ip.filter(|_| !self.is_tunnelled);
+        seen.is_some_and(|seen| is_hidden(self.local_ip, self.address.at.ip(), seen))
     }
 
     /// Returns a finding if the instance does not, or may not, see its clients' addresses.
     pub(super) fn check_source(&self) -> Option<Diagnosis> {
-        let seen = self.seen_ip.filter(|seen| *seen != self.local_ip)?;
+        let seen = self.seen_ip.filter(|seen| *seen != self.local_ip && !self.is_tunnelled)?;
         let topic = DoctorCheck::Instance.of(self.address.at);
         let detail = format!("sees this host as {seen}, not as {}", self.local_ip);
         if self.is_behind_proxy() {

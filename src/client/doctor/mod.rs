@@ -30,6 +30,7 @@ use self::{
 use super::{
     JoinFailed,
     io::{
+        proxy::{BY_NAME, HttpProxy},
         resolver::{Resolver, is_unknown_name},
         tls::TlsClient,
     },
@@ -57,11 +58,20 @@ pub(crate) async fn diagnose(
     if ca.is_some() && tls.is_none() {
         return Err(JoinFailed::Trust("--ca needs a URL that begins with emnets://".to_owned()));
     }
-    let mut doctor = Doctor { service, tls, resolver: Resolver::default(), findings: Vec::new() };
+    let resolver = Resolver::default();
+    let proxy = HttpProxy::from_env(&service, &resolver);
+    let mut doctor = Doctor { service, tls, proxy, resolver, findings: Vec::new() };
     let instances = doctor.find_instances().await;
     if !instances.is_empty() {
         let chain = doctor.choose_chain(trim(&options.token), joins_own_chain);
         doctor.check_instances(&instances, chain).await;
+    }
+    if let Some(at) = doctor.proxy.as_ref().and_then(HttpProxy::by_name) {
+        let (stand_in, name) = (format!("[{}]", at.ip()), &doctor.service.chain.host);
+        for finding in &mut doctor.findings {
+            finding.subject = finding.subject.replace(&stand_in, name);
+            finding.detail = finding.detail.replace(&stand_in, name);
+        }
     }
     doctor.findings.sort_by_key(|finding| finding.check);
     Ok(doctor.findings)
@@ -70,6 +80,7 @@ pub(crate) async fn diagnose(
 struct Doctor {
     service: ServiceUrl,
     tls: Option<TlsClient>,
+    proxy: Option<HttpProxy>,
     resolver: Resolver,
     findings: Vec<Diagnosis>,
 }
@@ -83,6 +94,21 @@ impl Doctor {
             self.skip_unroutable(&mut own);
         }
         let (mut findings, mut instances) = self.greet(own).await;
+        // As for a node, the proxy may know a name that DNS does not, or admit only names.
+        if let Some(proxy) = &self.proxy
+            && let Some(at) = proxy.by_name().filter(|_| instances.is_empty())
+            && known.iter().all(|at| proxy.applies_to(*at))
+        {
+            let name = self.service.chain.clone();
+            let (by_name, greeted) = self.greet([(at, name)].into()).await;
+            // A failed lookup is excused if this works.
+            findings.extend(self.findings.extract_if(.., |it| it.status == CheckStatus::Fail));
+            findings.extend(by_name);
+            instances = greeted;
+        }
+        if let Some(proxy) = &self.proxy {
+            proxy.set_needed(instances.iter().any(|it| it.is_tunnelled));
+        }
         let names: Vec<_> = instances.iter().flat_map(|it| it.servers.clone()).collect();
         let mut advertised = self.resolve(names).await;
         advertised.retain(|at, _| !known.contains(at));
@@ -145,7 +171,11 @@ impl Doctor {
             // As a node does, verify an advertised IP address against the name in the URL.
             let host = if name.ip().is_some() && own.ip().is_none() { own } else { &name };
             let tls = self.tls.clone().map(|tls| (tls, host.host.clone()));
-            instance::greet(InstanceAddress { at, tls }, self.service.scheme == Scheme::Legacy)
+            let proxy = self.proxy.clone();
+            instance::greet(
+                InstanceAddress { at, tls, proxy },
+                self.service.scheme == Scheme::Legacy,
+            )
         });
         let (findings, instances): (_, Vec<_>) = concurrently(greetings).await.into_iter().unzip();
         (findings, instances.into_iter().flatten().collect())
@@ -197,7 +227,7 @@ impl Doctor {
         let advertised = self.resolve(names).await;
         let own = self.resolve([self.service.udp.clone()]).await;
         let mut servers = BTreeMap::new();
-        for ip in instances.iter().map(|instance| instance.address.at.ip()) {
+        for ip in instances.iter().map(|it| it.address.at.ip()).filter(|ip| *ip != BY_NAME) {
             if advertised.keys().all(|at| at.ip() != ip) {
                 let guesses = advertised.keys().map(|at| SocketAddr::new(ip, at.port()));
                 servers.extend(guesses.take(3).map(|at| (at, ReflectorSource::Guessed)));
@@ -209,7 +239,7 @@ impl Doctor {
         let usable = advertised.into_keys().filter(|at| is_private || !is_local(at.ip()));
         servers.extend(usable.map(|at| (at, ReflectorSource::Advertised)));
         let survey = async |is_v4: bool| {
-            let instance = instances.iter().find(|it| it.address.at.is_ipv4() == is_v4)?;
+            let instance = instances.iter().find(|it| it.local_ip.is_ipv4() == is_v4)?;
             let mut servers = servers.clone();
             servers.retain(|at, _| at.is_ipv4() == is_v4);
             Some(StunSurvey::run(instance, servers).await)

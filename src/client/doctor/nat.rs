@@ -108,7 +108,8 @@ impl StunSurvey {
                 mapped.extend(answer.map(|address| (from, address)));
             }
         }
-        let seen_ip = instance.seen_ip.filter(|_| !instance.is_behind_proxy());
+        let seen_ip =
+            instance.seen_ip.filter(|_| !instance.is_behind_proxy() && !instance.is_tunnelled);
         Ok(Self { local, seen_ip, asked, mapped })
     }
 

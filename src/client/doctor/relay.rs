@@ -10,21 +10,30 @@ use std::{
 use tokio::{sync::mpsc, time::timeout_at};
 
 use super::{
-    connection::{DoctorConnection, STEP_TIMEOUT},
+    connection::{DoctorConnection, InstanceAddress, STEP_TIMEOUT},
     finding::{CheckStatus, Diagnosis, DoctorCheck, SERVER_FILTERS, excuse_if_any_works, quote},
     instance::GreetedInstance,
 };
 use crate::{
     base::{clock, ids::is_local},
     client::{
-        core::link::turn::{Allocation, RelayTransport},
+        core::link::{
+            quic::PACKET_BYTES_MAX,
+            turn::{Allocation, RelayTransport},
+        },
         io::relay::{RelayChannel, RelayReport},
     },
     wire::v2::client::{NodeRequest, OfferedRelay, RelayRefusal, ServerUpdate},
 };
 
-/// The payload has the size of QUIC's first packets.
-const PAYLOAD: [u8; 1200] = [0x5a; 1200];
+/// The largest packet of a link. With TURN's header it exceeds the smallest MTU of IPv6.
+const PAYLOAD: [u8; PACKET_BYTES_MAX as usize] = [0x5a; _];
+
+/// A payload that fits every path. If it passes alone, the MTU is at fault.
+const SMALL_PAYLOAD: [u8; 64] = [0x5a; _];
+
+/// The round trips that a trial may take, if that is more than the timeout of a step.
+const ROUND_TRIPS_MAX: u32 = 10;
 
 /// The first payload is lost if it overtakes the other end's ChannelBind.
 const RESEND_INTERVAL: Duration = Duration::from_millis(100);
@@ -98,7 +107,8 @@ impl RelaySurvey {
         let mut failure = None;
         for server in servers {
             let mut trial = RelayTrial::start(instance, offer, server, transport);
-            let outcome = trial.exchange().await;
+            let patience = STEP_TIMEOUT.max(instance.round_trip * ROUND_TRIPS_MAX);
+            let outcome = trial.exchange(patience).await;
             trial.release().await;
             let (why, advice) = match outcome {
                 TrialOutcome::Echoed => {
@@ -112,6 +122,13 @@ impl RelaySurvey {
                     let filters = format!("{SERVER_FILTERS}, and in this network");
                     (why, format!("allow {protocol} port {number} in {filters}; {address}"))
                 }
+                TrialOutcome::OnlySmall => (
+                    format!("{transport} at {server} carries small packets, but no full-sized one"),
+                    format!(
+                        "the path MTU is small: allow IP fragments and ICMP \"packet too big\" in \
+                         {SERVER_FILTERS}, and in this network; upgrade instances before 0.4"
+                    ),
+                ),
                 TrialOutcome::Refused(why) if port.is_some() => {
                     let metrics = "otherwise see the relay's errors and drops in the metrics";
                     (why, format!("{OWN_ADDRESS_ADVICE}; {metrics}"))
@@ -215,6 +232,8 @@ pub(super) fn check_addresses(surveys: &[RelaySurvey]) -> Vec<Diagnosis> {
 enum TrialOutcome {
     /// Data went there and back.
     Echoed,
+    /// Only the small payload did.
+    OnlySmall,
     Unreachable(String),
     /// The server answered, but refused or did not forward.
     Refused(String),
@@ -225,7 +244,8 @@ struct RelayTrial {
     ends: [(Allocation, RelayChannel); 2],
     reports: mpsc::Receiver<RelayReport>,
     name: String,
-    is_echoed: bool,
+    /// The longest payload that has come back.
+    echoed_bytes: usize,
     closed: Option<String>,
 }
 
@@ -238,28 +258,29 @@ impl RelayTrial {
     ) -> Self {
         let (sender, reports) = mpsc::channel(16);
         let ends = [(0, offer.own), (1, offer.peer)].map(|(id, [user, pass])| {
-            let tls = instance.address.tls.clone();
-            let channel = RelayChannel::open(server, transport, tls, id, sender.clone());
+            let InstanceAddress { tls, proxy, .. } = instance.address.clone();
+            let channel = RelayChannel::open(server, transport, tls, proxy, id, sender.clone());
             (Allocation::new(server, transport, user, pass, clock::now()), channel)
         });
         let name = format!("the relay at {server} ({transport})");
-        Self { ends, reports, name, is_echoed: false, closed: None }
+        Self { ends, reports, name, echoed_bytes: 0, closed: None }
     }
 
-    async fn exchange(&mut self) -> TrialOutcome {
+    async fn exchange(&mut self, patience: Duration) -> TrialOutcome {
         let started_at = clock::now();
         let mut send_at = started_at;
         loop {
             let now = clock::now();
             let relayed = self.ends.each_ref().map(|(allocation, _)| allocation.relayed());
-            if self.is_echoed {
+            if self.echoed_bytes == PAYLOAD.len() {
                 return TrialOutcome::Echoed;
             } else if let Some(why) = self.ends.iter().find_map(|(end, _)| end.failure()) {
                 return TrialOutcome::Refused(why.to_owned());
             } else if let Some(why) = self.closed.take() {
                 return TrialOutcome::Unreachable(why);
-            } else if now >= started_at + STEP_TIMEOUT {
+            } else if now >= started_at + patience {
                 return match relayed {
+                    _ if self.echoed_bytes > 0 => TrialOutcome::OnlySmall,
                     [None, None] => {
                         TrialOutcome::Unreachable(self.name.clone() + " does not answer")
                     }
@@ -270,6 +291,7 @@ impl RelayTrial {
                 self.ends[0].0.set_peer(second, now);
                 self.ends[1].0.set_peer(first, now);
                 if now >= send_at {
+                    self.ends[0].0.send(&SMALL_PAYLOAD, now);
                     self.ends[0].0.send(&PAYLOAD, now);
                     send_at = now + RESEND_INTERVAL;
                 }
@@ -307,12 +329,15 @@ impl RelayTrial {
         match timeout_at(until.into(), self.reports.recv()).await {
             Ok(Some(RelayReport::Received { id, bytes })) => {
                 let (allocation, _) = &mut self.ends[id as usize];
-                let mut has_arrived = false;
-                allocation.handle_bytes(&bytes, clock::now(), |it| has_arrived |= it == PAYLOAD);
-                if has_arrived && id == 1 {
-                    allocation.send(&PAYLOAD, clock::now());
+                let mut arrived = 0;
+                allocation.handle_bytes(&bytes, clock::now(), |it| {
+                    arrived = arrived.max(if PAYLOAD.starts_with(it) { it.len() } else { 0 });
+                });
+                if id == 0 {
+                    self.echoed_bytes = self.echoed_bytes.max(arrived);
+                } else if arrived > 0 {
+                    allocation.send(&PAYLOAD[..arrived], clock::now());
                 }
-                self.is_echoed |= has_arrived && id == 0;
             }
             Ok(Some(RelayReport::Closed { why, .. })) => self.closed = Some(why),
             Ok(None) => self.closed = Some(self.name.clone() + " closed the connection"),

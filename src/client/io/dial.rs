@@ -2,7 +2,7 @@
 //! addresses and then relays messages to and from the core.
 
 use std::{
-    io,
+    io::{self, ErrorKind},
     net::{IpAddr, SocketAddr},
     time::Duration,
 };
@@ -16,7 +16,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{resolver::Resolver, tls::TlsClient};
+use super::{proxy::HttpProxy, resolver::Resolver, tls::TlsClient};
 use crate::{
     base::limits::JUNK_BYTES_MAX,
     client::{
@@ -32,6 +32,9 @@ use crate::{
 
 /// Timeout for one TCP handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The further wait for DNS once the proxy is tried, which can resolve the name itself.
+const PROXIED_LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// All addresses are dialled within this time, however many of them are unreachable.
 const STAGGER_TOTAL: Duration = Duration::from_secs(1);
@@ -54,6 +57,7 @@ pub(super) struct Destination {
     pub(super) is_v4: bool,
     /// Set if the connection uses TLS.
     pub(super) tls: Option<TlsClient>,
+    pub(super) proxy: Option<HttpProxy>,
 }
 
 /// An established TCP connection.
@@ -75,7 +79,7 @@ pub(super) async fn run_connection(
     requests: mpsc::Receiver<String>,
     reports: mpsc::Sender<Input<'static>>,
 ) {
-    let why = match destination.connect().await {
+    let why = match Box::pin(destination.connect()).await {
         Ok(Dialled { at, is_fallback: true, .. }) => {
             // The request names sockets of the wrong family, so it is not sent.
             let _ = reports.send(Input::OnlyFamily { is_v4: at.is_ipv4() }).await;
@@ -106,39 +110,83 @@ pub(super) async fn run_connection(
 }
 
 impl Destination {
-    /// Connects to any instance, in the node's own address family if possible.
+    /// Connects to any instance, through the proxy if need be.
     async fn connect(&self) -> io::Result<Dialled> {
+        let Some(proxy) = &self.proxy else { return self.connect_directly().await };
+        let direct = async { Ok((self.connect_directly().await?, false)) };
+        let tunnelled = async { Ok((self.connect_through(proxy).await?, true)) };
+        let (dialled, is_tunnelled) = proxy.fall_back(direct, tunnelled).await?;
+        proxy.set_needed(is_tunnelled);
+        Ok(dialled)
+    }
+
+    /// Returns the addresses in order of preference, each with the index of its host.
+    async fn addresses(&self) -> io::Result<Vec<(SocketAddr, usize)>> {
         let mut all = self.resolver.resolve_all(&self.to).await?;
         all.sort();
         all.dedup_by_key(|(at, _)| *at);
         // Advertised addresses may be private to the cluster, so those of the URL have priority.
         // The random order spreads nodes over the instances.
         all.sort_by_cached_key(|(_, host)| (*host != 0, getrandom::u64().ok()));
+        Ok(all)
+    }
+
+    /// Connects in the node's own address family if possible.
+    async fn connect_directly(&self) -> io::Result<Dialled> {
         let (own, other): (Vec<_>, Vec<_>) =
-            all.into_iter().partition(|(at, _)| at.is_ipv4() == self.is_v4);
+            self.addresses().await?.into_iter().partition(|(at, _)| at.is_ipv4() == self.is_v4);
         if own.is_empty() {
-            return self.race(&other).await;
+            return self.race(&other, None).await;
         }
-        let error = match self.race(&own).await {
+        let error = match self.race(&own, None).await {
             Ok(dialled) => return Ok(dialled),
             Err(error) => error,
         };
-        let fallback = self.race(&other).await.map_err(|_| error)?;
+        let fallback = self.race(&other, None).await.map_err(|_| error)?;
         // Nodes of different families cannot link, so rule out that an outage has just ended.
-        Ok(self.race(&own).await.unwrap_or(Dialled { is_fallback: true, ..fallback }))
+        Ok(self.race(&own, None).await.unwrap_or(Dialled { is_fallback: true, ..fallback }))
+    }
+
+    /// Asks the proxy for an instance's address or, if there is none or it refuses, for the name.
+    async fn connect_through(&self, proxy: &HttpProxy) -> io::Result<Dialled> {
+        let found = timeout(PROXIED_LOOKUP_TIMEOUT, self.addresses()).await;
+        let mut all = found.ok().and_then(Result::ok).unwrap_or_default();
+        let is_exempt = all.iter().any(|(at, host)| *host == 0 && !proxy.applies_to(*at));
+        let by_name = proxy.by_name().filter(|_| !is_exempt);
+        all.retain(|(at, _)| proxy.applies_to(*at));
+        all.sort_by_key(|(at, _)| at.is_ipv4() != self.is_v4);
+        if all.is_empty() && by_name.is_none() {
+            return Err(io::Error::other("HTTPS_PROXY does not apply to this address"));
+        }
+        let has_own = all.iter().any(|(_, host)| *host == 0);
+        match (self.race(&all, Some(proxy)).await, by_name) {
+            (Err(error), Some(at)) if !has_own || error.kind() == ErrorKind::PermissionDenied => {
+                self.race(&[(at, 0)], Some(proxy)).await
+            }
+            (result, _) => result,
+        }
     }
 
     /// Returns the first of staggered connections (RFC 8305), or the last error.
-    async fn race(&self, addresses: &[(SocketAddr, usize)]) -> io::Result<Dialled> {
+    async fn race(
+        &self,
+        addresses: &[(SocketAddr, usize)],
+        proxy: Option<&HttpProxy>,
+    ) -> io::Result<Dialled> {
         let mut addresses = addresses[..addresses.len().min(ADDRESSES_MAX)].to_vec();
         addresses.sort_by_key(|(at, _)| self.tried.iter().position(|tried| tried == at));
         let stagger = ATTEMPT_DELAY.min(STAGGER_TOTAL / addresses.len().max(1) as u32);
         let mut waiting = addresses.iter().copied().enumerate();
-        let (mut attempts, mut error) = (JoinSet::new(), io::ErrorKind::NotFound.into());
+        let (mut attempts, mut error) = (JoinSet::new(), ErrorKind::NotFound.into());
         let (index, stream) = loop {
             if let Some((index, (at, _))) = waiting.next() {
+                let proxy = proxy.cloned();
                 attempts.spawn(async move {
-                    Ok((index, timeout(CONNECT_TIMEOUT, TcpStream::connect(at)).await??))
+                    let stream = match proxy {
+                        Some(proxy) => proxy.tunnel(at).await?,
+                        None => timeout(CONNECT_TIMEOUT, TcpStream::connect(at)).await??,
+                    };
+                    Ok((index, stream))
                 });
             }
             match timeout(stagger, attempts.join_next()).await {
@@ -232,7 +280,8 @@ mod tests {
     fn an_advertised_ip_is_verified_against_the_name_in_the_url() {
         let to = ["a.test", "192.0.2.1", "b.test"].map(|it| HostPort { host: it.into(), port: 1 });
         let (to, resolver) = (to.to_vec(), Resolver::default());
-        let destination = Destination { to, tried: Vec::new(), resolver, is_v4: true, tls: None };
+        let (tried, tls, proxy) = (Vec::new(), None, None);
+        let destination = Destination { to, tried, resolver, is_v4: true, tls, proxy };
         assert_eq!([0, 1, 2].map(|index| destination.host(index)), ["a.test", "a.test", "b.test"]);
     }
 }

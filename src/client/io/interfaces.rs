@@ -9,7 +9,10 @@ use std::{
 
 use tokio::time::timeout;
 
-use super::resolver::Resolver;
+use super::{
+    proxy::{self, DIRECT_HEAD_START, HttpProxy},
+    resolver::Resolver,
+};
 use crate::client::{
     core::service::ServiceRoute,
     url::{HostPort, ServiceUrl},
@@ -21,8 +24,25 @@ const REFLECTOR_NAME_TIMEOUT: Duration = Duration::from_secs(5);
 /// Addresses taken from the URL's reflector, and as many from those that the service advertised.
 const REFLECTORS_MAX: usize = 16;
 
-/// Chooses the preferred address family if it has a route, else the other one.
+/// Finds the route to the service or, if its name or a route is lacking, that to the proxy.
 pub(super) async fn discover(
+    resolver: &Resolver,
+    proxy: Option<&HttpProxy>,
+    service: &ServiceUrl,
+    advertised: &[HostPort],
+    prefers_v4: bool,
+) -> io::Result<ServiceRoute> {
+    let direct = discover_directly(resolver, service, advertised, prefers_v4);
+    let Some(proxy) = proxy else { return direct.await };
+    let to_proxy = async {
+        let local = first_source(&mut proxy.addresses().await?, prefers_v4)?;
+        Ok(ServiceRoute { local, reflectors: Vec::new() })
+    };
+    // Not at once even if the proxy is needed for TCP: UDP may still pass.
+    proxy::fall_back_after(DIRECT_HEAD_START, direct, to_proxy).await
+}
+
+async fn discover_directly(
     resolver: &Resolver,
     service: &ServiceUrl,
     advertised: &[HostPort],
@@ -34,9 +54,7 @@ pub(super) async fn discover(
         resolver.resolve_all(advertised),
     );
     let mut servers = servers?;
-    servers.sort_by_key(|server| server.is_ipv4() != prefers_v4);
-    let no_route = Err(io::ErrorKind::NetworkUnreachable.into());
-    let local = servers.iter().fold(no_route, |found, to| found.or_else(|_| source_for(*to)))?;
+    let local = first_source(&mut servers, prefers_v4)?;
 
     let configured = match configured {
         Ok(found) => found.unwrap_or_default(),
@@ -60,6 +78,13 @@ pub(super) async fn discover(
 pub(super) fn addresses() -> Vec<IpAddr> {
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
     interfaces.iter().map(if_addrs::Interface::ip).collect()
+}
+
+/// Chooses the preferred address family if it has a route, else the other one.
+fn first_source(servers: &mut [SocketAddr], prefers_v4: bool) -> io::Result<IpAddr> {
+    servers.sort_by_key(|server| server.is_ipv4() != prefers_v4);
+    let no_route = Err(io::ErrorKind::NetworkUnreachable.into());
+    servers.iter().fold(no_route, |found, to| found.or_else(|_| source_for(*to)))
 }
 
 /// Returns the source address that the kernel picks for a destination. Nothing is sent.

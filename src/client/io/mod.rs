@@ -7,6 +7,7 @@ pub(super) mod events;
 pub(super) mod intake;
 mod interfaces;
 pub(super) mod members;
+pub(super) mod proxy;
 pub(super) mod relay;
 pub(super) mod resolver;
 pub(super) mod task;

@@ -16,6 +16,7 @@ use super::{
     intake::CommandIntake,
     interfaces,
     members::MemberQueries,
+    proxy::HttpProxy,
     relay::{RelayChannel, RelayReport},
     resolver::Resolver,
     tls::TlsClient,
@@ -57,6 +58,7 @@ pub(crate) struct NodeTask {
     pub(crate) service: Arc<ServiceUrl>,
     /// Set for `emnets://`.
     pub(crate) tls: Option<TlsClient>,
+    pub(crate) proxy: Option<HttpProxy>,
     pub(crate) tail: LinkSocket,
     pub(crate) head: LinkSocket,
     pub(crate) commands: CommandIntake,
@@ -216,7 +218,8 @@ impl NodeTask {
             Action::Connect { connection, to, tried, is_v4, request } => {
                 let (sender, requests) = mpsc::channel(REQUESTS_MAX);
                 let (tls, resolver) = (self.tls.clone(), self.resolver.clone());
-                let destination = Destination { to, tried, is_v4, tls, resolver };
+                let proxy = self.proxy.clone();
+                let destination = Destination { to, tried, is_v4, tls, proxy, resolver };
                 let future = dial::run_connection(
                     destination,
                     connection,
@@ -232,11 +235,17 @@ impl NodeTask {
             Action::Disconnect(connection) => _ = operations.connections.remove(&connection),
             Action::Discover { reflectors, prefers_v4 } => {
                 let (service, resolver) = (self.service.clone(), self.resolver.clone());
-                let reporter = operations.reporter.clone();
+                let (proxy, reporter) = (self.proxy.clone(), operations.reporter.clone());
                 let task = tokio::spawn(async move {
                     let _ = reporter.send(Input::Interfaces(interfaces::addresses())).await;
-                    let found =
-                        interfaces::discover(&resolver, &service, &reflectors, prefers_v4).await;
+                    let found = interfaces::discover(
+                        &resolver,
+                        proxy.as_ref(),
+                        &service,
+                        &reflectors,
+                        prefers_v4,
+                    )
+                    .await;
                     let _ = reporter.send(Input::Discovered(found)).await;
                 });
                 operations.discovery = Some(AbortOnDrop(task.abort_handle()));
@@ -265,8 +274,8 @@ impl NodeTask {
             }
             Action::OpenRelay { channel, server, transport } => {
                 let tls = self.tls.clone().map(|tls| (tls, self.service.chain.host.clone()));
-                let reporter = operations.relay_reporter.clone();
-                let relay = RelayChannel::open(server, transport, tls, channel, reporter);
+                let (proxy, reporter) = (self.proxy.clone(), operations.relay_reporter.clone());
+                let relay = RelayChannel::open(server, transport, tls, proxy, channel, reporter);
                 operations.relays.insert(channel, relay);
             }
             Action::WriteRelay { channel, bytes } => {

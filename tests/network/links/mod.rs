@@ -13,6 +13,7 @@ mod matrix;
 mod mtu;
 mod node;
 mod privacy;
+mod proxy;
 mod quorum;
 mod recovery;
 mod soak;

@@ -1,15 +1,22 @@
-//! Unreliable messages of the largest size on paths of the smallest MTU. `EMNetChain node` sends
-//! none, so these nodes are the library's.
+//! The largest packets on paths of the smallest MTU. `EMNetChain node` sends no unreliable
+//! messages, so the nodes that do are the library's.
 
 use std::time::Duration;
 
 use emnetchain::client::{Chain, Event, Part};
 use tokio::{runtime, sync::Barrier, time};
 
-use super::{add_pairs, concurrently, start_service};
-use crate::support::{
-    PATIENCE,
-    net::Access::{DualStack, Home, Ipv6Only, NoUdp, Symmetric},
+use super::{
+    add_pairs, concurrently,
+    node::{Pair, converse},
+    start_service,
+};
+use crate::{
+    program,
+    support::{
+        Finish as _, PATIENCE,
+        net::Access::{DualStack, Home, Ipv6Only, NoUdp, Symmetric},
+    },
 };
 
 const MESSAGE_BYTES: usize = 1200;
@@ -71,4 +78,34 @@ fn unreliable_messages_of_1200_bytes_pass_a_path_mtu_of_1280() {
         eprintln!("{:?}: sent {sent:?} until both had {MESSAGES}", sites.kinds);
         assert!(sent.iter().all(|sent| *sent < 3 * MESSAGES), "most were lost");
     });
+}
+
+/// TURN's header takes a full packet beyond 1,280 bytes in IPv6, and beyond 1,260 in IPv4.
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn the_relay_fragments_what_exceeds_the_path_mtu_and_the_doctor_notices_if_that_fails() {
+    let mut hosted = start_service(&[]);
+    let pairs = add_pairs(&mut hosted, &[[Ipv6Only, Home], [Symmetric, Symmetric]]);
+    let (net, site) = (&hosted.net, pairs[0].numbers[0]);
+    net.limit_mtu(site, 1280);
+    net.limit_mtu(pairs[1].numbers[0], 1260);
+    concurrently(pairs, Duration::ZERO, |sites| {
+        converse(&mut Pair::link(&hosted, sites).nodes, &"x".repeat(300_000));
+    });
+
+    let doctor = || {
+        let url = format!("[{}]", net.ipv6(1));
+        let output = net.host(site).command(program()).args(["doctor", &url]).finish();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let works = format!("UDP at [{}]:3478 carries data", net.ipv6(1));
+    let report = doctor();
+    assert!(report.contains(&works), "{report}");
+    net.host(1).nft(
+        "table ip6 fragments {
+             chain in { type filter hook prerouting priority -500; exthdr frag exists drop; }
+         }",
+    );
+    let report = doctor();
+    assert!(!report.contains(&works) && report.contains("allow IP fragments"), "{report}");
 }

@@ -62,6 +62,10 @@ impl Host {
         let [nsenter, arguments @ ..] = self.wrapper();
         let mut command = Command::new(nsenter);
         command.args(arguments).arg(program);
+        // The machine's own proxy is none of this network's.
+        for name in ["https_proxy", "http_proxy", "all_proxy", "no_proxy"] {
+            command.env_remove(name).env_remove(name.to_ascii_uppercase());
+        }
         command
     }
 

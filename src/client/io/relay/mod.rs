@@ -15,17 +15,23 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::tls::TlsClient;
+use super::{
+    proxy::{self, HttpProxy},
+    tls::TlsClient,
+};
 use crate::client::core::link::turn::RelayTransport;
 
-/// Timeout for the TCP and TLS handshakes together.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the handshakes of TCP, a proxy and TLS together. A link usually gives up sooner.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a dropped channel may take to write what is queued.
 const LINGER: Duration = Duration::from_millis(500);
 
 /// Messages that may wait to be written. Further ones are dropped, which QUIC sees as congestion.
 const QUEUE_MESSAGES_MAX: usize = 256;
+
+/// Room beyond that for requests, so that a busy link can still refresh and free its allocation.
+const QUEUE_REQUESTS_MAX: usize = 8;
 
 /// The most messages in one write to a stream.
 const BATCH_MESSAGES_MAX: usize = 32;
@@ -64,13 +70,14 @@ impl RelayChannel {
         server: SocketAddr,
         transport: RelayTransport,
         tls: Option<(TlsClient, String)>,
+        proxy: Option<HttpProxy>,
         id: u64,
         reports: mpsc::Sender<RelayReport>,
     ) -> Self {
-        let (queue, queued) = mpsc::channel(QUEUE_MESSAGES_MAX);
+        let (queue, queued) = mpsc::channel(QUEUE_MESSAGES_MAX + QUEUE_REQUESTS_MAX);
         let (alive, dropped) = oneshot::channel();
         tokio::spawn(async move {
-            let task = RelayTask { server, id, reports: &reports };
+            let task = RelayTask { server, proxy, id, reports: &reports };
             let lingered = async {
                 let _ = dropped.await;
                 sleep(LINGER).await;
@@ -93,12 +100,16 @@ impl RelayChannel {
 
     /// Queues one whole TURN message, or drops it if the queue is full.
     pub(crate) fn send(&self, message: Vec<u8>) {
-        let _ = self.queue.try_send(message);
+        // The type of a TURN request is below 16 (RFC 8489, 5).
+        if self.queue.capacity() > QUEUE_REQUESTS_MAX || matches!(message[..], [0, 0..16, ..]) {
+            let _ = self.queue.try_send(message);
+        }
     }
 }
 
 struct RelayTask<'a> {
     server: SocketAddr,
+    proxy: Option<HttpProxy>,
     id: u64,
     reports: &'a mpsc::Sender<RelayReport>,
 }
@@ -131,7 +142,8 @@ impl RelayTask<'_> {
     }
 
     async fn connect(&self) -> io::Result<TcpStream> {
-        let stream = TcpStream::connect(self.server).await?;
+        let direct = TcpStream::connect(self.server);
+        let (stream, _) = proxy::connect(self.server, direct, self.proxy.as_ref()).await?;
         stream.set_nodelay(true)?;
         SockRef::from(&stream).set_send_buffer_size(STREAM_SEND_BUFFER_BYTES)?;
         Ok(stream)

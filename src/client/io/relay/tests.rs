@@ -14,22 +14,24 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 fn open(server: SocketAddr, over: RelayTransport) -> (RelayChannel, mpsc::Receiver<RelayReport>) {
     let (sender, reports) = mpsc::channel(16);
-    (RelayChannel::open(server, over, None, 7, sender), reports)
+    (RelayChannel::open(server, over, None, None, 7, sender), reports)
 }
 
 #[tokio::test]
-async fn a_full_queue_drops_whole_messages_and_the_rest_is_written_after_a_drop() {
+async fn a_full_queue_drops_data_but_no_request_and_the_rest_is_written_after_a_drop() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (channel, mut reports) = open(listener.local_addr().unwrap(), RelayTransport::Tcp);
     // The task has not run yet, so nothing leaves the queue.
     (0..2 * QUEUE_MESSAGES_MAX).for_each(|_| channel.send(b"abc".to_vec()));
+    let refresh = "\0\u{4}\0";
+    channel.send(refresh.into());
     let (mut stream, _) = listener.accept().await.unwrap();
-    let mut received = vec![0; 3 * QUEUE_MESSAGES_MAX];
+    let mut received = vec![0; 3 * QUEUE_MESSAGES_MAX + refresh.len()];
     stream.read_exact(&mut received).await.unwrap();
     channel.send(b"last".to_vec());
     drop(channel);
     stream.read_to_end(&mut received).await.unwrap();
-    assert_eq!(received, ("abc".repeat(QUEUE_MESSAGES_MAX) + "last").as_bytes());
+    assert_eq!(received, ("abc".repeat(QUEUE_MESSAGES_MAX) + refresh + "last").as_bytes());
     assert!(reports.recv().await.is_none());
 }
 

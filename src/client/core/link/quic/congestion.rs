@@ -16,7 +16,7 @@ use super::floor::{PacketFate, RateFloor};
 use crate::base::{clock::Instant, mutex};
 
 /// The UDP payload that every IPv6 path carries: 1,280 bytes less the IP and UDP headers.
-pub(super) const PACKET_BYTES_MAX: u16 = 1232;
+pub(crate) const PACKET_BYTES_MAX: u16 = 1232;
 
 /// The round-trip time that is assumed until one is measured.
 pub(super) const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(50);

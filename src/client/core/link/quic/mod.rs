@@ -27,9 +27,9 @@ use noq_proto::{
 };
 
 pub use self::congestion::Congestion;
-pub(crate) use self::identity::IdentityKey;
+pub(crate) use self::{congestion::PACKET_BYTES_MAX, identity::IdentityKey};
 use self::{
-    congestion::{INITIAL_ROUND_TRIP, PACKET_BYTES_MAX, SharedController},
+    congestion::{INITIAL_ROUND_TRIP, SharedController},
     endpoint::{QuicAcceptor, QuicConnection},
     streams::{Decoded, LinkStreams},
     unreliable::UnreliableQueue,
