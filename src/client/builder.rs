@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use super::{
-    BlockingNode, Chain, ChainSender, CloseMode, Congestion, JoinFailed, Node, NodeOptions,
+    BlockingNode, Chain, ChainSender, CloseMode, Congestion, IpNetwork, JoinFailed, Node, NodeOptions,
     NodeSender, Scheme, ServiceUrl, Status,
     chain::ChainReader,
     core::{
@@ -60,6 +60,7 @@ pub struct ChainBuilder {
     url: String,
     options: NodeOptions,
     transport: TransportOptions,
+    excluded: Vec<IpNetwork>,
     requires_encryption: bool,
     watches_members: bool,
     delivery: DeliveryOptions,
@@ -74,6 +75,7 @@ impl Node {
             url: url.to_owned(),
             options: NodeOptions::default(),
             transport: TransportOptions::default(),
+            excluded: Vec::new(),
             requires_encryption: false,
             watches_members: false,
             delivery: DeliveryOptions {
@@ -160,6 +162,14 @@ impl ChainBuilder {
     /// service is too old. Such a neighbour is reported as unreachable. Off by default.
     pub fn require_encryption(mut self, required: bool) -> Self {
         self.requires_encryption = required;
+        self
+    }
+
+    /// Keeps encrypted links out of a network: its addresses are neither offered to neighbours nor
+    /// used. A program that carries IP packets over the chain must exclude its own network, or a
+    /// link may run through itself. Call it once for each network.
+    pub fn exclude_network(mut self, network: IpNetwork) -> Self {
+        self.excluded.push(network);
         self
     }
 
@@ -281,6 +291,7 @@ impl ChainBuilder {
             join,
             key: identity.key,
             transport: self.transport,
+            excluded: self.excluded.into(),
             delivery: self.delivery,
         };
         let core = Core::new(settings, clock::now(), Arc::new(system_random));

@@ -116,6 +116,7 @@ pub use self::{
 pub use crate::base::{
     departure::DepartureReason,
     ids::{InvalidMemberId, MemberId, Part},
+    network::{IpNetwork, IpNetworkError},
 };
 
 use crate::base::limits::LINK_MESSAGE_BYTES_MAX;
@@ -127,7 +128,8 @@ pub enum JoinFailed {
     /// The URL is invalid.
     #[error(transparent)]
     Url(#[from] UrlError),
-    /// The host does not exist. A temporary DNS failure is retried instead.
+    /// The host does not exist. A temporary DNS failure is retried instead, and so is any if
+    /// `HTTPS_PROXY` names a proxy, which may know the host.
     #[error("cannot resolve {host}")]
     Name {
         /// The host of the URL.

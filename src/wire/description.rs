@@ -40,6 +40,12 @@ pub(crate) struct LinkDescription {
     /// This end's relayed addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) allocations: Vec<RelayedCandidate>,
+    /// This end's round trip to the service, in milliseconds.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) rtt: u32,
+    /// The round of direct checks that `opened` belongs to.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) round: u32,
 }
 
 /// All that one end needs to allocate at a relay.
@@ -87,6 +93,10 @@ impl RelayTicket {
     }
 }
 
+fn is_zero(number: &u32) -> bool {
+    *number == 0
+}
+
 fn is_credential(text: &str) -> bool {
     (1..=CREDENTIAL_BYTES_MAX).contains(&text.len()) && text.bytes().all(|it| it.is_ascii_graphic())
 }
@@ -118,6 +128,8 @@ mod tests {
             opened: Some(address),
             relay: Some(RelayTicket { id: u32::MAX, udp, tcp, builtin: false, user, pass }),
             allocations: vec![RelayedCandidate { id: u32::MAX, address }; ALLOCATIONS_MAX],
+            rtt: 2000,
+            round: u32::MAX,
         }
     }
 

@@ -63,7 +63,9 @@ pub(crate) mod linux {
         let device = Tun::builder().mtu(MTU.into()).address(address).netmask(NETMASK).up().build();
         let device = device.map_err(|error| format!("no TUN device: {error}"))?.remove(0);
         let builder = Node::builder(url).name(address.to_string()).token(token);
-        let mut node = builder.require_encryption(true).join().await?;
+        // Otherwise a link could take the VPN for a direct path, and run through itself.
+        let own_network = format!("{address}/{}", NETMASK.to_bits().count_ones()).parse()?;
+        let mut node = builder.exclude_network(own_network).require_encryption(true).join().await?;
         println!("{} has the address {address}", device.name());
 
         let is_inside = |other: Ipv4Addr| other & NETMASK == address & NETMASK;

@@ -35,8 +35,13 @@ pub(crate) enum Input<'a> {
     Close { mode: CloseMode, linger: Duration },
     /// The service accepts connections in this address family only.
     OnlyFamily { is_v4: bool },
-    /// A connection to the service is established.
-    Connected { connection: ConnectionId, at: SocketAddr, alternatives: Alternatives },
+    /// A connection to the service is established. Opening it took `handshake`.
+    Connected {
+        connection: ConnectionId,
+        at: SocketAddr,
+        alternatives: Alternatives,
+        handshake: Duration,
+    },
     /// The result of `Action::Rebind`.
     Rebound { socket: SocketId, port: u16 },
     /// A message, or a decoding error, arrived on a connection.

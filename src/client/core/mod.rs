@@ -59,6 +59,7 @@ use crate::{
     base::{
         clock::Instant,
         ids::{Part, Sides},
+        network::IpNetwork,
     },
     wire::v2::client::Beyond,
 };
@@ -72,6 +73,8 @@ pub(super) struct NodeSettings {
     /// The key pair whose public half is in the credentials.
     pub(super) key: NodeKey,
     pub(super) transport: TransportOptions,
+    /// The networks that links stay out of.
+    pub(super) excluded: Arc<[IpNetwork]>,
     pub(super) delivery: DeliveryOptions,
 }
 
@@ -102,7 +105,7 @@ impl Core {
     pub(super) fn new(settings: NodeSettings, now: Instant, rng: RandomSource) -> Self {
         Self {
             messaging: Messaging::new(rng() as u64, settings.delivery, now),
-            links: Links::new(settings.key, settings.transport, now, Arc::clone(&rng)),
+            links: Links::new(settings.key, settings.transport, settings.excluded, now, Arc::clone(&rng)),
             service: ServiceClient::new(settings.join, now, rng),
             shutdown: ShutdownState::Running,
             unreachable: Sides::default(),
@@ -134,8 +137,8 @@ impl Core {
             }
             Input::RelayReceived { channel, bytes } => links.handle_relay_bytes(channel, bytes),
             Input::RelayClosed { channel, why } => links.handle_relay_closed(channel, &why),
-            Input::Connected { connection, at, alternatives } => {
-                service.handle_connected(connection, at, alternatives);
+            Input::Connected { connection, at, alternatives, handshake } => {
+                service.handle_connected(connection, at, alternatives, handshake);
             }
             Input::Received { connection, decoded } => {
                 match service.handle_received(connection, decoded.as_ref().ok()) {

@@ -1,6 +1,9 @@
 //! The node's own addresses, and what two addresses reveal about the path between them.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    time::Duration,
+};
 
 use crate::{
     base::ids::{Endpoint, Sides},
@@ -19,6 +22,7 @@ pub(super) struct NetworkView<'a> {
     pub(super) is_welcomed: bool,
     /// Whether the service is reached by TLS.
     pub(super) is_secure: bool,
+    pub(super) round_trip: Duration,
 }
 
 /// The addresses of one socket.

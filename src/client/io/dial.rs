@@ -18,7 +18,7 @@ use tokio::{
 
 use super::{proxy::HttpProxy, resolver::Resolver, tls::TlsClient};
 use crate::{
-    base::limits::JUNK_BYTES_MAX,
+    base::{clock, limits::JUNK_BYTES_MAX},
     client::{
         core::{
             Input,
@@ -67,6 +67,8 @@ struct Dialled {
     /// The name that the instance's certificate must match.
     host: String,
     alternatives: Alternatives,
+    /// How long it took to open, which is a round trip.
+    handshake: Duration,
     /// Whether the addresses of the node's own family have all failed.
     is_fallback: bool,
 }
@@ -86,9 +88,10 @@ pub(super) async fn run_connection(
             let version = if destination.is_v4 { 6 } else { 4 };
             Some(format!("{} only answers over IPv{version}", destination.to[0]))
         }
-        Ok(Dialled { stream, at, host, alternatives, .. }) => {
+        Ok(Dialled { stream, at, host, alternatives, handshake, .. }) => {
             // Sending only fails if the node has stopped, which also aborts this task.
-            let _ = reports.send(Input::Connected { connection, at, alternatives }).await;
+            let _ =
+                reports.send(Input::Connected { connection, at, alternatives, handshake }).await;
             // An IO error is handled like a normal close: the core reconnects.
             match destination.tls {
                 None => _ = exchange(stream, connection, request, requests, &reports).await,
@@ -178,15 +181,16 @@ impl Destination {
         let stagger = ATTEMPT_DELAY.min(STAGGER_TOTAL / addresses.len().max(1) as u32);
         let mut waiting = addresses.iter().copied().enumerate();
         let (mut attempts, mut error) = (JoinSet::new(), ErrorKind::NotFound.into());
-        let (index, stream) = loop {
+        let (index, stream, handshake) = loop {
             if let Some((index, (at, _))) = waiting.next() {
                 let proxy = proxy.cloned();
                 attempts.spawn(async move {
+                    let began = clock::now();
                     let stream = match proxy {
                         Some(proxy) => proxy.tunnel(at).await?,
                         None => timeout(CONNECT_TIMEOUT, TcpStream::connect(at)).await??,
                     };
-                    Ok((index, stream))
+                    Ok((index, stream, clock::now() - began))
                 });
             }
             match timeout(stagger, attempts.join_next()).await {
@@ -208,7 +212,14 @@ impl Destination {
             Some(_) | None => Alternatives::Tried,
         };
         let (at, host) = addresses[index];
-        Ok(Dialled { stream, at, host: self.host(host), alternatives, is_fallback: false })
+        Ok(Dialled {
+            stream,
+            at,
+            host: self.host(host),
+            alternatives,
+            handshake,
+            is_fallback: false,
+        })
     }
 
     /// Returns the name to verify the certificate against: the one that was resolved or, for an

@@ -103,13 +103,14 @@ impl NodeTask {
     pub(crate) async fn run(mut self) {
         let (reporter, mut reports) = mpsc::channel(16);
         let (relay_reporter, mut relay_reports) = mpsc::channel(INPUTS_PER_TURN);
-        let operations = &mut NodeOperations {
+        let mut running = NodeOperations {
             reporter,
             connections: BTreeMap::new(),
             relay_reporter,
             relays: BTreeMap::new(),
             discovery: None,
         };
+        let operations = &mut running;
         let (mut buffer, mut relayed) = (vec![0; BATCH_BYTES_MAX], Vec::new());
         let mut is_reader_full = self.drive(operations).await;
         while !self.core.is_closed() {
@@ -150,6 +151,10 @@ impl NodeTask {
         self.commands.drain(&mut self.core, &self.shared);
         self.core.abandon_queues();
         self.commands.complete_flushes(&mut self.core, &self.shared);
+        // The process may exit next, so the requests that free the allocations must be written first.
+        // A relay's task ends soon after its channel is dropped.
+        drop(running);
+        while relay_reports.recv().await.is_some() {}
         self.finished.send_replace(true);
     }
 

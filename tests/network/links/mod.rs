@@ -12,6 +12,7 @@ mod delivery;
 mod matrix;
 mod mtu;
 mod node;
+mod paths;
 mod privacy;
 mod proxy;
 mod quorum;

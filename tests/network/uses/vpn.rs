@@ -87,3 +87,22 @@ fn three_hosts_ping_and_run_tcp_and_one_restarts() {
     ping(host(0), &members[1], "56");
     ping(host(0), &Member::start(&lab, lab.sites[1]), "56");
 }
+
+/// They share a public address, so they try each other's private ones, those of the VPN included.
+#[test]
+#[ignore = "needs root, nft, dnsmasq, ping"]
+fn isolated_hosts_behind_one_nat_lose_no_ping() {
+    require(&["ping"]);
+    let (_exclusive, mut lab) = (exclusive(), Lab::new(1));
+    let (site, other) = (lab.sites[0], 9);
+    lab.net.add_to_lan(site, other).nft(
+        "table ip isolation {
+             chain in { type filter hook input priority 0; ip saddr 192.168.1.2 drop; }
+             chain out { type filter hook output priority 0; ip daddr 192.168.1.2 drop; }
+         }",
+    );
+    let [_first, second] = [site, other].map(|site| Member::start(&lab, site));
+    ping(lab.net.host(site), &second, "56");
+    let report = lab.net.host(site).shell(&format!("ping -q -c 40 -i 0.2 {} || :", second.address));
+    assert!(report.contains(" 0% packet loss"), "{report}");
+}

@@ -34,7 +34,7 @@ use super::{
     random::{RandomSource, random_bytes},
 };
 use crate::{
-    base::clock::Instant,
+    base::{clock::Instant, network::IpNetwork},
     client::event::{LinkInfo, Loss, Neighbour, PeerInfo},
     wire::link::{LeaveId, LinkPayload},
 };
@@ -112,6 +112,7 @@ pub(super) struct Links {
     key: NodeKey,
     identity: IdentityKey,
     options: TransportOptions,
+    excluded: Arc<[IpNetwork]>,
     /// The repair id that the neighbours use when this node is gone. It is renewed whenever a link
     /// changes, because an id pairs two sockets only once.
     leave_id: LeaveId,
@@ -126,6 +127,7 @@ impl Links {
     pub(super) fn new(
         key: NodeKey,
         options: TransportOptions,
+        excluded: Arc<[IpNetwork]>,
         now: Instant,
         rng: RandomSource,
     ) -> Self {
@@ -134,6 +136,7 @@ impl Links {
             key,
             identity: IdentityKey::new(random_bytes(&rng)),
             options,
+            excluded,
             leave_id: LeaveId(rng()),
             started_at: now,
             now,

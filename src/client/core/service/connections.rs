@@ -1,6 +1,6 @@
 //! Opens and closes the connections to the service, and dispatches what arrives on them.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
 use tracing::debug;
 
@@ -45,6 +45,7 @@ impl ServiceClient {
         connection: ConnectionId,
         at: SocketAddr,
         alternatives: Alternatives,
+        handshake: Duration,
     ) {
         let now = self.now;
         debug!(connection = connection.0, %at, "connected");
@@ -53,6 +54,7 @@ impl ServiceClient {
         let all = [&mut self.connector, &mut tail.connector, &mut head.connector];
         all.into_iter().for_each(|connector| connector.handle_connected(connection, now));
         if self.connector.connection() == Some(connection) {
+            self.session.round_trip.restart(handshake, now);
             return self.start_handshake(at, alternatives);
         }
         for part in Part::BOTH {

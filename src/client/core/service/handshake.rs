@@ -32,7 +32,8 @@ impl ServiceClient {
         if self.url.scheme == Scheme::Legacy {
             return self.set_trouble(None);
         }
-        let hello_by = self.now + self.failover.hello_timeout(self.may_be_legacy());
+        let timeout = self.failover.hello_timeout(self.may_be_legacy());
+        let hello_by = self.now + self.session.round_trip.timeout(timeout);
         self.session.phase = SessionPhase::AwaitingHello { hello_by };
     }
 

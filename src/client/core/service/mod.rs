@@ -18,7 +18,8 @@
 //!
 //! `discovery` and `stun` find the public addresses, and `preflight` shortens that where UDP is
 //! blocked. `connections`, `connector`, `handshake` and `failover` find a working instance, and
-//! `outage` speeds that up after a network outage. `members` reads the member list.
+//! `outage` speeds that up after a network outage. Their timeouts follow `round_trip`. `members`
+//! reads the member list.
 
 mod connections;
 mod connector;
@@ -29,6 +30,7 @@ mod legacy;
 mod members;
 mod outage;
 mod preflight;
+mod round_trip;
 mod session;
 mod side;
 mod stun;
@@ -248,6 +250,7 @@ impl ServiceClient {
             connected_to: self.failover.current(),
             is_welcomed: self.session.is_established(),
             is_secure: self.url.scheme == Scheme::Secure,
+            round_trip: self.session.round_trip.get(),
         }
     }
 

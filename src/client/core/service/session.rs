@@ -7,7 +7,8 @@ use std::{net::SocketAddr, time::Duration};
 use tracing::{debug, info};
 
 use super::{
-    LinkMessage, ServiceClient, ServiceEvent, outage::ISOLATED_PONG_TIMEOUT, side::SideState,
+    LinkMessage, ServiceClient, ServiceEvent, outage::ISOLATED_PONG_TIMEOUT,
+    round_trip::RoundTripEstimate, side::SideState,
 };
 use crate::{
     base::{clock::Instant, ids::Part, sanitise::plain},
@@ -27,7 +28,7 @@ use crate::{
     },
 };
 
-/// Timeout for PONG, which the instance sends without consulting the cluster.
+/// The least timeout for PONG, which the instance sends without consulting the cluster.
 const PONG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The same while a relayed link is silent. It leaves time to find another relay before the link
@@ -65,6 +66,7 @@ pub(super) struct ClientSession {
     /// restarted program uses higher ones.
     pub(super) seq: u64,
     pub(super) seq_retries: u32,
+    pub(super) round_trip: RoundTripEstimate,
     /// Whether the node has ever received WELCOME.
     pub(super) was_established: bool,
     /// Whether the instance answers PRESENCE.
@@ -108,6 +110,7 @@ impl ClientSession {
             announced_confirmed: false,
             awaits_address: false,
             seq_retries: 0,
+            round_trip: RoundTripEstimate::default(),
             credentials,
             seq,
             was_established: false,
@@ -147,13 +150,13 @@ impl ClientSession {
     pub(super) fn doubt_instance(&mut self, now: Instant) {
         if self.is_established() {
             self.ping_at = now;
-            self.doubted_until.get_or_insert(now + RELAY_PONG_TIMEOUT);
+            self.doubted_until.get_or_insert(now + self.round_trip.timeout(RELAY_PONG_TIMEOUT));
         }
     }
 
     /// Gives up the connection unless some message arrives soon.
     pub(super) fn expect_reply(&mut self, now: Instant) {
-        self.pong_by.get_or_insert(now + PONG_TIMEOUT);
+        self.pong_by.get_or_insert(now + self.round_trip.timeout(PONG_TIMEOUT));
     }
 
     /// Returns the session's pending deadlines.
@@ -186,6 +189,9 @@ impl ServiceClient {
             return None;
         };
         (self.session.pong_by, self.session.doubted_until) = (None, None);
+        if matches!(object.text("msg"), Some("HELLO" | "PONG")) {
+            self.session.round_trip.handle_reply(self.now);
+        }
         match ServerUpdate::parse(object) {
             Some(ServerUpdate::Hello {
                 ping,
@@ -274,8 +280,10 @@ impl ServiceClient {
         self.failover.succeeded();
         self.session.instance = self.failover.current();
         (self.session.phase, self.session.was_established) = (SessionPhase::Established, true);
-        (self.session.ping_at, self.session.pong_by) =
-            (self.now + self.session.ping_interval, None);
+        // A busy instance may have delayed HELLO, which must not slow down the detection of failures.
+        let is_slow = self.session.round_trip.timeout(RELAY_PONG_TIMEOUT) > RELAY_PONG_TIMEOUT;
+        let delay = if is_slow { Duration::ZERO } else { self.session.ping_interval };
+        (self.session.ping_at, self.session.pong_by) = (self.now + delay, None);
         let previous = self.session.previous.take();
         self.disconnect(previous);
         info!(id, instance = self.session.instance.map(display), "joined");
@@ -376,7 +384,7 @@ impl ServiceClient {
                 // The repair depends on this connection, so check it now.
                 self.session.ping_at = now;
                 if self.is_isolated() {
-                    let by = now + ISOLATED_PONG_TIMEOUT;
+                    let by = now + self.session.round_trip.timeout(ISOLATED_PONG_TIMEOUT);
                     self.session.pong_by = Some(self.session.pong_by.map_or(by, |at| at.min(by)));
                 }
             }
@@ -384,6 +392,7 @@ impl ServiceClient {
         if self.session.ping_at <= now {
             self.session.ping_at = now + self.session.ping_interval;
             self.session.expect_reply(now);
+            self.session.round_trip.handle_request(now);
             self.send_request(NodeRequest::Ping.encode());
         }
     }

@@ -34,6 +34,7 @@ fn service() {
                         connection = new;
                         inputs.push_back(Input::Connected {
                             connection,
+                            handshake: Duration::ZERO,
                             at,
                             alternatives: Alternatives::None,
                         });

@@ -1,22 +1,25 @@
 //! A simulated instance: the real registry and message encoding, without sockets. The registry
 //! survives a kill.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use super::{Answer, Open, Service, object, received};
 use crate::{
-    base::ids::{ChainName, Incarnation, InstanceId, SessionId, Source, Timestamp},
-    client::core::Input,
+    base::{clock::Instant, ids::{Part, ChainName, Incarnation, InstanceId, SessionId, Source, Timestamp}},
+    client::core::{Input, action::RelayTransport},
     registry::{
         ApplyOutcome, Command, Effect, IceEffect, LinkSignal, Proposal, Registry, Rules, Serial,
         Then, Why,
     },
+    relay::{ClientTransport, CredentialIssuer, DropReason, FiveTuple, RelayOptions, TurnOutput, TurnServer, relayed_addresses},
+    telemetry::metrics::Metrics,
     server::{encode, presence_at, refused, released, sign_in},
     wire::{
         AddressPolicy, Object,
         chain::ConnectRequest,
         extensions::{self, Capabilities, V2Request},
         presence::PresenceReply,
+        relay::{self, GrantFields},
         repair::ReconnectRequest,
         v2::{ClientMessage, ErrorReply, ServerMessage, is_asked_for},
     },
@@ -214,5 +217,78 @@ impl Service for Instance {
             Some(deadline) if deadline <= self.now => self.apply(Command::Tick),
             _ => Vec::new(),
         }
+    }
+}
+
+/// A node's index, and its channel to the relay.
+type RelayEnd = (usize, u64);
+
+/// The instance's built-in relay.
+pub(super) struct SimulatedRelay {
+    issuer: Arc<CredentialIssuer>,
+    server: TurnServer,
+}
+
+struct RelayedMessages(Vec<(RelayEnd, Vec<u8>)>);
+
+impl TurnOutput for RelayedMessages {
+    fn may_answer(&mut self, _: &FiveTuple) -> bool {
+        true
+    }
+
+    fn send(&mut self, to: &FiveTuple, parts: &[&[u8]]) -> Result<(), DropReason> {
+        self.0.push(((to.client.port().into(), to.socket), parts.concat()));
+        Ok(())
+    }
+}
+
+impl SimulatedRelay {
+    pub(super) fn new(now: Instant) -> Self {
+        let issuer = Arc::new(CredentialIssuer::new(b"secret", 0, now));
+        let server = TurnServer::new(issuer.clone(), RelayOptions::default(), &Metrics::new(), now);
+        Self { issuer, server }
+    }
+
+    /// Answers a request if it is RELAY.
+    pub(super) fn grant(&self, request: &str, now: Instant) -> Option<Vec<u8>> {
+        let source = [127, 0, 0, 1].into();
+        let request = V2Request::parse(&object(request.as_bytes()), AddressPolicy::Any, source, true);
+        let Ok(V2Request::Relay { part, link, .. }) = request else { return None };
+        let (grant, end) = (self.issuer.shared_grant(link), usize::from(part == Part::Head));
+        let ends = self.issuer.issue(grant, Duration::from_secs(600), now);
+        let grant = GrantFields {
+            udp: Vec::new(),
+            tcp: Vec::new(),
+            port: Some(3478),
+            user: ends[end].user.clone(),
+            pass: ends[end].pass.clone(),
+            peeruser: ends[1 - end].user.clone(),
+            peerpass: ends[1 - end].pass.clone(),
+            ttl: 600,
+            id: Some(grant as u32),
+            peeraddr: Some(relayed_addresses(grant)[1 - end]),
+            issuer: None,
+        };
+        Some(relay::answer(part, link, Ok(grant)))
+    }
+
+    /// Returns the messages that one message causes.
+    pub(super) fn handle(
+        &mut self,
+        (node, socket): RelayEnd,
+        transport: RelayTransport,
+        bytes: &[u8],
+        now: Instant,
+    ) -> Vec<(RelayEnd, Vec<u8>)> {
+        let transport = match transport {
+            RelayTransport::Udp => ClientTransport::Udp,
+            RelayTransport::Tcp => ClientTransport::Tcp,
+            RelayTransport::Tls => ClientTransport::Tls,
+        };
+        let client = ([203, 0, 113, 1], node as u16).into();
+        let from = FiveTuple { client, transport, socket, server: None };
+        let mut output = RelayedMessages(Vec::new());
+        let _ = self.server.handle(&from, bytes, now, &mut output);
+        output.0
     }
 }

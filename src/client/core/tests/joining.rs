@@ -109,7 +109,12 @@ impl Newcomer {
 
     pub(super) fn accept(&mut self, number: u8, alternatives: Alternatives, replies: &[&str]) {
         let connection = self.connections.last().unwrap().0;
-        self.input(Input::Connected { connection, at: instance(number, 8081), alternatives });
+        self.input(Input::Connected {
+            connection,
+            handshake: Duration::ZERO,
+            at: instance(number, 8081),
+            alternatives,
+        });
         replies.iter().for_each(|reply| self.reply(reply));
     }
 
@@ -210,7 +215,12 @@ fn without_stun_a_node_joins_early_only_at_a_service_with_ice() {
         let mut node = Newcomer::just_started(reflector);
         assert_eq!(node.wait(250), 0);
         let (connection, at) = (node.preflight.unwrap(), instance(1, 8081));
-        node.input(Input::Connected { connection, at, alternatives: Alternatives::None });
+        node.input(Input::Connected {
+            connection,
+            handshake: Duration::ZERO,
+            at,
+            alternatives: Alternatives::None,
+        });
         node.input(received((0, connection), hello.as_bytes()).1);
         assert_eq!(node.wait(150), usize::from(early.is_some()));
         assert_eq!(node.wait(700), 1);

@@ -8,11 +8,13 @@ mod end_to_end;
 mod fuzz;
 mod instance;
 mod joining;
+mod lines;
 mod original;
 mod outage;
 mod paths;
 mod scripts;
 mod times;
+mod wide_area;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -87,7 +89,7 @@ fn settings(url: &str, ports: [u16; 2], secret: &str) -> NodeSettings {
         is_receiving: true,
         is_watching: false,
     };
-    NodeSettings { join, key, transport, delivery }
+    NodeSettings { join, key, transport, excluded: Arc::default(), delivery }
 }
 
 fn seeded(chance: Seeded) -> RandomSource {
@@ -247,7 +249,12 @@ impl World {
                 let at = SocketAddr::from(([127, 0, 0, 1], 8081));
                 inputs.push_back((
                     node,
-                    Input::Connected { connection, at, alternatives: Alternatives::None },
+                    Input::Connected {
+                        connection,
+                        handshake: Duration::ZERO,
+                        at,
+                        alternatives: Alternatives::None,
+                    },
                 ));
                 inputs.extend(self.service.handle_request((node, connection), &request));
             }

@@ -60,7 +60,12 @@ impl goldenscript::Runner for Script {
                 self.give(Input::Timeout, &mut output);
             }
             "reached" => self.give(
-                Input::Connected { connection, at, alternatives: Alternatives::None },
+                Input::Connected {
+                    connection,
+                    handshake: Duration::ZERO,
+                    at,
+                    alternatives: Alternatives::None,
+                },
                 &mut output,
             ),
             "said" => {

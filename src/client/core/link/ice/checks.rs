@@ -17,7 +17,8 @@ use crate::base::clock::{Instant, StdTimeline};
 /// Least time between two checks.
 const PACING: Duration = Duration::from_millis(10);
 
-/// First retry of a check, and the interval of checks on a working path.
+/// First retry of a check, and the interval of checks on a working path. RFC 7675 wants 4 s or more
+/// between those, but they also detect failures.
 const RETRY_INTERVAL: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(500)];
 
 /// The neighbour's addresses that are ever checked, whether it signals them or sends from them.

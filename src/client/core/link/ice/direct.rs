@@ -10,6 +10,7 @@ use std::{net::SocketAddr, time::Duration};
 use super::{
     checks::{CheckCredentials, Checks},
     scope::AddressScope,
+    timing::RoundTrips,
 };
 use crate::{
     base::clock::Instant,
@@ -17,7 +18,7 @@ use crate::{
     wire::description::LinkDescription,
 };
 
-/// The longest wait for the neighbour to open its NAT.
+/// The wait for the neighbour to open its NAT, if that is longer than two round trips.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of a link's direct paths.
@@ -54,12 +55,13 @@ impl DirectPaths {
         true
     }
 
-    /// Starts to check the candidates of a description.
+    /// Starts to check the candidates of a description, in this end's `round`.
     pub(super) fn add_candidates(
         &mut self,
         remote: &LinkDescription,
         credentials: &CheckCredentials,
         scope: &AddressScope,
+        (round, times): (u32, RoundTrips),
         now: Instant,
     ) {
         let checks = self.checks.get_or_insert_with(|| Checks::new(credentials));
@@ -68,10 +70,10 @@ impl DirectPaths {
         }
         let Some(public) = remote.public.filter(|it| scope.is_candidate(*it)) else { return };
         let own = scope.public().filter(|own| own.is_ipv4() && public.is_ipv4());
-        if own.is_none() || remote.opened == own {
+        if own.is_none() || (remote.opened, remote.round) == (own, round) {
             checks.add_candidate(public, false);
         } else if self.deferred.is_none_or(|(address, _)| address != public) {
-            self.deferred = Some((public, now + OPEN_TIMEOUT));
+            self.deferred = Some((public, now + times.to_peer(2, OPEN_TIMEOUT)));
         }
     }
 

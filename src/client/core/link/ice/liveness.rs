@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use super::timing::{RoundTrips, on_path};
 use crate::base::clock::Instant;
 
 /// The silence after which counting begins. Checks are answered more often than this.
@@ -17,17 +18,17 @@ const SUSPICION_LASTS: Duration = Duration::from_secs(2);
 /// before either has the service end the link.
 const REPORT_AHEAD: u32 = 4;
 
-/// What the link is doing, which determines its timeout.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// What the link is doing, which determines its timeout. The times are the least.
+#[derive(Clone, Copy, Debug)]
 pub(super) enum LinkStage {
     /// 4 s: only a direct path is in sight.
-    Connecting,
+    Connecting(RoundTrips),
     /// 8 s: a relay takes about a dozen round trips.
-    ConnectingByRelay,
-    /// 2 s.
-    Direct,
+    ConnectingByRelay(RoundTrips),
+    /// 2 s. Holds the path's round trip.
+    Direct(Duration),
     /// 4.5 s: it may be the relay that has failed, and the link can move to another.
-    Relayed,
+    Relayed(Duration),
 }
 
 /// The outcome of [`Liveness::handle_timeout`].
@@ -72,12 +73,15 @@ impl Liveness {
         if now < self.due_at {
             return LinkSilence::Brief;
         }
-        let limit = match stage {
-            LinkStage::Connecting => 16,
-            LinkStage::ConnectingByRelay => 32,
-            LinkStage::Relayed if now >= self.suspect_until => 15,
-            LinkStage::Direct | LinkStage::Relayed => 5,
+        let timeout = match stage {
+            LinkStage::Connecting(times) => times.to_peer(8, 16 * INTERVAL),
+            LinkStage::ConnectingByRelay(times) => times.to_peer(16, 32 * INTERVAL),
+            LinkStage::Relayed(time) if now >= self.suspect_until => {
+                on_path(time, 8, 15 * INTERVAL)
+            }
+            LinkStage::Direct(time) | LinkStage::Relayed(time) => on_path(time, 2, 5 * INTERVAL),
         };
+        let limit = timeout.div_duration_f32(INTERVAL) as u32;
         (self.intervals, self.due_at) = (self.intervals + 1, now + INTERVAL);
         match self.intervals {
             intervals if intervals > limit => LinkSilence::Expired,

@@ -4,6 +4,8 @@
 //! - [`state`]: one link, and [`liveness`] its failure detector.
 //! - [`path`]: chooses among the [`direct`] paths and the [`relays`], each of which is a [`route`].
 //! - [`checks`]: the connectivity checks on a path.
+//! - [`retry`]: when a relayed link looks for a direct path again.
+//! - [`timing`]: the timeouts that follow the round trip.
 //! - [`scope`]: the addresses that may be disclosed and tried.
 
 mod checks;
@@ -11,9 +13,11 @@ mod direct;
 mod liveness;
 mod path;
 mod relays;
+mod retry;
 mod route;
 mod scope;
 mod state;
+mod timing;
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -33,7 +37,7 @@ use super::{
     spec::{LinkRole, LinkSpec},
 };
 use crate::{
-    base::sanitise::plain,
+    base::{network::IpNetwork, sanitise::plain},
     client::{
         core::{action::SocketId, channel::LinkId, network::NetworkView, random::random_bytes},
         event::{LinkInfo, LinkPath, Loss, PeerInfo},
@@ -70,7 +74,9 @@ impl Links {
         credentials: IceCreds,
         network: &NetworkView<'_>,
     ) {
-        let Some(local) = local_network(network, spec.socket) else { return self.abandon(spec.id) };
+        let Some(local) = local_network(network, spec.socket, &self.excluded) else {
+            return self.abandon(spec.id);
+        };
         let link = IceLink::new(spec, peer, local, credentials, self.now);
         self.insert(spec, LinkProtocol::Ice(Box::new(link)));
     }
@@ -111,7 +117,10 @@ impl Links {
     ) {
         let _span = super::span(id);
         let (now, random) = (self.now, (self.rng)());
-        let local = self.table.spec(id).and_then(|spec| local_network(network, spec.socket));
+        let local = self
+            .table
+            .spec(id)
+            .and_then(|spec| local_network(network, spec.socket, &self.excluded));
         let (Some(link), Some(local)) = (self.table.ice(id), local) else { return };
         let Some(instance) = network.connected_to else { return };
         let (paths, peer) = (&mut link.paths, link.peer.socket);
@@ -143,7 +152,7 @@ impl Links {
         let (id, now) = (spec.id, self.now);
         let Some(link) = self.table.ice(id) else { return };
         if !link.paths.is_direct()
-            && let Some(local) = local_network(network, spec.socket)
+            && let Some(local) = local_network(network, spec.socket, &self.excluded)
         {
             link.paths.set_addresses(local, link.peer.socket, now);
         }
@@ -199,7 +208,11 @@ impl Links {
     }
 }
 
-fn local_network(network: &NetworkView<'_>, socket: SocketId) -> Option<LocalNetwork> {
+fn local_network(
+    network: &NetworkView<'_>,
+    socket: SocketId,
+    excluded: &Arc<[IpNetwork]>,
+) -> Option<LocalNetwork> {
     let socket = network.sockets[socket];
     Some(LocalNetwork {
         announced: socket.address?,
@@ -207,5 +220,7 @@ fn local_network(network: &NetworkView<'_>, socket: SocketId) -> Option<LocalNet
         hosts: network.interfaces.iter().map(|ip| SocketAddr::new(*ip, socket.port)).collect(),
         instance: network.instance?,
         is_secure: network.is_secure,
+        round_trip: network.round_trip,
+        excluded: Arc::clone(excluded),
     })
 }

@@ -9,7 +9,9 @@ use super::{
     checks::{CheckCredentials, Checks},
     direct::DirectPaths,
     relays::Relays,
+    retry::{BACKOFF, DirectRetries},
     scope::{AddressScope, LocalNetwork},
+    timing::RoundTrips,
 };
 use crate::{
     base::clock::Instant,
@@ -48,6 +50,7 @@ pub(super) struct Paths {
     pub(super) remote: Option<LinkDescription>,
     credentials: Option<CheckCredentials>,
     pub(super) direct: DirectPaths,
+    retries: DirectRetries,
     pub(super) relays: Relays,
     pub(super) selected: Option<SelectedPath>,
     /// Since when a direct path has worked without interruption.
@@ -74,6 +77,7 @@ impl Paths {
             remote: None,
             credentials: None,
             direct: DirectPaths::default(),
+            retries: DirectRetries::default(),
             selected: None,
             direct_since: None,
             has_news: true,
@@ -92,7 +96,14 @@ impl Paths {
             opened: self.direct.opened(),
             relay: self.relays.ticket_for_peer(),
             allocations: self.described.clone(),
+            rtt: self.scope.local.round_trip.as_millis() as u32,
+            round: self.retries.round,
         }
+    }
+
+    pub(super) fn round_trips(&self) -> RoundTrips {
+        let peer = Duration::from_millis(self.remote.as_ref().map_or(0, |it| it.rtt).into());
+        RoundTrips { own: self.scope.local.round_trip, peer }
     }
 
     /// Follows a change of either node's addresses.
@@ -101,12 +112,26 @@ impl Paths {
         if scope == self.scope {
             return;
         }
+        let (new, old) = (&scope.local, &self.scope.local);
+        if (new.announced, &new.hosts) != (old.announced, &old.hosts) {
+            self.retries.handle_new_network(now);
+        }
         self.has_news |=
             scope.public() != self.scope.public() || scope.hosts() != self.scope.hosts();
         self.scope = scope;
+        self.add_candidates(now);
+    }
+
+    fn add_candidates(&mut self, now: Instant) {
+        let timing = (self.retries.round, self.round_trips());
         if let Some((remote, credentials)) = self.remote.as_ref().zip(self.credentials.as_ref()) {
-            self.direct.add_candidates(remote, credentials, &self.scope, now);
+            self.direct.add_candidates(remote, credentials, &self.scope, timing, now);
         }
+    }
+
+    /// Begins a round: forgets the direct checks that have failed, and opens the NAT again.
+    fn restart_direct(&mut self) {
+        (self.direct, self.has_news) = (DirectPaths::default(), true);
     }
 
     pub(super) fn handle_description(
@@ -115,22 +140,31 @@ impl Paths {
         random: u128,
         now: Instant,
     ) {
-        let credentials = self.credentials.get_or_insert_with(|| CheckCredentials {
+        self.credentials.get_or_insert_with(|| CheckCredentials {
             local: self.local.clone(),
             remote: IceCreds { ufrag: remote.ufrag.clone(), pass: remote.pwd.clone() },
             is_controlling: self.role == LinkRole::Initiator,
         });
-        self.direct.add_candidates(&remote, credentials, &self.scope, now);
+        if self.retries.follow(remote.round) && !self.is_direct() {
+            self.restart_direct();
+        }
         self.has_news |= self.relays.handle_description(&remote, random, &self.scope, now);
         self.remote = Some(remote);
+        self.add_candidates(now);
     }
 
     /// Sends the checks that are due, and selects the path.
     pub(super) fn drive(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        let times = self.round_trips();
+        let is_relayed = matches!(self.selected, Some(SelectedPath::Relayed(_)));
+        if self.retries.poll(is_relayed, times.to_peer(8, BACKOFF[0]), now) {
+            self.restart_direct();
+            self.add_candidates(now);
+        }
         let peer = self.remote.as_ref().and_then(|it| it.public).unwrap_or(self.scope.peer);
         self.has_news |= self.direct.open_nat(self.socket, peer, &self.scope, actions);
         self.direct.drive(self.socket, now, actions);
-        self.relays.drive(self.credentials.as_ref(), now, actions);
+        self.relays.drive(self.credentials.as_ref(), times, now, actions);
         self.has_news |= self.relays.candidates().any(|it| !self.described.contains(&it));
 
         let best = self.answered().filter(|(_, at, _)| now < *at + CONSENT_TIMEOUT).max_by_key(
@@ -199,6 +233,7 @@ impl Paths {
     }
 
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
-        self.direct.deadlines().into_iter().chain(self.relays.deadlines())
+        let direct = self.direct.deadlines().into_iter().chain([self.retries.poll_timeout()]);
+        direct.chain(self.relays.deadlines())
     }
 }

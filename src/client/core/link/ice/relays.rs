@@ -15,6 +15,7 @@ use super::{
     checks::CheckCredentials,
     route::{RelayRoute, TicketSource},
     scope::AddressScope,
+    timing::RoundTrips,
 };
 use crate::{
     base::{clock::Instant, ids::is_discard_only, sanitise::plain},
@@ -197,10 +198,11 @@ impl Relays {
     pub(super) fn drive(
         &mut self,
         credentials: Option<&CheckCredentials>,
+        times: RoundTrips,
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
-        while let Some(index) = self.obsolete_route() {
+        while let Some(index) = self.obsolete_route(times.to_peer(2, RETIREMENT_DELAY)) {
             let mut route = self.routes.remove(index);
             route.close(now, actions);
             if self.for_peer.as_ref().is_some_and(|ticket| ticket.id == route.ticket.id) {
@@ -208,7 +210,7 @@ impl Relays {
             }
         }
         for route in &mut self.routes {
-            route.drive(credentials, now, actions);
+            route.drive(credentials, times, now, actions);
             if let Some(failure) = route.failure.take() {
                 self.obstacle = Some(format!("the relay failed: {}", plain(&failure)));
             }
@@ -216,10 +218,10 @@ impl Relays {
     }
 
     /// Finds a route that has failed, whose successor works, or that exceeds the limit.
-    fn obsolete_route(&self) -> Option<usize> {
+    fn obsolete_route(&self, retirement_delay: Duration) -> Option<usize> {
         let works = |(source, since): (TicketSource, Instant)| {
             let mut successors = self.routes.iter().filter(|it| it.sources.contains(&source));
-            successors.any(|it| it.answered_at() >= Some(since + RETIREMENT_DELAY))
+            successors.any(|it| it.answered_at() >= Some(since + retirement_delay))
         };
         let is_replaced = |it: &RelayRoute| it.is_retired() && it.replaced_by.is_some_and(works);
         let least_useful = || {

@@ -10,6 +10,7 @@ use tracing::{debug, info};
 use super::{
     checks::{CheckCredentials, CheckOutcome, Checks, is_stun},
     scope::AddressScope,
+    timing::RoundTrips,
 };
 use crate::{
     base::{clock::Instant, sanitise::plain},
@@ -20,10 +21,10 @@ use crate::{
     wire::description::{RELAY_ADDRESSES_MAX, RelayTicket, RelayedCandidate},
 };
 
-/// The wait for an address's first reply, which doubles with each round over the addresses.
+/// The least wait for an address's first reply, which doubles with each round over the addresses.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(600);
 
-/// The wait for an allocation after that reply.
+/// The least wait for an allocation after that reply.
 const ALLOCATE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Rounds over the addresses, without a working path in between, before the ticket is abandoned.
@@ -32,7 +33,8 @@ const ROUNDS_MAX: usize = 3;
 /// The addresses that are kept for a route, however often its ticket is renewed.
 const SERVERS_MAX: usize = 4 * RELAY_ADDRESSES_MAX;
 
-/// A path that worked and is silent for this long is allocated again: a NAT may have rebound it.
+/// A path that worked is allocated again after at least this much silence: a NAT may have rebound
+/// it.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(1600);
 
 /// The socket or connection to one address of the relay.
@@ -70,6 +72,7 @@ pub(super) struct RelayRoute {
     peer: Option<SocketAddr>,
     checks: Option<Checks>,
     has_request: bool,
+    times: RoundTrips,
 }
 
 impl RelayRoute {
@@ -87,6 +90,7 @@ impl RelayRoute {
             peer: None,
             checks: None,
             has_request: false,
+            times: RoundTrips::default(),
         }
     }
 
@@ -161,9 +165,10 @@ impl RelayRoute {
             // After a failure, start with the address that has just worked.
             let working = self.attempts.saturating_sub(1) % self.servers.len();
             self.servers.rotate_left(working);
-            (self.attempts, attempt.deadline) = (0, Some(now + SILENCE_TIMEOUT));
+            (self.attempts, attempt.deadline) =
+                (0, Some(now + self.times.to_peer(2, SILENCE_TIMEOUT)));
         } else if attempt.allocation.relayed().is_none() {
-            attempt.deadline = Some(now + ALLOCATE_TIMEOUT);
+            attempt.deadline = Some(now + self.times.to_service(4, ALLOCATE_TIMEOUT));
         } else if self.attempts > 0 {
             // The neighbour may still be allocating.
             attempt.deadline = None;
@@ -192,9 +197,11 @@ impl RelayRoute {
     pub(super) fn drive(
         &mut self,
         credentials: Option<&CheckCredentials>,
+        times: RoundTrips,
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
+        self.times = times;
         if let Some(attempt) = &mut self.attempt {
             attempt.allocation.handle_timeout(now);
             let is_late = attempt.deadline.is_some_and(|at| at <= now);
@@ -224,7 +231,14 @@ impl RelayRoute {
 
     fn dial(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let (server, transport) = self.servers[self.attempts % self.servers.len()];
-        let deadline = Some(now + REPLY_TIMEOUT * (1 << (self.attempts / self.servers.len())));
+        // One for each handshake, one for the request, and one to spare.
+        let round_trips = match transport {
+            RelayTransport::Udp => 2,
+            RelayTransport::Tcp => 3,
+            RelayTransport::Tls => 4,
+        };
+        let timeout = self.times.to_service(round_trips, REPLY_TIMEOUT);
+        let deadline = Some(now + timeout * (1 << (self.attempts / self.servers.len())));
         let (channel, RelayTicket { user, pass, .. }) = (self.next_channel, &self.ticket);
         (self.attempts, self.next_channel) = (self.attempts + 1, channel.wrapping_add(1));
         debug!(%server, %transport, "allocating at a relay");

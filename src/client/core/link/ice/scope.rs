@@ -1,10 +1,17 @@
 //! Decides which addresses a link may disclose and send to. The neighbour chooses its candidates,
 //! so without these rules it could learn this node's private addresses, or aim it at its own LAN.
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use crate::{
-    base::ids::{Endpoint, is_discard_only, is_local},
+    base::{
+        ids::{Endpoint, is_discard_only, is_local},
+        network::IpNetwork,
+    },
     wire::{AddressPolicy, allow, description::HOSTS_MAX},
 };
 
@@ -19,6 +26,10 @@ pub(crate) struct LocalNetwork {
     /// The instance that the session is connected to, and whether it uses TLS.
     pub(crate) instance: SocketAddr,
     pub(crate) is_secure: bool,
+    /// The round trip to that instance.
+    pub(crate) round_trip: Duration,
+    /// The networks that the application keeps its links out of.
+    pub(crate) excluded: Arc<[IpNetwork]>,
 }
 
 /// The rules for one pair of nodes.
@@ -45,9 +56,16 @@ impl AddressScope {
         self.peer.ip() == announced.ip() || (is_local(instance.ip()) && is_local(self.peer.ip()))
     }
 
+    pub(super) fn is_excluded(&self, ip: IpAddr) -> bool {
+        self.local.excluded.iter().any(|network| network.contains(ip))
+    }
+
     /// Returns whether an address of either node is worth a connectivity check.
     pub(super) fn is_candidate(&self, address: SocketAddr) -> bool {
         let ip = address.ip();
+        if self.is_excluded(ip) {
+            return false;
+        }
         if self.is_loopback() || ip.is_loopback() {
             return self.is_loopback() && ip.is_loopback() && address.port() != 0;
         }
@@ -79,6 +97,9 @@ impl AddressScope {
     /// Returns whether a relay at this address may be dialled, and might be reached.
     pub(super) fn is_relay(&self, address: SocketAddr) -> bool {
         let (ip, instance) = (address.ip(), self.local.instance.ip());
+        if self.is_excluded(ip) {
+            return false;
+        }
         if ip == instance {
             return address.port() != 0;
         }
@@ -118,7 +139,16 @@ mod tests {
         let hosts = ["127.0.0.1", "192.168.1.2", "fe80::1", "2001:db8::2"].map(at).to_vec();
         let (announced, instance) = (at(own), at(instance));
         let is_confirmed = !is_local(announced.ip());
-        let local = LocalNetwork { announced, is_confirmed, hosts, instance, is_secure: false };
+        let (is_secure, round_trip, excluded) = Default::default();
+        let local = LocalNetwork {
+            announced,
+            is_confirmed,
+            hosts,
+            instance,
+            is_secure,
+            round_trip,
+            excluded,
+        };
         AddressScope { local, peer: at(peer) }
     }
 

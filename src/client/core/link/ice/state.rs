@@ -132,7 +132,10 @@ impl IceLink {
     }
 
     pub(crate) fn handle_datagram(&mut self, from: SocketAddr, bytes: &[u8], now: Instant) {
-        let Some(checks) = &mut self.paths.direct.checks else { return };
+        let is_excluded = self.paths.scope.is_excluded(from.ip());
+        let Some(checks) = self.paths.direct.checks.as_mut().filter(|_| !is_excluded) else {
+            return;
+        };
         if is_stun(bytes) {
             if checks.handle_stun(from, bytes, now) == CheckOutcome::Answer {
                 self.mark_alive(now);
@@ -215,11 +218,12 @@ impl IceLink {
             self.mark_alive(now);
         }
         let has_relay = self.paths.remote.is_some() && !self.paths.relays.routes.is_empty();
+        let round_trip = self.round_trip().unwrap_or_default();
         let stage = match self.path {
-            Some(LinkPath::Direct) => LinkStage::Direct,
-            Some(LinkPath::Relayed) => LinkStage::Relayed,
-            None if has_relay => LinkStage::ConnectingByRelay,
-            None => LinkStage::Connecting,
+            Some(LinkPath::Direct) => LinkStage::Direct(round_trip),
+            Some(LinkPath::Relayed) => LinkStage::Relayed(round_trip),
+            None if has_relay => LinkStage::ConnectingByRelay(self.paths.round_trips()),
+            None => LinkStage::Connecting(self.paths.round_trips()),
         };
         let silence = self.liveness.handle_timeout(stage, now);
         if let Some(transport) = self.path.and(self.transport.as_mut())

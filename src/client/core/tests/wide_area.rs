@@ -1,0 +1,257 @@
+//! Two nodes behind firewalls, and an instance with STUN and the real relay, in virtual time. Unlike
+//! in [`World`], all that goes to or from a node takes the delay of its line.
+
+use std::net::IpAddr;
+
+use super::{action::RelayTransport, instance::SimulatedRelay, *};
+use crate::{
+    base::{ids::Endpoint, network::IpNetwork},
+    client::LinkPath,
+    wire::reflector,
+};
+
+const SERVICE: [u8; 4] = [192, 0, 2, 1];
+
+/// How long a firewall admits replies.
+const FIREWALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+type Step = Box<dyn FnOnce(&mut WideArea)>;
+
+/// How a node is connected.
+#[derive(Clone, Debug)]
+pub(super) struct AccessLine {
+    /// The round trip to the service.
+    pub(super) round_trip: Duration,
+    pub(super) has_udp: bool,
+    /// A further address of the host, which the other node can reach from its own.
+    pub(super) tunnel: Option<IpAddr>,
+    pub(super) excluded: Vec<IpNetwork>,
+}
+
+impl AccessLine {
+    pub(super) fn new(millis: u64, has_udp: bool) -> Self {
+        let round_trip = Duration::from_millis(millis);
+        Self { round_trip, has_udp, tunnel: None, excluded: Vec::new() }
+    }
+}
+
+pub(super) struct WideArea {
+    pub(super) now: Instant,
+    pub(super) lines: [AccessLine; 2],
+    /// Whether datagrams pass between the two public addresses.
+    pub(super) has_direct_path: bool,
+    /// When a node has sent a datagram to the other, and whereto.
+    pub(super) direct_sends: Vec<(Instant, SocketAddr)>,
+    pub(super) connections: usize,
+    pub(super) links_lost: usize,
+    nodes: Vec<Core>,
+    service: Instance,
+    relay: SimulatedRelay,
+    /// The open channels to the relay, each with the time from which it carries data.
+    channels: BTreeMap<u64, (RelayTransport, Instant)>,
+    /// When a socket last sent to an address.
+    firewall: BTreeMap<[SocketAddr; 2], Instant>,
+    steps: BTreeMap<(Instant, u64), Step>,
+    step_count: u64,
+}
+
+fn public(node: usize, port: u16) -> SocketAddr {
+    ([203, 0, 113, 1 + node as u8], port).into()
+}
+
+impl WideArea {
+    /// Starts the second node once the first has joined.
+    pub(super) fn start(lines: [AccessLine; 2], has_direct_path: bool, url: &str) -> Self {
+        let now = clock::now();
+        let mut area = Self {
+            now,
+            lines,
+            has_direct_path,
+            direct_sends: Vec::new(),
+            connections: 0,
+            links_lost: 0,
+            nodes: Vec::new(),
+            service: Instance::newest(),
+            relay: SimulatedRelay::new(now),
+            channels: BTreeMap::new(),
+            firewall: BTreeMap::new(),
+            steps: BTreeMap::new(),
+            step_count: 0,
+        };
+        for node in 0..2 {
+            area.until(|area| area.nodes.iter().all(|it| it.status().id.is_some()));
+            let ports = Part::BOTH.map(|part| socket(node, part).port());
+            let mut settings = settings(url, ports, &format!("{node:022}"));
+            settings.transport.congestion = crate::client::Congestion::Cubic;
+            settings.excluded = area.lines[node].excluded.clone().into();
+            area.nodes.push(Core::new(settings, area.now, seeded(Seeded::from_seed(node as u64))));
+            area.give(node, Input::Timeout);
+        }
+        area
+    }
+
+    /// Returns the kind of path, if both ends are up and agree.
+    pub(super) fn path(&self) -> Option<LinkPath> {
+        let path = |node: usize, part| Some(self.nodes[node].links()[part]?.path);
+        path(0, Part::Head).filter(|it| Some(*it) == path(1, Part::Tail))
+    }
+
+    pub(super) fn pass(&mut self, time: Duration) {
+        let end = self.now + time;
+        self.after(time, |_| {});
+        while self.now < end {
+            self.step();
+        }
+    }
+
+    /// Returns how long it took until something was so; panics after three minutes.
+    #[track_caller]
+    pub(super) fn until(&mut self, is_so: impl Fn(&Self) -> bool) -> Duration {
+        let began = self.now;
+        while !is_so(self) {
+            assert!(self.now < began + Duration::from_secs(180), "never, with {:?}", self.lines);
+            self.step();
+        }
+        self.now - began
+    }
+
+    fn step(&mut self) {
+        let timeouts = self.nodes.iter().map(Core::poll_timeout);
+        let next = timeouts.chain(self.steps.keys().next().map(|(at, _)| *at)).min().unwrap();
+        let passed = next - std::mem::replace(&mut self.now, next);
+        let answers = self.service.pass(passed);
+        self.answer(answers);
+        for node in 0..self.nodes.len() {
+            if self.nodes[node].poll_timeout() <= next {
+                self.give(node, Input::Timeout);
+            }
+        }
+        if let Some(step) = self.steps.first_entry().filter(|it| it.key().0 <= next) {
+            step.remove()(self);
+        }
+    }
+
+    fn after(&mut self, time: Duration, step: impl FnOnce(&mut Self) + 'static) {
+        self.step_count += 1;
+        self.steps.insert((self.now + time, self.step_count), Box::new(step));
+    }
+
+    fn one_way(&self, node: usize) -> Duration {
+        self.lines[node].round_trip / 2
+    }
+
+    fn give(&mut self, node: usize, input: Input<'_>) {
+        for action in self.nodes[node].handle_input(input, self.now) {
+            self.execute(node, action);
+        }
+    }
+
+    fn answer(&mut self, answers: Vec<Answer>) {
+        for (node, input) in answers {
+            self.after(self.one_way(node), move |area| area.give(node, input));
+        }
+    }
+
+    fn execute(&mut self, node: usize, action: Action) {
+        let (one_way, line) = (self.one_way(node), self.lines[node].clone());
+        match action {
+            Action::Connect { connection, request, .. } => {
+                self.connections += usize::from(request.contains("CONNECT"));
+                let (at, handshake) = ((SERVICE, 8081).into(), line.round_trip);
+                // With other instances to try, the timeouts are at their shortest.
+                let alternatives = Alternatives::Untried;
+                self.after(handshake, move |area| {
+                    area.give(node, Input::Connected { connection, at, alternatives, handshake });
+                });
+                // The simulated instance does not know the preflight.
+                if request.contains("CONNECT") {
+                    self.after(3 * one_way, move |area| area.request((node, connection), &request));
+                }
+            }
+            Action::Write { connection, request } => {
+                self.after(one_way, move |area| area.request((node, connection), &request));
+            }
+            Action::Disconnect(connection) => self.after(one_way, move |area| {
+                let answers = area.service.handle_disconnect((node, connection));
+                area.answer(answers);
+            }),
+            Action::Discover { .. } => self.after(Duration::ZERO, move |area| {
+                let (local, reflectors) = (public(node, 0).ip(), vec![(SERVICE, 3478).into()]);
+                area.give(node, Input::Interfaces(line.tunnel.into_iter().collect()));
+                area.give(node, Input::Discovered(Ok(ServiceRoute { local, reflectors })));
+            }),
+            Action::Transmit { socket, to, bytes } => self.transmit(node, socket, to, bytes),
+            Action::TransmitBatch { socket, to, bytes, segment_size } => {
+                bytes
+                    .chunks(segment_size)
+                    .for_each(|it| self.transmit(node, socket, to, it.into()));
+            }
+            Action::OpenNat { socket: part, to } => {
+                self.firewall.insert([public(node, socket(node, part).port()), to], self.now);
+            }
+            Action::OpenRelay { channel, transport, .. } => {
+                let handshakes = match transport {
+                    RelayTransport::Udp if !line.has_udp => return,
+                    RelayTransport::Udp => 0,
+                    RelayTransport::Tcp => 1,
+                    RelayTransport::Tls => 2,
+                };
+                self.channels.insert(channel, (transport, self.now + handshakes * line.round_trip));
+            }
+            Action::WriteRelay { channel, bytes } => {
+                let Some(&(transport, open_at)) = self.channels.get(&channel) else { return };
+                let time = open_at.saturating_duration_since(self.now) + one_way;
+                self.after(time, move |area| area.relay((node, channel), transport, &bytes));
+            }
+            Action::CloseRelay(channel) => _ = self.channels.remove(&channel),
+            Action::Emit(event) => {
+                self.links_lost += usize::from(matches!(event, NodeEvent::Down { .. }));
+            }
+            Action::Rebind(_) | Action::AnswerQuery { .. } => panic!("{action:?}"),
+        }
+    }
+
+    fn request(&mut self, from: Open, request: &str) {
+        let mut answers = self.service.handle_request(from, request);
+        answers.extend(self.relay.grant(request, self.now).map(|grant| received(from, &grant)));
+        self.answer(answers);
+    }
+
+    fn relay(&mut self, from: (usize, u64), transport: RelayTransport, bytes: &[u8]) {
+        for ((node, channel), bytes) in self.relay.handle(from, transport, bytes, self.now) {
+            self.after(self.one_way(node), move |area| {
+                area.give(node, Input::RelayReceived { channel, bytes: &bytes });
+            });
+        }
+    }
+
+    fn transmit(&mut self, node: usize, part: Part, to: SocketAddr, bytes: Vec<u8>) {
+        let (other, mut from) = (1 - node, public(node, socket(node, part).port()));
+        if to.ip() == IpAddr::from(SERVICE) {
+            let source = Endpoint { ip: from.ip(), port: from.port() };
+            let bytes = reflector::answer(&bytes, source).unwrap().as_bytes().to_vec();
+            if self.lines[node].has_udp {
+                self.after(self.lines[node].round_trip, move |area| {
+                    area.give(node, Input::Datagram { socket: part, from: to, bytes: &bytes });
+                });
+            }
+            return;
+        }
+        self.direct_sends.push((self.now, to));
+        let tunnel = self.lines[node].tunnel.filter(|_| self.lines[other].tunnel == Some(to.ip()));
+        from.set_ip(tunnel.unwrap_or(from.ip()));
+        self.firewall.insert([from, to], self.now);
+        self.after(self.one_way(0) + self.one_way(1), move |area| {
+            let opened_at = area.firewall.get(&[to, from]);
+            let is_open = opened_at.is_some_and(|at| area.now < *at + FIREWALL_TIMEOUT)
+                && area.has_direct_path
+                && area.lines.iter().all(|line| line.has_udp);
+            // The tunnel runs through the link itself.
+            let is_linked = area.nodes.iter().all(|it| it.links().iter().any(Option::is_some));
+            if is_open || (tunnel.is_some() && is_linked) {
+                let socket = if part == Part::Tail { Part::Head } else { Part::Tail };
+                area.give(other, Input::Datagram { socket, from, bytes: &bytes });
+            }
+        });
+    }
+}
