@@ -293,6 +293,9 @@ class Errors(WheelCase):
                 await call
         self.assertRaisesRegex(ValueError, "port", emnetchain.Node, "127.0.0.1:99999")
         self.assertRaisesRegex(ValueError, "bits", emnetchain.Node, self.url, unreliable_rate=-1)
+        emnetchain.Node(self.url, exclude_networks=["10.77.0.0/24", "fd00::/8"])
+        with self.assertRaisesRegex(ValueError, "not an IP network"):
+            emnetchain.Node(self.url, exclude_networks=["10.77.0.0/33"])
 
     async def test_a_refusal_ends_every_wait_with_its_reason(self):
         service = await self.instances([HELLO, error("BAD_TOKEN", "ask the operator")])

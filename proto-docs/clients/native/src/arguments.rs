@@ -3,7 +3,9 @@
 use std::{fs, path::PathBuf};
 
 use emnetchain::{
-    client::{Chain, ChainBuilder, CloseMode, MemberId, NodeOptions, Part, Scheme, ServiceUrl},
+    client::{
+        Chain, ChainBuilder, CloseMode, IpNetwork, MemberId, NodeOptions, Part, Scheme, ServiceUrl,
+    },
     limits::{PROFILE_DATA_BYTES_MAX, PROFILE_NAME_BYTES_MAX, SECRET_CHARACTERS, TOKEN_BYTES},
 };
 use pyo3::{
@@ -19,11 +21,13 @@ pub(crate) struct Options {
     pub(crate) node: NodeOptions,
     /// False for the legacy protocol, which has none of the options.
     are_sent: bool,
+    excluded: Vec<IpNetwork>,
 }
 
 #[pymethods]
 impl Options {
     #[new]
+    #[pyo3(signature = (url, name, data, token, secret_file, ca, exclude_networks = Vec::new()))]
     fn new(
         url: String,
         name: String,
@@ -31,6 +35,7 @@ impl Options {
         token: String,
         secret_file: Option<PathBuf>,
         ca: Option<PathBuf>,
+        exclude_networks: Vec<String>,
     ) -> PyResult<Self> {
         let service = url.parse::<ServiceUrl>();
         let service = service.map_err(|error| PyValueError::new_err(error.to_string()))?;
@@ -43,13 +48,18 @@ impl Options {
         // An unset environment variable often arrives as an empty path.
         let [secret_file, ca] =
             [secret_file, ca].map(|path| path.filter(|path| !path.as_os_str().is_empty()));
-        Ok(Self { url, node: NodeOptions { name, data, token, ca, secret_file }, are_sent })
+        let excluded = exclude_networks.iter().map(|text| text.parse::<IpNetwork>());
+        let excluded = excluded.collect::<Result<_, _>>();
+        let excluded = excluded.map_err(|error| PyValueError::new_err(error.to_string()))?;
+        let node = NodeOptions { name, data, token, ca, secret_file };
+        Ok(Self { url, node, are_sent, excluded })
     }
 }
 
 impl Options {
     pub(crate) fn builder(&self) -> ChainBuilder {
-        Chain::builder(&self.url).options(self.node.clone())
+        let builder = Chain::builder(&self.url).options(self.node.clone());
+        self.excluded.iter().copied().fold(builder, ChainBuilder::exclude_network)
     }
 
     /// Returns how a node ends unless its program has chosen. Leaving would discard the identity

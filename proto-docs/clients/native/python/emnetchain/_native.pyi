@@ -1,4 +1,5 @@
 import os
+from collections.abc import Sequence
 from typing import Generic, TypeVar, final
 
 from ._events import Event, Host, Link, Member, NodeEvent, Peer, Status
@@ -20,6 +21,7 @@ class Options:
         token: str,
         secret_file: str | os.PathLike[str] | None,
         ca: str | os.PathLike[str] | None,
+        exclude_networks: Sequence[str] = ...,
     ) -> Options: ...
 
 @final

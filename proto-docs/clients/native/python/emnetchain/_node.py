@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from time import monotonic
 from typing import Union
 
@@ -36,6 +36,7 @@ class _NodeBase:
         watch_delivery: bool = False,
         receive: bool = True,
         event_queue_bytes: int | None = None,
+        exclude_networks: Sequence[str] = (),
     ) -> None:
         """Describe a node. It joins the chain as its newest member when `with` is entered.
 
@@ -50,12 +51,13 @@ class _NodeBase:
         `watch_members` adds the events `Joined`, `Left` and `Host`; `watch_delivery`, `Unreached`.
         `receive=False` is for a node that only sends: it gets no messages, and need not read.
         `event_queue_bytes` are the unread bytes at which senders wait; 32 MiB by default.
+        `exclude_networks`, such as `["10.77.0.0/24"]`, keeps links out of a VPN's own network.
         """
         if not 0 <= unreliable_rate < 2**64:
             raise ValueError(f"unreliable_rate is in bits per second, not {unreliable_rate}")
         if event_queue_bytes is not None and not 0 <= event_queue_bytes <= sys.maxsize:
             raise ValueError(f"event_queue_bytes is a size, not {event_queue_bytes}")
-        self._options = Options(url, name, data, token, secret_file, ca)
+        self._options = Options(url, name, data, token, secret_file, ca, exclude_networks)
         self._settings = bool(require_encryption), int(unreliable_rate), bool(watch_members)
         queue_bytes = None if event_queue_bytes is None else int(event_queue_bytes)
         self._delivery = bool(watch_delivery), bool(receive), queue_bytes
