@@ -13,8 +13,8 @@ use tokio::{
 };
 
 use super::{
-    BlockingNode, Chain, ChainSender, CloseMode, Congestion, IpNetwork, JoinFailed, Node, NodeOptions,
-    NodeSender, Scheme, ServiceUrl, Status,
+    BlockingNode, Chain, ChainSender, CloseMode, Congestion, IpNetwork, JoinFailed, Node,
+    NodeOptions, NodeSender, Scheme, ServiceUrl, Status,
     chain::ChainReader,
     core::{
         Core, DeliveryOptions, NodeSettings, link::quic::TransportOptions, service::JoinSettings,

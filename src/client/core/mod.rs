@@ -105,7 +105,13 @@ impl Core {
     pub(super) fn new(settings: NodeSettings, now: Instant, rng: RandomSource) -> Self {
         Self {
             messaging: Messaging::new(rng() as u64, settings.delivery, now),
-            links: Links::new(settings.key, settings.transport, settings.excluded, now, Arc::clone(&rng)),
+            links: Links::new(
+                settings.key,
+                settings.transport,
+                settings.excluded,
+                now,
+                Arc::clone(&rng),
+            ),
             service: ServiceClient::new(settings.join, now, rng),
             shutdown: ShutdownState::Running,
             unreachable: Sides::default(),

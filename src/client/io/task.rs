@@ -151,8 +151,8 @@ impl NodeTask {
         self.commands.drain(&mut self.core, &self.shared);
         self.core.abandon_queues();
         self.commands.complete_flushes(&mut self.core, &self.shared);
-        // The process may exit next, so the requests that free the allocations must be written first.
-        // A relay's task ends soon after its channel is dropped.
+        // The process may exit next, so the requests that free the allocations must be written
+        // first. A relay's task ends soon after its channel is dropped.
         drop(running);
         while relay_reports.recv().await.is_some() {}
         self.finished.send_replace(true);

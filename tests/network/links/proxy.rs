@@ -110,7 +110,9 @@ fn start() -> Hosted {
     let (proxy, dns) = (hosted.net.ip(PROXY), hosted.net.dns().ip());
     hosted.net.host(FILTERED).nft(&format!(
         "table ip office {{
-             chain out {{ type filter hook output priority 0; ip daddr != {{ {proxy}, {dns} }} drop; }}
+             chain out {{
+                 type filter hook output priority 0; ip daddr != {{ {proxy}, {dns} }} drop
+             }}
          }}"
     ));
     hosted.net.host(UNROUTED).shell(&format!(

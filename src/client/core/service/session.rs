@@ -280,7 +280,7 @@ impl ServiceClient {
         self.failover.succeeded();
         self.session.instance = self.failover.current();
         (self.session.phase, self.session.was_established) = (SessionPhase::Established, true);
-        // A busy instance may have delayed HELLO, which must not slow down the detection of failures.
+        // A busy instance may have delayed HELLO, which must not slow failure detection down.
         let is_slow = self.session.round_trip.timeout(RELAY_PONG_TIMEOUT) > RELAY_PONG_TIMEOUT;
         let delay = if is_slow { Duration::ZERO } else { self.session.ping_interval };
         (self.session.ping_at, self.session.pong_by) = (self.now + delay, None);

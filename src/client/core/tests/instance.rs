@@ -5,15 +5,21 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use super::{Answer, Open, Service, object, received};
 use crate::{
-    base::{clock::Instant, ids::{Part, ChainName, Incarnation, InstanceId, SessionId, Source, Timestamp}},
+    base::{
+        clock::Instant,
+        ids::{ChainName, Incarnation, InstanceId, Part, SessionId, Source, Timestamp},
+    },
     client::core::{Input, action::RelayTransport},
     registry::{
         ApplyOutcome, Command, Effect, IceEffect, LinkSignal, Proposal, Registry, Rules, Serial,
         Then, Why,
     },
-    relay::{ClientTransport, CredentialIssuer, DropReason, FiveTuple, RelayOptions, TurnOutput, TurnServer, relayed_addresses},
-    telemetry::metrics::Metrics,
+    relay::{
+        ClientTransport, CredentialIssuer, DropReason, FiveTuple, RelayOptions, TurnOutput,
+        TurnServer, relayed_addresses,
+    },
     server::{encode, presence_at, refused, released, sign_in},
+    telemetry::metrics::Metrics,
     wire::{
         AddressPolicy, Object,
         chain::ConnectRequest,
@@ -252,7 +258,8 @@ impl SimulatedRelay {
     /// Answers a request if it is RELAY.
     pub(super) fn grant(&self, request: &str, now: Instant) -> Option<Vec<u8>> {
         let source = [127, 0, 0, 1].into();
-        let request = V2Request::parse(&object(request.as_bytes()), AddressPolicy::Any, source, true);
+        let request =
+            V2Request::parse(&object(request.as_bytes()), AddressPolicy::Any, source, true);
         let Ok(V2Request::Relay { part, link, .. }) = request else { return None };
         let (grant, end) = (self.issuer.shared_grant(link), usize::from(part == Part::Head));
         let ends = self.issuer.issue(grant, Duration::from_secs(600), now);

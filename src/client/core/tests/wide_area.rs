@@ -1,5 +1,5 @@
-//! Two nodes behind firewalls, and an instance with STUN and the real relay, in virtual time. Unlike
-//! in [`World`], all that goes to or from a node takes the delay of its line.
+//! Two nodes behind firewalls, and an instance with STUN and the real relay, in virtual time.
+//! Unlike in [`World`], all that goes to or from a node takes the delay of its line.
 
 use std::net::IpAddr;
 

@@ -1,5 +1,5 @@
-//! Reaches the service and its relay through the HTTP proxy in `HTTPS_PROXY`, if a direct connection
-//! fails.
+//! Reaches the service and its relay through the HTTP proxy in `HTTPS_PROXY`, if a direct
+//! connection fails.
 //!
 //! A tunnel (RFC 9110, 9.3.6) leads to an IP address where possible, because failover and the relay
 //! need one particular instance. But behind a proxy, DNS may not know outside names, and the proxy

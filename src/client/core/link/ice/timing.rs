@@ -22,7 +22,7 @@ impl RoundTrips {
         floor.max(self.own.min(ROUND_TRIP_MAX) * count)
     }
 
-    /// Returns the longer of `floor` and `count` round trips to the neighbour by way of the service.
+    /// Returns the longer of `floor` and `count` round trips to the peer by way of the service.
     pub(super) fn to_peer(self, count: u32, floor: Duration) -> Duration {
         floor.max((self.own.min(ROUND_TRIP_MAX) + self.peer.min(ROUND_TRIP_MAX)) * count)
     }
