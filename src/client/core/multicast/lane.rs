@@ -73,7 +73,7 @@ pub(super) struct LaneState {
     pub(super) fetched_bytes: usize,
     /// When to look again at the logs that the neighbour should get from its other side.
     pub(super) retry_at: Option<i64>,
-    /// Whether [`ControlFrame::Busy`] is to be sent, and the earliest time for that.
+    /// Whether the neighbour is to be told of a busy reader, and the earliest time for that.
     pub(super) is_busy: bool,
     pub(super) next_busy_at: i64,
     /// Logs whose progress may have changed, for the next batch and in the current one.
