@@ -205,6 +205,11 @@ impl Core {
 
     /// Returns when [`Self::drive`] is next due. Spurious calls are harmless.
     pub(super) fn poll_timeout(&self) -> Instant {
+        // A flush can raise a question after the last turn.
+        if self.shutdown.is_open() && self.service.is_established() && self.messaging.has_question()
+        {
+            return self.now;
+        }
         let times = self.service.deadlines().into_iter().chain([self.shutdown.poll_timeout()]);
         let times = times.chain(self.links.deadlines()).chain(self.messaging.deadlines());
         // A past deadline was either handled or is waiting for another input.

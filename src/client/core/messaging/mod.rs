@@ -117,6 +117,10 @@ impl Messaging {
         self.multicast.handle_welcome(id, has_presence);
     }
 
+    pub(super) fn has_question(&self) -> bool {
+        self.multicast.has_question()
+    }
+
     /// Returns a question about who is present, if delivery depends on one.
     pub(super) fn poll_question(&mut self) -> Option<PresenceRequest> {
         self.multicast.poll_question()

@@ -132,7 +132,7 @@ impl Multicast {
     }
 
     /// Returns when the next question is due, if there is one.
-    pub(super) fn question_due(&self) -> Option<i64> {
+    fn question_due(&self) -> Option<i64> {
         let audience = &self.audience;
         if !audience.is_known {
             return None;
@@ -151,9 +151,13 @@ impl Multicast {
         Some(audience.asked_at.map_or(0, |at| at + to_millis(interval)))
     }
 
+    pub(crate) fn has_question(&self) -> bool {
+        self.question_due().is_some_and(|at| at <= self.millis)
+    }
+
     /// Returns a question for the service, if one is due. Call it only during a session.
     pub(crate) fn poll_question(&mut self) -> Option<PresenceRequest> {
-        self.question_due().filter(|at| *at <= self.millis)?;
+        self.has_question().then_some(())?;
         (self.audience.pending, self.audience.asked_at) = (Some(true), Some(self.millis));
         Some(PresenceRequest { node: self.outcomes.unmet_addressee() })
     }

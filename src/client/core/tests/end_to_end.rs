@@ -134,3 +134,18 @@ fn a_crash_at_an_end_delays_a_flush_only_until_the_membership_ends() {
         assert!(longest < Duration::from_millis(3500), "{crashed} of {nodes}: {longest:?}");
     }
 }
+
+#[test]
+fn a_flush_asks_at_once_about_an_absent_addressee() {
+    let mut world = Traffic::new(2, &[], 1, 0).world;
+    let to = world.core(1).status().id.and_then(|id| id.parse().ok());
+    world.kill(1);
+    world.pass(Duration::from_secs(8));
+    world.give(0, Input::Multicast { to, bytes: Vec::new() });
+    let now = world.now;
+    assert!(!world.core(0).try_flush_multicast(1));
+    assert_eq!(world.core(0).poll_timeout(), now);
+    world.give(0, Input::Timeout);
+    assert!(world.core(0).try_flush_multicast(1));
+    assert_eq!(world.core(0).take_losses().not_confirmed, 1);
+}
