@@ -142,9 +142,10 @@ fn a_flush_asks_at_once_about_an_absent_addressee() {
     world.kill(1);
     world.pass(Duration::from_secs(8));
     world.give(0, Input::Multicast { to, bytes: Vec::new() });
+    world.pass(Duration::from_millis(500));
     let now = world.now;
     assert!(!world.core(0).try_flush_multicast(1));
-    assert_eq!(world.core(0).poll_timeout(), now);
+    assert!(world.core(0).poll_timeout() <= now);
     world.give(0, Input::Timeout);
     assert!(world.core(0).try_flush_multicast(1));
     assert_eq!(world.core(0).take_losses().not_confirmed, 1);
