@@ -34,7 +34,7 @@ use crate::{
             action::{Action, ConnectionId},
         },
         event::{LinkInfo, Status},
-        url::ServiceUrl,
+        url::{HostPort, ServiceUrl},
     },
     platform::suspend::SuspendWatch,
 };
@@ -218,6 +218,23 @@ impl NodeTask {
         if part == Part::Tail { &self.tail } else { &self.head }
     }
 
+    fn discover(
+        &self,
+        reflectors: Vec<HostPort>,
+        prefers_v4: bool,
+        reporter: mpsc::Sender<Input<'static>>,
+    ) -> AbortOnDrop {
+        let (service, resolver, proxy) =
+            (self.service.clone(), self.resolver.clone(), self.proxy.clone());
+        let task = tokio::spawn(async move {
+            let _ = reporter.send(Input::Interfaces(interfaces::addresses())).await;
+            let found =
+                interfaces::discover(&resolver, proxy.as_ref(), &service, &reflectors, prefers_v4);
+            let _ = reporter.send(Input::Discovered(found.await)).await;
+        });
+        AbortOnDrop(task.abort_handle())
+    }
+
     async fn execute(&mut self, action: Action, operations: &mut NodeOperations) {
         match action {
             Action::Connect { connection, to, tried, is_v4, request } => {
@@ -239,21 +256,8 @@ impl NodeTask {
             }
             Action::Disconnect(connection) => _ = operations.connections.remove(&connection),
             Action::Discover { reflectors, prefers_v4 } => {
-                let (service, resolver) = (self.service.clone(), self.resolver.clone());
-                let (proxy, reporter) = (self.proxy.clone(), operations.reporter.clone());
-                let task = tokio::spawn(async move {
-                    let _ = reporter.send(Input::Interfaces(interfaces::addresses())).await;
-                    let found = interfaces::discover(
-                        &resolver,
-                        proxy.as_ref(),
-                        &service,
-                        &reflectors,
-                        prefers_v4,
-                    )
-                    .await;
-                    let _ = reporter.send(Input::Discovered(found)).await;
-                });
-                operations.discovery = Some(AbortOnDrop(task.abort_handle()));
+                let reporter = operations.reporter.clone();
+                operations.discovery = Some(self.discover(reflectors, prefers_v4, reporter));
             }
             // If no socket can be opened, the node retries with the old one.
             Action::Rebind(part) => {

@@ -239,12 +239,10 @@ async fn read_status(stream: &mut TcpStream) -> io::Result<u16> {
 mod tests {
     use std::future::{pending, ready};
 
-    use tokio::{
-        net::TcpListener,
-        time::{Instant, sleep},
-    };
+    use tokio::{net::TcpListener, time::sleep};
 
     use super::*;
+    use crate::base::clock;
 
     fn proxy(url: &str) -> HttpProxy {
         let service = "chain.test:443".parse().unwrap();
@@ -301,7 +299,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_proxy_is_tried_only_if_a_direct_connection_fails_or_hangs() {
-        let (proxy, began) = (proxy("127.0.0.1:1"), Instant::now());
+        let (proxy, began) = (proxy("127.0.0.1:1"), clock::now());
         let fail = |text| ready(Err::<&str, _>(io::Error::other(text)));
         let slow = |time| async move {
             sleep(time).await;
@@ -310,14 +308,14 @@ mod tests {
         let tunnel = || ready(Ok("tunnel"));
         assert_eq!(proxy.fall_back(fail("a"), tunnel()).await.unwrap(), "tunnel");
         assert_eq!(proxy.fall_back(fail("a"), fail("b")).await.unwrap_err().to_string(), "a; b");
-        assert_eq!(began.elapsed(), Duration::ZERO);
+        assert_eq!(clock::now() - began, Duration::ZERO);
         assert_eq!(proxy.fall_back(slow(DIRECT_HEAD_START / 2), tunnel()).await.unwrap(), "direct");
         assert_eq!(proxy.fall_back(slow(TUNNEL_TIMEOUT), fail("b")).await.unwrap(), "direct");
         for (is_needed, wait) in [(false, DIRECT_HEAD_START), (true, Duration::ZERO)] {
             proxy.set_needed(is_needed);
-            let began = Instant::now();
+            let began = clock::now();
             assert_eq!(proxy.fall_back(pending(), tunnel()).await.unwrap(), "tunnel");
-            assert_eq!(began.elapsed(), wait);
+            assert_eq!(clock::now() - began, wait);
         }
     }
 }
