@@ -40,7 +40,7 @@ pub(super) struct Audience {
     asked_at: Option<i64>,
     /// Whether the node has had a neighbour since it last knew that it was alone.
     had_neighbour: bool,
-    /// Until then, it takes the service's word for a node with two ends to be alone.
+    /// Until then, a node with two ends is alone only if the service confirms it.
     distrusts_ends_until: i64,
     /// Until then, a side without a link may only be suffering from this node's own pause.
     recovers_until: i64,
