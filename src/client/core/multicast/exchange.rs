@@ -267,8 +267,8 @@ impl Multicast {
             });
         }
         let progress = LogProgress { acked, loss: log.loss.clone(), ..LogProgress::default() };
-        // A log without entries is not passed on to newcomers, so those of former members die out.
-        let is_shared = cursor.sent > LogOffset::default() || !log.entries.is_empty();
+        let is_shared = log.cursors[part].sent > LogOffset::default() || log.is_alive(self.millis);
+        let cursor = &mut log.cursors[part];
         if is_shared && std::mem::replace(&mut cursor.reported_doubt, log.doubt) != log.doubt {
             return Some(ControlFrame::Doubt(id, log.doubt));
         }
@@ -350,7 +350,7 @@ impl Multicast {
     fn unsent_entry(&mut self, part: Part, id: MessageLogId) -> Option<StoredEntry> {
         let (log, lane, other) = (self.logs.get(&id)?, &self.lanes[part], part.opposite());
         let span = log.cursors[part].sent..log.end;
-        if span.is_empty() || (span.start == LogOffset::default() && log.entries.is_empty()) {
+        if span.is_empty() || (span.start == LogOffset::default() && !log.is_alive(self.millis)) {
             return None;
         }
         if !lane.mode.is_linked() {

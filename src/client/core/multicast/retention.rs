@@ -32,6 +32,15 @@ pub(super) struct Retention {
     pub(super) active_logs: usize,
 }
 
+impl SenderLog {
+    /// Returns whether it is passed on to newcomers. The logs of former members must die out, but
+    /// a sender that returns behind a newcomer must still learn of a recent loss.
+    pub(super) fn is_alive(&self, now: i64) -> bool {
+        let has_loss = !self.loss.lost.is_empty() && self.end > LogOffset::default();
+        !self.entries.is_empty() || (has_loss && now < self.active_at + to_millis(HISTORY_TIME))
+    }
+}
+
 impl Multicast {
     /// Returns a log, which is created if it is unknown.
     pub(super) fn log(&mut self, id: MessageLogId) -> &mut SenderLog {

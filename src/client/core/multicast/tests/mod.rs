@@ -122,6 +122,12 @@ fn the_promise_holds_under_crashes_leaves_pauses_and_loss() {
     assert!(deliveries > 100 * seeds && gaps > seeds / 10, "{deliveries} messages, {gaps} gaps");
 }
 
+/// The member's copy of the log is evicted before the newcomer joins, between it and the sender.
+#[test]
+fn a_sender_that_returns_behind_a_newcomer_learns_of_a_loss() {
+    assert_eq!(simulate(6937, None).ledger.violation, None);
+}
+
 #[test]
 fn planted_faults_are_found() {
     for (fault, symptom) in [
