@@ -30,15 +30,36 @@ const VERSION: u32 = 1;
 /// The limit on unreliable messages that have arrived and are unread.
 const RECEIVE_BUFFER_BYTES: usize = 1 << 20;
 
-/// Returns false for long-header packets that a neighbour never sends: other versions, Version
-/// Negotiation and Retry. Anyone can forge those, and they would disrupt a handshake.
-pub(super) fn is_expected(packet: &[u8]) -> bool {
-    match packet {
-        [first, rest @ ..] if first & 0x80 != 0 => {
-            first & 0x30 != 0x30 && rest.starts_with(&VERSION.to_be_bytes())
-        }
-        _ => true,
+/// Returns false for a datagram with a long-header packet that a neighbour never sends: other
+/// versions, Version Negotiation and Retry. Anyone can forge those, also behind another packet, and
+/// they would disrupt a handshake.
+pub(super) fn is_expected(mut datagram: &[u8]) -> bool {
+    while let [first, rest @ ..] = datagram
+        && first & 0x80 != 0
+    {
+        let header = rest.strip_prefix(&VERSION.to_be_bytes()).filter(|_| first & 0x30 != 0x30);
+        let Some(next) = header.and_then(|it| skip_long_packet(it, first & 0x30 == 0)) else {
+            return false;
+        };
+        datagram = next;
     }
+    true
+}
+
+/// Returns what follows a packet, given its bytes after the version (RFC 9000, 17.2).
+fn skip_long_packet(mut bytes: &[u8], has_token: bool) -> Option<&[u8]> {
+    for _connection_id in 0..2 {
+        let (length, rest) = bytes.split_first()?;
+        bytes = rest.get(usize::from(*length)..)?;
+    }
+    // The token and the payload each have a length of variable size.
+    for _field in 0..=u8::from(has_token) {
+        let (first, rest) = bytes.split_first()?;
+        let (low, rest) = rest.split_at_checked((1 << (first >> 6)) - 1)?;
+        let length = low.iter().fold(u64::from(first & 0x3f), |it, low| it << 8 | u64::from(*low));
+        bytes = rest.get(usize::try_from(length).ok()?..)?;
+    }
+    Some(bytes)
 }
 
 /// A connection with its endpoint and its congestion controller.

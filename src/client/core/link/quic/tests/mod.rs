@@ -197,6 +197,16 @@ fn fuzz() {
 }
 
 #[test]
+fn a_version_negotiation_behind_another_packet_ends_no_handshake() {
+    let mut pair = unconnected(1);
+    let (handshake, negotiation) = (b"\xe0\0\0\0\x01\0\0\x01x", b"\xc0\0\0\0\0\0\0none");
+    let forged = [&handshake[..], negotiation].concat();
+    assert!(endpoint::is_expected(handshake) && !endpoint::is_expected(&forged));
+    pair.ends[CLIENT].handle_packet(&forged, pair.now);
+    assert_works(&mut pair);
+}
+
+#[test]
 fn unread_messages_block_the_sender_but_not_its_acknowledgements() {
     let shape = LineShape { megabits: 1000, delay: ms(1), ..CLEAN };
     let mut pair = TransportPair::established(shape, CUBIC);
