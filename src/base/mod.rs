@@ -9,6 +9,8 @@ pub(crate) mod departure;
 #[cfg(feature = "client")]
 pub(crate) mod host_port;
 pub(crate) mod ids;
+#[cfg(feature = "client")]
+pub(crate) mod keys;
 pub(crate) mod limits;
 #[cfg(feature = "client")]
 pub(crate) mod mutex;

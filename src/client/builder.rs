@@ -82,6 +82,7 @@ impl Node {
                 message_bytes_max: RELIABLE_BYTES_MAX,
                 is_receiving: true,
                 is_watching: false,
+                is_strict: false,
             },
             event_queue_bytes: QUEUE_BYTES,
         }
@@ -282,10 +283,12 @@ impl ChainBuilder {
         let join = JoinSettings {
             url: (*service).clone(),
             credentials: identity.credentials,
+            keys: identity.keys,
             seq: clock::unix_milliseconds(),
             ports,
             requires_encryption: self.requires_encryption,
             watches_members: self.watches_members,
+            has_direct_links: true,
         };
         let settings = NodeSettings {
             join,

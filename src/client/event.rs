@@ -216,3 +216,25 @@ impl fmt::Display for Loss {
         })
     }
 }
+
+/// How addressed messages travel to a member at present.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum MemberPath {
+    /// On a link of their own, straight to the member.
+    Direct,
+    /// On a link of their own, through the relay.
+    Relayed,
+    /// Along the chain, because there is no such link. They are sealed if the member has a key.
+    Chain,
+}
+
+impl fmt::Display for MemberPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Direct => "direct",
+            Self::Relayed => "relayed",
+            Self::Chain => "chain",
+        })
+    }
+}

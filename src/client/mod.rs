@@ -108,7 +108,7 @@ pub use self::{
 };
 pub use self::{
     core::{CloseMode, link::quic::Congestion},
-    event::{Event, LinkInfo, LinkPath, Loss, Neighbour, PeerInfo, Status, Trouble},
+    event::{Event, LinkInfo, LinkPath, Loss, MemberPath, Neighbour, PeerInfo, Status, Trouble},
     members::{Host, Member, MembersError},
     node_event::NodeEvent,
     url::{HostPort, Scheme, ServiceUrl, UrlError},
@@ -116,6 +116,7 @@ pub use self::{
 pub use crate::base::{
     departure::DepartureReason,
     ids::{InvalidMemberId, MemberId, Part},
+    keys::{InvalidMemberKey, MemberKey},
     network::{IpNetwork, IpNetworkError},
 };
 

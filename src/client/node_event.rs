@@ -6,7 +6,10 @@ use super::{
     event::{LinkInfo, Loss, PeerInfo, Status, Trouble},
     members::{Host, Member, MembersError},
 };
-use crate::base::ids::{MemberId, Part};
+use crate::base::{
+    ids::{MemberId, Part},
+    keys::MemberKey,
+};
 
 /// An event returned by [`Node::next`](super::Node::next). Later releases may add variants.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,9 +18,12 @@ pub enum NodeEvent {
     /// A message for this node, or for all.
     #[non_exhaustive]
     Message {
-        /// The sender. It is `None` for a broadcast that was sent or forwarded hop by hop. **A node
-        /// that forwards a message can forge this**; sign messages if members distrust each other.
+        /// The sender. It is `None` for a broadcast that was sent or forwarded hop by hop.
+        /// **Without `key`, a node that has forwarded the message may have forged it.**
         from: Option<MemberId>,
+        /// The sender's key, if the message is verified: it is from that member, and unaltered. In
+        /// strict mode every message has one.
+        key: Option<MemberKey>,
         /// The payload.
         bytes: Vec<u8>,
         /// Whether it was sent to all members.

@@ -6,9 +6,16 @@ use std::{
     fs::{self, OpenOptions},
     io::{self, Write as _},
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
-use super::{JoinFailed, core::link::datagram::auth::NodeKey};
+use super::{
+    JoinFailed,
+    core::{
+        keys::{KeySeeds, NodeKeys},
+        link::datagram::auth::NodeKey,
+    },
+};
 use crate::{platform::private::for_owner_only, wire::v2::client::Credentials};
 
 /// Maximum encoded size of the credentials. The original implementation reads 1,024 bytes once,
@@ -39,6 +46,7 @@ pub(super) struct NodeIdentity {
     pub(super) credentials: Credentials,
     /// The key pair whose public half is in `credentials`.
     pub(super) key: NodeKey,
+    pub(super) keys: Arc<NodeKeys>,
 }
 
 /// Omits the token, so that it cannot end up in a log.
@@ -69,7 +77,9 @@ impl NodeOptions {
         if length > CREDENTIALS_BYTES_MAX {
             return Err(JoinFailed::TooMuch(length));
         }
-        Ok(NodeIdentity { credentials, key })
+        let seeds = KeySeeds { signing: random_bytes()?, sealing: random_bytes()? };
+        let keys = NodeKeys::new(seeds, u64::from_be_bytes(random_bytes()?));
+        Ok(NodeIdentity { credentials, key, keys })
     }
 }
 

@@ -42,6 +42,8 @@
 //! `proto-docs/protocol/messages.md` describes this for client authors.
 
 mod address;
+#[cfg(feature = "client")]
+pub(crate) mod certificate;
 pub mod chain;
 pub(crate) mod decoder;
 #[cfg(feature = "client")]

@@ -6,7 +6,11 @@ use bytes::Bytes;
 
 use super::queue::{ReliableMessage, SendQueue};
 use crate::{
-    base::{clock::Instant, ids::Part},
+    base::{
+        clock::Instant,
+        ids::{MemberId, Part},
+        keys::MemberKey,
+    },
     client::event::LinkPath,
     wire::multicast::{ControlFrame, EntryFrame},
 };
@@ -16,6 +20,8 @@ use crate::{
 pub(super) enum LinkId {
     /// The link to the neighbour on one side of the chain.
     Neighbour(Part),
+    /// A further link, to any member.
+    Member(MemberId),
 }
 
 impl From<Part> for LinkId {
@@ -26,8 +32,10 @@ impl From<Part> for LinkId {
 
 impl fmt::Display for LinkId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self::Neighbour(part) = self;
-        part.fmt(f)
+        match self {
+            Self::Neighbour(part) => part.fmt(f),
+            Self::Member(member) => member.fmt(f),
+        }
     }
 }
 
@@ -45,6 +53,19 @@ pub(super) enum LinkDatagram {
     /// The application's bytes, from a link without frames.
     Bare(Vec<u8>),
     Framed(Bytes),
+}
+
+/// An encrypted link that is up.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OpenLink {
+    pub(super) id: LinkId,
+    /// Differs from that of every earlier connection.
+    pub(super) serial: u64,
+    /// The key that the peer has proved to have.
+    pub(super) key: MemberKey,
+    pub(super) path: LinkPath,
+    /// Whether it is a further link that carries broadcasts.
+    pub(super) is_shortcut: bool,
 }
 
 /// The frames of end-to-end delivery on one link: two ordered streams, and datagrams.
@@ -65,6 +86,9 @@ pub(super) trait FrameChannel {
 
 /// The links, as messages see them. A link that is missing or not up takes and gives nothing.
 pub(super) trait LinkChannels {
+    /// Returns the encrypted links that are up, in the order of their ids.
+    fn open_links(&self) -> Vec<OpenLink>;
+
     /// Returns the link's frames, unless its peer is too old for them.
     fn frames(&mut self, id: LinkId) -> Option<&mut dyn FrameChannel>;
 

@@ -11,12 +11,13 @@
 //! | [`messaging`], with [`multicast`] | which message goes where, and when it is delivered |
 //!
 //! No part names [`Core`] or another part; `tests/tidy` checks that. They share only the types of
-//! [`action`], [`channel`], [`network`], [`queue`] and [`random`]. `Core` routes their events, and
-//! runs them in the order that [`Core::drive`] states.
+//! [`action`], [`channel`], [`keys`], [`network`], [`queue`] and [`random`]. `Core` routes their
+//! events, and runs them in the order that [`Core::drive`] states.
 
 pub(super) mod action;
 mod channel;
 mod input;
+pub(super) mod keys;
 pub(super) mod link;
 mod messaging;
 pub(super) mod multicast;
@@ -107,6 +108,7 @@ impl Core {
             messaging: Messaging::new(rng() as u64, settings.delivery, now),
             links: Links::new(
                 settings.key,
+                &settings.join.keys,
                 settings.transport,
                 settings.excluded,
                 now,
@@ -313,7 +315,7 @@ impl Core {
     }
 
     fn route_link_event(&mut self, event: LinkEvent) {
-        use LinkId::Neighbour;
+        use LinkId::{Member, Neighbour};
         match event {
             LinkEvent::Opened { id: Neighbour(part) } => {
                 self.service.handle_link_opened(part);
@@ -342,6 +344,15 @@ impl Core {
             LinkEvent::Unreachable { id: Neighbour(part), peer, cause } => {
                 self.report_unreachable(part, &peer, &cause);
             }
+            LinkEvent::Opened { id: Member(_) }
+            | LinkEvent::Up { id: Member(_), .. }
+            | LinkEvent::Path { id: Member(_), .. }
+            | LinkEvent::Bypass { id: Member(_), .. }
+            | LinkEvent::Readable { id: Member(_) }
+            | LinkEvent::Restarted { id: Member(_) }
+            | LinkEvent::Unreachable { id: Member(_), .. }
+            | LinkEvent::Closed { id: Member(_), .. }
+            | LinkEvent::Abandoned { id: Member(_) } => {}
             LinkEvent::RelaySilent => self.service.handle_relay_silence(),
             LinkEvent::Closed { id: Neighbour(part), end } => {
                 self.service.handle_link_closed(part, end.repair_id, end.was_up, end.lasted);

@@ -6,7 +6,7 @@ use super::{LinkProtocol, Links, quic::QuicTransport};
 use crate::{
     base::clock::Instant,
     client::core::{
-        channel::{FrameChannel, LinkChannels, LinkDatagram, LinkId},
+        channel::{FrameChannel, LinkChannels, LinkDatagram, LinkId, OpenLink},
         queue::{ReliableMessage, SendQueue},
     },
     wire::multicast::{ControlFrame, EntryFrame},
@@ -35,6 +35,16 @@ impl FrameChannel for QuicTransport {
 }
 
 impl LinkChannels for Links {
+    fn open_links(&self) -> Vec<OpenLink> {
+        let open = self.table.iter().filter_map(|entry| {
+            let LinkProtocol::Ice(link) = &entry.protocol else { return None };
+            let (id, serial) = (entry.spec.id, entry.serial);
+            let (path, key) = (link.path()?, link.peer_key()?);
+            Some(OpenLink { id, serial, key, path, is_shortcut: false })
+        });
+        open.collect()
+    }
+
     fn frames(&mut self, id: LinkId) -> Option<&mut dyn FrameChannel> {
         Some(self.table.ice(id)?.open_transport()?)
     }

@@ -30,8 +30,9 @@ use self::{
 use super::{
     action::{Action, SocketId},
     channel::{LinkId, LinkRequest},
+    keys::NodeKeys,
     network::{NetworkView, is_private, likely_cause},
-    random::{RandomSource, random_bytes},
+    random::RandomSource,
 };
 use crate::{
     base::{clock::Instant, network::IpNetwork},
@@ -109,6 +110,8 @@ enum LinkProtocol {
 /// All links of a node, and the keys that they share.
 pub(super) struct Links {
     table: LinkTable,
+    /// The number of links so far.
+    opened: u64,
     key: NodeKey,
     identity: IdentityKey,
     options: TransportOptions,
@@ -126,6 +129,7 @@ pub(super) struct Links {
 impl Links {
     pub(super) fn new(
         key: NodeKey,
+        keys: &NodeKeys,
         options: TransportOptions,
         excluded: Arc<[IpNetwork]>,
         now: Instant,
@@ -133,8 +137,9 @@ impl Links {
     ) -> Self {
         Self {
             table: LinkTable::default(),
+            opened: 0,
             key,
-            identity: IdentityKey::new(random_bytes(&rng)),
+            identity: IdentityKey::new(keys.seeds.signing),
             options,
             excluded,
             leave_id: LeaveId(rng()),
@@ -318,7 +323,8 @@ impl Links {
 
     fn insert(&mut self, spec: LinkSpec, protocol: LinkProtocol) {
         let has_ice = matches!(protocol, LinkProtocol::Ice(_));
-        let entry = LinkEntry { spec, opened_at: self.now, protocol };
+        let entry = LinkEntry { spec, serial: self.opened, opened_at: self.now, protocol };
+        self.opened += 1;
         debug!(link = %spec.id, peer = %entry.peer(), role = ?spec.role, has_ice, "connecting");
         self.table.insert(entry);
         self.events.push_back(LinkEvent::Opened { id: spec.id });

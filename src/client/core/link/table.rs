@@ -20,6 +20,8 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct LinkEntry {
     pub(super) spec: LinkSpec,
+    /// The number of links that were opened before it.
+    pub(super) serial: u64,
     pub(super) opened_at: Instant,
     pub(super) protocol: LinkProtocol,
 }

@@ -36,7 +36,7 @@ impl Messaging {
             match self.unless_overtaken(BroadcastId { origin: log.0, count }, delivery) {
                 Some(Delivery::Message { from, bytes, is_broadcast, part }) => {
                     self.reader.take(bytes.len());
-                    self.deliver(NodeEvent::Message { from, bytes, is_broadcast, part });
+                    self.deliver(NodeEvent::Message { from, key: None, bytes, is_broadcast, part });
                 }
                 Some(Delivery::Gap { from, messages }) => {
                     self.deliver(NodeEvent::Gap { from, messages });

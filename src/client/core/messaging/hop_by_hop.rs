@@ -81,6 +81,7 @@ impl Messaging {
                 let side = Some(part);
                 self.deliver(NodeEvent::Message {
                     from: None,
+                    key: None,
                     bytes,
                     is_broadcast: true,
                     part: side,

@@ -57,6 +57,8 @@ pub(crate) struct DeliveryOptions {
     pub(crate) is_receiving: bool,
     /// Whether it has asked for [`NodeEvent::Unreached`].
     pub(crate) is_watching: bool,
+    /// Whether it refuses all that is unverified or unsealed.
+    pub(crate) is_strict: bool,
 }
 
 /// The state of all messages that pass through a node.
@@ -293,6 +295,12 @@ impl Messaging {
     /// Delivers a message that a neighbour has sent to this node alone.
     fn deliver_from_neighbour(&mut self, part: Part, bytes: Vec<u8>) {
         let from = self.sides[part].neighbour_id;
-        self.deliver(NodeEvent::Message { from, bytes, is_broadcast: false, part: Some(part) });
+        self.deliver(NodeEvent::Message {
+            from,
+            key: None,
+            bytes,
+            is_broadcast: false,
+            part: Some(part),
+        });
     }
 }

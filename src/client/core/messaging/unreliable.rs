@@ -119,7 +119,13 @@ impl Messaging {
         part: Option<Part>,
     ) {
         if self.takes_unreliable() && !self.reader.is_stalled {
-            self.deliver(NodeEvent::Message { from, bytes: bytes.to_vec(), is_broadcast, part });
+            self.deliver(NodeEvent::Message {
+                from,
+                key: None,
+                bytes: bytes.to_vec(),
+                is_broadcast,
+                part,
+            });
         }
     }
 

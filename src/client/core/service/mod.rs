@@ -57,6 +57,7 @@ pub(crate) use self::{
 };
 use super::{
     action::{Action, MemberQueryId},
+    keys::NodeKeys,
     network::{NetworkView, SocketView},
     random::RandomSource,
 };
@@ -149,12 +150,15 @@ pub(super) enum LinkMessage<'a> {
 pub(crate) struct JoinSettings {
     pub(crate) url: ServiceUrl,
     pub(crate) credentials: Credentials,
+    pub(crate) keys: Arc<NodeKeys>,
     /// The first CONNECT uses `seq + 1`.
     pub(crate) seq: u64,
     /// The ports of the tail's and the head's socket.
     pub(crate) ports: [u16; 2],
     pub(crate) requires_encryption: bool,
     pub(crate) watches_members: bool,
+    /// Whether the node links with other members than its neighbours.
+    pub(crate) has_direct_links: bool,
 }
 
 /// The state of a node's membership.

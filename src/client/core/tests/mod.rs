@@ -78,16 +78,19 @@ fn settings(url: &str, ports: [u16; 2], secret: &str) -> NodeSettings {
     let join = JoinSettings {
         url: url.parse().unwrap(),
         credentials: Credentials { secret: secret.to_owned(), ..Credentials::default() },
+        keys: keys::NodeKeys::of_number(ports[0].into()),
         seq: 0,
         ports,
         requires_encryption: false,
         watches_members: false,
+        has_direct_links: true,
     };
     let (key, transport) = (NodeKey::new([1; 32]), TransportOptions::default());
     let delivery = DeliveryOptions {
         message_bytes_max: RELIABLE_BYTES_MAX,
         is_receiving: true,
         is_watching: false,
+        is_strict: false,
     };
     NodeSettings { join, key, transport, excluded: Arc::default(), delivery }
 }

@@ -12,7 +12,7 @@ use super::{
     scope::{AddressScope, LocalNetwork},
 };
 use crate::{
-    base::{clock::Instant, limits::LINK_MESSAGE_BYTES_MAX},
+    base::{clock::Instant, keys::MemberKey, limits::LINK_MESSAGE_BYTES_MAX},
     client::{
         core::{
             action::Action,
@@ -88,6 +88,10 @@ impl IceLink {
     /// Returns the kind of path, if the link is up.
     pub(crate) fn path(&self) -> Option<LinkPath> {
         self.path
+    }
+
+    pub(crate) fn peer_key(&self) -> Option<MemberKey> {
+        Some(MemberKey(self.paths.remote.as_ref()?.identity))
     }
 
     pub(crate) fn round_trip(&self) -> Option<Duration> {

@@ -1,0 +1,91 @@
+//! A node's private keys, and what the service has certified about them.
+
+use std::{fmt, sync::Arc};
+
+use hpke::{Kem as _, Serializable as _, kem::X25519HkdfSha256};
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
+
+use crate::{
+    base::{
+        clock::Instant,
+        keys::{MemberKey, PublicKeys},
+    },
+    wire::certificate::{IssuerKey, MemberCertificate, Signature, sign},
+};
+
+/// The key encapsulation that messages are sealed with.
+pub(super) type SealingKem = X25519HkdfSha256;
+
+/// The secret from which a node's keys are made. It must be random.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct KeySeeds {
+    pub(crate) signing: [u8; 32],
+    pub(crate) sealing: [u8; 32],
+}
+
+/// The keys of one process.
+pub(crate) struct NodeKeys {
+    pub(crate) public: PublicKeys,
+    pub(super) seeds: KeySeeds,
+    signing: Ed25519KeyPair,
+}
+
+impl fmt::Debug for NodeKeys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeKeys").field("public", &self.public).finish_non_exhaustive()
+    }
+}
+
+impl NodeKeys {
+    /// `nonce` must be random.
+    pub(crate) fn new(seeds: KeySeeds, nonce: u64) -> Arc<Self> {
+        let signing =
+            Ed25519KeyPair::from_seed_unchecked(&seeds.signing).expect("any 32 bytes are a seed");
+        let key = signing.public_key().as_ref().try_into().expect("a public key has 32 bytes");
+        let sealing = SealingKem::derive_keypair(&seeds.sealing).1.to_bytes().into();
+        let public = PublicKeys { signing: MemberKey(key), sealing, nonce };
+        Arc::new(Self { public, seeds, signing })
+    }
+
+    /// `message` must begin with a [`signing_context`](crate::wire::certificate::signing_context).
+    pub(crate) fn sign(&self, message: &[u8]) -> Signature {
+        sign(&self.signing, message)
+    }
+
+    /// Returns keys that follow from a number.
+    #[cfg(test)]
+    pub(crate) fn of_number(number: u64) -> Arc<Self> {
+        let seed = |tag: u8| {
+            let mut seed = [tag; 32];
+            seed[..8].copy_from_slice(&number.to_be_bytes());
+            seed
+        };
+        Self::new(KeySeeds { signing: seed(1), sealing: seed(2) }, number)
+    }
+}
+
+/// What a session's WELCOME says about this node's keys.
+#[derive(Clone, Debug)]
+pub(super) struct Certified {
+    pub(super) issuer: IssuerKey,
+    /// The chain's name, as the service writes it.
+    pub(super) chain: String,
+    pub(super) certificate: MemberCertificate,
+    /// When the node asked, which was before the certificate was issued.
+    pub(super) requested_at: Instant,
+    /// Whether the chain's join policy demands strict mode.
+    pub(super) is_strict: bool,
+}
+
+/// What the service knows about another member's keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum KeyAnswer {
+    /// Nothing has verified it yet.
+    Certified(Box<MemberCertificate>),
+    /// It is a client of the chain, present or absent, and has no keys.
+    Keyless,
+    /// It has left, or belongs to another chain.
+    Gone,
+    /// The instance has not assigned that id, or not yet.
+    Unassigned,
+}
