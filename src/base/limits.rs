@@ -58,6 +58,53 @@ pub const SIGNAL_INTERVAL: Duration = Duration::from_millis(500);
 /// The burst of signals that a session may send; setting up both links takes about eight.
 pub const SIGNAL_BURST: u32 = 32;
 
+/// The interval and the burst of a session's requests about other members: KEYS, PEERS, and SIGNAL
+/// and RELAY with a `node`. Linking with 100 members at once takes about 600. Only those beyond
+/// this count as ordinary messages.
+#[cfg(feature = "client")]
+pub(crate) const MEMBER_REQUEST_RATE: (Duration, u32) = (Duration::from_millis(20), 1024);
+
+/// The same for a session's signals to one member; setting up a link takes about four.
+#[cfg(feature = "server")]
+pub(crate) const MEMBER_SIGNAL_RATE: (Duration, u32) = (SIGNAL_INTERVAL, 16);
+
+/// The bytes of members' signals that wait for one recipient whose socket is full. One sender's
+/// burst does not fill it.
+#[cfg(feature = "server")]
+pub(crate) const MEMBER_SIGNAL_BACKLOG_BYTES_MAX: usize = 64 * 1024;
+
+/// The interval and the burst of a session's relay grants for links with other members.
+#[cfg(feature = "server")]
+pub(crate) const MEMBER_GRANT_RATE: (Duration, u32) = (Duration::from_millis(100), 256);
+
+/// The ids in one KEYS.
+#[cfg(feature = "client")]
+pub(crate) const KEYS_ASKED_MAX: usize = 32;
+
+/// The interval and the burst of the certificates that one session may have signed by KEYS.
+#[cfg(feature = "server")]
+pub(crate) const SESSION_CERTIFICATE_RATE: (Duration, u32) = (Duration::from_millis(50), 512);
+
+/// The same for all sessions of an instance: about an eighth of a processor.
+#[cfg(feature = "server")]
+pub(crate) const INSTANCE_CERTIFICATE_RATE: (Duration, u32) = (Duration::from_micros(200), 10_000);
+
+/// The interval and the burst of a session's PEERS.
+#[cfg(feature = "server")]
+pub(crate) const PEERS_RATE: (Duration, u32) = (Duration::from_millis(500), 16);
+
+/// The members in an answer to PEERS: enough to link every pair of a small chain.
+#[cfg(feature = "client")]
+pub(crate) const PEERS_LISTED_MAX: usize = 9;
+
+/// The members that one answer to PEERS looks at. Entries wait meanwhile.
+#[cfg(feature = "server")]
+pub(crate) const PEER_DRAWS_MAX: u64 = 64;
+
+/// Longest time from a CONNECT that promises IDENTIFY to that message. It may take a round trip.
+#[cfg(feature = "server")]
+pub(crate) const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The clients that one search for an answer to PRESENCE looks at. Entries wait meanwhile.
 #[cfg(feature = "server")]
 pub(crate) const PRESENCE_WALK_MAX: usize = 64;
@@ -102,7 +149,7 @@ pub const ALTERNATIVES_MAX: usize = 2;
 pub const PEER_TEXT_BYTES_MAX: usize = 256;
 
 /// Commands in one raft entry: enough to hide the disk's sync, small enough for sled's batches. A
-/// command is at most about 1600 bytes, so an entry stays below 256 KiB.
+/// command is at most about 1700 bytes, so an entry stays below 256 KiB.
 pub const ENTRY_COMMANDS_MAX: usize = 128;
 
 /// Raft entries in flight from one proposer.

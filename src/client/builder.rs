@@ -289,6 +289,7 @@ impl ChainBuilder {
             requires_encryption: self.requires_encryption,
             watches_members: self.watches_members,
             has_direct_links: true,
+            is_strict: false,
         };
         let settings = NodeSettings {
             join,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::base::{departure::DepartureReason, ids::MemberId};
+use crate::base::{departure::DepartureReason, ids::MemberId, keys::MemberKey};
 
 /// How long a query waits for the service. It outlasts the failover from a frozen instance that a
 /// query reveals.
@@ -18,6 +18,9 @@ pub struct Member {
     pub name: String,
     /// The data that it joined with, unchanged.
     pub data: String,
+    /// The key that it signs with, as the service has bound it; `None` for an older client, or
+    /// with an older service.
+    pub key: Option<MemberKey>,
 }
 
 /// The member that has been present the longest. All nodes get the same host for one epoch.

@@ -9,7 +9,7 @@ use tokio::{
 };
 
 use crate::{
-    cluster::replication::signals::SignalReceiver,
+    cluster::replication::signals::{RoutedSignal, SignalReceiver},
     ops::counters,
     registry::{ApplyOutcome, IceEffect},
     server::{MemberLists, Outbox},
@@ -53,16 +53,23 @@ impl Dispatcher {
                         outcomes.recv().await.inspect(|outcome| self.dispatch(outcome));
                     }
                     receiver.retain_current(&mut signals);
-                    let effects: Vec<_> = signals.into_iter().map(IceEffect::Signal).collect();
-                    self.outbox.dispatch_ice(&effects);
+                    signals.into_iter().for_each(|signal| self.deliver(signal));
                 }
             }
         }
     }
 
-    fn dispatch(&self, ApplyOutcome { applied, ice_effects, member_changes }: &ApplyOutcome) {
+    fn deliver(&self, signal: RoutedSignal) {
+        match signal {
+            RoutedSignal::Neighbour(it) => self.outbox.dispatch_ice(&[IceEffect::Signal(it)]),
+            RoutedSignal::Member(it) => self.outbox.dispatch_member_signal(&it),
+        }
+    }
+
+    fn dispatch(&self, outcome: &ApplyOutcome) {
+        let ApplyOutcome { applied, ice_effects, member_changes, certifications } = outcome;
         counters::count(&applied.notes, &self.metrics);
-        self.outbox.dispatch(&applied.effects);
+        self.outbox.dispatch_certified(&applied.effects, certifications);
         self.outbox.dispatch_ice(ice_effects);
         self.members.publish(member_changes);
     }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use crate::{
-    base::ids::{Incarnation, Timestamp},
+    base::ids::{Incarnation, SessionId, Timestamp},
     cluster::{ClientSessions, replication::signals::SignalRouter},
-    registry::{LinkSignal, Registry, Rules},
+    registry::{LinkSignal, Registry, Rules, Serial},
     server::{Outbox, Phase, RegistryReader, SignalForwarder},
     storage::RegistryView,
 };
@@ -63,5 +63,9 @@ impl RegistryReader for RegistryView {
 impl SignalForwarder for SignalRouter {
     fn forward(&self, signal: LinkSignal) {
         self.send(signal);
+    }
+
+    fn forward_to_member(&self, session: SessionId, to: Serial, data: String) -> bool {
+        self.send_to_member(session, to, data)
     }
 }

@@ -123,6 +123,21 @@ impl TokenBucket {
     pub(crate) fn charge(&mut self, rate: Rate, now: Instant) {
         rate.charge(&mut self.clock, Clock::between(self.began, now));
     }
+
+    /// Takes a token if one is available, at one per interval and with this burst.
+    pub(crate) fn take(&mut self, (interval, burst): (Duration, u32), now: Instant) -> bool {
+        let rate = Rate::every(interval, burst);
+        let is_available = self.wait(rate, now).is_zero();
+        if is_available {
+            self.charge(rate, now);
+        }
+        is_available
+    }
+
+    /// Returns whether it has all its tokens, like a new one.
+    pub(crate) fn is_full(&self, now: Instant) -> bool {
+        self.clock.0 <= Clock::between(self.began, now).0
+    }
 }
 
 /// The virtual clocks of all sources and /48s. `what` distinguishes several limits on one source,

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Serial, collections::sorted::SortedSet};
+use super::{BoundKeys, Serial, collections::sorted::SortedSet};
 use crate::base::ids::{
     ChainName, HeadAddr, Incarnation, InstanceId, Part, SessionId, Socket, Source, TailAddr,
     Timestamp,
@@ -44,6 +44,9 @@ pub struct Account {
     /// Whether its silence is excused.
     #[serde(with = "crate::base::codec::Since::<6>")]
     pub grace: Grace,
+    /// The keys of its last CONNECT, if that had any. Boxed, so that others do not pay for them.
+    #[serde(with = "crate::base::codec::Since::<7>")]
+    pub keys: Option<Box<BoundKeys>>,
 }
 
 /// What protects a protocol 2 client from a failure of the service (rule 29). Time zero stands for

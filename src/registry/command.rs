@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{JoinPolicy, LinkSignal, PathReport, Policy, Rules, Serial, SignIn};
+use super::{
+    IdentifiedSignIn, IssuerSeed, JoinPolicy, LinkSignal, PathReport, Policy, Rules, Serial, SignIn,
+};
 use crate::base::ids::{
     ChainName, HeadAddr, HistoryId, Incarnation, InstanceId, OrphanAddr, Part, PeerId, RepairId,
     SessionId, Source, TailAddr, Timestamp,
@@ -162,9 +164,15 @@ pub enum Command {
     /// Protocol 2's PATH: record whether a link is relayed.
     #[serde(with = "crate::base::codec::Only::<4>")]
     ReportPath(PathReport),
-    /// The made-up version 7 counts these.
-    #[cfg(feature = "rules-3")]
+    /// Gives the cluster its key for certificates; ignored if it has one.
     #[serde(with = "crate::base::codec::Only::<7>")]
+    SetIssuer(IssuerSeed),
+    /// Protocol 2's CONNECT with IDENTIFY: as [`Self::SignIn`], and binds the client's keys.
+    #[serde(with = "crate::base::codec::Only::<7>")]
+    SignInWithKeys(Box<IdentifiedSignIn>),
+    /// The made-up version 8 counts these.
+    #[cfg(feature = "rules-3")]
+    #[serde(with = "crate::base::codec::Only::<8>")]
     Mark(super::Mark),
 }
 
@@ -229,7 +237,12 @@ impl Command {
     pub fn rules(&self) -> Rules {
         #[cfg(feature = "rules-3")]
         if matches!(self, Self::Mark(_)) {
-            return Rules(7);
+            return Rules(8);
+        }
+        let is_v7 = matches!(self, Self::SetIssuer(_) | Self::SignInWithKeys(_))
+            || matches!(self, Self::SetTerms(terms) if terms.is_strict);
+        if is_v7 {
+            return Rules::V7;
         }
         let is_v4 = matches!(self, Self::ReportPath(_) | Self::Signal(_))
             || matches!(self, Self::SignIn(request) if request.profile.has_ice)
@@ -262,6 +275,7 @@ impl Command {
             | Self::Lose { session, .. }
             | Self::Reconnect { session, .. } => Some(*session),
             Self::SignIn(request) => Some(request.session),
+            Self::SignInWithKeys(it) => Some(it.request.session),
             Self::Signal(signal) => Some(signal.session),
             Self::ReportPath(report) => Some(report.session),
             Self::Late(request) => request.command().session(),
@@ -270,6 +284,7 @@ impl Command {
             | Self::SetAbandonedRetention(_)
             | Self::Found { .. }
             | Self::Raise { .. }
+            | Self::SetIssuer(_)
             | Self::SetPolicy(_)
             | Self::SetTerms(_)
             | Self::Start { .. }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Applied, MemberChange, Serial};
+use super::{Applied, Certification, MemberChange, Serial};
 use crate::base::ids::{Part, SessionId};
 
 /// A SIGNAL at one end of a link: the sender's in a command, the recipient's in an effect.
@@ -79,6 +79,8 @@ pub struct ApplyOutcome {
     pub ice_effects: Vec<IceEffect>,
     /// The memberships that began or ended, in order.
     pub member_changes: Vec<MemberChange>,
+    /// For each WELCOME of a client with keys, in order.
+    pub(crate) certifications: Vec<Certification>,
 }
 
 /// An effect of the `ice` capability on one session.
@@ -89,15 +91,17 @@ pub enum IceEffect {
     Signal(LinkSignal),
     /// Refuse a CONNECT without the capability, because its chain requires encryption.
     EncryptionRequired(SessionId),
+    /// Refuse a CONNECT without keys, because its chain is strict.
+    IdentityRequired(SessionId),
 }
 
 impl IceEffect {
     /// Returns the session that it concerns.
     pub fn session(&self) -> SessionId {
         match self {
-            Self::Signal(LinkSignal { session, .. }) | Self::EncryptionRequired(session) => {
-                *session
-            }
+            Self::Signal(LinkSignal { session, .. })
+            | Self::EncryptionRequired(session)
+            | Self::IdentityRequired(session) => *session,
         }
     }
 }

@@ -29,10 +29,13 @@ impl Registry {
     ) -> impl Iterator<Item = (Serial, &Account)> + use<'_> {
         let ranks = self.index.chains.get(chain).map(|chain| &chain.ranks);
         let next = move |from: Serial| ranks?.first_in(from..Serial(u64::MAX));
-        std::iter::successors(next(from), move |rank| next(Serial(rank.0 + 1))).filter_map(|rank| {
-            let client = self.index.rejoined.get(&rank).copied().unwrap_or(rank);
-            Some((rank, self.account_of(client)?))
-        })
+        std::iter::successors(next(from), move |rank| next(Serial(rank.0 + 1)))
+            .filter_map(|rank| Some((rank, self.member_at(rank)?)))
+    }
+
+    /// Returns the member that has a rank.
+    pub(super) fn member_at(&self, rank: Serial) -> Option<&Account> {
+        self.account_of(self.index.rejoined.get(&rank).copied().unwrap_or(rank))
     }
 
     /// Returns the account of the client that a session represents.

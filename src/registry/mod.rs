@@ -44,6 +44,7 @@ mod command;
 mod compat;
 mod effect;
 mod ice;
+mod identity;
 mod index;
 mod invariant;
 mod members;
@@ -72,6 +73,8 @@ pub use effect::{
     Message, Notification, PartnerUpdate, Refusal, RegistryEvent, Verdict,
 };
 pub use ice::{ApplyOutcome, IceEffect, LinkSignal, LinkTransport, PathReport};
+pub use identity::{BoundKeys, IdentifiedSignIn, IssuerSeed};
+pub(crate) use identity::{Certification, KeyLookup, MemberSignal};
 pub use invariant::Violation;
 pub use members::MemberChange;
 pub use policy::{JoinPolicy, Policy, Rules};
@@ -117,6 +120,7 @@ pub struct Registry {
     applied: Applied,
     ice_effects: Vec<IceEffect>,
     member_changes: Vec<MemberChange>,
+    certifications: Vec<Certification>,
 }
 
 /// Two registries are equal if their images are: the rest is derived or passing.
@@ -196,9 +200,12 @@ impl Registry {
         self.reorder();
         self.index.rank_changed();
         self.applied.verdict = verdict;
-        let ice_effects = std::mem::take(&mut self.ice_effects);
-        let member_changes = std::mem::take(&mut self.member_changes);
-        ApplyOutcome { applied: std::mem::take(&mut self.applied), ice_effects, member_changes }
+        ApplyOutcome {
+            applied: std::mem::take(&mut self.applied),
+            ice_effects: std::mem::take(&mut self.ice_effects),
+            member_changes: std::mem::take(&mut self.member_changes),
+            certifications: std::mem::take(&mut self.certifications),
+        }
     }
 
     /// Returns the records that changed since the last call, each as it was before; `None` stands
@@ -303,7 +310,7 @@ impl Registry {
             Command::SetPolicy(policy) => self.set_policy(*policy),
             Command::DropTerms { chain } => self.drop_terms(chain),
             Command::SetTerms(terms) => self.set_terms(terms),
-            Command::SignIn(request) => self.sign_in(request),
+            Command::SignIn(request) => self.sign_in(request, None),
             Command::Start { instance, incarnation } => self.start(*instance, *incarnation),
             Command::Tick => {}
             Command::Found { history } => drop(self.image.meta.history.get_or_insert(*history)),
@@ -314,6 +321,8 @@ impl Registry {
             Command::DropChain(chain) => self.drop_clients(chain),
             Command::Signal(signal) => self.signal(signal),
             Command::ReportPath(report) => self.report_path(*report),
+            Command::SetIssuer(seed) => drop(self.image.meta.issuer.get_or_insert(*seed)),
+            Command::SignInWithKeys(it) => self.sign_in(&it.request, Some(it.keys)),
             #[cfg(feature = "rules-3")]
             Command::Mark(_) => self.mark(),
         }

@@ -54,6 +54,17 @@ pub struct JoinPolicy {
     /// This overrides [`Self::takes_legacy`].
     #[serde(with = "codec::Since::<4>")]
     pub requires_encryption: bool,
+    /// Whether only clients with keys may join, which are then told to refuse all that is unsigned
+    /// or unsealed. This overrides [`Self::takes_legacy`].
+    #[serde(with = "codec::Since::<7>")]
+    pub is_strict: bool,
+}
+
+impl JoinPolicy {
+    /// Returns whether legacy clients may join, all settings considered.
+    pub(crate) fn admits_legacy(&self) -> bool {
+        self.takes_legacy && !self.requires_encryption && !self.is_strict
+    }
 }
 
 /// A version of the rules by which entries are applied. It is the cluster's, not a binary's: every
@@ -72,6 +83,8 @@ impl Rules {
     pub const V5: Self = Self(5);
     /// Keeps chains unchanged through a failure of the service, and probes past silent clients.
     pub const V6: Self = Self(6);
+    /// Binds keys to members, and brings strict chains.
+    pub const V7: Self = Self(7);
     /// The newest version that this binary can apply.
     pub const NEWEST: Self = Self(codec::NEWEST);
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Account, Cause, JoinPolicy, LinkedBy, Policy, Rules, Serial, Table,
+    Account, Cause, IssuerSeed, JoinPolicy, LinkedBy, Policy, Rules, Serial, Table,
     policy::{HOLD_DOWN_MS, SHORT_MS},
 };
 use crate::base::{
@@ -201,9 +201,9 @@ pub struct Peer {
     pub address: String,
     /// When it is forgotten.
     pub until: Timestamp,
-    /// The rules by which it was made, from the made-up version 7 on.
+    /// The rules by which it was made, from the made-up version 8 on.
     #[cfg(feature = "rules-3")]
-    #[serde(with = "codec::Since::<7>")]
+    #[serde(with = "codec::Since::<8>")]
     pub made_by: Option<Rules>,
 }
 
@@ -254,9 +254,12 @@ pub struct Meta {
     /// When the recovery from the service's latest failure ends or ended.
     #[serde(with = "codec::Since::<6>")]
     pub recovery_until: Option<Timestamp>,
-    /// Counters of the made-up version 7.
-    #[cfg(feature = "rules-3")]
+    /// The key for certificates; `None` until it is drawn.
     #[serde(with = "codec::Since::<7>")]
+    pub issuer: Option<IssuerSeed>,
+    /// Counters of the made-up version 8.
+    #[cfg(feature = "rules-3")]
+    #[serde(with = "codec::Since::<8>")]
     pub marks: super::Marks,
 }
 

@@ -165,6 +165,7 @@ impl Script {
                 format!("SIGNAL part={} link={} data={data}", part.as_str(), self.link(*link))
             }
             IceEffect::EncryptionRequired(_) => "ENCRYPTION_REQUIRED".to_owned(),
+            IceEffect::IdentityRequired(_) => "IDENTITY_REQUIRED".to_owned(),
         };
         format!("→ {}: {what}\n", self.sessions[&effect.session()])
     }
@@ -265,7 +266,15 @@ impl Script {
         let connected_max = args.take_key("max").map(str::parse).transpose()?;
         let takes_legacy = args.take_key("legacy") != Some("no");
         let requires_encryption = args.take_key("encrypted").is_some();
-        let terms = JoinPolicy { chain, token, connected_max, takes_legacy, requires_encryption };
+        let is_strict = args.take_key("strict").is_some();
+        let terms = JoinPolicy {
+            chain,
+            token,
+            connected_max,
+            takes_legacy,
+            requires_encryption,
+            is_strict,
+        };
         Ok(self.apply(Command::SetTerms(Box::new(terms))))
     }
 

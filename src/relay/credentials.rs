@@ -1,7 +1,8 @@
 //! Long-term credentials and nonces (RFC 8489, 9.2), derived from a secret of this process.
 //!
 //! A user name is `EXPIRY:GRANT:END`, and its password is a MAC of it. So issuing a grant stores
-//! nothing, and a credential is worthless at any other instance and after a restart.
+//! nothing, and a credential is worthless at any other instance and after a restart. `END` is 0 or
+//! 1 between neighbours, and 2 or 3 between other members.
 
 use std::{
     fmt,
@@ -35,10 +36,29 @@ const NONCE_PERIOD_SECONDS: u64 = 1800;
 const PASSWORD_BYTES: usize = 18;
 const NONCE_BYTES: usize = 9;
 
+/// What a grant is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum GrantKind {
+    Neighbours,
+    /// A link between any two members. The chain works without it, so it yields to the others.
+    Members,
+}
+
+impl GrantKind {
+    /// Returns the part of a limit on allocations that such links may use.
+    pub(crate) fn share_of(self, limit: usize) -> usize {
+        match self {
+            Self::Neighbours => limit,
+            Self::Members => limit - limit.div_ceil(4),
+        }
+    }
+}
+
 /// One end of one grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct GrantEnd {
     grant: u64,
+    pub(super) kind: GrantKind,
     /// Whether it is the neighbour of the node that asked, or the head end of a shared grant.
     is_peer: bool,
 }
@@ -91,13 +111,19 @@ impl CredentialIssuer {
     }
 
     /// Returns the number of a link's shared grant, which both ends get without a signal.
-    pub(crate) fn shared_grant(&self, link: u64) -> u64 {
+    pub(crate) fn shared_grant(&self, link: impl fmt::Display) -> u64 {
         number(&self.key, &format!("link {link}"))
     }
 
     /// Returns the credentials of both ends of a grant.
-    pub(crate) fn issue(&self, grant: u64, ttl: Duration, now: Instant) -> [TurnCredential; 2] {
-        users(self.seconds(now + ttl), grant)
+    pub(crate) fn issue(
+        &self,
+        grant: u64,
+        kind: GrantKind,
+        ttl: Duration,
+        now: Instant,
+    ) -> [TurnCredential; 2] {
+        users(self.seconds(now + ttl), grant, kind)
             .map(|user| TurnCredential { pass: self.password(&user), user })
     }
 
@@ -110,7 +136,10 @@ impl CredentialIssuer {
     pub(super) fn parse(&self, user: &str, now: Instant) -> Option<(GrantEnd, bool)> {
         let (expiry, rest) = user.split_once(':')?;
         let (grant, end) = rest.split_once(':')?;
-        let end = GrantEnd { grant: u64::from_str_radix(grant, 16).ok()?, is_peer: end == "1" };
+        let kind =
+            if matches!(end, "2" | "3") { GrantKind::Members } else { GrantKind::Neighbours };
+        let is_peer = matches!(end, "1" | "3");
+        let end = GrantEnd { grant: u64::from_str_radix(grant, 16).ok()?, kind, is_peer };
         Some((end, self.seconds(now) > expiry.parse().ok()?))
     }
 
@@ -145,9 +174,10 @@ pub(crate) fn rest_credentials(
     secret: &SharedSecret,
     expiry: u64,
     grant: u64,
+    kind: GrantKind,
 ) -> [TurnCredential; 2] {
     let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.0.as_bytes());
-    users(expiry, grant).map(|user| TurnCredential {
+    users(expiry, grant, kind).map(|user| TurnCredential {
         pass: STANDARD.encode(hmac::sign(&key, user.as_bytes())),
         user,
     })
@@ -155,12 +185,12 @@ pub(crate) fn rest_credentials(
 
 /// Returns the relayed addresses of both ends of a grant.
 pub(crate) fn relayed_addresses(grant: u64) -> [SocketAddr; 2] {
-    [false, true].map(|is_peer| GrantEnd { grant, is_peer }.relayed())
+    [false, true].map(|is_peer| GrantEnd { grant, kind: GrantKind::Neighbours, is_peer }.relayed())
 }
 
 /// Returns the number of a link's shared grant on an external server. It is the same at all
 /// instances that list the same addresses.
-pub(crate) fn external_shared_grant(link: u64, addresses: [&[SocketAddr]; 2]) -> u64 {
+pub(crate) fn external_shared_grant(link: &str, addresses: [&[SocketAddr]; 2]) -> u64 {
     number(&hmac::Key::new(hmac::HMAC_SHA256, &[]), &format!("link {link} {addresses:?}"))
 }
 
@@ -169,6 +199,10 @@ fn number(key: &hmac::Key, text: &str) -> u64 {
     u64::from_be_bytes(*mac.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
 }
 
-fn users(expiry: u64, grant: u64) -> [String; 2] {
-    [0, 1].map(|end| format!("{expiry}:{grant:x}:{end}"))
+fn users(expiry: u64, grant: u64, kind: GrantKind) -> [String; 2] {
+    let ends = match kind {
+        GrantKind::Neighbours => [0, 1],
+        GrantKind::Members => [2, 3],
+    };
+    ends.map(|end| format!("{expiry}:{grant:x}:{end}"))
 }

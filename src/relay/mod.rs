@@ -24,7 +24,7 @@ mod turn;
 
 pub(crate) use counters::{DropReason, allocation_count};
 pub(crate) use credentials::{
-    CredentialIssuer, external_shared_grant, relayed_addresses, rest_credentials,
+    CredentialIssuer, GrantKind, external_shared_grant, relayed_addresses, rest_credentials,
 };
 pub(crate) use options::{PublicAddress, RelayMode, RelayOptions, SharedSecret};
 pub(crate) use table::{ClientTransport, FiveTuple};

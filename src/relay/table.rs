@@ -9,7 +9,11 @@ use std::{
 use prometheus::IntGauge;
 use turn_client_proto::types::stun::{attribute::ErrorCode, message::TransactionId};
 
-use super::{credentials::GrantEnd, options::RelayOptions, quota::ByteBucket};
+use super::{
+    credentials::{GrantEnd, GrantKind},
+    options::RelayOptions,
+    quota::ByteBucket,
+};
 use crate::{
     base::ids::{Network, Source},
     net::ratelimit::TokenBucket,
@@ -68,7 +72,7 @@ struct EndState {
 pub(super) struct AllocationTable {
     ends: BTreeMap<GrantEnd, EndState>,
     by_tuple: BTreeMap<FiveTuple, GrantEnd>,
-    per_network: BTreeMap<Network, usize>,
+    per_network: BTreeMap<(Network, GrantKind), usize>,
     gauges: [IntGauge; RELAY_TRANSPORTS.len()],
 }
 
@@ -106,7 +110,8 @@ impl AllocationTable {
 
     /// Returns the error code if `end` may not allocate from `tuple`. The allocation that it would
     /// replace does not count. The limit per source applies only while the table is half full,
-    /// because thousands of clients may share the address of a carrier-grade NAT.
+    /// because thousands of clients may share the address of a carrier-grade NAT. Member links
+    /// get only their share of either limit, and count against neighbours only up to it.
     pub(super) fn check_limits(
         &self,
         end: GrantEnd,
@@ -118,12 +123,15 @@ impl AllocationTable {
             return Ok(());
         }
         let total = self.by_tuple.len() - usize::from(replaced.is_some());
-        let own = self.per_network.get(&tuple.network()).copied().unwrap_or_default();
+        let count = |kind| self.per_network.get(&(tuple.network(), kind)).copied().unwrap_or(0);
+        let own_max = options.allocations_per_source_max;
+        let own = count(GrantKind::Neighbours)
+            + count(GrantKind::Members).min(GrantKind::Members.share_of(own_max));
         let is_bound =
             total >= options.allocations_max / 2 && !Source::of(tuple.client.ip()).is_local();
-        if total >= options.allocations_max {
+        if total >= end.kind.share_of(options.allocations_max) {
             Err(ErrorCode::INSUFFICIENT_CAPACITY)
-        } else if is_bound && own >= options.allocations_per_source_max {
+        } else if is_bound && own >= end.kind.share_of(own_max) {
             Err(ErrorCode::ALLOCATION_QUOTA_REACHED)
         } else {
             Ok(())
@@ -135,7 +143,7 @@ impl AllocationTable {
         self.take(end);
         let tuple = allocation.tuple;
         self.by_tuple.insert(tuple, end);
-        *self.per_network.entry(tuple.network()).or_default() += 1;
+        *self.per_network.entry((tuple.network(), end.kind)).or_default() += 1;
         self.gauges[tuple.transport as usize].inc();
         let new = EndState { allocation: None, bucket: ByteBucket::full(now) };
         self.ends.entry(end).or_insert(new).allocation = Some(allocation);
@@ -160,10 +168,10 @@ impl AllocationTable {
         let Some(old) = self.ends.get_mut(&end).and_then(|it| it.allocation.take()) else { return };
         self.by_tuple.remove(&old.tuple);
         self.gauges[old.tuple.transport as usize].dec();
-        let network = old.tuple.network();
-        match self.per_network.get_mut(&network) {
+        let key = (old.tuple.network(), end.kind);
+        match self.per_network.get_mut(&key) {
             Some(count @ 2..) => *count -= 1,
-            Some(_) | None => drop(self.per_network.remove(&network)),
+            Some(_) | None => drop(self.per_network.remove(&key)),
         }
     }
 }

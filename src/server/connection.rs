@@ -4,17 +4,21 @@
 //! The dispatcher writes answers directly to the socket, so bytes leave in the order of effects,
 //! even across connections. Only buffered bytes and follow-up actions are left to the task, which
 //! is not woken otherwise.
+//!
+//! Any member may send signals, so those wait in a queue of their own. The task writes them one by
+//! one while nothing else is unsent, without a deadline, and they count against no other limit.
 
 use std::{
+    collections::VecDeque,
     future::poll_fn,
     io,
     sync::{Mutex, MutexGuard},
-    task::{Context, Poll, Waker},
+    task::{Context, Poll, Waker, ready},
 };
 
 use super::stream::ClientStream;
 use crate::{
-    base::limits::UNSENT_BYTES_MAX,
+    base::limits::{MEMBER_SIGNAL_BACKLOG_BYTES_MAX, UNSENT_BYTES_MAX},
     registry::{AfterSend, CloseReason, Refusal},
 };
 
@@ -56,6 +60,17 @@ struct State {
     is_finished: bool,
     /// The session's task, while it waits for a command.
     task: Option<Waker>,
+    /// Until the last of them has left the buffers.
+    signals: Option<Box<SignalBacklog>>,
+}
+
+/// The signals of members that are not written yet.
+#[derive(Debug, Default)]
+struct SignalBacklog {
+    queue: VecDeque<Vec<u8>>,
+    queued_bytes: usize,
+    /// The bytes at the front of [`State::unsent`] that are the rest of a signal.
+    unsent_bytes: usize,
 }
 
 /// The client reads too slowly: [`UNSENT_BYTES_MAX`] is reached.
@@ -101,6 +116,45 @@ impl Connection {
         };
         push_command(state, next);
         if outcome == Outcome::Overflowed { Err(Overflow) } else { Ok(()) }
+    }
+
+    /// Queues a member's signal for [`Self::poll_signals`]. Returns false if there is no room.
+    pub(super) fn queue_signal(&self, message: Vec<u8>) -> bool {
+        let mut state = self.state();
+        let backlog = state.signals.get_or_insert_default();
+        if backlog.queued_bytes + message.len() > MEMBER_SIGNAL_BACKLOG_BYTES_MAX {
+            return false;
+        }
+        backlog.queued_bytes += message.len();
+        backlog.queue.push_back(message);
+        wake(state);
+        true
+    }
+
+    /// Writes queued signals as the socket takes them, and is ready only with an error. Only the
+    /// session's task may call this.
+    pub(super) fn poll_signals(&self, context: &mut Context<'_>) -> Poll<io::Error> {
+        loop {
+            let mut state = self.state();
+            let writable = match state.write_signals(&*self.stream) {
+                Ok(true) => return state.wait(context),
+                Ok(false) => {
+                    drop(state);
+                    ready!(self.stream.poll_writable(context))
+                }
+                Err(error) => Err(error),
+            };
+            if let Err(error) = writable {
+                return Poll::Ready(error);
+            }
+        }
+    }
+
+    /// Returns whether the client has yet to read more than the signals of members.
+    pub(super) fn is_congested(&self) -> bool {
+        let mut state = self.state();
+        matches!(state.flush(&*self.stream), Ok(false))
+            && (state.signals.is_none() || state.counted_bytes() > 0)
     }
 
     /// Queues a command and wakes the session's task.
@@ -179,6 +233,10 @@ impl Connection {
 
 fn push_command(mut state: MutexGuard<'_, State>, command: SessionCommand) {
     state.commands.push(command);
+    wake(state);
+}
+
+fn wake(mut state: MutexGuard<'_, State>) {
     let task = state.task.take();
     drop(state);
     if let Some(task) = task {
@@ -205,8 +263,29 @@ impl State {
         Poll::Pending
     }
 
+    /// Returns the unsent bytes that count against [`UNSENT_BYTES_MAX`].
+    fn counted_bytes(&self) -> usize {
+        self.unsent.len() - self.signals.as_ref().map_or(0, |backlog| backlog.unsent_bytes)
+    }
+
+    /// Writes queued signals without blocking. Returns true if none are left.
+    fn write_signals(&mut self, stream: &dyn ClientStream) -> io::Result<bool> {
+        while self.signals.is_some() {
+            if !self.flush(stream)? {
+                return Ok(false);
+            }
+            self.signals = self.signals.take().and_then(|mut backlog| {
+                self.unsent = backlog.queue.pop_front()?;
+                backlog.queued_bytes -= self.unsent.len();
+                backlog.unsent_bytes = self.unsent.len();
+                Some(backlog)
+            });
+        }
+        Ok(true)
+    }
+
     fn write(&mut self, stream: &dyn ClientStream, message: &[u8], is_last: bool) -> Outcome {
-        if self.unsent.len() + message.len() > UNSENT_BYTES_MAX {
+        if self.counted_bytes() + message.len() > UNSENT_BYTES_MAX {
             return Outcome::Overflowed;
         }
         let mut rest = message;
@@ -235,7 +314,12 @@ impl State {
     fn flush(&mut self, stream: &dyn ClientStream) -> io::Result<bool> {
         while !self.unsent.is_empty() {
             match stream.try_write(&self.unsent) {
-                Ok(sent) => drop(self.unsent.drain(..sent)),
+                Ok(sent) => {
+                    self.unsent.drain(..sent);
+                    if let Some(backlog) = &mut self.signals {
+                        backlog.unsent_bytes = backlog.unsent_bytes.saturating_sub(sent);
+                    }
+                }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
                 Err(error) => return Err(error),
             }

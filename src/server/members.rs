@@ -228,7 +228,8 @@ impl MemberLists {
             }
             let (name, data) = (&account.profile.name, &account.profile.data);
             let (node, rank) = (account.client.0, rank.0);
-            chunk.extend(PageMessage::Member { node, rank, name, data }.encode());
+            let key = account.keys.as_ref().map(|bound| bound.keys.signing);
+            chunk.extend(PageMessage::Member { node, rank, name, data, key }.encode());
             (page.end.next, page.listed) = (rank + 1, page.listed + 1);
         };
         page.is_complete = true;

@@ -12,12 +12,14 @@
 //! - `reflector` answers EMUDP and STUN. `relay` serves TURN on its sockets, and on the connections
 //!   that `turn` hands over.
 //! - `members` serves the member lists and their subscriptions.
+//! - `certifier` signs the certificates of members.
 //! - `counters` holds the session metrics.
 //!
 //! This module makes no decisions about chains, does not time out pending requests (the registry
 //! does, by log time), and forgets a client when its connection closes.
 
 mod admission;
+mod certifier;
 mod compat;
 mod connection;
 mod counters;
@@ -63,8 +65,9 @@ pub use tls::ClientTls;
 pub(crate) use v2::presence_at;
 #[cfg(test)]
 pub(crate) use {
+    certifier::Certifier,
     requests::sign_in,
-    v2::{refused, released},
+    v2::{encode_certified, refused, released},
 };
 
 use listener::{Acceptor, reached};
@@ -72,12 +75,12 @@ use reflector::{Reflector, SharedRateLimit};
 use relay::RelayService;
 
 use crate::{
-    base::ids::ChainName,
+    base::ids::{ChainName, SessionId},
     net::{
         directory::{ClientAddrs, Directory},
         listen::Datagrams,
     },
-    registry::{LinkSignal, Message, Refusal, queue::Queued},
+    registry::{LinkSignal, Message, Refusal, Serial, queue::Queued},
     relay::RelayOptions,
     telemetry::metrics::{Metrics, labels::REJECTION_REASONS},
     wire::{self, Dialect, Ignored, WireError},
@@ -87,6 +90,9 @@ use crate::{
 pub(crate) trait SignalForwarder: std::fmt::Debug + Send + Sync {
     /// Forwards a client's signal, or drops it. Never waits.
     fn forward(&self, signal: LinkSignal);
+
+    /// Does the same with a session's signal to a member. Returns whether the two may link.
+    fn forward_to_member(&self, session: SessionId, to: Serial, data: String) -> bool;
 }
 
 /// The lifecycle phase of an instance. It only moves forward.

@@ -19,19 +19,27 @@ use tokio::sync::Notify;
 
 use super::{
     Rejection,
+    certifier::Certifier,
     connection::{Connection, Overflow, SessionCommand},
     counters::count_notification,
     encode,
+    v2::encode_certified,
 };
 use crate::{
     base::{
-        ids::{Incarnation, InstanceId, SessionId},
+        ids::{Incarnation, InstanceId, MemberId, SessionId},
         limits::UNSENT_BYTES_MAX,
     },
     net::sequence_map::SequenceMap,
-    registry::{AfterSend, Effect, IceEffect, LinkSignal, Message, Notification, Rules},
+    registry::{
+        AfterSend, Certification, Effect, IceEffect, LinkSignal, MemberSignal, Message,
+        Notification, Rules,
+    },
     telemetry::metrics::Metrics,
-    wire::extensions::{self, ENCRYPTION_REQUIRED},
+    wire::{
+        extensions::{self, ENCRYPTION_REQUIRED, IDENTITY_REQUIRED},
+        identity::signal_line,
+    },
 };
 
 /// Delivers effects to the sessions of one instance.
@@ -45,6 +53,7 @@ pub struct Outbox {
     availability_changed: Notify,
     /// The rules version in force, or an older one.
     rules: AtomicU32,
+    certifier: Certifier,
 }
 
 #[derive(Debug, Default)]
@@ -81,6 +90,7 @@ impl Outbox {
             is_unavailable,
             availability_changed,
             rules,
+            certifier: Certifier::new(),
         }
     }
 
@@ -126,8 +136,13 @@ impl Outbox {
     /// Delivers the effects for this outbox's sessions in order, and ignores the others. Never
     /// blocks: bytes that a slow reader's socket does not accept are left to its session's task.
     pub fn dispatch(&self, effects: &[Effect]) {
+        self.dispatch_certified(effects, &[]);
+    }
+
+    /// Does the same, and puts these certificates into their WELCOMEs.
+    pub(crate) fn dispatch_certified(&self, effects: &[Effect], certifications: &[Certification]) {
         let mut corked = BTreeMap::<u64, Corked>::new();
-        for effect in effects {
+        for (index, effect) in effects.iter().enumerate() {
             let Some(connection) = self.connection(effect.session()) else { continue };
             tracing::trace!(request = %effect.session(), ?effect, "dispatching an effect");
             let number = effect.session().connection;
@@ -135,16 +150,17 @@ impl Outbox {
             if let Effect::Tell { message: Message::News(news), .. } = effect {
                 count_notification(&self.metrics, news);
             }
-            let Effect::Tell {
-                message: message @ Message::News(news), then: AfterSend::Stay, ..
-            } = effect
+            let Effect::Tell { message: Message::News(news), then: AfterSend::Stay, .. } = effect
             else {
                 earlier.into_iter().for_each(|earlier| self.uncork(earlier));
                 self.deliver(&connection, effect);
                 continue;
             };
             let is_answer = matches!(news, Notification::Welcome { .. });
-            let mut next = Corked { connection, bytes: encode(message), is_answer };
+            let found = certifications.binary_search_by_key(&index, |it| it.effect);
+            let certification = found.ok().map(|at| &certifications[at]);
+            let bytes = encode_certified(news, certification, &self.certifier);
+            let mut next = Corked { connection, bytes, is_answer };
             match earlier {
                 Some(mut earlier) if earlier.has_room_for(&next) => {
                     earlier.bytes.append(&mut next.bytes);
@@ -200,7 +216,7 @@ impl Outbox {
             tracing::trace!(request = %effect.session(), ?effect, "dispatching an effect");
             let sent = match effect {
                 // Otherwise a neighbour could overflow a slow reader's buffer and end its session.
-                IceEffect::Signal(_) if matches!(connection.try_flush(), Ok(false)) => {
+                IceEffect::Signal(_) if connection.is_congested() => {
                     self.metrics.v2_signals.with_label_values(&["slow_reader"]).inc();
                     continue;
                 }
@@ -212,9 +228,22 @@ impl Outbox {
                     self.metrics.v2_errors.with_label_values(&[ENCRYPTION_REQUIRED]).inc();
                     connection.send(&extensions::encryption_required(), AfterSend::Close)
                 }
+                IceEffect::IdentityRequired(_) => {
+                    self.metrics.v2_errors.with_label_values(&[IDENTITY_REQUIRED]).inc();
+                    connection.send(&extensions::identity_required(), AfterSend::Close)
+                }
             };
             self.count_overflow(sent);
         }
+    }
+
+    /// Queues a signal from a member that need not be a neighbour, behind all other messages.
+    pub(crate) fn dispatch_member_signal(&self, signal: &MemberSignal) {
+        let Some(connection) = self.connection(signal.session) else { return };
+        let head = signal.socket.endpoint();
+        let line = signal_line(MemberId(signal.from.0), (head.ip, head.port).into(), &signal.data);
+        let outcome = if connection.queue_signal(line) { "delivered" } else { "slow_reader" };
+        self.metrics.member_signals.with_label_values(&[outcome]).inc();
     }
 
     /// Returns the number of sessions.
@@ -273,6 +302,10 @@ impl Registration {
 
     pub(super) fn outbox(&self) -> Arc<Outbox> {
         Arc::clone(&self.outbox)
+    }
+
+    pub(super) fn certifier(&self) -> &Certifier {
+        &self.outbox.certifier
     }
 
     pub(super) fn rules(&self) -> Rules {

@@ -69,7 +69,7 @@ impl ClientRequest {
     }
 }
 
-/// Builds the command for a protocol 2 CONNECT that arrived at the port of chain `own`. If
+/// Builds the request for a protocol 2 CONNECT that arrived at the port of chain `own`. If
 /// `are_listed`, any other named chain must have a join policy.
 pub(crate) fn sign_in(
     connect: Connect,
@@ -77,11 +77,11 @@ pub(crate) fn sign_in(
     session: SessionId,
     source: Source,
     (own, are_listed): (&ChainName, bool),
-) -> Command {
+) -> SignIn {
     let Connect { head, tail, secret, seq, name, key, data, head_alt, tail_alt, .. } = connect;
     let chain = connect.chain.unwrap_or_else(|| own.clone());
     let is_given = chain.0.is_empty() || chain == *own;
-    Command::SignIn(Box::new(SignIn {
+    SignIn {
         session,
         source,
         secret: hash_of(&chain, &secret.0),
@@ -92,7 +92,7 @@ pub(crate) fn sign_in(
         tail,
         seq,
         profile: Profile { name, key, data, head_alt, tail_alt, has_ice },
-    }))
+    }
 }
 
 /// Returns the hash under which the registry stores a secret or a token: the SHA-256 of the chain's

@@ -187,7 +187,7 @@ impl StateMachine {
         }
         let verdict = outcome.applied.verdict;
         self.options.metrics.raft_applied_index.set(gauge(log_id));
-        let ApplyOutcome { applied, ice_effects, member_changes } = &outcome;
+        let ApplyOutcome { applied, ice_effects, member_changes, .. } = &outcome;
         let is_silent = applied.effects.is_empty() && ice_effects.is_empty();
         if !(is_silent && applied.notes.is_empty() && member_changes.is_empty()) {
             // Without a receiver the instance is shutting down; clients get the missed responses

@@ -7,11 +7,13 @@ use serde::Serialize;
 
 use super::{
     AddressPolicy, Object, Value,
+    identity::{Identify, MemberRequest},
     members::PageRequest,
     presence::PresenceRequest,
     v2::{
-        ClientMessage, Connect, ErrorReply, ICE_CAPABILITY, MEMBERS_CAPABILITY,
-        PRESENCE_CAPABILITY, PROBE_CAPABILITY, ServerMessage, bad, client::strings, link_end,
+        ClientMessage, Connect, ErrorReply, ICE_CAPABILITY, IDENTITY_CAPABILITY,
+        MEMBERS_CAPABILITY, PRESENCE_CAPABILITY, PROBE_CAPABILITY, ServerMessage, bad,
+        client::strings, link_end,
     },
 };
 use crate::base::{ids::Part, limits::SIGNAL_BYTES_MAX};
@@ -24,6 +26,9 @@ pub(crate) const CHAIN_DROPPED: &str = "CHAIN_DROPPED";
 
 /// The error code for a client without `ice` in a chain that requires encryption.
 pub(crate) const ENCRYPTION_REQUIRED: &str = "ENCRYPTION_REQUIRED";
+
+/// The error code for a client without keys in a strict chain.
+pub(crate) const IDENTITY_REQUIRED: &str = "IDENTITY_REQUIRED";
 
 /// Any request of protocol 2.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,21 +48,31 @@ pub(crate) enum V2Request {
     Members(PageRequest),
     /// Say who else is present.
     Presence(PresenceRequest),
+    /// Complete the CONNECT before it with these keys.
+    Identify(Box<Identify>),
+    /// A request about other members.
+    Member(MemberRequest),
 }
 
 impl V2Request {
-    /// Parses a request from a client at `source`. Unless HELLO has confirmed `ice`, that
-    /// capability and its messages are unknown, as they are to an older service.
+    /// Parses a request from a client at `source`. Unless HELLO has `confirmed` them, `ice` and
+    /// `id` and their messages are unknown, as they are to an older service.
     pub(crate) fn parse(
         object: &Object,
         policy: AddressPolicy,
         source: IpAddr,
-        is_ice_confirmed: bool,
+        confirmed: Capabilities,
     ) -> Result<Self, ErrorReply> {
+        if confirmed.identity
+            && let Some(request) = MemberRequest::parse(object)?
+        {
+            return Ok(Self::Member(request));
+        }
         Ok(match object.text("msg") {
             Some("CONNECT") => {
                 let mut caps = Capabilities::announced_in(object).unwrap_or_default();
-                caps.ice &= is_ice_confirmed;
+                caps.ice &= confirmed.ice;
+                caps.identity &= confirmed.identity && caps.ice;
                 let connect = Box::new(Connect::parse(object, policy, source, caps.ice)?);
                 let is_named =
                     |part: &Part| strings(object, "relay").iter().any(|it| it == part.as_str());
@@ -67,11 +82,14 @@ impl V2Request {
                     [Part::Tail, Part::Head].into_iter().filter(is_named).collect(),
                 )
             }
-            Some("SIGNAL") if is_ice_confirmed => {
+            Some("IDENTIFY") if confirmed.identity => {
+                Self::Identify(Box::new(Identify::parse(object)?))
+            }
+            Some("SIGNAL") if confirmed.ice => {
                 let (part, link) = link_end(object)?;
                 Self::Signal { part, link, data: signal_data(object)? }
             }
-            Some("PATH") if is_ice_confirmed => {
+            Some("PATH") if confirmed.ice => {
                 let (part, link) = link_end(object)?;
                 let is_relayed = object.truth("relayed");
                 let is_relayed = is_relayed.ok_or_else(|| bad("relayed", "must be a boolean"))?;
@@ -90,7 +108,7 @@ impl V2Request {
 
 /// Reads the data of a SIGNAL. Other control characters take six bytes in JSON, and could make the
 /// forwarded message exceed the recipient's size limit.
-fn signal_data(object: &Object) -> Result<String, ErrorReply> {
+pub(super) fn signal_data(object: &Object) -> Result<String, ErrorReply> {
     let data = object.text("data").ok_or_else(|| bad("data", "must be a string"))?;
     if data.len() > SIGNAL_BYTES_MAX {
         return Err(bad("data", &format!("may have {SIGNAL_BYTES_MAX} bytes at most")));
@@ -108,6 +126,7 @@ pub(crate) struct Capabilities {
     pub(crate) ice: bool,
     pub(crate) members: bool,
     pub(crate) presence: bool,
+    pub(crate) identity: bool,
 }
 
 impl Capabilities {
@@ -121,6 +140,7 @@ impl Capabilities {
             ice: has(ICE_CAPABILITY),
             members: has(MEMBERS_CAPABILITY),
             presence: has(PRESENCE_CAPABILITY) || has(MEMBERS_CAPABILITY),
+            identity: has(IDENTITY_CAPABILITY),
         })
     }
 
@@ -137,6 +157,7 @@ impl Capabilities {
             self.ice.then_some(ICE_CAPABILITY),
             self.members.then_some(MEMBERS_CAPABILITY),
             self.presence.then_some(PRESENCE_CAPABILITY),
+            self.identity.then_some(IDENTITY_CAPABILITY),
         ];
         line(&Hello { hello, caps: caps.into_iter().flatten().collect() })
     }
@@ -176,6 +197,13 @@ pub(crate) fn encryption_required() -> Vec<u8> {
     final_error(ENCRYPTION_REQUIRED, text)
 }
 
+/// Encodes the final ERROR for a client without keys whose chain is strict.
+pub(crate) fn identity_required() -> Vec<u8> {
+    let text = "this chain is strict, and admits only clients that sign and seal their messages; \
+                use the Rust library or the native Python package, version 0.4 or later";
+    final_error(IDENTITY_REQUIRED, text)
+}
+
 fn final_error(code: &'static str, text: &'static str) -> Vec<u8> {
     #[derive(Serialize)]
     struct Error {
@@ -199,7 +227,8 @@ mod tests {
 
     fn parse(fields: &str, is_ice_confirmed: bool) -> Result<V2Request, ErrorReply> {
         let object = serde_json::from_str(&format!("{{{fields}}}")).unwrap();
-        V2Request::parse(&object, AddressPolicy::Auto, [203, 0, 113, 5].into(), is_ice_confirmed)
+        let confirmed = Capabilities { ice: is_ice_confirmed, ..Capabilities::default() };
+        V2Request::parse(&object, AddressPolicy::Auto, [203, 0, 113, 5].into(), confirmed)
     }
 
     #[test]

@@ -199,7 +199,9 @@ fn v2() {
 #[test]
 fn ice() {
     port("ice", Dialect::Json, |object, policy, source| {
-        let json = match V2Request::parse(object, policy, source, true).ok()? {
+        let confirmed =
+            extensions::Capabilities { ice: true, identity: true, ..Default::default() };
+        let json = match V2Request::parse(object, policy, source, confirmed).ok()? {
             V2Request::Connect(connect, capabilities, _) => {
                 for socket in [&connect.head.0, &connect.tail.0] {
                     match socket.is_placeholder() {
@@ -229,6 +231,8 @@ fn ice() {
                 return Some(request.encode());
             }
             V2Request::Presence(request) => return Some(request.encode()),
+            V2Request::Identify(identify) => return Some(identify.encode()),
+            V2Request::Member(request) => return Some(request.encode()),
             V2Request::Basic(_) => return None,
         };
         Some(json.to_string())

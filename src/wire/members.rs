@@ -6,9 +6,9 @@ use serde::Serialize;
 use super::Object;
 #[cfg(feature = "server")]
 use super::v2::{ErrorReply, bad};
-use crate::base::departure::DepartureReason;
 #[cfg(feature = "server")]
 use crate::base::limits::MEMBER_PAGE_MAX;
+use crate::base::{departure::DepartureReason, keys::MemberKey};
 
 /// A request for one page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -50,7 +50,7 @@ pub(crate) struct PageEnd {
 /// A message of the service. A `node` is the number in an id such as `n17`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PageMessage<'a> {
-    Member { node: u64, rank: u64, name: &'a str, data: &'a str },
+    Member { node: u64, rank: u64, name: &'a str, data: &'a str, key: Option<MemberKey> },
     Left { node: u64, rank: u64, why: Option<DepartureReason> },
     End(PageEnd),
     Refused(PageRefusal),
@@ -104,7 +104,8 @@ impl<'a> PageMessage<'a> {
         Some(match (object.text("msg")?, object.text("why")) {
             ("MEMBER", _) => {
                 let [name, data] = ["name", "data"].map(|key| object.text(key).unwrap_or_default());
-                Self::Member { node: node("node")?, rank: object.integer("rank")?, name, data }
+                let key = object.text("signing").and_then(|key| key.parse().ok());
+                Self::Member { node: node("node")?, rank: object.integer("rank")?, name, data, key }
             }
             ("LEFT", why) => {
                 let why = why.and_then(DepartureReason::parse);
@@ -133,6 +134,8 @@ impl<'a> PageMessage<'a> {
                 name: &'a str,
                 #[serde(skip_serializing_if = "str::is_empty")]
                 data: &'a str,
+                #[serde(skip_serializing_if = "Option::is_none")]
+                signing: Option<String>,
             },
             Left {
                 node: String,
@@ -153,8 +156,9 @@ impl<'a> PageMessage<'a> {
         }
         let id = |node: u64| format!("n{node}");
         let fields = match self {
-            Self::Member { node, rank, name, data } => {
-                Fields::Member { node: id(node), rank, name, data }
+            Self::Member { node, rank, name, data, key } => {
+                let signing = key.map(|key| key.to_string());
+                Fields::Member { node: id(node), rank, name, data, signing }
             }
             Self::Left { node, rank, why } => {
                 Fields::Left { node: id(node), rank, why: why.map(DepartureReason::as_str) }
@@ -198,8 +202,14 @@ mod tests {
     #[test]
     fn messages_round_trip() {
         for message in [
-            PageMessage::Member { node: 3, rank: 9, name: "ada", data: "}\n\u{1}é" },
-            PageMessage::Member { node: 3, rank: 3, name: "", data: "" },
+            PageMessage::Member {
+                node: 3,
+                rank: 9,
+                name: "ada",
+                data: "}\n\u{1}é",
+                key: Some(MemberKey([7; 32])),
+            },
+            PageMessage::Member { node: 3, rank: 3, name: "", data: "", key: None },
             PageMessage::Left { node: 3, rank: 9, why: None },
             PageMessage::Left { node: 3, rank: 9, why: Some(DepartureReason::Restarted) },
             PageMessage::End(PageEnd { next: 10, has_more: true, host: Some((3, 9)) }),

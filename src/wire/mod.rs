@@ -58,6 +58,8 @@ mod fuzz;
 #[cfg(test)]
 mod golden;
 #[cfg(feature = "client")]
+pub(crate) mod identity;
+#[cfg(feature = "client")]
 pub(crate) mod link;
 #[cfg(feature = "client")]
 pub(crate) mod members;

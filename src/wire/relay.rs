@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use serde::Serialize;
 
 use super::extensions::line;
-use crate::base::ids::Part;
+use crate::base::ids::{MemberId, Part};
 
 /// Where the relay is, and the credentials of both ends.
 #[derive(Serialize)]
@@ -44,6 +44,8 @@ pub(crate) enum GrantRefusal {
     Full,
     Off,
     Rate,
+    /// The client may not link with that member.
+    Unknown,
 }
 
 impl GrantRefusal {
@@ -53,6 +55,7 @@ impl GrantRefusal {
             Self::Full => "full",
             Self::Off => "off",
             Self::Rate => "rate",
+            Self::Unknown => "unknown",
         }
     }
 }
@@ -71,4 +74,19 @@ pub(crate) fn answer(part: Part, link: u64, grant: Result<GrantFields, GrantRefu
     }
     let why = grant.as_ref().err().map(|why| why.as_str());
     line(&GrantLine { msg: "RELAY", part: part.as_str(), link, why, grant: grant.ok() })
+}
+
+/// Encodes the answer for a link with a member.
+pub(crate) fn member_answer(member: MemberId, grant: Result<GrantFields, GrantRefusal>) -> Vec<u8> {
+    #[derive(Serialize)]
+    #[serde(tag = "msg", rename = "RELAY")]
+    struct MemberGrantLine {
+        node: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        why: Option<&'static str>,
+        #[serde(flatten)]
+        grant: Option<GrantFields>,
+    }
+    let why = grant.as_ref().err().map(|why| why.as_str());
+    line(&MemberGrantLine { node: member.to_string(), why, grant: grant.ok() })
 }

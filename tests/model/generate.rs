@@ -498,6 +498,7 @@ impl Generator {
             connected_max: self.random.percent(30).then(|| self.random.below(3)),
             takes_legacy: self.random.percent(50),
             requires_encryption: false,
+            is_strict: false,
         }))
     }
 

@@ -156,6 +156,7 @@ impl Core {
                     Some(LinkMessage::Relay { part, offer }) => {
                         links.handle_relay_offer(part.into(), offer, &service.network());
                     }
+                    Some(LinkMessage::MemberSignal { .. } | LinkMessage::MemberRelay { .. }) => {}
                     None => {}
                 }
             }
@@ -278,10 +279,11 @@ impl Core {
             ServiceEvent::Act(action) => self.actions.push(action),
             ServiceEvent::Status(status) => self.emit(NodeEvent::Status(self.with_links(status))),
             ServiceEvent::Anonymous => self.messaging.handle_welcome(None, false),
-            ServiceEvent::Welcomed { id, has_presence } => {
+            ServiceEvent::Welcomed { id, has_presence, .. } => {
                 self.links.handle_new_session();
                 self.messaging.handle_welcome(id, has_presence);
             }
+            ServiceEvent::Key { .. } | ServiceEvent::Peers { .. } => {}
             ServiceEvent::Presence(reply) => self.messaging.handle_answer(reply),
             ServiceEvent::Introduced { part, peer, has_ice } => {
                 self.links.open(neighbour_link(part), peer, has_ice, &self.service.network());

@@ -105,9 +105,19 @@ impl DoctorConnection {
         awaited: &'static str,
         within: Duration,
     ) -> Result<Object, StepError> {
+        self.ask_lines(&request.encode(), awaited, within).await
+    }
+
+    /// Does the same with requests that are encoded already.
+    pub(super) async fn ask_lines(
+        &mut self,
+        lines: &str,
+        awaited: &'static str,
+        within: Duration,
+    ) -> Result<Object, StepError> {
         let exchange = async {
             // After a failed write, an ERROR may still be there to read.
-            let _ = self.stream.write_all(request.encode().as_bytes()).await;
+            let _ = self.stream.write_all(lines.as_bytes()).await;
             let _ = self.stream.flush().await;
             self.read_until(awaited).await
         };

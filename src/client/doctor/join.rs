@@ -1,11 +1,7 @@
 //! Joins a chain through one instance, which shows that it has a quorum; checks the relay, which
 //! only members may use; and leaves.
 
-use std::{
-    io,
-    net::{SocketAddr, UdpSocket},
-    time::Duration,
-};
+use std::{io, net::UdpSocket, time::Duration};
 
 use super::{
     connection::{DoctorConnection, STEP_TIMEOUT, StepError},
@@ -15,6 +11,7 @@ use super::{
 };
 use crate::{
     base::clock,
+    client::options::node_keys,
     wire::v2::{
         Code,
         client::{Credentials, NodeRequest},
@@ -44,7 +41,7 @@ pub(super) async fn check(
     let at = instance.address.at;
     let topic = DoctorCheck::Join.of(at);
     // Bound until the end, so that no real node on this host has the announced sockets.
-    let (credentials, addresses, _sockets) = match prepare(&instance, &chain) {
+    let (request, _sockets) = match prepare(&instance, &chain) {
         Ok(prepared) => prepared,
         Err(error) => {
             let advice = "check that this program may open UDP sockets";
@@ -60,8 +57,8 @@ pub(super) async fn check(
             return (vec![finding], RelaySurvey::new(at));
         }
     };
-    let (request, sent_at) = (NodeRequest::connect(addresses, 1, &[], &credentials), clock::now());
-    let welcome = connection.ask(&request, "WELCOME", WELCOME_TIMEOUT).await;
+    let sent_at = clock::now();
+    let welcome = connection.ask_lines(&request, "WELCOME", WELCOME_TIMEOUT).await;
     let millis = clock::now().duration_since(sent_at).as_millis();
     let mut findings = match &welcome {
         Ok(_) => vec![topic.ok(format!("ready, joined in {millis} ms"))],
@@ -95,11 +92,8 @@ pub(super) async fn check(
     (findings, survey)
 }
 
-/// Returns what a CONNECT needs, and the sockets that it announces.
-fn prepare(
-    instance: &GreetedInstance,
-    chain: &TrialChain,
-) -> io::Result<(Credentials, [SocketAddr; 2], [UdpSocket; 2])> {
+/// Returns CONNECT and IDENTIFY, and the sockets that they announce.
+fn prepare(instance: &GreetedInstance, chain: &TrialChain) -> io::Result<(String, [UdpSocket; 2])> {
     let bind = || UdpSocket::bind((instance.local_ip, 0));
     let (tail, head) = (bind()?, bind()?);
     let (chain, token) = match chain {
@@ -109,7 +103,11 @@ fn prepare(
     let secret = format!("{:016x}{:016x}", getrandom::u64()?, getrandom::u64()?);
     let name = "doctor".to_owned();
     let credentials = Credentials { secret, chain, token, name, ..Credentials::default() };
-    Ok((credentials, [tail.local_addr()?, head.local_addr()?], [tail, head]))
+    let connect =
+        NodeRequest::connect([tail.local_addr()?, head.local_addr()?], 1, &[], &credentials);
+    let keys = node_keys(None)?;
+    let identify = credentials.identify(1, keys.public, false, |bytes| keys.sign(bytes));
+    Ok((connect.encode() + &identify, [tail, head]))
 }
 
 fn code(error: &StepError) -> Option<Code> {

@@ -49,8 +49,8 @@ const INPUTS_PER_TURN: usize = 128;
 const OPEN_NAT_TTL: u32 = 3;
 
 /// Requests queued per connection. Further ones are dropped; the missing reply then times the
-/// connection out.
-const REQUESTS_MAX: usize = 16;
+/// connection out. It holds a whole burst of requests about members, and the others behind it.
+const REQUESTS_MAX: usize = 1024;
 
 /// The state and sockets of a running node.
 pub(crate) struct NodeTask {

@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use super::change::ChangeError;
 use crate::{
-    base::{clock, ids::InstanceId},
+    base::{clock, ids::InstanceId, runtime},
     cluster::{
         handshake::handshaker::Handshaker,
         replication::{
@@ -29,7 +29,7 @@ use crate::{
             proposer::{EntryWriter, WriteError},
         },
     },
-    registry::{Command, Rules},
+    registry::{Command, IssuerSeed, Registry, Rules},
     storage::{
         RegistryView, StateMachine,
         raft_types::{Member, TypeConfig},
@@ -205,6 +205,10 @@ impl Upgrades {
                 able = None;
                 continue;
             }
+            // An earlier leader may have failed right after it raised the rules.
+            if let Err(error @ WriteError::Stopped(_)) = self.write_issuer().await {
+                return Err(error);
+            }
             let RaiseDecision::Raise(rules) = self.survey().await.judge() else {
                 able = None;
                 continue;
@@ -270,8 +274,29 @@ impl Upgrades {
 
     async fn write(&self, rules: Rules) -> Result<(), WriteError> {
         let raise = vec![Command::Raise { rules }];
-        self.0.writer.write(None, raise).await.map(drop)
+        self.0.writer.write(None, raise).await?;
+        self.write_issuer().await
     }
+
+    async fn write_issuer(&self) -> Result<(), WriteError> {
+        match self.0.view.read(draw_missing_issuer) {
+            Some(command) => self.0.writer.write(None, vec![command]).await.map(drop),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns the command that gives the cluster its key for certificates, if the rules in force have
+/// one and it is not drawn yet. The first in the log wins.
+pub(in crate::cluster) fn draw_missing_issuer(registry: &Registry) -> Option<Command> {
+    (registry.rules() >= Rules::V7 && registry.issuer().is_none()).then(|| {
+        let mut seed = [0; 32];
+        for half in seed.chunks_mut(16) {
+            let random = runtime::random().expect("the kernel's random numbers do not run out");
+            half.copy_from_slice(&random.to_be_bytes());
+        }
+        Command::SetIssuer(IssuerSeed::new(seed))
+    })
 }
 
 #[cfg(test)]

@@ -9,7 +9,10 @@ use rand::RngExt as _;
 use super::{Cluster, bootstrap::Bootstrap, error::ClusterError, local_member::is_sole_voter};
 use crate::{
     base::{ids::HistoryId, runtime::Runtime},
-    cluster::membership::change::{Change, apply},
+    cluster::membership::{
+        change::{Change, apply},
+        upgrade::draw_missing_issuer,
+    },
     registry::{Command, Policy, Registry},
     storage::raft_types::Member,
 };
@@ -49,6 +52,10 @@ impl Cluster {
             self.write_with_retry(Command::Found { history }).await?;
         }
         self.handshaker.settled();
+        // The leader writes it after the upgrade, but no client should arrive in between.
+        if let Some(command) = self.view().read(draw_missing_issuer) {
+            self.write_with_retry(command).await?;
+        }
         if self.view().read(|registry| *registry.policy() != policy) {
             self.write_with_retry(Command::SetPolicy(policy)).await?;
         }

@@ -1,4 +1,4 @@
-//! Carries signals between the instances of two neighbours, outside the raft log. Signals are
+//! Carries signals between the instances of two clients, outside the raft log. Signals are
 //! unreliable, so any step may drop one; none waits for a disk or a quorum.
 //!
 //! The sender's instance looks the recipient up in its own replica, and notes the last entry that
@@ -16,15 +16,23 @@ use tokio::{sync::mpsc, time::timeout_at};
 
 use super::network::MemberNetwork;
 use crate::{
-    base::{clock, ids::InstanceId, limits::ENTRY_COMMANDS_MAX, mutex, runtime},
+    base::{
+        clock,
+        ids::{InstanceId, SessionId},
+        limits::ENTRY_COMMANDS_MAX,
+        mutex, runtime,
+    },
     cluster::rpc::{RpcRequest, SignalBatch},
-    registry::LinkSignal,
+    registry::{LinkSignal, MemberSignal, Serial},
     storage::{RegistryView, StateMachine, raft_types::TypeConfig},
     telemetry::metrics::Metrics,
 };
 
 /// The signals that may wait for one instance: at most 7 MB.
 const QUEUE_MAX: usize = 4096;
+
+/// The part of that which signals between members leave to those between neighbours.
+const QUEUE_RESERVED: usize = QUEUE_MAX / 4;
 
 /// A frame of signals delays heartbeats no more than a forwarded proposal does.
 const BATCH_MAX: usize = ENTRY_COMMANDS_MAX;
@@ -34,8 +42,14 @@ const HOLD_MAX: Duration = Duration::from_secs(2);
 
 /// A signal in the recipient's terms.
 #[derive(Debug)]
+pub(crate) enum RoutedSignal {
+    Neighbour(LinkSignal),
+    Member(MemberSignal),
+}
+
+#[derive(Debug)]
 struct QueuedSignal {
-    signal: LinkSignal,
+    signal: RoutedSignal,
     /// The index of the entry that the recipient's instance must have applied.
     after: u64,
     expires: Instant,
@@ -55,11 +69,17 @@ impl SignalQueue {
     }
 
     /// Queues what another instance has forwarded.
-    pub(in crate::cluster) fn push_batch(&self, SignalBatch { after, signals }: SignalBatch) {
-        signals.into_iter().for_each(|signal| self.push(signal, after));
+    pub(in crate::cluster) fn push_batch(&self, batch: SignalBatch) {
+        let SignalBatch { after, signals, member_signals } = batch;
+        let members = member_signals.into_iter().map(RoutedSignal::Member);
+        let all = signals.into_iter().map(RoutedSignal::Neighbour).chain(members);
+        all.for_each(|signal| self.push(signal, after));
     }
 
-    fn push(&self, signal: LinkSignal, after: u64) {
+    fn push(&self, signal: RoutedSignal, after: u64) {
+        if matches!(signal, RoutedSignal::Member(_)) && self.sender.capacity() <= QUEUE_RESERVED {
+            return count_congested(&self.metrics);
+        }
         let queued = QueuedSignal { signal, after, expires: clock::now() + HOLD_MAX };
         if self.sender.try_send(queued).is_err() {
             count_congested(&self.metrics);
@@ -71,7 +91,7 @@ fn count_congested(metrics: &Metrics) {
     metrics.v2_signals.with_label_values(&["congested"]).inc();
 }
 
-/// Takes the signals of this instance's clients to the instances of their neighbours. That needs
+/// Takes the signals of this instance's clients to the instances of their recipients. That needs
 /// rules version 6, because older members could not decode them.
 #[derive(Debug)]
 pub(crate) struct SignalRouter {
@@ -107,7 +127,20 @@ impl SignalRouter {
     pub(crate) fn send(&self, signal: LinkSignal) {
         let routed = self.view.look(|it| Some((it.registry.route_signal(signal)?, it.entry)));
         let Some((signal, after)) = routed else { return };
-        let target = signal.session.instance;
+        self.enqueue(signal.session.instance, RoutedSignal::Neighbour(signal), after);
+    }
+
+    /// Forwards a session's signal to a member, and returns whether the two may link. Never waits.
+    pub(crate) fn send_to_member(&self, session: SessionId, to: Serial, data: String) -> bool {
+        let routed = self
+            .view
+            .look(|it| Some((it.registry.route_member_signal(session, to, data)?, it.entry)));
+        let Some((signal, after)) = routed else { return false };
+        self.enqueue(signal.session.instance, RoutedSignal::Member(signal), after);
+        true
+    }
+
+    fn enqueue(&self, target: InstanceId, signal: RoutedSignal, after: u64) {
         if target.0 == *self.raft.node_id() {
             return self.local.push(signal, after);
         }
@@ -132,11 +165,17 @@ async fn forward(
     let (states, mut batch) = (raft.server_metrics(), Vec::new());
     while queue.recv_many(&mut batch, BATCH_MAX).await > 0 {
         let after = batch.iter().map(|queued| queued.after).max().unwrap_or_default();
-        let signals = batch.drain(..).map(|queued| queued.signal).collect();
+        let (mut signals, mut member_signals) = (Vec::new(), Vec::new());
+        for queued in batch.drain(..) {
+            match queued.signal {
+                RoutedSignal::Neighbour(signal) => signals.push(signal),
+                RoutedSignal::Member(signal) => member_signals.push(signal),
+            }
+        }
         let member =
             states.borrow_watched().membership_config.membership().get_node(&target.0).cloned();
         if let Some(member) = member {
-            let request = RpcRequest::Signals(SignalBatch { after, signals });
+            let request = RpcRequest::Signals(SignalBatch { after, signals, member_signals });
             network.notify(target, &member, &request).await;
         }
     }
@@ -155,7 +194,7 @@ pub(crate) struct SignalReceiver {
 
 impl SignalReceiver {
     /// Waits for signals whose introductions the state machine has passed on. Cancel safe.
-    pub(crate) async fn next(&mut self) -> Vec<LinkSignal> {
+    pub(crate) async fn next(&mut self) -> Vec<RoutedSignal> {
         let mut states = self.raft.metrics();
         loop {
             if self.held.is_empty() && self.queue.recv_many(&mut self.held, BATCH_MAX).await == 0 {
@@ -179,7 +218,12 @@ impl SignalReceiver {
 
     /// Drops the signals whose link has ended meanwhile. Call it from the task that dispatches
     /// effects, so that none arrives after the introduction of the next neighbour.
-    pub(crate) fn retain_current(&self, signals: &mut Vec<LinkSignal>) {
-        self.view.read(|registry| signals.retain(|signal| registry.is_on_current_link(signal)));
+    pub(crate) fn retain_current(&self, signals: &mut Vec<RoutedSignal>) {
+        self.view.read(|registry| {
+            signals.retain(|signal| match signal {
+                RoutedSignal::Neighbour(signal) => registry.is_on_current_link(signal),
+                RoutedSignal::Member(signal) => registry.is_for_current_client(signal),
+            });
+        });
     }
 }

@@ -75,7 +75,10 @@ fn golden_bytes_of_requests_of_version_6() {
     let session = SessionId { instance: InstanceId(2), incarnation: Incarnation(3), connection: 4 };
     let signals = vec![LinkSignal::new(session, Part::Head, Serial(23), "offer".to_owned())];
     let mut page = Page::open("../rules-6/requests.txt");
-    page.holds("signals", &RpcRequest::Signals(SignalBatch { after: 300, signals }));
+    page.holds(
+        "signals",
+        &RpcRequest::Signals(SignalBatch { after: 300, signals, member_signals: Vec::new() }),
+    );
     page.close();
 }
 

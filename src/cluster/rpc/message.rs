@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     base::ids::{InstanceId, StoreId},
     cluster::rpc::hello::{Known, PeerFacts},
-    registry::{BatchId, Command, LinkSignal, Verdict},
+    registry::{BatchId, Command, LinkSignal, MemberSignal, Verdict},
     storage::{
         Digests,
         raft_types::{Member, TypeConfig, Vote},
@@ -78,6 +78,9 @@ pub struct SignalBatch {
     pub(in crate::cluster) after: u64,
     /// Each names its recipient's session and socket.
     pub(in crate::cluster) signals: Vec<LinkSignal>,
+    /// Those between members that need not be neighbours.
+    #[serde(with = "crate::base::codec::Since::<7>")]
+    pub(in crate::cluster) member_signals: Vec<MemberSignal>,
 }
 
 /// A request to another instance. New kinds are added at the end: the encoding counts them.
@@ -114,12 +117,12 @@ pub enum RpcRequest {
     Announce(PeerFacts),
     /// Requests the registry's digests, for the consistency check.
     Digests,
-    /// Signals between neighbours. It has no response.
+    /// Signals between clients. It has no response.
     #[serde(with = "crate::base::codec::Only::<6>")]
     Signals(SignalBatch),
-    /// The made-up version 4: I know it too. For the leader.
+    /// The made-up version 8: I know it too. For the leader.
     #[cfg(feature = "rules-3")]
-    #[serde(with = "crate::base::codec::Only::<7>")]
+    #[serde(with = "crate::base::codec::Only::<8>")]
     Mark(crate::registry::Mark),
 }
 

@@ -90,7 +90,7 @@ impl JoinPolicyReport {
             token: terms.token.is_some(),
             max: terms.connected_max,
             connected: look.registry.connected(&terms.chain),
-            legacy: terms.takes_legacy && !terms.requires_encryption,
+            legacy: terms.admits_legacy(),
         };
         Self { policy, require_encryption: terms.requires_encryption }
     }

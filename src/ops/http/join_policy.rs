@@ -179,6 +179,7 @@ impl JoinPolicyRequest {
                     connected_max: None,
                     takes_legacy,
                     requires_encryption: false,
+                    is_strict: false,
                 }
             }
         };
@@ -200,7 +201,14 @@ impl JoinPolicyRequest {
         if requires_encryption && look.registry.rules() < Rules::V4 {
             return Err(JoinPolicyError::OldRules("requiring encryption", Rules::V4.0));
         }
-        Ok(JoinPolicy { chain, token, connected_max, takes_legacy, requires_encryption })
+        Ok(JoinPolicy {
+            chain,
+            token,
+            connected_max,
+            takes_legacy,
+            requires_encryption,
+            is_strict: before.is_strict,
+        })
     }
 }
 

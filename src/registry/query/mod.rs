@@ -1,6 +1,7 @@
 //! Read-only views of the registry for operators and sessions.
 
 pub(super) mod event_log;
+mod identity;
 #[cfg(feature = "server")]
 mod links;
 pub(super) mod presence;

@@ -1,6 +1,6 @@
-//! Access control for chains that an operator has created: a token, a size limit and required
-//! encryption (rule 22). A chain without a policy is created by its first client and is open to
-//! all.
+//! Access control for chains that an operator has created: a token, a size limit, required
+//! encryption and strict mode (rule 22). A chain without a policy is created by its first client
+//! and is open to all.
 
 use crate::{
     base::{ids::ChainName, limits::TERMS_MAX},
@@ -65,7 +65,12 @@ impl Registry {
 
     /// Returns whether legacy clients may not join a chain.
     pub(in crate::registry) fn bars_legacy(&self, chain: &ChainName) -> bool {
-        self.terms_of(chain).is_some_and(|terms| !terms.takes_legacy || terms.requires_encryption)
+        self.terms_of(chain).is_some_and(|terms| !terms.admits_legacy())
+    }
+
+    /// Returns whether only clients with keys may join a chain.
+    pub(in crate::registry) fn is_strict(&self, chain: &ChainName) -> bool {
+        self.terms_of(chain).is_some_and(|terms| terms.is_strict)
     }
 
     /// Returns whether only clients with the `ice` capability may join a chain.

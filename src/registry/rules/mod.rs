@@ -6,6 +6,7 @@ pub(super) mod chain;
 pub(super) mod eviction;
 mod grace;
 mod ice;
+mod identity;
 pub(super) mod join_policy;
 pub(super) mod late;
 pub(super) mod members;

@@ -7,8 +7,8 @@ use super::members::DISCONNECTED_GRACE_MS;
 use crate::{
     base::ids::{ChainName, Part, SessionId, Source, Timestamp},
     registry::{
-        Account, AfterSend, Cause, Client, CloseReason, ConnectionState, EventKind, Grace,
-        IceEffect, LastSent, LinkedBy, Message, Notification, PartnerUpdate, PendingRef,
+        Account, AfterSend, BoundKeys, Cause, Client, CloseReason, ConnectionState, EventKind,
+        Grace, IceEffect, LastSent, LinkedBy, Message, Notification, PartnerUpdate, PendingRef,
         ProbeState, Profile, Record, Refusal, Registry, Serial, Side, SignIn, UnlinkedReason,
         index::path::Chain,
     },
@@ -56,7 +56,7 @@ impl Registry {
     }
 
     /// CONNECT: joins, comes back or moves.
-    pub(in crate::registry) fn sign_in(&mut self, request: &SignIn) {
+    pub(in crate::registry) fn sign_in(&mut self, request: &SignIn, keys: Option<BoundKeys>) {
         let known = self.index.accounts.with(&request.secret);
         let request = &*self.with_placeholders(request, known);
         let SignIn { session, source, chain, head, tail, seq, .. } = request;
@@ -66,6 +66,10 @@ impl Registry {
         let newest = account.map(|account| account.seq);
         if let Some(why) = self.bars(request, is_connected) {
             return self.refuse(*session, why, sockets);
+        }
+        if self.is_strict(chain) && keys.is_none() {
+            self.note_refusal(*session, Refusal::BadToken, sockets);
+            return self.ice_effects.push(IceEffect::IdentityRequired(*session));
         }
         if self.requires_encryption(chain) && !request.profile.has_ice {
             self.note_refusal(*session, Refusal::BadToken, sockets);
@@ -95,8 +99,11 @@ impl Registry {
             self.forget_client(holder, Cause::Replaced, Some(*session));
         }
         match known {
-            Some(client) => self.return_with(client, request),
-            None => self.join_with(request),
+            Some(client) => {
+                self.rebind_keys(client, keys);
+                self.return_with(client, request);
+            }
+            None => self.join_with(request, keys),
         }
     }
 
@@ -136,11 +143,12 @@ impl Registry {
             probe: ProbeState::default(),
             membership: None,
             grace: Grace::default(),
+            keys: None,
         })));
         Some(client)
     }
 
-    fn join_with(&mut self, request: &SignIn) {
+    fn join_with(&mut self, request: &SignIn, keys: Option<BoundKeys>) {
         let SignIn { session, source, chain, head, tail, secret, seq, profile, .. } = request;
         let gap = self.open_gap(chain);
         let client = self.join((*session, *source), chain, (head, tail), [None, None]);
@@ -157,6 +165,7 @@ impl Registry {
             probe: ProbeState::default(),
             membership,
             grace: Grace::default(),
+            keys: keys.map(Box::new),
         })));
         self.welcome(client, *session, false);
         self.close_gap(chain, gap, client);
@@ -218,6 +227,7 @@ impl Registry {
 
     fn welcome(&mut self, node: Serial, session: SessionId, is_resumed: bool) {
         let chain = self.client(node).map(|client| client.chain.clone()).unwrap_or_default();
+        self.certify(node, &chain);
         self.send_notification(session, Notification::Welcome { node, chain, is_resumed });
     }
 

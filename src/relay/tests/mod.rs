@@ -74,8 +74,12 @@ impl TurnRig {
     }
 
     fn grant(&self, at: [&str; 2]) -> [TestEnd; 2] {
-        let credentials =
-            self.issuer.issue(self.issuer.next_grant(), Duration::from_secs(600), self.now);
+        let credentials = self.issuer.issue(
+            self.issuer.next_grant(),
+            GrantKind::Neighbours,
+            Duration::from_secs(600),
+            self.now,
+        );
         [0, 1].map(|end| TestEnd {
             at: tuple(at[end]),
             signer: Signer::new(&credentials[end].user, &credentials[end].pass),

@@ -15,4 +15,4 @@ mod pump;
 mod service;
 
 pub(super) use pump::pump;
-pub(super) use service::RelayService;
+pub(super) use service::{RelayService, SharedEnd};

@@ -19,13 +19,17 @@ use super::{
     output::{LimitedPorts, RelayPorts},
 };
 use crate::{
-    base::{clock, ids::Part, mutex, runtime},
+    base::{
+        clock,
+        ids::{MemberId, Part},
+        mutex, runtime,
+    },
     net::{
         directory::{ClientAddrs, Route},
         listen::Datagrams,
     },
     relay::{
-        CredentialIssuer, DropReason, FiveTuple, RelayMode, RelayOptions, TurnServer,
+        CredentialIssuer, DropReason, FiveTuple, GrantKind, RelayMode, RelayOptions, TurnServer,
         allocation_count, external_shared_grant, relayed_addresses, rest_credentials,
     },
     telemetry::metrics::Metrics,
@@ -34,6 +38,26 @@ use crate::{
 
 /// How often allocations expire and the host's addresses are listed again.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// One end of a link whose ends get the same grant.
+#[derive(Debug)]
+pub(in crate::server) struct SharedEnd {
+    /// Names the link among all of the cluster.
+    link: String,
+    kind: GrantKind,
+    is_second: bool,
+}
+
+impl SharedEnd {
+    pub(in crate::server) fn of_neighbour(part: Part, link: u64) -> Self {
+        Self { link: link.to_string(), kind: GrantKind::Neighbours, is_second: part == Part::Head }
+    }
+
+    pub(in crate::server) fn of_member(own: MemberId, other: MemberId) -> Self {
+        let link = format!("{} {}", own.min(other), own.max(other));
+        Self { link, kind: GrantKind::Members, is_second: own > other }
+    }
+}
 
 /// The relay of one instance.
 #[derive(Debug)]
@@ -130,13 +154,14 @@ impl RelayService {
     pub(in crate::server) fn grant(
         &self,
         route: Route,
-        link_end: Option<(Part, u64)>,
+        link_end: Option<&SharedEnd>,
         is_draining: bool,
     ) -> Result<GrantFields, GrantRefusal> {
         let options = self.options.borrow();
         let (configured, ttl) = (&options.addresses, options.credential_ttl);
-        let number = |shared: &dyn Fn(u64) -> u64| {
-            link_end.map_or_else(|| self.issuer.next_grant(), |(_, link)| shared(link))
+        let kind = link_end.map_or(GrantKind::Neighbours, |end| end.kind);
+        let number = |shared: &dyn Fn(&str) -> u64| {
+            link_end.map_or_else(|| self.issuer.next_grant(), |end| shared(&end.link))
         };
         let (listed, grant, credentials) = match (options.mode, &options.secret) {
             (RelayMode::Off, _) | (RelayMode::External, None) => return Err(GrantRefusal::Off),
@@ -145,11 +170,11 @@ impl RelayService {
                 let expiry = clock::unix_seconds() + ttl.as_secs();
                 let listed = ListedAddresses::external(configured);
                 let grant = number(&|link| external_shared_grant(link, [&listed.udp, &listed.tcp]));
-                (listed, grant, rest_credentials(secret, expiry, grant))
+                (listed, grant, rest_credentials(secret, expiry, grant, kind))
             }
             (RelayMode::BuiltIn, _) if is_draining => return Err(GrantRefusal::Draining),
             (RelayMode::BuiltIn, _)
-                if allocation_count(&self.metrics) + 2 > options.allocations_max =>
+                if allocation_count(&self.metrics) + 2 > kind.share_of(options.allocations_max) =>
             {
                 return Err(GrantRefusal::Full);
             }
@@ -157,14 +182,14 @@ impl RelayService {
                 let interfaces = self.interfaces.borrow();
                 let listed = ListedAddresses::built_in(configured, &self.own, &interfaces, route);
                 let grant = number(&|link| self.issuer.shared_grant(link));
-                (listed, grant, self.issuer.issue(grant, ttl, clock::now()))
+                (listed, grant, self.issuer.issue(grant, kind, ttl, clock::now()))
             }
         };
         let ListedAddresses { udp, tcp, port } = listed;
         let ([first, second], addresses) = (credentials, relayed_addresses(grant));
-        let (own, peer, peer_address) = match link_end {
-            Some((Part::Head, _)) => (second, first, addresses[0]),
-            Some((Part::Tail, _)) | None => (first, second, addresses[1]),
+        let (own, peer, peer_address) = match link_end.is_some_and(|end| end.is_second) {
+            true => (second, first, addresses[0]),
+            false => (first, second, addresses[1]),
         };
         Ok(GrantFields {
             udp,

@@ -4,6 +4,8 @@
 //! Unlike the legacy protocols, protocol 2 reports errors to the client. An ERROR is always the
 //! last message before the connection closes.
 
+mod identify;
+mod member_requests;
 mod members;
 mod messages;
 mod outage;
@@ -13,7 +15,7 @@ mod relay;
 mod signals;
 mod state;
 
-use std::time::Duration;
+use std::{future::poll_fn, time::Duration};
 
 use futures_util::future::OptionFuture;
 use tokio::{
@@ -22,7 +24,7 @@ use tokio::{
 };
 
 pub(super) use messages::encode;
-pub(crate) use messages::{refused, released};
+pub(crate) use messages::{encode_certified, refused, released};
 #[cfg(test)]
 pub(crate) use presence::presence_at;
 
@@ -45,7 +47,7 @@ use crate::{
     },
     net::directory::Route,
     registry::{
-        AfterSend, CloseReason, Command, LinkSignal, PathReport, Rules, Serial,
+        AfterSend, CloseReason, Command, LinkSignal, PathReport, Registry, Rules, Serial,
         queue::{Claim, Queued},
     },
     wire::{
@@ -112,7 +114,7 @@ impl Session {
         self.count_as(SessionProtocol::V2);
         reader.expect_json();
         let capabilities = self.confirm_capabilities(&first);
-        let mut state = Box::new(V2Session::new(reader, capabilities.is_some_and(|it| it.ice)));
+        let mut state = Box::new(V2Session::new(reader, capabilities.unwrap_or_default()));
         // The client may disconnect right after sending. Its message still applies.
         let is_hello_sent = self.send_hello(capabilities).await;
         let next = match first {
@@ -183,7 +185,7 @@ impl Session {
     ) -> Result<V2Request, ErrorReply> {
         let object = found.inspect_err(|error| self.reject(Rejection::Wire(*error)))?;
         let policy = self.server.options.borrow().address_policy;
-        V2Request::parse(&object, policy, self.permit.from(), state.is_ice_confirmed)
+        V2Request::parse(&object, policy, self.permit.from(), state.confirmed)
             .inspect_err(|error| self.reject(Rejection::V2(error.code)))
     }
 
@@ -201,6 +203,7 @@ impl Session {
         select! {
             biased;
             command = self.connection.next_command() => V2Event::Command(command),
+            _ = poll_fn(|context| self.connection.poll_signals(context)) => V2Event::Broken,
             Ok(()) = phase.changed() => V2Event::PhaseChanged,
             result = readable(self.connection.stream()), if may_read => match result {
                 Ok(()) => V2Event::Readable,
@@ -241,6 +244,11 @@ impl Session {
                 Next::Lost
             }
             V2Event::Timeout if state.is_overdue() => Box::pin(self.reject_with(not_ready())).await,
+            V2Event::Timeout
+                if state.held.as_ref().is_some_and(|it| it.deadline <= clock::now()) =>
+            {
+                Box::pin(self.reject_missing_identify()).await
+            }
             V2Event::PhaseChanged | V2Event::Timeout => Next::Continue,
         };
         self.handle_buffered(next, state).await
@@ -319,21 +327,36 @@ impl Session {
     ) -> Next {
         state.junk_bytes = 0;
         let request = self.parse(found, state);
-        if !matches!(request, Ok(V2Request::Signal { .. })) {
+        if !matches!(request, Ok(V2Request::Signal { .. } | V2Request::Member(_))) {
             state.charge_message();
         }
-        // No request can be answered here, and the client may not know that.
-        if state.is_known && self.registration.is_unavailable() {
+        // No request can be answered here, and the client may not know that. Those about members
+        // are so many that each MOVE would postpone the last one's.
+        if state.is_known
+            && self.registration.is_unavailable()
+            && !matches!(request, Ok(V2Request::Member(_)))
+        {
             state.is_sent_away = true;
             if !matches!(self.send_move().await, Next::Continue) {
                 return Next::Lost;
             }
         }
+        self.handle_request(request, state).await
+    }
+
+    async fn handle_request(
+        &mut self,
+        request: Result<V2Request, ErrorReply>,
+        state: &mut V2Session,
+    ) -> Next {
         let session = self.session();
         let command = match request {
             Err(error) => return self.send_error(error).await,
             Ok(V2Request::Connect(connect, capabilities, relayed)) => {
                 return self.handle_connect(*connect, capabilities, &relayed, state).await;
+            }
+            Ok(V2Request::Identify(identify)) => {
+                return self.handle_identify(&identify, state).await;
             }
             Ok(V2Request::Basic(ClientMessage::Id)) => {
                 return self.send_message(&ServerMessage::Id { id: new_id() }).await;
@@ -356,6 +379,7 @@ impl Session {
             }
             Ok(V2Request::Basic(ClientMessage::Status)) => Command::Count { session },
             Ok(V2Request::Members(request)) => return self.answer_members(request, state).await,
+            Ok(V2Request::Member(it)) => return self.handle_member_request(it, state).await,
             Ok(V2Request::Presence(request)) => return self.answer_presence(request).await,
             Ok(V2Request::Relay { part, link, is_shared }) => {
                 return self.send_grant((part, link), is_shared, state).await;
@@ -395,24 +419,41 @@ impl Session {
                         usually one port above";
             return self.reject_with(error_reply(Code::BadMessage, Some("msg"), text)).await;
         }
-        let claim = Claim::default();
         let (session, source) = (self.session(), Source::of(self.permit.from()));
         let is_listed = self.server.options.borrow().chains_listed;
         let is_unverified = connect.head.0.is_placeholder() || connect.tail.0.is_placeholder();
         let own = (&self.server.chain, is_listed);
-        let command = sign_in(connect, capabilities.ice, session, source, own);
-        if !matches!(self.send_resumed_grants(&command, relayed, state).await, Next::Continue) {
+        let named = capabilities
+            .identity
+            .then(|| (connect.chain.clone().unwrap_or_default(), connect.secret.clone()));
+        let request = sign_in(connect, capabilities.ice, session, source, own);
+        if !matches!(self.send_resumed_grants(&request, relayed, state).await, Next::Continue) {
             return Next::Lost;
         }
         if self.registration.is_unavailable() {
             return self.reject_with(not_ready()).await;
         }
-        if !self.permit.mark_pending() {
-            return Next::Lost;
-        }
         if is_unverified {
             self.server.metrics.v2_unverified.inc();
         }
+        if let Some(named) = named {
+            state.hold(request, capabilities, named);
+            return Next::Continue;
+        }
+        state.held = None;
+        self.submit_connect(Command::SignIn(Box::new(request)), capabilities, state).await
+    }
+
+    async fn submit_connect(
+        &mut self,
+        command: Command,
+        capabilities: Capabilities,
+        state: &mut V2Session,
+    ) -> Next {
+        if !self.permit.mark_pending() {
+            return Next::Lost;
+        }
+        let claim = Claim::default();
         state.prober.handle_connect(capabilities);
         state.is_known = true;
         let queued = claim.on(command);
@@ -434,7 +475,16 @@ impl Session {
         let WireEvent::Message(Ok(first)) = first else { return None };
         let announced = Capabilities::announced_in(first)?;
         let ice = announced.ice && self.registration.rules() >= Rules::V4;
-        Some(Capabilities { ice, ..announced })
+        let identity = ice && announced.identity && self.read_replica(Registry::issuer).is_some();
+        Some(Capabilities { ice, identity, ..announced })
+    }
+
+    /// Looks at this instance's replica. Entries wait meanwhile.
+    fn read_replica<T>(&self, mut look: impl FnMut(&Registry) -> Option<T>) -> Option<T> {
+        let mut found = None;
+        let replica = self.server.members.as_ref()?.replica();
+        replica.read_registry(&mut |registry, _| found = look(registry));
+        found
     }
 
     async fn send_hello(&self, capabilities: Option<Capabilities>) -> bool {

@@ -2,16 +2,24 @@
 
 use std::time::Duration;
 
-use super::state::V2Session;
+use super::{member_requests::MemberLimits, state::V2Session};
 use crate::{
-    base::{clock, ids::Part},
-    net::{directory::Route, ratelimit::Rate},
-    registry::{Command, Registry, Serial},
+    base::{
+        clock,
+        ids::{MemberId, Part},
+        limits::MEMBER_GRANT_RATE,
+    },
+    net::{
+        directory::Route,
+        ratelimit::{Rate, TokenBucket},
+    },
+    registry::{Registry, Serial, SignIn},
     server::{
         Phase,
+        relay::SharedEnd,
         session::{Next, Session},
     },
-    wire::relay::{GrantFields, GrantIssuer, GrantRefusal, answer},
+    wire::relay::{GrantFields, GrantIssuer, GrantRefusal, answer, member_answer},
 };
 
 /// The interval between the grants of a session, and their burst. A node needs one per link.
@@ -28,27 +36,48 @@ impl Session {
         // Before WELCOME, the chain's token has not been checked.
         let grant = if state.is_welcomed || self.server.relay.is_none() {
             let own = || self.find_link(|it| it.encrypted_link_at(self.session(), part));
-            self.grant((is_shared && own() == Some(link)).then_some((part, link)), state)
+            let end =
+                (is_shared && own() == Some(link)).then(|| SharedEnd::of_neighbour(part, link));
+            self.grant(end, (&mut state.grants, GRANT_RATE))
         } else {
             Err(GrantRefusal::Rate)
         };
         self.send_answer(part, link, grant).await
     }
 
+    /// Answers RELAY for a link with a member. Those have a rate of their own, so that they take no
+    /// grant from a neighbour.
+    pub(super) async fn send_member_grant(
+        &self,
+        other: MemberId,
+        limits: &mut MemberLimits,
+    ) -> Next {
+        let own = self.read_replica(|registry| {
+            let [own, _] = registry.direct_pair(self.session(), Serial(other.0))?;
+            Some(MemberId(own.client.0))
+        });
+        let grant = own.ok_or(GrantRefusal::Unknown).and_then(|own| {
+            let end = SharedEnd::of_member(own, other);
+            self.grant(Some(end), (&mut limits.grants, MEMBER_GRANT_RATE))
+        });
+        self.count_grant(&grant);
+        self.send(&member_answer(other, grant)).await
+    }
+
     /// Sends a resuming client the shared grants of its links on these sides, before its CONNECT is
     /// proposed: without a quorum there is no WELCOME, and no signal to pass a ticket on.
     pub(super) async fn send_resumed_grants(
         &self,
-        connect: &Command,
+        request: &SignIn,
         parts: &[Part],
         state: &mut V2Session,
     ) -> Next {
-        let Command::SignIn(request) = connect else { return Next::Continue };
         for &part in parts {
             let Some(link) = self.find_link(|it| it.encrypted_link_to_resume(request, part)) else {
                 continue;
             };
-            let grant = self.grant(Some((part, link)), state);
+            let grant = self
+                .grant(Some(SharedEnd::of_neighbour(part, link)), (&mut state.grants, GRANT_RATE));
             if !matches!(self.send_answer(part, link, grant).await, Next::Continue) {
                 return Next::Lost;
             }
@@ -57,10 +86,7 @@ impl Session {
     }
 
     fn find_link(&self, find: impl Fn(&Registry) -> Option<Serial>) -> Option<u64> {
-        let mut found = None;
-        let replica = self.server.members.as_ref()?.replica();
-        replica.read_registry(&mut |registry, _| found = find(registry));
-        found.map(|link| link.0)
+        self.read_replica(find).map(|link| link.0)
     }
 
     async fn send_answer(
@@ -69,30 +95,34 @@ impl Session {
         link: u64,
         grant: Result<GrantFields, GrantRefusal>,
     ) -> Next {
-        let outcome = match &grant {
+        self.count_grant(&grant);
+        self.send(&answer(part, link, grant)).await
+    }
+
+    fn count_grant(&self, grant: &Result<GrantFields, GrantRefusal>) {
+        let outcome = match grant {
             Ok(GrantFields { port: Some(_), .. }) => "granted",
             Ok(GrantFields { port: None, .. }) => "external",
             Err(why) => why.as_str(),
         };
         self.server.metrics.relay_grants.with_label_values(&[outcome]).inc();
-        self.send(&answer(part, link, grant)).await
     }
 
     fn grant(
         &self,
-        link_end: Option<(Part, u64)>,
-        state: &mut V2Session,
+        link_end: Option<SharedEnd>,
+        (grants, (interval, burst)): (&mut TokenBucket, (Duration, u32)),
     ) -> Result<GrantFields, GrantRefusal> {
         let relay = self.server.relay.as_ref().ok_or(GrantRefusal::Off)?;
-        let (rate, now) = (Rate::every(GRANT_RATE.0, GRANT_RATE.1), clock::now());
-        if !state.grants.wait(rate, now).is_zero() {
+        let (rate, now) = (Rate::every(interval, burst), clock::now());
+        if !grants.wait(rate, now).is_zero() {
             return Err(GrantRefusal::Rate);
         }
         let route =
             Route { client: self.permit.from(), local: self.connection.stream().local_ip() };
         let is_draining = *self.server.phase.borrow() >= Phase::Drained;
-        let grant = relay.grant(route, link_end, is_draining)?;
-        state.grants.charge(rate, now);
+        let grant = relay.grant(route, link_end.as_ref(), is_draining)?;
+        grants.charge(rate, now);
         let instances = self.server.directory.borrow().others.len() + 1;
         let issuer = GrantIssuer { instance: self.session().instance.0, instances };
         Ok(GrantFields { issuer: (instances > 1).then_some(issuer), ..grant })

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::probe::Prober;
+use super::{identify::HeldConnect, member_requests::MemberLimits, probe::Prober};
 use crate::{
     base::{
         clock,
@@ -20,6 +20,7 @@ use crate::{
         queue::{Claim, Queued},
     },
     server::{members::Subscription, reader::RequestReader},
+    wire::extensions::Capabilities,
 };
 
 /// What a protocol 2 session keeps in addition to its `Session`.
@@ -42,14 +43,16 @@ pub(super) struct V2Session {
     pub(super) is_moved: bool,
     /// Whether it was sent MOVE because the instance had no quorum.
     pub(super) is_sent_away: bool,
-    /// Whether HELLO has confirmed the `ice` capability.
-    pub(super) is_ice_confirmed: bool,
+    /// The capabilities that HELLO has confirmed.
+    pub(super) confirmed: Capabilities,
+    pub(super) held: Option<Box<HeldConnect>>,
+    member_limits: Option<Box<MemberLimits>>,
     pub(super) prober: Prober,
     pub(super) subscription: Option<Box<Subscription>>,
 }
 
 impl V2Session {
-    pub(super) fn new(reader: RequestReader, is_ice_confirmed: bool) -> Self {
+    pub(super) fn new(reader: RequestReader, confirmed: Capabilities) -> Self {
         let now = clock::now();
         Self {
             reader,
@@ -63,7 +66,9 @@ impl V2Session {
             is_welcomed: false,
             is_moved: false,
             is_sent_away: false,
-            is_ice_confirmed,
+            confirmed,
+            held: None,
+            member_limits: None,
             prober: Prober::default(),
             subscription: None,
         }
@@ -83,7 +88,15 @@ impl V2Session {
     }
 
     pub(super) fn charge_message(&mut self) {
-        self.messages.charge(message_rate(), clock::now());
+        let now = clock::now();
+        self.messages.charge(message_rate(), now);
+        self.member_limits.iter_mut().for_each(|limits| limits.prune(now));
+    }
+
+    pub(super) fn member_limits(&mut self) -> &mut MemberLimits {
+        let limits = self.member_limits.get_or_insert_with(|| Box::new(MemberLimits::new()));
+        limits.prune(clock::now());
+        limits
     }
 
     /// Returns whether a signal is within its own rate limit. One that is not counts as an ordinary
@@ -113,7 +126,7 @@ impl V2Session {
         let now = clock::now();
         let pause = self.messages.wait(message_rate(), now);
         let resume = (!pause.is_zero()).then(|| now + pause);
-        [self.connect_deadline(), resume]
+        [self.connect_deadline(), self.held.as_ref().map(|held| held.deadline), resume]
             .into_iter()
             .flatten()
             .fold(self.silent_at(ping), Instant::min)

@@ -96,6 +96,7 @@ fn terms() -> JoinPolicy {
         connected_max: Some(300),
         takes_legacy: true,
         requires_encryption: false,
+        is_strict: false,
     }
 }
 
@@ -156,6 +157,7 @@ fn account(session: Option<SessionId>) -> Record {
         probe: ProbeState::Unsupported,
         membership: None,
         grace: crate::registry::Grace::default(),
+        keys: None,
     }))
 }
 

@@ -209,6 +209,22 @@ metrics! {
     /// PRESENCE requests, by outcome: answered, or unavailable without a leader, before the client
     /// has joined or under rules older than version 5.
     presence_requests: IntCounterVec = "emnetchain_presence_requests_total" ["outcome"];
+    /// IDENTIFY messages, by outcome: proven, bad_proof, unexpected (without a CONNECT), or overdue
+    /// (it did not follow its CONNECT in time).
+    identifications: IntCounterVec = "emnetchain_identifications_total" ["outcome"];
+    /// Requests about other members (KEYS, PEERS, and SIGNAL and RELAY for a member), by outcome:
+    /// accepted, or dropped by the session's limit on all of them (rate).
+    member_requests: IntCounterVec = "emnetchain_member_requests_total" ["outcome"];
+    /// Ids in KEYS, by outcome: certified, keyless, gone or unassigned; or left unanswered by a
+    /// limit on signatures (rate), or without a leader or before WELCOME (unavailable).
+    key_lookups: IntCounterVec = "emnetchain_key_lookups_total" ["outcome"];
+    /// PEERS requests, by outcome: answered, rate, or unavailable before WELCOME.
+    peer_samples: IntCounterVec = "emnetchain_peer_samples_total" ["outcome"];
+    /// Signals addressed to a member, by outcome. At the sender's instance: accepted, rate (too many
+    /// to one member), or unknown (the two may not link, or the recipient has no session). At the
+    /// recipient's: delivered, or slow_reader. Those that are lost in between count as congested in
+    /// `emnetchain_v2_signals_total`.
+    member_signals: IntCounterVec = "emnetchain_member_signals_total" ["outcome"];
     /// Sessions that ended because this instance had no quorum. Their clients count as connected
     /// until the grace has passed after the outage.
     v2_disconnects_deferred: IntCounter = "emnetchain_v2_disconnects_deferred_total";
@@ -230,7 +246,8 @@ metrics! {
     relay_allocations: IntGaugeVec = "emnetchain_relay_allocations" ["transport"];
     /// The `relay_allocations_max` of this instance; 0 if its built-in relay is off.
     relay_allocations_max: IntGauge = "emnetchain_relay_allocations_max";
-    /// RELAY requests, by outcome: granted (built-in relay), external, off, full, draining, rate.
+    /// RELAY requests, by outcome: granted (built-in relay), external, off, full, draining, rate,
+    /// unknown (no member that the client may link with).
     relay_grants: IntCounterVec = "emnetchain_relay_grants_total" ["outcome"];
     /// Packets that the relay forwarded.
     relay_packets: IntCounter = "emnetchain_relay_packets_total";

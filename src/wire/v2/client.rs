@@ -13,15 +13,28 @@ use serde::{Deserialize as _, Serialize, Serializer, de::value::StrDeserializer}
 use serde_json::ser::Formatter;
 
 use super::{
-    Code, ICE_CAPABILITY, MEMBERS_CAPABILITY, PRESENCE_CAPABILITY, PROBE_CAPABILITY, VERSION,
+    Code, ICE_CAPABILITY, IDENTITY_CAPABILITY, MEMBERS_CAPABILITY, PRESENCE_CAPABILITY,
+    PROBE_CAPABILITY, VERSION,
 };
 use crate::{
-    base::ids::Part,
-    wire::{Object, Value, link::LeaveId, object::INTEGER_MAX},
+    base::{
+        ids::{ChainName, Part},
+        keys::PublicKeys,
+    },
+    wire::{
+        Object, Value,
+        certificate::Signature,
+        identity::{Identify, ProofSubject},
+        link::LeaveId,
+        object::INTEGER_MAX,
+    },
 };
 
 /// Upper bound on any interval that a server may set, in seconds.
 const SECONDS_MAX: f64 = 3600.0;
+
+/// The most bytes that the original implementation is sure to read at once.
+pub(crate) const FIRST_WRITE_BYTES_MAX: usize = 1000;
 
 /// The fields of CONNECT that stay the same for a node's lifetime. Empty fields are omitted.
 #[derive(Clone, Default, Serialize)]
@@ -46,6 +59,20 @@ impl Credentials {
         // One comma replaces the two braces.
         to_json(self).len() - 1
     }
+
+    /// Returns the IDENTIFY for the CONNECT with this `seq`. `sign` signs with the private half of
+    /// `keys.signing`.
+    pub(crate) fn identify(
+        &self,
+        seq: u64,
+        keys: PublicKeys,
+        has_direct_links: bool,
+        sign: impl FnOnce(&[u8]) -> Signature,
+    ) -> String {
+        let chain = ChainName::parse(&self.chain).unwrap_or_default();
+        let subject = ProofSubject { chain: &chain.0, secret: &self.secret, seq };
+        Identify::new(keys, has_direct_links, subject, sign).encode()
+    }
 }
 
 /// A message to the server, as [`super::ClientMessage::parse`] reads it.
@@ -58,7 +85,7 @@ pub(crate) enum NodeRequest<'a> {
         tail: SocketAddr,
         v: u8,
         seq: u64,
-        caps: [&'static str; 3],
+        caps: [&'static str; 4],
         #[serde(skip_serializing_if = "<[_]>::is_empty")]
         relay: &'a [&'static str],
         #[serde(flatten)]
@@ -83,8 +110,9 @@ pub(crate) enum NodeRequest<'a> {
 
 impl<'a> NodeRequest<'a> {
     /// Returns the CONNECT that joins, resumes or changes sockets. The original implementation
-    /// accepts it as a legacy CONNECT, so it must be sent in one write, and nothing may follow it
-    /// before HELLO. `relay` names the sides whose links need a grant before WELCOME.
+    /// accepts it as a legacy CONNECT, so it must be sent in one write, and no other write may
+    /// follow before HELLO. It promises an IDENTIFY. `relay` names the sides whose links need a
+    /// grant before WELCOME.
     pub(crate) fn connect(
         [tail, head]: [SocketAddr; 2],
         seq: u64,
@@ -96,7 +124,7 @@ impl<'a> NodeRequest<'a> {
             tail,
             v: VERSION,
             seq,
-            caps: [PROBE_CAPABILITY, ICE_CAPABILITY, MEMBERS_CAPABILITY],
+            caps: [PROBE_CAPABILITY, ICE_CAPABILITY, MEMBERS_CAPABILITY, IDENTITY_CAPABILITY],
             relay,
             credentials,
         }
@@ -195,7 +223,7 @@ pub(crate) enum RelayRefusal<'a> {
 }
 
 impl<'a> OfferedRelay<'a> {
-    fn parse(object: &'a Object) -> Result<Self, RelayRefusal<'a>> {
+    pub(in crate::wire) fn parse(object: &'a Object) -> Result<Self, RelayRefusal<'a>> {
         let refusal = match object.text("why").unwrap_or_default() {
             "off" => RelayRefusal::Off,
             why => RelayRefusal::Temporary(why),
@@ -232,6 +260,7 @@ pub(crate) enum ServerUpdate<'a> {
         has_ice: bool,
         has_members: bool,
         has_presence: bool,
+        has_identity: bool,
     },
     /// CONNECT or NONE: the current neighbour of a side, if it has one.
     Link { part: Part, link: u64, peer: Option<IntroducedPeer<'a>>, beyond: Beyond },
@@ -276,6 +305,7 @@ impl<'a> ServerUpdate<'a> {
                 has_ice: confirms(ICE_CAPABILITY),
                 has_members: confirms(MEMBERS_CAPABILITY),
                 has_presence: confirms(PRESENCE_CAPABILITY),
+                has_identity: confirms(IDENTITY_CAPABILITY),
             },
             "MOVE" => Self::Move {
                 servers: strings(object, "servers"),
@@ -326,7 +356,7 @@ pub(crate) fn highest_seq(text: &str) -> Option<u64> {
 mod tests {
     use super::*;
     use crate::{
-        base::ids::{ChainName, Socket},
+        base::ids::Socket,
         wire::{
             AddressPolicy, Decoder, Dialect,
             v2::{ClientMessage, ErrorReply, ServerMessage, is_asked_for},
@@ -355,7 +385,7 @@ mod tests {
         let start = r#"{"msg":"CONNECT","head":"[fe80::1%3]:6","tail":"10.0.0.1:5","v":2,"seq":7"#;
         assert_eq!(
             NodeRequest::connect(sockets, 7, &[], &credentials).encode(),
-            format!("{start},\"caps\":[\"probe\",\"ice\",\"members\"]{fields}}}\n")
+            format!("{start},\"caps\":[\"probe\",\"ice\",\"members\",\"id\"]{fields}}}\n")
         );
         assert_eq!(credentials.encoded_len(), fields.len());
         assert_eq!(NodeRequest::Leave.encode(), "{\"msg\":\"LEAVE\"}\n");
@@ -381,7 +411,7 @@ mod tests {
         let text = connect.encode();
         assert!(is_asked_for(&object(text.as_bytes())));
         assert_eq!(text.find('}'), Some(text.len() - 2), "{text}");
-        assert_eq!(text.matches(',').count(), 11, "only between fields and caps: {text}");
+        assert_eq!(text.matches(',').count(), 12, "only between fields and caps: {text}");
         let ClientMessage::Connect(sent) = as_received(&connect) else { panic!("{text}") };
         assert_eq!(
             [&sent.tail.0, &sent.head.0].map(Socket::to_string),
@@ -431,6 +461,7 @@ mod tests {
                     has_ice: false,
                     has_members: false,
                     has_presence: false,
+                    has_identity: false,
                 },
             ),
             (

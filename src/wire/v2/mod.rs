@@ -101,6 +101,11 @@ pub(super) const MEMBERS_CAPABILITY: &str = "members";
 #[cfg(feature = "client")]
 pub(super) const PRESENCE_CAPABILITY: &str = "presence";
 
+/// The capability of having keys, which IDENTIFY brings. The longest CONNECT has no room for a
+/// longer name.
+#[cfg(feature = "client")]
+pub(super) const IDENTITY_CAPABILITY: &str = "id";
+
 /// Returns whether a first message asks for protocol 2.
 pub fn is_asked_for(object: &Object) -> bool {
     object.is_json() && object.number("v") == Some(VERSION.into())

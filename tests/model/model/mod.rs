@@ -338,6 +338,7 @@ impl Model {
             }
             Command::SetPolicy(policy) => self.policy = *policy,
             Command::SignIn(request) => self.sign_in(request),
+            Command::SignInWithKeys(it) => self.sign_in(&it.request),
             Command::Lose { session, part, link } => self.lose(*session, *part, link.0),
             Command::Leave { session } => {
                 if let Some(name) = self.listener(*session) {
@@ -368,7 +369,10 @@ impl Model {
             }
             Command::ReportPath(report) => self.report_path(*report),
             Command::Signal(signal) => self.signal(signal),
-            Command::Count { .. } | Command::Found { .. } | Command::Tick => {}
+            Command::Count { .. }
+            | Command::Found { .. }
+            | Command::SetIssuer(_)
+            | Command::Tick => {}
             #[cfg(feature = "rules-3")]
             Command::Mark(_) => {}
         }

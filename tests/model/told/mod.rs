@@ -199,6 +199,7 @@ impl Told {
                 self.gone = self.reconnected(seen, key, *session);
             }
             Command::SignIn(request) => self.gone = self.signed_in(seen, request),
+            Command::SignInWithKeys(it) => self.gone = self.signed_in(seen, &it.request),
             Command::Leave { .. } | Command::Lose { .. } => self.touch_talkers(),
             Command::AcceptProbes(_)
             | Command::DropChain(_)
@@ -213,6 +214,7 @@ impl Told {
             | Command::Disconnect { .. }
             | Command::HalfClose { .. }
             | Command::DropTerms { .. }
+            | Command::SetIssuer(_)
             | Command::SetPolicy(_)
             | Command::SetTerms(_)
             | Command::Start { .. }

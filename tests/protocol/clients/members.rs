@@ -199,3 +199,21 @@ fn the_legacy_protocol_has_no_members() {
     eventually("it has joined", || (service.metric("emnetchain_clients") == 1.0).then_some(()));
     Watcher::member(&service.chain().to_string(), "a").sees(&["a"]);
 }
+
+#[test]
+fn every_member_is_listed_with_its_key_which_a_secret_file_keeps() {
+    let (data, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let service = Service::start(data.path(), &[]);
+    let url = format!("emnet://{}", service.chain());
+    let join = || Chain::builder(&url).secret_file(dir.path().join("a")).join_blocking().unwrap();
+    let keys = |node: &BlockingNode| -> Vec<_> {
+        node.members().unwrap().iter().map(|member| member.key.expect("it has one")).collect()
+    };
+    let a = join();
+    let own = keys(&a)[0];
+    let b = Chain::builder(&url).join_blocking().unwrap();
+    let both = keys(&b);
+    assert!(both.len() == 2 && both[0] == own && both[1] != own, "{both:?}");
+    a.leave().unwrap();
+    assert_eq!(keys(&join()), [both[1], own]);
+}

@@ -22,11 +22,13 @@ impl ServiceClient {
         let (connection, jitter) = (self.next_connection_id(), self.jitter());
         self.connector.begin(connection, self.now, jitter);
         self.session.restart();
+        self.identity.restart();
         let request = match self.url.scheme {
             Scheme::Legacy => chain::request(sockets),
             Scheme::Plain | Scheme::Secure => {
                 let relayed = self.relayed_sides();
-                self.session.connect(sockets, self.is_address_confirmed(), &relayed)
+                let connect = self.session.connect(sockets, self.is_address_confirmed(), &relayed);
+                self.with_identify(connect)
             }
         };
         let mut to = vec![self.url.chain.clone()];
@@ -75,6 +77,9 @@ impl ServiceClient {
         connection: ConnectionId,
         message: Option<&'a Object>,
     ) -> Option<LinkMessage<'a>> {
+        if self.identity.is_refused {
+            return None;
+        }
         if self.connector.connection() == Some(connection) {
             return self.handle_server_message(message);
         }

@@ -38,7 +38,10 @@ impl ServiceClient {
     }
 
     fn may_be_legacy(&self) -> bool {
-        !self.session.is_v2 && self.url.scheme != Scheme::Secure && self.url.name.is_empty()
+        !self.session.is_v2
+            && self.url.scheme != Scheme::Secure
+            && self.url.name.is_empty()
+            && !self.identity.is_strict
     }
 
     pub(super) fn handle_hello(&mut self, servers: Vec<HostPort>, reflectors: Vec<HostPort>) {
@@ -122,6 +125,8 @@ impl ServiceClient {
                 "{at} does not answer in TLS: it is too busy, or has no certificate for clients \
                  (--client-tls-cert)"
             )
+        } else if self.identity.is_strict {
+            format!("{at} sent no HELLO: it is overloaded, or too old for strict mode")
         } else if !name.is_empty() {
             format!(
                 "{at} sent no HELLO: it is overloaded, or too old for named chains; in that case \

@@ -49,6 +49,9 @@ impl ServiceClient {
         let Some((part, socket)) = chain::parse_reply(reply) else {
             return self.handle_invalid_reply();
         };
+        if self.identity.is_strict {
+            return self.refuse_uncertified();
+        }
         let (at, name) = (&self.url.chain, &self.url.name);
         let is_secure = self.url.scheme == Scheme::Secure;
         if is_secure || !name.is_empty() {

@@ -19,13 +19,14 @@
 //! `discovery` and `stun` find the public addresses, and `preflight` shortens that where UDP is
 //! blocked. `connections`, `connector`, `handshake` and `failover` find a working instance, and
 //! `outage` speeds that up after a network outage. Their timeouts follow `round_trip`. `members`
-//! reads the member list.
+//! reads the member list. `identity` has the node's keys certified, and asks about other members.
 
 mod connections;
 mod connector;
 mod discovery;
 mod failover;
 mod handshake;
+mod identity;
 mod legacy;
 mod members;
 mod outage;
@@ -44,6 +45,7 @@ use std::{
 use self::{
     connector::Connector,
     failover::Failover,
+    identity::SessionIdentity,
     legacy::REJOIN_TIMEOUT,
     members::MemberTracker,
     preflight::Preflight,
@@ -57,7 +59,7 @@ pub(crate) use self::{
 };
 use super::{
     action::{Action, MemberQueryId},
-    keys::NodeKeys,
+    keys::{Certified, KeyAnswer, NodeKeys},
     network::{NetworkView, SocketView},
     random::RandomSource,
 };
@@ -92,6 +94,18 @@ pub(super) enum ServiceEvent {
     Welcomed {
         id: Option<MemberId>,
         has_presence: bool,
+        /// Verified. `None` if the service is too old.
+        certified: Option<Certified>,
+    },
+    /// An answer to [`ServiceClient::ask_keys`].
+    Key {
+        member: MemberId,
+        answer: KeyAnswer,
+    },
+    /// Random other members that take direct links, and the number of all members.
+    Peers {
+        members: Vec<MemberId>,
+        count: u64,
     },
     /// The answer to PRESENCE, unless it was refused.
     Presence(Option<PresenceReply>),
@@ -139,11 +153,27 @@ pub(super) enum ServiceEvent {
     Refused(Trouble),
 }
 
-/// A message from the service that is for a side's current link.
+/// A message from the service that is for a side's current link, or for the link with a member.
 #[derive(Debug)]
 pub(super) enum LinkMessage<'a> {
-    Signal { part: Part, data: &'a str },
-    Relay { part: Part, offer: Result<OfferedRelay<'a>, RelayRefusal<'a>> },
+    Signal {
+        part: Part,
+        data: &'a str,
+    },
+    Relay {
+        part: Part,
+        offer: Result<OfferedRelay<'a>, RelayRefusal<'a>>,
+    },
+    /// `socket` is the head that the sender has announced, or a placeholder.
+    MemberSignal {
+        from: MemberId,
+        socket: SocketAddr,
+        data: &'a str,
+    },
+    MemberRelay {
+        member: MemberId,
+        offer: Result<OfferedRelay<'a>, RelayRefusal<'a>>,
+    },
 }
 
 /// How a node joins.
@@ -159,6 +189,8 @@ pub(crate) struct JoinSettings {
     pub(crate) watches_members: bool,
     /// Whether the node links with other members than its neighbours.
     pub(crate) has_direct_links: bool,
+    /// Whether the node gives up if the service certifies no keys.
+    pub(crate) is_strict: bool,
 }
 
 /// The state of a node's membership.
@@ -186,6 +218,7 @@ pub(super) struct ServiceClient {
     legacy_replies: u32,
     is_head_introduced: bool,
     session: ClientSession,
+    identity: SessionIdentity,
     members: MemberTracker,
     id: Option<Arc<str>>,
     trouble: Option<Arc<Trouble>>,
@@ -196,7 +229,8 @@ pub(super) struct ServiceClient {
 
 impl ServiceClient {
     pub(super) fn new(settings: JoinSettings, now: Instant, rng: RandomSource) -> Self {
-        Self {
+        let JoinSettings { keys, has_direct_links, is_strict, .. } = settings;
+        let mut client = Self {
             url: settings.url,
             requires_encryption: settings.requires_encryption,
             sides: Sides(settings.ports.map(ServiceSide::new)),
@@ -214,13 +248,18 @@ impl ServiceClient {
             legacy_replies: 0,
             is_head_introduced: false,
             session: ClientSession::new(settings.credentials, settings.seq, now),
+            identity: SessionIdentity::new(keys, has_direct_links, is_strict, now),
             members: MemberTracker::new(settings.watches_members),
             id: None,
             trouble: None,
             now,
             rng,
             events: VecDeque::new(),
+        };
+        if is_strict && client.url.scheme == Scheme::Legacy {
+            client.refuse_uncertified();
         }
+        client
     }
 
     /// Sets the time of the calls that follow.
@@ -260,6 +299,9 @@ impl ServiceClient {
 
     /// Runs address discovery and the protocol in use.
     pub(super) fn drive(&mut self) {
+        if self.identity.is_refused {
+            return;
+        }
         self.drive_discovery();
         self.handle_handshake_timeout();
         self.drive_preflight();

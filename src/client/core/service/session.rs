@@ -19,6 +19,7 @@ use crate::{
     },
     wire::{
         Object,
+        identity::MemberUpdate,
         members::PageMessage,
         presence::{PresenceReply, PresenceRequest},
         v2::{
@@ -61,7 +62,7 @@ pub(super) struct ClientSession {
     /// Whether the service has rejected those sockets, so that new ones are worth a retry at once.
     pub(super) awaits_address: bool,
     /// Sent in every CONNECT.
-    credentials: Credentials,
+    pub(super) credentials: Credentials,
     /// The sequence number of the last CONNECT. It starts at the Unix time in milliseconds, so a
     /// restarted program uses higher ones.
     pub(super) seq: u64,
@@ -199,20 +200,24 @@ impl ServiceClient {
                 reflectors,
                 has_members,
                 has_presence,
+                has_identity,
                 ..
             }) if self.url.scheme != Scheme::Legacy => {
                 let interval = Duration::from_secs_f64(ping).max(PING_INTERVAL_MIN);
                 self.session.ping_interval = self.members.ping_interval(interval);
                 self.members.handle_hello(has_members);
                 self.session.has_presence = has_presence;
+                self.identify_after_hello(has_identity);
                 self.handle_hello(parse_advertised(servers), parse_advertised(reflectors));
             }
-            Some(update) if has_hello => return self.handle_update(update),
+            Some(update) if has_hello => return self.handle_update(update, object),
             None if has_hello => {
                 if let Some(message) = PageMessage::parse(object) {
                     self.members.handle_message(message, self.now);
                 } else if let Some(reply) = PresenceReply::parse(object) {
                     self.emit(ServiceEvent::Presence(reply.ok()));
+                } else if let Some(update) = MemberUpdate::parse(object) {
+                    return self.handle_member_update(update);
                 }
             }
             Some(_) | None => self.handle_connect_reply(object),
@@ -236,7 +241,11 @@ impl ServiceClient {
         self.abort_connection(Trouble::new(text));
     }
 
-    fn handle_update<'a>(&mut self, update: ServerUpdate<'a>) -> Option<LinkMessage<'a>> {
+    fn handle_update<'a>(
+        &mut self,
+        update: ServerUpdate<'a>,
+        object: &Object,
+    ) -> Option<LinkMessage<'a>> {
         let now = self.now;
         match update {
             ServerUpdate::Bye(id) => self.emit(ServiceEvent::Bye(id)),
@@ -271,12 +280,17 @@ impl ServiceClient {
                     self.emit(ServiceEvent::Suspect { part });
                 }
             }
-            ServerUpdate::Welcome { id } => self.handle_welcome(&plain(id)),
+            ServerUpdate::Welcome { id } => self.handle_welcome(&plain(id), object),
         }
         None
     }
 
-    fn handle_welcome(&mut self, id: &str) {
+    fn handle_welcome(&mut self, id: &str, welcome: &Object) {
+        let certified = self.take_certificate(welcome, id);
+        if certified.is_none() && self.identity.is_strict {
+            self.leave();
+            return self.refuse_uncertified();
+        }
         self.failover.succeeded();
         self.session.instance = self.failover.current();
         (self.session.phase, self.session.was_established) = (SessionPhase::Established, true);
@@ -288,7 +302,7 @@ impl ServiceClient {
         self.disconnect(previous);
         info!(id, instance = self.session.instance.map(display), "joined");
         let has_presence = self.session.has_presence;
-        self.emit(ServiceEvent::Welcomed { id: id.parse().ok(), has_presence });
+        self.emit(ServiceEvent::Welcomed { id: id.parse().ok(), has_presence, certified });
         let is_new = self.id.as_deref() != Some(id);
         for side in self.sides.iter_mut() {
             side.awaits_update = true;
@@ -369,7 +383,8 @@ impl ServiceClient {
         }
         if self.announced != Some(sockets) {
             self.announced = Some(sockets);
-            let request = self.session.connect(sockets, is_confirmed, &[]);
+            let connect = self.session.connect(sockets, is_confirmed, &[]);
+            let request = self.with_identify(connect);
             self.send_request(request);
         }
         for part in Part::BOTH {

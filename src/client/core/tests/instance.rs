@@ -7,27 +7,28 @@ use super::{Answer, Open, Service, object, received};
 use crate::{
     base::{
         clock::Instant,
-        ids::{ChainName, Incarnation, InstanceId, Part, SessionId, Source, Timestamp},
+        ids::{ChainName, Incarnation, InstanceId, MemberId, Part, SessionId, Source, Timestamp},
     },
     client::core::{Input, action::RelayTransport},
     registry::{
-        ApplyOutcome, Command, Effect, IceEffect, LinkSignal, Proposal, Registry, Rules, Serial,
-        Then, Why,
+        ApplyOutcome, BoundKeys, Command, Effect, IceEffect, IdentifiedSignIn, IssuerSeed,
+        LinkSignal, Message, Proposal, Registry, Rules, Serial, SignIn, Then, Why,
     },
     relay::{
-        ClientTransport, CredentialIssuer, DropReason, FiveTuple, RelayOptions, TurnOutput,
-        TurnServer, relayed_addresses,
+        ClientTransport, CredentialIssuer, DropReason, FiveTuple, GrantKind, RelayOptions,
+        TurnOutput, TurnServer, relayed_addresses,
     },
-    server::{encode, presence_at, refused, released, sign_in},
+    server::{Certifier, encode, encode_certified, presence_at, refused, released, sign_in},
     telemetry::metrics::Metrics,
     wire::{
         AddressPolicy, Object,
         chain::ConnectRequest,
         extensions::{self, Capabilities, V2Request},
+        identity::{MemberRequest, key_line, peers_line, signal_line},
         presence::PresenceReply,
         relay::{self, GrantFields},
         repair::ReconnectRequest,
-        v2::{ClientMessage, ErrorReply, ServerMessage, is_asked_for},
+        v2::{ClientMessage, Connect, ErrorReply, ServerMessage, is_asked_for},
     },
 };
 
@@ -38,6 +39,10 @@ pub(super) struct Instance {
     connections: u64,
     open: BTreeMap<SessionId, Open>,
     has_ice: bool,
+    /// The CONNECTs that wait for their IDENTIFY.
+    held: BTreeMap<SessionId, SignIn>,
+    certifier: Certifier,
+    draws: u64,
 }
 
 impl Instance {
@@ -50,6 +55,9 @@ impl Instance {
             connections: 0,
             open: BTreeMap::new(),
             has_ice,
+            held: BTreeMap::new(),
+            certifier: Certifier::new(),
+            draws: 0,
         };
         instance.end();
         if has_ice {
@@ -58,10 +66,11 @@ impl Instance {
         instance
     }
 
-    /// Returns an instance with the newest rules, which also probes its clients.
+    /// Returns an instance with the newest rules, which also probes its clients and certifies them.
     pub(super) fn newest() -> Self {
         let mut instance = Self::new(true);
         instance.apply(Command::Raise { rules: Rules::NEWEST });
+        instance.apply(Command::SetIssuer(IssuerSeed::new([9; 32])));
         instance
     }
 
@@ -70,17 +79,21 @@ impl Instance {
     }
 
     fn apply(&mut self, command: Command) -> Vec<Answer> {
-        let ApplyOutcome { applied, ice_effects, .. } = self.registry.apply_all(&Proposal {
-            at: self.now,
-            batch: None,
-            commands: vec![command],
-        });
+        let ApplyOutcome { applied, ice_effects, certifications, .. } = self
+            .registry
+            .apply_all(&Proposal { at: self.now, batch: None, commands: vec![command] });
         let mut answers = Vec::new();
-        for effect in &applied.effects {
+        for (index, effect) in applied.effects.iter().enumerate() {
             let Some(open) = self.open.get(&effect.session()).copied() else { continue };
             match effect {
                 Effect::Tell { session, message, then } => {
-                    answers.push(received(open, &encode(message)));
+                    let certification = certifications.iter().find(|it| it.effect == index);
+                    let bytes = if let Message::News(news) = message {
+                        encode_certified(news, certification, &self.certifier)
+                    } else {
+                        encode(message)
+                    };
+                    answers.push(received(open, &bytes));
                     if *then == Then::Confirm {
                         answers.push(received(open, extensions::PROBE));
                     } else if *then == Then::Close {
@@ -112,6 +125,55 @@ impl Instance {
             }
         }
         answers
+    }
+
+    fn connect(&mut self, from: Open, connect: Connect, caps: Capabilities) -> Vec<Answer> {
+        let (local, session) = ([127, 0, 0, 1].into(), self.session(from));
+        let hello = ServerMessage::Hello { v: 2, ping: 20, seen: local, servers: &[], udp: &[] };
+        let confirmed = Capabilities { presence: true, identity: true, ..Capabilities::default() };
+        let hello = if self.probes() { confirmed.confirm_in(&hello) } else { hello.encode() };
+        let mut answers = vec![received(from, &hello)];
+        let (source, own) = (Source::of(local), (&ChainName::default(), false));
+        let request = sign_in(connect, caps.ice, session, source, own);
+        if caps.identity {
+            self.held.insert(session, request);
+        } else {
+            answers.extend(self.apply(Command::SignIn(Box::new(request))));
+        }
+        answers
+    }
+
+    fn answer_member_request(&mut self, from: Open, request: MemberRequest) -> Option<Vec<Answer>> {
+        let (session, registry) = (self.session(from), &self.registry);
+        let asker = registry.account_at(session)?;
+        Some(match request {
+            MemberRequest::Keys(members) => {
+                let context = (registry.issuer()?, &asker.chain, registry.now());
+                let answer = |member: MemberId| {
+                    let found = registry.keys_of(asker, Serial(member.0));
+                    received(
+                        from,
+                        &key_line(member, &self.certifier.answer(context, member, found)),
+                    )
+                };
+                members.into_iter().map(answer).collect()
+            }
+            MemberRequest::Peers => {
+                let (peers, count) = registry.sample_peers(asker, |below| {
+                    self.draws += 1;
+                    (self.draws.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) % below
+                });
+                let peers: Vec<_> = peers.into_iter().map(|peer| MemberId(peer.0)).collect();
+                vec![received(from, &peers_line(&peers, count))]
+            }
+            MemberRequest::Signal { to, data } => {
+                let signal = registry.route_member_signal(session, Serial(to.0), data)?;
+                let (sender, head) = (MemberId(signal.from.0), signal.socket.endpoint());
+                let line = signal_line(sender, (head.ip, head.port).into(), &signal.data);
+                vec![received(*self.open.get(&signal.session)?, &line)]
+            }
+            MemberRequest::Relay(_) => Vec::new(),
+        })
     }
 
     fn session(&mut self, from: Open) -> SessionId {
@@ -147,27 +209,31 @@ fn ended((node, connection): Open) -> Answer {
 
 impl Service for Instance {
     fn handle_request(&mut self, from: Open, request: &str) -> Vec<Answer> {
+        if request.lines().count() > 1 {
+            return request.lines().flat_map(|line| self.handle_request(from, line)).collect();
+        }
         let (local, object) = ([127, 0, 0, 1].into(), object(request.as_bytes()));
         let session = self.session(from);
         if matches!(object.text("msg"), Some("CONNECT" | "RECONNECT")) && !is_asked_for(&object) {
             return self.apply(legacy(session, &object));
         }
-        let message = match V2Request::parse(&object, AddressPolicy::Any, local, self.has_ice)
-            .unwrap()
+        let confirmed =
+            Capabilities { ice: self.has_ice, identity: self.probes(), ..Capabilities::default() };
+        let message = match V2Request::parse(&object, AddressPolicy::Any, local, confirmed).unwrap()
         {
-            V2Request::Connect(connect, caps, _) => {
-                let hello =
-                    ServerMessage::Hello { v: 2, ping: 20, seen: local, servers: &[], udp: &[] };
-                let presence = Capabilities { presence: true, ..Capabilities::default() };
-                let hello =
-                    if self.probes() { presence.confirm_in(&hello) } else { hello.encode() };
-                let mut answers = vec![received(from, &hello)];
-                let (source, own) = (Source::of(local), (&ChainName::default(), false));
-                answers.extend(self.apply(sign_in(*connect, caps.ice, session, source, own)));
-                if caps.probe && self.probes() {
-                    answers.extend(self.apply(Command::AcceptProbes(session)));
-                }
+            V2Request::Connect(connect, caps, _) => return self.connect(from, *connect, caps),
+            V2Request::Identify(identify) => {
+                let request = self.held.remove(&session).unwrap();
+                let keys =
+                    BoundKeys { keys: identify.keys, has_direct_links: identify.has_direct_links };
+                let command =
+                    Command::SignInWithKeys(Box::new(IdentifiedSignIn::new(request, keys)));
+                let mut answers = self.apply(command);
+                answers.extend(self.apply(Command::AcceptProbes(session)));
                 return answers;
+            }
+            V2Request::Member(request) => {
+                return self.answer_member_request(from, request).unwrap_or_default();
             }
             V2Request::Signal { part, link, data } => {
                 let signal = LinkSignal::new(session, part, Serial(link), data);
@@ -255,28 +321,35 @@ impl SimulatedRelay {
         Self { issuer, server }
     }
 
-    /// Answers a request if it is RELAY.
+    /// Answers a request if it is RELAY. It does not know who asks, so the two ends of a member
+    /// link get different grants, as they do at different instances.
     pub(super) fn grant(&self, request: &str, now: Instant) -> Option<Vec<u8>> {
-        let source = [127, 0, 0, 1].into();
-        let request =
-            V2Request::parse(&object(request.as_bytes()), AddressPolicy::Any, source, true);
-        let Ok(V2Request::Relay { part, link, .. }) = request else { return None };
-        let (grant, end) = (self.issuer.shared_grant(link), usize::from(part == Part::Head));
-        let ends = self.issuer.issue(grant, Duration::from_secs(600), now);
-        let grant = GrantFields {
-            udp: Vec::new(),
-            tcp: Vec::new(),
-            port: Some(3478),
-            user: ends[end].user.clone(),
-            pass: ends[end].pass.clone(),
-            peeruser: ends[1 - end].user.clone(),
-            peerpass: ends[1 - end].pass.clone(),
-            ttl: 600,
-            id: Some(grant as u32),
-            peeraddr: Some(relayed_addresses(grant)[1 - end]),
-            issuer: None,
+        let (source, object) = ([127, 0, 0, 1].into(), object(request.as_bytes()));
+        let confirmed = Capabilities { ice: true, identity: true, ..Capabilities::default() };
+        let fields = |grant: u64, kind, end: usize| {
+            let ends = self.issuer.issue(grant, kind, Duration::from_secs(600), now);
+            Ok(GrantFields {
+                udp: Vec::new(),
+                tcp: Vec::new(),
+                port: Some(3478),
+                user: ends[end].user.clone(),
+                pass: ends[end].pass.clone(),
+                peeruser: ends[1 - end].user.clone(),
+                peerpass: ends[1 - end].pass.clone(),
+                ttl: 600,
+                id: Some(grant as u32),
+                peeraddr: Some(relayed_addresses(grant)[1 - end]),
+                issuer: None,
+            })
         };
-        Some(relay::answer(part, link, Ok(grant)))
+        let request = V2Request::parse(&object, AddressPolicy::Any, source, confirmed).ok()?;
+        if let V2Request::Member(MemberRequest::Relay(member)) = request {
+            let grant = fields(self.issuer.next_grant(), GrantKind::Members, 0);
+            return Some(relay::member_answer(member, grant));
+        }
+        let V2Request::Relay { part, link, .. } = request else { return None };
+        let (grant, end) = (self.issuer.shared_grant(link), usize::from(part == Part::Head));
+        Some(relay::answer(part, link, fields(grant, GrantKind::Neighbours, end)))
     }
 
     /// Returns the messages that one message causes.

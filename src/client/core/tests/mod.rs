@@ -84,6 +84,7 @@ fn settings(url: &str, ports: [u16; 2], secret: &str) -> NodeSettings {
         requires_encryption: false,
         watches_members: false,
         has_direct_links: true,
+        is_strict: false,
     };
     let (key, transport) = (NodeKey::new([1; 32]), TransportOptions::default());
     let delivery = DeliveryOptions {

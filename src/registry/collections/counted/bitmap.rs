@@ -73,6 +73,26 @@ impl Bitmap {
         newest.or_else(older).filter(|serial| *serial >= range.start)
     }
 
+    /// Returns the one that has `index` others before it. Looks at no more than one block's worth
+    /// of each level, and at all blocks of the highest one.
+    pub(super) fn nth(&self, mut index: u64) -> Option<Serial> {
+        let older = self.len - u64::from(self.newest.1.count_ones());
+        let (word, bits) = if index >= older {
+            index -= older;
+            self.newest
+        } else {
+            let mut holds =
+                |count: u32| index.checked_sub(count.into()).map(|rest| index = rest).is_none();
+            let mut first = 0;
+            for level in self.levels.iter().rev() {
+                first = level.range(first..).find(|(_, count)| holds(**count))?.0 << BITS;
+            }
+            let (word, bits) = self.words.range(first..).find(|(_, it)| holds(it.count_ones()))?;
+            (*word, *bits)
+        };
+        lowest(word, (0..index.min(64)).fold(bits, |bits, _| bits & bits.wrapping_sub(1)))
+    }
+
     /// Returns the first of all.
     pub(super) fn first(&self) -> Option<Serial> {
         let older = self.words.first_key_value().map(|(word, bits)| (*word, *bits));

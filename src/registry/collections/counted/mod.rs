@@ -110,6 +110,14 @@ impl CountedSet {
         self.bitmap().map_or_else(|| self.list().last().copied(), Bitmap::last)
     }
 
+    /// Returns the one that has `index` others before it.
+    pub(in crate::registry) fn nth(&self, index: u64) -> Option<Serial> {
+        match self.bitmap() {
+            Some(bitmap) => bitmap.nth(index),
+            None => self.list().get(usize::try_from(index).ok()?).copied(),
+        }
+    }
+
     /// Returns the number in `first..end`.
     pub(in crate::registry) fn count(&self, first: Serial, end: Serial) -> u64 {
         match self.bitmap() {
@@ -184,6 +192,7 @@ mod tests {
                 prop_assert_eq!(counted.is_empty(), tree.is_empty());
                 prop_assert_eq!(counted.first(), tree.first().copied());
                 prop_assert_eq!(counted.last(), tree.last().copied());
+                prop_assert_eq!(counted.nth(first / 3), tree.iter().nth(first as usize / 3).copied());
                 let within: Vec<_> = tree.iter().copied().filter(|at| range.contains(at)).collect();
                 prop_assert_eq!(counted.first_in(range.clone()), within.first().copied());
                 prop_assert_eq!(counted.last_in(range.clone()), within.last().copied());

@@ -60,8 +60,12 @@ impl MemberList {
         }
         self.remove_all(self.cursor..rank);
         self.cursor = rank + 1;
-        if self.by_rank.get(&rank) == Some(&member) {
-            return;
+        if let Some(known) = self.by_rank.get_mut(&rank) {
+            // A member from before the cluster's upgrade gets its key without joining again.
+            known.key = known.key.or(member.key);
+            if *known == member {
+                return;
+            }
         }
         // A service that has lost its data gives the ranks to others.
         self.remove(rank, None);

@@ -131,10 +131,10 @@ impl MemberTracker {
             return;
         }
         match message {
-            PageMessage::Member { node, rank, name, data } => {
+            PageMessage::Member { node, rank, name, data, key } => {
                 self.list.insert(
                     rank,
-                    Member { id: MemberId(node), name: plain(name), data: data.into() },
+                    Member { id: MemberId(node), name: plain(name), data: data.into(), key },
                 );
             }
             PageMessage::Left { rank, why, .. } => self.list.remove(rank, why),

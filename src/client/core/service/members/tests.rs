@@ -12,7 +12,7 @@ struct Reader {
 }
 
 fn member(node: u64) -> Member {
-    Member { id: MemberId(node), name: String::new(), data: String::new() }
+    Member { id: MemberId(node), name: String::new(), data: String::new(), key: None }
 }
 
 fn joined(node: u64) -> NodeEvent {
@@ -56,7 +56,7 @@ impl Reader {
     /// Receives these nodes with their ranks.
     fn page(&mut self, members: &[(u64, u64)], has_more: bool, host: (u64, u64)) {
         for &(node, rank) in members {
-            self.receive(PageMessage::Member { node, rank, name: "", data: "" });
+            self.receive(PageMessage::Member { node, rank, name: "", data: "", key: None });
         }
         let next = self.tracker.list.cursor();
         self.receive(PageMessage::End(PageEnd { next, has_more, host: Some(host) }));

@@ -1,6 +1,8 @@
 //! The options for joining a chain, and the node identity (secret and key pair) that is built from
 //! them.
 
+mod key_file;
+
 use std::{
     fmt,
     fs::{self, OpenOptions},
@@ -37,7 +39,8 @@ pub struct NodeOptions {
     pub ca: Option<PathBuf>,
     /// A file that stores the secret which identifies the node; it is created if missing. With it,
     /// a restarted program resumes its position in the chain. If two programs share a file, the
-    /// later one takes over.
+    /// later one takes over. The node's private keys are kept beside it, in a file with `.keys`
+    /// appended to the name; if that fails, they last only as long as the process.
     pub secret_file: Option<PathBuf>,
 }
 
@@ -57,7 +60,7 @@ impl fmt::Debug for NodeOptions {
 }
 
 impl NodeOptions {
-    /// Builds the identity of a new node, with a fresh key pair.
+    /// Builds the identity of a new node, with a fresh key pair for the datagram protocol.
     pub(super) fn identity(&self, chain: &str) -> Result<NodeIdentity, JoinFailed> {
         let secret = match &self.secret_file {
             Some(path) => load_or_create_secret(path)
@@ -77,10 +80,22 @@ impl NodeOptions {
         if length > CREDENTIALS_BYTES_MAX {
             return Err(JoinFailed::TooMuch(length));
         }
-        let seeds = KeySeeds { signing: random_bytes()?, sealing: random_bytes()? };
-        let keys = NodeKeys::new(seeds, u64::from_be_bytes(random_bytes()?));
-        Ok(NodeIdentity { credentials, key, keys })
+        Ok(NodeIdentity { credentials, key, keys: node_keys(self.secret_file.as_deref())? })
     }
+}
+
+/// Returns the keys that are stored beside a secret file, or else new ones for this process. They
+/// are never derived from the secret, which the service sees.
+pub(super) fn node_keys(secret_file: Option<&Path>) -> io::Result<Arc<NodeKeys>> {
+    let new = KeySeeds { signing: random_bytes()?, sealing: random_bytes()? };
+    let stored = secret_file.map(key_file::path_beside).and_then(|path| {
+        let warn = |error: &io::Error| {
+            let file = path.display();
+            tracing::warn!(%file, %error, "cannot keep this node's key; it changes with each start");
+        };
+        key_file::load_or_store(&path, new).inspect_err(warn).ok()
+    });
+    Ok(NodeKeys::new(stored.unwrap_or(new), u64::from_be_bytes(random_bytes()?)))
 }
 
 /// Removes what editors and shells put around a value: a byte order mark and whitespace.

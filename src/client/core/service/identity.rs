@@ -1,0 +1,208 @@
+//! The node's keys in its session, and its requests about other members
+//! (`proto-docs/protocol/identity.md`).
+
+use std::{collections::VecDeque, sync::Arc};
+
+use tracing::{debug, warn};
+
+use super::{LinkMessage, ServiceClient, ServiceEvent};
+use crate::{
+    base::{
+        clock::Instant,
+        ids::MemberId,
+        limits::{KEYS_ASKED_MAX, MEMBER_REQUEST_RATE},
+    },
+    client::{
+        core::{
+            channel::LinkRequest,
+            keys::{Certified, KeyAnswer, NodeKeys},
+        },
+        event::Trouble,
+        url::Scheme,
+    },
+    wire::{
+        Object,
+        identity::{MemberRequest, MemberUpdate, NoCertificate, WelcomeIdentity},
+        v2::client::FIRST_WRITE_BYTES_MAX,
+    },
+};
+
+/// The burst of requests about members. It is below the service's, which the network may compress
+/// them into, because one beyond that would delay PING and LOST.
+const REQUEST_BURST: u32 = MEMBER_REQUEST_RATE.1 / 4 * 3;
+
+/// What the session knows about the node's keys.
+pub(super) struct SessionIdentity {
+    keys: Arc<NodeKeys>,
+    has_direct_links: bool,
+    pub(super) is_strict: bool,
+    /// The IDENTIFY that waits for HELLO.
+    unsent: Option<String>,
+    /// When each unanswered CONNECT of this connection was made, oldest first.
+    requested_at: VecDeque<Instant>,
+    /// Whether the last WELCOME had a valid certificate.
+    is_certified: bool,
+    /// Whether the node has given up, because it is strict and gets no certificate.
+    pub(super) is_refused: bool,
+    /// When a whole burst of requests is available again.
+    rested_at: Instant,
+}
+
+impl SessionIdentity {
+    pub(super) fn new(
+        keys: Arc<NodeKeys>,
+        has_direct_links: bool,
+        is_strict: bool,
+        now: Instant,
+    ) -> Self {
+        Self {
+            keys,
+            has_direct_links,
+            is_strict,
+            unsent: None,
+            requested_at: VecDeque::new(),
+            is_certified: false,
+            is_refused: false,
+            rested_at: now,
+        }
+    }
+
+    /// Forgets the requests of the previous connection.
+    pub(super) fn restart(&mut self) {
+        self.unsent = None;
+        self.requested_at.clear();
+    }
+}
+
+impl ServiceClient {
+    /// Appends IDENTIFY to the CONNECT that was just made, which saves a round trip. An instance
+    /// that does not know it ignores it, and the original implementation discards the rest of its
+    /// one read. Where more would be left unread, it waits for HELLO.
+    pub(super) fn with_identify(&mut self, connect: String) -> String {
+        let SessionIdentity { keys, has_direct_links, .. } = &self.identity;
+        let (credentials, seq) = (&self.session.credentials, self.session.seq);
+        let identify =
+            credentials.identify(seq, keys.public, *has_direct_links, |it| keys.sign(it));
+        self.identity.requested_at.push_back(self.now);
+        let is_v2 = self.session.is_v2 || self.url.scheme == Scheme::Secure;
+        if is_v2 || connect.len() + identify.len() <= FIRST_WRITE_BYTES_MAX {
+            return connect + &identify;
+        }
+        self.identity.unsent = Some(identify);
+        connect
+    }
+
+    /// Sends the IDENTIFY that has waited for HELLO, if that has confirmed the capability.
+    pub(super) fn identify_after_hello(&mut self, is_confirmed: bool) {
+        if let Some(identify) = self.identity.unsent.take().filter(|_| is_confirmed) {
+            self.send_request(identify);
+        }
+    }
+
+    /// Returns what a WELCOME certifies, if it is valid and about this node.
+    pub(super) fn take_certificate(&mut self, welcome: &Object, id: &str) -> Option<Certified> {
+        let requested_at = self.identity.requested_at.pop_front();
+        let chain = welcome.text("chain").unwrap_or_default();
+        let said = WelcomeIdentity::parse(welcome).filter(|it| {
+            let is_valid = id.parse() == Ok(it.certificate.member)
+                && it.certificate.keys == self.identity.keys.public
+                && it.certificate.is_issued_by(it.issuer, chain);
+            if !is_valid {
+                warn!("the service has sent an invalid certificate");
+            }
+            is_valid
+        });
+        let certified = said.zip(requested_at).map(|(said, requested_at)| {
+            let WelcomeIdentity { issuer, certificate, is_strict } = said;
+            Certified { issuer, chain: chain.to_owned(), certificate, requested_at, is_strict }
+        });
+        self.identity.is_certified = certified.is_some();
+        certified
+    }
+
+    /// Ends a strict node whose service gives no certificate.
+    pub(super) fn refuse_uncertified(&mut self) {
+        let text = match self.url.scheme {
+            Scheme::Legacy => "strict mode needs protocol 2; use emnet:// or emnets://".to_owned(),
+            Scheme::Plain | Scheme::Secure => format!(
+                "{} is too old for strict mode: it certifies no keys; its operator must upgrade it \
+                 to rules version 7 (`EMNetChain cluster upgrade`)",
+                self.url.chain
+            ),
+        };
+        self.identity.is_refused = true;
+        self.emit(ServiceEvent::Refused(Trouble::new(text)));
+    }
+
+    /// Returns whether the session is established and certified, so that it takes requests about
+    /// other members.
+    pub(crate) fn has_identity(&self) -> bool {
+        self.is_established() && self.identity.is_certified
+    }
+
+    /// Asks for the certificates of members. Each gets a [`ServiceEvent::Key`], or no answer.
+    pub(crate) fn ask_keys(&mut self, members: &[MemberId]) {
+        for part in members.chunks(KEYS_ASKED_MAX) {
+            self.send_paced(&MemberRequest::Keys(part.to_vec()));
+        }
+    }
+
+    /// Asks for random members, which [`ServiceEvent::Peers`] names. There may be no answer.
+    pub(crate) fn ask_peers(&mut self) {
+        self.send_paced(&MemberRequest::Peers);
+    }
+
+    /// Sends a request of the link with a member. It may be lost.
+    pub(in crate::client::core) fn send_member_request(
+        &mut self,
+        to: MemberId,
+        request: &LinkRequest,
+    ) {
+        match request {
+            LinkRequest::Signal(data) => {
+                self.send_paced(&MemberRequest::Signal { to, data: data.clone() });
+            }
+            LinkRequest::Relay => self.send_paced(&MemberRequest::Relay(to)),
+            LinkRequest::Path(_) => {}
+        }
+    }
+
+    /// Sends a request, or drops it if the service would.
+    fn send_paced(&mut self, request: &MemberRequest) {
+        let (interval, _) = MEMBER_REQUEST_RATE;
+        let rested_at = self.identity.rested_at.max(self.now) + interval;
+        if !self.has_identity() || rested_at > self.now + interval * REQUEST_BURST {
+            return debug!("a request about members is dropped");
+        }
+        self.identity.rested_at = rested_at;
+        self.send_request(request.encode());
+    }
+
+    pub(super) fn handle_member_update<'a>(
+        &mut self,
+        update: MemberUpdate<'a>,
+    ) -> Option<LinkMessage<'a>> {
+        match update {
+            MemberUpdate::Key { member, answer } => {
+                let answer = match answer {
+                    Ok(certificate) if certificate.member != member => return None,
+                    Ok(certificate) => KeyAnswer::Certified(certificate),
+                    Err(NoCertificate::Gone) => KeyAnswer::Gone,
+                    Err(NoCertificate::Keyless) => KeyAnswer::Keyless,
+                    Err(NoCertificate::Unassigned) => KeyAnswer::Unassigned,
+                };
+                self.emit(ServiceEvent::Key { member, answer });
+            }
+            MemberUpdate::Peers { members, count } => {
+                self.emit(ServiceEvent::Peers { members, count });
+            }
+            MemberUpdate::Relay { member, offer } => {
+                return Some(LinkMessage::MemberRelay { member, offer });
+            }
+            MemberUpdate::Signal { from, socket, data } => {
+                return Some(LinkMessage::MemberSignal { from, socket, data });
+            }
+        }
+        None
+    }
+}

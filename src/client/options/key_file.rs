@@ -1,0 +1,147 @@
+//! The file that keeps a node's private keys. It is separate from the secret file, which earlier
+//! releases must still read.
+//!
+//! It has one line: [`FORMAT`], the two seeds in base64url, and the member key, which shows damage.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io::{self, ErrorKind, Read as _, Write as _},
+    path::{Path, PathBuf},
+};
+
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+
+use super::{random_bytes, trim};
+use crate::{
+    client::core::keys::{KeySeeds, NodeKeys},
+    platform::{private::for_owner_only, sync::sync_all},
+};
+
+const FORMAT: &str = "emnetchain-private-keys-1";
+
+/// Far more than the line has.
+const FILE_BYTES_MAX: u64 = 1024;
+
+pub(super) fn path_beside(secret_file: &Path) -> PathBuf {
+    with_suffix(secret_file, ".keys")
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    name.into()
+}
+
+/// Returns the stored seeds. If there is no file, it stores `new` first; it replaces none.
+pub(super) fn load_or_store(path: &Path, new: KeySeeds) -> io::Result<KeySeeds> {
+    match load(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        result => return result,
+    }
+    let draft = with_suffix(path, &format!(".{:08x}", u32::from_be_bytes(random_bytes()?)));
+    let stored = write(&draft, new).and_then(|()| publish(&draft, path));
+    let _ = fs::remove_file(&draft);
+    stored.and_then(|()| load(path))
+}
+
+fn write(path: &Path, seeds: KeySeeds) -> io::Result<()> {
+    let mut file = for_owner_only(OpenOptions::new().write(true).create_new(true)).open(path)?;
+    writeln!(file, "{}", encode(seeds))?;
+    sync_all(&file)
+}
+
+/// Gives a complete file its name. A link fails if the name exists, so the first of two processes
+/// wins. Where the file system has no links, the last one does, and the file is still whole.
+fn publish(draft: &Path, path: &Path) -> io::Result<()> {
+    match fs::hard_link(draft, path) {
+        Err(_) if fs::symlink_metadata(path).is_err() => fs::rename(draft, path),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+fn load(path: &Path) -> io::Result<KeySeeds> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    let damaged = "the file is damaged; restore it, or delete it to get a new key";
+    let seeds = decode(trim(&String::from_utf8_lossy(&bytes)));
+    seeds.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, damaged))
+}
+
+fn encode(seeds: KeySeeds) -> String {
+    let private = BASE64_URL_SAFE_NO_PAD.encode([seeds.signing, seeds.sealing].concat());
+    format!("{FORMAT} {private} {}", NodeKeys::new(seeds, 0).public.signing)
+}
+
+fn decode(line: &str) -> Option<KeySeeds> {
+    let bytes = BASE64_URL_SAFE_NO_PAD.decode(line.split(' ').nth(1)?).ok()?;
+    let (signing, sealing) = bytes.split_first_chunk()?;
+    let seeds = KeySeeds { signing: *signing, sealing: sealing.try_into().ok()? };
+    (encode(seeds) == line).then_some(seeds)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::Barrier, thread};
+
+    use super::*;
+    use crate::{base::keys::PublicKeys, client::NodeOptions};
+
+    fn keys_with(secret_file: &Path) -> PublicKeys {
+        let secret_file = Some(secret_file.to_owned());
+        NodeOptions { secret_file, ..NodeOptions::default() }.identity("").unwrap().keys.public
+    }
+
+    #[test]
+    fn keys_last_beside_an_unchanged_secret_and_do_not_follow_from_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, secret) = (dir.path().join("node.secret"), "0123456789-_abcdefghij\n");
+        fs::write(&path, secret).unwrap();
+        let (first, again) = (keys_with(&path), keys_with(&path));
+        assert_eq!((first.signing, first.sealing), (again.signing, again.sealing));
+        assert_ne!(first.nonce, again.nonce);
+        assert_eq!(fs::read_to_string(&path).unwrap(), secret);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "no draft is left");
+        let file = dir.path().join("node.secret.keys");
+        #[cfg(unix)]
+        assert_eq!(std::os::unix::fs::MetadataExt::mode(&file.metadata().unwrap()) & 0o777, 0o600);
+        fs::remove_file(file).unwrap();
+        assert_ne!(keys_with(&path).signing, first.signing);
+    }
+
+    #[test]
+    fn a_damaged_or_unusable_file_is_kept_and_the_process_has_keys_of_its_own() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("secret");
+        let (first, file) = (keys_with(&path), path_beside(&path));
+        let whole = fs::read(&file).unwrap();
+        let mut altered = whole.clone();
+        altered[30] = if whole[30] == b'A' { b'B' } else { b'A' };
+        for damaged in [&altered[..], &whole[..60], b"", b"\xff"] {
+            fs::write(&file, damaged).unwrap();
+            assert_eq!(load(&file).err().map(|it| it.kind()), Some(ErrorKind::InvalidData));
+            assert_ne!(keys_with(&path).signing, keys_with(&path).signing);
+            assert_eq!(fs::read(&file).unwrap(), damaged);
+        }
+        fs::write(&file, whole).unwrap();
+        assert_eq!(keys_with(&path).signing, first.signing);
+
+        // Unlike a read-only directory, a name that is too long stops root too.
+        let longest = dir.path().join("s".repeat(255));
+        assert_ne!(keys_with(&longest).signing, keys_with(&longest).signing);
+    }
+
+    #[test]
+    fn processes_that_start_at_once_get_the_same_keys() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, start) = (&dir.path().join("keys"), &Barrier::new(8));
+        let race = |byte| {
+            start.wait();
+            load_or_store(path, KeySeeds { signing: [byte; 32], sealing: [byte; 32] }).unwrap()
+        };
+        let all = thread::scope(|scope| {
+            let threads = [0, 1, 2, 3, 4, 5, 6, 7].map(|byte| scope.spawn(move || race(byte)));
+            threads.map(|thread| thread.join().unwrap())
+        });
+        assert!(all == [load(path).unwrap(); 8]);
+    }
+}

@@ -1,0 +1,101 @@
+//! The keys of clients, and the cluster's key that certifies them (rules version 7).
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Serial, SignIn};
+use crate::base::{
+    ids::{SessionId, Socket, Timestamp},
+    keys::{MemberKey, PublicKeys},
+};
+
+/// The seed of the Ed25519 key with which every instance signs certificates.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IssuerSeed(pub(crate) [u8; 32]);
+
+impl IssuerSeed {
+    /// Creates a seed. The bytes must be random.
+    pub fn new(bytes: [u8; 32]) -> Self {
+        Self(bytes)
+    }
+}
+
+/// Whoever reads the seed can forge any member.
+impl fmt::Debug for IssuerSeed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("IssuerSeed(..)")
+    }
+}
+
+/// The keys that a client has shown to be its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BoundKeys {
+    pub(crate) keys: PublicKeys,
+    /// Whether it links with other members than its neighbours.
+    pub(crate) has_direct_links: bool,
+}
+
+impl BoundKeys {
+    /// Takes an Ed25519 key, an X25519 key, and the number that the client's process has drawn.
+    pub fn new(signing: [u8; 32], sealing: [u8; 32], nonce: u64, has_direct_links: bool) -> Self {
+        Self { keys: PublicKeys { signing: MemberKey(signing), sealing, nonce }, has_direct_links }
+    }
+}
+
+/// A CONNECT and the IDENTIFY that followed it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct IdentifiedSignIn {
+    /// The CONNECT.
+    pub request: SignIn,
+    /// The keys, whose proof the instance has checked.
+    pub keys: BoundKeys,
+}
+
+impl IdentifiedSignIn {
+    /// Joins the two.
+    pub fn new(request: SignIn, keys: BoundKeys) -> Self {
+        Self { request, keys }
+    }
+}
+
+/// What an instance needs to put a certificate into a WELCOME.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Certification {
+    /// The index of the WELCOME in [`super::Applied::effects`].
+    pub(crate) effect: usize,
+    pub(crate) issuer: IssuerSeed,
+    pub(crate) keys: PublicKeys,
+    pub(crate) at: Timestamp,
+    pub(crate) is_strict: bool,
+}
+
+/// What the registry knows about the keys of an id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyLookup {
+    Bound(PublicKeys),
+    Keyless,
+    /// It has left, or never was a client of the asker's chain.
+    Gone,
+    Unassigned,
+}
+
+/// A SIGNAL between two members that need not be neighbours, in its recipient's terms.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct MemberSignal {
+    pub(crate) session: SessionId,
+    pub(crate) to: Serial,
+    pub(crate) from: Serial,
+    /// The sender's head.
+    pub(crate) socket: Socket,
+    pub(crate) data: String,
+}
+
+/// Omits the data, which holds ICE and relay credentials.
+impl fmt::Debug for MemberSignal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { session, from, data, .. } = self;
+        write!(f, "MemberSignal({session}, {from:?}, {} bytes)", data.len())
+    }
+}

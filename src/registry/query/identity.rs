@@ -1,0 +1,82 @@
+//! The keys of a chain's clients, and the links that any two of them may open.
+
+use crate::{
+    base::{
+        ids::SessionId,
+        limits::{PEER_DRAWS_MAX, PEERS_LISTED_MAX},
+    },
+    registry::{Account, IssuerSeed, KeyLookup, MemberSignal, Registry, Serial},
+};
+
+impl Account {
+    fn has_direct_links(&self) -> bool {
+        self.keys.as_ref().is_some_and(|it| it.has_direct_links)
+    }
+}
+
+impl Registry {
+    /// Returns the cluster's seed, once it is drawn.
+    pub(crate) fn issuer(&self) -> Option<IssuerSeed> {
+        self.image.meta.issuer
+    }
+
+    /// Returns the keys of a client of the asker's chain, present or absent.
+    pub(crate) fn keys_of(&self, asker: &Account, node: Serial) -> KeyLookup {
+        match self.account_of(node).filter(|account| account.chain == asker.chain) {
+            Some(Account { keys: Some(bound), .. }) => KeyLookup::Bound(bound.keys),
+            Some(Account { keys: None, .. }) => KeyLookup::Keyless,
+            None if node < self.image.meta.next_serial => KeyLookup::Gone,
+            None => KeyLookup::Unassigned,
+        }
+    }
+
+    /// Returns a session's client and another one, if they may open a link.
+    pub(crate) fn direct_pair(&self, session: SessionId, other: Serial) -> Option<[&Account; 2]> {
+        let (own, other) = (self.account_at(session)?, self.account_of(other)?);
+        let is_pair = own.client != other.client && own.chain == other.chain;
+        (is_pair && own.has_direct_links() && other.has_direct_links()).then_some([own, other])
+    }
+
+    /// Returns a session's signal as its recipient gets it, if it has one.
+    pub(crate) fn route_member_signal(
+        &self,
+        session: SessionId,
+        to: Serial,
+        data: String,
+    ) -> Option<MemberSignal> {
+        let [own, other] = self.direct_pair(session, to)?;
+        let socket = self.client(own.client)?.head.0.clone();
+        Some(MemberSignal { session: other.session?, to, from: own.client, socket, data })
+    }
+
+    /// Returns whether a signal's session still represents its recipient.
+    pub(crate) fn is_for_current_client(&self, signal: &MemberSignal) -> bool {
+        self.direct_pair(signal.session, signal.from)
+            .is_some_and(|[own, _]| own.client == signal.to)
+    }
+
+    /// Returns a uniform sample of the other connected members that take direct links, and the
+    /// number of all members. `draw` returns a random number below its argument. It looks at a
+    /// bounded number of members, each in O(log n).
+    pub(crate) fn sample_peers(
+        &self,
+        asker: &Account,
+        mut draw: impl FnMut(u64) -> u64,
+    ) -> (Vec<Serial>, u64) {
+        let Some(chain) = self.chain(&asker.chain) else { return (Vec::new(), 0) };
+        let count = chain.ranks.len();
+        let mut drawn = Vec::new();
+        let places = (0..count.min(PEER_DRAWS_MAX)).map(|taken| {
+            // Counts only the places that are left, so that none is drawn twice.
+            let skip = |place, earlier: &u64| place + u64::from(*earlier <= place);
+            let place = drawn.iter().fold(draw(count - taken), skip);
+            drawn.insert(drawn.partition_point(|earlier| *earlier < place), place);
+            place
+        });
+        let members = places.filter_map(|place| self.member_at(chain.ranks.nth(place)?));
+        let peers = members.filter(|it| {
+            it.client != asker.client && it.session.is_some() && it.has_direct_links()
+        });
+        (peers.map(|it| it.client).take(PEERS_LISTED_MAX).collect(), count)
+    }
+}

@@ -1,0 +1,35 @@
+//! Binds keys to a client, and has its WELCOME certify them (rule 32).
+
+use crate::{
+    base::ids::ChainName,
+    registry::{BoundKeys, Certification, DepartureReason, Registry, Serial},
+};
+
+impl Registry {
+    /// Replaces the keys of a client that resumes. One that had others is a restarted program, and
+    /// its membership ends, so that every member list gets the new key. One that had none may only
+    /// have waited for the cluster's upgrade.
+    pub(in crate::registry) fn rebind_keys(&mut self, client: Serial, new: Option<BoundKeys>) {
+        let old = self.account_of(client).and_then(|account| account.keys.as_deref().copied());
+        if old == new {
+            return;
+        }
+        if old.is_some() {
+            self.end_membership(client, DepartureReason::Restarted);
+        }
+        self.edit_account(client, |account| account.keys = new.map(Box::new));
+    }
+
+    /// Has the next effect, which is a client's WELCOME, carry its certificate.
+    pub(in crate::registry) fn certify(&mut self, client: Serial, chain: &ChainName) {
+        let Some(issuer) = self.issuer() else { return };
+        let Some(bound) = self.account_of(client).and_then(|it| it.keys.as_deref()) else { return };
+        self.certifications.push(Certification {
+            effect: self.applied.effects.len(),
+            issuer,
+            keys: bound.keys,
+            at: self.now(),
+            is_strict: self.is_strict(chain),
+        });
+    }
+}

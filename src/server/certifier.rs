@@ -1,0 +1,87 @@
+//! Signs certificates with the cluster's key.
+
+use std::{
+    fmt,
+    sync::{Arc, Mutex},
+};
+
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
+
+use crate::{
+    base::{
+        clock,
+        ids::{ChainName, MemberId, Timestamp},
+        limits::INSTANCE_CERTIFICATE_RATE,
+        mutex,
+    },
+    net::ratelimit::TokenBucket,
+    registry::{Certification, IssuerSeed, KeyLookup},
+    wire::{
+        certificate::{IssuerKey, MemberCertificate},
+        identity::{NoCertificate, WelcomeIdentity},
+    },
+};
+
+/// The signing state of one instance.
+pub(crate) struct Certifier {
+    /// Expanding the seed takes as long as a signature.
+    pair: Mutex<Option<(IssuerSeed, Arc<Ed25519KeyPair>)>>,
+    lookups: Mutex<TokenBucket>,
+}
+
+impl fmt::Debug for Certifier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Certifier").finish_non_exhaustive()
+    }
+}
+
+impl Certifier {
+    pub(crate) fn new() -> Self {
+        Self { pair: Mutex::default(), lookups: Mutex::new(TokenBucket::new(clock::now())) }
+    }
+
+    /// Returns what a client's WELCOME says about its keys.
+    pub(super) fn welcome(
+        &self,
+        chain: &ChainName,
+        member: MemberId,
+        Certification { issuer, keys, at, is_strict, .. }: Certification,
+    ) -> WelcomeIdentity {
+        let pair = self.pair(issuer);
+        let key = pair.public_key().as_ref().try_into().expect("a public key has 32 bytes");
+        let certificate = MemberCertificate::issue(&pair, &chain.0, member, keys, at.0);
+        WelcomeIdentity { issuer: IssuerKey(key), certificate, is_strict }
+    }
+
+    /// Returns whether the instance may sign one more answer to KEYS.
+    pub(super) fn admit_lookup(&self) -> bool {
+        mutex::lock(&self.lookups).take(INSTANCE_CERTIFICATE_RATE, clock::now())
+    }
+
+    /// Returns the answer to KEYS for one id, which was `found` at log time `at`.
+    pub(crate) fn answer(
+        &self,
+        (issuer, chain, at): (IssuerSeed, &ChainName, Timestamp),
+        member: MemberId,
+        found: KeyLookup,
+    ) -> Result<MemberCertificate, NoCertificate> {
+        match found {
+            KeyLookup::Bound(keys) => {
+                Ok(MemberCertificate::issue(&self.pair(issuer), &chain.0, member, keys, at.0))
+            }
+            KeyLookup::Gone => Err(NoCertificate::Gone),
+            KeyLookup::Keyless => Err(NoCertificate::Keyless),
+            KeyLookup::Unassigned => Err(NoCertificate::Unassigned),
+        }
+    }
+
+    fn pair(&self, issuer: IssuerSeed) -> Arc<Ed25519KeyPair> {
+        let mut cached = mutex::lock(&self.pair);
+        cached.take_if(|(seed, _)| *seed != issuer);
+        let (_, pair) = cached.get_or_insert_with(|| {
+            let pair = Ed25519KeyPair::from_seed_unchecked(&issuer.0);
+            (issuer, Arc::new(pair.expect("any 32 bytes are a seed")))
+        });
+        Arc::clone(pair)
+    }
+}

@@ -1,0 +1,157 @@
+//! Answers a client's requests about other members from this instance's replica, without a log
+//! entry. All are unreliable: the client repeats one that gets no answer.
+
+use std::{collections::BTreeMap, time::Instant};
+
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
+
+use super::state::V2Session;
+use crate::{
+    base::{
+        clock,
+        ids::MemberId,
+        limits::{MEMBER_REQUEST_RATE, MEMBER_SIGNAL_RATE, PEERS_RATE, SESSION_CERTIFICATE_RATE},
+        runtime,
+    },
+    net::ratelimit::TokenBucket,
+    registry::{KeyLookup, Serial},
+    server::session::{Next, Session},
+    wire::identity::{MemberRequest, key_line, peers_line},
+};
+
+/// The answers to KEYS in one write. They take a quarter of the send buffer.
+const KEYS_PER_WRITE: usize = 8;
+
+/// The rate limits of a session's requests about other members.
+pub(super) struct MemberLimits {
+    requests: TokenBucket,
+    certificates: TokenBucket,
+    peers: TokenBucket,
+    pub(super) grants: TokenBucket,
+    /// Of the members that it has signalled lately.
+    signals: BTreeMap<MemberId, TokenBucket>,
+    pruned_at: Instant,
+}
+
+impl MemberLimits {
+    pub(super) fn new() -> Self {
+        let now = clock::now();
+        let [requests, certificates, peers, grants] = [now; 4].map(TokenBucket::new);
+        Self { requests, certificates, peers, grants, signals: BTreeMap::new(), pruned_at: now }
+    }
+
+    fn admit_signal(&mut self, to: MemberId, now: Instant) -> bool {
+        self.signals
+            .entry(to)
+            .or_insert_with(|| TokenBucket::new(now))
+            .take(MEMBER_SIGNAL_RATE, now)
+    }
+
+    /// Forgets the members whose limits have recovered.
+    pub(super) fn prune(&mut self, now: Instant) {
+        if now >= self.pruned_at + MEMBER_SIGNAL_RATE.0 {
+            self.pruned_at = now;
+            self.signals.retain(|_, bucket| !bucket.is_full(now));
+            // An emptied tree keeps its root.
+            if self.signals.is_empty() {
+                self.signals = BTreeMap::new();
+            }
+        }
+    }
+}
+
+impl Session {
+    pub(super) async fn handle_member_request(
+        &self,
+        request: MemberRequest,
+        state: &mut V2Session,
+    ) -> Next {
+        let (limits, now) = (state.member_limits(), clock::now());
+        let is_admitted = limits.requests.take(MEMBER_REQUEST_RATE, now);
+        let outcome = if is_admitted { "accepted" } else { "rate" };
+        self.server.metrics.member_requests.with_label_values(&[outcome]).inc();
+        if !is_admitted {
+            // So a flood is throttled, and a client within the limit delays none of its PINGs.
+            state.charge_message();
+            return Next::Continue;
+        }
+        match request {
+            MemberRequest::Keys(members) => self.answer_keys(&members, limits).await,
+            MemberRequest::Peers => self.answer_peers(limits).await,
+            MemberRequest::Relay(member) => self.send_member_grant(member, limits).await,
+            MemberRequest::Signal { to, data } => {
+                let (router, session) = (self.server.signals.as_ref(), self.session());
+                let outcome = if !limits.admit_signal(to, now) {
+                    "rate"
+                } else if router.is_some_and(|it| it.forward_to_member(session, Serial(to.0), data))
+                {
+                    "accepted"
+                } else {
+                    "unknown"
+                };
+                self.server.metrics.member_signals.with_label_values(&[outcome]).inc();
+                Next::Continue
+            }
+        }
+    }
+
+    async fn answer_keys(&self, members: &[MemberId], limits: &mut MemberLimits) -> Next {
+        let count = |outcome| self.server.metrics.key_lookups.with_label_values(&[outcome]);
+        // The time of the last entry, not the replica's estimate of the present, which an election
+        // may take back: a certificate of old keys must not be newer than that of their successors.
+        let read = self.read_replica(|registry| {
+            let asker = registry.account_at(self.session())?;
+            let find = |id: &MemberId| (*id, registry.keys_of(asker, Serial(id.0)));
+            let found: Vec<_> = members.iter().map(find).collect();
+            Some((registry.issuer()?, asker.chain.clone(), registry.now(), found))
+        });
+        // A replica without a leader may be stale, and must not vouch for keys that were replaced.
+        let Some((issuer, chain, at, found)) = read.filter(|_| !self.registration.is_unavailable())
+        else {
+            count("unavailable").inc_by(members.len() as u64);
+            return Next::Continue;
+        };
+        let certifier = self.registration.certifier();
+        for part in found.chunks(KEYS_PER_WRITE) {
+            let mut lines = Vec::new();
+            for &(member, found) in part {
+                let mut admit = || {
+                    limits.certificates.take(SESSION_CERTIFICATE_RATE, clock::now())
+                        && certifier.admit_lookup()
+                };
+                if matches!(found, KeyLookup::Bound(_)) && !admit() {
+                    count("rate").inc();
+                    continue;
+                }
+                let answer = certifier.answer((issuer, &chain, at), member, found);
+                count(answer.as_ref().map_or_else(|why| why.as_str(), |_| "certified")).inc();
+                lines.extend(key_line(member, &answer));
+            }
+            if !lines.is_empty() && !matches!(self.send(&lines).await, Next::Continue) {
+                return Next::Lost;
+            }
+        }
+        Next::Continue
+    }
+
+    async fn answer_peers(&self, limits: &mut MemberLimits) -> Next {
+        let count = |outcome| self.server.metrics.peer_samples.with_label_values(&[outcome]).inc();
+        if !limits.peers.take(PEERS_RATE, clock::now()) {
+            count("rate");
+            return Next::Continue;
+        }
+        let seed = runtime::random().expect("the kernel's random numbers do not run out");
+        let mut random = SmallRng::seed_from_u64(seed as u64);
+        let sample = self.read_replica(|registry| {
+            let asker = registry.account_at(self.session())?;
+            Some(registry.sample_peers(asker, |below| random.random_range(0..below)))
+        });
+        let Some((peers, members)) = sample else {
+            count("unavailable");
+            return Next::Continue;
+        };
+        count("answered");
+        let peers: Vec<_> = peers.into_iter().map(|peer| MemberId(peer.0)).collect();
+        self.send(&peers_line(&peers, members)).await
+    }
+}

@@ -1,0 +1,339 @@
+//! Both directions of the `id` capability (`proto-docs/protocol/identity.md`): a client's keys and
+//! their certificate, and the requests about other members.
+
+use std::net::SocketAddr;
+
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use bytes::BufMut as _;
+use ring::digest::{SHA256, digest};
+use serde::Serialize;
+
+use super::{
+    Object,
+    certificate::{CERTIFICATE_BYTES, IssuerKey, MemberCertificate, Signature, signing_context},
+    members::to_line,
+    v2::client::{OfferedRelay, RelayRefusal, strings},
+};
+#[cfg(feature = "server")]
+use super::{
+    Value,
+    certificate::is_signed,
+    extensions::signal_data,
+    v2::{ErrorReply, ServerMessage, bad},
+};
+#[cfg(feature = "server")]
+use crate::base::keys::MemberKey;
+use crate::base::{ids::MemberId, keys::PublicKeys, limits::PEERS_LISTED_MAX};
+
+/// The CONNECT that a proof is made for, so that it serves no other client and no later session.
+#[derive(Clone, Copy)]
+pub(crate) struct ProofSubject<'a> {
+    /// The chain that it names; empty for none and for `default`.
+    pub(crate) chain: &'a str,
+    pub(crate) secret: &'a str,
+    pub(crate) seq: u64,
+}
+
+/// The message that follows a CONNECT with the `id` capability.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Identify {
+    pub(crate) keys: PublicKeys,
+    pub(crate) has_direct_links: bool,
+    proof: Signature,
+}
+
+impl Identify {
+    /// `sign` signs with the private half of `keys.signing`.
+    pub(crate) fn new(
+        keys: PublicKeys,
+        has_direct_links: bool,
+        subject: ProofSubject<'_>,
+        sign: impl FnOnce(&[u8]) -> Signature,
+    ) -> Self {
+        let unsigned = Self { keys, has_direct_links, proof: [0; 64] };
+        Self { proof: sign(&unsigned.signed_bytes(subject)), ..unsigned }
+    }
+
+    fn signed_bytes(&self, ProofSubject { chain, secret, seq }: ProofSubject<'_>) -> Vec<u8> {
+        let mut out = signing_context("identify", chain);
+        out.put_slice(digest(&SHA256, secret.as_bytes()).as_ref());
+        out.put_u64(seq);
+        out.put_slice(&self.keys.signing.0);
+        out.put_slice(&self.keys.sealing);
+        out.put_u64(self.keys.nonce);
+        out.put_u8(self.has_direct_links.into());
+        out
+    }
+
+    /// Returns the message as one line, newline included.
+    pub(crate) fn encode(&self) -> String {
+        #[derive(Serialize)]
+        #[serde(tag = "msg", rename = "IDENTIFY")]
+        struct IdentifyFields {
+            signing: String,
+            sealing: String,
+            nonce: String,
+            direct: bool,
+            proof: String,
+        }
+        to_line(&IdentifyFields {
+            signing: self.keys.signing.to_string(),
+            sealing: base64(&self.keys.sealing),
+            nonce: base64(&self.keys.nonce.to_be_bytes()),
+            direct: self.has_direct_links,
+            proof: base64(&self.proof),
+        })
+    }
+
+    #[cfg(feature = "server")]
+    pub(super) fn parse(object: &Object) -> Result<Self, ErrorReply> {
+        fn field<const N: usize>(it: &Object, name: &'static str) -> Result<[u8; N], ErrorReply> {
+            bytes_in(it, name).ok_or_else(|| bad(name, &format!("must be {N} bytes in base64url")))
+        }
+        let (signing, sealing) = (MemberKey(field(object, "signing")?), field(object, "sealing")?);
+        let nonce = u64::from_be_bytes(field(object, "nonce")?);
+        let direct = object.truth("direct").ok_or_else(|| bad("direct", "must be a boolean"))?;
+        let keys = PublicKeys { signing, sealing, nonce };
+        Ok(Self { keys, has_direct_links: direct, proof: field(object, "proof")? })
+    }
+
+    /// Returns whether its sender holds the signing key.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_proven(&self, subject: ProofSubject<'_>) -> bool {
+        is_signed(&self.keys.signing.0, &self.signed_bytes(subject), &self.proof)
+    }
+}
+
+/// What WELCOME says to a client with keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct WelcomeIdentity {
+    pub(crate) issuer: IssuerKey,
+    pub(crate) certificate: MemberCertificate,
+    pub(crate) is_strict: bool,
+}
+
+impl WelcomeIdentity {
+    /// Reads it from a WELCOME. The certificate is not verified.
+    pub(crate) fn parse(welcome: &Object) -> Option<Self> {
+        Some(Self {
+            issuer: IssuerKey(bytes_in(welcome, "issuer")?),
+            certificate: certificate_in(welcome)?,
+            is_strict: welcome.truth("strict")?,
+        })
+    }
+
+    /// Encodes a WELCOME with it.
+    #[cfg(feature = "server")]
+    pub(crate) fn encode_in(&self, welcome: &ServerMessage<'_>) -> Vec<u8> {
+        #[derive(Serialize)]
+        struct CertifiedWelcome<'a> {
+            #[serde(flatten)]
+            welcome: &'a ServerMessage<'a>,
+            issuer: String,
+            certificate: String,
+            strict: bool,
+        }
+        let (issuer, certificate) = (base64(&self.issuer.0), certificate_text(&self.certificate));
+        to_line(&CertifiedWelcome { welcome, issuer, certificate, strict: self.is_strict }).into()
+    }
+}
+
+/// A client's request about other members of its chain.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum MemberRequest {
+    /// Send their certificates.
+    Keys(Vec<MemberId>),
+    /// Name some at random.
+    Peers,
+    /// Issue the relay credentials of the link with this one.
+    Relay(MemberId),
+    Signal {
+        to: MemberId,
+        data: String,
+    },
+}
+
+/// The fields of these requests and of their answers.
+#[derive(Default, Serialize)]
+struct MemberFields<'a> {
+    msg: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    nodes: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    count: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ip: Option<SocketAddr>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    certificate: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    why: Option<&'a str>,
+}
+
+impl<'a> MemberFields<'a> {
+    fn about(msg: &'a str, node: MemberId) -> Self {
+        Self { msg, node: Some(node.to_string()), ..Self::default() }
+    }
+
+    fn listing(msg: &'a str, nodes: &[MemberId]) -> Self {
+        Self {
+            msg,
+            nodes: Some(nodes.iter().map(MemberId::to_string).collect()),
+            ..Self::default()
+        }
+    }
+}
+
+impl MemberRequest {
+    /// Returns the request as one line, newline included.
+    pub(crate) fn encode(&self) -> String {
+        to_line(&match self {
+            Self::Keys(nodes) => MemberFields::listing("KEYS", nodes),
+            Self::Peers => MemberFields { msg: "PEERS", ..MemberFields::default() },
+            Self::Relay(node) => MemberFields::about("RELAY", *node),
+            Self::Signal { to, data } => {
+                MemberFields { data: Some(data), ..MemberFields::about("SIGNAL", *to) }
+            }
+        })
+    }
+
+    /// Returns `None` for other messages, such as a SIGNAL for a neighbour.
+    #[cfg(feature = "server")]
+    pub(super) fn parse(object: &Object) -> Result<Option<Self>, ErrorReply> {
+        let node = || node_in(object).ok_or_else(|| bad("node", "must be an id such as \"n17\""));
+        let has_node = object.get("node").is_some();
+        Ok(Some(match object.text("msg") {
+            Some("KEYS") => {
+                let invalid = || bad("nodes", "must be an array of ids such as \"n17\"");
+                let Some(Value::Texts(nodes)) = object.get("nodes") else { return Err(invalid()) };
+                let nodes = nodes.iter().map(|node| node.parse().map_err(|_| invalid()));
+                Self::Keys(nodes.collect::<Result<_, _>>()?)
+            }
+            Some("PEERS") => Self::Peers,
+            Some("RELAY") if has_node => Self::Relay(node()?),
+            Some("SIGNAL") if has_node => Self::Signal { to: node()?, data: signal_data(object)? },
+            Some(_) | None => return Ok(None),
+        }))
+    }
+}
+
+/// Why an id has no certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NoCertificate {
+    Gone,
+    Keyless,
+    Unassigned,
+}
+
+impl NoCertificate {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Gone => "gone",
+            Self::Keyless => "keyless",
+            Self::Unassigned => "unassigned",
+        }
+    }
+}
+
+/// A message of the service about other members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum MemberUpdate<'a> {
+    /// The certificate is not verified.
+    Key {
+        member: MemberId,
+        answer: Result<Box<MemberCertificate>, NoCertificate>,
+    },
+    /// Some at random, and the number of all.
+    Peers {
+        members: Vec<MemberId>,
+        count: u64,
+    },
+    Relay {
+        member: MemberId,
+        offer: Result<OfferedRelay<'a>, RelayRefusal<'a>>,
+    },
+    Signal {
+        from: MemberId,
+        socket: SocketAddr,
+        data: &'a str,
+    },
+}
+
+impl<'a> MemberUpdate<'a> {
+    /// Decodes a message. Returns `None` for other messages and incomplete ones.
+    pub(crate) fn parse(object: &'a Object) -> Option<Self> {
+        Some(match object.text("msg")? {
+            "KEY" => {
+                let known =
+                    [NoCertificate::Gone, NoCertificate::Keyless, NoCertificate::Unassigned];
+                let answer = match object.text("why") {
+                    Some(why) => Err(known.into_iter().find(|it| it.as_str() == why)?),
+                    None => Ok(Box::new(certificate_in(object)?)),
+                };
+                Self::Key { member: node_in(object)?, answer }
+            }
+            "PEERS" => {
+                let members = strings(object, "nodes").iter().filter_map(|node| node.parse().ok());
+                let members = members.take(PEERS_LISTED_MAX).collect();
+                Self::Peers { members, count: object.integer("count")? }
+            }
+            "RELAY" => Self::Relay { member: node_in(object)?, offer: OfferedRelay::parse(object) },
+            "SIGNAL" => {
+                let socket = object.text("ip")?.parse().ok()?;
+                Self::Signal { from: node_in(object)?, socket, data: object.text("data")? }
+            }
+            _ => return None,
+        })
+    }
+}
+
+/// Encodes the answer to KEYS for one id.
+#[cfg(feature = "server")]
+pub(crate) fn key_line(
+    member: MemberId,
+    answer: &Result<MemberCertificate, NoCertificate>,
+) -> Vec<u8> {
+    let certificate = answer.as_ref().ok().map(certificate_text);
+    let why = answer.as_ref().err().map(|why| why.as_str());
+    to_line(&MemberFields { certificate, why, ..MemberFields::about("KEY", member) }).into()
+}
+
+/// Encodes the answer to PEERS.
+#[cfg(feature = "server")]
+pub(crate) fn peers_line(members: &[MemberId], count: u64) -> Vec<u8> {
+    to_line(&MemberFields { count: Some(count), ..MemberFields::listing("PEERS", members) }).into()
+}
+
+/// Encodes a member's SIGNAL for its recipient.
+#[cfg(feature = "server")]
+pub(crate) fn signal_line(from: MemberId, socket: SocketAddr, data: &str) -> Vec<u8> {
+    let (ip, data) = (Some(socket), Some(data));
+    to_line(&MemberFields { ip, data, ..MemberFields::about("SIGNAL", from) }).into()
+}
+
+fn node_in(object: &Object) -> Option<MemberId> {
+    object.text("node")?.parse().ok()
+}
+
+fn base64(bytes: &[u8]) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(bytes)
+}
+
+fn bytes_in<const N: usize>(object: &Object, field: &str) -> Option<[u8; N]> {
+    BASE64_URL_SAFE_NO_PAD.decode(object.text(field)?).ok()?.try_into().ok()
+}
+
+fn certificate_in(object: &Object) -> Option<MemberCertificate> {
+    let bytes = bytes_in::<CERTIFICATE_BYTES>(object, "certificate")?;
+    MemberCertificate::take(&mut &bytes[..])
+}
+
+#[cfg(feature = "server")]
+fn certificate_text(certificate: &MemberCertificate) -> String {
+    let mut bytes = Vec::new();
+    certificate.encode(&mut bytes);
+    base64(&bytes)
+}
