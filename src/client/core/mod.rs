@@ -111,6 +111,7 @@ impl Core {
                 &settings.join.keys,
                 settings.transport,
                 settings.excluded,
+                settings.join.has_direct_links,
                 now,
                 Arc::clone(&rng),
             ),
@@ -149,15 +150,8 @@ impl Core {
                 service.handle_connected(connection, at, alternatives, handshake);
             }
             Input::Received { connection, decoded } => {
-                match service.handle_received(connection, decoded.as_ref().ok()) {
-                    Some(LinkMessage::Signal { part, data }) => {
-                        links.handle_signal(part.into(), data, &service.network());
-                    }
-                    Some(LinkMessage::Relay { part, offer }) => {
-                        links.handle_relay_offer(part.into(), offer, &service.network());
-                    }
-                    Some(LinkMessage::MemberSignal { .. } | LinkMessage::MemberRelay { .. }) => {}
-                    None => {}
+                if let Some(message) = service.handle_received(connection, decoded.as_ref().ok()) {
+                    self.route_link_message(message);
                 }
             }
             Input::TlsFailed { connection, why } => service.handle_tls_failure(connection, why),
@@ -166,7 +160,10 @@ impl Core {
             Input::Rebound { socket, port } => service.handle_rebound(socket, port),
             Input::Discovered(route) => service.handle_discovered(route),
             Input::Interfaces(interfaces) => service.set_interfaces(interfaces),
-            Input::Suspended(time) => messaging.handle_suspend(time),
+            Input::Suspended(time) => {
+                links.wake_member_links();
+                messaging.handle_suspend(time);
+            }
             #[cfg(test)]
             Input::Timeout => {}
         }
@@ -234,6 +231,14 @@ impl Core {
                 self.service.send_link_request(part, &request);
             }
         }
+        if self.service.has_identity() {
+            while let Some((member, request)) = self.links.poll_member_request() {
+                self.service.send_member_request(member, &request);
+            }
+            if self.links.poll_peers_request() {
+                self.service.ask_peers();
+            }
+        }
     }
 
     fn send_question(&mut self) {
@@ -249,7 +254,10 @@ impl Core {
         match self.shutdown.poll_step(is_drained, has_session, self.now) {
             Some(ShutdownStep::SendLeave) => self.service.leave(),
             Some(ShutdownStep::NotifyNeighbours) => self.links.announce_leave(),
-            Some(ShutdownStep::Stop) => self.links.release_relays(),
+            Some(ShutdownStep::Stop) => {
+                self.links.close_member_links();
+                self.links.release_relays();
+            }
             None => {}
         }
     }
@@ -279,11 +287,13 @@ impl Core {
             ServiceEvent::Act(action) => self.actions.push(action),
             ServiceEvent::Status(status) => self.emit(NodeEvent::Status(self.with_links(status))),
             ServiceEvent::Anonymous => self.messaging.handle_welcome(None, false),
-            ServiceEvent::Welcomed { id, has_presence, .. } => {
+            ServiceEvent::Welcomed { id, has_presence, certified } => {
+                self.links.set_certified_id(id.filter(|_| certified.is_some()));
                 self.links.handle_new_session();
                 self.messaging.handle_welcome(id, has_presence);
             }
-            ServiceEvent::Key { .. } | ServiceEvent::Peers { .. } => {}
+            ServiceEvent::Key { .. } => {}
+            ServiceEvent::Peers { members, count } => self.links.handle_peers(members, count),
             ServiceEvent::Presence(reply) => self.messaging.handle_answer(reply),
             ServiceEvent::Introduced { part, peer, has_ice } => {
                 self.links.open(neighbour_link(part), peer, has_ice, &self.service.network());
@@ -312,6 +322,22 @@ impl Core {
                 tracing::warn!(%trouble, "the service has refused this node");
                 self.emit(NodeEvent::Refused(Arc::new(trouble)));
                 self.shutdown.notify_neighbours(self.now);
+            }
+        }
+    }
+
+    fn route_link_message(&mut self, message: LinkMessage<'_>) {
+        let (links, network) = (&mut self.links, &self.service.network());
+        match message {
+            LinkMessage::Signal { part, data } => links.handle_signal(part.into(), data, network),
+            LinkMessage::Relay { part, offer } => {
+                links.handle_relay_offer(part.into(), offer, network);
+            }
+            LinkMessage::MemberSignal { from, socket, data } => {
+                links.handle_member_signal(from, socket, data, network);
+            }
+            LinkMessage::MemberRelay { member, offer } => {
+                links.handle_relay_offer(LinkId::Member(member), offer, network);
             }
         }
     }

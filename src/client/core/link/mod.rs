@@ -5,12 +5,14 @@
 //! - [`table`]: the links, by id and by remote address; [`spec`]: the socket and role of each.
 //! - [`ice`]: finds a path to the peer, directly or through a [`turn`] relay.
 //! - [`quic`]: carries encrypted messages over that path.
+//! - [`member`]: when the node has such links to other members than its neighbours.
 //! - [`datagram`]: the unencrypted protocol, for neighbours and services without ICE.
 //! - [`channels`]: the interface for messages.
 
 mod channels;
 pub(crate) mod datagram;
 mod ice;
+mod member;
 pub(crate) mod quic;
 pub(super) mod spec;
 mod table;
@@ -23,6 +25,7 @@ use tracing::{debug, info, info_span, span::EnteredSpan};
 use self::{
     datagram::{auth::NodeKey, state::PeerLink},
     ice::IceLink,
+    member::MemberLinks,
     quic::{IdentityKey, TransportOptions},
     spec::LinkSpec,
     table::{LinkEntry, LinkTable},
@@ -40,7 +43,7 @@ use crate::{
     wire::link::{LeaveId, LinkPayload},
 };
 
-/// What has happened to a link.
+/// What has happened to a neighbour link. Member links only appear in and vanish from `open_links`.
 #[derive(Debug)]
 pub(super) enum LinkEvent {
     /// It has begun to connect.
@@ -110,6 +113,7 @@ enum LinkProtocol {
 /// All links of a node, and the keys that they share.
 pub(super) struct Links {
     table: LinkTable,
+    members: MemberLinks,
     /// The number of links so far.
     opened: u64,
     key: NodeKey,
@@ -132,11 +136,13 @@ impl Links {
         keys: &NodeKeys,
         options: TransportOptions,
         excluded: Arc<[IpNetwork]>,
+        has_member_links: bool,
         now: Instant,
         rng: RandomSource,
     ) -> Self {
         Self {
             table: LinkTable::default(),
+            members: MemberLinks::new(has_member_links, now),
             opened: 0,
             key,
             identity: IdentityKey::new(keys.seeds.signing),
@@ -165,13 +171,13 @@ impl Links {
         self.actions.drain(..)
     }
 
-    /// Takes the next message that a link has for the service.
+    /// Takes the next message that a neighbour link has for the service.
     pub(super) fn poll_request(&mut self, id: LinkId) -> Option<LinkRequest> {
-        self.table.ice(id)?.poll_request(self.identity.public(), self.now)
+        self.table.ice(id)?.poll_request(self.identity.public(), false, self.now, |it| it.encode())
     }
 
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
-        self.table.iter().flat_map(LinkEntry::deadlines)
+        self.table.iter().map(|link| link.poll_timeout(self.now)).chain(self.members.deadlines())
     }
 
     /// Returns how a link runs, if it is up.
@@ -231,15 +237,11 @@ impl Links {
         network: &NetworkView<'_>,
     ) {
         let own = network.sockets[socket].address.map(|own| own.ip());
-        let Some(spec) = self.table.find(socket, from, own) else {
-            // It may be a check from a new address, which only its own link can authenticate.
-            let links = self.table.ice_links().filter(|(spec, _)| spec.socket == socket);
-            return links.for_each(|(_, link)| link.handle_datagram(from, bytes, self.now));
-        };
-        match self.table.ice(spec.id) {
-            Some(link) => link.handle_datagram(from, bytes, self.now),
-            None => self.handle_link_datagram(spec, from, bytes),
+        // That protocol's match is loose, so an encrypted link may have the same source.
+        if let Some(spec) = self.table.find_datagram_link(socket, from, own) {
+            self.handle_link_datagram(spec, from, bytes);
         }
+        self.table.dispatch(socket, from, bytes, self.now);
     }
 
     pub(super) fn handle_relay_bytes(&mut self, channel: u64, bytes: &[u8]) {
@@ -254,7 +256,9 @@ impl Links {
 
     /// Runs the connectivity checks and the handshakes, by which links come up.
     pub(super) fn advance(&mut self, network: &NetworkView<'_>) {
-        for spec in self.table.specs() {
+        self.observe_network(network);
+        let due = self.table.ice_links().filter(|(_, link)| !link.is_resting(self.now));
+        for spec in Vec::from_iter(due.map(|(spec, _)| spec)) {
             let _span = span(spec.id);
             self.advance_ice(spec, network);
         }
@@ -263,12 +267,15 @@ impl Links {
     /// Sends what is due on each link, and closes those that have ended or timed out.
     pub(super) fn transmit(&mut self, network: &NetworkView<'_>) {
         for spec in self.table.specs() {
-            let _span = span(spec.id);
-            match self.table.ice(spec.id) {
+            let is_idle = self.table.ice(spec.id).map(|link| link.is_idle());
+            // A span costs more than the turn of an idle link.
+            let _span = (is_idle != Some(true)).then(|| span(spec.id));
+            match is_idle {
                 Some(_) => self.transmit_ice(spec.id),
                 None => self.transmit_datagrams(spec, network),
             }
         }
+        self.drive_members(network);
     }
 
     /// Closes a link. The peer is notified in case it is alive, so that both request a repair.
@@ -323,11 +330,12 @@ impl Links {
 
     fn insert(&mut self, spec: LinkSpec, protocol: LinkProtocol) {
         let has_ice = matches!(protocol, LinkProtocol::Ice(_));
-        let entry = LinkEntry { spec, serial: self.opened, opened_at: self.now, protocol };
+        let entry =
+            LinkEntry { spec, serial: self.opened, opened_at: self.now, protocol, member: None };
         self.opened += 1;
         debug!(link = %spec.id, peer = %entry.peer(), role = ?spec.role, has_ice, "connecting");
         self.table.insert(entry);
-        self.events.push_back(LinkEvent::Opened { id: spec.id });
+        self.events.extend(spec.member().is_none().then_some(LinkEvent::Opened { id: spec.id }));
     }
 
     /// Removes a link, and frees what it holds at a relay.
@@ -342,11 +350,15 @@ impl Links {
         let Some(link) = self.table.get(id) else { return };
         let (peer, Some(info)) = (Arc::clone(link.peer()), link.info()) else { return };
         info!(link = %id, %peer, %info, after = ?(self.now - link.opened_at), "the link is up");
+        self.handle_new_neighbour(peer.id.parse().ok());
         self.events.push_back(LinkEvent::Up { id, peer, info });
     }
 
     /// Closes a link, with the repair id and the acknowledgement that the peer has sent last.
     fn end(&mut self, id: LinkId, why: Loss, repair_id: Option<LeaveId>, last_ack: Option<u32>) {
+        if let LinkId::Member(member) = id {
+            return self.end_member(member, why);
+        }
         let random_id = LeaveId((self.rng)());
         let Some(link) = self.table.get(id) else { return };
         let (was_up, lasted) = (link.info().is_some(), self.now - link.opened_at);

@@ -9,10 +9,12 @@ mod fuzz;
 mod instance;
 mod joining;
 mod lines;
+mod member_links;
 mod original;
 mod outage;
 mod paths;
 mod scripts;
+mod shortcuts;
 mod times;
 mod wide_area;
 

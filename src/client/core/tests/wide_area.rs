@@ -1,4 +1,4 @@
-//! Two nodes behind firewalls, and an instance with STUN and the real relay, in virtual time.
+//! Nodes behind firewalls, and an instance with STUN and the real relay, in virtual time.
 //! Unlike in [`World`], all that goes to or from a node takes the delay of its line.
 
 use std::net::IpAddr;
@@ -37,14 +37,28 @@ impl AccessLine {
 
 pub(super) struct WideArea {
     pub(super) now: Instant,
-    pub(super) lines: [AccessLine; 2],
-    /// Whether datagrams pass between the two public addresses.
+    pub(super) lines: Vec<AccessLine>,
+    /// Whether datagrams pass between the public addresses, and the pairs of nodes, lower first,
+    /// between which they never do.
     pub(super) has_direct_path: bool,
-    /// When a node has sent a datagram to the other, and whereto.
+    pub(super) blocked: Vec<[usize; 2]>,
+    /// The one-way delay between any two nodes, in place of the sum of their lines'.
+    pub(super) direct_delay: Option<Duration>,
+    /// The nodes that take no input.
+    pub(super) stopped: Vec<usize>,
+    /// The service ignores requests that contain this.
+    pub(super) ignored: Option<&'static str>,
+    /// When a node has sent a datagram to another, and whereto.
     pub(super) direct_sends: Vec<(Instant, SocketAddr)>,
+    /// The datagrams that have reached a firewall before it was ever opened for them.
+    pub(super) early_arrivals: usize,
+    /// All requests to the service, with their times and nodes.
+    pub(super) requests: Vec<(Instant, usize, String)>,
     pub(super) connections: usize,
     pub(super) links_lost: usize,
-    nodes: Vec<Core>,
+    url: String,
+    pub(super) nodes: Vec<Core>,
+    timeouts: Vec<Instant>,
     service: Instance,
     relay: SimulatedRelay,
     /// The open channels to the relay, each with the time from which it carries data.
@@ -55,39 +69,84 @@ pub(super) struct WideArea {
     step_count: u64,
 }
 
-fn public(node: usize, port: u16) -> SocketAddr {
+pub(super) fn public(node: usize, port: u16) -> SocketAddr {
     ([203, 0, 113, 1 + node as u8], port).into()
 }
 
 impl WideArea {
     /// Starts the second node once the first has joined.
     pub(super) fn start(lines: [AccessLine; 2], has_direct_path: bool, url: &str) -> Self {
+        let mut area = Self::new(has_direct_path, url);
+        lines.into_iter().for_each(|line| area.join(line, |_| {}));
+        area
+    }
+
+    pub(super) fn new(has_direct_path: bool, url: &str) -> Self {
         let now = clock::now();
-        let mut area = Self {
+        Self {
             now,
-            lines,
+            lines: Vec::new(),
             has_direct_path,
+            blocked: Vec::new(),
+            direct_delay: None,
+            stopped: Vec::new(),
+            ignored: None,
             direct_sends: Vec::new(),
+            early_arrivals: 0,
+            requests: Vec::new(),
             connections: 0,
             links_lost: 0,
+            url: url.to_owned(),
             nodes: Vec::new(),
+            timeouts: Vec::new(),
             service: Instance::newest(),
             relay: SimulatedRelay::new(now),
             channels: BTreeMap::new(),
             firewall: BTreeMap::new(),
             steps: BTreeMap::new(),
             step_count: 0,
-        };
-        for node in 0..2 {
-            area.until(|area| area.nodes.iter().all(|it| it.status().id.is_some()));
-            let ports = Part::BOTH.map(|part| socket(node, part).port());
-            let mut settings = settings(url, ports, &format!("{node:022}"));
-            settings.transport.congestion = crate::client::Congestion::Cubic;
-            settings.excluded = area.lines[node].excluded.clone().into();
-            area.nodes.push(Core::new(settings, area.now, seeded(Seeded::from_seed(node as u64))));
-            area.give(node, Input::Timeout);
         }
-        area
+    }
+
+    /// Starts a node once the others have joined.
+    pub(super) fn join(&mut self, line: AccessLine, adjust: impl FnOnce(&mut NodeSettings)) {
+        self.until(|area| area.nodes.last().is_none_or(|it| it.status().id.is_some()));
+        self.lines.push(line);
+        let node = self.nodes.len();
+        self.nodes.push(self.new_core(node, node as u64, adjust));
+        self.timeouts.push(self.now);
+        self.give(node, Input::Timeout);
+    }
+
+    /// Replaces a node's process by another with the same secret, keys and ports.
+    pub(super) fn restart(&mut self, node: usize) {
+        let seq = self.step_count;
+        self.nodes[node] = self.new_core(node, seq, |settings| settings.join.seq = seq);
+        let connection = ConnectionId(1);
+        self.service.handle_disconnect((node, connection));
+        self.give(node, Input::Timeout);
+    }
+
+    fn new_core(&self, node: usize, seed: u64, adjust: impl FnOnce(&mut NodeSettings)) -> Core {
+        let ports = Part::BOTH.map(|part| socket(node, part).port());
+        let mut settings = settings(&self.url, ports, &format!("{node:022}"));
+        settings.transport.congestion = crate::client::Congestion::Cubic;
+        settings.excluded = self.lines[node].excluded.clone().into();
+        adjust(&mut settings);
+        Core::new(settings, self.now, seeded(Seeded::from_seed(seed)))
+    }
+
+    /// Counts the sockets and connections that nodes have open to the relay.
+    pub(super) fn relay_channels(&self) -> usize {
+        self.channels.len()
+    }
+
+    /// Lets a node's messaging, or a test in its place, use the links in a turn.
+    pub(super) fn with_links<T>(&mut self, node: usize, act: impl FnOnce(&mut Links) -> T) -> T {
+        self.nodes[node].set_time(self.now);
+        let result = act(&mut self.nodes[node].links);
+        self.give(node, Input::Timeout);
+        result
     }
 
     /// Returns the kind of path, if both ends are up and agree.
@@ -97,9 +156,13 @@ impl WideArea {
     }
 
     pub(super) fn pass(&mut self, time: Duration) {
-        let end = self.now + time;
-        self.after(time, |_| {});
-        while self.now < end {
+        self.pass_until(self.now + time, |_| false);
+    }
+
+    /// Lets time pass until `end`, or until something is so.
+    pub(super) fn pass_until(&mut self, end: Instant, is_so: impl Fn(&Self) -> bool) {
+        self.after(end - self.now, |_| {});
+        while self.now < end && !is_so(self) {
             self.step();
         }
     }
@@ -116,13 +179,13 @@ impl WideArea {
     }
 
     fn step(&mut self) {
-        let timeouts = self.nodes.iter().map(Core::poll_timeout);
+        let timeouts = self.timeouts.iter().copied();
         let next = timeouts.chain(self.steps.keys().next().map(|(at, _)| *at)).min().unwrap();
         let passed = next - std::mem::replace(&mut self.now, next);
         let answers = self.service.pass(passed);
         self.answer(answers);
         for node in 0..self.nodes.len() {
-            if self.nodes[node].poll_timeout() <= next {
+            if self.timeouts[node] <= next {
                 self.give(node, Input::Timeout);
             }
         }
@@ -140,10 +203,15 @@ impl WideArea {
         self.lines[node].round_trip / 2
     }
 
-    fn give(&mut self, node: usize, input: Input<'_>) {
+    pub(super) fn give(&mut self, node: usize, input: Input<'_>) {
+        if self.stopped.contains(&node) || self.nodes[node].is_closed() {
+            self.timeouts[node] = self.now + IDLE_TIMEOUT;
+            return;
+        }
         for action in self.nodes[node].handle_input(input, self.now) {
             self.execute(node, action);
         }
+        self.timeouts[node] = self.nodes[node].poll_timeout();
     }
 
     fn answer(&mut self, answers: Vec<Answer>) {
@@ -212,6 +280,10 @@ impl WideArea {
     }
 
     fn request(&mut self, from: Open, request: &str) {
+        self.requests.push((self.now, from.0, request.to_owned()));
+        if self.ignored.is_some_and(|word| request.contains(word)) {
+            return;
+        }
         let mut answers = self.service.handle_request(from, request);
         answers.extend(self.relay.grant(request, self.now).map(|grant| received(from, &grant)));
         self.answer(answers);
@@ -226,7 +298,7 @@ impl WideArea {
     }
 
     fn transmit(&mut self, node: usize, part: Part, to: SocketAddr, bytes: Vec<u8>) {
-        let (other, mut from) = (1 - node, public(node, socket(node, part).port()));
+        let mut from = public(node, socket(node, part).port());
         if to.ip() == IpAddr::from(SERVICE) {
             let source = Endpoint { ip: from.ip(), port: from.port() };
             let bytes = reflector::answer(&bytes, source).unwrap().as_bytes().to_vec();
@@ -238,18 +310,22 @@ impl WideArea {
             return;
         }
         self.direct_sends.push((self.now, to));
+        let other = usize::from(to.port() - 2000) / 2;
         let tunnel = self.lines[node].tunnel.filter(|_| self.lines[other].tunnel == Some(to.ip()));
         from.set_ip(tunnel.unwrap_or(from.ip()));
         self.firewall.insert([from, to], self.now);
-        self.after(self.one_way(0) + self.one_way(1), move |area| {
+        let delay = self.direct_delay.unwrap_or(self.one_way(node) + self.one_way(other));
+        self.after(delay, move |area| {
             let opened_at = area.firewall.get(&[to, from]);
             let is_open = opened_at.is_some_and(|at| area.now < *at + FIREWALL_TIMEOUT)
                 && area.has_direct_path
-                && area.lines.iter().all(|line| line.has_udp);
+                && !area.blocked.contains(&[node.min(other), node.max(other)])
+                && [node, other].iter().all(|it| area.lines[*it].has_udp);
+            area.early_arrivals += usize::from(opened_at.is_none());
             // The tunnel runs through the link itself.
             let is_linked = area.nodes.iter().all(|it| it.links().iter().any(Option::is_some));
             if is_open || (tunnel.is_some() && is_linked) {
-                let socket = if part == Part::Tail { Part::Head } else { Part::Tail };
+                let socket = if to.port() % 2 == 1 { Part::Head } else { Part::Tail };
                 area.give(other, Input::Datagram { socket, from, bytes: &bytes });
             }
         });

@@ -12,14 +12,14 @@ use is::{
     stun::{StunMessage, StunPacket, TransId},
 };
 
+use super::pace::CheckPace;
 use crate::base::clock::{Instant, StdTimeline};
 
 /// Least time between two checks.
 const PACING: Duration = Duration::from_millis(10);
 
-/// First retry of a check, and the interval of checks on a working path. RFC 7675 wants 4 s or more
-/// between those, but they also detect failures.
-const RETRY_INTERVAL: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(500)];
+/// The first retry of a check. The wait doubles up to the interval of the link's pace.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The neighbour's addresses that are ever checked, whether it signals them or sends from them.
 const ADDRESSES_MAX: usize = 16;
@@ -63,11 +63,12 @@ pub(super) struct Checks {
     /// `None` if the agent has work to do now.
     due_at: Option<Instant>,
     checked_at: Option<Instant>,
+    pace: CheckPace,
 }
 
 /// What an incoming STUN message turned out to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CheckOutcome {
+pub(crate) enum CheckOutcome {
     Rejected,
     /// An authentic request, which may be a replay.
     Request,
@@ -76,7 +77,7 @@ pub(super) enum CheckOutcome {
 }
 
 /// Tells STUN from QUIC by the first byte (RFC 9443).
-pub(super) fn is_stun(datagram: &[u8]) -> bool {
+pub(crate) fn is_stun(datagram: &[u8]) -> bool {
     datagram.first().is_some_and(|byte| *byte < 4)
 }
 
@@ -88,8 +89,8 @@ impl Checks {
         // Both ends know their roles beforehand, so a conflict never changes ours.
         agent.set_control_tie_breaker(u64::MAX);
         agent.set_timing_advance(PACING);
-        agent.set_initial_stun_rto(RETRY_INTERVAL[0]);
-        agent.set_max_stun_rto(RETRY_INTERVAL[1]);
+        agent.set_initial_stun_rto(RETRY_INTERVAL);
+        agent.set_max_stun_rto(CheckPace::Active.interval());
         for base in BASES.into_iter().flat_map(|base| Candidate::host(base, Protocol::Udp)) {
             agent.add_local_candidate(base);
         }
@@ -102,6 +103,7 @@ impl Checks {
             nominated: None,
             due_at: None,
             checked_at: None,
+            pace: CheckPace::Active,
         }
     }
 
@@ -125,6 +127,14 @@ impl Checks {
     /// Returns whether the neighbour has signalled this address, or authenticated from it.
     pub(super) fn knows(&self, address: SocketAddr) -> bool {
         self.addresses.iter().any(|it| it.address == address)
+    }
+
+    /// Returns whether a message names these checks. That does not authenticate it.
+    pub(super) fn is_addressee(&self, message: &StunMessage<'_>) -> bool {
+        match message.split_username().filter(|_| message.is_binding_request()) {
+            Some((ufrag, _)) => ufrag == self.agent.local_credentials().ufrag,
+            None => self.requests.iter().any(|(id, _)| *id == message.trans_id()),
+        }
     }
 
     /// Checks all addresses again at once, instead of after their backoff.
@@ -164,8 +174,15 @@ impl Checks {
     }
 
     /// Passes the checks and responses that are due to `send`.
-    pub(super) fn drive(&mut self, now: Instant, mut send: impl FnMut(SocketAddr, Vec<u8>)) {
-        if self.due_at.is_some_and(|at| now < at) {
+    pub(super) fn drive(
+        &mut self,
+        pace: CheckPace,
+        now: Instant,
+        mut send: impl FnMut(SocketAddr, Vec<u8>),
+    ) {
+        if std::mem::replace(&mut self.pace, pace) != pace {
+            self.agent.set_max_stun_rto(pace.interval());
+        } else if self.due_at.is_some_and(|at| now < at) {
             return;
         }
         // Each call may send one check, so the pacing is the caller's duty.

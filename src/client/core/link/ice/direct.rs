@@ -9,6 +9,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use super::{
     checks::{CheckCredentials, Checks},
+    pace::CheckPace,
     scope::AddressScope,
     timing::RoundTrips,
 };
@@ -77,12 +78,18 @@ impl DirectPaths {
         }
     }
 
-    pub(super) fn drive(&mut self, socket: SocketId, now: Instant, actions: &mut Vec<Action>) {
+    pub(super) fn drive(
+        &mut self,
+        socket: SocketId,
+        pace: CheckPace,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
         let Some(checks) = &mut self.checks else { return };
         if let Some((public, _)) = self.deferred.take_if(|(_, at)| *at <= now) {
             checks.add_candidate(public, false);
         }
-        checks.drive(now, |to, bytes| actions.push(Action::Transmit { socket, to, bytes }));
+        checks.drive(pace, now, |to, bytes| actions.push(Action::Transmit { socket, to, bytes }));
     }
 
     pub(super) fn deadlines(&self) -> [Option<Instant>; 2] {

@@ -3,11 +3,17 @@
 
 use std::time::Duration;
 
-use super::timing::{RoundTrips, on_path};
+use super::{
+    pace::CheckPace,
+    timing::{RoundTrips, on_path},
+};
 use crate::base::clock::Instant;
 
 /// The silence after which counting begins. Checks are answered more often than this.
 const QUIET_TIME: Duration = Duration::from_millis(750);
+
+/// The same on an idle link.
+const IDLE_QUIET_TIME: Duration = Duration::from_secs(35);
 
 const INTERVAL: Duration = Duration::from_millis(250);
 
@@ -50,15 +56,28 @@ pub(super) struct Liveness {
     intervals: u32,
     due_at: Instant,
     suspect_until: Instant,
+    quiet_time: Duration,
 }
 
 impl Liveness {
     pub(super) fn new(now: Instant) -> Self {
-        Self { intervals: 0, due_at: now, suspect_until: now }
+        Self { intervals: 0, due_at: now, suspect_until: now, quiet_time: QUIET_TIME }
+    }
+
+    /// The silence before a change of pace does not count, unless counting has begun.
+    pub(super) fn set_pace(&mut self, pace: CheckPace, now: Instant) {
+        self.quiet_time = if pace == CheckPace::Idle { IDLE_QUIET_TIME } else { QUIET_TIME };
+        if !self.is_counting() {
+            self.due_at = now + self.quiet_time;
+        }
+    }
+
+    pub(super) fn is_counting(&self) -> bool {
+        self.intervals > 0
     }
 
     pub(super) fn mark_alive(&mut self, now: Instant) {
-        let quiet = if now < self.suspect_until { INTERVAL } else { QUIET_TIME };
+        let quiet = if now < self.suspect_until { INTERVAL } else { self.quiet_time };
         (self.intervals, self.due_at) = (0, now + quiet);
     }
 

@@ -3,7 +3,7 @@
 //!
 //! - [`state`]: one link, and [`liveness`] its failure detector.
 //! - [`path`]: chooses among the [`direct`] paths and the [`relays`], each of which is a [`route`].
-//! - [`checks`]: the connectivity checks on a path.
+//! - [`checks`]: the connectivity checks on a path, and [`pace`] how often they repeat.
 //! - [`retry`]: when a relayed link looks for a direct path again.
 //! - [`timing`]: the timeouts that follow the round trip.
 //! - [`scope`]: the addresses that may be disclosed and tried.
@@ -11,6 +11,7 @@
 mod checks;
 mod direct;
 mod liveness;
+mod pace;
 mod path;
 mod relays;
 mod retry;
@@ -24,13 +25,13 @@ use std::{net::SocketAddr, sync::Arc};
 use is::IceCreds;
 use tracing::{debug, info};
 
-pub(super) use self::state::IceLink;
 use self::{
     checks::Checks,
     liveness::LinkSilence,
     relays::OfferContext,
     scope::{AddressScope, LocalNetwork},
 };
+pub(super) use self::{checks::is_stun, scope::UNKNOWN_ADDRESS, state::IceLink};
 use super::{
     LinkEvent, LinkProtocol, Links,
     quic::{QuicTransport, TransportEnd},
@@ -60,14 +61,18 @@ impl Links {
             link.peer = peer;
             return;
         }
-        // `IceCreds::new` does not use a cryptographic generator.
-        let (ufrag, pass) = ((self.rng)() as u64, (self.rng)());
-        let credentials = IceCreds { ufrag: format!("{ufrag:016x}"), pass: format!("{pass:032x}") };
+        let credentials = self.new_credentials();
         self.close(spec.id, Loss::Replaced);
         self.insert_ice(spec, peer, credentials, network);
     }
 
-    fn insert_ice(
+    /// `IceCreds::new` does not use a cryptographic generator.
+    pub(super) fn new_credentials(&self) -> IceCreds {
+        let (ufrag, pass) = ((self.rng)() as u64, (self.rng)());
+        IceCreds { ufrag: format!("{ufrag:016x}"), pass: format!("{pass:032x}") }
+    }
+
+    pub(super) fn insert_ice(
         &mut self,
         spec: LinkSpec,
         peer: Arc<PeerInfo>,
@@ -89,24 +94,39 @@ impl Links {
         network: &NetworkView<'_>,
     ) {
         let _span = super::span(id);
-        let (now, random) = (self.now, (self.rng)());
         let Some(remote) = LinkDescription::parse(data) else {
             return info!("the peer's description is invalid");
         };
         let (Some(spec), Some(link)) = (self.table.spec(id), self.table.ice(id)) else { return };
-        debug!(public = ?remote.public, hosts = ?remote.hosts, "the peer's candidates");
-        if let Some(known) = &link.paths.remote
-            && (&known.ufrag, known.identity) != (&remote.ufrag, remote.identity)
-        {
+        if !link.is_same_peer(&remote) {
             // With new credentials of our own, the two ends would restart each other for ever.
             let (peer, credentials) = (Arc::clone(&link.peer), link.paths.local.clone());
             self.close(id, Loss::Restarted);
             self.insert_ice(spec, peer, credentials, network);
         }
+        self.apply_description(id, remote);
+    }
+
+    pub(super) fn apply_description(&mut self, id: LinkId, remote: LinkDescription) {
+        debug!(public = ?remote.public, hosts = ?remote.hosts, "the peer's candidates");
         if let Some(link) = self.table.ice(id) {
-            link.paths.handle_description(remote, random, now);
+            link.paths.handle_description(remote, (self.rng)(), self.now);
         }
         self.start_transport(id);
+    }
+
+    /// Takes the address that the service has for a link's peer.
+    pub(super) fn set_peer_address(
+        &mut self,
+        id: LinkId,
+        socket: SocketAddr,
+        network: &NetworkView<'_>,
+    ) {
+        let (Some(spec), Some(link)) = (self.table.spec(id), self.table.ice(id)) else { return };
+        Arc::make_mut(&mut link.peer).socket = socket;
+        if let Some(local) = local_network(network, spec.socket, &self.excluded) {
+            link.paths.set_addresses(local, socket, self.now);
+        }
     }
 
     pub(in crate::client::core) fn handle_relay_offer(
@@ -123,6 +143,7 @@ impl Links {
             .and_then(|spec| local_network(network, spec.socket, &self.excluded));
         let (Some(link), Some(local)) = (self.table.ice(id), local) else { return };
         let Some(instance) = network.connected_to else { return };
+        link.wake(now);
         let (paths, peer) = (&mut link.paths, link.peer.socket);
         paths.set_addresses(local.clone(), peer, now);
         let context = OfferContext {
@@ -151,6 +172,7 @@ impl Links {
     pub(super) fn advance_ice(&mut self, spec: LinkSpec, network: &NetworkView<'_>) {
         let (id, now) = (spec.id, self.now);
         let Some(link) = self.table.ice(id) else { return };
+        link.update_pace(now);
         if !link.paths.is_direct()
             && let Some(local) = local_network(network, spec.socket, &self.excluded)
         {
@@ -159,6 +181,13 @@ impl Links {
         link.paths.drive(now, &mut self.actions);
         link.transport.iter_mut().for_each(|transport| transport.handle_timeout(now));
         let (was_up, has_changed) = (link.path.is_some(), link.update_path(now));
+        if spec.member().is_some() {
+            match link.path.filter(|_| has_changed) {
+                Some(path) => debug!(%path, was_up, "the member link has a path"),
+                None => self.start_transport(id),
+            }
+            return;
+        }
         let is_bypassing = link.bypasses_announced_address();
         if std::mem::replace(&mut link.is_bypassing, is_bypassing) != is_bypassing {
             self.events.push_back(LinkEvent::Bypass { id, is_bypassing });
@@ -179,7 +208,8 @@ impl Links {
         let now = self.now;
         let Some(link) = self.table.ice(id) else { return };
         let silence = link.poll_silence(now);
-        if silence == LinkSilence::Begun && link.path == Some(LinkPath::Relayed) {
+        let is_neighbour = matches!(id, LinkId::Neighbour(_));
+        if is_neighbour && silence == LinkSilence::Begun && link.path == Some(LinkPath::Relayed) {
             self.events.push_back(LinkEvent::RelaySilent);
         }
         link.transmit(now, &mut self.actions);
@@ -195,7 +225,7 @@ impl Links {
                 LinkSilence::Expired => (link.likely_cause(), Some(Loss::Silent)),
             },
         };
-        if link.path.is_none() {
+        if is_neighbour && link.path.is_none() {
             if loss.is_some() && link.paths.selected.is_none() {
                 let checks = link.paths.direct.checks.iter();
                 let unanswered = Vec::from_iter(checks.flat_map(Checks::unanswered));

@@ -8,6 +8,7 @@ use is::IceCreds;
 use super::{
     checks::{CheckCredentials, Checks},
     direct::DirectPaths,
+    pace::CheckPace,
     relays::Relays,
     retry::{BACKOFF, DirectRetries},
     scope::{AddressScope, LocalNetwork},
@@ -59,19 +60,18 @@ pub(super) struct Paths {
     pub(super) has_news: bool,
     /// The relayed addresses in the last description.
     described: Vec<RelayedCandidate>,
+    pub(super) pace: CheckPace,
+    /// When the pace last became idle, and when active again.
+    idled_at: Option<Instant>,
+    woken_at: Option<Instant>,
 }
 
 impl Paths {
-    pub(super) fn new(
-        LinkSpec { socket, role, .. }: LinkSpec,
-        scope: AddressScope,
-        local: IceCreds,
-        now: Instant,
-    ) -> Self {
+    pub(super) fn new(spec: LinkSpec, scope: AddressScope, local: IceCreds, now: Instant) -> Self {
         Self {
-            relays: Relays::new(role, &scope, now),
-            socket,
-            role,
+            relays: Relays::new(spec, &scope, now),
+            socket: spec.socket,
+            role: spec.role,
             scope,
             local,
             remote: None,
@@ -82,7 +82,27 @@ impl Paths {
             direct_since: None,
             has_news: true,
             described: Vec::new(),
+            pace: CheckPace::Active,
+            idled_at: None,
+            woken_at: None,
         }
+    }
+
+    pub(super) fn set_pace(&mut self, pace: CheckPace, now: Instant) {
+        self.pace = pace;
+        match pace {
+            CheckPace::Active => self.woken_at = Some(now),
+            CheckPace::Idle => (self.idled_at, self.woken_at) = (Some(now), None),
+        }
+    }
+
+    /// Returns whether a path that last answered at this time has answered its latest checks.
+    fn is_fresh(&self, answered_at: Instant, now: Instant) -> bool {
+        // The idle pace excuses a path that worked when it began, until checks have had their time.
+        let is_excused = self.idled_at.is_some_and(|at| at < answered_at + FRESH_FOR)
+            && self.woken_at.is_none_or(|at| now < at + FRESH_FOR);
+        let pace = if is_excused { CheckPace::Idle } else { CheckPace::Active };
+        now < answered_at + FRESH_FOR + pace.slack()
     }
 
     pub(super) fn describe(&mut self, identity: [u8; 32]) -> LinkDescription {
@@ -163,13 +183,13 @@ impl Paths {
         }
         let peer = self.remote.as_ref().and_then(|it| it.public).unwrap_or(self.scope.peer);
         self.has_news |= self.direct.open_nat(self.socket, peer, &self.scope, actions);
-        self.direct.drive(self.socket, now, actions);
-        self.relays.drive(self.credentials.as_ref(), times, now, actions);
+        self.direct.drive(self.socket, self.pace, now, actions);
+        self.relays.drive(self.credentials.as_ref(), (times, self.pace), now, actions);
         self.has_news |= self.relays.candidates().any(|it| !self.described.contains(&it));
 
         let best = self.answered().filter(|(_, at, _)| now < *at + CONSENT_TIMEOUT).max_by_key(
             |(path, at, rank)| {
-                ((now < *at + FRESH_FOR).then_some(*rank), self.selected == Some(*path), *at)
+                (self.is_fresh(*at, now).then_some(*rank), self.selected == Some(*path), *at)
             },
         );
         let selected = best.map(|(path, ..)| path);
@@ -177,7 +197,7 @@ impl Paths {
             tracing::debug!(?selected, "path selected");
         }
         let is_direct =
-            matches!(best, Some((SelectedPath::Direct(_), at, _)) if now < at + FRESH_FOR);
+            matches!(best, Some((SelectedPath::Direct(_), at, _)) if self.is_fresh(at, now));
         self.direct_since = is_direct.then(|| self.direct_since.unwrap_or(now));
         if self.direct_since.is_some_and(|since| now >= since + SETTLE_AFTER) {
             self.relays.release(now, actions);
@@ -199,7 +219,7 @@ impl Paths {
 
     /// Returns whether the selected path has answered its latest checks.
     pub(super) fn is_working(&self, now: Instant) -> bool {
-        self.answered().any(|(path, at, _)| self.selected == Some(path) && now < at + FRESH_FOR)
+        self.answered().any(|(path, at, _)| self.selected == Some(path) && self.is_fresh(at, now))
     }
 
     pub(super) fn is_direct(&self) -> bool {

@@ -4,6 +4,8 @@
 //! after a second, so a relayed link usually has a standby on another instance. A node that moves
 //! to another instance asks again, and the link follows.
 //!
+//! An end of a member link asks only if it has messages for the peer, and no direct path works.
+//!
 //! Two ends that ask the same instance get the same ticket. So they allocate there only once, and
 //! can meet there without a signal, as they must while the service has no quorum.
 
@@ -13,13 +15,17 @@ use tracing::{debug, info};
 
 use super::{
     checks::CheckCredentials,
+    pace::CheckPace,
     route::{RelayRoute, TicketSource},
     scope::AddressScope,
     timing::RoundTrips,
 };
 use crate::{
     base::{clock::Instant, ids::is_discard_only, sanitise::plain},
-    client::core::{action::Action, link::spec::LinkRole},
+    client::core::{
+        action::Action,
+        link::spec::{LinkRole, LinkSpec},
+    },
     wire::{
         description::{ALLOCATIONS_MAX, LinkDescription, RelayTicket, RelayedCandidate},
         v2::client::{OfferedRelay, RelayRefusal},
@@ -31,6 +37,9 @@ const STANDBY_DELAY: Duration = Duration::from_secs(1);
 
 /// The initiator's wait if the nodes seem to share a network, where a relay is rarely needed.
 const SAME_NETWORK_DELAY: Duration = Duration::from_millis(300);
+
+/// The least wait of a member link for a direct path, once it has the peer's description.
+const ON_DEMAND_DELAY: Duration = Duration::from_millis(500);
 
 /// The wait after a request that was refused or not answered, or whose relay failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -59,12 +68,15 @@ pub(super) struct Relays {
     from_peer: Option<RelayTicket>,
     /// Why no relay works.
     pub(super) obstacle: Option<String>,
+    /// Whether this end may ask for a relay. It uses the peer's ticket in any case.
+    may_ask: bool,
     is_released: bool,
 }
 
 impl Relays {
-    pub(super) fn new(role: LinkRole, scope: &AddressScope, now: Instant) -> Self {
-        let delay = match role {
+    pub(super) fn new(spec: LinkSpec, scope: &AddressScope, now: Instant) -> Self {
+        let may_ask = spec.member().is_none();
+        let delay = match spec.role {
             LinkRole::Responder => STANDBY_DELAY,
             // A placeholder is weak evidence: most nodes without UDP need the relay.
             LinkRole::Initiator if scope.shares_network() && !is_discard_only(scope.peer.ip()) => {
@@ -74,11 +86,19 @@ impl Relays {
         };
         Self {
             routes: Vec::new(),
-            ask_at: Some(now + delay),
+            ask_at: may_ask.then_some(now + delay),
             for_peer: None,
             from_peer: None,
             obstacle: None,
+            may_ask,
             is_released: false,
+        }
+    }
+
+    /// Lets a member link ask for a relay, after a wait for a direct path.
+    pub(super) fn allow(&mut self, times: RoundTrips, now: Instant) {
+        if !std::mem::replace(&mut self.may_ask, true) && !self.is_released {
+            self.ask_at = Some(now + times.to_peer(3, ON_DEMAND_DELAY));
         }
     }
 
@@ -93,7 +113,7 @@ impl Relays {
 
     /// The previous instance may be draining or dead, and its relay with it.
     pub(super) fn handle_new_session(&mut self, now: Instant) {
-        self.ask_at = (!self.is_released).then_some(now);
+        self.ask_at = (self.may_ask && !self.is_released).then_some(now);
     }
 
     /// A shared ticket belongs to a link number, and the neighbour may get that of the new one.
@@ -198,7 +218,7 @@ impl Relays {
     pub(super) fn drive(
         &mut self,
         credentials: Option<&CheckCredentials>,
-        times: RoundTrips,
+        (times, pace): (RoundTrips, CheckPace),
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
@@ -210,7 +230,7 @@ impl Relays {
             }
         }
         for route in &mut self.routes {
-            route.drive(credentials, times, now, actions);
+            route.drive(credentials, (times, pace), now, actions);
             if let Some(failure) = route.failure.take() {
                 self.obstacle = Some(format!("the relay failed: {}", plain(&failure)));
             }

@@ -9,6 +9,7 @@ use tracing::{debug, info};
 
 use super::{
     checks::{CheckCredentials, CheckOutcome, Checks, is_stun},
+    pace::CheckPace,
     scope::AddressScope,
     timing::RoundTrips,
 };
@@ -73,6 +74,7 @@ pub(super) struct RelayRoute {
     checks: Option<Checks>,
     has_request: bool,
     times: RoundTrips,
+    pace: CheckPace,
 }
 
 impl RelayRoute {
@@ -91,6 +93,7 @@ impl RelayRoute {
             checks: None,
             has_request: false,
             times: RoundTrips::default(),
+            pace: CheckPace::Active,
         }
     }
 
@@ -131,18 +134,19 @@ impl RelayRoute {
         }
     }
 
-    /// Processes bytes from a channel, and passes QUIC packets to `packet`. Returns whether the
+    pub(super) fn has_channel(&self, channel: u64) -> bool {
+        self.attempt.as_ref().is_some_and(|it| it.channel == channel)
+    }
+
+    /// Processes bytes from the channel, and passes QUIC packets to `packet`. Returns whether the
     /// neighbour has answered a check.
     pub(super) fn handle_bytes(
         &mut self,
-        channel: u64,
         bytes: &[u8],
         now: Instant,
         mut packet: impl FnMut(&[u8]),
     ) -> bool {
-        let Some(attempt) = self.attempt.as_mut().filter(|it| it.channel == channel) else {
-            return false;
-        };
+        let Some(attempt) = &mut self.attempt else { return false };
         let mut is_answered = false;
         attempt.allocation.handle_bytes(bytes, now, |payload| {
             let (Some(checks), Some(peer)) = (&mut self.checks, self.peer) else { return };
@@ -166,7 +170,7 @@ impl RelayRoute {
             let working = self.attempts.saturating_sub(1) % self.servers.len();
             self.servers.rotate_left(working);
             (self.attempts, attempt.deadline) =
-                (0, Some(now + self.times.to_peer(2, SILENCE_TIMEOUT)));
+                (0, Some(now + silence_timeout(self.times, self.pace)));
         } else if attempt.allocation.relayed().is_none() {
             attempt.deadline = Some(now + self.times.to_service(4, ALLOCATE_TIMEOUT));
         } else if self.attempts > 0 {
@@ -176,8 +180,8 @@ impl RelayRoute {
         is_answered
     }
 
-    pub(super) fn handle_closed(&mut self, channel: u64, why: &str) {
-        if let Some(attempt) = self.attempt.as_mut().filter(|it| it.channel == channel) {
+    pub(super) fn handle_closed(&mut self, why: &str) {
+        if let Some(attempt) = &mut self.attempt {
             attempt.failure = Some(why.to_owned());
         }
     }
@@ -197,12 +201,17 @@ impl RelayRoute {
     pub(super) fn drive(
         &mut self,
         credentials: Option<&CheckCredentials>,
-        times: RoundTrips,
+        (times, pace): (RoundTrips, CheckPace),
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
         self.times = times;
+        let has_new_pace = std::mem::replace(&mut self.pace, pace) != pace;
         if let Some(attempt) = &mut self.attempt {
+            // Only a path that works has no attempts.
+            if has_new_pace && self.attempts == 0 {
+                attempt.deadline = Some(now + silence_timeout(times, pace));
+            }
             attempt.allocation.handle_timeout(now);
             let is_late = attempt.deadline.is_some_and(|at| at <= now);
             let failure = attempt.failure.as_deref().or(attempt.allocation.failure());
@@ -224,7 +233,7 @@ impl RelayRoute {
                 Checks::new(credentials)
             });
             checks.add_candidate(peer, true);
-            checks.drive(now, |_, bytes| attempt.allocation.send(&bytes, now));
+            checks.drive(pace, now, |_, bytes| attempt.allocation.send(&bytes, now));
         }
         self.flush(now, actions);
     }
@@ -267,6 +276,10 @@ impl RelayRoute {
         let checks = self.checks.as_ref().and_then(Checks::poll_timeout);
         [attempt.deadline, attempt.allocation.poll_timeout(), checks]
     }
+}
+
+fn silence_timeout(times: RoundTrips, pace: CheckPace) -> Duration {
+    times.to_peer(2, SILENCE_TIMEOUT) + pace.slack()
 }
 
 /// Returns the addresses to try, alternating between UDP and TCP.

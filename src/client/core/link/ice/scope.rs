@@ -2,7 +2,7 @@
 //! so without these rules it could learn this node's private addresses, or aim it at its own LAN.
 
 use std::{
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
@@ -14,6 +14,10 @@ use crate::{
     },
     wire::{AddressPolicy, allow, description::HOSTS_MAX},
 };
+
+/// Stands for a member's address until its first signal. Nothing is disclosed or tried meanwhile.
+pub(crate) const UNKNOWN_ADDRESS: SocketAddr =
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// This node's addresses, as one link needs them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,7 +67,7 @@ impl AddressScope {
     /// Returns whether an address of either node is worth a connectivity check.
     pub(super) fn is_candidate(&self, address: SocketAddr) -> bool {
         let ip = address.ip();
-        if self.is_excluded(ip) {
+        if self.is_excluded(ip) || self.peer == UNKNOWN_ADDRESS {
             return false;
         }
         if self.is_loopback() || ip.is_loopback() {

@@ -3,11 +3,12 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use is::IceCreds;
+use is::{IceCreds, stun::StunMessage};
 
 use super::{
     checks::{CheckOutcome, is_stun},
     liveness::{LinkSilence, LinkStage, Liveness},
+    pace::CheckPace,
     path::{Paths, SelectedPath},
     scope::{AddressScope, LocalNetwork},
 };
@@ -25,6 +26,7 @@ use crate::{
         },
         event::{LinkPath, PeerInfo},
     },
+    wire::description::LinkDescription,
 };
 
 /// The service drops a description while the neighbour has no session, so it is resent at this
@@ -32,13 +34,17 @@ use crate::{
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 const RESENDS_MAX: u32 = 8;
 
+/// How long a member link stays active after it has come up or was woken. Its relays are released
+/// within this time.
+const ACTIVE_FOR: Duration = Duration::from_secs(4);
+
 /// The most that the send queue holds on a fast link.
 const QUEUED_MAX: usize = 8192;
 
 /// Packets in one system call.
 const SEGMENTS_MAX: usize = 48;
 
-/// An encrypted link to the neighbour that the service introduced.
+/// An encrypted link to a neighbour, or to another member.
 #[derive(Debug)]
 pub(crate) struct IceLink {
     pub(crate) peer: Arc<PeerInfo>,
@@ -59,6 +65,12 @@ pub(crate) struct IceLink {
     accepted: u32,
     resend_at: Option<Instant>,
     resends: u32,
+    /// When a member link may become idle. `None` for a neighbour link, which never does.
+    active_until: Option<Instant>,
+    /// Whether anything has arrived since the last turn.
+    has_input: bool,
+    /// When the last new and authentic QUIC packet arrived.
+    heard_at: Option<Instant>,
 }
 
 impl IceLink {
@@ -82,7 +94,66 @@ impl IceLink {
             accepted: 0,
             resend_at: None,
             resends: 0,
+            active_until: spec.member().map(|_| now),
+            has_input: false,
+            heard_at: None,
         }
+    }
+
+    /// Keeps a member link active for a while. Returns whether it was idle.
+    pub(crate) fn wake(&mut self, now: Instant) -> bool {
+        self.active_until = self.active_until.map(|_| now + ACTIVE_FOR);
+        self.is_idle()
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.paths.pace == CheckPace::Idle
+    }
+
+    /// Returns the pace that the link should have. One whose peer is silent stays active.
+    fn due_pace(&self, now: Instant) -> CheckPace {
+        let may_idle = self.active_until.is_some_and(|until| until <= now);
+        match may_idle && self.path.is_some() && !self.liveness.is_counting() {
+            true => CheckPace::Idle,
+            false => CheckPace::Active,
+        }
+    }
+
+    pub(super) fn update_pace(&mut self, now: Instant) {
+        let pace = self.due_pace(now);
+        if pace != self.paths.pace {
+            self.paths.set_pace(pace, now);
+            self.liveness.set_pace(pace, now);
+        }
+    }
+
+    /// Returns whether the link is idle, and neither its paths nor its timers need a turn.
+    pub(crate) fn is_resting(&self, now: Instant) -> bool {
+        self.is_idle()
+            && !self.has_input
+            && self.due_pace(now) == CheckPace::Idle
+            && self.poll_timeout(None).is_none_or(|at| now < at)
+    }
+
+    pub(crate) fn heard_at(&self) -> Option<Instant> {
+        self.heard_at
+    }
+
+    /// Lets a member link ask for a relay. Does nothing before the peer's first description.
+    pub(crate) fn allow_relay(&mut self, now: Instant) {
+        if self.paths.remote.is_some() {
+            self.paths.relays.allow(self.paths.round_trips(), now);
+        }
+    }
+
+    pub(crate) fn describe_again(&mut self) {
+        self.paths.has_news = true;
+    }
+
+    /// Returns whether a description has the credentials and the key of the earlier ones.
+    pub(crate) fn is_same_peer(&self, remote: &LinkDescription) -> bool {
+        let known = self.paths.remote.as_ref();
+        known.is_none_or(|it| (&it.ufrag, it.identity) == (&remote.ufrag, remote.identity))
     }
 
     /// Returns the kind of path, if the link is up.
@@ -135,26 +206,50 @@ impl IceLink {
         self.paths.direct.checks.as_ref().is_some_and(|checks| checks.knows(address))
     }
 
-    pub(crate) fn handle_datagram(&mut self, from: SocketAddr, bytes: &[u8], now: Instant) {
+    /// Returns whether a STUN message names this link's direct checks.
+    pub(crate) fn is_addressee(&self, message: &StunMessage<'_>) -> bool {
+        self.paths.direct.checks.as_ref().is_some_and(|checks| checks.is_addressee(message))
+    }
+
+    /// Returns whether the datagram answers a check, which proves that the peer is at its source.
+    pub(crate) fn handle_datagram(&mut self, from: SocketAddr, bytes: &[u8], now: Instant) -> bool {
         let is_excluded = self.paths.scope.is_excluded(from.ip());
         let Some(checks) = self.paths.direct.checks.as_mut().filter(|_| !is_excluded) else {
-            return;
+            return false;
         };
+        self.has_input = true;
         if is_stun(bytes) {
             if checks.handle_stun(from, bytes, now) == CheckOutcome::Answer {
                 self.mark_alive(now);
+                return true;
             }
         } else if let Some(transport) = self.transport.as_mut().filter(|_| checks.knows(from)) {
             transport.handle_packet(bytes, now);
+            self.note_path_in_use(SelectedPath::Direct(from), now);
+        }
+        false
+    }
+
+    /// A peer that sends on another path may have found that the selected one has failed.
+    fn note_path_in_use(&mut self, path: SelectedPath, now: Instant) {
+        if self.paths.selected != Some(path) {
+            self.wake(now);
         }
     }
 
     pub(crate) fn handle_relay_bytes(&mut self, channel: u64, bytes: &[u8], now: Instant) {
-        let mut is_answered = false;
-        for route in &mut self.paths.relays.routes {
-            is_answered |= route.handle_bytes(channel, bytes, now, |packet| {
-                self.transport.iter_mut().for_each(|it| it.handle_packet(packet, now));
-            });
+        let Some(route) = self.paths.relays.routes.iter_mut().find(|it| it.has_channel(channel))
+        else {
+            return;
+        };
+        let (path, mut has_packet) = (SelectedPath::Relayed(route.ticket.id), false);
+        let is_answered = route.handle_bytes(bytes, now, |packet| {
+            has_packet = true;
+            self.transport.iter_mut().for_each(|it| it.handle_packet(packet, now));
+        });
+        self.has_input = true;
+        if has_packet {
+            self.note_path_in_use(path, now);
         }
         if is_answered {
             self.mark_alive(now);
@@ -162,7 +257,10 @@ impl IceLink {
     }
 
     pub(crate) fn handle_relay_closed(&mut self, channel: u64, why: &str) {
-        self.paths.relays.routes.iter_mut().for_each(|route| route.handle_closed(channel, why));
+        for route in self.paths.relays.routes.iter_mut().filter(|it| it.has_channel(channel)) {
+            route.handle_closed(why);
+            self.has_input = true;
+        }
     }
 
     /// Returns whether the link has come up, or has moved to another kind of path.
@@ -175,6 +273,7 @@ impl IceLink {
         };
         if self.path.is_none() {
             self.liveness.mark_alive(now);
+            self.wake(now);
         }
         self.path.replace(path) != Some(path)
     }
@@ -218,8 +317,14 @@ impl IceLink {
 
     /// Advances the failure detector, and probes a quiet neighbour.
     pub(super) fn poll_silence(&mut self, now: Instant) -> LinkSilence {
-        if self.transport.as_mut().is_some_and(QuicTransport::poll_activity) {
+        if std::mem::take(&mut self.has_input)
+            && self.transport.as_mut().is_some_and(QuicTransport::poll_activity)
+        {
+            self.heard_at = Some(now);
             self.mark_alive(now);
+        }
+        if now < self.liveness.poll_timeout() {
+            return LinkSilence::Brief;
         }
         let has_relay = self.paths.remote.is_some() && !self.paths.relays.routes.is_empty();
         let round_trip = self.round_trip().unwrap_or_default();
@@ -261,21 +366,29 @@ impl IceLink {
         self.paths.relays.release(now, actions);
     }
 
-    /// Returns the next message for the service. `identity` is this node's public key.
-    pub(crate) fn poll_request(&mut self, identity: [u8; 32], now: Instant) -> Option<LinkRequest> {
+    /// Returns the next message for the service. `identity` is this node's public key. While the
+    /// caller `awaits_reply`, the description is repeated as it is for an incomplete path.
+    pub(crate) fn poll_request(
+        &mut self,
+        identity: [u8; 32],
+        awaits_reply: bool,
+        now: Instant,
+        encode: impl FnOnce(LinkDescription) -> String,
+    ) -> Option<LinkRequest> {
         if !self.paths.is_direct() && self.paths.relays.poll_request(now) {
             return Some(LinkRequest::Relay);
         }
         let is_incomplete =
             self.path.is_none() || (!self.paths.is_direct() && self.paths.relays.is_incomplete());
         let is_due = self.resend_at.take_if(|at| *at <= now).is_some();
-        if self.paths.has_news || (is_due && is_incomplete) {
+        if self.paths.has_news || (is_due && (is_incomplete || awaits_reply)) {
             self.resends = if self.paths.has_news { 0 } else { self.resends + 1 };
             self.resend_at = (self.resends < RESENDS_MAX).then_some(now + RESEND_INTERVAL);
-            return Some(LinkRequest::Signal(self.paths.describe(identity).encode()));
+            return Some(LinkRequest::Signal(encode(self.paths.describe(identity))));
         }
         // One end's report is enough, and each costs the service a write.
-        let path = self.path.filter(|_| self.paths.role == LinkRole::Initiator)?;
+        let is_neighbour = self.active_until.is_none();
+        let path = self.path.filter(|_| is_neighbour && self.paths.role == LinkRole::Initiator)?;
         if self.reported == Some(path) || !self.paths.is_working(now) {
             return None;
         }
@@ -296,9 +409,10 @@ impl IceLink {
         format!("a NAT or firewall drops UDP between the two nodes, and {relay}")
     }
 
-    pub(crate) fn deadlines(&self) -> Vec<Option<Instant>> {
+    /// Returns the first deadline, of all or of those `after` a time.
+    pub(crate) fn poll_timeout(&self, after: Option<Instant>) -> Option<Instant> {
         let transport = self.transport.as_ref().and_then(QuicTransport::poll_timeout);
         let own = [Some(self.liveness.poll_timeout()), self.resend_at, transport];
-        self.paths.deadlines().chain(own).collect()
+        self.paths.deadlines().chain(own).filter(|at| *at > after).min()?
     }
 }

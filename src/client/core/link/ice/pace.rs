@@ -1,0 +1,32 @@
+//! How often a link checks a path that works.
+
+use std::time::Duration;
+
+/// The pace of one end of a link. The two ends need not agree, because each judges the other by the
+/// answers to its own checks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum CheckPace {
+    /// Fast enough to detect failures. RFC 7675 wants 4 s or more between checks.
+    #[default]
+    Active,
+    /// Fast enough to keep NAT mappings and consent.
+    Idle,
+}
+
+impl CheckPace {
+    pub(super) fn interval(self) -> Duration {
+        match self {
+            Self::Active => Duration::from_millis(500),
+            Self::Idle => Duration::from_secs(10),
+        }
+    }
+
+    /// Returns how much longer than on an active link a path that works may be silent. The agent
+    /// repeats a lost check only after the second in a row.
+    pub(super) fn slack(self) -> Duration {
+        match self {
+            Self::Active => Duration::ZERO,
+            Self::Idle => 2 * self.interval() + Duration::from_secs(2),
+        }
+    }
+}
