@@ -48,6 +48,8 @@ pub mod chain;
 pub(crate) mod decoder;
 #[cfg(feature = "client")]
 pub(crate) mod description;
+#[cfg(feature = "client")]
+pub(crate) mod direct;
 pub mod emnet;
 #[cfg(feature = "server")]
 pub(crate) mod extensions;
@@ -76,7 +78,11 @@ pub mod reflector;
 #[cfg(feature = "server")]
 pub(crate) mod relay;
 pub mod repair;
+#[cfg(feature = "client")]
+pub(crate) mod routed;
 mod scanner;
+#[cfg(feature = "client")]
+pub(crate) mod signed;
 pub mod stun;
 pub mod v2;
 mod version;

@@ -6,10 +6,7 @@ use std::{ops::Range, sync::Arc};
 use bytes::{Buf, BufMut};
 
 use super::frames::put_frame;
-use crate::base::{
-    ids::MemberId,
-    limits::{RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX},
-};
+use crate::base::{ids::MemberId, limits::RELIABLE_BYTES_MAX};
 
 /// The payload of every chunk of a message but the last.
 pub(crate) const CHUNK_BYTES: usize = 16 * 1024;
@@ -23,10 +20,18 @@ const COUNTER_LIMIT: u64 = 1 << 62;
 const ENTRY_HEADER_BYTES: usize = 28;
 const CHUNK_HEADER_BYTES: usize = 21;
 const PROGRESS_BYTES: usize = 48;
-const DATAGRAM_HEADER_BYTES: usize = 18;
 
 /// Stands for no member: an unknown sender, or all addressees.
 const NOBODY: u64 = u64::MAX;
+
+/// Older nodes pass on no flags, but any addressee. So that field holds a message's kind too, and
+/// they take such a message for another member's.
+const BARRIER: u64 = NOBODY - 1;
+const SIGNED: u64 = NOBODY - 2;
+const SEALED: u64 = 1 << 62;
+
+/// No member has this id, and a higher one cannot be addressed.
+pub(crate) const ADDRESSEE_MAX: MemberId = MemberId(SEALED - 1);
 
 /// Names the log of one process's reliable messages. It is random.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +42,18 @@ pub(crate) struct MessageLogId(pub(crate) u64);
 pub(crate) struct LogOffset(u64);
 
 impl LogOffset {
+    pub(super) fn put(self, out: &mut Vec<u8>) {
+        out.put_u64(self.0);
+    }
+
+    pub(super) fn take(body: &mut &[u8]) -> Option<Self> {
+        take_counter(body).map(Self)
+    }
+
+    pub(crate) fn of_message(number: u64) -> Self {
+        Self(number << CHUNK_BITS)
+    }
+
     pub(crate) fn message(self) -> u64 {
         self.0 >> CHUNK_BITS
     }
@@ -46,7 +63,7 @@ impl LogOffset {
     }
 
     pub(crate) fn next_message(self) -> Self {
-        Self((self.message() + 1) << CHUNK_BITS)
+        Self::of_message(self.message() + 1)
     }
 
     /// Returns the numbers of the messages that have a chunk from here up to `end`.
@@ -66,11 +83,26 @@ impl LogOffset {
     }
 }
 
+/// What the payload of a message is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum MessageKind {
+    /// The application's bytes.
+    #[default]
+    Plain,
+    /// An envelope for its addressee.
+    Sealed,
+    /// Only in a log: the addressed messages that precede the rest of it.
+    Barrier,
+    /// Only in a datagram: a broadcast with its signature.
+    Signed,
+}
+
 /// A piece of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MessageChunk {
     /// `None` for a broadcast.
     pub(crate) to: Option<MemberId>,
+    pub(crate) kind: MessageKind,
     /// The length of the whole message.
     pub(crate) length: usize,
     /// A Lamport timestamp, which orders the large messages of all senders.
@@ -123,20 +155,23 @@ impl EntryFrame {
             (None, HoleCause::Omitted) => b'o',
             (None, HoleCause::NotFound) => b'n',
         };
-        put_frame(out, if self.is_fetched { kind.to_ascii_uppercase() } else { kind }, |out| {
-            out.put_u64(self.log.0);
-            put_member(out, self.sender);
-            out.put_u64(self.span.start.0);
-            out.put_u32(self.age);
-            let Some(chunk) = &self.chunk else { return out.put_u64(self.span.end.0) };
-            put_member(out, chunk.to);
-            out.put_u32(chunk.length as u32);
-            out.put_u64(chunk.stamp);
-            out.put_u8(chunk.is_received.into());
-            if !chunk.is_received {
-                out.put_slice(&chunk.bytes);
-            }
-        });
+        let kind = if self.is_fetched { kind.to_ascii_uppercase() } else { kind };
+        put_frame(out, kind, |out| self.encode_body(out));
+    }
+
+    pub(super) fn encode_body(&self, out: &mut Vec<u8>) {
+        out.put_u64(self.log.0);
+        put_member(out, self.sender);
+        out.put_u64(self.span.start.0);
+        out.put_u32(self.age);
+        let Some(chunk) = &self.chunk else { return out.put_u64(self.span.end.0) };
+        put_addressee(out, chunk.to, chunk.kind);
+        out.put_u32(chunk.length as u32);
+        out.put_u64(chunk.stamp);
+        out.put_u8(chunk.is_received.into());
+        if !chunk.is_received {
+            out.put_slice(&chunk.bytes);
+        }
     }
 
     pub(crate) fn parse(kind: u8, mut body: &[u8]) -> Option<Self> {
@@ -154,7 +189,7 @@ impl EntryFrame {
             let span = start..LogOffset(take_counter(body)?);
             return (!span.is_empty()).then(|| frame(span, None));
         }
-        let (to, length) = (take_member(body)?, body.try_get_u32().ok()? as usize);
+        let ((to, kind), length) = (take_addressee(body)?, body.try_get_u32().ok()? as usize);
         let (stamp, flags) = (take_counter(body)?, body.try_get_u8().ok()?);
         let (is_received, part) = (flags & 1 == 1, start.span(length));
         let is_valid = length <= RELIABLE_BYTES_MAX
@@ -163,7 +198,7 @@ impl EntryFrame {
             && body.len() == if is_received { 0 } else { part.len() };
         is_valid.then(|| {
             let bytes = Arc::from(*body);
-            let chunk = Some(MessageChunk { to, length, stamp, is_received, bytes });
+            let chunk = Some(MessageChunk { to, kind, length, stamp, is_received, bytes });
             frame(start..start.after(length), chunk)
         })
     }
@@ -277,36 +312,6 @@ impl ControlFrame {
     }
 }
 
-/// An unreliable message that nodes forward, in one QUIC datagram.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RoutedDatagram<'a> {
-    pub(crate) from: MemberId,
-    /// `None` for a broadcast.
-    pub(crate) to: Option<MemberId>,
-    /// Links that it may still cross. Stale links can close a ring for a moment.
-    pub(crate) hops_left: u16,
-    pub(crate) bytes: &'a [u8],
-}
-
-impl<'a> RoutedDatagram<'a> {
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(1 + DATAGRAM_HEADER_BYTES + self.bytes.len());
-        out.put_u8(b'u');
-        put_member(&mut out, Some(self.from));
-        put_member(&mut out, self.to);
-        out.put_u16(self.hops_left);
-        out.put_slice(self.bytes);
-        out
-    }
-
-    pub(crate) fn parse(datagram: &'a [u8]) -> Option<Self> {
-        let mut body = datagram.strip_prefix(b"u")?;
-        let (from, to) = (take_member(&mut body)??, take_member(&mut body)?);
-        let hops_left = body.try_get_u16().ok()?;
-        (body.len() <= UNRELIABLE_BYTES_MAX).then_some(Self { from, to, hops_left, bytes: body })
-    }
-}
-
 fn put_member(out: &mut Vec<u8>, member: Option<MemberId>) {
     out.put_u64(member.map_or(NOBODY, |member| member.0));
 }
@@ -315,7 +320,27 @@ fn take_member(body: &mut &[u8]) -> Option<Option<MemberId>> {
     body.try_get_u64().ok().map(|id| (id != NOBODY).then_some(MemberId(id)))
 }
 
-fn take_counter(body: &mut &[u8]) -> Option<u64> {
+pub(super) fn put_addressee(out: &mut Vec<u8>, to: Option<MemberId>, kind: MessageKind) {
+    out.put_u64(match (to, kind) {
+        (_, MessageKind::Barrier) => BARRIER,
+        (_, MessageKind::Signed) => SIGNED,
+        (None, _) => NOBODY,
+        (Some(to), MessageKind::Sealed) => to.0 | SEALED,
+        (Some(to), MessageKind::Plain) => to.0,
+    });
+}
+
+pub(super) fn take_addressee(body: &mut &[u8]) -> Option<(Option<MemberId>, MessageKind)> {
+    Some(match body.try_get_u64().ok()? {
+        NOBODY => (None, MessageKind::Plain),
+        BARRIER => (None, MessageKind::Barrier),
+        SIGNED => (None, MessageKind::Signed),
+        id if id >> 62 == 1 => (Some(MemberId(id ^ SEALED)), MessageKind::Sealed),
+        id => (Some(MemberId(id)), MessageKind::Plain),
+    })
+}
+
+pub(super) fn take_counter(body: &mut &[u8]) -> Option<u64> {
     body.try_get_u64().ok().filter(|counter| *counter < COUNTER_LIMIT)
 }
 
@@ -353,7 +378,14 @@ mod tests {
             sender: Some(MemberId(17)),
             span: LogOffset(1024)..LogOffset(2048),
             age: 5,
-            chunk: Some(MessageChunk { to: None, length: 2, stamp: 0, is_received: false, bytes }),
+            chunk: Some(MessageChunk {
+                to: None,
+                kind: MessageKind::Plain,
+                length: 2,
+                stamp: 0,
+                is_received: false,
+                bytes,
+            }),
             cause: HoleCause::default(),
             is_fetched: false,
         };
@@ -403,17 +435,14 @@ mod tests {
             let (span, sender, chunk) = (span.clone(), None, None);
             EntryFrame { log, sender, span, age: 0, chunk, cause, is_fetched }.encode(&mut hole);
         }
-        let routed = RoutedDatagram { from: MemberId(1), to: None, hops_left: 9, bytes: b"x" };
-        let corpus = [CHUNK.to_vec(), control, hole, routed.encode()];
+        let corpus = [CHUNK.to_vec(), control, hole];
         Target::new("multicast", 1 << 20).with(corpus).run(5000, |input, _| {
             let (mut first, mut second) = (Vec::new(), Vec::new());
             let found = (entries(input).unwrap_or_default(), controls(input).unwrap_or_default());
             found.0.iter().for_each(|frame| frame.encode(&mut first));
             found.1.iter().for_each(|frame| frame.encode(&mut second));
             assert_eq!(entries(&first).zip(controls(&second)), Some(found));
-            let datagram = RoutedDatagram::parse(input);
-            assert!(datagram.is_none_or(|datagram| datagram.encode() == input));
-            !first.is_empty() || !second.is_empty() || datagram.is_some()
+            !first.is_empty() || !second.is_empty()
         });
     }
 }

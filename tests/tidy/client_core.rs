@@ -5,7 +5,8 @@ use crate::modules::{Modules, Source, is_within, sources};
 const CORE: &str = "client::core";
 
 /// The parts, each with its modules.
-const PARTS: [&[&str]; 3] = [&["service"], &["link"], &["messaging", "multicast"]];
+const PARTS: [&[&str]; 3] =
+    [&["service"], &["link"], &["messaging", "delivery", "multicast", "trust"]];
 
 /// The modules that serve only `Core`, and may name a part. All others are shared by the parts.
 const ROUTER: [&str; 2] = ["input", "shutdown"];

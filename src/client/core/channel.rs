@@ -12,7 +12,10 @@ use crate::{
         keys::MemberKey,
     },
     client::event::LinkPath,
-    wire::multicast::{ControlFrame, EntryFrame},
+    wire::{
+        direct::{ControlStreamFrame, DirectFrame},
+        signed::EntryStreamFrame,
+    },
 };
 
 /// Names a link by its purpose. A link that replaces another has the same id.
@@ -56,7 +59,7 @@ pub(super) enum LinkDatagram {
 }
 
 /// An encrypted link that is up.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct OpenLink {
     pub(super) id: LinkId,
     /// Differs from that of every earlier connection.
@@ -66,32 +69,47 @@ pub(super) struct OpenLink {
     pub(super) path: LinkPath,
     /// Whether it is a further link that carries broadcasts.
     pub(super) is_shortcut: bool,
+    /// Whether the peer is recent enough for addressed messages on the link, and for signatures.
+    pub(super) has_direct_stream: bool,
 }
 
-/// The frames of end-to-end delivery on one link: two ordered streams, and datagrams.
+/// The ordered streams of end-to-end delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OutStream {
+    Control,
+    Entries,
+    Direct,
+}
+
+/// The frames of end-to-end delivery on one link: three streams, and datagrams.
 pub(super) trait FrameChannel {
-    fn poll_entry(&mut self) -> Option<EntryFrame>;
+    fn poll_control(&mut self) -> Option<ControlStreamFrame>;
 
-    fn poll_control(&mut self) -> Option<ControlFrame>;
+    fn poll_entry(&mut self) -> Option<EntryStreamFrame>;
 
-    /// Queues the entries that `next` returns, while there is room.
-    fn send_entries(&mut self, next: &mut dyn FnMut() -> Option<EntryFrame>);
+    fn poll_direct(&mut self) -> Option<DirectFrame>;
 
-    /// Queues the control frames that `next` returns, while there is room.
-    fn send_controls(&mut self, next: &mut dyn FnMut() -> Option<ControlFrame>);
+    /// Has `encode` append frames while there is room, and it returns that it has.
+    fn send(&mut self, stream: OutStream, encode: &mut dyn FnMut(&mut Vec<u8>) -> bool);
 
     /// Queues a frame that is dropped if it cannot be sent soon.
     fn send_datagram(&mut self, frame: Bytes, now: Instant);
 }
 
-/// The links, as messages see them. A link that is missing or not up takes and gives nothing.
-pub(super) trait LinkChannels {
+/// The links, as end-to-end delivery sees them.
+pub(super) trait FrameLinks {
     /// Returns the encrypted links that are up, in the order of their ids.
     fn open_links(&self) -> Vec<OpenLink>;
 
     /// Returns the link's frames, unless its peer is too old for them.
     fn frames(&mut self, id: LinkId) -> Option<&mut dyn FrameChannel>;
 
+    /// Asks for a link to a member, or keeps it in use. Returns whether one is worth waiting for.
+    fn want(&mut self, member: MemberId) -> bool;
+}
+
+/// The links, as messages see them. A link that is missing or not up takes and gives nothing.
+pub(super) trait LinkChannels: FrameLinks {
     /// Sends an unreliable message that is for the link's peer alone.
     fn send_unreliable(&mut self, id: LinkId, bytes: &[u8]);
 

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | [`service`] | who the neighbours are |
 //! | [`link`] | how packets reach a peer, and whether it is alive |
-//! | [`messaging`], with [`multicast`] | which message goes where, and when it is delivered |
+//! | [`messaging`], with [`delivery`], [`multicast`] and [`trust`] | how messages travel |
 //!
 //! No part names [`Core`] or another part; `tests/tidy` checks that. They share only the types of
 //! [`action`], [`channel`], [`keys`], [`network`], [`queue`] and [`random`]. `Core` routes their
@@ -16,6 +16,7 @@
 
 pub(super) mod action;
 mod channel;
+mod delivery;
 mod input;
 pub(super) mod keys;
 pub(super) mod link;
@@ -28,8 +29,9 @@ pub(super) mod service;
 mod shutdown;
 #[cfg(test)]
 mod tests;
+mod trust;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 pub use self::shutdown::CloseMode;
 use self::{
@@ -52,14 +54,14 @@ pub(super) use self::{
     messaging::{DeliveryOptions, FlushMark, ReaderRoom},
 };
 use super::{
-    event::{LinkInfo, Loss, PeerInfo, Status, Trouble},
+    event::{LinkInfo, Loss, MemberPath, PeerInfo, Status, Trouble},
     members::Departure,
     node_event::NodeEvent,
 };
 use crate::{
     base::{
         clock::Instant,
-        ids::{Part, Sides},
+        ids::{MemberId, Part, Sides},
         network::IpNetwork,
     },
     wire::v2::client::Beyond,
@@ -105,7 +107,12 @@ impl Core {
     /// Creates a node that is about to join.
     pub(super) fn new(settings: NodeSettings, now: Instant, rng: RandomSource) -> Self {
         Self {
-            messaging: Messaging::new(rng() as u64, settings.delivery, now),
+            messaging: Messaging::new(
+                Arc::clone(&settings.join.keys),
+                settings.delivery,
+                now,
+                Arc::clone(&rng),
+            ),
             links: Links::new(
                 settings.key,
                 &settings.join.keys,
@@ -129,7 +136,7 @@ impl Core {
         let Self { service, links, messaging, shutdown, .. } = self;
         match input {
             Input::Broadcast(bytes) => messaging.broadcast(bytes),
-            Input::Multicast { to, bytes } => messaging.multicast(to, bytes),
+            Input::Multicast { to, bytes } => messaging.multicast(to, bytes, links),
             Input::Routed { to, bytes } => messaging.send_routed(to, bytes, links),
             Input::Send { part, bytes, reliable: true } => messaging.send_to_neighbour(part, bytes),
             Input::Send { part, bytes, reliable: false } => {
@@ -193,7 +200,7 @@ impl Core {
             self.route();
             self.send_link_requests();
             // 6. Messaging draws the consequences of steps 4 and 5, and asks what it cannot tell.
-            self.messaging.settle();
+            self.messaging.settle(&mut self.links);
             self.send_question();
         }
         // 7. A closing node proceeds as far as the steps above allow.
@@ -247,6 +254,11 @@ impl Core {
         {
             self.service.ask_presence(request);
         }
+        if self.service.has_identity()
+            && let Some(members) = self.messaging.poll_key_request()
+        {
+            self.service.ask_keys(&members);
+        }
     }
 
     fn drive_shutdown(&mut self) {
@@ -286,13 +298,13 @@ impl Core {
         match event {
             ServiceEvent::Act(action) => self.actions.push(action),
             ServiceEvent::Status(status) => self.emit(NodeEvent::Status(self.with_links(status))),
-            ServiceEvent::Anonymous => self.messaging.handle_welcome(None, false),
+            ServiceEvent::Anonymous => self.messaging.handle_welcome(None, false, None),
             ServiceEvent::Welcomed { id, has_presence, certified } => {
                 self.links.set_certified_id(id.filter(|_| certified.is_some()));
                 self.links.handle_new_session();
-                self.messaging.handle_welcome(id, has_presence);
+                self.messaging.handle_welcome(id, has_presence, certified);
             }
-            ServiceEvent::Key { .. } => {}
+            ServiceEvent::Key { member, answer } => self.messaging.handle_key(member, answer),
             ServiceEvent::Peers { members, count } => self.links.handle_peers(members, count),
             ServiceEvent::Presence(reply) => self.messaging.handle_answer(reply),
             ServiceEvent::Introduced { part, peer, has_ice } => {
@@ -475,6 +487,14 @@ impl Core {
 
     pub(super) fn take_departures(&mut self) -> Vec<Departure> {
         self.service.take_departures()
+    }
+
+    pub(super) fn take_member_paths(&mut self) -> Option<BTreeMap<MemberId, MemberPath>> {
+        self.messaging.take_member_paths()
+    }
+
+    pub(super) fn rejected(&self) -> u64 {
+        self.messaging.rejected()
     }
 
     pub(super) fn has_capacity(&self) -> bool {

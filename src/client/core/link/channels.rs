@@ -2,31 +2,42 @@
 
 use bytes::Bytes;
 
-use super::{LinkProtocol, Links, quic::QuicTransport};
+use super::{
+    LinkProtocol, Links,
+    quic::{LinkStreams, QuicTransport},
+};
 use crate::{
-    base::clock::Instant,
+    base::{
+        clock::Instant,
+        ids::{MemberId, Part},
+    },
     client::core::{
-        channel::{FrameChannel, LinkChannels, LinkDatagram, LinkId, OpenLink},
+        channel::{
+            FrameChannel, FrameLinks, LinkChannels, LinkDatagram, LinkId, OpenLink, OutStream,
+        },
         queue::{ReliableMessage, SendQueue},
     },
-    wire::multicast::{ControlFrame, EntryFrame},
+    wire::{
+        direct::{ControlStreamFrame, DirectFrame},
+        signed::EntryStreamFrame,
+    },
 };
 
 impl FrameChannel for QuicTransport {
-    fn poll_entry(&mut self) -> Option<EntryFrame> {
-        Self::poll_entry(self)
+    fn poll_control(&mut self) -> Option<ControlStreamFrame> {
+        self.poll_frame(LinkStreams::poll_control)
     }
 
-    fn poll_control(&mut self) -> Option<ControlFrame> {
-        Self::poll_control(self)
+    fn poll_entry(&mut self) -> Option<EntryStreamFrame> {
+        self.poll_frame(LinkStreams::poll_entry)
     }
 
-    fn send_entries(&mut self, next: &mut dyn FnMut() -> Option<EntryFrame>) {
-        Self::send_entries(self, next);
+    fn poll_direct(&mut self) -> Option<DirectFrame> {
+        self.poll_frame(LinkStreams::poll_direct)
     }
 
-    fn send_controls(&mut self, next: &mut dyn FnMut() -> Option<ControlFrame>) {
-        Self::send_controls(self, next);
+    fn send(&mut self, stream: OutStream, encode: &mut dyn FnMut(&mut Vec<u8>) -> bool) {
+        self.send_frames(stream, encode);
     }
 
     fn send_datagram(&mut self, frame: Bytes, now: Instant) {
@@ -34,13 +45,21 @@ impl FrameChannel for QuicTransport {
     }
 }
 
-impl LinkChannels for Links {
+impl FrameLinks for Links {
     fn open_links(&self) -> Vec<OpenLink> {
         let open = self.table.iter().filter_map(|entry| {
             let LinkProtocol::Ice(link) = &entry.protocol else { return None };
             let (id, serial) = (entry.spec.id, entry.serial);
             let (path, key) = (link.path()?, link.peer_key()?);
-            Some(OpenLink { id, serial, key, path, is_shortcut: false })
+            let has_direct_stream = link.transport.as_ref()?.has_direct_stream();
+            Some(OpenLink {
+                id,
+                serial,
+                key,
+                path,
+                is_shortcut: self.is_shortcut(id),
+                has_direct_stream,
+            })
         });
         open.collect()
     }
@@ -49,6 +68,15 @@ impl LinkChannels for Links {
         Some(self.table.ice(id)?.open_transport()?)
     }
 
+    fn want(&mut self, member: MemberId) -> bool {
+        let mut neighbours = Part::BOTH.into_iter().filter_map(|part| self.table.get(part.into()));
+        let neighbour = neighbours.find(|link| link.peer().id.parse() == Ok(member));
+        let is_encrypted = neighbour.map(|link| matches!(link.protocol, LinkProtocol::Ice(_)));
+        is_encrypted.unwrap_or_else(|| Self::want(self, member))
+    }
+}
+
+impl LinkChannels for Links {
     fn send_unreliable(&mut self, id: LinkId, bytes: &[u8]) {
         match self.table.protocol(id) {
             Some(LinkProtocol::Datagram(link)) => {

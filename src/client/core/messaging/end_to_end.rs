@@ -10,7 +10,8 @@ use crate::{
     client::{
         core::{
             channel::LinkChannels,
-            multicast::{Delivery, LaneMode},
+            delivery::{Arrival, ArrivedMessage},
+            multicast::LaneMode,
             queue::ReliableMessage,
         },
         node_event::NodeEvent,
@@ -19,27 +20,24 @@ use crate::{
 };
 
 impl Messaging {
-    /// Takes the entries and acknowledgements that have arrived, and delivers what is complete.
-    pub(super) fn receive_multicast(&mut self, links: &mut impl LinkChannels) {
-        for part in Part::BOTH {
-            let Some(channel) = links.frames(part.into()) else {
-                continue;
-            };
-            while let Some(frame) = channel.poll_entry() {
-                self.multicast.handle_entry(part, frame);
-            }
-            while let Some(frame) = channel.poll_control() {
-                self.multicast.handle_control(part, frame);
-            }
-        }
-        while let Some((log, count, delivery)) = self.multicast.poll_delivery(self.reader.state()) {
-            match self.unless_overtaken(BroadcastId { origin: log.0, count }, delivery) {
-                Some(Delivery::Message { from, bytes, is_broadcast, part }) => {
+    /// Delivers the messages that are complete and in order.
+    pub(super) fn deliver_arrivals(&mut self, links: &mut impl LinkChannels) {
+        self.courier.begin_arrivals(self.reader.state());
+        while let Some(arrival) = self.courier.poll_arrival(self.reader.state(), links) {
+            match self.unless_overtaken(arrival) {
+                Some(Arrival::Message(ArrivedMessage {
+                    from,
+                    key,
+                    bytes,
+                    is_broadcast,
+                    part,
+                    ..
+                })) => {
                     self.reader.take(bytes.len());
-                    self.deliver(NodeEvent::Message { from, key: None, bytes, is_broadcast, part });
+                    self.deliver(NodeEvent::Message { from, key, bytes, is_broadcast, part });
                 }
-                Some(Delivery::Gap { from, messages }) => {
-                    self.deliver(NodeEvent::Gap { from, messages });
+                Some(Arrival::Gap { from, messages }) => {
+                    self.deliver(NodeEvent::Gap { from, messages })
                 }
                 None => {}
             }
@@ -48,45 +46,50 @@ impl Messaging {
 
     /// A small broadcast may have come hop by hop before, past an older node that has since left.
     /// Other messages that it has overtaken cannot be delivered in order any more.
-    fn unless_overtaken(&mut self, id: BroadcastId, delivery: Delivery) -> Option<Delivery> {
-        let Delivery::Message { from, bytes, is_broadcast, .. } = &delivery else {
-            return Some(delivery);
+    fn unless_overtaken(&mut self, arrival: Arrival) -> Option<Arrival> {
+        let Arrival::Message(message @ ArrivedMessage { place: Some((log, count)), .. }) = &arrival
+        else {
+            return Some(arrival);
         };
-        if *is_broadcast && bytes.len() <= LINK_MESSAGE_BYTES_MAX {
-            return is_new(&mut self.seen, id).then_some(delivery);
+        if self.courier.keyring.is_strict {
+            return Some(arrival);
         }
-        let is_overtaken = self.seen.iter().any(|it| it.origin == id.origin && it.count > id.count);
-        Some(if is_overtaken { Delivery::Gap { from: *from, messages: 1 } } else { delivery })
+        let id = BroadcastId { origin: log.0, count: *count };
+        let seen = self.seen.iter().find(|it| it.origin == id.origin).map_or(0, |it| it.count);
+        if !message.is_broadcast || message.bytes.len() > LINK_MESSAGE_BYTES_MAX {
+            return Some(if seen > id.count {
+                Arrival::Gap { from: message.from, messages: 1 }
+            } else {
+                arrival
+            });
+        }
+        // A hop-by-hop copy of one that has taken a shortcut must still be forwarded.
+        let is_first = if message.is_early { seen < id.count } else { is_new(&mut self.seen, id) };
+        is_first.then_some(arrival)
     }
 
     /// Tells end-to-end delivery the time, and the state of both sides.
     pub(super) fn drive_multicast(&mut self) {
         let modes = self.sides.map(|side| lane_mode(side, self.now));
-        self.multicast.drive(modes, self.now);
+        self.courier.drive(modes, self.now);
     }
 
-    /// Hands both links as many entries and acknowledgements as they take.
+    /// Hands the links as many entries and acknowledgements as they take.
     pub(super) fn send_multicast(&mut self, links: &mut impl LinkChannels) {
         let (now, is_closing) = (self.now, self.is_closing());
         // Bridging acknowledges, which may open the window again.
         for _ in 0..2 {
-            self.multicast.admit();
+            self.courier.admit(links);
             Part::BOTH.into_iter().for_each(|part| self.bridge(part, now));
         }
-        for part in Part::BOTH {
-            let Some(channel) = links.frames(part.into()) else {
-                continue;
-            };
-            channel.send_controls(&mut || self.multicast.poll_control(part, is_closing));
-            channel.send_entries(&mut || self.multicast.poll_entry(part));
-        }
+        self.courier.send(links, is_closing);
     }
 
     /// Feeds a side that has an older neighbour, or none in reach.
     fn bridge(&mut self, part: Part, now: Instant) {
-        while matches!(self.multicast.mode(part), LaneMode::Bridged(_) | LaneMode::Broken)
+        while matches!(self.courier.multicast.mode(part), LaneMode::Bridged(_) | LaneMode::Broken)
             && self.sides[part].has_capacity(now)
-            && let Some((broadcast, bytes)) = self.multicast.poll_bridged(part)
+            && let Some((broadcast, bytes)) = self.courier.multicast.poll_bridged(part)
         {
             self.sides[part].enqueue(ReliableMessage { broadcast, bytes }, None, now);
         }

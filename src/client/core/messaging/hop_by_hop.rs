@@ -19,7 +19,7 @@ use crate::{
         event::Trouble,
         node_event::NodeEvent,
     },
-    wire::{link::BroadcastId, v2::client::Beyond},
+    wire::{link::BroadcastId, multicast::MessageLogId, v2::client::Beyond},
 };
 
 /// The number of origins tracked for deduplicating broadcasts.
@@ -57,7 +57,7 @@ impl Messaging {
     /// Delivers, forwards and acknowledges received messages as far as the queues allow.
     pub(super) fn accept_messages(&mut self, part: Part, links: &mut impl LinkChannels) {
         let (now, forwards) = (self.now, self.forwards_from(part));
-        let own_origins = [self.broadcast.origin, self.multicast.own_log().0];
+        let own_origins = [self.broadcast.origin, self.courier.multicast.own_log().0];
         // The datagram protocol's small window cannot overrun a reader in one burst.
         let SideLink::Up { is_encrypted: is_paced } = self.sides[part].link else { return };
         let mut has_accepted = false;
@@ -73,23 +73,44 @@ impl Messaging {
             has_accepted = true;
             self.reader.take(message.bytes.len());
             let bytes = message.bytes.to_vec();
-            let Some(broadcast) = message.broadcast else {
-                self.deliver_from_neighbour(part, bytes);
-                continue;
-            };
-            if !own_origins.contains(&broadcast.origin) && is_new(&mut self.seen, broadcast) {
-                let side = Some(part);
-                self.deliver(NodeEvent::Message {
-                    from: None,
-                    key: None,
-                    bytes,
-                    is_broadcast: true,
-                    part: side,
-                });
-                self.sides[part.opposite()].enqueue(message, None, now);
+            match message.broadcast {
+                None if self.neighbour_key(part).is_none() && self.courier.keyring.is_strict => {
+                    self.refuse()
+                }
+                None => self.deliver_from_neighbour(part, bytes),
+                Some(id) if !own_origins.contains(&id.origin) && is_new(&mut self.seen, id) => {
+                    self.deliver_broadcast(id, bytes, part);
+                    self.sides[part.opposite()].enqueue(message, None, now);
+                }
+                Some(_) => {}
             }
         }
         links.acknowledge(part.into(), has_accepted);
+    }
+
+    fn deliver_broadcast(&mut self, id: BroadcastId, bytes: Vec<u8>, part: Part) {
+        let log = MessageLogId(id.origin);
+        if id.count <= self.courier.multicast.delivered_early(log) {
+            return;
+        }
+        if self.courier.keyring.is_strict {
+            return self.refuse();
+        }
+        self.courier.handle_hop_by_hop(log, id.count);
+        self.deliver(NodeEvent::Message {
+            from: None,
+            key: None,
+            bytes,
+            is_broadcast: true,
+            part: Some(part),
+        });
+    }
+
+    /// Reports a message that strict mode does not deliver, because nothing proves its sender.
+    fn refuse(&mut self) {
+        if self.options.is_receiving {
+            self.deliver(NodeEvent::Gap { from: None, messages: 1 });
+        }
     }
 
     /// Returns whether broadcasts from this side are accepted. A closing node must drain its
@@ -131,7 +152,7 @@ impl Messaging {
     /// Counts all that is still queued when the node has ended.
     pub(crate) fn abandon_queues(&mut self) {
         let now = self.now;
-        self.multicast.abandon();
+        self.courier.abandon();
         for side in self.sides.iter_mut() {
             let end = side.outgoing.end();
             let was_flushing = side.is_flushing(end, now);

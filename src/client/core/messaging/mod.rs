@@ -1,38 +1,50 @@
 //! The application's messages. [`Messaging`] queues, forwards, acknowledges and delivers them, over
 //! whatever offers [`LinkChannels`].
 //!
-//! - `end_to_end`: connects `multicast`, the reliable delivery of a `Node`, to the links.
+//! - `end_to_end`: connects `delivery`, the reliable delivery of a `Node`, to the links.
 //! - `hop_by_hop`: the reliable delivery of a `Chain`, and to older neighbours.
-//! - `unreliable`: messages that are routed to a member without acknowledgement.
+//! - `unreliable`, `routed`: send and receive messages without acknowledgement.
 //! - `side`: what is known of each neighbour. `reader`: how much the application takes.
 
 mod end_to_end;
 mod hop_by_hop;
 mod reader;
+mod routed;
 mod side;
 mod unreliable;
 
-use std::{collections::VecDeque, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
 
 pub(crate) use self::{hop_by_hop::FlushMark, reader::ReaderRoom};
 use self::{
+    routed::DatagramInbox,
     side::{NodeSide, SideLink},
     unreliable::MemberRoutes,
 };
 use super::{
     channel::LinkChannels,
-    multicast::{LossTally, Multicast, Unreached},
+    delivery::Courier,
+    keys::{Certified, KeyAnswer, NodeKeys},
+    multicast::{LossTally, Unreached},
+    random::RandomSource,
 };
 use crate::{
     base::{
         clock::Instant,
         ids::{MemberId, Part, Sides},
+        keys::MemberKey,
         limits::ALONE_LINGER,
     },
-    client::{event::Trouble, node_event::NodeEvent},
+    client::{
+        event::{MemberPath, Trouble},
+        node_event::NodeEvent,
+    },
     wire::{
         link::BroadcastId,
-        multicast::MessageLogId,
         presence::{PresenceReply, PresenceRequest},
         v2::client::Beyond,
     },
@@ -65,8 +77,9 @@ pub(crate) struct DeliveryOptions {
 pub(super) struct Messaging {
     options: DeliveryOptions,
     sides: Sides<NodeSide>,
-    multicast: Multicast,
+    courier: Courier,
     routes: MemberRoutes,
+    inbox: DatagramInbox,
     /// What may be delivered before the caller raises it.
     reader: ReaderRoom,
     /// The latest hop-by-hop broadcast from each origin, least recently seen first.
@@ -80,15 +93,21 @@ pub(super) struct Messaging {
 }
 
 impl Messaging {
-    /// `origin` is random.
-    pub(super) fn new(origin: u64, options: DeliveryOptions, now: Instant) -> Self {
-        let mut multicast = Multicast::new(MessageLogId(!origin), now);
-        multicast.limits.message = options.message_bytes_max;
-        multicast.is_receiving = options.is_receiving;
+    pub(super) fn new(
+        keys: Arc<NodeKeys>,
+        options: DeliveryOptions,
+        now: Instant,
+        rng: RandomSource,
+    ) -> Self {
+        let origin = rng() as u64;
+        let mut courier = Courier::new(keys, options.is_strict, rng, now);
+        courier.multicast.limits.message = options.message_bytes_max;
+        courier.multicast.is_receiving = options.is_receiving;
         Self {
             options,
             sides: Sides([NodeSide::new(now), NodeSide::new(now)]),
-            multicast,
+            courier,
+            inbox: DatagramInbox::default(),
             routes: MemberRoutes::default(),
             reader: ReaderRoom::UNLIMITED,
             seen: Vec::new(),
@@ -110,37 +129,61 @@ impl Messaging {
 
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
         let sides = self.sides.iter().flat_map(NodeSide::deadlines);
-        sides.chain(self.multicast.deadlines()).chain([self.alone_by])
+        sides.chain(self.courier.deadlines()).chain([self.alone_by])
     }
 
     /// Begins a session with the service, which has assigned an id.
-    pub(super) fn handle_welcome(&mut self, id: Option<MemberId>, has_presence: bool) {
+    pub(super) fn handle_welcome(
+        &mut self,
+        id: Option<MemberId>,
+        has_presence: bool,
+        certified: Option<Certified>,
+    ) {
         self.drive_multicast();
-        self.multicast.handle_welcome(id, has_presence);
+        self.courier.handle_welcome(id, has_presence, certified);
+    }
+
+    /// Returns the members whose keys are needed.
+    pub(super) fn poll_key_request(&mut self) -> Option<Vec<MemberId>> {
+        self.courier.poll_key_request()
+    }
+
+    pub(super) fn handle_key(&mut self, member: MemberId, answer: KeyAnswer) {
+        self.courier.handle_key(member, answer);
+    }
+
+    /// Returns the members that have a link of their own, if that has changed.
+    pub(super) fn take_member_paths(&mut self) -> Option<BTreeMap<MemberId, MemberPath>> {
+        self.courier.take_member_paths()
+    }
+
+    /// Returns the number of frames that were dropped for a wrong signature or seal.
+    pub(super) fn rejected(&self) -> u64 {
+        self.courier.keyring.rejected()
     }
 
     pub(super) fn has_question(&self) -> bool {
-        self.multicast.has_question()
+        self.courier.multicast.has_question()
     }
 
     /// Returns a question about who is present, if delivery depends on one.
     pub(super) fn poll_question(&mut self) -> Option<PresenceRequest> {
-        self.multicast.poll_question()
+        self.courier.multicast.poll_question()
     }
 
     pub(super) fn handle_answer(&mut self, reply: Option<PresenceReply>) {
         self.drive_multicast();
-        self.multicast.handle_answer(reply);
+        self.courier.multicast.handle_answer(reply);
     }
 
     /// Ages all messages by a time in which the system was suspended.
     pub(super) fn handle_suspend(&mut self, time: Duration) {
-        self.multicast.handle_suspend(time);
+        self.courier.multicast.handle_suspend(time);
     }
 
     /// Records what the service knows about the chain beyond a side.
     pub(super) fn set_beyond(&mut self, part: Part, beyond: Beyond) {
-        self.multicast.handle_link_update();
+        self.courier.multicast.handle_link_update();
         let side = &mut self.sides[part];
         side.beyond = beyond;
         if beyond == Beyond::End {
@@ -193,39 +236,45 @@ impl Messaging {
     }
 
     /// Accepts a message for end-to-end delivery to one member, or to all.
-    pub(super) fn multicast(&mut self, to: Option<MemberId>, bytes: Vec<u8>) {
-        self.multicast.send(to, bytes, self.now);
+    pub(super) fn multicast(
+        &mut self,
+        to: Option<MemberId>,
+        bytes: Vec<u8>,
+        links: &mut impl LinkChannels,
+    ) {
+        self.courier.accept(to, bytes, links, self.now);
     }
 
     /// Returns whether the application may send one more message end to end.
     pub(super) fn has_multicast_capacity(&self) -> bool {
-        self.multicast.has_capacity()
+        self.courier.has_capacity()
     }
 
     /// Returns the number of end-to-end messages accepted so far, which marks a flush.
     pub(super) fn multicast_mark(&self) -> u64 {
-        self.multicast.accepted()
+        self.courier.accepted()
     }
 
     /// Returns whether the fate of the end-to-end messages before a mark is known.
     pub(super) fn try_flush_multicast(&mut self, mark: u64) -> bool {
-        self.multicast.try_flush(mark)
+        self.courier.try_flush(mark)
     }
 
     /// Returns the losses of end-to-end messages since the last call.
     pub(super) fn take_losses(&mut self) -> LossTally {
-        self.multicast.take_losses()
+        self.courier.multicast.take_losses()
     }
 
     /// Reads what has arrived on all links, and delivers what is complete.
     pub(super) fn receive(&mut self, links: &mut impl LinkChannels) {
         for part in Part::BOTH {
             links.read_acks(part.into(), &mut self.sides[part].outgoing);
-            self.receive_unreliable(part, links);
         }
         // A link that has just come up must have its lane before its first frame is read.
         self.drive_multicast();
-        self.receive_multicast(links);
+        self.courier.receive(links);
+        self.courier.peers.ids().into_iter().for_each(|id| self.receive_unreliable(id, links));
+        self.deliver_arrivals(links);
         Part::BOTH.into_iter().for_each(|part| self.accept_messages(part, links));
     }
 
@@ -238,7 +287,7 @@ impl Messaging {
         links: &mut impl LinkChannels,
     ) {
         links.read_acks(part.into(), &mut self.sides[part].outgoing);
-        self.receive_unreliable(part, links);
+        self.receive_unreliable(part.into(), links);
         if !has_left {
             self.accept_messages(part, links);
         }
@@ -247,6 +296,7 @@ impl Messaging {
     /// Hands the links as much as they take.
     pub(super) fn send(&mut self, links: &mut impl LinkChannels) {
         self.send_multicast(links);
+        self.send_held(links);
         for part in Part::BOTH {
             let queue = &mut self.sides[part].outgoing;
             links.send_messages(part.into(), queue);
@@ -257,13 +307,16 @@ impl Messaging {
     }
 
     /// Gives up what has waited too long, now that it is known which links have ended.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn settle(&mut self, links: &mut impl LinkChannels) {
         for side in self.sides.iter_mut().filter(|side| !side.is_up()) {
             side.outgoing.expire(self.now);
         }
         self.drive_multicast();
+        self.courier.settle(links);
         self.report_dropped();
-        while let Some(Unreached { to, messages, is_final }) = self.multicast.poll_unreached() {
+        while let Some(Unreached { to, messages, is_final }) =
+            self.courier.multicast.poll_unreached()
+        {
             tracing::debug!(%to, messages, is_final, "messages have not met their addressee");
             if self.options.is_watching {
                 self.deliver(NodeEvent::Unreached { to, messages, is_final });
@@ -279,7 +332,7 @@ impl Messaging {
     /// Returns whether the node is closing, and no message is worth waiting for any more.
     pub(super) fn try_drain(&mut self) -> bool {
         let Some(alone_by) = self.alone_by else { return false };
-        self.multicast.try_flush(self.multicast.accepted()) && self.are_queues_drained(alone_by)
+        self.courier.try_drain() && self.are_queues_drained(alone_by)
     }
 
     fn is_closing(&self) -> bool {
@@ -287,20 +340,29 @@ impl Messaging {
     }
 
     fn deliver(&mut self, event: NodeEvent) {
-        if self.options.is_receiving || !matches!(event, NodeEvent::Message { .. }) {
+        let is_refused = matches!(event, NodeEvent::Message { key, .. }
+            if !self.options.is_receiving || key.is_none() && self.courier.keyring.is_strict);
+        if !is_refused {
             self.events.push_back(MessagingEvent::Deliver(event));
         }
     }
 
     /// Delivers a message that a neighbour has sent to this node alone.
     fn deliver_from_neighbour(&mut self, part: Part, bytes: Vec<u8>) {
-        let from = self.sides[part].neighbour_id;
+        let (from, key) = (self.sides[part].neighbour_id, self.neighbour_key(part));
         self.deliver(NodeEvent::Message {
             from,
-            key: None,
+            key,
             bytes,
             is_broadcast: false,
             part: Some(part),
         });
+    }
+
+    /// Returns a neighbour's key, once its link has proved that.
+    fn neighbour_key(&self, part: Part) -> Option<MemberKey> {
+        let certificate = self.courier.peers.get(part.into())?.certificate.as_ref()?;
+        (Some(certificate.member) == self.sides[part].neighbour_id)
+            .then_some(certificate.keys.signing)
     }
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{LaneMode, Multicast, outcome::Addressee, to_millis};
+use super::{LaneMode, Multicast, log::SenderLog, outcome::Addressee, to_millis};
 use crate::{
     base::{
         ids::{MemberId, Part, Sides},
@@ -172,7 +172,8 @@ impl Multicast {
         };
         if let Some((member, may_return)) = node {
             let mut logs = self.logs.values().filter(|log| log.sender == Some(member));
-            let state = match logs.any(|log| now < log.active_at + to_millis(ALONE_LINGER)) {
+            let heard_at = |log: &SenderLog| log.active_at.max(log.heard_at.unwrap_or(0));
+            let state = match logs.any(|log| now < heard_at(log) + to_millis(ALONE_LINGER)) {
                 _ if may_return => Addressee::MayReturn,
                 true => Addressee::JustLeft,
                 false => Addressee::Gone,

@@ -13,11 +13,17 @@ use crate::{
         ids::{MemberId, Part, Sides},
         limits::LINK_MESSAGE_BYTES_MAX,
     },
+    client::core::trust::BatchProof,
     wire::{
         link::BroadcastId,
-        multicast::{ControlFrame, EntryFrame, HoleCause, LogOffset, LogProgress, MessageLogId},
+        multicast::{
+            ControlFrame, EntryFrame, HoleCause, LogOffset, LogProgress, MessageKind, MessageLogId,
+        },
     },
 };
+
+/// An entry, and the signature that covers it.
+pub(crate) type ProvenEntry = (EntryFrame, Option<Arc<BatchProof>>);
 
 /// The least time between two batches of acknowledgements on a link.
 const ACK_INTERVAL: Duration = Duration::from_millis(10);
@@ -92,6 +98,12 @@ impl Multicast {
         })
     }
 
+    /// Returns the side on which a member lies unless a repair has moved it.
+    pub(crate) fn likely_side_of(&self, member: MemberId) -> Part {
+        let by_id = if Some(member) < self.id { Part::Tail } else { Part::Head };
+        self.side_of_neighbour(member).unwrap_or(by_id)
+    }
+
     pub(crate) fn handle_control(&mut self, part: Part, frame: ControlFrame) {
         match frame {
             ControlFrame::Progress(id, LogProgress { have, acked, loss }) => {
@@ -154,12 +166,17 @@ impl Multicast {
         self.touch(id);
     }
 
-    pub(crate) fn handle_entry(&mut self, part: Part, frame: EntryFrame) {
+    pub(crate) fn handle_entry(
+        &mut self,
+        part: Part,
+        frame: EntryFrame,
+        proof: Option<Arc<BatchProof>>,
+    ) {
         let EntryFrame { log: id, sender, span, age, mut chunk, cause, is_fetched } = frame;
         let (sent_at, joined_at) = (self.millis - i64::from(age), self.joined_at);
         if is_fetched {
             let hole = StoredEntry::hole(span, sent_at, false);
-            return self.handle_fetched(part, id, StoredEntry { chunk, cause, ..hole });
+            return self.handle_fetched(part, id, StoredEntry { chunk, proof, cause, ..hole });
         }
         let (own_id, is_own) = (self.id.filter(|_| self.is_receiving), id == self.own);
         let takes_duplicates = self.is_planted(PlantedFault::NoDeduplication);
@@ -187,7 +204,10 @@ impl Multicast {
             body.is_received = true;
             log.cursors[part].receipts.insert(span.start);
         }
-        self.append(id, StoredEntry { chunk, ..StoredEntry::hole(span, sent_at, is_current) });
+        self.append(
+            id,
+            StoredEntry { chunk, proof, ..StoredEntry::hole(span, sent_at, is_current) },
+        );
     }
 
     /// The neighbour did not know that this node has the entry, so it may lack its progress too.
@@ -287,16 +307,22 @@ impl Multicast {
 
     /// Returns the next entry for a linked neighbour. Those that it has fetched come last, because
     /// they are not for itself.
-    pub(crate) fn poll_entry(&mut self, part: Part) -> Option<EntryFrame> {
+    pub(crate) fn poll_entry(&mut self, part: Part) -> Option<ProvenEntry> {
         if !self.lanes[part].is_synced {
             return None;
         }
         let unsent = self.next_unsent(part);
         let is_fetched = unsent.is_none();
         let (id, entry) = unsent.or_else(|| self.next_asked(part))?;
-        let age = u32::try_from((self.millis - entry.sent_at).max(0)).unwrap_or(u32::MAX);
-        let (sender, StoredEntry { span, chunk, cause, .. }) = (self.log(id).sender, entry);
-        Some(EntryFrame { log: id, sender, span, age, chunk, cause, is_fetched })
+        let (frame, proof) = self.frame_of(id, entry);
+        Some((EntryFrame { is_fetched, ..frame }, proof))
+    }
+
+    pub(super) fn frame_of(&self, id: MessageLogId, entry: StoredEntry) -> ProvenEntry {
+        let (age, sender) =
+            (self.age_of(entry.sent_at), self.logs.get(&id).and_then(|it| it.sender));
+        let StoredEntry { span, chunk, proof, cause, .. } = entry;
+        (EntryFrame { log: id, sender, span, age, chunk, cause, is_fetched: false }, proof)
     }
 
     /// Passes over the entries for a side that cannot acknowledge them, and returns the next that
@@ -308,7 +334,9 @@ impl Multicast {
             log.cursors[part].acked = entry.span.end;
             let to = entry.chunk.as_ref().and_then(|chunk| chunk.to);
             // A message for another node is accounted for by its receipt.
-            let is_wanted = entry.is_current && (to.is_none() || to == mode.neighbour());
+            let is_plain = entry.chunk.as_ref().is_none_or(|it| it.kind == MessageKind::Plain);
+            let is_wanted =
+                entry.is_current && is_plain && (to.is_none() || to == mode.neighbour());
             let chunk = entry.chunk.filter(|chunk| {
                 is_wanted && mode.has_neighbour() && chunk.length <= LINK_MESSAGE_BYTES_MAX
             });

@@ -14,7 +14,11 @@ use super::{
 };
 use crate::{
     base::ids::{MemberId, Part},
-    wire::multicast::MessageLogId,
+    client::core::trust::BatchProof,
+    wire::{
+        direct::ENVELOPE_BYTES,
+        multicast::{MessageKind, MessageLogId},
+    },
 };
 
 /// An incomplete message is given up after this long without a chunk: its sender is gone.
@@ -30,18 +34,30 @@ pub(crate) enum ReaderState {
     Stalled,
 }
 
-/// What the application is given.
+/// A complete message of a log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LogMessage {
+    pub(crate) from: Option<MemberId>,
+    pub(crate) kind: MessageKind,
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) is_broadcast: bool,
+    /// The side on which it arrived, unless this node sent it.
+    pub(crate) part: Option<Part>,
+    /// The signature of its first chunk, if all of them have one.
+    pub(crate) proof: Option<Arc<BatchProof>>,
+    /// Whether it has taken a shortcut.
+    pub(crate) is_early: bool,
+}
+
+/// What a log has for this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Delivery {
-    Message {
-        from: Option<MemberId>,
-        bytes: Vec<u8>,
-        is_broadcast: bool,
-        /// The side on which it arrived, unless this node sent it.
-        part: Option<Part>,
-    },
+    Message(LogMessage),
     /// At most this many of a sender's messages were missed.
-    Gap { from: Option<MemberId>, messages: u64 },
+    Gap {
+        from: Option<MemberId>,
+        messages: u64,
+    },
 }
 
 /// The chunks so far of a message.
@@ -50,6 +66,7 @@ struct PartialMessage {
     number: u64,
     chunks: Vec<Arc<[u8]>>,
     bytes: usize,
+    proof: Option<Arc<BatchProof>>,
     updated_at: i64,
 }
 
@@ -61,7 +78,7 @@ pub(super) struct Inbox {
     blocked: BTreeSet<MessageLogId>,
     partial: BTreeMap<MessageLogId, PartialMessage>,
     pub(super) partial_bytes: usize,
-    /// Missed messages that the reader has not been told of.
+    /// Missed messages that have not been returned as a gap.
     gaps: BTreeMap<MessageLogId, u64>,
     /// This node's messages to itself, which need no log.
     loopback: VecDeque<Vec<u8>>,
@@ -109,9 +126,7 @@ impl Multicast {
             self.inbox.pending.logs.append(&mut self.inbox.blocked);
         }
         loop {
-            if reader == ReaderState::Ready
-                && let Some((id, messages)) = self.inbox.gaps.pop_first()
-            {
+            if let Some((id, messages)) = self.inbox.gaps.pop_first() {
                 let log = self.log(id);
                 return Some((id, log.missed_until, Delivery::Gap { from: log.sender, messages }));
             }
@@ -119,10 +134,16 @@ impl Multicast {
                 && let Some(bytes) = self.inbox.pop_loopback()
             {
                 if reader == ReaderState::Ready {
-                    let from = self.id;
-                    let message =
-                        Delivery::Message { from, bytes, is_broadcast: false, part: None };
-                    return Some((self.own, 0, message));
+                    let message = LogMessage {
+                        from: self.id,
+                        kind: MessageKind::Plain,
+                        bytes,
+                        is_broadcast: false,
+                        part: None,
+                        proof: None,
+                        is_early: false,
+                    };
+                    return Some((self.own, 0, Delivery::Message(message)));
                 }
                 *self.inbox.gaps.entry(self.own).or_default() += 1;
                 self.log(self.own).sender = self.id;
@@ -130,30 +151,42 @@ impl Multicast {
                 continue;
             }
             let id = self.inbox.pending.next_turn()?;
-            let Some(entry) = self.logs.get(&id).and_then(|log| log.entry_at(log.delivered)) else {
-                self.inbox.pending.logs.remove(&id);
-                continue;
-            };
-            let to = entry.chunk.as_ref().and_then(|chunk| chunk.to);
-            let is_meant = entry.is_current && id != self.own && (to.is_none() || to == self.id);
-            let is_wanted = is_meant && self.is_receiving;
-            if is_wanted && reader == ReaderState::Full {
-                self.inbox.pending.logs.remove(&id);
-                self.inbox.blocked.insert(id);
-                continue;
-            }
-            let number = entry.messages().end;
-            let log = self.log(id);
-            log.delivered = entry.span.end;
-            if is_meant && !is_wanted && to.is_some() {
-                log.loss.add_lost(entry.messages());
-            }
-            let message = is_wanted.then(|| self.consume(id, entry, reader)).flatten();
-            self.touch(id);
-            if let Some(message) = message {
-                return Some((id, number, message));
+            if let Some((count, message)) = self.deliver_next(id, reader) {
+                return Some((id, count, Delivery::Message(message)));
             }
         }
+    }
+
+    /// Passes a log's next entry, and returns the message that this completes.
+    fn deliver_next(&mut self, id: MessageLogId, reader: ReaderState) -> Option<(u64, LogMessage)> {
+        self.skip_delivered_early(id);
+        let early = self.next_early(id);
+        let is_early = early.is_some();
+        let on_chain = || self.logs.get(&id).and_then(|log| log.entry_at(log.delivered));
+        let Some(entry) = early.or_else(on_chain) else {
+            self.inbox.pending.logs.remove(&id);
+            return None;
+        };
+        let to = entry.chunk.as_ref().and_then(|chunk| chunk.to);
+        let is_meant = entry.is_current && id != self.own && (to.is_none() || to == self.id);
+        let is_wanted = is_meant && self.is_receiving;
+        if is_wanted && reader == ReaderState::Full {
+            self.inbox.pending.logs.remove(&id);
+            self.inbox.blocked.insert(id);
+            return None;
+        }
+        let count = entry.messages().end;
+        if is_early {
+            self.pass_early(id, &entry);
+        } else {
+            self.log(id).delivered = entry.span.end;
+        }
+        if is_meant && !is_wanted && to.is_some() {
+            self.log(id).loss.add_lost(entry.messages());
+        }
+        let message = is_wanted.then(|| self.consume(id, entry, reader)).flatten();
+        self.touch(id);
+        message.map(|message| (count, LogMessage { is_early, ..message }))
     }
 
     /// Adds an entry to its message, and returns that if it is complete.
@@ -162,17 +195,28 @@ impl Multicast {
         id: MessageLogId,
         entry: StoredEntry,
         reader: ReaderState,
-    ) -> Option<Delivery> {
+    ) -> Option<LogMessage> {
         let (messages, is_last, start) = (entry.messages(), entry.is_last(), entry.span.start);
         let (number, updated_at) = (messages.start, self.millis);
         let partial = self.inbox.take_partial(id).filter(|partial| partial.number == number);
-        let mut partial =
-            partial.unwrap_or(PartialMessage { number, chunks: Vec::new(), bytes: 0, updated_at });
+        let mut partial = partial.unwrap_or_else(|| {
+            let proof = entry.proof.clone();
+            PartialMessage { number, chunks: Vec::new(), bytes: 0, proof, updated_at }
+        });
+        partial.proof = partial.proof.filter(|_| entry.proof.is_some());
         let Some(chunk) = entry.chunk.filter(|chunk| {
             let span = start.span(chunk.length);
-            reader == ReaderState::Ready
-                && chunk.length <= self.limits.message
-                && (partial.bytes, chunk.bytes.len()) == (span.start, span.len())
+            let is_ready = reader == ReaderState::Ready;
+            let is_taken = match chunk.kind {
+                MessageKind::Plain => is_ready && chunk.length <= self.limits.message,
+                MessageKind::Sealed => {
+                    is_ready && chunk.length <= self.limits.message + ENVELOPE_BYTES
+                }
+                // It needs no room in the reader's queue.
+                MessageKind::Barrier => is_last,
+                MessageKind::Signed => false,
+            };
+            is_taken && (partial.bytes, chunk.bytes.len()) == (span.start, span.len())
         }) else {
             self.miss(id, messages);
             return None;
@@ -181,15 +225,37 @@ impl Multicast {
         if is_last {
             let mut bytes = Vec::with_capacity(partial.bytes);
             partial.chunks.iter().chain([&chunk.bytes]).for_each(|it| bytes.extend_from_slice(it));
-            let log = self.log(id);
-            let (from, part, is_broadcast) = (log.sender, log.arrived_on, chunk.to.is_none());
-            return Some(Delivery::Message { from, bytes, is_broadcast, part });
+            let (log, proof) = (&self.logs[&id], partial.proof);
+            let from = proof.as_ref().map(|proof| proof.signer.member).or(log.sender);
+            let part = log.arrived_on.or_else(|| from.map(|from| self.likely_side_of(from)));
+            let (kind, is_broadcast) = (chunk.kind, chunk.to.is_none());
+            return Some(LogMessage {
+                from,
+                kind,
+                bytes,
+                is_broadcast,
+                part,
+                proof,
+                is_early: false,
+            });
         }
         partial.chunks.push(chunk.bytes);
         self.inbox.partial_bytes += partial.bytes;
         self.inbox.partial.insert(id, partial);
         self.expire_partial_messages();
         None
+    }
+
+    /// Takes back the message that was just returned with `count`, because the node cannot use it.
+    pub(crate) fn refuse(&mut self, id: MessageLogId, count: u64) {
+        self.miss(id, count - 1..count);
+        self.touch(id);
+    }
+
+    /// Tells only the sender that a message is lost, because the reader has been told already.
+    pub(crate) fn report_lost(&mut self, id: MessageLogId, count: u64) {
+        self.log(id).loss.add_lost(count - 1..count);
+        self.touch(id);
     }
 
     /// Reports messages as missed, to the reader and to their sender.

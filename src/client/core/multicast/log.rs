@@ -3,15 +3,17 @@
 use std::{
     collections::{BTreeSet, VecDeque},
     ops::{Bound, Range},
+    sync::Arc,
 };
 
 use crate::{
     base::ids::{MemberId, Part, Sides},
+    client::core::trust::BatchProof,
     wire::multicast::{HoleCause, LogOffset, LogProgress, LossReport, MessageChunk, MessageLogId},
 };
 
 /// What an entry takes in memory beside its payload.
-pub(super) const ENTRY_OVERHEAD_BYTES: usize = 192;
+pub(crate) const ENTRY_OVERHEAD_BYTES: usize = 192;
 
 /// A chunk, or a hole in the log.
 #[derive(Clone, Debug)]
@@ -20,6 +22,9 @@ pub(super) struct StoredEntry {
     /// When it was sent, by [`Multicast::millis`](super::Multicast::millis).
     pub(super) sent_at: i64,
     pub(super) chunk: Option<MessageChunk>,
+    pub(super) proof: Option<Arc<BatchProof>>,
+    /// The size of the proof, unless the entry before it shares that.
+    pub(super) proof_bytes: usize,
     /// Whether it was sent since this node started.
     pub(super) is_current: bool,
     pub(super) cause: HoleCause,
@@ -29,11 +34,13 @@ pub(super) struct StoredEntry {
 
 impl StoredEntry {
     pub(super) fn hole(span: Range<LogOffset>, sent_at: i64, is_current: bool) -> Self {
-        Self { span, sent_at, chunk: None, is_current, cause: HoleCause::default(), toward: None }
+        let (chunk, proof, cause) = (None, None, HoleCause::default());
+        Self { span, sent_at, chunk, proof, proof_bytes: 0, is_current, cause, toward: None }
     }
 
     pub(super) fn cost(&self) -> usize {
-        ENTRY_OVERHEAD_BYTES + self.chunk.as_ref().map_or(0, |chunk| chunk.bytes.len())
+        let payload = self.chunk.as_ref().map_or(0, |chunk| chunk.bytes.len());
+        ENTRY_OVERHEAD_BYTES + self.proof_bytes + payload
     }
 
     pub(super) fn messages(&self) -> Range<u64> {
@@ -117,6 +124,10 @@ pub(super) struct SenderLog {
     pub(super) unstable_bytes: usize,
     /// The application has been given, or has missed, all entries before this.
     pub(super) delivered: LogOffset,
+    /// It has also been given those before this, which shortcuts have brought ahead of the chain.
+    pub(super) delivered_early: LogOffset,
+    /// The time in the newest signature.
+    pub(super) signed_at: Option<u64>,
     /// Gap events have covered the messages below this number.
     pub(super) missed_until: u64,
     pub(super) cursors: Sides<LaneCursor>,
@@ -128,6 +139,8 @@ pub(super) struct SenderLog {
     /// The side on which the newest entry arrived, and when.
     pub(super) arrived_on: Option<Part>,
     pub(super) active_at: i64,
+    /// When its sender last sent this node a message on a link of their own.
+    pub(super) heard_at: Option<i64>,
 }
 
 impl SenderLog {
@@ -135,6 +148,11 @@ impl SenderLog {
     pub(super) fn add_doubt(&mut self, messages: Range<u64>) {
         self.doubt = self.doubt.max(messages.end);
         self.loss.add_lost(messages);
+    }
+
+    /// Returns the position of the next entry for the application.
+    pub(super) fn next_to_deliver(&self) -> LogOffset {
+        self.delivered.max(self.delivered_early)
     }
 
     /// Returns the entry that covers a position. Evicted entries form a hole.

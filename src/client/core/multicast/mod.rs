@@ -12,11 +12,14 @@
 //! - `lane`: the state of one side.
 //! - `exchange`: the frames to and from both neighbours.
 //! - `catch_up`: which entries a newcomer or a returning member gets.
+//! - `signing`: puts the signature on own entries.
+//! - `early`: entries that shortcuts have brought ahead of the chain.
 //! - `inbox`: reassembly, and gaps.
 //! - `retention`: stability, the history for returning nodes, and the bounds on memory.
 
 mod audience;
 mod catch_up;
+mod early;
 mod exchange;
 mod inbox;
 mod lane;
@@ -24,19 +27,24 @@ mod log;
 mod outbox;
 mod outcome;
 mod retention;
+mod signing;
 #[cfg(test)]
-mod tests;
+mod testing;
 
 use std::{collections::BTreeMap, time::Duration};
 
 use self::{
-    audience::Audience, inbox::Inbox, lane::LaneState, log::SenderLog, outbox::OwnMessages,
-    outcome::Outcomes, retention::Retention,
+    audience::Audience, early::EarlyEntries, inbox::Inbox, lane::LaneState, log::SenderLog,
+    outbox::OwnMessages, outcome::Outcomes, retention::Retention,
 };
 pub(crate) use self::{
-    inbox::{Delivery, ReaderState},
+    exchange::ProvenEntry,
+    inbox::{Delivery, LogMessage, ReaderState},
     lane::LaneMode,
+    log::ENTRY_OVERHEAD_BYTES,
+    outbox::WaitingMessage,
     outcome::{LossTally, Unreached},
+    retention::HISTORY_TIME,
 };
 use crate::{
     base::{
@@ -44,33 +52,33 @@ use crate::{
         ids::{MemberId, Part, Sides},
         limits::RELIABLE_BYTES_MAX,
     },
-    wire::multicast::MessageLogId,
+    wire::multicast::{LogOffset, MessageLogId},
 };
 
 const MIB: usize = 1 << 20;
 
 /// A node that has or expects a neighbour is driven at this interval at least. If twice that has
 /// passed, its process was paused.
-const TICK_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const TICK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The sizes of the buffers, in bytes. The simulator scales them down.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MulticastLimits {
     /// Unstable entries that all senders share, and the least that one sender may have.
-    window: usize,
-    window_min: usize,
+    pub(crate) window: usize,
+    pub(crate) window_min: usize,
     /// A sender's window after a pause. Senders that start at once do not know of each other.
-    window_initial: usize,
+    pub(crate) window_initial: usize,
     /// Unstable entries beyond which some are given up. Only broken flow control gets here.
-    unstable: usize,
+    pub(crate) unstable: usize,
     /// Stable entries kept for nodes that return.
-    history: usize,
+    pub(crate) history: usize,
     /// Messages above `large_min` take turns, because every receiver holds each until it is whole.
     /// Senders keep those in progress within `large`.
-    large_min: usize,
-    large: usize,
+    pub(crate) large_min: usize,
+    pub(crate) large: usize,
     /// Incomplete messages beyond which the stalest is given up.
-    reassembly: usize,
+    pub(crate) reassembly: usize,
     /// The largest message that the application takes.
     pub(crate) message: usize,
 }
@@ -93,13 +101,17 @@ impl Default for MulticastLimits {
 
 /// A fault that the simulator must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum PlantedFault {
+pub(crate) enum PlantedFault {
     /// Acknowledges for itself, without waiting for the nodes beyond.
     HopByHopAck,
     /// Accepts a chunk that it already has.
     NoDeduplication,
     /// Passes over a hole without an event.
     SilentHole,
+    /// Broadcasts without naming the addressed messages before.
+    NoBarrier,
+    /// Delivers an addressed message without waiting for the log.
+    NoWaitForLog,
 }
 
 /// One node's part in end-to-end delivery. [`Self::drive`] must precede each batch of calls.
@@ -116,6 +128,9 @@ pub(crate) struct Multicast {
     outbox: OwnMessages,
     outcomes: Outcomes,
     inbox: Inbox,
+    early: EarlyEntries,
+    /// The own entries before this have been signed.
+    signed_until: LogOffset,
     retention: Retention,
     started_at: Instant,
     /// When the service first accepted this node, in the unit of [`Self::millis`].
@@ -126,7 +141,7 @@ pub(crate) struct Multicast {
     /// The time that the system was suspended. It counts in `millis`, but not in an `Instant`.
     suspended: Duration,
     /// Set only by the simulator.
-    planted: Option<PlantedFault>,
+    pub(crate) planted: Option<PlantedFault>,
 }
 
 impl Multicast {
@@ -142,6 +157,8 @@ impl Multicast {
             outbox: OwnMessages::new(now),
             outcomes: Outcomes::default(),
             inbox: Inbox::default(),
+            early: EarlyEntries::default(),
+            signed_until: LogOffset::default(),
             retention: Retention::default(),
             started_at: now,
             joined_at: i64::MAX,
@@ -158,6 +175,40 @@ impl Multicast {
 
     pub(crate) fn id(&self) -> Option<MemberId> {
         self.id
+    }
+
+    /// Returns the time in milliseconds since the start.
+    pub(crate) fn millis(&self) -> i64 {
+        self.millis
+    }
+
+    /// Converts a time in the past, after which the system has not been suspended.
+    pub(crate) fn millis_of(&self, time: Instant) -> i64 {
+        self.millis - to_millis(self.now.saturating_duration_since(time))
+    }
+
+    pub(crate) fn age_of(&self, time: i64) -> u32 {
+        u32::try_from((self.millis - time).max(0)).unwrap_or(u32::MAX)
+    }
+
+    /// Returns how many messages of a log this node has passed.
+    pub(crate) fn passed(&self, id: MessageLogId) -> u64 {
+        self.logs.get(&id).map_or(0, |log| log.next_to_deliver().message())
+    }
+
+    /// Returns when an entry of a log last arrived.
+    pub(crate) fn appended_at(&self, id: MessageLogId) -> Option<i64> {
+        self.logs.get(&id).map(|log| log.active_at)
+    }
+
+    pub(crate) fn heard_at(&self, id: MessageLogId) -> Option<i64> {
+        self.logs.get(&id)?.heard_at
+    }
+
+    /// Notes that a member has sent this node a message outside its log.
+    pub(crate) fn note_sender(&mut self, id: MessageLogId, member: MemberId) {
+        let (now, log) = (self.millis, self.log(id));
+        (log.sender, log.heard_at) = (Some(member), Some(now));
     }
 
     /// Ages all messages by a time in which the system was suspended.
@@ -186,7 +237,7 @@ impl Multicast {
         lanes.into_iter().chain(self.outbox_deadlines()).chain(times).chain([tick])
     }
 
-    fn set_time(&mut self, now: Instant) {
+    pub(crate) fn set_time(&mut self, now: Instant) {
         let millis = to_millis(now - self.started_at + self.suspended);
         // The others are not to blame for a pause of this process, so their time starts anew.
         if millis >= self.millis + 2 * to_millis(TICK_INTERVAL) && self.is_ticking() {
@@ -200,16 +251,16 @@ impl Multicast {
         self.lanes.iter().any(|lane| lane.mode.has_neighbour() || lane.mode == LaneMode::Waiting)
     }
 
-    /// Converts from the unit of [`Self::millis`]. The past becomes the present.
-    fn instant_of(&self, time: i64) -> Instant {
+    /// Converts from the unit of [`Self::millis()`]. The past becomes the present.
+    pub(crate) fn instant_of(&self, time: i64) -> Instant {
         self.now + Duration::from_millis(u64::try_from(time - self.millis).unwrap_or(0))
     }
 
-    fn is_planted(&self, fault: PlantedFault) -> bool {
+    pub(crate) fn is_planted(&self, fault: PlantedFault) -> bool {
         cfg!(test) && self.planted == Some(fault)
     }
 }
 
-fn to_millis(duration: Duration) -> i64 {
+pub(crate) fn to_millis(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }

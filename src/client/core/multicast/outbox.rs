@@ -20,7 +20,7 @@ use crate::{
             RELIABLE_BYTES_MAX,
         },
     },
-    wire::multicast::{LogOffset, MessageChunk, MessageLogId},
+    wire::multicast::{LogOffset, MessageChunk, MessageKind, MessageLogId},
 };
 
 /// The application may add a message while less than this is waiting.
@@ -36,13 +36,23 @@ const IDLE_TIME: Duration = Duration::from_secs(1);
 /// A large message without a new chunk for this long no longer holds up others.
 const LARGE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// An own message that is not in the log yet.
 #[derive(Debug)]
-struct WaitingMessage {
-    to: Option<MemberId>,
-    bytes: Vec<u8>,
-    since: i64,
+pub(crate) struct WaitingMessage {
+    pub(crate) to: Option<MemberId>,
+    pub(crate) kind: MessageKind,
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) since: i64,
     /// It was accepted without a neighbour, so a newcomer gets it too.
-    is_for_newcomer: bool,
+    pub(crate) is_for_newcomer: bool,
+    /// It only serves another message, so its loss is not counted.
+    pub(crate) is_auxiliary: bool,
+}
+
+impl WaitingMessage {
+    pub(crate) fn cost(&self) -> usize {
+        self.bytes.len() + ENTRY_OVERHEAD_BYTES
+    }
 }
 
 /// A large message that is on its way.
@@ -100,7 +110,7 @@ impl OwnMessages {
 
     fn pop(&mut self) {
         let message = self.queue.pop_front();
-        self.queued_bytes -= message.map_or(0, |it| it.bytes.len() + ENTRY_OVERHEAD_BYTES);
+        self.queued_bytes -= message.map_or(0, |it| it.cost());
     }
 }
 
@@ -111,15 +121,29 @@ impl Multicast {
             && self.inbox.loopback_bytes < QUEUED_BYTES_MAX
     }
 
-    /// Accepts a message for one member, or for all.
-    pub(crate) fn send(&mut self, to: Option<MemberId>, bytes: Vec<u8>, now: Instant) {
+    /// Dates a message of the application, for one member or for all.
+    pub(crate) fn accept(
+        &mut self,
+        to: Option<MemberId>,
+        bytes: Vec<u8>,
+        now: Instant,
+    ) -> WaitingMessage {
         self.set_time(now);
-        if to.is_some() && to == self.id {
-            return self.inbox.push_loopback(bytes);
+        let (kind, since, is_for_newcomer) =
+            (MessageKind::Plain, self.millis, !self.has_neighbour());
+        WaitingMessage { to, kind, bytes, since, is_for_newcomer, is_auxiliary: false }
+    }
+
+    /// Queues a message for the log.
+    pub(crate) fn send(&mut self, message: WaitingMessage) {
+        if message.to.is_some() && message.to == self.id {
+            return self.inbox.push_loopback(message.bytes);
         }
-        self.outbox.queued_bytes += bytes.len() + ENTRY_OVERHEAD_BYTES;
-        let (since, is_for_newcomer) = (self.millis, !self.has_neighbour());
-        self.outbox.queue.push_back(WaitingMessage { to, bytes, since, is_for_newcomer });
+        if message.is_auxiliary {
+            self.outcomes.mark_auxiliary(self.accepted());
+        }
+        self.outbox.queued_bytes += message.cost();
+        self.outbox.queue.push_back(message);
         self.admit();
     }
 
@@ -149,8 +173,10 @@ impl Multicast {
 
     /// Moves a chunk of the oldest waiting message to the log. Returns whether it was the last.
     fn append_next_chunk(&mut self, sent_at: i64) -> bool {
-        let Some(WaitingMessage { to, bytes, .. }) = self.outbox.queue.front() else { return true };
-        let (to, length, start) = (*to, bytes.len(), self.logs[&self.own].end);
+        let Some(WaitingMessage { to, kind, bytes, .. }) = self.outbox.queue.front() else {
+            return true;
+        };
+        let (to, kind, length, start) = (*to, *kind, bytes.len(), self.logs[&self.own].end);
         let is_large = length > self.limits.large_min;
         let stamp = match self.outbox.large.get(&self.own) {
             Some(message) if start.chunk() > 0 => message.stamp,
@@ -159,7 +185,7 @@ impl Multicast {
         // A shared buffer would stay in memory for as long as one of its chunks is history.
         let bytes = bytes[start.span(length)].into();
         let entry = StoredEntry {
-            chunk: Some(MessageChunk { to, length, stamp, is_received: false, bytes }),
+            chunk: Some(MessageChunk { to, kind, length, stamp, is_received: false, bytes }),
             toward: to.filter(|_| length > LINK_MESSAGE_BYTES_MAX).and_then(|to| self.side_of(to)),
             ..StoredEntry::hole(start..start.after(length), sent_at, true)
         };
@@ -316,6 +342,12 @@ impl Multicast {
         self.logs[&self.own].end.message() + self.outbox.queue.len() as u64
     }
 
+    /// Returns when the last of the first `count` messages was sent, as its addressees are told.
+    pub(crate) fn sent_at(&self, count: u64) -> i64 {
+        let entry = self.logs[&self.own].entry_at(LogOffset::of_message(count.saturating_sub(1)));
+        entry.map_or(self.millis, |entry| entry.sent_at)
+    }
+
     /// Returns whether the fate of the first `count` messages is known.
     pub(crate) fn try_flush(&mut self, count: u64) -> bool {
         let settled = if self.outbox.alone_since.is_some() { self.flush_alone(count) } else { 0 };
@@ -371,6 +403,11 @@ impl Multicast {
         self.give_up(self.own, self.logs[&self.own].end);
         self.outcomes.expire_questions(self.audience.is_known, i64::MAX);
         self.outcomes.try_settle(u64::MAX);
+    }
+
+    /// Counts own messages whose fate was decided outside the log.
+    pub(crate) fn add_losses(&mut self, losses: LossTally) {
+        self.outcomes.tally.add(losses);
     }
 
     /// Returns the losses since the last call.

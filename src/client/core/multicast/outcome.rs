@@ -1,7 +1,8 @@
 //! What became of this node's own messages.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::Range,
     time::Duration,
 };
 
@@ -57,7 +58,7 @@ impl LossTally {
         }
     }
 
-    fn add_unmet(&mut self, to: MemberId) {
+    pub(crate) fn add_unmet(&mut self, to: MemberId) {
         self.not_confirmed += 1;
         self.add_addressee(to, 1);
     }
@@ -92,19 +93,33 @@ pub(super) struct Outcomes {
     /// Since when the service has owed an answer.
     waiting_since: i64,
     notices: VecDeque<Unreached>,
+    /// The numbers of the latest messages that are not the application's.
+    auxiliary: BTreeSet<u64>,
     /// The ends of the log's loss report that `tally` has covered.
     counted_lost: u64,
     counted_unconfirmed: u64,
 }
 
 impl Outcomes {
+    pub(super) fn mark_auxiliary(&mut self, number: u64) {
+        self.auxiliary.insert(number);
+        if self.auxiliary.len() > UNMET_MAX {
+            self.auxiliary.pop_first();
+        }
+    }
+
+    /// Returns the number of the application's messages in a range.
+    fn count(&self, numbers: Range<u64>) -> u64 {
+        numbers.end - numbers.start - self.auxiliary.range(numbers).count() as u64
+    }
+
     /// Adds the news in the own log's loss report to the tally.
     pub(super) fn count_losses(&mut self, log: &SenderLog) {
         let end = log.loss.lost.end.min(log.end.message() + 1);
         let start = log.loss.lost.start.max(self.counted_lost).min(end);
         let doubt = log.doubt.clamp(start, end);
-        self.tally.not_confirmed += doubt - start;
-        self.tally.lost += end - doubt;
+        self.tally.not_confirmed += self.count(start..doubt);
+        self.tally.lost += self.count(doubt..end);
         self.counted_lost = self.counted_lost.max(end);
         self.tally.is_unconfirmed |= log.loss.unconfirmed > self.counted_unconfirmed;
         self.counted_unconfirmed = log.loss.unconfirmed;
@@ -114,7 +129,8 @@ impl Outcomes {
     pub(super) fn count_dropped(&mut self, number: u64, was_alone: bool) {
         if self.counted_lost <= number {
             self.counted_lost = number + 1;
-            *if was_alone { &mut self.tally.alone } else { &mut self.tally.lost } += 1;
+            let count = self.count(number..number + 1);
+            *if was_alone { &mut self.tally.alone } else { &mut self.tally.lost } += count;
         }
     }
 
@@ -124,7 +140,8 @@ impl Outcomes {
             return;
         };
         let position = entry.span.start;
-        if !entry.is_last() || loss.lost.contains(&position.message()) {
+        let number = position.message();
+        if !entry.is_last() || loss.lost.contains(&number) || self.auxiliary.contains(&number) {
             return;
         }
         self.unmet.insert(position, to);

@@ -1,7 +1,7 @@
 //! Decides how long entries are kept: until they are stable, and then as history for nodes that
 //! were cut off and return.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use super::{
     LaneMode, Multicast, PlantedFault,
@@ -16,7 +16,7 @@ use crate::{
 
 /// How long a stable entry is kept, unless the history is full. A member that returns at the last
 /// moment still has to be linked.
-const HISTORY_TIME: Duration = ABSENCE_MAX.saturating_add(Duration::from_secs(10));
+pub(crate) const HISTORY_TIME: Duration = ABSENCE_MAX.saturating_add(Duration::from_secs(10));
 
 /// Beyond this many logs, the one that has been idle longest is forgotten.
 const LOGS_MAX: usize = 4096;
@@ -30,6 +30,8 @@ pub(super) struct Retention {
     pub(super) unstable_bytes: usize,
     /// The number of logs with unstable entries.
     pub(super) active_logs: usize,
+    /// The latest signed time of the logs that were forgotten since it was last taken.
+    forgotten_at: Option<u64>,
 }
 
 impl SenderLog {
@@ -53,9 +55,16 @@ impl Multicast {
 
     /// Appends an entry that starts at the end of its log.
     pub(super) fn append(&mut self, id: MessageLogId, mut entry: StoredEntry) {
-        let (now, cost) = (self.millis, entry.cost());
+        let now = self.millis;
         self.note_large_message(id, &entry);
         let log = self.log(id);
+        if let Some(proof) = &entry.proof {
+            let last = log.entries.back().and_then(|last| last.proof.as_ref());
+            let is_shared = last.is_some_and(|last| Arc::ptr_eq(last, proof));
+            entry.proof_bytes = if is_shared { 0 } else { size_of_val(&proof.batch.digests[..]) };
+            log.signed_at = log.signed_at.max(Some(proof.batch.time));
+        }
+        let cost = entry.cost();
         let was_idle = log.unstable_bytes == 0;
         // Delays in transit vary, and a log's old entries must stay a prefix of it.
         entry.sent_at = log.sent_at.map_or(entry.sent_at, |last| last.max(entry.sent_at));
@@ -145,6 +154,11 @@ impl Multicast {
         }
     }
 
+    /// Returns the latest time that a log had signed which has been forgotten since the last call.
+    pub(crate) fn take_forgotten(&mut self) -> Option<u64> {
+        self.retention.forgotten_at.take()
+    }
+
     fn forget_idlest_log(&mut self) {
         let others = self.logs.iter().filter(|(id, _)| **id != self.own);
         let Some((&id, log)) =
@@ -152,6 +166,7 @@ impl Multicast {
         else {
             return;
         };
+        self.retention.forgotten_at = self.retention.forgotten_at.max(log.signed_at);
         if !log.entries.is_empty() {
             self.stabilise(id, log.end);
             self.retention.history.retain(|(log, _)| *log != id);

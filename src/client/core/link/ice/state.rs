@@ -51,7 +51,7 @@ pub(crate) struct IceLink {
     pub(super) paths: Paths,
     /// The responder listens once it has the neighbour's key; the initiator connects once a path
     /// works.
-    pub(super) transport: Option<QuicTransport>,
+    pub(crate) transport: Option<QuicTransport>,
     liveness: Liveness,
     /// The path that the application was told; `None` until the link is up.
     pub(super) path: Option<LinkPath>,

@@ -1,4 +1,4 @@
-//! The encrypted transport between two neighbours: one QUIC connection, as a sans-IO state machine.
+//! The encrypted transport between two nodes: one QUIC connection, as a sans-IO state machine.
 //! It knows nothing of addresses; the caller carries its packets over whichever path works.
 //!
 //! - `identity`: keys, and TLS with a pinned peer.
@@ -27,18 +27,19 @@ use noq_proto::{
 };
 
 pub use self::congestion::Congestion;
+pub(super) use self::streams::LinkStreams;
 pub(crate) use self::{congestion::PACKET_BYTES_MAX, identity::IdentityKey};
 use self::{
     congestion::{INITIAL_ROUND_TRIP, SharedController},
     endpoint::{QuicAcceptor, QuicConnection},
-    streams::{Decoded, LinkStreams},
+    streams::Decoded,
     unreliable::UnreliableQueue,
 };
-use crate::wire::{
-    frames::encode_unreliable,
-    multicast::{ControlFrame, EntryFrame},
+use crate::{
+    base::clock::Instant,
+    client::core::{channel::OutStream, queue::ReliableMessage},
+    wire::frames::encode_unreliable,
 };
-use crate::{base::clock::Instant, client::core::queue::ReliableMessage};
 
 /// The number of handshakes that a server pursues at once. It cannot tell the neighbour's Initial
 /// from a delayed one of an earlier link until one of them completes.
@@ -259,15 +260,7 @@ impl QuicTransport {
         self.poll_frame(LinkStreams::poll_ack)
     }
 
-    pub(crate) fn poll_control(&mut self) -> Option<ControlFrame> {
-        self.poll_frame(LinkStreams::poll_control)
-    }
-
-    pub(crate) fn poll_entry(&mut self) -> Option<EntryFrame> {
-        self.poll_frame(LinkStreams::poll_entry)
-    }
-
-    fn poll_frame<T>(
+    pub(super) fn poll_frame<T>(
         &mut self,
         poll: fn(&mut LinkStreams, &mut Connection) -> Decoded<T>,
     ) -> Option<T> {
@@ -278,19 +271,21 @@ impl QuicTransport {
         })
     }
 
-    /// Queues the control frames that `next` returns, while there is room.
-    pub(crate) fn send_controls(&mut self, next: impl FnMut() -> Option<ControlFrame>) {
+    /// Has `encode` append frames to a stream while there is room, and it returns that it has.
+    pub(in crate::client::core) fn send_frames(
+        &mut self,
+        stream: OutStream,
+        encode: impl FnMut(&mut Vec<u8>) -> bool,
+    ) {
+        let window = self.window();
         if let Some((connection, streams)) = self.established() {
-            streams.send_controls(&mut connection.inner, next);
+            streams.send_frames(&mut connection.inner, stream, window, encode);
         }
     }
 
-    /// Queues the entries that `next` returns, while there is room.
-    pub(crate) fn send_entries(&mut self, next: impl FnMut() -> Option<EntryFrame>) {
-        let window = self.window();
-        if let Some((connection, streams)) = self.established() {
-            streams.send_entries(&mut connection.inner, window, next);
-        }
+    /// Returns whether the peer has allowed the stream of addressed messages.
+    pub(crate) fn has_direct_stream(&self) -> bool {
+        self.streams.as_ref().is_some_and(LinkStreams::has_direct_stream)
     }
 
     /// Returns the next reliable message without consuming it.

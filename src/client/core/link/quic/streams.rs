@@ -1,19 +1,21 @@
-//! The four unidirectional streams that each end opens, in this order: acknowledgements and
-//! messages of hop-by-hop delivery, then control frames and entries of end-to-end delivery. They
-//! are separate so that an acknowledgement never waits behind data that is lost, blocked or unread.
+//! The five unidirectional streams that each end opens, in this order: acknowledgements and
+//! messages of hop-by-hop delivery, then control frames, entries and addressed messages of end-to-end
+//! delivery. They are separate so that nothing waits behind other data that is lost, blocked or
+//! unread. An older peer allows only the first four.
 
 use bytes::Bytes;
 use noq_proto::{Connection, Dir, ReadError, StreamId};
 
 use crate::{
-    client::core::queue::ReliableMessage,
+    client::core::{channel::OutStream, queue::ReliableMessage},
     wire::{
+        direct::{ControlStreamFrame, DirectFrame},
         frames::{FrameDecoder, MalformedFrame, StreamFrame},
-        multicast::{ControlFrame, EntryFrame},
+        signed::EntryStreamFrame,
     },
 };
 
-pub(super) const STREAM_COUNT: u8 = 4;
+pub(super) const STREAM_COUNT: u8 = 5;
 
 /// The flow control window of a stream, and the limit on unacknowledged data. 100 Mbit/s at a
 /// round-trip time of 200 ms needs 2.5 MB.
@@ -22,14 +24,14 @@ pub(super) const WINDOW_BYTES: u32 = 4 << 20;
 /// Acknowledgements may exceed the limit on unacknowledged data, up to this.
 const URGENT_WINDOW_BYTES: u64 = WINDOW_BYTES as u64 + 64 * 1024;
 
-const ENTRY_WINDOW_BYTES_MIN: u64 = 128 * 1024;
+const DATA_WINDOW_BYTES_MIN: u64 = 128 * 1024;
 
 /// Messages pass to and from the library in batches of about this size.
 const BATCH_BYTES: usize = 32 * 1024;
 
 /// The streams of an established connection.
 #[derive(Debug)]
-pub(super) struct LinkStreams {
+pub(in crate::client::core::link) struct LinkStreams {
     acks_out: FrameWriter,
     messages_out: FrameWriter,
     acks_in: FrameReader,
@@ -38,8 +40,10 @@ pub(super) struct LinkStreams {
     entries_out: FrameWriter,
     controls_in: FrameReader,
     entries_in: FrameReader,
-    /// The limit on unacknowledged data up to which entries are written.
-    entry_window: u64,
+    direct_out: Option<FrameWriter>,
+    direct_in: FrameReader,
+    /// The limit on unacknowledged data up to which entries and addressed messages are written.
+    data_window: u64,
     unsent_ack: Option<u32>,
     next_message: Option<ReliableMessage>,
 }
@@ -68,7 +72,9 @@ impl LinkStreams {
             entries_out: FrameWriter::new(entries),
             controls_in: reader(2),
             entries_in: reader(3),
-            entry_window: 0,
+            direct_out: connection.streams().open(Dir::Uni).map(FrameWriter::new),
+            direct_in: reader(4),
+            data_window: 0,
             unsent_ack: None,
             next_message: None,
         })
@@ -82,6 +88,7 @@ impl LinkStreams {
                 &mut self.messages_in,
                 &mut self.controls_in,
                 &mut self.entries_in,
+                &mut self.direct_in,
             ] {
                 reader.is_open |= reader.id == id;
             }
@@ -115,39 +122,72 @@ impl LinkStreams {
         self.acks_out.flush_within(connection, URGENT_WINDOW_BYTES);
         self.controls_out.flush_within(connection, URGENT_WINDOW_BYTES);
         self.messages_out.flush(connection);
-        self.entries_out.flush_within(connection, self.entry_window);
+        let [entries, direct] = self.data_windows();
+        self.entries_out.flush_within(connection, entries);
+        if let Some(writer) = &mut self.direct_out {
+            writer.flush_within(connection, direct);
+            if writer.is_empty() || self.entries_out.is_empty() {
+                (writer.streak, self.entries_out.streak) = (0, 0);
+            }
+        }
     }
 
-    /// Queues the frames that `next` returns, while there is room.
-    pub(super) fn send_controls(
+    /// Has `encode` append frames while there is room. No more data is queued than keeps the path
+    /// busy, because here it can no longer be overtaken by the messages of other senders.
+    pub(super) fn send_frames(
         &mut self,
         connection: &mut Connection,
-        mut next: impl FnMut() -> Option<ControlFrame>,
-    ) {
-        let encode = |out: &mut Vec<u8>| next().map(|frame| frame.encode(out)).is_some();
-        self.controls_out.fill(connection, URGENT_WINDOW_BYTES, encode);
-    }
-
-    /// The same for entries. No more are queued than keep the path busy, because here they can no
-    /// longer be overtaken by the messages of other senders.
-    pub(super) fn send_entries(
-        &mut self,
-        connection: &mut Connection,
+        stream: OutStream,
         congestion_window: u64,
-        mut next: impl FnMut() -> Option<EntryFrame>,
+        encode: impl FnMut(&mut Vec<u8>) -> bool,
     ) {
-        let wanted = congestion_window.saturating_mul(2).max(ENTRY_WINDOW_BYTES_MIN);
-        self.entry_window = wanted.min(WINDOW_BYTES.into());
-        let encode = |out: &mut Vec<u8>| next().map(|frame| frame.encode(out)).is_some();
-        self.entries_out.fill(connection, self.entry_window, encode);
+        let wanted = congestion_window.saturating_mul(2).max(DATA_WINDOW_BYTES_MIN);
+        self.data_window = wanted.min(WINDOW_BYTES.into());
+        let [entries, direct] = self.data_windows();
+        match (stream, &mut self.direct_out) {
+            (OutStream::Control, _) => {
+                self.controls_out.fill(connection, URGENT_WINDOW_BYTES, encode)
+            }
+            (OutStream::Entries, _) => self.entries_out.fill(connection, entries, encode),
+            (OutStream::Direct, Some(writer)) => writer.fill(connection, direct, encode),
+            (OutStream::Direct, None) => {}
+        }
     }
 
-    pub(super) fn poll_control(&mut self, connection: &mut Connection) -> Decoded<ControlFrame> {
-        self.controls_in.next(connection, ControlFrame::length_max, ControlFrame::parse)
+    /// Returns the windows of entries and of addressed messages. Whichever is written first would
+    /// take all room, so while both have data, the one that has had more gets a smaller window.
+    fn data_windows(&self) -> [u64; 2] {
+        let (whole, part) = (self.data_window, self.data_window / 2);
+        match self.direct_out.as_ref().filter(|it| !it.is_empty() && !self.entries_out.is_empty()) {
+            Some(direct) if direct.streak > self.entries_out.streak => [whole, part],
+            Some(_) => [part, whole],
+            None => [whole; 2],
+        }
     }
 
-    pub(super) fn poll_entry(&mut self, connection: &mut Connection) -> Decoded<EntryFrame> {
-        self.entries_in.next(connection, EntryFrame::length_max, EntryFrame::parse)
+    pub(super) fn has_direct_stream(&self) -> bool {
+        self.direct_out.is_some()
+    }
+
+    pub(in crate::client::core::link) fn poll_control(
+        &mut self,
+        connection: &mut Connection,
+    ) -> Decoded<ControlStreamFrame> {
+        self.controls_in.next(connection, ControlStreamFrame::length_max, ControlStreamFrame::parse)
+    }
+
+    pub(in crate::client::core::link) fn poll_entry(
+        &mut self,
+        connection: &mut Connection,
+    ) -> Decoded<EntryStreamFrame> {
+        self.entries_in.next(connection, EntryStreamFrame::length_max, EntryStreamFrame::parse)
+    }
+
+    pub(in crate::client::core::link) fn poll_direct(
+        &mut self,
+        connection: &mut Connection,
+    ) -> Decoded<DirectFrame> {
+        self.direct_in.next(connection, DirectFrame::length_max, DirectFrame::parse)
     }
 
     /// Returns the latest acknowledgement that has arrived since the last call.
@@ -181,7 +221,7 @@ impl LinkStreams {
     }
 }
 
-pub(super) type Decoded<T> = Result<Option<T>, MalformedFrame>;
+pub(in crate::client::core::link) type Decoded<T> = Result<Option<T>, MalformedFrame>;
 
 #[derive(Debug)]
 struct FrameWriter {
@@ -190,11 +230,13 @@ struct FrameWriter {
     blocked: Bytes,
     /// The frames that follow it.
     batch: Vec<u8>,
+    /// The bytes that it has written while another stream had some too.
+    streak: usize,
 }
 
 impl FrameWriter {
     fn new(id: StreamId) -> Self {
-        Self { id, blocked: Bytes::new(), batch: Vec::new() }
+        Self { id, blocked: Bytes::new(), batch: Vec::new(), streak: 0 }
     }
 
     fn is_empty(&self) -> bool {
@@ -237,9 +279,10 @@ impl FrameWriter {
             }
             // If the peer has stopped the stream, the link's delivery timeout ends the wait.
             let mut chunks = std::slice::from_mut(&mut self.blocked);
-            if connection.send_stream(self.id).write_chunks(&mut chunks).is_err() {
+            let Ok(written) = connection.send_stream(self.id).write_chunks(&mut chunks) else {
                 return;
-            }
+            };
+            self.streak = self.streak.saturating_add(written);
         }
     }
 }

@@ -1,13 +1,22 @@
 //! The delivery simulator. `EMNETCHAIN_DELIVERY_SEEDS=10000` selects the long form.
 
+mod direct;
+mod forger;
 mod ledger;
+mod links;
 mod ordinary;
 mod service;
 mod world;
 
 use self::world::{Life, SECOND, SLOW_LINE, World};
-use super::*;
-use crate::wire::multicast::{CHUNK_BYTES, EntryFrame, HoleCause};
+use crate::{
+    base::ids::{MemberId, Part},
+    client::core::{
+        channel::LinkId,
+        multicast::{ENTRY_OVERHEAD_BYTES, LossTally, MulticastLimits, PlantedFault},
+    },
+    wire::multicast::{CHUNK_BYTES, EntryFrame, HoleCause, MessageLogId},
+};
 
 /// Limits that a few dozen messages reach.
 const TIGHT: MulticastLimits = MulticastLimits {
@@ -32,6 +41,7 @@ fn simulate(seed: u64, planted: Option<PlantedFault>) -> World {
         World::new(seed, if is_benign { MulticastLimits::default() } else { TIGHT }, planted);
     world.loss = world.chance.between(0, 10);
     world.ledger.is_timed = is_benign;
+    world.has_member_links = seed % 7 != 0;
     let has_answers = seed % 10 != 1;
     let join = |world: &mut World| {
         let is_older = seed % 10 == 3 && world.chance.between(0, 1) == 0;
@@ -47,7 +57,7 @@ fn simulate(seed: u64, planted: Option<PlantedFault>) -> World {
         let last = world.nodes.len() as u64 - 1;
         let [node, other] = [(); 2].map(|()| world.chance.between(0, last) as usize);
         if world.chance.between(0, 1) == 0 {
-            let to = (other != node && world.chance.between(0, 3) == 0).then_some(other);
+            let to = (other != node && world.chance.between(0, 2) == 0).then_some(other);
             let longest = if world.chance.between(0, 15) == 0 { TIGHT.message } else { 500 };
             let length = world.chance.between(0, longest as u64) as usize;
             world.send(node, to, length);
@@ -58,6 +68,14 @@ fn simulate(seed: u64, planted: Option<PlantedFault>) -> World {
                 0 if world.service.is_up() => join(&mut world),
                 _ => inject_fault(&mut world, other, is_benign),
             }
+        }
+        // Further links come and go at any moment.
+        match (world.chance.between(0, 2 * SECOND), world.link_ids(node).last()) {
+            (0 | 1, _) => world.link_members(node, other, true),
+            (2, Some(id @ LinkId::Member(_))) if world.nodes[node].life == Life::Running => {
+                world.break_link(node, *id)
+            }
+            _ => {}
         }
         world.pass(1);
     }
@@ -84,7 +102,7 @@ fn inject_fault(world: &mut World, node: usize, is_benign: bool) {
         5 => world.break_link(node, Part::Head),
         6 if world.nodes[node].busy.end < tick => world.nodes[node].busy = tick..until,
         7 if !is_benign || world.ledger.disturbed_at < tick => world.stop_relay(until),
-        8 if !is_benign => world.service.down_until = until,
+        8 if !is_benign => (world.service.down_until, world.ledger.had_outage) = (until, true),
         _ => {}
     }
 }
@@ -109,9 +127,13 @@ fn quit_together(world: &mut World) -> u64 {
     world.tick - start
 }
 
+fn seeds() -> u64 {
+    std::env::var("EMNETCHAIN_DELIVERY_SEEDS").map_or(150, |it| it.parse().unwrap())
+}
+
 #[test]
 fn the_promise_holds_under_crashes_leaves_pauses_and_loss() {
-    let seeds = std::env::var("EMNETCHAIN_DELIVERY_SEEDS").map_or(150, |it| it.parse().unwrap());
+    let seeds = seeds();
     let (mut deliveries, mut gaps, mut violations) = (0, 0, Vec::new());
     for seed in 0..seeds {
         let ledger = simulate(seed, None).ledger;
@@ -122,18 +144,14 @@ fn the_promise_holds_under_crashes_leaves_pauses_and_loss() {
     assert!(deliveries > 100 * seeds && gaps > seeds / 10, "{deliveries} messages, {gaps} gaps");
 }
 
-/// The member's copy of the log is evicted before the newcomer joins, between it and the sender.
-#[test]
-fn a_sender_that_returns_behind_a_newcomer_learns_of_a_loss() {
-    assert_eq!(simulate(6937, None).ledger.violation, None);
-}
-
 #[test]
 fn planted_faults_are_found() {
     for (fault, symptom) in [
         (PlantedFault::HopByHopAck, "is lost at"),
         (PlantedFault::NoDeduplication, "a duplicate"),
         (PlantedFault::SilentHole, "without a gap event"),
+        (PlantedFault::NoBarrier, "without a gap event"),
+        (PlantedFault::NoWaitForLog, "without a gap event"),
     ] {
         let mut violations =
             (0..3000).filter_map(|seed| simulate(seed, Some(fault)).ledger.violation);
@@ -179,7 +197,10 @@ fn a_large_message_for_a_neighbour_crosses_one_link() {
     let (mut world, length) = (linked_chain(5, MulticastLimits::default()), 20 * CHUNK_BYTES);
     world.send(2, Some(3), length);
     expect_no_loss(&mut world);
-    assert!(world.ledger.deliveries == 1 && world.entry_bytes < length + length / 10);
+    assert!(
+        world.ledger.deliveries == 1
+            && world.entry_bytes + world.direct_bytes < length + length / 10
+    );
 }
 
 #[test]
@@ -200,7 +221,7 @@ fn a_sender_learns_why_a_message_was_not_delivered() {
     (0..1000).for_each(|_| assert!(world.send(0, None, 8), "a node that is alone never blocks"));
     world.settle();
     assert_eq!(world.ledger.nodes[0].losses, LossTally { alone: 1000, ..LossTally::default() });
-    assert_eq!(world.nodes[0].engine.retention.history_bytes, log::ENTRY_OVERHEAD_BYTES);
+    assert_eq!(world.nodes[0].engine.multicast.usage().history, ENTRY_OVERHEAD_BYTES);
 
     let mut world = linked_chain(3, TIGHT);
     world.send(0, Some(9), 8);
@@ -216,16 +237,15 @@ fn a_sender_learns_why_a_message_was_not_delivered() {
 #[test]
 fn a_neighbour_that_invents_logs_fills_no_memory() {
     let mut world = linked_chain(2, TIGHT);
-    let engine = &mut world.nodes[0].engine;
+    let engine = &mut world.nodes[0].engine.multicast;
     for log in 0..5000 {
         let start = crate::wire::multicast::LogOffset::default();
         let (log, span) = (MessageLogId(log), start..start.next_message());
         let (sender, chunk, cause, is_fetched) = (None, None, HoleCause::Evicted, false);
         let hole = EntryFrame { log, sender, span, age: 0, chunk, cause, is_fetched };
-        engine.handle_entry(Part::Head, hole);
+        engine.handle_entry(Part::Head, hole, None);
     }
-    let kept = engine.logs.values().flat_map(|log| &log.entries).map(|entry| entry.cost());
-    let Retention { unstable_bytes, history_bytes, .. } = engine.retention;
-    assert_eq!(kept.sum::<usize>(), unstable_bytes + history_bytes);
-    assert!(engine.logs.len() <= 4096 && unstable_bytes <= TIGHT.unstable);
+    let usage = engine.usage();
+    assert_eq!(engine.kept_bytes(), usage.unstable + usage.history);
+    assert!(usage.logs <= 4096 && usage.unstable <= TIGHT.unstable);
 }

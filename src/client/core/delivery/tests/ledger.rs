@@ -1,12 +1,14 @@
 //! Records what was sent, delivered and reported, and checks it against the delivery promise.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::{
-    super::{log::ENTRY_OVERHEAD_BYTES, *},
+    super::{Arrival, ArrivedMessage, Courier},
     world::{SECOND, TICK},
 };
-use crate::wire::multicast::{CHUNK_BYTES, EntryFrame};
+use crate::{
+    base::keys::MemberKey, client::core::multicast::LossTally, wire::multicast::EntryFrame,
+};
 
 /// The times of the guide: how long an absent member is owed messages, and a node without a
 /// neighbour keeps them for a newcomer.
@@ -15,6 +17,19 @@ const KEPT: u64 = 15 * SECOND;
 
 /// What late frames can add up to along a chain.
 const TRANSIT: u64 = 6 * SECOND;
+
+/// How long a message waits for one on another path, whose sender may have crashed.
+const ORDER_WAIT: u64 = 40 * SECOND;
+
+/// Every addressed message has this text.
+pub(super) const PRIVATE: &[u8] = b"private";
+
+pub(super) fn payload(sender: usize, number: usize, is_private: bool, length: usize) -> Vec<u8> {
+    let text = if is_private { PRIVATE } else { b"for all" };
+    let mut bytes = [&(number as u64).to_be_bytes()[..], text, &[sender as u8]].concat();
+    bytes.append(&mut vec![0; length.saturating_sub(bytes.len())]);
+    bytes
+}
 
 struct SentMessage {
     length: usize,
@@ -40,6 +55,7 @@ struct ReceivedFrom {
 pub(super) struct NodeRecord {
     started_at: u64,
     has_answers: bool,
+    key: Option<MemberKey>,
     pub(super) gone_at: Option<u64>,
     pub(super) has_left: bool,
     /// When it last got a message, and how long after that was sent.
@@ -50,6 +66,8 @@ pub(super) struct NodeRecord {
     sent: Vec<SentMessage>,
     /// A flush would have returned for this many of them.
     settled: usize,
+    /// Further such numbers, each with the part of the log that must be stable for it.
+    settling: VecDeque<(usize, u64)>,
     pub(super) losses: LossTally,
     received: BTreeMap<usize, ReceivedFrom>,
     pub(super) partial_bytes_max: usize,
@@ -61,12 +79,17 @@ pub(super) struct Ledger {
     /// The first violation.
     pub(super) violation: Option<String>,
     pub(super) deliveries: u64,
+    pub(super) unverified: u64,
     pub(super) gaps: u64,
     pub(super) tick: u64,
     /// When the network was last not whole.
     pub(super) disturbed_at: u64,
     /// Whether a message must arrive in time once the network is whole.
     pub(super) is_timed: bool,
+    /// Without the service, an addressee's key may not be had.
+    pub(super) had_outage: bool,
+    /// A forger may drop and delay, so only verified messages are checked and counted as delivered.
+    pub(super) is_under_attack: bool,
 }
 
 impl Ledger {
@@ -74,12 +97,17 @@ impl Ledger {
         self.violation.get_or_insert(what);
     }
 
-    pub(super) fn join(&mut self, has_answers: bool) {
-        self.nodes.push(NodeRecord { started_at: self.tick, has_answers, ..NodeRecord::default() });
+    pub(super) fn join(&mut self, has_answers: bool, key: MemberKey) {
+        self.nodes.push(NodeRecord {
+            started_at: self.tick,
+            has_answers,
+            key: Some(key),
+            ..NodeRecord::default()
+        });
     }
 
-    /// Returns the number of the message.
-    pub(super) fn send(&mut self, node: usize, to: Option<usize>, length: usize) -> usize {
+    /// Returns the payload of the message.
+    pub(super) fn send(&mut self, node: usize, to: Option<usize>, length: usize) -> Vec<u8> {
         let is_linked = self.nodes[node].is_linked;
         let addressees = (self.nodes.iter().enumerate())
             .filter(|(other, _)| *other != node && to.is_none_or(|to| to == *other))
@@ -97,7 +125,7 @@ impl Ledger {
         let (sent_at, is_delivered) = (self.tick, false);
         let message = SentMessage { length, addressees, to, sent_at, had_company, is_delivered };
         self.nodes[node].sent.push(message);
-        self.nodes[node].sent.len() - 1
+        payload(node, self.nodes[node].sent.len() - 1, to.is_some(), length)
     }
 
     /// Checks that a node is sent a chunk only if it is owed that, or has asked for it.
@@ -105,22 +133,29 @@ impl Ledger {
         let age = u64::from(frame.age) / TICK.as_millis() as u64;
         // Each link that a request crosses adds half a second.
         let margin = self.nodes.len() as u64 * SECOND / 2;
-        if !frame.is_fetched && self.tick + margin < self.nodes[node].started_at + age {
+        if !self.is_under_attack && self.tick + margin < self.nodes[node].started_at + age {
             self.violate(format!("node {node} is sent history that it is not owed"));
         }
     }
 
-    pub(super) fn deliver(&mut self, node: usize, delivery: &Delivery) {
-        let (Delivery::Message { from, .. } | Delivery::Gap { from, .. }) = delivery;
+    pub(super) fn deliver(&mut self, node: usize, arrival: &Arrival) {
+        if let Arrival::Message(ArrivedMessage { key: None, .. }) = arrival {
+            self.unverified += 1;
+            if self.is_under_attack {
+                return;
+            }
+        }
+        let (Arrival::Message(ArrivedMessage { from, .. }) | Arrival::Gap { from, .. }) = arrival;
         let sender = from.expect("every node has an id").0 as usize;
         let from = self.nodes[node].received.entry(sender).or_default();
-        let Delivery::Message { bytes, is_broadcast, .. } = delivery else {
+        let Arrival::Message(ArrivedMessage { bytes, is_broadcast, key, .. }) = arrival else {
             (from.is_after_gap, from.had_gap, self.gaps) = (true, true, self.gaps + 1);
             return;
         };
         let number = u64::from_be_bytes(bytes[..8].try_into().unwrap()) as usize;
         let next = from.numbers.last().map_or(0, |last| last + 1);
         let is_after_gap = std::mem::take(&mut from.is_after_gap);
+        let (is_repeated, had_gap) = (from.numbers.contains(&number), from.had_gap);
         from.numbers.push(number);
         self.deliveries += 1;
         self.nodes[sender].sent[number].is_delivered = true;
@@ -130,17 +165,30 @@ impl Ledger {
         let NodeRecord { sent, gone_at, was_cut_off, .. } = &self.nodes[sender];
         // Without its sender, an earlier message is searched for as long as a repair may take.
         let is_orphan = gone_at.is_some() || *was_cut_off;
-        let due = sent_at.max(self.disturbed_at) + if is_orphan { KEPT } else { 0 };
-        let what = if number < next {
+        let wait = if had_gap { ORDER_WAIT + KEPT } else { KEPT };
+        let due = sent_at.max(self.disturbed_at) + if is_orphan { wait } else { 0 };
+        let SentMessage { length, to, .. } = sent[number];
+        let what = if is_repeated || number < next && !self.is_under_attack {
             "a duplicate, or out of order"
-        } else if (bytes.len(), *is_broadcast) != (sent[number].length, sent[number].to.is_none()) {
+        } else if *bytes != payload(sender, number, to.is_some(), length)
+            || *is_broadcast != to.is_none()
+            || key.is_some() && *key != self.nodes[sender].key
+        {
             "altered"
-        } else if sent[number].to.is_some_and(|to| to != node) {
+        } else if to.is_some_and(|to| to != node) {
             "for another node"
+        } else if self.is_under_attack {
+            return;
         } else if !is_after_gap
             && sent[next..number].iter().any(|it| it.addressees.iter().any(|it| it.0 == node))
         {
             "after a loss without a gap event"
+        } else if key.is_none()
+            && sent_at >= self.nodes[node].started_at
+            && self.nodes.iter().all(|node| node.has_answers)
+            && !self.had_outage
+        {
+            "unverified"
         } else if sent_at + KEPT + TRANSIT < self.nodes[node].started_at {
             "old, and delivered as new"
         } else if self.is_timed && due + TRANSIT + self.nodes.len() as u64 * SECOND < self.tick {
@@ -152,22 +200,19 @@ impl Ledger {
     }
 
     /// Takes a node's losses, and checks its memory.
-    pub(super) fn observe(&mut self, node: usize, engine: &mut Multicast) {
-        let (record, limits) = (&mut self.nodes[node], engine.limits);
-        record.losses.add(engine.take_losses());
-        record.settled = engine.logs[&engine.own].stable.message() as usize;
-        record.partial_bytes_max = record.partial_bytes_max.max(engine.inbox.partial_bytes);
-        let kept: usize = engine.logs.values().map(|log| log.unstable_bytes).sum();
-        // The history is trimmed in the next turn, so it may hold what has just become stable.
-        let is_bounded = kept == engine.retention.unstable_bytes
-            && kept <= limits.unstable
-            && kept + engine.retention.history_bytes
-                <= limits.unstable + limits.history + CHUNK_BYTES + ENTRY_OVERHEAD_BYTES
-            && engine.lanes.iter().all(|it| it.fetched_bytes <= limits.unstable + limits.history)
-            && engine.inbox.partial_bytes <= limits.reassembly
-            && engine.outbox.queued_bytes <= 2 * RELIABLE_BYTES_MAX;
-        if !is_bounded {
-            self.violate(format!("node {node} exceeds its memory: {:?}", engine.retention));
+    pub(super) fn observe(&mut self, node: usize, engine: &mut Courier) {
+        let (record, usage) = (&mut self.nodes[node], engine.multicast.usage());
+        record.losses.add(engine.multicast.take_losses());
+        let mark = (engine.dispatcher.left_queues() as usize, engine.multicast.accepted());
+        if record.settling.back().map_or(record.settled, |last| last.0) < mark.0 {
+            record.settling.push_back(mark);
+        }
+        while let Some((count, _)) = record.settling.pop_front_if(|(_, end)| *end <= usage.stable) {
+            record.settled = count;
+        }
+        record.partial_bytes_max = record.partial_bytes_max.max(usage.partial);
+        if !usage.is_bounded {
+            self.violate(format!("node {node} exceeds its memory: {usage:?}"));
         }
     }
 

@@ -1,10 +1,20 @@
 //! The service as the manual describes it: it bypasses silent nodes, puts those that return behind
 //! the tip, and tells who is present.
 
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
+
 use super::world::{SECOND, TICK};
 use crate::{
-    base::ids::{MemberId, Part, Sides},
-    wire::presence::{PresenceReply, PresenceRequest},
+    base::{
+        clock::Instant,
+        ids::{MemberId, Part, Sides},
+        keys::PublicKeys,
+    },
+    client::core::keys::{Certified, KeyAnswer},
+    wire::{
+        certificate::{IssuerKey, MemberCertificate},
+        presence::{PresenceReply, PresenceRequest},
+    },
 };
 
 /// After this much silence a node is bypassed; at an end of a longer chain, only later.
@@ -19,12 +29,48 @@ pub(super) struct SimService {
     seen_at: Vec<Option<u64>>,
     pub(super) down_until: u64,
     tick: u64,
+    pub(super) chain: &'static str,
+    keys: Vec<Option<PublicKeys>>,
+    /// The ticks in which it was up.
+    log_time: u64,
+}
+
+fn issuer() -> Ed25519KeyPair {
+    Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap()
 }
 
 impl SimService {
-    pub(super) fn join(&mut self, tick: u64) {
-        self.order.push(self.seen_at.len());
+    pub(super) fn join(
+        &mut self,
+        tick: u64,
+        keys: Option<PublicKeys>,
+        now: Instant,
+    ) -> Option<Certified> {
+        let node = self.seen_at.len();
+        self.order.push(node);
         self.seen_at.push(Some(tick));
+        self.keys.push(keys);
+        Some(Certified {
+            issuer: IssuerKey(issuer().public_key().as_ref().try_into().unwrap()),
+            chain: self.chain.into(),
+            certificate: self.certify(node)?,
+            requested_at: now,
+            is_strict: false,
+        })
+    }
+
+    fn certify(&self, node: usize) -> Option<MemberCertificate> {
+        let (member, time) = (MemberId(node as u64), self.log_time * TICK.as_millis() as u64);
+        Some(MemberCertificate::issue(&issuer(), self.chain, member, self.keys[node]?, time))
+    }
+
+    pub(super) fn key_of(&self, member: MemberId) -> KeyAnswer {
+        match self.seen_at.get(member.0 as usize) {
+            None => KeyAnswer::Unassigned,
+            Some(None) => KeyAnswer::Gone,
+            Some(Some(_)) => (self.certify(member.0 as usize))
+                .map_or(KeyAnswer::Keyless, |it| KeyAnswer::Certified(it.into())),
+        }
     }
 
     pub(super) fn is_up(&self) -> bool {
@@ -53,6 +99,7 @@ impl SimService {
             self.seen_at.iter_mut().flatten().for_each(|at| *at += 1);
             return Vec::new();
         }
+        self.log_time += 1;
         let is_end = |node: usize| {
             self.order.len() > 2 && [self.order.first(), self.order.last()].contains(&Some(&node))
         };

@@ -1,9 +1,12 @@
 //! The commonest cases, each with the times of the guide.
 
 use super::{
-    super::*,
     expect_no_loss, linked_chain, quit_together,
     world::{Life, SECOND, SLOW_LINE, World},
+};
+use crate::{
+    base::ids::MemberId,
+    client::core::multicast::{LossTally, MulticastLimits, Unreached},
 };
 
 fn chain(nodes: usize) -> World {
@@ -95,7 +98,7 @@ fn a_message_for_an_absent_member_is_unconfirmed_until_it_arrives() {
         let open = LossTally { not_confirmed: 1, addressees, ..LossTally::default() };
         assert_eq!(world.ledger.nodes[0].losses, open);
         let notice = Unreached { to: MemberId(1), messages: 1, is_final: false };
-        assert_eq!(world.nodes[0].engine.poll_unreached(), Some(notice));
+        assert_eq!(world.nodes[0].engine.multicast.poll_unreached(), Some(notice));
         // This one has arrived by the next flush.
         world.send(0, Some(1), 8);
         world.pass(15 * SECOND);
@@ -155,7 +158,7 @@ fn a_slow_reader_raises_no_alarm() {
 #[test]
 fn a_node_that_takes_no_messages_holds_nobody_up() {
     let mut world = chain(3);
-    world.nodes[1].engine.is_receiving = false;
+    world.nodes[1].engine.multicast.is_receiving = false;
     world.nodes[1].busy = world.tick..u64::MAX;
     world.send(0, None, 8);
     assert!(flush(&mut world, 0) < SECOND);

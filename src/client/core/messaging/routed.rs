@@ -1,0 +1,216 @@
+//! Verifies, delivers and forwards the unreliable messages that arrive.
+
+use std::{borrow::Cow, collections::VecDeque};
+
+use super::Messaging;
+use crate::{
+    base::{
+        ids::{MemberId, Part},
+        keys::MemberKey,
+    },
+    client::{
+        core::{
+            channel::{LinkChannels, LinkDatagram, LinkId},
+            trust::DatagramVerdict,
+        },
+        node_event::NodeEvent,
+    },
+    wire::{
+        frames::parse_unreliable,
+        multicast::MessageKind,
+        routed::{DatagramPiece, RoutedDatagram, SignedDatagram},
+    },
+};
+
+/// The halves of a message are sent together, so few wait at a time.
+const HALVES_MAX: usize = 64;
+
+/// The broadcasts whose copy on another path is still expected.
+const SINGLES_MAX: usize = 256;
+
+/// What the receiving of unreliable messages keeps.
+#[derive(Debug, Default)]
+pub(super) struct DatagramInbox {
+    /// Each with its link, its sender, its id and whether it is the first.
+    halves: VecDeque<((LinkId, MemberId, u32, bool), Vec<u8>)>,
+    /// The sender and checksum of each, and whether it took a shortcut.
+    singles: VecDeque<(MemberId, u32, bool)>,
+}
+
+impl DatagramInbox {
+    /// Returns the message that a piece completes.
+    fn join<'a>(&mut self, id: LinkId, datagram: RoutedDatagram<'a>) -> Option<Cow<'a, [u8]>> {
+        let piece = DatagramPiece::parse(datagram.bytes)?;
+        let Some(is_first) = piece.is_first else { return Some(piece.bytes.into()) };
+        let key = |is_first| (id, datagram.from, piece.id, is_first);
+        let Some(at) = self.halves.iter().position(|(half, _)| *half == key(!is_first)) else {
+            self.halves.drain(..usize::from(self.halves.len() >= HALVES_MAX));
+            self.halves.push_back((key(is_first), piece.bytes.to_vec()));
+            return None;
+        };
+        let (_, other) = self.halves.remove(at)?;
+        Some(if is_first { [piece.bytes, &other] } else { [&other, piece.bytes] }.concat().into())
+    }
+
+    /// Returns whether a broadcast is the second of two copies. An older node strips the number from
+    /// the chain's copy, so only the payload shows that a shortcut has brought it too.
+    fn is_second_copy(&mut self, from: MemberId, bytes: &[u8], is_early: bool) -> bool {
+        let checksum = crc32fast::hash(bytes);
+        if let Some(at) = self.singles.iter().position(|it| *it == (from, checksum, !is_early)) {
+            return self.singles.remove(at).is_some();
+        }
+        self.singles.drain(..usize::from(self.singles.len() >= SINGLES_MAX));
+        self.singles.push_back((from, checksum, is_early));
+        false
+    }
+}
+
+impl Messaging {
+    /// Delivers and forwards the unreliable messages that have arrived on a link.
+    pub(super) fn receive_unreliable(&mut self, id: LinkId, links: &mut impl LinkChannels) {
+        while let Some(datagram) = links.poll_datagram(id) {
+            let bytes = match &datagram {
+                LinkDatagram::Bare(bytes) => Some(&bytes[..]),
+                LinkDatagram::Framed(frame) => match RoutedDatagram::parse(frame) {
+                    Some(routed) => {
+                        self.handle_routed(id, routed, links);
+                        continue;
+                    }
+                    None => parse_unreliable(frame),
+                },
+            };
+            if let (Some(bytes), LinkId::Neighbour(part), true) =
+                (bytes, id, self.takes_unreliable())
+            {
+                self.deliver_from_neighbour(part, bytes.to_vec());
+            }
+        }
+    }
+
+    fn takes_unreliable(&self) -> bool {
+        !self.reader.is_behind && !self.reader.is_backlogged
+    }
+
+    fn handle_routed(
+        &mut self,
+        id: LinkId,
+        datagram: RoutedDatagram<'_>,
+        links: &mut impl LinkChannels,
+    ) {
+        let RoutedDatagram { from, to, kind, hops_left, bytes } = datagram;
+        let (own, now) = (self.courier.multicast.id(), self.courier.multicast.millis());
+        if Some(from) == own {
+            return;
+        }
+        let (part, is_on_chain) = match id {
+            LinkId::Neighbour(part) => (part, true),
+            LinkId::Member(_) => (self.courier.multicast.likely_side_of(from), false),
+        };
+        let peer = self.courier.peers.get(id).and_then(|peer| peer.certificate.as_ref());
+        // The link vouches for a message that comes straight from its sender.
+        let key = peer.filter(|peer| peer.member == from).map(|peer| peer.keys.signing);
+        match kind {
+            MessageKind::Signed => return self.handle_signed(id, part, datagram, links),
+            _ if !is_on_chain && (key.is_none() || to != own || kind != MessageKind::Plain) => {
+                return;
+            }
+            MessageKind::Plain if to.is_none() => {
+                if !self.inbox.is_second_copy(from, bytes, false) {
+                    self.deliver_unreliable(from, key, bytes, true, Some(part));
+                }
+            }
+            MessageKind::Plain if to == own => {
+                self.deliver_unreliable(from, key, bytes, false, Some(part))
+            }
+            MessageKind::Sealed if to == own => {
+                let keyring = &mut self.courier.keyring;
+                let envelope = self.inbox.join(id, datagram);
+                if let Some(opened) = envelope.and_then(|it| keyring.open_datagram(it.into(), now))
+                {
+                    let key =
+                        keyring.is_fresh(opened.header.time).then_some(opened.sender.keys.signing);
+                    self.deliver_unreliable(
+                        opened.sender.member,
+                        key,
+                        &opened.bytes,
+                        false,
+                        Some(part),
+                    );
+                }
+            }
+            MessageKind::Plain | MessageKind::Sealed | MessageKind::Barrier => {}
+        }
+        if is_on_chain {
+            self.routes.learn(from, part, self.now);
+            if let Some(hops_left) = hops_left.checked_sub(1).filter(|_| to.is_none() || to != own)
+            {
+                self.route(part.opposite(), RoutedDatagram { hops_left, ..datagram }, links);
+            }
+        }
+    }
+
+    /// The chain's copy always travels on, so that shortcuts only add to what arrives.
+    fn handle_signed(
+        &mut self,
+        id: LinkId,
+        part: Part,
+        datagram: RoutedDatagram<'_>,
+        links: &mut impl LinkChannels,
+    ) {
+        let (from, now) = (datagram.from, self.courier.multicast.millis());
+        let Some(message) = self.inbox.join(id, datagram) else { return };
+        let Some(signed) = SignedDatagram::parse(&message) else { return };
+        let Some(peer) = self.courier.peers.get_mut(id) else { return };
+        let neighbour = peer.certificate.clone();
+        let is_on_chain = signed.served.is_none() && id == part.into();
+        if !is_on_chain && (signed.served.is_none() || !peer.may_be_read(now)) {
+            return;
+        }
+        peer.count_read();
+        let onward = datagram.hops_left.checked_sub(1).filter(|_| is_on_chain);
+        let signer =
+            match self.courier.keyring.check_datagram(from, &signed, neighbour.as_ref(), now) {
+                DatagramVerdict::Verified(signer) => {
+                    if is_on_chain
+                        || !self.inbox.is_second_copy(from, signed.bytes, true)
+                        || self.courier.keyring.is_strict
+                    {
+                        let key = Some(signer.keys.signing);
+                        self.deliver_unreliable(signer.member, key, signed.bytes, true, Some(part));
+                    }
+                    let mut served = signed.served.clone().unwrap_or_default();
+                    served.extend(neighbour.map(|neighbour| neighbour.member));
+                    self.flood_signed(&signer, signed.clone(), served, is_on_chain, links);
+                    signer
+                }
+                DatagramVerdict::Repeated(signer) => signer,
+                DatagramVerdict::Unverified if is_on_chain => {
+                    let plain = RoutedDatagram {
+                        kind: MessageKind::Plain,
+                        bytes: signed.bytes,
+                        ..datagram
+                    };
+                    return self.handle_routed(id, plain, links);
+                }
+                DatagramVerdict::Unverified | DatagramVerdict::Forged => return,
+            };
+        if let Some(hops_left) = onward {
+            self.routes.learn(signer.member, part, self.now);
+            self.route_signed(part.opposite(), &signer, &signed, hops_left, links);
+        }
+    }
+
+    pub(super) fn deliver_unreliable(
+        &mut self,
+        from: MemberId,
+        key: Option<MemberKey>,
+        bytes: &[u8],
+        is_broadcast: bool,
+        part: Option<Part>,
+    ) {
+        if self.takes_unreliable() && !self.reader.is_stalled {
+            let (from, bytes) = (Some(from), bytes.to_vec());
+            self.deliver(NodeEvent::Message { from, key, bytes, is_broadcast, part });
+        }
+    }
+}

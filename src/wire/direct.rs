@@ -1,0 +1,218 @@
+//! The frames of addressed messages, on a link of their own or sealed, as specified in
+//! `proto-docs/protocol/delivery.md`.
+
+use bytes::{Buf as _, BufMut as _};
+
+use super::{
+    certificate::{CERTIFICATE_BYTES, MemberCertificate, take_array},
+    frames::put_frame,
+    multicast::{CHUNK_BYTES, ControlFrame, take_counter},
+};
+use crate::base::{ids::MemberId, limits::RELIABLE_BYTES_MAX};
+
+const ORDER_BYTES: usize = 29;
+
+/// Where an addressed message stands among its sender's other messages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct MessageOrder {
+    /// Rises with each message of the process, by any amount.
+    pub(crate) number: u64,
+    /// The length of the sender's log after the last broadcast before it.
+    pub(crate) follows: u64,
+    /// Whether a broadcast has followed it already.
+    pub(crate) is_named: bool,
+    /// It waits for this many messages of the log, which may include earlier ones for its addressee.
+    pub(crate) after: u64,
+    /// Milliseconds since the last of those was sent.
+    pub(crate) after_age: u32,
+}
+
+impl MessageOrder {
+    fn put(self, out: &mut Vec<u8>) {
+        out.put_u64(self.number);
+        out.put_u64(self.follows);
+        out.put_u8(self.is_named.into());
+        out.put_u64(self.after);
+        out.put_u32(self.after_age);
+    }
+
+    fn take(body: &mut &[u8]) -> Option<Self> {
+        let (number, follows) = (take_counter(body)?, take_counter(body)?);
+        let (is_named, after) = (body.try_get_u8().ok()? & 1 == 1, take_counter(body)?);
+        Some(Self { number, follows, is_named, after, after_age: body.try_get_u32().ok()? })
+    }
+}
+
+/// A piece of a message on the direct stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DirectFrame<B = Vec<u8>> {
+    /// The order and the length of the message, in its first piece.
+    pub(crate) start: Option<(MessageOrder, usize)>,
+    pub(crate) bytes: B,
+}
+
+impl<B: AsRef<[u8]>> DirectFrame<B> {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        put_frame(out, if self.start.is_some() { b'M' } else { b'+' }, |out| {
+            if let Some((order, length)) = self.start {
+                order.put(out);
+                out.put_u32(length as u32);
+            }
+            out.put_slice(self.bytes.as_ref());
+        });
+    }
+}
+
+impl DirectFrame {
+    pub(crate) fn length_max(kind: u8) -> Option<usize> {
+        match kind {
+            b'M' => Some(ORDER_BYTES + 4 + CHUNK_BYTES),
+            b'+' => Some(CHUNK_BYTES),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn parse(kind: u8, mut body: &[u8]) -> Option<Self> {
+        let mut start = None;
+        if kind == b'M' {
+            let (order, length) =
+                (MessageOrder::take(&mut body)?, body.try_get_u32().ok()? as usize);
+            (body.len()..=RELIABLE_BYTES_MAX).contains(&length).then_some(())?;
+            start = Some((order, length));
+        }
+        Some(Self { start, bytes: body.to_vec() })
+    }
+}
+
+/// Settles the messages below `next`, of which `lost` more than before were not delivered.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DirectAck {
+    pub(crate) next: u64,
+    pub(crate) lost: u64,
+}
+
+/// A frame of the control stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ControlStreamFrame {
+    Chain(ControlFrame),
+    /// The certificate of the link's end that sends it.
+    Hello(MemberCertificate),
+    Ack(DirectAck),
+}
+
+impl ControlStreamFrame {
+    pub(crate) fn length_max(kind: u8) -> Option<usize> {
+        match kind {
+            b'i' => Some(CERTIFICATE_BYTES),
+            b'q' => Some(16),
+            _ => ControlFrame::length_max(kind),
+        }
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Chain(frame) => frame.encode(out),
+            Self::Hello(certificate) => put_frame(out, b'i', |out| certificate.encode(out)),
+            Self::Ack(DirectAck { next, lost }) => put_frame(out, b'q', |out| {
+                out.put_u64(*next);
+                out.put_u64(*lost);
+            }),
+        }
+    }
+
+    pub(crate) fn parse(kind: u8, mut body: &[u8]) -> Option<Self> {
+        let body = &mut body;
+        match kind {
+            b'i' => MemberCertificate::take(body).map(Self::Hello),
+            b'q' => {
+                Some(Self::Ack(DirectAck { next: take_counter(body)?, lost: take_counter(body)? }))
+            }
+            _ => ControlFrame::parse(kind, body).map(Self::Chain),
+        }
+    }
+}
+
+/// The most addressees in a barrier, which then fills one chunk.
+pub(crate) const BARRIER_ADDRESSEES_MAX: usize = CHUNK_BYTES / 16;
+
+/// Returns a barrier: for each member, the number of an addressed message that precedes the rest of
+/// the log.
+pub(crate) fn encode_barrier(named: &[(MemberId, u64)]) -> Vec<u8> {
+    named
+        .iter()
+        .flat_map(|(member, number)| [member.0, *number])
+        .flat_map(u64::to_be_bytes)
+        .collect()
+}
+
+/// Returns the number that a barrier has for a member.
+pub(crate) fn number_in_barrier(barrier: &[u8], member: MemberId) -> Option<u64> {
+    let mut pairs = barrier.as_chunks::<16>().0.iter();
+    let mut number = pairs.find_map(|pair| pair.strip_prefix(&member.0.to_be_bytes()))?;
+    take_counter(&mut number)
+}
+
+/// What an envelope adds to its message.
+pub(crate) const ENVELOPE_BYTES: usize = ENVELOPE_HEAD_BYTES + SEALED_HEADER_BYTES + 16;
+pub(crate) const ENVELOPE_HEAD_BYTES: usize = 1 + CERTIFICATE_BYTES + 32 + 8;
+pub(crate) const SEALED_HEADER_BYTES: usize = ORDER_BYTES + 8;
+
+/// The first byte of an envelope whose rest is the next message of the log.
+const SPLIT: u8 = 1;
+
+/// The readable start of an envelope. The ciphertext of a [`SealedHeader`] and the message follows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct EnvelopeHead {
+    pub(crate) sender: MemberCertificate,
+    /// HPKE's encapsulated key.
+    pub(crate) encapsulated: [u8; 32],
+    /// The nonce, which counts the envelopes with that key.
+    pub(crate) counter: u64,
+}
+
+impl EnvelopeHead {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u8(0);
+        self.sender.encode(out);
+        out.put_slice(&self.encapsulated);
+        out.put_u64(self.counter);
+    }
+
+    pub(crate) fn parse(envelope: &[u8]) -> Option<Self> {
+        let body = &mut envelope.get(1..)?;
+        let (sender, encapsulated) = (MemberCertificate::take(body)?, take_array(body)?);
+        Some(Self { sender, encapsulated, counter: body.try_get_u64().ok()? })
+    }
+}
+
+/// Takes the start off an envelope that is too long for one message of a log.
+pub(crate) fn split_envelope(envelope: &mut Vec<u8>) -> Option<Vec<u8>> {
+    (envelope.len() > RELIABLE_BYTES_MAX).then(|| {
+        envelope[0] = SPLIT;
+        envelope.drain(..ENVELOPE_BYTES).collect()
+    })
+}
+
+pub(crate) fn is_envelope_start(message: &[u8]) -> bool {
+    message.len() == ENVELOPE_BYTES && message[0] == SPLIT
+}
+
+/// What an envelope says about its message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SealedHeader {
+    pub(crate) order: MessageOrder,
+    /// The service's log time when it was sealed, or later.
+    pub(crate) time: u64,
+}
+
+impl SealedHeader {
+    pub(crate) fn encode(self, out: &mut Vec<u8>) {
+        self.order.put(out);
+        out.put_u64(self.time);
+    }
+
+    pub(crate) fn parse(mut plaintext: &[u8]) -> Option<Self> {
+        let order = MessageOrder::take(&mut plaintext)?;
+        Some(Self { order, time: plaintext.try_get_u64().ok()? })
+    }
+}

@@ -1,0 +1,138 @@
+//! The frames that sign a log's entries and carry them over shortcuts, as specified in
+//! `proto-docs/protocol/delivery.md`.
+
+use std::ops::Range;
+
+use bytes::{Buf as _, BufMut as _};
+use ring::digest::{Context, SHA256};
+
+use super::{
+    certificate::{CERTIFICATE_BYTES, MemberCertificate, Signature, signing_context, take_array},
+    frames::put_frame,
+    multicast::{EntryFrame, LogOffset, MessageChunk, MessageLogId, put_addressee},
+};
+use crate::base::ids::MemberId;
+
+/// The most chunks under one signature.
+pub(crate) const BATCH_CHUNKS_MAX: usize = 64;
+
+/// The most members that a frame on a shortcut names as served.
+pub(crate) const SERVED_MAX: usize = 16;
+
+/// The SHA-256 of a chunk.
+pub(crate) type ChunkDigest = [u8; 32];
+
+/// Returns the digest of all in a chunk that forwarders do not change.
+pub(crate) fn chunk_digest(position: LogOffset, chunk: &MessageChunk) -> ChunkDigest {
+    let mut header = Vec::with_capacity(20);
+    position.put(&mut header);
+    put_addressee(&mut header, chunk.to, chunk.kind);
+    header.put_u32(chunk.length as u32);
+    sha256(&[&header, &chunk.bytes])
+}
+
+pub(crate) fn sha256(parts: &[&[u8]]) -> [u8; 32] {
+    let mut context = Context::new(&SHA256);
+    parts.iter().for_each(|part| context.update(part));
+    context.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")
+}
+
+/// A sender's signature of consecutive chunks. It precedes them, and verifies each on its own.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SignedBatch {
+    pub(crate) log: MessageLogId,
+    pub(crate) span: Range<LogOffset>,
+    /// The service's log time when it was signed, or later.
+    pub(crate) time: u64,
+    pub(crate) digests: Vec<ChunkDigest>,
+    pub(crate) signature: Signature,
+}
+
+impl SignedBatch {
+    pub(crate) fn signed_bytes(&self, chain: &str, sender: MemberId) -> Vec<u8> {
+        let mut out = signing_context("batch", chain);
+        out.put_u64(sender.0);
+        self.encode_fields(&mut out);
+        out
+    }
+
+    fn encode_fields(&self, out: &mut Vec<u8>) {
+        out.put_u64(self.log.0);
+        self.span.start.put(out);
+        self.span.end.put(out);
+        out.put_u64(self.time);
+        out.put_slice(self.digests.as_flattened());
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        put_frame(out, b'g', |out| {
+            out.put_slice(&self.signature);
+            self.encode_fields(out);
+        });
+    }
+
+    fn parse(body: &mut &[u8]) -> Option<Self> {
+        let (signature, log) = (take_array(body)?, MessageLogId(body.try_get_u64().ok()?));
+        let (span, time) =
+            (LogOffset::take(body)?..LogOffset::take(body)?, body.try_get_u64().ok()?);
+        let (digests, []) = body.as_chunks() else { return None };
+        Some(Self { log, span, time, digests: digests.to_vec(), signature })
+    }
+}
+
+/// A frame of the entry stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum EntryStreamFrame {
+    Entry(EntryFrame),
+    /// A chunk that has taken a shortcut, and the members that have been sent it too.
+    Early(EntryFrame, Vec<MemberId>),
+    /// Precedes the first batch of its log.
+    Certificate(MemberCertificate),
+    Batch(SignedBatch),
+}
+
+impl EntryStreamFrame {
+    pub(crate) fn length_max(kind: u8) -> Option<usize> {
+        match kind {
+            b'e' => Some(1 + 8 * SERVED_MAX + EntryFrame::length_max(b'c')?),
+            b'g' => Some(96 + 32 * BATCH_CHUNKS_MAX),
+            b'i' => Some(CERTIFICATE_BYTES),
+            _ => EntryFrame::length_max(kind),
+        }
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Entry(frame) => frame.encode(out),
+            Self::Early(frame, served) => put_frame(out, b'e', |out| {
+                put_served(out, served);
+                frame.encode_body(out);
+            }),
+            Self::Certificate(certificate) => put_frame(out, b'i', |out| certificate.encode(out)),
+            Self::Batch(batch) => batch.encode(out),
+        }
+    }
+
+    pub(crate) fn parse(kind: u8, mut body: &[u8]) -> Option<Self> {
+        match kind {
+            b'e' => {
+                let served = take_served(&mut body)?;
+                Some(Self::Early(EntryFrame::parse(b'c', body)?, served))
+            }
+            b'g' => SignedBatch::parse(&mut body).map(Self::Batch),
+            b'i' => MemberCertificate::take(&mut body).map(Self::Certificate),
+            _ => EntryFrame::parse(kind, body).map(Self::Entry),
+        }
+    }
+}
+
+pub(super) fn put_served(out: &mut Vec<u8>, served: &[MemberId]) {
+    let served = &served[..served.len().min(SERVED_MAX)];
+    out.put_u8(served.len() as u8);
+    served.iter().for_each(|member| out.put_u64(member.0));
+}
+
+pub(super) fn take_served(body: &mut &[u8]) -> Option<Vec<MemberId>> {
+    let count = body.try_get_u8().ok().filter(|count| usize::from(*count) <= SERVED_MAX)?;
+    (0..count).map(|_| body.try_get_u64().ok().map(MemberId)).collect()
+}
