@@ -108,10 +108,11 @@ pub(crate) mod of {
         super::cpu_ticks(&process.to_string()).unwrap()
     }
 
-    /// Returns the resident memory of a process, in KiB.
+    /// Returns the resident memory that a process has allocated, in KiB. Its program's pages do not
+    /// count, because the kernel drops and reloads them at any time.
     pub(crate) fn resident_kib(process: u32) -> usize {
         let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap();
-        let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
+        let line = status.lines().find(|line| line.starts_with("RssAnon:")).unwrap();
         line.split_whitespace().nth(1).unwrap().parse().unwrap()
     }
 }

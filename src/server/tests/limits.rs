@@ -1,7 +1,7 @@
 //! The limits on the harm that a client can do to others.
 
 use super::*;
-use crate::{platform::process::of::resident_kib, wire::AddressPolicy};
+use crate::wire::AddressPolicy;
 
 #[tokio::test]
 async fn silent_connections_hold_up_no_other_and_the_oldest_go_first() {
@@ -560,38 +560,6 @@ async fn a_client_that_ignores_our_fin_is_let_go() {
     bench.tell(session, Part::Head, AfterSend::Close);
     assert_eq!(rest(&mut client).await, HEAD);
     bench.all_gone().await; // though the client has not closed
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_thousand_connects_and_disconnects_leave_nothing_behind() {
-    let mut bench = Bench::start(ServerOptions::default());
-    let mut commands = std::mem::replace(&mut bench.commands, mpsc::channel(1).1);
-    let sink = tokio::spawn(async move { while commands.recv().await.is_some() {} });
-    churn(&bench, 500).await; // what is allocated once is allocated now
-    bench.all_gone().await;
-    let before = resident_kib(std::process::id());
-    churn(&bench, 10_000).await;
-    bench.all_gone().await;
-    let grown = resident_kib(std::process::id()).saturating_sub(before);
-    assert!(grown < 16 * 1024, "{grown} KiB more than before");
-    drop(bench);
-    sink.await.unwrap();
-}
-
-async fn churn(bench: &Bench, clients: usize) {
-    for number in 0..clients {
-        let mut client = bench.chain().await;
-        match number % 4 {
-            0 => {}
-            1 => client.write_all(&CONNECT[..30]).await.unwrap(),
-            2 => client.write_all(CONNECT).await.unwrap(),
-            _ => {
-                client.write_all(CONNECT).await.unwrap();
-                client.shutdown().await.unwrap();
-            }
-        }
-        reset(client);
-    }
 }
 
 /// The test blocks the server's thread, as a busy processor would, while the requests arrive.

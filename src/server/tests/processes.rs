@@ -28,7 +28,8 @@ async fn serve_for_parent() {
     while asked.recv().await.is_some() {
         let pauses = ["chain", "emnet"]
             .map(|server| bench.metrics.accept_pauses.with_label_values(&[server]).get());
-        println!("\nstate {} {}", bench.outbox.sessions(), pauses[0] + pauses[1]);
+        let open = bench.metrics.connections.with_label_values(&["chain"]).get();
+        println!("\nstate {} {} {open}", bench.outbox.sessions(), pauses[0] + pauses[1]);
     }
 }
 
@@ -63,18 +64,18 @@ impl ChildServers {
         Self { process, output, chain, emnet }
     }
 
-    /// Sessions and pauses.
-    fn state(&mut self) -> [usize; 2] {
+    /// Sessions, pauses and the gauge of connections.
+    fn state(&mut self) -> [usize; 3] {
         self.process.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
         let words = words_of(&mut self.output, "state");
-        [1, 2].map(|at| words[at].parse().unwrap())
+        [1, 2, 3].map(|at| words[at].parse().unwrap())
     }
 
     fn wait_for_sessions(&mut self, count: usize) {
         let began = clock::now();
         loop {
-            let [sessions, _] = self.state();
-            if sessions == count {
+            let [sessions, _, open] = self.state();
+            if (sessions, open) == (count, count) {
                 return;
             }
             assert!(clock::now() - began < PATIENCE, "{sessions} sessions, not {count}");
@@ -150,4 +151,26 @@ fn a_waiting_connection_costs_about_a_kibibyte() {
     let each = (after - before) * 1024 / (count - count / 4);
     println!("{each} bytes of resident memory for each waiting connection");
     assert!(each < 2048, "{each} bytes for each waiting connection");
+}
+
+#[test]
+fn ten_thousand_connects_and_disconnects_leave_nothing_behind() {
+    let mut servers = ChildServers::start(10_064);
+    let mut churn = |clients: usize| {
+        for number in 0..clients {
+            let mut client = StdStream::connect(servers.chain).unwrap();
+            client
+                .write_all(&CONNECT[..[0, 30, CONNECT.len(), CONNECT.len()][number % 4]])
+                .unwrap();
+            if number % 4 == 3 {
+                client.shutdown(std::net::Shutdown::Write).unwrap();
+            }
+            reset(client);
+        }
+        servers.wait_for_sessions(0);
+        resident_kib(servers.process.id())
+    };
+    let before = churn(500); // what is allocated once is allocated now
+    let grown = churn(10_000).saturating_sub(before);
+    assert!(grown < 16 * 1024, "{grown} KiB more than before");
 }
