@@ -1,10 +1,12 @@
-//! The goodput of a link between two nodes, on loopback beside plain quinn and on a shaped line.
-//! `benches/README.md` describes the method.
+//! The goodput of a link between two nodes, on loopback beside plain quinn and on a shaped line,
+//! and latency and traffic in longer chains. `benches/README.md` describes the method.
 
 #![expect(clippy::print_stderr, reason = "progress is printed as it is made")]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot go on ends")]
 
 mod baseline;
+mod chains;
+mod crowd;
 mod meter;
 mod nodes;
 #[path = "../support/report.rs"]
@@ -23,12 +25,18 @@ use support::{
     net::{Access, Bottleneck, Net},
 };
 
-const USAGE: &str = "usage: links [loopback] [clean] [lossy] [unreliable] \
-    [--warm-up SECONDS] [--seconds SECONDS] [--rounds COUNT] [--cubic]";
+const USAGE: &str = "usage: links [loopback] [addressed] [clean] [lossy] [unreliable] \
+    [chains] [idle] [first] [answer] [broadcast] [third] [behind] [crash] \
+    [--warm-up SECONDS] [--seconds SECONDS] [--rounds COUNT] [--nodes COUNT] [--cubic]";
 
 /// Each job with its default warm-up and duration in seconds.
-const JOBS: [(&str, u64, u64); 4] =
-    [("loopback", 1, 3), ("clean", 5, 20), ("lossy", 120, 60), ("unreliable", 0, 20)];
+const JOBS: [(&str, u64, u64); 5] = [
+    ("loopback", 1, 3),
+    ("addressed", 1, 3),
+    ("clean", 5, 20),
+    ("lossy", 120, 60),
+    ("unreliable", 0, 20),
+];
 
 /// The arguments are parsed by hand, because clap is not part of the feature `client`.
 #[derive(Debug, Default)]
@@ -37,6 +45,7 @@ struct Options {
     warm_up: Option<u64>,
     seconds: Option<u64>,
     rounds: Option<u64>,
+    nodes: Option<u8>,
     congestion: Congestion,
 }
 
@@ -48,10 +57,16 @@ impl Options {
             match word.as_str() {
                 "--bench" => {}
                 "--cubic" => options.congestion = Congestion::Cubic,
+                "--nodes" => {
+                    let count = number(chains::NODES_MIN.into()).filter(|count| *count <= 250)?;
+                    options.nodes = Some(count as u8);
+                }
                 "--rounds" => options.rounds = Some(number(1)?),
                 "--seconds" => options.seconds = Some(number(1)?),
                 "--warm-up" => options.warm_up = Some(number(0)?),
                 _ if JOBS.iter().any(|(job, ..)| *job == word) => options.jobs.push(word),
+                "chains" => options.jobs.extend(chains::JOBS.map(|(job, ..)| job.to_owned())),
+                _ if chains::JOBS.iter().any(|(job, ..)| *job == word) => options.jobs.push(word),
                 _ => return None,
             }
         }
@@ -64,30 +79,38 @@ fn main() -> ExitCode {
         eprintln!("{USAGE}");
         return ExitCode::from(2);
     };
+    let is_selected =
+        |job: &str| options.jobs.is_empty() || options.jobs.iter().any(|it| it == job);
+    let skips_network = !rustix::process::geteuid().is_root() && options.jobs.is_empty();
     let mut table = Table::new(&["job", "over", "Mbit/s", "CPU s/GB", "result"]);
-    for (job, warm_up, seconds) in JOBS {
-        if !options.jobs.is_empty() && !options.jobs.iter().any(|name| name == job) {
-            continue;
-        }
+    for (job, warm_up, seconds) in JOBS.into_iter().filter(|(job, ..)| is_selected(job)) {
         let timing = Timing {
             warm_up: Duration::from_secs(options.warm_up.unwrap_or(warm_up)),
             duration: Duration::from_secs(options.seconds.unwrap_or(seconds)),
         };
         eprintln!("{job}: {timing:?}");
         match job {
-            "loopback" => loopback(&options, timing, &mut table),
-            _ if !rustix::process::geteuid().is_root() && options.jobs.is_empty() => {
+            "loopback" => loopback(job, Load::Transfer, &options, timing, &mut table),
+            "addressed" => loopback(job, Load::Addressed, &options, timing, &mut table),
+            _ if skips_network => {
                 table.row([job, "link", "", "", "not run: needs root"].map(String::from).into());
             }
             _ => table.row(shaped(job, &options, timing)),
         }
     }
-    table.print();
+    if JOBS.iter().any(|(job, ..)| is_selected(job)) {
+        table.print();
+    }
+    if skips_network {
+        eprintln!("chains: not run: needs root");
+    } else {
+        chains::run(&options, is_selected);
+    }
     ExitCode::SUCCESS
 }
 
 /// Lets quinn and the nodes take turns, so that both see the same load on the machine.
-fn loopback(options: &Options, timing: Timing, table: &mut Table) {
+fn loopback(job: &str, load: Load, options: &Options, timing: Timing, table: &mut Table) {
     let (mut quinn, mut link, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..options.rounds.unwrap_or(5) {
         let (receiver, sender) = baseline::configs();
@@ -100,13 +123,13 @@ fn loopback(options: &Options, timing: Timing, table: &mut Table) {
         );
         let server = Server::start(None, Ipv4Addr::LOCALHOST.into());
         let plan = NodePlan { url: &server.url, congestion: options.congestion };
-        let ours = plan.measure(Load::Transfer, timing, [None, None]);
+        let ours = plan.measure(load, timing, [None, None]);
         ratios.push(ours.megabits / plain.megabits);
         quinn.push(plain);
         link.push(ours);
     }
-    table.row(row("loopback", "quinn", &quinn, String::new()));
-    table.row(row("loopback", "link", &link, format!("{} of quinn", ratio(&ratios))));
+    table.row(row(job, "quinn", &quinn, String::new()));
+    table.row(row(job, "link", &link, format!("{} of quinn", ratio(&ratios))));
 }
 
 /// Measures on a 100 Mbit/s line with a round-trip time of 50 ms and a queue of 50 ms.
@@ -127,7 +150,7 @@ fn shaped(job: &str, options: &Options, timing: Timing) -> Vec<String> {
     };
     let rounds: Vec<_> = (0..options.rounds.unwrap_or(1)).map(round).collect();
     let result = match load {
-        Load::Transfer => String::new(),
+        Load::Transfer | Load::Addressed => String::new(),
         Load::Unreliable(_) => {
             format!("{:.1} % delivered", median(rounds.iter().map(|it| it.percent).collect()))
         }

@@ -3,7 +3,7 @@
 use std::{future::pending, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use emnetchain::{
-    client::{Congestion, LinkPath, Node, NodeEvent, Part},
+    client::{Chain, Congestion, LinkPath, Neighbour, Node, NodeEvent, Part},
     clock,
 };
 use tokio::time::sleep;
@@ -18,8 +18,10 @@ const TICK: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Load {
-    /// Reliable messages, as fast as the link accepts them.
+    /// Reliable broadcasts, as fast as the link accepts them.
     Transfer,
+    /// The same, addressed to the receiver.
+    Addressed,
     /// Unreliable messages at this many bits per second.
     Unreliable(u64),
 }
@@ -43,7 +45,8 @@ impl NodePlan<'_> {
 
     /// Joins with the floor of `Chain::join`, and waits for a direct, encrypted link.
     async fn join(self) -> Node {
-        let builder = Node::builder(self.url).congestion(self.congestion);
+        // Earlier releases, against which this also builds, lack `Node::builder`.
+        let builder = Chain::builder(self.url).congestion(self.congestion);
         let node = builder.unreliable_rate(u64::MAX).join().await.unwrap();
         loop {
             for part in [Part::Tail, Part::Head] {
@@ -61,6 +64,10 @@ impl NodePlan<'_> {
         while !meter.is_receiver_ready.load(Relaxed) {
             sleep(TICK).await;
         }
+        let status = node.status();
+        let receiver = [status.tail, status.head].into_iter().find_map(|side| {
+            if let Neighbour::Up { peer, .. } = side { peer.id.parse().ok() } else { None }
+        });
         let start = clock::now();
         for number in (0_u64..).take_while(|_| !meter.is_over.load(Relaxed)) {
             let mut message = vec![0; MESSAGE_BYTES as usize];
@@ -72,6 +79,8 @@ impl NodePlan<'_> {
                     tokio::time::sleep_until((start + due).into()).await;
                 }
                 node.broadcast_unreliable(message).unwrap();
+            } else if load == Load::Addressed {
+                node.send_to(receiver.unwrap(), message).await.unwrap();
             } else {
                 node.broadcast(message).await.unwrap();
             }
@@ -91,7 +100,8 @@ impl NodePlan<'_> {
             );
             if let NodeEvent::Message { bytes, .. } = event {
                 assert_eq!(bytes.len() as u64, MESSAGE_BYTES);
-                assert!(load != Load::Transfer || bytes.starts_with(&expected.to_be_bytes()));
+                let is_ordered = !matches!(load, Load::Unreliable(_));
+                assert!(!is_ordered || bytes.starts_with(&expected.to_be_bytes()));
                 expected += 1;
                 meter.received.fetch_add(MESSAGE_BYTES, Relaxed);
             }
