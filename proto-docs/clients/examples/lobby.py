@@ -6,6 +6,7 @@ sleep or crash, the host too. Enter ends the game for all, who then print the sa
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import random
@@ -28,13 +29,14 @@ def play(node: emnetchain.BlockingNode, name: str, keyboard: threading.Thread) -
         elif isinstance(event, emnetchain.Gap):
             print(f"missed {event.messages} messages of {event.sender}", flush=True)
         elif isinstance(event, emnetchain.Received):
-            message = json.loads(event.data)
-            if event.is_broadcast and message.get("epoch", -1) >= max(host.epoch, 0):
-                game = message  # a deposed host's scores have a lower epoch
-            elif not event.is_broadcast and host.id == me:
-                game["scores"][message["name"]] = message["points"]
-                game.update(epoch=host.epoch, is_over=message["quits"])
-                node.broadcast(json.dumps(game).encode())
+            with contextlib.suppress(ValueError, LookupError, TypeError, RecursionError):  # foreign
+                message = json.loads(event.data)
+                if event.is_broadcast and message["epoch"] >= max(host.epoch, 0):  # not deposed
+                    game = {"scores": {**message["scores"]}, "is_over": message["is_over"]}
+                elif not event.is_broadcast and host.id == me:
+                    scores = {**game["scores"], str(message["name"]): message["points"]}
+                    game = {"epoch": host.epoch, "scores": scores, "is_over": message["quits"]}
+                    node.broadcast(json.dumps(game).encode())
         if host.id and not game["is_over"] and time.monotonic() >= roll_at:
             # A move carries the total, so a new host needs nothing from the old one.
             points, roll_at = points + random.randint(1, 6), time.monotonic() + 0.1
