@@ -11,7 +11,7 @@ use clap_complete::Shell;
 
 use super::{flags, help, parse};
 use crate::{
-    base::ids::InstanceId, config::Setting, storage::raft_types::Member,
+    base::ids::InstanceId, client::MemberKey, config::Setting, storage::raft_types::Member,
     telemetry::logging::LogLevel,
 };
 
@@ -142,6 +142,12 @@ pub(super) struct JoinArgs {
     /// Refuse links that would not be encrypted
     #[arg(long)]
     pub(super) require_encryption: bool,
+    /// Refuse messages that are unverified, or addressed and unsealed
+    #[arg(long)]
+    pub(super) strict: bool,
+    /// Link only to the two neighbours; no other member learns this address
+    #[arg(long)]
+    pub(super) no_direct_links: bool,
     /// Log to stderr: `info` shows why a link failed, `debug` each attempt
     // An id of its own, because `log_level` is the instance's setting.
     #[arg(id = "node_log_level", long = "log-level", value_name = "LEVEL")]
@@ -166,6 +172,9 @@ pub(super) struct NodeArgs {
     /// Print the members of the chain and its host as they change
     #[arg(long)]
     pub(super) members: bool,
+    /// Also print keys, paths to members, and rejected frames
+    #[arg(long, long_help = help::DETAILS)]
+    pub(super) details: bool,
     /// Print one JSON object per event, for scripts
     #[arg(long)]
     pub(super) json: bool,
@@ -199,6 +208,10 @@ pub(super) struct SendArgs {
     /// Fail if they have not answered by then [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = Duration::parse, allow_negative_numbers = true)]
     pub(super) wait: Option<Duration>,
+    /// Keep the sender's key across runs, for `receive --from`
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    #[arg(value_parser = parse::path())]
+    pub(super) secret_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
@@ -217,6 +230,9 @@ pub(super) struct ReceiveArgs {
     /// Refuse transfers over this size, such as 500MB or 2GiB
     #[arg(long, value_name = "SIZE", value_parser = parse::size, allow_negative_numbers = true)]
     pub(super) max_size: Option<u64>,
+    /// Accept only the sender with this key, which `send` prints; repeatable
+    #[arg(long, value_name = "KEY", value_parser = parse::member_key)]
+    pub(super) from: Vec<MemberKey>,
 }
 
 #[derive(Debug, Args)]

@@ -139,11 +139,15 @@ fn flag(key: &'static Key) -> Arg {
 ///
 /// `-chain-addr`, the spelling of the original implementation, becomes `--chain-addr`; `-h` stays.
 /// A negative value is attached to its numeric setting, so that it is reported as an invalid value
-/// and not as an unknown flag.
+/// and not as an unknown flag. So is the value of `--from`, because a key may begin with a dash.
 pub(super) fn normalise(arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut result: Vec<OsString> = Vec::new();
     for argument in arguments {
         match (argument.to_str().map(str::as_bytes), result.last_mut()) {
+            (Some([b'-', ..]), Some(flag)) if flag == "--from" => {
+                flag.push("=");
+                flag.push(argument);
+            }
             (Some([b'-', first, _, ..]), _) if first.is_ascii_alphabetic() => {
                 let mut long = OsString::from("-");
                 long.push(argument);

@@ -157,7 +157,7 @@ Direct links keep working while the service is down.
 With a secret file, a restarted node keeps its identity. It also keeps its position, unless its
 neighbours have closed the gap, which takes about two seconds.
 
-Links are encrypted hop by hop, except those to older clients: see --require-encryption.";
+Links are encrypted and lines are signed, except with older clients: see --strict and --details.";
 
 pub(super) const SEND: &str = "\
 Send files, folders or standard input to every `EMNetChain receive` in a chain. They are uploaded
@@ -176,7 +176,7 @@ Save the files that `EMNetChain send` offers in a chain, and forward them, until
 A file gets its name once its SHA-256 digest is verified. It never leaves DIR or replaces a file.
 A name that is hidden or not allowed here is escaped: .env becomes %2Eenv. An incomplete file is
 kept for a week, so that it can be resumed. Any member of the chain can send, so use a chain with a
-token.
+token, or name the sender's key with --from.
 
 With --once, exits with 0 if all files were saved, with 74 if the disk is full or fails, and
 otherwise with 69.";
@@ -200,6 +200,10 @@ Use emnets://, or the token is sent in plaintext.";
 pub(super) const STDIN: &str = "\
 Broadcast each line of stdin. At EOF, flush and leave the chain: waits up to 15 s for
 the service, and exits with 69 if a line was not delivered.";
+
+pub(super) const DETAILS: &str = "\
+Also print this node's key, the key of each sender and member, each change of the path
+to a member, and the count of frames with a wrong signature or seal.";
 
 pub(super) const PASS: &str = "\
 Every second, send a probe to both ends of the chain and back, and print the round-trip

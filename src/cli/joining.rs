@@ -35,6 +35,7 @@ pub(super) fn run_node(
     let options = NodeOptions { name: name.clone(), ..options(&args.access)? };
     warn_of_plaintext_token(&url, &options);
     let builder = Node::builder(&url).options(options).require_encryption(args.require_encryption);
+    let builder = builder.strict(args.strict).direct_links(!args.no_direct_links);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()

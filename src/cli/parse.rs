@@ -10,6 +10,7 @@ use crate::{
         ids::{ChainName, InstanceId, Socket},
         limits::{TRANSFER_RECEIVERS_MAX, VIEW_ITEMS_MAX},
     },
+    client::MemberKey,
     config::{Setting as _, ValueError, parse_member, switch},
     storage::raft_types::Member,
 };
@@ -47,6 +48,10 @@ pub(super) fn socket(text: &str) -> Result<String, ValueError> {
         Some(_) => Ok(text.trim().to_owned()),
         None => Err(ValueError(format!("{text:?} is not an IP:PORT or [IP]:PORT"))),
     }
+}
+
+pub(super) fn member_key(text: &str) -> Result<MemberKey, ValueError> {
+    text.trim().parse().map_err(|error| ValueError(format!("{text:?} is not a key; {error}")))
 }
 
 pub(super) fn limit(text: &str) -> Result<u64, ValueError> {

@@ -63,6 +63,7 @@ pub struct ChainBuilder {
     excluded: Vec<IpNetwork>,
     requires_encryption: bool,
     watches_members: bool,
+    has_direct_links: bool,
     delivery: DeliveryOptions,
     event_queue_bytes: usize,
 }
@@ -78,6 +79,7 @@ impl Node {
             excluded: Vec::new(),
             requires_encryption: false,
             watches_members: false,
+            has_direct_links: true,
             delivery: DeliveryOptions {
                 message_bytes_max: RELIABLE_BYTES_MAX,
                 is_receiving: true,
@@ -164,6 +166,21 @@ impl ChainBuilder {
     pub fn require_encryption(mut self, required: bool) -> Self {
         self.requires_encryption = required;
         self
+    }
+
+    /// Refuses every message whose sender is not verified, and every addressed one that a forwarder
+    /// could read. The addressee of such a message gets [`Gap`](super::NodeEvent::Gap), and its
+    /// sender [`Lost`](super::DeliveryError::Lost). It implies [`Self::require_encryption`]. Off by
+    /// default, unless the chain's join policy demands it.
+    pub fn strict(mut self, is_strict: bool) -> Self {
+        self.delivery.is_strict = is_strict;
+        self
+    }
+
+    /// With `false`, the node links only to its two neighbours, so no other member learns its
+    /// address. Its messages then travel along the chain, still signed and sealed. On by default.
+    pub fn direct_links(self, has_direct_links: bool) -> Self {
+        Self { has_direct_links, ..self }
     }
 
     /// Keeps encrypted links out of a network: its addresses are neither offered to neighbours nor
@@ -280,16 +297,17 @@ impl ChainBuilder {
         let ports = [tail.port(), head.port()];
 
         getrandom::u64().map_err(std::io::Error::from)?;
+        let key = identity.keys.public.signing;
         let join = JoinSettings {
             url: (*service).clone(),
             credentials: identity.credentials,
             keys: identity.keys,
             seq: clock::unix_milliseconds(),
             ports,
-            requires_encryption: self.requires_encryption,
+            requires_encryption: self.requires_encryption || self.delivery.is_strict,
             watches_members: self.watches_members,
-            has_direct_links: true,
-            is_strict: false,
+            has_direct_links: self.has_direct_links,
+            is_strict: self.delivery.is_strict,
         };
         let settings = NodeSettings {
             join,
@@ -312,6 +330,9 @@ impl ChainBuilder {
             finished: finished.subscribe(),
             links: links.subscribe(),
             departures: Default::default(),
+            key,
+            paths: Mutex::default(),
+            rejected: Default::default(),
             reader,
             send_budget: Arc::new(Semaphore::new(SEND_BUDGET_BYTES)),
         });

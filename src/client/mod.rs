@@ -52,13 +52,18 @@
 //!
 //! # Security
 //!
-//! Links are encrypted by QUIC, with public keys that the service distributes. **Encryption is hop
-//! by hop:** every node can read and modify what it forwards, and forge its sender, so encrypt and
-//! sign sensitive data in your application.
+//! Each node has a [`MemberKey`], which the service binds to its id. Broadcasts are signed, and
+//! every member can read them. An addressed message takes an encrypted link to its addressee, or
+//! else travels along the chain, sealed to that member. A forwarder can still drop or delay both.
 //!
-//! Neighbours learn your public address. Over `emnet://`, an attacker on the path
-//! to the service can read the node's secret and token, and replace the keys; `emnets://` prevents
-//! this. It trusts the system's certificate authorities, or those in [`NodeOptions::ca`].
+//! Older nodes neither sign nor seal, so **by default an unsigned message is delivered**, without
+//! `key` in [`NodeEvent::Message`], and one whose addressee's key cannot be had travels unsealed.
+//! [`ChainBuilder::strict`] refuses both.
+//!
+//! Members that link to this node learn its public address; see [`ChainBuilder::direct_links`].
+//! Over `emnet://`, an attacker on the path to the service can read the node's secret and token,
+//! and replace the keys; `emnets://` prevents this. It trusts the system's certificate authorities,
+//! or those in [`NodeOptions::ca`].
 //!
 //! If the neighbour or the service is older, **the link is not encrypted**, and cannot be relayed.
 //! [`NodeSender::link`] tells, and [`ChainBuilder::require_encryption`] refuses such links. Between

@@ -559,3 +559,57 @@ fn a_receiver_can_keep_both_versions_of_a_file() {
         [b"old", b"abc"]
     );
 }
+
+#[test]
+fn a_receiver_shows_the_key_of_its_sender_and_can_be_limited_to_it() {
+    let scene = Scene::new();
+    let open = scene.receiver("open --once");
+    let first = scene.start("send abc --secret-file secret --name ada");
+    first.expect("waiting for 1 receiver");
+    let output = first.output();
+    let key = output.lines().find_map(|it| it.strip_prefix("this sender's key is ")).unwrap();
+    first.exits(0, &[]);
+    open.exits(0, &["receiving abc from ada (n", &format!("), verified, with the key {key}\n")]);
+
+    // A key may begin with a dash.
+    let limited = scene.receiver(&format!("in --once --from -{} --from {key}", "A".repeat(42)));
+    let stranger = scene.peer();
+    for message in [true_offer(0, "xyz", b"xyz"), true_offer(0, "xyz", b"xyz"), block(0, 0, b"xyz")]
+    {
+        stranger.broadcast(message).unwrap();
+    }
+    stranger.flush().unwrap();
+    limited.expect(&format!("verified, with the key {}", stranger.sender().key()));
+    scene.start("send abc --secret-file secret").exits(0, &[key, "1 of 1 receiver confirmed"]);
+    assert_eq!(limited.output().matches("--from excludes an offer").count(), 1);
+    limited.exits(0, &["saved abc"]);
+    assert_eq!(scene.names("in"), ["abc"]);
+}
+
+#[test]
+fn a_limited_receiver_takes_no_block_from_a_stranger() {
+    let scene = Scene::new();
+    let trusted = Chain::builder(&scene.url()).join_blocking().unwrap();
+    let receiver = scene.receiver(&format!("in --from {}", trusted.sender().key()));
+    let stranger = scene.peer();
+    trusted.broadcast(true_offer(0, "abc", b"abc")).unwrap();
+    receiver.expect("receiving abc");
+    // Without a limit, the same offer would make it a second source of this file.
+    for message in [true_offer(0, "abc", b"abc"), block(0, 0, b"xyz")] {
+        stranger.broadcast(message).unwrap();
+    }
+    stranger.flush().unwrap();
+    trusted.broadcast(block(0, 0, b"abc")).unwrap();
+    receiver.expect("saved abc");
+    assert_eq!(scene.read("in/abc"), b"abc");
+}
+
+#[test]
+fn a_malformed_key_is_a_usage_error() {
+    let scene = Scene::new();
+    for key in ["n17".to_owned(), "A".repeat(42), "A".repeat(44), "+".repeat(43)] {
+        let receiver = scene.start(&format!("receive in --from {key}"));
+        receiver.exits(2, &["is not a key", "43 characters of base64url"]);
+    }
+    assert!(!scene.path("in").exists());
+}

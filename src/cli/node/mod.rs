@@ -1,6 +1,7 @@
 //! `EMNetChain node`: a command-line client. It joins a chain, shows its links, broadcasts stdin
 //! and measures round trips. It uses only the public API of [`crate::client`].
 
+mod details;
 mod input;
 mod printer;
 mod probe;
@@ -15,6 +16,7 @@ use std::{
 use tokio::sync::mpsc;
 
 use self::{
+    details::ShownDetails,
     input::{send_lines, stdin_lines},
     printer::{EarlyExit, Printer, write},
     probe::{PROBE_INTERVAL, ProbeProgress, RoundTripMeter, RoundTripProbe},
@@ -44,6 +46,7 @@ pub(super) fn run(args: &NodeArgs) -> Result<Exit, Failure> {
         let printer = Printer {
             name,
             is_json: args.json,
+            has_details: args.details,
             has_status_line: io::stdout().is_terminal() && !args.stdin,
         };
         let lines = args.stdin.then(stdin_lines);
@@ -75,6 +78,7 @@ async fn event_loop(
     let mut stop = pin!(signals::stopped());
     let mut ticker = tokio::time::interval(PROBE_INTERVAL);
     let (mut flushed, mut is_stopped) = (None, false);
+    let mut details = ShownDetails::default();
     loop {
         tokio::select! {
             () = &mut stop, if !is_stopped => {
@@ -95,6 +99,9 @@ async fn event_loop(
                 chain.close(CloseMode::Leave, LINK_DELIVERY_TIMEOUT);
             }
             _ = ticker.tick() => {
+                if printer.has_details {
+                    details.update(chain, printer)?;
+                }
                 if let Some(meter) = &mut meter {
                     meter.send(chain).await;
                 }

@@ -8,7 +8,8 @@ use super::probe::RoundTripProbe;
 use crate::{
     base::sanitise::{escaped, plain},
     client::{
-        DepartureReason, Host, Member, MemberId, Neighbour, NodeEvent, NodeSender, Status, Trouble,
+        DepartureReason, Host, Member, MemberId, MemberKey, Neighbour, NodeEvent, NodeSender,
+        Status, Trouble,
     },
     platform::console::{OutputError, complain, say_on},
 };
@@ -38,11 +39,12 @@ pub(super) fn write(text: &str) -> Result<(), EarlyExit> {
 pub(super) struct Printer {
     pub(super) name: String,
     pub(super) is_json: bool,
+    pub(super) has_details: bool,
     pub(super) has_status_line: bool,
 }
 
 impl Printer {
-    fn print(&self, text: &str, json: &Value) -> Result<(), EarlyExit> {
+    pub(super) fn print(&self, text: &str, json: &Value) -> Result<(), EarlyExit> {
         let clear = if self.has_status_line { CLEAR } else { "" };
         if self.is_json {
             write(&format!("{}\n", escaped(json)))
@@ -80,8 +82,8 @@ impl Printer {
                 &format!("* {part} lost its neighbour: {why}"),
                 &json!({"event": "down", "part": part.as_str(), "why": why.to_string()}),
             ),
-            NodeEvent::Message { from, bytes, is_broadcast, .. } => {
-                self.print_message(*from, bytes, *is_broadcast)
+            NodeEvent::Message { from, key, bytes, is_broadcast, .. } => {
+                self.print_message(*from, *key, bytes, *is_broadcast)
             }
             NodeEvent::Refused(trouble) => {
                 complain(&format!("the service refuses this node: {trouble}"));
@@ -101,10 +103,7 @@ impl Printer {
                 &format!("* missed up to {count} messages"),
                 &json!({"event": "missed", "count": count}),
             ),
-            NodeEvent::Joined(Member { id, name, .. }) => self.print(
-                &format!("* {id} ({name}) is a member"),
-                &json!({"event": "joined", "id": id.to_string(), "name": name}),
-            ),
+            NodeEvent::Joined(member) => self.print_member(member),
             NodeEvent::Left(id) => self.print(
                 &format!("* {id} has left"),
                 &json!({
@@ -126,9 +125,23 @@ impl Printer {
         }
     }
 
+    fn print_member(&self, Member { id, name, key, .. }: &Member) -> Result<(), EarlyExit> {
+        let key = key.map(|key| key.to_string());
+        let detail = match &key {
+            _ if !self.has_details => String::new(),
+            Some(key) => format!(", with the key {key}"),
+            None => ", without a key".to_owned(),
+        };
+        self.print(
+            &format!("* {id} ({name}) is a member{detail}"),
+            &json!({"event": "joined", "id": id.to_string(), "name": name, "key": key}),
+        )
+    }
+
     fn print_message(
         &self,
         from: Option<MemberId>,
+        key: Option<MemberKey>,
         bytes: &[u8],
         is_broadcast: bool,
     ) -> Result<(), EarlyExit> {
@@ -140,7 +153,18 @@ impl Printer {
             Some(from) => ("private", format!("* from {from}: {shown}")),
             None => ("private", format!("* from a neighbour: {shown}")),
         };
-        self.print(&shown, &json!({"event": event, "text": text, "from": from}))
+        let key = key.map(|key| key.to_string());
+        // In front, where the sender's text cannot imitate it.
+        let shown = match &key {
+            _ if !self.has_details => shown,
+            Some(key) => format!("[verified {key}] {shown}"),
+            None => format!("[not verified] {shown}"),
+        };
+        let verified = key.is_some();
+        self.print(
+            &shown,
+            &json!({"event": event, "text": text, "from": from, "verified": verified, "key": key}),
+        )
     }
 
     pub(super) fn print_round(

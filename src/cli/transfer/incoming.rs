@@ -12,9 +12,12 @@ use super::{
     list::{FileList, LIST_BYTES_MAX, ListEntry, ListError},
     message::{OfferDetails, REQUEST_RANGES_MAX, ReceiverState, TransferOffer},
     name::check_name,
-    screen::{TransferScreen, describe_file, describe_offer, label, show_progress, shown_path},
+    screen::{
+        TransferScreen, describe_file, describe_offer, describe_proof, label, show_progress,
+        shown_path,
+    },
 };
-use crate::{base::clock, platform::console::Exit};
+use crate::{base::clock, client::MemberKey, platform::console::Exit};
 
 /// How long the disk is worked on between two events.
 const WORK_SLICE: Duration = Duration::from_millis(2);
@@ -57,6 +60,7 @@ impl IncomingTransfer {
     pub(super) fn start(
         offer: TransferOffer,
         sender: String,
+        sender_key: Option<MemberKey>,
         at: &Reception,
         reserved: u64,
     ) -> Self {
@@ -69,8 +73,8 @@ impl IncomingTransfer {
         // A file that is refused at once is not announced.
         let outcome = this.batch().and_then(|batch| batch.step(&at.inbox, reserved));
         if !this.is_settled() && !matches!(outcome, Some((_, Err(_)))) {
-            let label = label(&this.offer);
-            at.screen.say(&format!("receiving {label} from {}", this.sender));
+            let (label, proof) = (label(&this.offer), describe_proof(sender_key));
+            at.screen.say(&format!("receiving {label} from {}, {proof}", this.sender));
             this.bar = Some(at.screen.bar(&label, this.offer.bytes()));
         }
         this.record(outcome, at);

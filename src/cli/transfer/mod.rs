@@ -36,7 +36,7 @@ use self::{message::TransferMessage, screen::TransferScreen};
 use super::failure::Failure;
 use crate::{
     base::sanitise::plain,
-    client::{MemberId, NodeEvent, Status},
+    client::{MemberId, MemberKey, NodeEvent, Status},
 };
 
 /// The interval of offers and reports.
@@ -50,17 +50,18 @@ fn heartbeats() -> Interval {
     interval
 }
 
-/// Returns the transfer message in an event, with its sender. Reports trouble with the service.
+/// Returns the transfer message in an event, with its sender and, if that is verified, its key.
+/// Reports trouble with the service.
 ///
 /// # Errors
 /// If the node has ended.
 fn message_of<'a>(
     event: Option<&'a NodeEvent>,
     screen: &TransferScreen,
-) -> Result<Option<(MemberId, TransferMessage<'a>)>, Failure> {
+) -> Result<Option<(MemberId, Option<MemberKey>, TransferMessage<'a>)>, Failure> {
     match event {
-        Some(NodeEvent::Message { from, bytes, .. }) => {
-            Ok(from.zip(TransferMessage::decode(bytes)))
+        Some(NodeEvent::Message { from, key, bytes, .. }) => {
+            Ok(from.zip(TransferMessage::decode(bytes)).map(|(from, it)| (from, *key, it)))
         }
         Some(NodeEvent::Status(Status { trouble: Some(trouble), .. })) => {
             screen.warn(&plain(&format!("{trouble}; retrying")));

@@ -1,6 +1,10 @@
 //! `EMNetChain receive`: answers offers, and keeps track of their senders.
 
-use std::{collections::BTreeMap, pin::pin, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    pin::pin,
+    time::Duration,
+};
 
 use super::{
     heartbeats,
@@ -8,11 +12,11 @@ use super::{
     incoming::{IncomingTransfer, Reception},
     message::{ReceiverState, TransferHeader, TransferMessage, TransferOffer},
     message_of,
-    screen::{TransferScreen, describe_node, shown},
+    screen::{TransferScreen, describe_node, describe_proof, shown},
 };
 use crate::{
     cli::{args::ReceiveArgs, failure::Failure, joining},
-    client::{MemberId, Node, NodeSender},
+    client::{MemberId, MemberKey, Node, NodeSender},
     platform::{console::Exit, signals},
 };
 
@@ -42,7 +46,8 @@ pub(in crate::cli) fn run(args: &ReceiveArgs) -> Result<Exit, Failure> {
         |builder| builder,
         async |node, name| {
             let reporter = TransferReporter { node: node.sender(), name: shown(&name) };
-            let mut receiver = FileReceiver { args, reporter, reception, transfers: Vec::new() };
+            let (transfers, ignored) = Default::default();
+            let mut receiver = FileReceiver { args, reporter, reception, transfers, ignored };
             let outcome = receiver.listen(node).await;
             receiver.stop(outcome)
         },
@@ -70,6 +75,8 @@ impl TransferReporter {
 
 struct OfferingNode {
     label: String,
+    /// Set if its first offer was verified.
+    key: Option<MemberKey>,
     round: u64,
     silent_ticks: u64,
 }
@@ -107,6 +114,8 @@ struct FileReceiver<'a> {
     reporter: TransferReporter,
     reception: Reception,
     transfers: Vec<TrackedTransfer>,
+    /// The latest offers that `--from` has excluded, each of which is reported once.
+    ignored: VecDeque<TransferKey>,
 }
 
 impl FileReceiver<'_> {
@@ -120,8 +129,8 @@ impl FileReceiver<'_> {
                 () = &mut stop => return Ok(None),
                 event = node.next() => {
                     let screen = &self.reception.screen;
-                    if let Some((from, message)) = message_of(event.as_ref(), screen)? {
-                        self.handle_message(from, message);
+                    if let Some((from, key, message)) = message_of(event.as_ref(), screen)? {
+                        self.handle_message(from, key, message);
                     }
                 }
                 _ = heartbeats.tick() => {
@@ -163,13 +172,34 @@ impl FileReceiver<'_> {
         self.transfers.iter().map(|it| it.incoming.lacking_bytes()).fold(0, u64::saturating_add)
     }
 
-    fn handle_message(&mut self, from: MemberId, message: TransferMessage<'_>) {
-        let key = (from, message.transfer);
+    /// The sender gets no answer: a refusal would fail its transfer to other receivers.
+    fn ignore(&mut self, key: TransferKey, sender_key: Option<MemberKey>, header: &TransferHeader) {
+        let TransferHeader::Offer { sender, .. } = header else { return };
+        if self.ignored.contains(&key) {
+            return;
+        }
+        self.ignored.truncate(SENDERS_MAX - 1);
+        self.ignored.push_front(key);
+        let (sender, proof) = (describe_node(sender, key.0), describe_proof(sender_key));
+        self.reception.screen.warn(&format!("--from excludes an offer of {sender}, {proof}"));
+    }
+
+    fn handle_message(
+        &mut self,
+        from: MemberId,
+        sender_key: Option<MemberKey>,
+        message: TransferMessage<'_>,
+    ) {
+        let (key, trusted) = ((from, message.transfer), &self.args.from);
+        // Each message is checked, because a forwarder can put any sender on an unverified one.
+        if !trusted.is_empty() && !sender_key.is_some_and(|it| trusted.contains(&it)) {
+            return self.ignore(key, sender_key, &message.header);
+        }
         let Some(transfer) = self.transfers.iter_mut().find(|it| it.senders.contains_key(&key))
         else {
             if let TransferHeader::Offer { round, sender, file } = message.header {
                 let label = describe_node(&sender, from);
-                let sender = OfferingNode { label, round, silent_ticks: 0 };
+                let sender = OfferingNode { label, key: sender_key, round, silent_ticks: 0 };
                 self.handle_new_offer(key, sender, TransferOffer::new(file, message.payload));
             }
             return;
@@ -221,8 +251,9 @@ impl FileReceiver<'_> {
             Some(running) if !must_start => running,
             settled => {
                 let (label, reserved) = (sender.label.clone(), self.lacking_bytes());
+                let at = &self.reception;
                 TrackedTransfer {
-                    incoming: IncomingTransfer::start(offer, label, &self.reception, reserved),
+                    incoming: IncomingTransfer::start(offer, label, sender.key, at, reserved),
                     senders: settled.map(|it| it.senders).unwrap_or_default(),
                     has_seen_end: false,
                     cause: String::new(),

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     base::sanitise::plain,
-    client::MemberId,
+    client::{MemberId, MemberKey},
     platform::console::{Exit, complain, try_say},
 };
 
@@ -58,6 +58,11 @@ pub(super) fn shown(text: &str) -> String {
 
 pub(super) fn describe_node(name: &str, id: MemberId) -> String {
     format!("{} ({id})", shown(name))
+}
+
+/// It ends a line, so that no name before it can imitate it.
+pub(super) fn describe_proof(key: Option<MemberKey>) -> String {
+    key.map_or_else(|| "not verified".to_owned(), |key| format!("verified, with the key {key}"))
 }
 
 /// Makes the names in a sender's path safe to print.

@@ -30,7 +30,7 @@ use crate::{
         failure::Failure,
         joining::{self, STOP_LINGER},
     },
-    client::{Node, NodeSender},
+    client::{ChainBuilder, Node, NodeSender},
     platform::{console::Exit, signals},
 };
 
@@ -45,7 +45,7 @@ pub(in crate::cli) fn run(args: &SendArgs) -> Result<Exit, Failure> {
         .map_err(|error| Failure::internal(format!("cannot generate random bytes: {error}")))?;
     joining::run_node(
         &args.transfer.join,
-        |builder| builder,
+        |builder| args.secret_file.iter().fold(builder, ChainBuilder::secret_file),
         async |node, name| {
             let sender = FileSender {
                 args,
@@ -88,7 +88,8 @@ struct FileSender<'a> {
 impl FileSender<'_> {
     async fn run(&self, node: &mut Node) -> Result<Exit, Failure> {
         let (file, wanted) = (describe_offer(&self.source.offer), self.args.receivers);
-        self.screen.say(&format!("offering {file}\nwaiting for {}", receivers(wanted)));
+        self.screen.say(&format!("offering {file}\nthis sender's key is {}", node.key()));
+        self.screen.say(&format!("waiting for {}", receivers(wanted)));
         let outcome = tokio::select! {
             // If the node ends, its last event says why.
             biased;
@@ -126,7 +127,7 @@ impl FileSender<'_> {
         loop {
             tokio::select! {
                 event = node.next() => {
-                    if let Some((from, message)) = message_of(event.as_ref(), &self.screen)?
+                    if let Some((from, _, message)) = message_of(event.as_ref(), &self.screen)?
                         && message.transfer == self.transfer
                         && let TransferHeader::Report { receiver, state } = message.header
                     {

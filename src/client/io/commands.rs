@@ -1,8 +1,11 @@
 //! What the application's handles send to the node's task, and the state that they share with it.
 
-use std::sync::{
-    Arc, Mutex,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
@@ -11,9 +14,13 @@ use super::{events::ReaderSignals, members::DepartureLog};
 use crate::{
     base::{
         ids::{MemberId, Part, Sides},
+        keys::MemberKey,
         mutex,
     },
-    client::{core::multicast::LossTally, event::LinkInfo},
+    client::{
+        core::multicast::LossTally,
+        event::{LinkInfo, MemberPath},
+    },
 };
 
 /// A command of hop-by-hop delivery. These wait while a side's send queue is full.
@@ -52,6 +59,11 @@ pub(crate) struct NodeShared {
     pub(crate) finished: watch::Receiver<bool>,
     pub(crate) links: watch::Receiver<Sides<Option<LinkInfo>>>,
     pub(crate) departures: DepartureLog,
+    pub(crate) key: MemberKey,
+    /// The members that have a link of their own.
+    pub(crate) paths: Mutex<BTreeMap<MemberId, MemberPath>>,
+    /// Frames that were dropped for a wrong signature or seal.
+    pub(crate) rejected: AtomicU64,
     pub(crate) reader: Arc<ReaderSignals>,
     /// A permit for each byte that may wait as a [`ReliableCommand`].
     pub(crate) send_budget: Arc<Semaphore>,

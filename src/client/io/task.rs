@@ -1,7 +1,11 @@
 //! The node's event loop. It feeds datagrams, connection events, commands and timeouts into the
 //! [`Core`], and executes the actions that the core returns. It contains no protocol logic.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -27,6 +31,7 @@ use crate::{
         clock,
         ids::{Part, Sides},
         limits::LINK_DELIVERY_TIMEOUT,
+        mutex,
     },
     client::{
         core::{
@@ -207,6 +212,10 @@ impl NodeTask {
         self.status.send_if_modified(|old| std::mem::replace(old, status.clone()) != status);
         self.links.send_if_modified(|old| std::mem::replace(old, links) != links);
         self.shared.departures.record(self.core.take_departures());
+        if let Some(paths) = self.core.take_member_paths() {
+            *mutex::lock(&self.shared.paths) = paths;
+        }
+        self.shared.rejected.store(self.core.rejected(), Ordering::Relaxed);
         for action in actions {
             self.execute(action, operations).await;
         }

@@ -1,6 +1,9 @@
 //! [`NodeSender`], the cloneable half of a [`Node`](super::Node).
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, atomic::Ordering},
+};
 
 use tokio::sync::{TryAcquireError, mpsc, oneshot, watch};
 
@@ -9,12 +12,14 @@ use crate::{
     base::{
         departure::DepartureReason,
         ids::{MemberId, Part},
+        keys::MemberKey,
         limits::{RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX},
+        mutex,
     },
     client::{
         chain::ChainSender,
         core::{action::MemberQueryResult, service::MemberQueryKind},
-        event::{LinkInfo, Status},
+        event::{LinkInfo, MemberPath, Status},
         io::commands::{BudgetedCommand, NodeShared, ReliableCommand, UnreliableCommand},
         io::members::MemberQuery,
         members::{Host, Member, MembersError},
@@ -52,8 +57,9 @@ impl NodeSender {
         self.submit(reliable(None, message.into())?).await
     }
 
-    /// Like [`Self::broadcast`], to one member, which may be this node. The nodes between the two
-    /// forward it, and do not see it as an event.
+    /// Like [`Self::broadcast`], to one member, which may be this node. It takes a link to that
+    /// member, which the first message opens, or else travels sealed along the chain: see
+    /// [`Self::path_to`] and [Security](crate::client#security).
     ///
     /// # Errors
     /// If the message is too large, or the node has stopped.
@@ -216,6 +222,26 @@ impl NodeSender {
     /// Returns this node's id, once the service has accepted it.
     pub fn id(&self) -> Option<MemberId> {
         id_of(&self.status.borrow())
+    }
+
+    /// Returns this node's key, which other members see in its messages and in [`Member::key`].
+    pub fn key(&self) -> MemberKey {
+        self.shared().key
+    }
+
+    /// Returns how an addressed message to `id` would travel now.
+    pub fn path_to(&self, id: MemberId) -> MemberPath {
+        mutex::lock(&self.shared().paths).get(&id).copied().unwrap_or(MemberPath::Chain)
+    }
+
+    /// Returns [`Self::path_to`] for every member for which it is not [`MemberPath::Chain`].
+    pub fn paths(&self) -> BTreeMap<MemberId, MemberPath> {
+        mutex::lock(&self.shared().paths).clone()
+    }
+
+    /// Returns how many frames this node has dropped for a wrong signature or seal.
+    pub fn rejected(&self) -> u64 {
+        self.shared().rejected.load(Ordering::Relaxed)
     }
 
     /// Returns the current state of both links and of the connection to the service.

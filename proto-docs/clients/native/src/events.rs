@@ -78,8 +78,9 @@ fn chain_event<'py>(py: Python<'py>, event: &Event) -> Object<'py> {
 fn node_event<'py>(py: Python<'py>, (event, why): &ExplainedEvent) -> Object<'py> {
     let text = |id: &Option<MemberId>| id.map(|id| id.to_string());
     match event {
-        NodeEvent::Message { from, bytes, is_broadcast, .. } => {
-            new!(py, Received(text(from), PyBytes::new(py, bytes), is_broadcast))
+        NodeEvent::Message { from, key, bytes, is_broadcast, .. } => {
+            let key = key.map(|key| key.to_string());
+            new!(py, Received(text(from), PyBytes::new(py, bytes), is_broadcast, key))
         }
         NodeEvent::Gap { from, messages, .. } => new!(py, Gap(text(from), messages)),
         NodeEvent::Unreached { to, messages, is_final, .. } => {
@@ -111,7 +112,8 @@ fn peer<'py>(py: Python<'py>, peer: &PeerInfo) -> Object<'py> {
 }
 
 fn member<'py>(py: Python<'py>, member: &Member) -> Object<'py> {
-    new!(py, Member(member.id.to_string(), &member.name, &member.data))
+    let key = member.key.map(|key| key.to_string());
+    new!(py, Member(member.id.to_string(), &member.name, &member.data, key))
 }
 
 fn host<'py>(py: Python<'py>, host: &Host) -> Object<'py> {

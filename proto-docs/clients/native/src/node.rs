@@ -65,6 +65,7 @@ struct Reader {
 #[pymethods]
 impl NodeHandle {
     #[staticmethod]
+    #[expect(clippy::too_many_arguments, reason = "they are the keyword arguments of `Node`")]
     fn join(
         options: &Options,
         require_encryption: bool,
@@ -73,6 +74,8 @@ impl NodeHandle {
         watch_delivery: bool,
         receive: bool,
         event_queue_bytes: Option<usize>,
+        strict: bool,
+        direct_links: bool,
     ) -> PyResult<Operation> {
         options.check_secret()?;
         let abandon_mode = options.abandon_mode();
@@ -82,7 +85,9 @@ impl NodeHandle {
             .unreliable_rate(unreliable_rate)
             .watch_members(watch_members)
             .watch_delivery(watch_delivery)
-            .receive(receive);
+            .receive(receive)
+            .strict(strict)
+            .direct_links(direct_links);
         let builder = event_queue_bytes.into_iter().fold(builder, ChainBuilder::event_queue_bytes);
         Ok(engine::start(async move {
             let node = builder.join().await?;
@@ -199,6 +204,18 @@ impl NodeHandle {
 
     fn id(&self) -> PyResult<Option<String>> {
         Ok(self.shared()?.sender.id().map(|id| id.to_string()))
+    }
+
+    fn key(&self) -> PyResult<String> {
+        Ok(self.shared()?.sender.key().to_string())
+    }
+
+    fn path_to(&self, id: &str) -> PyResult<String> {
+        Ok(self.shared()?.sender.path_to(arguments::member_id(id)?).to_string())
+    }
+
+    fn rejected(&self) -> PyResult<u64> {
+        Ok(self.shared()?.sender.rejected())
     }
 
     fn status(&self) -> PyResult<Converted<Status>> {

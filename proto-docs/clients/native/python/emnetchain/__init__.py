@@ -15,7 +15,7 @@
 `BlockingNode` has the same calls without asyncio. `join` is the API of the one-file client.
 
 Each node runs on a thread of its own that needs no GIL, so its links stay up while Python is busy.
-Links are encrypted hop by hop: a node that forwards a message can read it and forge its sender.
+Messages are signed, and addressed ones are private, except with older nodes: see `strict`.
 """
 
 from ._chain import Chain, join

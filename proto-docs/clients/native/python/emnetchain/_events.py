@@ -69,10 +69,17 @@ class Refused:
 class Received:
     """A message for this `Node`, or for all."""
 
-    #: None for a broadcast that has passed an older client. A forwarding node can forge it.
+    #: None for a broadcast that has passed an older client. Without `key`, it may be forged.
     sender: str | None
     data: bytes
     is_broadcast: bool
+    #: The sender's key, if the message is verified. Comparisons and `repr` ignore it.
+    key: str | None = field(default=None, compare=False, repr=False)
+
+    @property
+    def is_verified(self) -> bool:
+        """Whether the message is from `sender`, and unaltered. In strict mode it always is."""
+        return self.key is not None
 
 
 @dataclass(frozen=True)
@@ -113,6 +120,8 @@ class Member:
     #: Neither unique nor verified.
     name: str
     data: str
+    #: None for an older client. Comparisons and `repr` ignore it.
+    key: str | None = field(default=None, compare=False, repr=False)
 
 
 @dataclass(frozen=True)

@@ -37,6 +37,8 @@ class _NodeBase:
         receive: bool = True,
         event_queue_bytes: int | None = None,
         exclude_networks: Sequence[str] = (),
+        strict: bool = False,
+        direct_links: bool = True,
     ) -> None:
         """Describe a node. It joins the chain as its newest member when `with` is entered.
 
@@ -45,13 +47,15 @@ class _NodeBase:
         `token` (128 bytes) admits the node to a private chain.
         `ca` is a PEM file of CAs for `emnets://`, in place of the system's.
         `secret_file` keeps the node's id across restarts, and is created if missing. Only `leave`,
-        or the end of `with` without an exception, gives the id up.
+        or the end of `with` without an exception, gives the id up. The node's key always stays.
         `require_encryption` refuses links to older clients.
         `unreliable_rate`, in bits per second, exempts unreliable messages from congestion control.
         `watch_members` adds the events `Joined`, `Left` and `Host`; `watch_delivery`, `Unreached`.
         `receive=False` is for a node that only sends: it gets no messages, and need not read.
         `event_queue_bytes` are the unread bytes at which senders wait; 32 MiB by default.
         `exclude_networks`, such as `["10.77.0.0/24"]`, keeps links out of a VPN's own network.
+        `strict` refuses messages that are unverified, or addressed and unsealed.
+        `direct_links=False` links only to the two neighbours, so no others learn the address.
         """
         if not 0 <= unreliable_rate < 2**64:
             raise ValueError(f"unreliable_rate is in bits per second, not {unreliable_rate}")
@@ -61,6 +65,7 @@ class _NodeBase:
         self._settings = bool(require_encryption), int(unreliable_rate), bool(watch_members)
         queue_bytes = None if event_queue_bytes is None else int(event_queue_bytes)
         self._delivery = bool(watch_delivery), bool(receive), queue_bytes
+        self._privacy = bool(strict), bool(direct_links)
         self._handle: NodeHandle | None = None
         self._slice = TimeSlice()
 
@@ -68,6 +73,18 @@ class _NodeBase:
     def id(self) -> str | None:
         """This node's id, such as "n17", once the service has accepted it: see `joined`."""
         return self._handle.id() if self._handle else None
+
+    def key(self) -> str:
+        """Return this node's key, which others see in `Received.key` and `Member.key`."""
+        return self._joined().key()
+
+    def path_to(self, id: str) -> str:
+        """Return how a message to a member would travel now: "direct", "relayed" or "chain"."""
+        return self._joined().path_to(str(id))
+
+    def rejected(self) -> int:
+        """Return how many frames this node has dropped for a wrong signature or seal."""
+        return self._joined().rejected()
 
     def status(self) -> Status:
         """Return this node's id and its current problem, if any."""
@@ -88,7 +105,7 @@ class _NodeBase:
     def _join(self) -> Operation[NodeHandle]:
         if self._handle is not None:
             raise RuntimeError("a node joins only once")
-        return NodeHandle.join(self._options, *self._settings, *self._delivery)
+        return NodeHandle.join(self._options, *self._settings, *self._delivery, *self._privacy)
 
     def _joined(self) -> NodeHandle:
         if self._handle is None:
@@ -183,7 +200,7 @@ class Node(_NodeBase):
             await complete(waiting)
 
     async def send_to(self, id: str, data: Data, *, reliable: bool = True) -> None:
-        """Like `broadcast`, to one member, which may be this node."""
+        """Like `broadcast`, privately to one member, which may be this node."""
         if monotonic() > self._slice.ends_at:
             await self._slice.renew()
         # `str`, because None would mean all.
