@@ -4,12 +4,14 @@ Each line of input becomes one entry, and every node prints the committed entrie
 
 The chain's host orders them. An entry is committed once every member, and at least two, has it.
 The rest is Raft, with the service in place of elections: nodes ignore messages of other epochs, and
-a new host first copies the newest log of any member.
+a new host first copies the newest log of any member. Nodes run in strict mode and believe only the
+host, so no other member can forge a block or a commit, nor alter one that it forwards.
 
 Not guaranteed:
 - The ledger is in memory only, and lasts only if, at each change of host, a node that has it stays
   a member. After all have died or lost the service at once, a node that sees a fork exits.
-- Members are trusted: nothing is signed, and a forwarding node can forge a sender.
+- The host is trusted, and so is the member whose log a new host copies. Any member can become
+  either, so give the chain a token.
 - Nothing is committed while a member is silent, until the service drops it. So the chain must have
   no other programs. A line whose node dies before printing it may or may not be committed.
 """
@@ -42,6 +44,7 @@ class Ledger:
         self.entry: Json | None = None  # this node's submission, until it is committed
         self.others: set[str] = set()
         self.reports: dict[str, Json] = {}  # the latest of each member in this epoch
+        self.source = ""  # the member whose log this node, as a new host, has asked for
 
     def send(self, to: str, **message: object) -> None:
         message.update(epoch=self.host.epoch, committed=self.committed)
@@ -92,7 +95,10 @@ class Ledger:
         is_host, before = self.host.id == self.me, (self.blocks[-1], self.committed)
         if message["epoch"] != self.host.epoch:
             return  # a deposed host is fenced off; a node that is ahead repeats itself
-        if "blocks" in message and not (is_host and self.rank()[0] == self.host.epoch):
+        if not is_host and sender != self.host.id:
+            return
+        is_copying = sender == self.source and self.rank()[0] != self.host.epoch
+        if "blocks" in message and (is_copying or not is_host):
             for height, block in enumerate(message["blocks"], message["start"]):
                 self.store(height, block)
             self.commit(min(message["committed"], message["start"] + len(message["blocks"])))
@@ -109,6 +115,7 @@ class Ledger:
         if self.rank()[0] != self.host.epoch:
             newest = max(self.others, key=lambda member: self.reports[member]["rank"])
             if self.reports[newest]["rank"] > self.rank():
+                self.source = newest
                 return self.report(newest)
             self.append({"id": "", "text": ""})  # older blocks are committed only with this one
         for entry in [self.entry, *(self.reports[member]["entry"] for member in self.others)]:
@@ -124,8 +131,9 @@ class Ledger:
     def run(self, lines: queue.Queue[str]) -> None:
         while True:
             event = self.node.recv(timeout=0.05)
-            if isinstance(event, emnetchain.Received) and event.sender:
-                with contextlib.suppress(ValueError, LookupError, TypeError):  # not a ledger's
+            if isinstance(event, emnetchain.Received) and event.sender and event.is_verified:
+                # A message may not be a ledger's.
+                with contextlib.suppress(ValueError, LookupError, TypeError, RecursionError):
                     self.receive(event.sender, json.loads(event.data))
             elif isinstance(event, emnetchain.Joined) and event.member.id != self.me:
                 self.others.add(event.member.id)
@@ -133,7 +141,7 @@ class Ledger:
                 self.others.discard(event.id)
                 self.reports.pop(event.id, None)
             elif isinstance(event, emnetchain.Host):
-                self.host, self.reports, self.reported_at = event, {}, 0.0
+                self.host, self.reports, self.reported_at, self.source = event, {}, 0.0, ""
                 print(f"{self.me}: the host is {event.id} in epoch {event.epoch}", file=sys.stderr)
             elif isinstance(event, emnetchain.WatchFailed):
                 sys.exit(event.text)
@@ -165,7 +173,7 @@ if __name__ == "__main__":
     submitted: queue.Queue[str] = queue.Queue(maxsize=1)
     threading.Thread(target=read_input, args=[submitted], daemon=True).start()
     try:
-        with emnetchain.BlockingNode(sys.argv[1], watch_members=True) as member:
+        with emnetchain.BlockingNode(sys.argv[1], watch_members=True, strict=True) as member:
             Ledger(member).run(submitted)
     except (OSError, ValueError) as error:
         sys.exit(str(error))

@@ -3,19 +3,18 @@
 //!
 //! ```sh
 //! cargo build --release --example vpn
-//! VPN_TOKEN=... target/release/examples/vpn emnets://chain.example/vpn 10.77.0.1
+//! target/release/examples/vpn emnets://chain.example/vpn 10.77.0.1 vpn.secret hosts
 //! ping 10.77.0.2
 //! ```
 //!
-//! To try it on a service without TLS and tokens, use `emnet://` and no `VPN_TOKEN`.
+//! As in WireGuard, an address belongs to a key: the file `hosts` has a line `ADDRESS KEY` for each
+//! host. The first run makes this host's key, keeps it beside the secret file, prints its line and
+//! exits. Copy all lines to every host, and start again. `VPN_TOKEN` is the chain's token, if any.
 //!
-//! Each IP packet is one unreliable message, so TCP inside the VPN sees loss as on any line. Like a
-//! learning switch, a host sends a packet to the member that last used its destination address, and
-//! to all members if it knows none.
-//!
-//! It keeps out only those who cannot join the chain, so give the chain a token. Links are encrypted
-//! hop by hop: every member can read, change or drop the packets that it forwards, and can claim any
-//! address. The service decides who is a member, so it must be trusted too.
+//! Each IP packet is one unreliable message, so TCP inside the VPN sees loss as on any line. It is
+//! sent only to the member that has the key of its destination, in strict mode, so no other member
+//! can read it. It is accepted only if its verified sender has the key of its source. The service
+//! is trusted to say which member has a key, so use `emnets://`.
 
 #![allow(clippy::print_stdout, clippy::wildcard_enum_match_arm, reason = "it is a user's program")]
 
@@ -30,17 +29,24 @@ fn main() -> Result<(), Error> {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [url, address] = &arguments[..] else { return Err("usage: vpn URL ADDRESS".into()) };
+    let [url, address, secret_file, hosts_file] = &arguments[..] else {
+        return Err("usage: vpn URL ADDRESS SECRET_FILE HOSTS_FILE".into());
+    };
     let token = std::env::var("VPN_TOKEN").unwrap_or_default();
     let address = address.parse().map_err(|_| "ADDRESS must look like 10.77.0.1")?;
-    linux::run(url, &token, address, tokio::signal::ctrl_c()).await
+    let hosts = match std::fs::read_to_string(hosts_file) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => String::new(),
+        read => read.map_err(|error| format!("cannot read {hosts_file}: {error}"))?,
+    };
+    let builder = emnetchain::client::Node::builder(url).token(token).secret_file(secret_file);
+    linux::run(builder, address, &hosts, tokio::signal::ctrl_c()).await
 }
 
 #[cfg(target_os = "linux")]
 pub(crate) mod linux {
-    use std::{collections::BTreeMap, net::Ipv4Addr, pin::pin, time::Duration};
+    use std::{collections::BTreeMap, net::Ipv4Addr, pin::pin};
 
-    use emnetchain::client::{MemberId, Node, NodeEvent, Status};
+    use emnetchain::client::{ChainBuilder, MemberId, MemberKey, NodeEvent, Status};
     use tokio_tun::Tun;
 
     use super::Error;
@@ -50,59 +56,75 @@ pub(crate) mod linux {
 
     const NETMASK: Ipv4Addr = Ipv4Addr::new(255, 255, 255, 0);
 
-    /// Routes are forgotten at this interval, because a host that restarts gets a new id.
-    const ROUTE_LIFETIME: Duration = Duration::from_secs(10);
-
     /// Carries packets between a new network device and the chain, until `stop` completes.
     pub(crate) async fn run(
-        url: &str,
-        token: &str,
+        builder: ChainBuilder,
         address: Ipv4Addr,
+        hosts: &str,
         stop: impl Future,
     ) -> Result<(), Error> {
-        let device = Tun::builder().mtu(MTU.into()).address(address).netmask(NETMASK).up().build();
-        let device = device.map_err(|error| format!("no TUN device: {error}"))?.remove(0);
-        let builder = Node::builder(url).name(address.to_string()).token(token);
+        let owners = parse_hosts(hosts)?;
+        let builder = builder.name(address.to_string()).strict(true).watch_members(true);
         // Otherwise a link could take the VPN for a direct path, and run through itself.
         let own_network = format!("{address}/{}", NETMASK.to_bits().count_ones()).parse()?;
-        let mut node = builder.exclude_network(own_network).require_encryption(true).join().await?;
+        let mut node = builder.exclude_network(own_network).join().await?;
+        if owners.get(&address) != Some(&node.key()) {
+            return Err(format!("every hosts file needs the line: {address} {}", node.key()).into());
+        }
+        let device = Tun::builder().mtu(MTU.into()).address(address).netmask(NETMASK).up().build();
+        let device = device.map_err(|error| format!("no TUN device: {error}"))?.remove(0);
         println!("{} has the address {address}", device.name());
 
-        let is_inside = |other: Ipv4Addr| other & NETMASK == address & NETMASK;
         let mut routes = BTreeMap::<Ipv4Addr, MemberId>::new();
-        let mut expiry = tokio::time::interval(ROUTE_LIFETIME);
         let (mut buffer, mut stop) = ([0; MTU as usize], pin!(stop));
         loop {
             tokio::select! {
                 length = device.recv(&mut buffer) => {
                     let packet = &buffer[..length?];
-                    let Some((_, destination)) = addresses(packet) else { continue };
-                    match routes.get(&destination) {
-                        Some(member) => node.send_unreliable_to(*member, packet)?,
-                        None if is_inside(destination) => node.broadcast_unreliable(packet)?,
-                        None => {}
+                    if let Some(member) = addresses(packet).and_then(|(_, to)| routes.get(&to)) {
+                        node.send_unreliable_to(*member, packet)?;
                     }
                 }
                 event = node.next() => match event.ok_or("the node has ended")? {
-                    NodeEvent::Message { from: Some(member), bytes, .. } => {
+                    NodeEvent::Message { key: Some(key), bytes, .. } => {
                         let Some((source, destination)) = addresses(&bytes) else { continue };
-                        // No member may use this host as a router, or fill its table.
-                        if destination == address && is_inside(source) {
-                            routes.insert(source, member);
+                        // No member may use another's address, or this host as a router.
+                        if owners.get(&source) == Some(&key) && destination == address {
                             // The kernel refuses a malformed packet, which is then lost.
                             let _ = device.send(&bytes).await;
                         }
                     }
+                    // A route outlasts `Left`, because a link works without the service.
+                    NodeEvent::Joined(member) => {
+                        routes.retain(|_, id| *id != member.id);
+                        let owned = owners.iter().filter(|(_, key)| member.key == Some(**key));
+                        routes.extend(owned.map(|(address, _)| (*address, member.id)));
+                    }
+                    NodeEvent::WatchFailed(why) => println!("{why}"),
                     NodeEvent::Up { part, peer } => println!("{part}: linked with {peer}"),
                     NodeEvent::Down { part, why } => println!("{part}: {why}"),
                     NodeEvent::Status(Status { trouble: Some(why), .. }) => println!("{why}"),
                     NodeEvent::Refused(why) => return Err(format!("refused: {why}").into()),
                     _ => {}
                 },
-                _ = expiry.tick() => routes.clear(),
                 _ = &mut stop => return Ok(node.leave().await?),
             }
         }
+    }
+
+    /// Returns the key that owns each address.
+    fn parse_hosts(text: &str) -> Result<BTreeMap<Ipv4Addr, MemberKey>, Error> {
+        let mut owners = BTreeMap::new();
+        for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
+            let (address, key) = line.split_once(char::is_whitespace).unwrap_or_default();
+            let (Ok(address), Ok(key)) = (address.parse(), key.trim().parse()) else {
+                return Err(format!("a line of the hosts file is not ADDRESS KEY: {line}").into());
+            };
+            if owners.insert(address, key).is_some_and(|other| other != key) {
+                return Err(format!("the hosts file has two keys for {address}").into());
+            }
+        }
+        Ok(owners)
     }
 
     /// Returns the source and the destination of an IPv4 packet.

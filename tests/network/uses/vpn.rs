@@ -2,6 +2,7 @@
 
 use std::{net::Ipv4Addr, thread};
 
+use emnetchain::client::{ChainBuilder, Node};
 use serde_json::Value;
 use tokio::sync::oneshot;
 
@@ -23,14 +24,38 @@ struct Member {
     thread: Option<thread::JoinHandle<()>>,
 }
 
+fn address_of(site: u8) -> Ipv4Addr {
+    Ipv4Addr::new(10, 77, 0, site)
+}
+
+fn builder(lab: &Lab, site: u8) -> ChainBuilder {
+    Node::builder(&lab.url("vpn")).secret_file(lab.dir.path().join(format!("secret-{site}")))
+}
+
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
+}
+
+/// Runs the example for the first time, and returns the line that it asks for.
+fn first_run(lab: &Lab, site: u8, address: Ipv4Addr) -> String {
+    let run = example::linux::run(builder(lab, site), address, "", async {});
+    let error = lab.net.host(site).within(|| block_on(run)).unwrap_err().to_string();
+    format!("{}\n", error.split_once("needs the line: ").expect(&error).1)
+}
+
+fn hosts_file(lab: &Lab, sites: &[u8]) -> String {
+    sites.iter().map(|site| first_run(lab, *site, address_of(*site))).collect()
+}
+
 impl Member {
-    fn start(lab: &Lab, site: u8) -> Self {
-        let (url, address) = (lab.url("vpn"), Ipv4Addr::new(10, 77, 0, site));
+    fn start(lab: &Lab, site: u8, hosts: &str) -> Self {
+        Self::start_as(lab, site, address_of(site), hosts)
+    }
+
+    fn start_as(lab: &Lab, site: u8, address: Ipv4Addr, hosts: &str) -> Self {
+        let (builder, hosts) = (builder(lab, site), hosts.to_owned());
         let (stop, stopped) = oneshot::channel();
-        let run = move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            runtime.unwrap().block_on(example::linux::run(&url, "", address, stopped)).unwrap();
-        };
+        let run = move || block_on(example::linux::run(builder, address, &hosts, stopped)).unwrap();
         let host = lab.net.host(site);
         let thread = host.within(|| thread::spawn(run));
         // Until then, packets for the VPN would take the default route.
@@ -75,7 +100,8 @@ fn three_hosts_ping_and_run_tcp_and_one_restarts() {
     require(&["ping", "iperf3"]);
     let (_exclusive, lab) = (exclusive(), Lab::new(3));
     let host = |index: usize| lab.net.host(lab.sites[index]);
-    let mut members: Vec<_> = lab.sites.iter().map(|site| Member::start(&lab, *site)).collect();
+    let hosts = hosts_file(&lab, &lab.sites);
+    let mut members = Vec::from_iter(lab.sites.iter().map(|it| Member::start(&lab, *it, &hosts)));
     for (from, to) in [(0, 1), (1, 2), (2, 0)] {
         ping(host(from), &members[to], "56");
         // The kernel splits this into packets of the largest size.
@@ -85,7 +111,52 @@ fn three_hosts_ping_and_run_tcp_and_one_restarts() {
     }
     drop(members.remove(1));
     ping(host(0), &members[1], "56");
-    ping(host(0), &Member::start(&lab, lab.sites[1]), "56");
+    ping(host(0), &Member::start(&lab, lab.sites[1], &hosts), "56");
+}
+
+/// Returns how many packets a host has got from the VPN.
+fn packets_received(host: &Host) -> u64 {
+    let devices: Value = host.shell("ip -json -stats link show tun0").parse().unwrap();
+    devices[0]["stats64"]["rx"]["packets"].as_u64().unwrap()
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, ping"]
+fn a_member_gets_neither_the_address_nor_the_packets_of_another() {
+    require(&["ping"]);
+    let (_exclusive, lab) = (exclusive(), Lab::new(3));
+    let [client, thief, owner] = lab.sites[..] else { unreachable!() };
+    let (hosts, wanted) = (hosts_file(&lab, &lab.sites), address_of(owner));
+    let false_hosts = hosts_file(&lab, &[client]) + &first_run(&lab, thief, wanted);
+    let goes_unanswered = |from: u8, to: Ipv4Addr| {
+        let report = lab.net.host(from).shell(&format!("ping -q -c 10 -i 0.2 -W 1 {to} || :"));
+        assert!(report.contains(" 100% packet loss"), "{report}");
+    };
+
+    // The thief is a listed host, claims the address before its owner, and is between the two.
+    let client_member = Member::start(&lab, client, &hosts);
+    let thief_member = Member::start_as(&lab, thief, wanted, &false_hosts);
+    goes_unanswered(thief, client_member.address);
+    goes_unanswered(client, wanted);
+    assert_eq!(packets_received(lab.net.host(client)), 0);
+
+    let owner_member = Member::start(&lab, owner, &hosts);
+    ping(lab.net.host(client), &owner_member, "56");
+    goes_unanswered(thief, client_member.address);
+    ping(lab.net.host(client), &owner_member, "3000");
+    assert_eq!(packets_received(lab.net.host(thief)), 0);
+
+    drop(thief_member);
+    ping(lab.net.host(client), &Member::start(&lab, thief, &hosts), "56");
+}
+
+#[test]
+fn a_bad_hosts_file_is_refused_with_its_fault() {
+    let [one, other] = ["A", "Q"].map(|letter| format!("10.77.0.1 {}\n", letter.repeat(43)));
+    for (hosts, fault) in [("10.77.0.1 abc", "KEY: 10.77.0.1 abc"), (&(one + &other), "two keys")] {
+        let run = example::linux::run(Node::builder("127.0.0.1:0"), address_of(1), hosts, async {});
+        assert!(block_on(run).unwrap_err().to_string().contains(fault), "{hosts}");
+    }
 }
 
 /// They share a public address, so they try each other's private ones, those of the VPN included.
@@ -101,7 +172,8 @@ fn isolated_hosts_behind_one_nat_lose_no_ping() {
              chain out { type filter hook output priority 0; ip daddr 192.168.1.2 drop; }
          }",
     );
-    let [_first, second] = [site, other].map(|site| Member::start(&lab, site));
+    let hosts = hosts_file(&lab, &[site, other]);
+    let [_first, second] = [site, other].map(|site| Member::start(&lab, site, &hosts));
     ping(lab.net.host(site), &second, "56");
     let report = lab.net.host(site).shell(&format!("ping -q -c 40 -i 0.2 {} || :", second.address));
     assert!(report.contains(" 0% packet loss"), "{report}");

@@ -4,6 +4,7 @@ import collections
 import contextlib
 import importlib.util
 import io
+import json
 import os
 import queue
 import random
@@ -39,7 +40,7 @@ class FakeNode:
 
     def send_to(self, to, data):
         if to in self.world.nodes and self.world.chance.random() >= self.world.loss:
-            self.world.nodes[to].inboxes[self.id].append(Received(self.id, data, False))
+            self.world.nodes[to].inboxes[self.id].append(Received(self.id, data, False, "key"))
 
     def recv(self, timeout):
         if not self.events:
@@ -107,6 +108,31 @@ class World:
             last = min(len(committed), len(self.history)) - 1  # its hash covers those before it
             assert last < 0 or committed[last] == self.history[last], "a fork"
             self.history = max(self.history, committed, key=len)
+
+
+class Forgeries(unittest.TestCase):
+    def commits(self, host, sender, key):
+        """Return whether n2 commits a block that comes in the host's epoch."""
+        node = FakeNode(World(0), "n2")
+        block = {"epoch": 7, "id": "a", "text": "pay"}
+        block["hash"] = ledger.digest(node.ledger.blocks[0], block)
+        message = {"epoch": 7, "committed": 2, "start": 1, "blocks": [block]}
+        node.events = [Received(sender, json.dumps(message).encode(), False, key), Host(host, 7)]
+        with (
+            contextlib.suppress(Idle),
+            contextlib.redirect_stdout(io.StringIO()),
+            contextlib.redirect_stderr(io.StringIO()),
+        ):
+            node.ledger.run(node.lines)
+        return block in node.committed()
+
+    def test_only_the_verified_host_is_believed(self):
+        self.assertTrue(self.commits(host="n1", sender="n1", key="key"))
+        self.assertFalse(self.commits(host="n1", sender="n1", key=None))
+        self.assertFalse(self.commits(host="n1", sender="n3", key="key"))
+
+    def test_a_new_host_takes_no_block_that_it_has_not_asked_for(self):
+        self.assertFalse(self.commits(host="n2", sender="n3", key="key"))
 
 
 class Schedules(unittest.TestCase):
