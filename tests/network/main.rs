@@ -29,6 +29,7 @@ mod manual;
 mod readme;
 mod recovery;
 mod regions;
+mod sealed;
 mod terminal;
 mod timeline;
 mod uses;

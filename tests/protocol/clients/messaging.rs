@@ -17,7 +17,7 @@ use crate::support::PATIENCE;
 /// An instance, and the URL of its chain.
 pub(super) struct Stage {
     pub(super) url: String,
-    _service: Service,
+    pub(super) service: Service,
     _dir: TempDir,
 }
 
@@ -25,7 +25,7 @@ impl Stage {
     pub(super) fn new() -> Self {
         let dir = TempDir::new().unwrap();
         let service = Service::start(dir.path(), &[]);
-        Self { url: service.chain().to_string(), _service: service, _dir: dir }
+        Self { url: service.chain().to_string(), service, _dir: dir }
     }
 
     pub(super) async fn join(&self) -> client::Node {

@@ -10,6 +10,7 @@ mod messaging;
 #[cfg(target_os = "linux")]
 mod network;
 mod owed;
+mod verified;
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},

@@ -39,6 +39,12 @@ fn forks_interruptions_timeouts_and_bad_options_end_clearly() {
 
 #[test]
 #[ignore = "needs python3, maturin"]
+fn senders_are_verified_and_strangers_do_no_harm() {
+    run("test_verified");
+}
+
+#[test]
+#[ignore = "needs python3, maturin"]
 fn the_example_ledger_is_safe_under_random_schedules() {
     run("test_ledger");
 }

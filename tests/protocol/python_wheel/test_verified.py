@@ -1,0 +1,74 @@
+"""Keys, verified senders, paths and strict mode, on loopback."""
+
+import json
+
+from emnetchain import DeliveryError, Host, Member, Received
+from harness import bounded, expect, until
+from wheel_case import CLIENTS, WheelCase, one_file
+
+
+class Keys(WheelCase):
+    async def test_messages_and_members_have_keys_and_the_path_becomes_direct(self):
+        a, _, c = nodes = await self.nodes(3, strict=True)
+        self.assertRegex(a.key(), r"^[\w-]{43}$")
+        self.assertEqual([it.key for it in await bounded(a.members())], [it.key() for it in nodes])
+        for sender, receiver in [(a, c), (c, a)]:
+            await sender.send_to(receiver.id, b"you")
+            await sender.broadcast(b"all")
+            for data in (b"you", b"all"):
+                event = await expect(receiver, Received)
+                self.assertEqual((event.data, event.key), (data, sender.key()))
+                self.assertTrue(event.is_verified)
+        await until(lambda: a.path_to(c.id) == "direct")
+        self.assertEqual((a.path_to("n999999"), a.rejected()), ("chain", 0))
+        with self.assertRaisesRegex(ValueError, "ada"):
+            a.path_to("ada")
+
+    async def test_without_direct_links_the_chain_carries_verified_messages(self):
+        a, b, c = await self.nodes(3, direct_links=False)
+        await a.send_to(c.id, b"you")
+        await bounded(a.flush())
+        self.assertEqual((await expect(c, Received)).key, a.key())
+        await until(lambda: a.path_to(b.id) == "direct")
+        self.assertEqual(a.path_to(c.id), "chain")
+
+    async def test_the_one_file_client_is_unverified_and_gets_no_strict_message(self):
+        (strict,) = await self.nodes(1, strict=True)
+        lenient = await self.node(self.url)
+        await bounded(lenient.linked())
+        async with one_file.join(self.url) as old:
+            await old.broadcast(b"unsigned")
+            event = await expect(lenient, Received)
+            self.assertEqual((event.data, event.key, event.is_verified), (b"unsigned", None, False))
+            member = (await bounded(strict.members()))[2]
+            self.assertIsNone(member.key)
+            await strict.send_to(member.id, b"secret")
+            with self.assertRaises(DeliveryError) as raised:
+                await bounded(strict.flush())
+            self.assertEqual(raised.exception.reason, "lost")
+
+    def test_a_key_changes_no_comparison_hash_or_repr(self):
+        for kind, fields in [(Received, ("n1", b"x", True)), (Member, ("n1", "ada", ""))]:
+            without, with_key = kind(*fields), kind(*fields, key="k")
+            self.assertEqual((without, hash(without)), (with_key, hash(with_key)))
+            self.assertEqual(repr(without), repr(with_key))
+            self.assertNotIn("key", repr(with_key))
+
+
+class Lobby(WheelCase):
+    async def test_a_player_ignores_what_is_not_a_message_of_the_game(self):
+        url = await self.service()
+        player = await self.python(CLIENTS / "examples/lobby.py", url, "ada")
+        self.assertIn(b"the host is", await bounded(player.stdout.readline()))
+        stranger = await self.node(url, watch_members=True)
+        host = await expect(stranger, Host)
+        shapes = [7, [], {}, {"epoch": "x"}, {"epoch": 2**62}, {"name": "eve", "points": 1}]
+        shapes.append({"epoch": 2**62, "scores": 7, "is_over": True})
+        junk = [b"", b"hi", b"\xff", b"[" * 100_000]
+        for data in junk + [json.dumps(it).encode() for it in shapes]:
+            await stranger.broadcast(data)
+            await stranger.send_to(host.id, data)
+        await stranger.send_to(host.id, b'{"name": "bob", "points": 5, "quits": true}')
+        output = (await bounded(player.stdout.readline())).decode()
+        self.assertRegex(output, r'^scores: {("ada": \d+, )?"bob": 5}$')
+        self.assertEqual(await bounded(player.wait()), 0)
