@@ -2,7 +2,7 @@
 
 use super::{
     member_links::{SECOND, head, line, network},
-    wide_area::WideArea,
+    wide_area::{AccessLine, WideArea},
     *,
 };
 use crate::client::LinkPath::Relayed;
@@ -73,6 +73,19 @@ fn the_ends_of_three_keep_a_shortcut_without_the_relay() {
     assert_eq!(area.link(0, area.id(2)).unwrap().serial, serial);
     assert!(area.member_requests("RELAY", began).is_empty());
     assert_eq!(area.early_arrivals, 0);
+}
+
+#[test]
+fn a_newcomer_sets_up_its_neighbour_link_first() {
+    let mut area = chain(2);
+    area.blocked.push([1, 2]);
+    area.join(AccessLine::new(200, true), |_| {});
+    let began = area.now;
+    area.until(|area| {
+        area.nodes[2].links()[Part::Tail].is_some() || area.now >= began + 2 * SECOND
+    });
+    assert!(area.member_requests("PEERS", began).iter().all(|(_, node, _)| *node != 2));
+    area.until(|area| area.shortcuts(2) == [0]);
 }
 
 #[test]

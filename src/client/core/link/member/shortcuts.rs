@@ -30,6 +30,9 @@ const SHORTCUTS_MAX: usize = 8;
 /// A newcomer asks for members once a neighbour link is up, or after this time.
 const JOIN_DELAY: Duration = Duration::from_millis(500);
 
+/// A question waits this long for a neighbour link that is being set up, which matters more.
+const NEIGHBOUR_PRECEDENCE: Duration = Duration::from_secs(2);
+
 /// The least time between two questions, which doubles with each round that had a failure.
 const BACKOFF: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(1800)];
 
@@ -179,7 +182,11 @@ impl Links {
     /// Returns whether the service is to be asked for random members now.
     pub(in crate::client::core) fn poll_peers_request(&mut self) -> bool {
         let (now, search) = (self.now, &mut self.members.search);
-        let is_due = self.members.is_online && search.ask_at.is_some_and(|at| at <= now);
+        let mut neighbours = Part::BOTH.into_iter().filter_map(|part| self.table.get(part.into()));
+        let is_due = self.members.is_online
+            && search.ask_at.is_some_and(|at| at <= now)
+            && neighbours
+                .all(|it| it.info().is_some() || now >= it.opened_at + NEIGHBOUR_PRECEDENCE);
         if is_due {
             // An answer replaces this time.
             let repeat_at = now + search.backoff().max(ANSWER_LASTS);
