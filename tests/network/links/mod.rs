@@ -10,6 +10,7 @@ mod cloud;
 mod coturn;
 mod delivery;
 mod matrix;
+mod members;
 mod mtu;
 mod node;
 mod paths;
