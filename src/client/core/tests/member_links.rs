@@ -2,7 +2,7 @@
 //! two sites. The service names no random members here, so there are no shortcuts.
 
 use super::{
-    channel::OpenLink,
+    channel::{FrameLinks as _, OpenLink},
     wide_area::{AccessLine, WideArea, public},
     *,
 };
