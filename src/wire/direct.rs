@@ -10,7 +10,7 @@ use super::{
 };
 use crate::base::{ids::MemberId, limits::RELIABLE_BYTES_MAX};
 
-const ORDER_BYTES: usize = 29;
+const ORDER_BYTES: usize = 36;
 
 /// Where an addressed message stands among its sender's other messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -19,8 +19,8 @@ pub(crate) struct MessageOrder {
     pub(crate) number: u64,
     /// The length of the sender's log after the last broadcast before it.
     pub(crate) follows: u64,
-    /// Whether a broadcast has followed it already.
-    pub(crate) is_named: bool,
+    /// Beyond this length, the log may have broadcasts that were sent after it.
+    pub(crate) precedes: u64,
     /// It waits for this many messages of the log, which may include earlier ones for its addressee.
     pub(crate) after: u64,
     /// Milliseconds since the last of those was sent.
@@ -31,15 +31,15 @@ impl MessageOrder {
     fn put(self, out: &mut Vec<u8>) {
         out.put_u64(self.number);
         out.put_u64(self.follows);
-        out.put_u8(self.is_named.into());
+        out.put_u64(self.precedes);
         out.put_u64(self.after);
         out.put_u32(self.after_age);
     }
 
     fn take(body: &mut &[u8]) -> Option<Self> {
         let (number, follows) = (take_counter(body)?, take_counter(body)?);
-        let (is_named, after) = (body.try_get_u8().ok()? & 1 == 1, take_counter(body)?);
-        Some(Self { number, follows, is_named, after, after_age: body.try_get_u32().ok()? })
+        let (precedes, after) = (take_counter(body)?, take_counter(body)?);
+        Some(Self { number, follows, precedes, after, after_age: body.try_get_u32().ok()? })
     }
 }
 

@@ -67,7 +67,8 @@ impl AddresseeQueue {
         let after = queued.follows.max(self.after);
         let after_age = multicast.age_of(multicast.sent_at(after));
         let QueuedMessage { number, follows, .. } = *queued;
-        MessageOrder { number, follows, is_named: Some(number) <= self.named, after, after_age }
+        let precedes = if Some(number) <= self.named { follows } else { multicast.accepted() };
+        MessageOrder { number, follows, precedes, after, after_age }
     }
 
     /// Appends the next frame for the link, and returns whether there was one.

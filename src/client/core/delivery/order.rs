@@ -181,7 +181,7 @@ impl SenderOrders {
 impl SenderOrder {
     /// Returns whether the log has gone past an addressed message, because its barrier was lost.
     pub(super) fn has_passed(&self, order: MessageOrder) -> bool {
-        self.broadcast_at > order.follows || order.is_named && self.gap_at > order.follows
+        self.broadcast_at > order.follows || self.gap_at > order.precedes
     }
 
     /// Gives up the addressed messages up to this one.

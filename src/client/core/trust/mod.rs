@@ -8,6 +8,8 @@
 mod batch;
 mod datagram;
 mod seal;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -50,7 +52,7 @@ const TIME_MARGIN: i64 = 1000;
 const TRANSIT_MAX: i128 = 30_000;
 
 /// A node's keys and the certificates of others. Local times are milliseconds since its start.
-pub(super) struct Keyring {
+pub(crate) struct Keyring {
     keys: Arc<NodeKeys>,
     chain: String,
     issuers: Vec<IssuerKey>,

@@ -144,6 +144,22 @@ fn the_promise_holds_under_crashes_leaves_pauses_and_loss() {
     assert!(deliveries > 100 * seeds && gaps > seeds / 10, "{deliveries} messages, {gaps} gaps");
 }
 
+/// The member's copy of the log is evicted before the newcomer joins, between it and the sender.
+#[test]
+fn a_sender_that_returns_behind_a_newcomer_learns_of_a_loss() {
+    let mut world = linked_chain(2, TIGHT);
+    world.nodes[1].busy = world.tick..world.tick + 10 * SECOND;
+    world.send(0, None, 3 * CHUNK_BYTES);
+    world.pass(SECOND / 2);
+    world.nodes[0].life = Life::Paused { until: world.tick + 20 * SECOND };
+    world.pass(14 * SECOND);
+    world.join();
+    world.pass(2 * SECOND);
+    world.send(1, None, 3 * CHUNK_BYTES);
+    world.settle();
+    assert_eq!(world.ledger.nodes[0].losses.lost, 1);
+}
+
 #[test]
 fn planted_faults_are_found() {
     for (fault, symptom) in [
