@@ -105,3 +105,21 @@ fn a_node_that_died_in_an_outage_is_bypassed_when_the_grace_ends() {
         assert!(world.is_host(0));
     }
 }
+
+/// Acknowledgements wait in the socket during the pause, and then look like a long round trip.
+#[test]
+fn a_node_that_wakes_finds_a_dead_link_within_three_seconds() {
+    let mut world = chain(2, 0);
+    world.give(0, Input::Send { part: Part::Head, bytes: b"last", reliable: true });
+    let (sleeper, mut unread) = (world.nodes[0].take(), Vec::new());
+    for _ in 0..40 {
+        unread.extend(world.flying.extract_if(.., |it| it.1 == socket(0, Part::Head)));
+        world.step();
+    }
+    world.fail(&[1], Failure::Freeze);
+    world.now += Duration::from_secs(20);
+    (world.nodes[0], world.flying) = (sleeper, unread);
+    let is_down = |world: &World| world.nodes[0].as_ref().unwrap().links()[Part::Head].is_none();
+    let time = world.until("the link has ended", is_down);
+    assert!(time <= Duration::from_secs(3), "{time:?}");
+}

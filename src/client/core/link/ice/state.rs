@@ -71,6 +71,8 @@ pub(crate) struct IceLink {
     has_input: bool,
     /// When the last new and authentic QUIC packet arrived.
     heard_at: Option<Instant>,
+    /// QUIC's lowest estimate. The current one counts a pause of either process as a round trip.
+    least_round_trip: Option<Duration>,
 }
 
 impl IceLink {
@@ -97,6 +99,7 @@ impl IceLink {
             active_until: spec.member().map(|_| now),
             has_input: false,
             heard_at: None,
+            least_round_trip: None,
         }
     }
 
@@ -323,11 +326,12 @@ impl IceLink {
             self.heard_at = Some(now);
             self.mark_alive(now);
         }
+        self.least_round_trip = self.round_trip().into_iter().chain(self.least_round_trip).min();
         if now < self.liveness.poll_timeout() {
             return LinkSilence::Brief;
         }
         let has_relay = self.paths.remote.is_some() && !self.paths.relays.routes.is_empty();
-        let round_trip = self.round_trip().unwrap_or_default();
+        let round_trip = self.least_round_trip.unwrap_or_default();
         let stage = match self.path {
             Some(LinkPath::Direct) => LinkStage::Direct(round_trip),
             Some(LinkPath::Relayed) => LinkStage::Relayed(round_trip),
