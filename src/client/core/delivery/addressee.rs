@@ -172,8 +172,9 @@ impl Courier {
                 self.multicast.send(WaitingMessage { kind, bytes, ..message });
             }
         }
+        let count = self.note_logged(order.number);
         if let Some(queue) = self.dispatcher.addressees.get_mut(&member) {
-            queue.after = self.multicast.accepted();
+            queue.after = count;
         }
     }
 

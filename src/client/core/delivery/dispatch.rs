@@ -32,9 +32,8 @@ const ADDRESSEE_BYTES_MAX: usize = 8 * MIB;
 /// to hold them back.
 pub(super) const OVERTAKING_BYTES_MAX: u64 = MIB as u64;
 
-/// Beyond these, idle addressees are forgotten, and so are flushes that were given up.
+/// Beyond this many, idle addressees are forgotten.
 const ADDRESSEES_MAX: usize = 4096;
-const FLUSHES_MAX: usize = 1024;
 
 /// The sending half of a node.
 #[derive(Debug, Default)]
@@ -52,8 +51,8 @@ pub(super) struct Dispatcher {
     broadcast_bytes: u64,
     /// The length of the log after the last message for an addressee that was forgotten.
     forgotten_after: u64,
-    /// The length of the log at which each flush ends, once its messages are there.
-    flushes: BTreeMap<u64, u64>,
+    /// The numbers of the latest messages in the log, and its length after each. Both rise.
+    logged: VecDeque<(u64, u64)>,
     /// When the process last ran again after a pause.
     pub(super) resumed_at: i64,
 }
@@ -174,7 +173,19 @@ impl Courier {
         }
         self.dispatcher.broadcast_bytes += message.cost() as u64;
         self.multicast.send(message);
-        self.dispatcher.broadcast_count = self.multicast.accepted();
+        self.dispatcher.broadcast_count = self.note_logged(self.dispatcher.dispatched);
+    }
+
+    /// Notes that a message has been passed to the log, and returns the length of that.
+    pub(super) fn note_logged(&mut self, number: u64) -> u64 {
+        let (logged, count) = (&mut self.dispatcher.logged, self.multicast.accepted());
+        // A flush of a later message includes this one.
+        while logged.pop_back_if(|(later, _)| *later > number).is_some() {}
+        logged.push_back((number, count));
+        while logged.get(1).is_some_and(|(_, count)| *count <= self.multicast.stable_count()) {
+            logged.pop_front();
+        }
+        count
     }
 
     pub(super) fn is_dispatching(&self) -> bool {
@@ -192,17 +203,12 @@ impl Courier {
 
     /// Returns whether the fate of the first `count` messages is known.
     pub(crate) fn try_flush(&mut self, count: u64) -> bool {
-        let dispatcher = &mut self.dispatcher;
-        if dispatcher.left_queues() < count {
-            return false;
-        }
-        if dispatcher.flushes.len() >= FLUSHES_MAX && !dispatcher.flushes.contains_key(&count) {
-            dispatcher.flushes.pop_first();
-        }
-        let end = *dispatcher.flushes.entry(count).or_insert(self.multicast.accepted());
-        let is_settled = self.multicast.try_flush(end);
-        dispatcher.flushes.retain(|mark, _| !is_settled || *mark > count);
-        is_settled
+        let logged = &self.dispatcher.logged;
+        let last = logged.partition_point(|(number, _)| *number < count).checked_sub(1);
+        // If its messages are no longer listed, they are stable, and so is the first that is.
+        let stable = logged.front().map_or(0, |(_, end)| self.multicast.stable_count().min(*end));
+        let end = last.map_or(stable, |last| logged[last].1);
+        count <= self.dispatcher.left_queues() && self.multicast.try_flush(end)
     }
 
     /// Returns whether a node that leaves has nothing left to wait for.

@@ -342,6 +342,11 @@ impl Multicast {
         self.logs[&self.own].end.message() + self.outbox.queue.len() as u64
     }
 
+    /// Returns the number of own messages that are stable.
+    pub(crate) fn stable_count(&self) -> u64 {
+        self.logs[&self.own].stable.message()
+    }
+
     /// Returns when the last of the first `count` messages was sent, as its addressees are told.
     pub(crate) fn sent_at(&self, count: u64) -> i64 {
         let entry = self.logs[&self.own].entry_at(LogOffset::of_message(count.saturating_sub(1)));
@@ -352,7 +357,7 @@ impl Multicast {
     pub(crate) fn try_flush(&mut self, count: u64) -> bool {
         let settled = if self.outbox.alone_since.is_some() { self.flush_alone(count) } else { 0 };
         self.outcomes.expire_questions(self.audience.is_known, self.millis);
-        self.logs[&self.own].stable.message() + settled >= count
+        self.stable_count() + settled >= count
             && !self.is_member_catching_up(count)
             && self.outcomes.try_settle(count)
     }

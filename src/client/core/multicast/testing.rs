@@ -10,8 +10,6 @@ pub(crate) struct BufferUsage {
     pub(crate) history: usize,
     pub(crate) partial: usize,
     pub(crate) logs: usize,
-    /// The number of own messages that are stable.
-    pub(crate) stable: u64,
     /// Whether all are within their limits, and their accounts are right.
     pub(crate) is_bounded: bool,
 }
@@ -30,8 +28,8 @@ impl Multicast {
             && self.inbox.partial_bytes <= limits.reassembly
             && self.early.bytes <= WAITING_BYTES_MAX
             && self.outbox.queued_bytes <= 2 * RELIABLE_BYTES_MAX;
-        let (partial, stable) = (self.inbox.partial_bytes, self.logs[&self.own].stable.message());
-        BufferUsage { unstable, history, partial, logs: self.logs.len(), stable, is_bounded }
+        let partial = self.inbox.partial_bytes;
+        BufferUsage { unstable, history, partial, logs: self.logs.len(), is_bounded }
     }
 
     /// Returns the size of all entries, by counting them.

@@ -1,5 +1,5 @@
 //! End-to-end delivery through whole nodes: QUIC links, and repairs by the real registry. The
-//! simulator in `multicast` covers far more schedules, but models both.
+//! simulator in `delivery` covers far more schedules, but models both.
 
 use super::*;
 

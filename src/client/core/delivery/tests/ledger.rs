@@ -207,7 +207,9 @@ impl Ledger {
         if record.settling.back().map_or(record.settled, |last| last.0) < mark.0 {
             record.settling.push_back(mark);
         }
-        while let Some((count, _)) = record.settling.pop_front_if(|(_, end)| *end <= usage.stable) {
+        while let Some((count, _)) =
+            record.settling.pop_front_if(|(_, end)| *end <= engine.multicast.stable_count())
+        {
             record.settled = count;
         }
         record.partial_bytes_max = record.partial_bytes_max.max(usage.partial);

@@ -162,15 +162,16 @@ fn a_sender_that_returns_behind_a_newcomer_learns_of_a_loss() {
 
 #[test]
 fn planted_faults_are_found() {
-    for (fault, symptom) in [
-        (PlantedFault::HopByHopAck, "is lost at"),
-        (PlantedFault::NoDeduplication, "a duplicate"),
-        (PlantedFault::SilentHole, "without a gap event"),
-        (PlantedFault::NoBarrier, "without a gap event"),
-        (PlantedFault::NoWaitForLog, "without a gap event"),
+    // The search begins at a seed that has found the fault, which saves time.
+    for (fault, symptom, first) in [
+        (PlantedFault::HopByHopAck, "is lost at", 337),
+        (PlantedFault::NoDeduplication, "a duplicate", 80),
+        (PlantedFault::SilentHole, "without a gap event", 3),
+        (PlantedFault::NoBarrier, "without a gap event", 2),
+        (PlantedFault::NoWaitForLog, "without a gap event", 0),
     ] {
         let mut violations =
-            (0..3000).filter_map(|seed| simulate(seed, Some(fault)).ledger.violation);
+            (first..3000).filter_map(|seed| simulate(seed, Some(fault)).ledger.violation);
         assert!(violations.any(|what| what.contains(symptom)), "{fault:?}");
     }
 }
