@@ -73,6 +73,14 @@ pub(crate) const MEMBER_SIGNAL_RATE: (Duration, u32) = (SIGNAL_INTERVAL, 16);
 #[cfg(feature = "server")]
 pub(crate) const MEMBER_SIGNAL_BACKLOG_BYTES_MAX: usize = 64 * 1024;
 
+/// The same for all recipients of an instance. Beyond it, each may have one signal waiting.
+#[cfg(feature = "server")]
+pub(crate) const INSTANCE_SIGNAL_BACKLOG_BYTES_MAX: i64 = 16 * 1024 * 1024;
+
+/// The members that a session may have signalled so recently that their limits have not recovered.
+#[cfg(feature = "server")]
+pub(crate) const MEMBERS_SIGNALLED_MAX: usize = 256;
+
 /// The interval and the burst of a session's relay grants for links with other members.
 #[cfg(feature = "server")]
 pub(crate) const MEMBER_GRANT_RATE: (Duration, u32) = (Duration::from_millis(100), 256);
@@ -88,6 +96,11 @@ pub(crate) const SESSION_CERTIFICATE_RATE: (Duration, u32) = (Duration::from_mil
 /// The same for all sessions of an instance: about an eighth of a processor.
 #[cfg(feature = "server")]
 pub(crate) const INSTANCE_CERTIFICATE_RATE: (Duration, u32) = (Duration::from_micros(200), 10_000);
+
+/// The part of a session's certificates that does not count against that, so that strangers cannot
+/// keep a node from the keys that it seals with. A CONNECT costs more, and may come more often.
+#[cfg(feature = "server")]
+pub(crate) const RESERVED_CERTIFICATE_RATE: (Duration, u32) = (Duration::from_secs(1), 32);
 
 /// The interval and the burst of a session's PEERS.
 #[cfg(feature = "server")]

@@ -326,6 +326,10 @@ pub(super) struct JoinPolicyArgs {
     #[arg(long, value_name = "yes|no", value_parser = parse::yes_or_no)]
     #[arg(long_help = help::CHAIN_ENCRYPTION)]
     pub(super) require_encryption: Option<bool>,
+    /// Admit only nodes that sign and seal messages [default: no]
+    #[arg(long, value_name = "yes|no", value_parser = parse::yes_or_no)]
+    #[arg(long_help = help::CHAIN_STRICT)]
+    pub(super) strict: Option<bool>,
 }
 
 #[derive(Debug, Subcommand)]

@@ -143,6 +143,13 @@ one-file Python client. Current ones stay until they reconnect; `chain drop` rem
 at once. Needs rules version 4.
 [default: no]";
 
+pub(super) const CHAIN_STRICT: &str = "\
+Admit only nodes with keys, and run them in strict mode: they refuse every message that is
+unsigned, or addressed and unsealed. This excludes legacy clients, the one-file Python
+client and nodes before 0.4. Current ones stay as they are until they reconnect;
+`chain drop` removes them at once. Needs rules version 7.
+[default: no]";
+
 pub(super) const LEGACY: &str = "\
 Admit legacy clients. They cannot present a token, so they join without one.
 [default: no if there is a token]";

@@ -18,7 +18,7 @@ use crate::{
         sanitise::{escaped, plain},
     },
     ops::api::{
-        ChainList, ChainReport, Client, Explanation, JoinPolicyReport, LastSent, Side,
+        ChainList, ChainReport, Client, Explanation, JoinPolicyReport, KeyReport, LastSent, Side,
         TransportReport,
     },
     platform::console::try_say,
@@ -82,17 +82,23 @@ fn format_list(list: &ChainList) -> String {
     if list.more {
         let _ = writeln!(text, "\n{} chains in all; --limit N shows more", list.total);
     }
-    let rows = list.terms.iter().map(|JoinPolicyReport { policy: terms, require_encryption }| {
-        let yes_or_no = |is_so: bool| if is_so { "yes" } else { "no" }.to_owned();
-        [
-            display_name(&terms.name),
-            yes_or_no(terms.token),
-            yes_or_no(terms.legacy),
-            terms.connected.to_string(),
-            terms.max.or_dash(),
-            if *require_encryption { "required" } else { "optional" }.to_owned(),
-        ]
-    });
+    let rows =
+        list.terms.iter().map(|JoinPolicyReport { policy: terms, require_encryption, strict }| {
+            let yes_or_no = |is_so: bool| if is_so { "yes" } else { "no" }.to_owned();
+            [
+                display_name(&terms.name),
+                yes_or_no(terms.token),
+                yes_or_no(terms.legacy),
+                terms.connected.to_string(),
+                terms.max.or_dash(),
+                match (strict, require_encryption) {
+                    (true, _) => "strict",
+                    (false, true) => "required",
+                    (false, false) => "optional",
+                }
+                .to_owned(),
+            ]
+        });
     let rows: Vec<_> = rows.collect();
     if !rows.is_empty() {
         text.push('\n');
@@ -102,7 +108,7 @@ fn format_list(list: &ChainList) -> String {
     text
 }
 
-fn format_chain(ChainReport { window: shown, transports, host }: &ChainReport) -> String {
+fn format_chain(ChainReport { window: shown, transports, host, keys }: &ChainReport) -> String {
     let totals = &shown.totals;
     let mut text = format!(
         "chain {}: {} clients, {} links, {} broken, {} waiting, {} cut off; oldest first\n\n",
@@ -133,6 +139,7 @@ fn format_chain(ChainReport { window: shown, transports, host }: &ChainReport) -
     let head = ["SERIAL", "TAIL", "HEAD", "AGE", "INSTANCE", "NEXT"];
     text.push_str(&table(head, rows.collect()));
     text.push_str(&accounts(clients));
+    text.push_str(&key_table(keys));
     if let Some(host) = host {
         let _ = writeln!(text, "\nhost: {host}");
     }
@@ -181,6 +188,15 @@ fn accounts(clients: &[Client]) -> String {
     let rows: Vec<_> = rows.collect();
     let head = ["PROTOCOL 2", "SIGNED IN", "TAIL LINK", "HEAD LINK", "NAME"];
     if rows.is_empty() { String::new() } else { format!("\n{}", table(head, rows)) }
+}
+
+/// Returns the table of clients with keys; empty if there are none.
+fn key_table(keys: &[KeyReport]) -> String {
+    let rows = keys.iter().map(|KeyReport { serial, key, direct_links }| {
+        [serial.to_string(), if *direct_links { "yes" } else { "no" }.to_owned(), plain(key)]
+    });
+    let head = ["WITH KEY", "DIRECT LINKS", "KEY"];
+    if keys.is_empty() { String::new() } else { format!("\n{}", table(head, rows.collect())) }
 }
 
 /// Describes the link between a client and its successor.

@@ -21,13 +21,14 @@ pub(super) fn set(client: &AdminClient, route: &str, args: JoinPolicyArgs) -> Re
         max,
         legacy,
         require_encryption,
+        strict,
     } = args;
     let token = match token_file {
         None => None,
         Some(file) if file.as_os_str() == "none" => Some(String::new()),
         Some(file) => Some(read_token_file(&file)?),
     };
-    let request = JoinPolicyRequest { name, token, max, legacy, require_encryption };
+    let request = JoinPolicyRequest { name, token, max, legacy, require_encryption, strict };
     let outcome = client.post(route, &request)?;
     try_say(&format!("{outcome}\n"))?;
     // The change is made, so a failure to count the clients must not fail the command.
@@ -50,6 +51,11 @@ fn warnings(request: &JoinPolicyRequest, clients: u64) -> impl Iterator<Item = S
         has_token.then(|| "those without this token are refused (BAD_TOKEN) and exit".to_owned()),
         (request.require_encryption == Some(true)).then(|| {
             "those that cannot encrypt are refused (ENCRYPTION_REQUIRED) and exit".to_owned()
+        }),
+        (request.strict == Some(true)).then(|| {
+            "those without keys are refused (IDENTITY_REQUIRED) and exit, and the others become \
+             strict"
+                .to_owned()
         }),
         request
             .max

@@ -9,10 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{BoundKeys, Serial, collections::sorted::SortedSet};
-use crate::base::ids::{
-    ChainName, HeadAddr, Incarnation, InstanceId, Part, SessionId, Socket, Source, TailAddr,
-    Timestamp,
+use super::{Serial, collections::sorted::SortedSet};
+use crate::base::{
+    ids::{
+        ChainName, HeadAddr, Incarnation, InstanceId, Part, SessionId, Socket, Source, TailAddr,
+        Timestamp,
+    },
+    keys::{MemberKey, PublicKeys},
 };
 
 /// The state that only a protocol 2 client has. It is a separate record, so that legacy clients do
@@ -47,6 +50,21 @@ pub struct Account {
     /// The keys of its last CONNECT, if that had any. Boxed, so that others do not pay for them.
     #[serde(with = "crate::base::codec::Since::<7>")]
     pub keys: Option<Box<BoundKeys>>,
+}
+
+/// The keys that a client has shown to be its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BoundKeys {
+    pub(crate) keys: PublicKeys,
+    /// Whether it links with other members than its neighbours.
+    pub(crate) has_direct_links: bool,
+}
+
+impl BoundKeys {
+    /// Takes an Ed25519 key, an X25519 key, and the number that the client's process has drawn.
+    pub fn new(signing: [u8; 32], sealing: [u8; 32], nonce: u64, has_direct_links: bool) -> Self {
+        Self { keys: PublicKeys { signing: MemberKey(signing), sealing, nonce }, has_direct_links }
+    }
 }
 
 /// What protects a protocol 2 client from a failure of the service (rule 29). Time zero stands for

@@ -4,10 +4,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Serial, SignIn};
+use super::{BoundKeys, Serial, SignIn};
 use crate::base::{
     ids::{SessionId, Socket, Timestamp},
-    keys::{MemberKey, PublicKeys},
+    keys::PublicKeys,
 };
 
 /// The seed of the Ed25519 key with which every instance signs certificates.
@@ -25,21 +25,6 @@ impl IssuerSeed {
 impl fmt::Debug for IssuerSeed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("IssuerSeed(..)")
-    }
-}
-
-/// The keys that a client has shown to be its own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BoundKeys {
-    pub(crate) keys: PublicKeys,
-    /// Whether it links with other members than its neighbours.
-    pub(crate) has_direct_links: bool,
-}
-
-impl BoundKeys {
-    /// Takes an Ed25519 key, an X25519 key, and the number that the client's process has drawn.
-    pub fn new(signing: [u8; 32], sealing: [u8; 32], nonce: u64, has_direct_links: bool) -> Self {
-        Self { keys: PublicKeys { signing: MemberKey(signing), sealing, nonce }, has_direct_links }
     }
 }
 
@@ -73,7 +58,7 @@ pub(crate) struct Certification {
 
 /// What the registry knows about the keys of an id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum KeyLookup {
+pub(crate) enum KeyBinding {
     Bound(PublicKeys),
     Keyless,
     /// It has left, or never was a client of the asker's chain.
@@ -83,7 +68,7 @@ pub(crate) enum KeyLookup {
 
 /// A SIGNAL between two members that need not be neighbours, in its recipient's terms.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct MemberSignal {
+pub(crate) struct AddressedSignal {
     pub(crate) session: SessionId,
     pub(crate) to: Serial,
     pub(crate) from: Serial,
@@ -93,9 +78,9 @@ pub(crate) struct MemberSignal {
 }
 
 /// Omits the data, which holds ICE and relay credentials.
-impl fmt::Debug for MemberSignal {
+impl fmt::Debug for AddressedSignal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { session, from, data, .. } = self;
-        write!(f, "MemberSignal({session}, {from:?}, {} bytes)", data.len())
+        write!(f, "AddressedSignal({session}, {from:?}, {} bytes)", data.len())
     }
 }

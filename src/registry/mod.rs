@@ -60,7 +60,7 @@ mod test_version;
 mod tests;
 
 pub use account::{
-    Account, ChainMembership, Grace, LastSent, ProbeState, Profile, SecretHash, SignIn,
+    Account, BoundKeys, ChainMembership, Grace, LastSent, ProbeState, Profile, SecretHash, SignIn,
     UnlinkedReason,
 };
 pub(crate) use census::LinkCondition;
@@ -73,8 +73,8 @@ pub use effect::{
     Message, Notification, PartnerUpdate, Refusal, RegistryEvent, Verdict,
 };
 pub use ice::{ApplyOutcome, IceEffect, LinkSignal, LinkTransport, PathReport};
-pub use identity::{BoundKeys, IdentifiedSignIn, IssuerSeed};
-pub(crate) use identity::{Certification, KeyLookup, MemberSignal};
+pub(crate) use identity::{AddressedSignal, Certification, KeyBinding};
+pub use identity::{IdentifiedSignIn, IssuerSeed};
 pub use invariant::Violation;
 pub use members::MemberChange;
 pub use policy::{JoinPolicy, Policy, Rules};

@@ -3,7 +3,7 @@
 //! chain as it then is: `a=b` are linked, `a b` are not, `?` marks a socket that asks.
 //!
 //! The scripts of `testscripts/` run under every rules version. Those of `testscripts/rules-2/`
-//! show what only version 2 does, and those of `rules-3/` to `rules-6/` raise the rules
+//! show what only version 2 does, and those of `rules-3/` to `rules-7/` raise the rules
 //! themselves, often after showing the old behaviour.
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test registry` writes the outputs again; read the difference.
@@ -27,6 +27,7 @@ struct Script {
     seq: u64,
     /// Those of the last command.
     ice_effects: Vec<IceEffect>,
+    certifications: Vec<Certification>,
 }
 
 impl Script {
@@ -40,6 +41,7 @@ impl Script {
             links: Vec::new(),
             seq: 0,
             ice_effects: Vec::new(),
+            certifications: Vec::new(),
         };
         script.start();
         script.apply(Command::Raise { rules });
@@ -62,6 +64,7 @@ impl Script {
         let outcome =
             self.registry.apply_all(&Proposal { at, batch: None, commands: vec![command] });
         self.ice_effects.extend(outcome.ice_effects);
+        self.certifications.extend(outcome.certifications);
         outcome.applied
     }
 
@@ -172,7 +175,13 @@ impl Script {
 
     /// Returns a line for each effect of the last command.
     fn effects(&mut self, applied: &Applied) -> String {
-        let mut text: String = applied.effects.iter().map(|it| self.effect(it) + "\n").collect();
+        let mut lines: Vec<_> = applied.effects.iter().map(|it| self.effect(it)).collect();
+        for Certification { effect, issuer, keys, at, is_strict } in self.certifications.drain(..) {
+            let (strict, issuer) = (if is_strict { " strict" } else { "" }, issuer.0[0]);
+            let _ =
+                write!(lines[effect], " keys={} issuer={issuer} at={}{strict}", keys.nonce, at.0);
+        }
+        let mut text: String = lines.into_iter().map(|line| line + "\n").collect();
         for effect in std::mem::take(&mut self.ice_effects) {
             text += &self.ice_effect(&effect);
         }
@@ -180,8 +189,8 @@ impl Script {
     }
 
     /// `sign-in NAME [on=SESSION] [chain=NAME] [token=TEXT] [listed=true] [from=IP] [secret=NAME]
-    /// [seq=N] [key=TEXT] [head=SOCKET] [tail=SOCKET] [probes=yes] [ice=yes]`: CONNECT by protocol
-    /// 2; `seq` rises by itself.
+    /// [seq=N] [key=TEXT] [head=SOCKET] [tail=SOCKET] [probes=yes] [ice=yes] [keys=NUMBER]`:
+    /// CONNECT by protocol 2; `seq` rises by itself.
     fn sign_in(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<Applied, Box<dyn Error>> {
         let name = args.next_pos().ok_or("whose?")?;
         let session = self.session(args, name);
@@ -213,7 +222,10 @@ impl Script {
             seq,
             profile: Profile { key, has_ice, ..Profile::default() },
         };
-        let applied = self.apply(Command::SignIn(Box::new(request)));
+        let applied = self.apply(match args.take_key("keys") {
+            Some(number) => with_keys(request, number.parse()?, true),
+            None => Command::SignIn(Box::new(request)),
+        });
         if args.take_key("probes").is_some() {
             self.apply(Command::AcceptProbes(session));
         }
@@ -252,7 +264,8 @@ impl Script {
         }))
     }
 
-    /// `terms CHAIN [token=TEXT] [max=COUNT] [legacy=no] [encrypted=yes]`; `drop-terms CHAIN`.
+    /// `terms CHAIN [token=TEXT] [max=COUNT] [legacy=no] [encrypted=yes] [strict=yes]`;
+    /// `drop-terms CHAIN`.
     fn terms(
         &mut self,
         what: &str,
@@ -447,7 +460,7 @@ impl goldenscript::Runner for Script {
             }
             "restart" | "restore" | "new-leader" => self.disrupt(&line.name)?,
             "terms" | "drop-terms" => self.terms(&line.name, &mut args)?,
-            "drop-chain" | "keep-abandoned" | "raise" => {
+            "drop-chain" | "issuer" | "keep-abandoned" | "raise" => {
                 self.apply(operator_command(&line.name, args.next_pos().ok_or("operand?")?)?)
             }
             "transports" => return Ok(self.transports()),
@@ -480,9 +493,10 @@ fn aged(request: Command, args: &mut ArgumentConsumer<'_>) -> Result<Command, Bo
     })
 }
 
-/// `drop-chain CHAIN`; `keep-abandoned SECONDS`; `raise VERSION`.
+/// `drop-chain CHAIN`; `issuer NUMBER`; `keep-abandoned SECONDS`; `raise VERSION`.
 fn operator_command(name: &str, operand: &str) -> Result<Command, Box<dyn Error>> {
     Ok(match name {
+        "issuer" => Command::SetIssuer(IssuerSeed([operand.parse()?; 32])),
         "drop-chain" => Command::DropChain(ChainName(operand.into())),
         "keep-abandoned" => Command::SetAbandonedRetention(operand.parse::<u64>()? * 1000),
         _ => Command::Raise { rules: Rules(operand.parse()?) },
@@ -526,6 +540,7 @@ fn run_scripts(folder: &str, rules: Rules) -> usize {
 #[test]
 fn scripts() {
     // One after the other, because an update rewrites the files.
+    assert!(run_scripts(".", Rules::V7) > 80);
     assert!(run_scripts(".", Rules::V6) > 80);
     assert!(run_scripts(".", Rules::V5) > 80);
     assert!(run_scripts(".", Rules::V4) > 80);
@@ -536,6 +551,53 @@ fn scripts() {
     assert!(run_scripts("rules-4", Rules::V3) > 5);
     assert!(run_scripts("rules-5", Rules::V4) > 4);
     assert!(run_scripts("rules-6", Rules::V5) > 8);
+    assert!(run_scripts("rules-7", Rules::V6) > 1);
+}
+
+fn with_keys(request: SignIn, number: u8, has_direct_links: bool) -> Command {
+    let keys = BoundKeys::new([number; 32], [number; 32], number.into(), has_direct_links);
+    Command::SignInWithKeys(Box::new(IdentifiedSignIn::new(request, keys)))
+}
+
+#[test]
+fn peers_are_drawn_evenly_from_those_that_take_direct_links() {
+    let mut script = Script::new(Rules::V7);
+    let mut chance = crate::fuzz::Chance::from_seed(1);
+    let mut direct = Vec::new();
+    for number in 0..300 {
+        let Command::SignIn(request) = numbered_sign_in(number) else { unreachable!("a CONNECT") };
+        let session = request.session;
+        script.apply(match number % 3 {
+            2 => Command::SignIn(request),
+            kind => with_keys(*request, 1, kind == 0),
+        });
+        let registry = &script.registry;
+        direct.extend(registry.account_at(session).map(|it| it.client).filter(|_| number % 3 == 0));
+        // A small chain is listed whole.
+        if direct.len() <= 10 {
+            let asker = registry.account_of(direct[0]).unwrap();
+            let (mut peers, count) = registry.sample_peers(asker, |below| chance.next() % below);
+            peers.sort();
+            assert_eq!((&peers[..], count), (&direct[1..], u64::from(number) + 1));
+        }
+    }
+    let asker = script.registry.account_of(direct[0]).unwrap();
+    let mut counts = BTreeMap::<Serial, u32>::new();
+    for _ in 0..1100 {
+        let (peers, _) = script.registry.sample_peers(asker, |below| chance.next() % below);
+        assert_eq!(BTreeSet::from_iter(&peers).len(), 9);
+        peers.into_iter().for_each(|peer| *counts.entry(peer).or_default() += 1);
+    }
+    assert!(counts.keys().eq(&direct[1..]));
+    assert!(counts.values().all(|count| (60..140).contains(count)), "about 100 each: {counts:?}");
+}
+
+#[test]
+fn the_issuer_seed_is_in_no_debug_output() {
+    let (mut script, command) = (Script::new(Rules::V7), Command::SetIssuer(IssuerSeed([201; 32])));
+    script.apply(command.clone());
+    let text = format!("{command:?} {:?}", script.registry);
+    assert!(text.contains("Some(IssuerSeed(..))") && !text.contains("201"), "{text}");
 }
 
 fn numbered_sign_in(number: u32) -> Command {

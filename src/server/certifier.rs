@@ -15,10 +15,11 @@ use crate::{
         mutex,
     },
     net::ratelimit::TokenBucket,
-    registry::{Certification, IssuerSeed, KeyLookup},
+    registry::{Certification, IssuerSeed, KeyBinding, Notification},
     wire::{
         certificate::{IssuerKey, MemberCertificate},
         identity::{NoCertificate, WelcomeIdentity},
+        v2::ServerMessage,
     },
 };
 
@@ -40,17 +41,16 @@ impl Certifier {
         Self { pair: Mutex::default(), lookups: Mutex::new(TokenBucket::new(clock::now())) }
     }
 
-    /// Returns what a client's WELCOME says about its keys.
-    pub(super) fn welcome(
-        &self,
-        chain: &ChainName,
-        member: MemberId,
-        Certification { issuer, keys, at, is_strict, .. }: Certification,
-    ) -> WelcomeIdentity {
-        let pair = self.pair(issuer);
+    /// Encodes a WELCOME with its client's certificate; `None` for other notifications.
+    pub(crate) fn welcome(&self, news: &Notification, it: &Certification) -> Option<Vec<u8>> {
+        let Notification::Welcome { node, chain, is_resumed } = news else { return None };
+        let Certification { issuer, keys, at, is_strict, .. } = *it;
+        let (pair, member) = (self.pair(issuer), MemberId(node.0));
         let key = pair.public_key().as_ref().try_into().expect("a public key has 32 bytes");
         let certificate = MemberCertificate::issue(&pair, &chain.0, member, keys, at.0);
-        WelcomeIdentity { issuer: IssuerKey(key), certificate, is_strict }
+        let (node, resumed) = (member.to_string(), *is_resumed);
+        let welcome = ServerMessage::Welcome { node, chain: &chain.0, resumed };
+        Some(WelcomeIdentity { issuer: IssuerKey(key), certificate, is_strict }.encode_in(&welcome))
     }
 
     /// Returns whether the instance may sign one more answer to KEYS.
@@ -63,15 +63,15 @@ impl Certifier {
         &self,
         (issuer, chain, at): (IssuerSeed, &ChainName, Timestamp),
         member: MemberId,
-        found: KeyLookup,
+        found: KeyBinding,
     ) -> Result<MemberCertificate, NoCertificate> {
         match found {
-            KeyLookup::Bound(keys) => {
+            KeyBinding::Bound(keys) => {
                 Ok(MemberCertificate::issue(&self.pair(issuer), &chain.0, member, keys, at.0))
             }
-            KeyLookup::Gone => Err(NoCertificate::Gone),
-            KeyLookup::Keyless => Err(NoCertificate::Keyless),
-            KeyLookup::Unassigned => Err(NoCertificate::Unassigned),
+            KeyBinding::Gone => Err(NoCertificate::Gone),
+            KeyBinding::Keyless => Err(NoCertificate::Keyless),
+            KeyBinding::Unassigned => Err(NoCertificate::Unassigned),
         }
     }
 

@@ -16,9 +16,13 @@ use std::{
     task::{Context, Poll, Waker, ready},
 };
 
+use prometheus::IntGauge;
+
 use super::stream::ClientStream;
 use crate::{
-    base::limits::{MEMBER_SIGNAL_BACKLOG_BYTES_MAX, UNSENT_BYTES_MAX},
+    base::limits::{
+        INSTANCE_SIGNAL_BACKLOG_BYTES_MAX, MEMBER_SIGNAL_BACKLOG_BYTES_MAX, UNSENT_BYTES_MAX,
+    },
     registry::{AfterSend, CloseReason, Refusal},
 };
 
@@ -65,12 +69,43 @@ struct State {
 }
 
 /// The signals of members that are not written yet.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct SignalBacklog {
     queue: VecDeque<Vec<u8>>,
     queued_bytes: usize,
     /// The bytes at the front of [`State::unsent`] that are the rest of a signal.
     unsent_bytes: usize,
+    /// The queued bytes of all connections.
+    total: IntGauge,
+}
+
+impl SignalBacklog {
+    fn push(&mut self, message: Vec<u8>) -> bool {
+        let has_room = self.queued_bytes + message.len() <= MEMBER_SIGNAL_BACKLOG_BYTES_MAX
+            && self.total.get() < INSTANCE_SIGNAL_BACKLOG_BYTES_MAX;
+        // So clients that do not read cannot stop the signals of the others.
+        if !has_room && !self.queue.is_empty() {
+            return false;
+        }
+        self.queued_bytes += message.len();
+        self.total.add(message.len() as i64);
+        self.queue.push_back(message);
+        true
+    }
+
+    fn pop(&mut self) -> Option<Vec<u8>> {
+        let message = self.queue.pop_front()?;
+        self.queued_bytes -= message.len();
+        self.total.sub(message.len() as i64);
+        self.unsent_bytes = message.len();
+        Some(message)
+    }
+}
+
+impl Drop for SignalBacklog {
+    fn drop(&mut self) {
+        self.total.sub(self.queued_bytes as i64);
+    }
 }
 
 /// The client reads too slowly: [`UNSENT_BYTES_MAX`] is reached.
@@ -119,16 +154,16 @@ impl Connection {
     }
 
     /// Queues a member's signal for [`Self::poll_signals`]. Returns false if there is no room.
-    pub(super) fn queue_signal(&self, message: Vec<u8>) -> bool {
+    /// `total` counts the queued bytes of all connections.
+    pub(super) fn queue_signal(&self, message: Vec<u8>, total: &IntGauge) -> bool {
         let mut state = self.state();
-        let backlog = state.signals.get_or_insert_default();
-        if backlog.queued_bytes + message.len() > MEMBER_SIGNAL_BACKLOG_BYTES_MAX {
-            return false;
-        }
-        backlog.queued_bytes += message.len();
-        backlog.queue.push_back(message);
+        let backlog = state.signals.get_or_insert_with(|| {
+            let (queue, total) = (VecDeque::new(), total.clone());
+            Box::new(SignalBacklog { queue, queued_bytes: 0, unsent_bytes: 0, total })
+        });
+        let is_queued = backlog.push(message);
         wake(state);
-        true
+        is_queued
     }
 
     /// Writes queued signals as the socket takes them, and is ready only with an error. Only the
@@ -275,9 +310,7 @@ impl State {
                 return Ok(false);
             }
             self.signals = self.signals.take().and_then(|mut backlog| {
-                self.unsent = backlog.queue.pop_front()?;
-                backlog.queued_bytes -= self.unsent.len();
-                backlog.unsent_bytes = self.unsent.len();
+                self.unsent = backlog.pop()?;
                 Some(backlog)
             });
         }
@@ -453,6 +486,34 @@ mod tests {
         socket.set_capacity(usize::MAX);
         assert!(connection.try_flush().unwrap());
         assert_eq!(socket.taken().len(), UNSENT_BYTES_MAX);
+    }
+
+    fn write_signals(connection: &Connection) {
+        assert!(poll_fn(|context| connection.poll_signals(context)).now_or_never().is_none());
+    }
+
+    #[test]
+    fn members_signals_wait_behind_other_messages_and_take_none_of_their_room() {
+        let (socket, total) = (FakeSocket::default(), IntGauge::new("total", "help").unwrap());
+        let connection = socket.connection();
+        let queue = || connection.queue_signal(vec![b's'; 1024], &total);
+        assert_eq!((0..100).filter(|_| queue()).count(), 64);
+        socket.set_capacity(24);
+        write_signals(&connection);
+        assert_eq!((next(&connection), total.get()), (None, 63 * 1024), "no deadline runs");
+        assert!(!connection.is_congested(), "a neighbour's signal is still taken");
+        let others = "x".repeat(UNSENT_BYTES_MAX);
+        assert_eq!(connection.send(others.as_bytes(), AfterSend::Stay), Ok(()));
+        assert!(connection.is_congested());
+        socket.set_capacity(usize::MAX);
+        write_signals(&connection);
+        assert!(socket.taken() == ["s".repeat(1024), others, "s".repeat(63 * 1024)].concat());
+        assert_eq!(total.get(), 0);
+
+        total.set(INSTANCE_SIGNAL_BACKLOG_BYTES_MAX);
+        assert_eq!([queue(), queue()], [true, false], "in a full instance, each has room for one");
+        drop(connection);
+        assert_eq!(total.get(), INSTANCE_SIGNAL_BACKLOG_BYTES_MAX);
     }
 
     #[test]

@@ -112,6 +112,11 @@ impl MemberLists {
         &*self.replica
     }
 
+    /// Returns whether the operator lets clients list the members of their chain.
+    pub(super) fn is_enabled(&self) -> bool {
+        *self.is_enabled.borrow()
+    }
+
     /// Wakes the subscribers of the chains that an entry has changed.
     pub(crate) fn publish(&self, changes: &[MemberChange]) {
         for change in changes {
@@ -192,7 +197,7 @@ impl MemberLists {
         registry: &Registry,
         session: SessionId,
     ) -> Result<(Serial, ChainName), PageRefusal> {
-        if !*self.is_enabled.borrow() {
+        if !self.is_enabled() {
             return Err(PageRefusal::Off);
         }
         if registry.rules() < Rules::V5 {

@@ -67,7 +67,7 @@ pub(crate) use v2::presence_at;
 pub(crate) use {
     certifier::Certifier,
     requests::sign_in,
-    v2::{encode_certified, refused, released},
+    v2::{refused, released},
 };
 
 use listener::{Acceptor, reached};

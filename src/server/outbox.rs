@@ -23,7 +23,6 @@ use super::{
     connection::{Connection, Overflow, SessionCommand},
     counters::count_notification,
     encode,
-    v2::encode_certified,
 };
 use crate::{
     base::{
@@ -32,7 +31,7 @@ use crate::{
     },
     net::sequence_map::SequenceMap,
     registry::{
-        AfterSend, Certification, Effect, IceEffect, LinkSignal, MemberSignal, Message,
+        AddressedSignal, AfterSend, Certification, Effect, IceEffect, LinkSignal, Message,
         Notification, Rules,
     },
     telemetry::metrics::Metrics,
@@ -150,7 +149,9 @@ impl Outbox {
             if let Effect::Tell { message: Message::News(news), .. } = effect {
                 count_notification(&self.metrics, news);
             }
-            let Effect::Tell { message: Message::News(news), then: AfterSend::Stay, .. } = effect
+            let Effect::Tell {
+                message: message @ Message::News(news), then: AfterSend::Stay, ..
+            } = effect
             else {
                 earlier.into_iter().for_each(|earlier| self.uncork(earlier));
                 self.deliver(&connection, effect);
@@ -158,8 +159,9 @@ impl Outbox {
             };
             let is_answer = matches!(news, Notification::Welcome { .. });
             let found = certifications.binary_search_by_key(&index, |it| it.effect);
-            let certification = found.ok().map(|at| &certifications[at]);
-            let bytes = encode_certified(news, certification, &self.certifier);
+            let welcome =
+                found.ok().and_then(|at| self.certifier.welcome(news, &certifications[at]));
+            let bytes = welcome.unwrap_or_else(|| encode(message));
             let mut next = Corked { connection, bytes, is_answer };
             match earlier {
                 Some(mut earlier) if earlier.has_room_for(&next) => {
@@ -238,11 +240,12 @@ impl Outbox {
     }
 
     /// Queues a signal from a member that need not be a neighbour, behind all other messages.
-    pub(crate) fn dispatch_member_signal(&self, signal: &MemberSignal) {
+    pub(crate) fn dispatch_member_signal(&self, signal: &AddressedSignal) {
         let Some(connection) = self.connection(signal.session) else { return };
         let head = signal.socket.endpoint();
         let line = signal_line(MemberId(signal.from.0), (head.ip, head.port).into(), &signal.data);
-        let outcome = if connection.queue_signal(line) { "delivered" } else { "slow_reader" };
+        let is_queued = connection.queue_signal(line, &self.metrics.member_signal_backlog);
+        let outcome = if is_queued { "delivered" } else { "slow_reader" };
         self.metrics.member_signals.with_label_values(&[outcome]).inc();
     }
 

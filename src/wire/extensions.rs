@@ -13,10 +13,10 @@ use super::{
     v2::{
         ClientMessage, Connect, ErrorReply, ICE_CAPABILITY, IDENTITY_CAPABILITY,
         MEMBERS_CAPABILITY, PRESENCE_CAPABILITY, PROBE_CAPABILITY, ServerMessage, bad,
-        client::strings, link_end,
+        client::strings, link_end, signal_data,
     },
 };
-use crate::base::{ids::Part, limits::SIGNAL_BYTES_MAX};
+use crate::base::ids::Part;
 
 /// Asks a client to show that it is running.
 pub(crate) const PROBE: &[u8] = b"{\"msg\":\"PROBE\"}\n";
@@ -104,19 +104,6 @@ impl V2Request {
             Some(_) | None => Self::Basic(ClientMessage::parse(object, policy, source)?),
         })
     }
-}
-
-/// Reads the data of a SIGNAL. Other control characters take six bytes in JSON, and could make the
-/// forwarded message exceed the recipient's size limit.
-pub(super) fn signal_data(object: &Object) -> Result<String, ErrorReply> {
-    let data = object.text("data").ok_or_else(|| bad("data", "must be a string"))?;
-    if data.len() > SIGNAL_BYTES_MAX {
-        return Err(bad("data", &format!("may have {SIGNAL_BYTES_MAX} bytes at most")));
-    }
-    if data.bytes().any(|byte| byte < b' ' && !b"\t\n\r".contains(&byte)) {
-        return Err(bad("data", "may have no control characters but tab, CR and LF"));
-    }
-    Ok(data.to_owned())
 }
 
 /// The capabilities that a client announces in `caps` and that this version knows.
@@ -224,6 +211,7 @@ pub(super) fn line(message: &impl Serialize) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::limits::SIGNAL_BYTES_MAX;
 
     fn parse(fields: &str, is_ice_confirmed: bool) -> Result<V2Request, ErrorReply> {
         let object = serde_json::from_str(&format!("{{{fields}}}")).unwrap();

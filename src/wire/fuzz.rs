@@ -4,17 +4,19 @@ use std::net::IpAddr;
 
 use super::{
     AddressPolicy, Decoder, Dialect, Object, Value, WireError,
+    certificate::{CERTIFICATE_BYTES, IssuerKey, MemberCertificate},
     chain::ConnectRequest,
     emnet,
     extensions::{self, V2Request},
+    identity::{self, MemberRequest, MemberUpdate, WelcomeIdentity},
     object::TEXTS_MAX,
     reflector::{answer, is_reflection},
     repair::ReconnectRequest,
-    v2::{ClientMessage, Connect},
+    v2::{ClientMessage, Connect, ServerMessage},
 };
 use crate::{
     base::{
-        ids::{ChainName, Endpoint, PeerId, Socket, is_local},
+        ids::{ChainName, Endpoint, MemberId, PeerId, Socket, is_local},
         limits::{MESSAGE_BYTES_MAX, MESSAGE_DEPTH_MAX, PEER_TEXT_BYTES_MAX, SIGNAL_BYTES_MAX},
     },
     fuzz::{Chance, Target, pieces},
@@ -232,10 +234,68 @@ fn ice() {
             }
             V2Request::Presence(request) => return Some(request.encode()),
             V2Request::Identify(identify) => return Some(identify.encode()),
-            V2Request::Member(request) => return Some(request.encode()),
+            V2Request::Member(request) => {
+                if let MemberRequest::Signal { data, .. } = &request {
+                    let longest = (std::net::Ipv6Addr::from_bits(u128::MAX), u16::MAX).into();
+                    let forwarded = identity::signal_line(MemberId(u64::MAX), longest, data);
+                    assert!(forwarded.len() <= MESSAGE_BYTES_MAX);
+                }
+                return Some(request.encode());
+            }
             V2Request::Basic(_) => return None,
         };
         Some(json.to_string())
+    });
+}
+
+/// What a client reads about keys and members means the same when it is encoded again.
+#[test]
+fn identity() {
+    port("identity", Dialect::Json, |object, _, _| {
+        let line = match (WelcomeIdentity::parse(object), MemberUpdate::parse(object)) {
+            (Some(said), _) => {
+                let node = String::new();
+                said.encode_in(&ServerMessage::Welcome { node, chain: "", resumed: false })
+            }
+            (None, Some(MemberUpdate::Key { member, answer })) => {
+                identity::key_line(member, &answer.map(|certificate| *certificate))
+            }
+            (None, Some(MemberUpdate::Peers { members, count })) => {
+                assert!(members.len() <= 9);
+                identity::peers_line(&members, count)
+            }
+            (None, Some(MemberUpdate::Signal { from, socket, data })) => {
+                identity::signal_line(from, socket, data)
+            }
+            (None, Some(MemberUpdate::Relay { .. }) | None) => return None,
+        };
+        String::from_utf8(line).ok().filter(|line| line.len() <= MESSAGE_BYTES_MAX)
+    });
+}
+
+/// A certificate is read from exactly its bytes, and none but the issued one verifies.
+#[test]
+fn certificate() {
+    use ring::signature::{Ed25519KeyPair, KeyPair as _};
+
+    let pair = Ed25519KeyPair::from_seed_unchecked(&[3; 32]).unwrap();
+    let issuer = IssuerKey(pair.public_key().as_ref().try_into().unwrap());
+    let keys = crate::registry::BoundKeys::new([1; 32], [2; 32], 300, true).keys;
+    let issued = MemberCertificate::issue(&pair, "blue", MemberId(17), keys, 9000);
+    assert!(issued.is_issued_by(issuer, "blue") && !issued.is_issued_by(issuer, "red"));
+    let encode = |certificate: &MemberCertificate| {
+        let mut bytes = Vec::new();
+        certificate.encode(&mut bytes);
+        bytes
+    };
+    Target::new("certificate", 4 * KIB).with([encode(&issued)]).run(1000, |input, _| {
+        let mut rest = input;
+        let taken = MemberCertificate::take(&mut rest);
+        assert_eq!(taken.is_some(), input.len() >= CERTIFICATE_BYTES);
+        let Some(taken) = taken else { return false };
+        assert_eq!((&encode(&taken)[..], rest), input.split_at(CERTIFICATE_BYTES));
+        assert_eq!(taken.is_issued_by(issuer, "blue"), taken == issued);
+        true
     });
 }
 

@@ -12,18 +12,21 @@ use super::{
     Object,
     certificate::{CERTIFICATE_BYTES, IssuerKey, MemberCertificate, Signature, signing_context},
     members::to_line,
-    v2::client::{OfferedRelay, RelayRefusal, strings},
+    v2::client::{Credentials, OfferedRelay, RelayRefusal, strings},
 };
 #[cfg(feature = "server")]
 use super::{
     Value,
     certificate::is_signed,
-    extensions::signal_data,
-    v2::{ErrorReply, ServerMessage, bad},
+    v2::{ErrorReply, ServerMessage, bad, signal_data},
 };
 #[cfg(feature = "server")]
 use crate::base::keys::MemberKey;
-use crate::base::{ids::MemberId, keys::PublicKeys, limits::PEERS_LISTED_MAX};
+use crate::base::{
+    ids::{ChainName, MemberId},
+    keys::PublicKeys,
+    limits::PEERS_LISTED_MAX,
+};
 
 /// The CONNECT that a proof is made for, so that it serves no other client and no later session.
 #[derive(Clone, Copy)]
@@ -101,6 +104,22 @@ impl Identify {
     #[cfg(feature = "server")]
     pub(crate) fn is_proven(&self, subject: ProofSubject<'_>) -> bool {
         is_signed(&self.keys.signing.0, &self.signed_bytes(subject), &self.proof)
+    }
+}
+
+impl Credentials {
+    /// Returns the IDENTIFY for the CONNECT with this `seq`. `sign` signs with the private half of
+    /// `keys.signing`.
+    pub(crate) fn identify(
+        &self,
+        seq: u64,
+        keys: PublicKeys,
+        has_direct_links: bool,
+        sign: impl FnOnce(&[u8]) -> Signature,
+    ) -> String {
+        let chain = ChainName::parse(&self.chain).unwrap_or_default();
+        let subject = ProofSubject { chain: &chain.0, secret: &self.secret, seq };
+        Identify::new(keys, has_direct_links, subject, sign).encode()
     }
 }
 

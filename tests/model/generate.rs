@@ -13,8 +13,8 @@ use emnetchain::{
         SessionId, Socket, Source, TailAddr,
     },
     registry::{
-        Command, Effect, LinkSignal, Message, News, PathReport, Policy, Profile, Rules, SecretHash,
-        Serial, SignIn, Terms, Then,
+        BoundKeys, Command, Effect, IdentifiedSignIn, IssuerSeed, LinkSignal, Message, News,
+        PathReport, Policy, Profile, Rules, SecretHash, Serial, SignIn, Terms, Then,
     },
 };
 
@@ -65,6 +65,8 @@ pub(crate) struct Weights {
     ice: bool,
     /// Whether they are raised to version 6 instead.
     outages: bool,
+    /// Whether they are raised to version 7 instead, and most clients with `ice` have keys.
+    keys: bool,
 }
 
 /// What honest clients and an honest operator do.
@@ -88,6 +90,7 @@ pub(crate) const LIFE: Weights = Weights {
     keyed: false,
     ice: false,
     outages: false,
+    keys: false,
 };
 
 /// Everything at once.
@@ -111,6 +114,7 @@ pub(crate) const WILD: Weights = Weights {
     keyed: false,
     ice: false,
     outages: false,
+    keys: false,
 };
 
 /// Bounds are hit and times run out.
@@ -139,6 +143,7 @@ pub(crate) const RUNS: Weights = Weights {
     keyed: false,
     ice: false,
     outages: false,
+    keys: false,
 };
 
 /// Neighbours that lose each other again and again, with others beside them that do.
@@ -167,6 +172,7 @@ pub(crate) const CROWD: Weights = Weights {
     keyed: false,
     ice: false,
     outages: false,
+    keys: false,
 };
 
 /// Clients of protocol 2 beside others: they lose each other, move, and come back with messages of
@@ -185,6 +191,9 @@ pub(crate) const ICE: Weights =
 /// Instances fail while clients resume, report each other and answer probes, or do not.
 pub(crate) const OUTAGES: Weights =
     Weights { start: 10, tick: 24, policy: 2, joined: 8, ice: true, outages: true, ..CHURN };
+
+/// Clients bind keys, replace them and lose them, also in a strict chain.
+pub(crate) const KEYS: Weights = Weights { mixed: 16, keys: true, ..OUTAGES };
 
 /// SplitMix64: the whole sequence follows from its seed.
 #[derive(Clone, Debug)]
@@ -324,6 +333,7 @@ impl Generator {
             self.is_raised = true;
             let released = if self.is_frozen { Rules::V4 } else { Rules::V5 };
             let newest = if self.weights.outages { Rules::V6 } else { released };
+            let newest = if self.weights.keys { Rules::V7 } else { newest };
             let rules = if self.weights.ice { newest } else { Rules::V3 };
             self.pending.push(Command::Raise { rules });
         }
@@ -343,6 +353,8 @@ impl Generator {
         let command = if self.is_raised { self.extend(command) } else { command };
         let command =
             if self.is_raised && self.weights.ice { self.add_ice(command) } else { command };
+        let command =
+            if self.is_raised && self.weights.keys { self.add_keys(command) } else { command };
         let late = wait_ms == 0 && self.random.percent(4);
         let behind_ms = if late { 1 + self.random.below(20_000) } else { 0 };
         Some(Step { wait_ms, behind_ms, command, rebuild: self.random.percent(8) })
@@ -387,6 +399,32 @@ impl Generator {
             true => Command::Signal(Box::new(LinkSignal::new(session, part, link, "x".to_owned()))),
             false => Command::ReportPath(PathReport::new(session, part, link, extra.percent(50))),
         });
+        command
+    }
+
+    /// Adds what only rules version 7 has: keys, the issuer and strict chains.
+    fn add_keys(&mut self, command: Command) -> Command {
+        let extra = &mut self.extra;
+        if extra.percent(3) {
+            self.pending.push(Command::SetIssuer(IssuerSeed::new([extra.pick(&[1, 2]); 32])));
+            self.pending.push(Command::SetTerms(Box::new(Terms {
+                chain: ChainName(Arc::from("blue")),
+                token: None,
+                connected_max: None,
+                takes_legacy: true,
+                requires_encryption: extra.percent(30),
+                is_strict: extra.percent(80),
+            })));
+        }
+        if let Command::SignIn(request) = &command
+            && request.profile.has_ice
+            && extra.percent(85)
+        {
+            let (nonce, is_direct) = (extra.percent(10).into(), extra.percent(95));
+            let keys = BoundKeys::new(request.secret.0, [0; 32], nonce, is_direct);
+            let request = IdentifiedSignIn::new((**request).clone(), keys);
+            return Command::SignInWithKeys(Box::new(request));
+        }
         command
     }
 

@@ -20,7 +20,7 @@ mod run;
 mod told;
 
 use emnetchain::registry::Registry;
-use generate::{CHURN, CROWD, DOUBTS, ICE, KEYED, LIFE, OUTAGES, RUNS, TIGHT, WILD, Weights};
+use generate::{CHURN, CROWD, DOUBTS, ICE, KEYED, KEYS, LIFE, OUTAGES, RUNS, TIGHT, WILD, Weights};
 use liveness::survivors_become_one_path as assert_heals;
 use lives::Plot;
 use model::{Model, Planted};
@@ -55,6 +55,7 @@ properties! {
     clients_that_sleep_and_are_abandoned: 2_000, |seed| assert_agrees(seed, CHURN);
     clients_with_ice_beside_others: 500, |seed| assert_agrees(seed, ICE);
     clients_that_outlast_outages: 2_000, |seed| assert_agrees(seed, OUTAGES);
+    clients_with_keys_beside_others: 500, |seed| assert_agrees(seed, KEYS);
     runs_that_are_cut_off_and_return: 1_500, |seed| assert_agrees(seed, RUNS);
     neighbours_that_doubt_each_other: 1_500, |seed| assert_agrees(seed, DOUBTS);
     survivors_of_many_runs_become_one_path: 1_000, |seed| assert_heals(seed, RUNS);
@@ -99,6 +100,12 @@ fn mistakes_about_ice_are_found() {
 #[ignore = "long"]
 fn mistakes_about_outages_are_found() {
     assert_found(OUTAGES, &Planted::OF_OUTAGES);
+}
+
+#[test]
+#[ignore = "long"]
+fn mistakes_about_keys_are_found() {
+    assert_found(KEYS, &Planted::OF_KEYS);
 }
 
 /// Each rule that a hostile or an unlucky client made necessary is missed when it is taken out.

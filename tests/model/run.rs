@@ -79,7 +79,10 @@ impl Run {
         }
         equal("the model's signals", &outcome.ice_effects, &expected.ice_effects)?;
         equal("the model's deadline", &self.registry.next_deadline(), &self.model.next_deadline())?;
-        let is_refused = matches!(outcome.ice_effects[..], [IceEffect::EncryptionRequired(_)]);
+        let is_refused = matches!(
+            outcome.ice_effects[..],
+            [IceEffect::EncryptionRequired(_) | IceEffect::IdentityRequired(_)]
+        );
         self.told.see(Seen {
             command: if is_refused { &Command::Tick } else { &step.command },
             applied: &applied,

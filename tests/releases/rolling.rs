@@ -1,12 +1,15 @@
 //! A cluster of the released binary is upgraded one instance at a time while clients join, and then
 //! raised to the newest rules.
 
+use serde_json::{Value, json};
+
 use crate::{
     Version::{self, Current, Released},
     support::{
-        Finish as _,
+        Client, Finish as _,
         cluster::Cluster,
         eventually,
+        identity::TestKeys,
         load::{Load, assert_nothing_is_lost, compare},
     },
 };
@@ -48,6 +51,23 @@ fn rotate_leadership(cluster: &Cluster, load: &Load, old: Version) {
     }
 }
 
+/// Joins with keys and leaves again. Returns the key that has certified them, if any.
+fn issuer_at(cluster: &Cluster, id: usize) -> Value {
+    let secret = format!("{id:022}");
+    let connect = json!({
+        "msg": "CONNECT", "head": "127.0.0.1:1", "tail": "127.0.0.1:2", "v": 2, "secret": secret,
+        "seq": 1, "chain": "keys", "caps": ["ice", "id"],
+    });
+    let identify = TestKeys::new(1, true).identify("keys", &secret, 1);
+    let mut client = Client::say(cluster.at(id).chain(), format!("{connect}\n{identify}\n"));
+    let [_hello, welcome] = [(); 2].map(|()| client.object());
+    let welcome: Value = serde_json::from_str(&welcome).unwrap();
+    assert_eq!(welcome["msg"], "WELCOME");
+    client.send(r#"{"msg":"LEAVE"}"#);
+    client.rest();
+    welcome["issuer"].clone()
+}
+
 #[test]
 #[ignore = "needs the released binary: make compat"]
 fn a_released_cluster_is_upgraded_under_load() {
@@ -74,6 +94,7 @@ pub(crate) fn upgrade_under_load(old: Version, old_rules: u32) {
         cluster.ids().all(|id| rules(id) == old_rules),
         "only an operator or an hour raises them"
     );
+    assert!(cluster.ids().all(|id| issuer_at(&cluster, id).is_null()));
     eventually("the rules are raised", || {
         operate(Current, &cluster, 2, &["upgrade"]).then_some(())
     });
@@ -82,6 +103,8 @@ pub(crate) fn upgrade_under_load(old: Version, old_rules: u32) {
     rotate_leadership(&cluster, &load, old);
     // From here on the instance depends on what it has stored under both versions.
     restart_as(&mut cluster, &load, 1, Current);
+    let issuers: Vec<_> = cluster.ids().map(|id| issuer_at(&cluster, id)).collect();
+    assert!(issuers.iter().all(|it| it.is_string() && *it == issuers[0]), "{issuers:?}");
     let (joined, kept) = load.end();
     assert_nothing_is_lost(&cluster, joined, &kept);
 }

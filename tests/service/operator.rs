@@ -136,6 +136,7 @@ fn a_policy_that_would_refuse_present_clients_comes_with_a_warning() {
         (["change", "red", "--max", "1"], Some("CHAIN_FULL")),
         (["change", "red", "--max", "2"], None),
         (["change", "red", "--require-encryption", "true"], Some("ENCRYPTION_REQUIRED")),
+        (["change", "red", "--strict", "yes"], Some("IDENTITY_REQUIRED")),
         (["change", "red", "--token-file", token], Some("BAD_TOKEN")),
         (["create", "empty", "--token-file", token], None),
     ] {

@@ -15,6 +15,7 @@ pub mod crowd;
 pub mod dashboards;
 mod finish;
 pub mod history;
+pub mod identity;
 pub mod legacy;
 pub mod links;
 pub mod load;

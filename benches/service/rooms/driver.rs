@@ -14,7 +14,8 @@ use emnetchain::{
     },
     limits,
     registry::{
-        Command, Effect, Message, News, Profile, Proposal, Registry, Rules, SecretHash, SignIn,
+        BoundKeys, Command, Effect, IdentifiedSignIn, IssuerSeed, Message, News, Profile, Proposal,
+        Registry, Rules, SecretHash, SignIn,
     },
 };
 
@@ -44,6 +45,8 @@ pub(crate) struct Driver {
     pub(crate) commands: u64,
     /// The time that the registry spent on them.
     pub(crate) busy: Duration,
+    /// Whether clients identify, as those of the library do.
+    pub(crate) has_keys: bool,
     payload: Payload,
     clients: u64,
     rooms: u64,
@@ -59,10 +62,12 @@ struct OpenRoom {
 impl Driver {
     pub(crate) fn new(payload: Payload) -> Self {
         let (registry, busy) = (Registry::default(), Duration::ZERO);
-        let mut driver = Self { registry, commands: 0, busy, payload, clients: 0, rooms: 0 };
+        let mut driver =
+            Self { registry, commands: 0, busy, has_keys: true, payload, clients: 0, rooms: 0 };
         driver.apply(vec![
             Command::Start { instance: INSTANCE, incarnation: INCARNATION },
             Command::Raise { rules: Rules::NEWEST },
+            Command::SetIssuer(IssuerSeed::new([1; 32])),
         ]);
         driver
     }
@@ -182,7 +187,7 @@ impl Driver {
         };
         let socket = |port| Socket::parse(&SocketAddr::new(ip, port).to_string()).expect("valid");
         let mut name = format!("room-{:08x}", (room as u32).wrapping_mul(0x9e37_79b1));
-        let mut profile = Profile::default();
+        let mut profile = Profile { has_ice: true, ..Profile::default() };
         if self.payload == Payload::Largest {
             name = format!("{name:_<width$}", width = limits::CHAIN_NAME_BYTES_MAX);
             profile = Profile {
@@ -208,7 +213,11 @@ impl Driver {
             seq: 1,
             profile,
         };
-        (session, Command::SignIn(Box::new(request)))
+        if !self.has_keys {
+            return (session, Command::SignIn(Box::new(request)));
+        }
+        let keys = BoundKeys::new(secret, secret, scramble(connection), true);
+        (session, Command::SignInWithKeys(Box::new(IdentifiedSignIn::new(request, keys))))
     }
 }
 

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use crate::{
     protocol,
     report::{Table, whole},
-    support::{Client, Service},
+    support::{Client, Service, identity::TestKeys},
 };
 
 /// Rooms that fill at the same time.
@@ -97,7 +97,10 @@ fn connect(room: u64, client: u64) -> String {
     let legacy = protocol::connect(client as usize);
     let fields = legacy.trim_end_matches('}');
     let name = format!("room-{:08x}", (room as u32).wrapping_mul(0x9e37_79b1));
-    format!("{fields},\"v\":2,\"secret\":\"{client:022}\",\"seq\":1,\"chain\":\"{name}\"}}\n")
+    let secret = format!("{client:022}");
+    let identify = TestKeys::new(client, true).identify(&name, &secret, 1);
+    let rest = format!(r#""secret":"{secret}","seq":1,"chain":"{name}","caps":["ice","id"]"#);
+    format!("{fields},\"v\":2,{rest}}}\n{identify}\n")
 }
 
 fn peak_kib(service: &Service) -> u64 {

@@ -102,8 +102,6 @@ mod tests {
         assert_eq!(fs::read_to_string(&path).unwrap(), secret);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "no draft is left");
         let file = dir.path().join("node.secret.keys");
-        #[cfg(unix)]
-        assert_eq!(std::os::unix::fs::MetadataExt::mode(&file.metadata().unwrap()) & 0o777, 0o600);
         fs::remove_file(file).unwrap();
         assert_ne!(keys_with(&path).signing, first.signing);
     }

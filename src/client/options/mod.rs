@@ -91,7 +91,7 @@ pub(super) fn node_keys(secret_file: Option<&Path>) -> io::Result<Arc<NodeKeys>>
     let stored = secret_file.map(key_file::path_beside).and_then(|path| {
         let warn = |error: &io::Error| {
             let file = path.display();
-            tracing::warn!(%file, %error, "cannot keep this node's key; it changes with each start");
+            tracing::warn!(%file, %error, "cannot keep the node's key; each start has a new one");
         };
         key_file::load_or_store(&path, new).inspect_err(warn).ok()
     });

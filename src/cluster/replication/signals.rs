@@ -23,7 +23,7 @@ use crate::{
         mutex, runtime,
     },
     cluster::rpc::{RpcRequest, SignalBatch},
-    registry::{LinkSignal, MemberSignal, Serial},
+    registry::{AddressedSignal, LinkSignal, Serial},
     storage::{RegistryView, StateMachine, raft_types::TypeConfig},
     telemetry::metrics::Metrics,
 };
@@ -44,7 +44,7 @@ const HOLD_MAX: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) enum RoutedSignal {
     Neighbour(LinkSignal),
-    Member(MemberSignal),
+    Member(AddressedSignal),
 }
 
 #[derive(Debug)]
@@ -225,5 +225,26 @@ impl SignalReceiver {
                 RoutedSignal::Member(signal) => registry.is_for_current_client(signal),
             });
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::{Incarnation, Part, Socket};
+
+    #[test]
+    fn signals_between_members_leave_room_for_those_between_neighbours() {
+        let (queue, receiver) = SignalQueue::new(&Metrics::new());
+        let (instance, incarnation) = (InstanceId(1), Incarnation(1));
+        let (session, number) = (SessionId { instance, incarnation, connection: 1 }, Serial(1));
+        let (socket, data) = (Socket::placeholder(1, Part::Head), String::new());
+        let member = AddressedSignal { session, to: number, from: number, socket, data };
+        let member_signals = vec![member; QUEUE_MAX];
+        queue.push_batch(SignalBatch { after: 0, signals: Vec::new(), member_signals });
+        assert_eq!(receiver.len(), 3072);
+        let signals = vec![LinkSignal::new(session, Part::Head, number, String::new()); QUEUE_MAX];
+        queue.push_batch(SignalBatch { after: 0, signals, member_signals: Vec::new() });
+        assert_eq!(receiver.len(), 4096);
     }
 }

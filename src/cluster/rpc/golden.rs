@@ -19,7 +19,7 @@ use crate::{
         ids::{Incarnation, InstanceId, Part, SessionId, StoreId},
     },
     cluster::rpc::{Change, SignalBatch, WrittenEntry},
-    registry::{BatchId, Command, LinkSignal, Serial, Verdict},
+    registry::{AddressedSignal, BatchId, Command, LinkSignal, Serial, Verdict},
     storage::raft_types::{Entry, LogId, Member, TypeConfig, Vote},
 };
 
@@ -67,6 +67,19 @@ fn golden_bytes_of_requests() {
     for (name, request) in &requests {
         page.holds(name, request);
     }
+    page.close();
+}
+
+#[test]
+fn golden_bytes_of_requests_of_version_7() {
+    let session = SessionId { instance: InstanceId(2), incarnation: Incarnation(3), connection: 4 };
+    let (socket, data) =
+        (crate::base::ids::Socket::parse("192.0.2.1:7").unwrap(), "offer".to_owned());
+    let member_signals =
+        vec![AddressedSignal { session, to: Serial(5), from: Serial(9), socket, data }];
+    let batch = SignalBatch { after: 300, signals: Vec::new(), member_signals };
+    let mut page = Page::open("../rules-7/requests.txt");
+    page.holds("member-signals", &RpcRequest::Signals(batch));
     page.close();
 }
 

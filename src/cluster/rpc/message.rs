@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     base::ids::{InstanceId, StoreId},
     cluster::rpc::hello::{Known, PeerFacts},
-    registry::{BatchId, Command, LinkSignal, MemberSignal, Verdict},
+    registry::{AddressedSignal, BatchId, Command, LinkSignal, Verdict},
     storage::{
         Digests,
         raft_types::{Member, TypeConfig, Vote},
@@ -80,7 +80,7 @@ pub struct SignalBatch {
     pub(in crate::cluster) signals: Vec<LinkSignal>,
     /// Those between members that need not be neighbours.
     #[serde(with = "crate::base::codec::Since::<7>")]
-    pub(in crate::cluster) member_signals: Vec<MemberSignal>,
+    pub(in crate::cluster) member_signals: Vec<AddressedSignal>,
 }
 
 /// A request to another instance. New kinds are added at the end: the encoding counts them.

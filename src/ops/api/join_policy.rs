@@ -25,6 +25,12 @@ pub struct JoinPolicyRequest {
     /// Current clients stay. Requires rules version 4. For a new policy the default is false.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub require_encryption: Option<bool>,
+    /// Whether only clients with keys may join, which then refuse every message that is unsigned,
+    /// or addressed and unsealed. It excludes legacy clients, and those that do not encrypt.
+    /// Current clients stay as they are until they reconnect. Requires rules version 7. For a new
+    /// policy the default is false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub strict: Option<bool>,
 }
 
 /// Selects a chain.
@@ -51,7 +57,7 @@ pub struct JoinPolicy {
     pub legacy: bool,
 }
 
-/// The join policy of a chain, with its encryption requirement.
+/// The join policy of a chain, with its security requirements.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct JoinPolicyReport {
@@ -61,4 +67,7 @@ pub struct JoinPolicyReport {
     /// Whether only clients that encrypt their links may join.
     #[serde(default)]
     pub require_encryption: bool,
+    /// Whether only clients with keys may join, which run in strict mode.
+    #[serde(default)]
+    pub strict: bool,
 }

@@ -20,7 +20,7 @@ pub use self::{
     explain::{EventLogStats, Explanation, HistoryEvent},
     join_policy::{JoinPolicy, JoinPolicyReport, JoinPolicyRequest, OneChain},
     status::{Chains, Digest, Member, Status},
-    transport::{ChainReport, SocketReport, TransportReport},
+    transport::{ChainReport, KeyReport, SocketReport, TransportReport},
     views::{
         Account, Chain, ChainList, Client, LastSent, PendingRequest, Run, Side, Totals, Window,
     },

@@ -33,6 +33,21 @@ pub struct ChainReport {
     /// The serial of the chain's host, which may lie outside the window. Null without a member.
     #[serde(default)]
     pub host: Option<u64>,
+    /// The clients in the window that have keys, in chain order.
+    #[serde(default)]
+    pub keys: Vec<KeyReport>,
+}
+
+/// The key that the service has bound to a client.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct KeyReport {
+    /// The serial of the client.
+    pub serial: u64,
+    /// The Ed25519 public key that it signs with: 43 characters of base64url.
+    pub key: String,
+    /// Whether it links with other members than its neighbours.
+    pub direct_links: bool,
 }
 
 /// The state and recent history of a socket, with the transports of its client's links.

@@ -17,8 +17,8 @@ use crate::{
         limits::VIEW_ITEMS_MAX,
     },
     ops::api::{
-        Chain, ChainList, ChainReport, Client, JoinPolicy, JoinPolicyReport, Run, Totals,
-        TransportReport, Window,
+        Chain, ChainList, ChainReport, Client, JoinPolicy, JoinPolicyReport, KeyReport, Run,
+        Totals, TransportReport, Window,
     },
     registry::{self, ChainOrder, ChainTotals, CutOff, RegistryAndLog, Serial, WindowEntry},
 };
@@ -92,7 +92,15 @@ impl JoinPolicyReport {
             connected: look.registry.connected(&terms.chain),
             legacy: terms.admits_legacy(),
         };
-        Self { policy, require_encryption: terms.requires_encryption }
+        Self { policy, require_encryption: terms.requires_encryption, strict: terms.is_strict }
+    }
+}
+
+impl KeyReport {
+    fn of(look: RegistryAndLog<'_>, client: Serial) -> Option<Self> {
+        let bound = look.registry.account_of(client)?.keys.as_ref()?;
+        let key = bound.keys.signing.to_string();
+        Some(Self { serial: client.0, key, direct_links: bound.has_direct_links })
     }
 }
 
@@ -225,6 +233,7 @@ impl WindowQuery {
                 window,
                 host: host.map(|(_, account)| account.client.0),
                 transports: TransportReport::of_clients(look, &shown.clients),
+                keys: shown.clients.iter().filter_map(|it| KeyReport::of(look, *it)).collect(),
             })
         })
     }

@@ -127,6 +127,8 @@ enum JoinPolicyError {
          (\"require_encryption\": false)"
     )]
     LegacyWithEncryption,
+    #[error("legacy clients have no keys; admit them with `--strict no` (\"strict\": false)")]
+    LegacyWithStrict,
     #[error("a chain {}", ChainName::FORM)]
     Name,
     #[error("chain {0} has no join policy to delete; `EMNetChain chain drop` removes its clients")]
@@ -201,14 +203,14 @@ impl JoinPolicyRequest {
         if requires_encryption && look.registry.rules() < Rules::V4 {
             return Err(JoinPolicyError::OldRules("requiring encryption", Rules::V4.0));
         }
-        Ok(JoinPolicy {
-            chain,
-            token,
-            connected_max,
-            takes_legacy,
-            requires_encryption,
-            is_strict: before.is_strict,
-        })
+        let is_strict = self.strict.unwrap_or(before.is_strict);
+        if is_strict && self.legacy == Some(true) {
+            return Err(JoinPolicyError::LegacyWithStrict);
+        }
+        if is_strict && look.registry.rules() < Rules::V7 {
+            return Err(JoinPolicyError::OldRules("a strict chain", Rules::V7.0));
+        }
+        Ok(JoinPolicy { chain, token, connected_max, takes_legacy, requires_encryption, is_strict })
     }
 }
 
@@ -226,6 +228,9 @@ fn describe(policy: &JoinPolicy) -> String {
         None => "in any number".to_owned(),
     };
     let which = match (policy.requires_encryption, policy.takes_legacy) {
+        _ if policy.is_strict => {
+            "only if they sign and seal their messages; its current clients stay"
+        }
         (true, _) => "only if they encrypt their links; its current clients stay",
         (false, true) => "legacy clients too",
         (false, false) => "no legacy clients",

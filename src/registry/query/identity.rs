@@ -5,7 +5,7 @@ use crate::{
         ids::SessionId,
         limits::{PEER_DRAWS_MAX, PEERS_LISTED_MAX},
     },
-    registry::{Account, IssuerSeed, KeyLookup, MemberSignal, Registry, Serial},
+    registry::{Account, AddressedSignal, IssuerSeed, KeyBinding, Registry, Serial},
 };
 
 impl Account {
@@ -21,12 +21,12 @@ impl Registry {
     }
 
     /// Returns the keys of a client of the asker's chain, present or absent.
-    pub(crate) fn keys_of(&self, asker: &Account, node: Serial) -> KeyLookup {
+    pub(crate) fn keys_of(&self, asker: &Account, node: Serial) -> KeyBinding {
         match self.account_of(node).filter(|account| account.chain == asker.chain) {
-            Some(Account { keys: Some(bound), .. }) => KeyLookup::Bound(bound.keys),
-            Some(Account { keys: None, .. }) => KeyLookup::Keyless,
-            None if node < self.image.meta.next_serial => KeyLookup::Gone,
-            None => KeyLookup::Unassigned,
+            Some(Account { keys: Some(bound), .. }) => KeyBinding::Bound(bound.keys),
+            Some(Account { keys: None, .. }) => KeyBinding::Keyless,
+            None if node < self.image.meta.next_serial => KeyBinding::Gone,
+            None => KeyBinding::Unassigned,
         }
     }
 
@@ -43,14 +43,14 @@ impl Registry {
         session: SessionId,
         to: Serial,
         data: String,
-    ) -> Option<MemberSignal> {
+    ) -> Option<AddressedSignal> {
         let [own, other] = self.direct_pair(session, to)?;
         let socket = self.client(own.client)?.head.0.clone();
-        Some(MemberSignal { session: other.session?, to, from: own.client, socket, data })
+        Some(AddressedSignal { session: other.session?, to, from: own.client, socket, data })
     }
 
     /// Returns whether a signal's session still represents its recipient.
-    pub(crate) fn is_for_current_client(&self, signal: &MemberSignal) -> bool {
+    pub(crate) fn is_for_current_client(&self, signal: &AddressedSignal) -> bool {
         self.direct_pair(signal.session, signal.from)
             .is_some_and(|[own, _]| own.client == signal.to)
     }

@@ -74,12 +74,12 @@ impl TurnRig {
     }
 
     fn grant(&self, at: [&str; 2]) -> [TestEnd; 2] {
-        let credentials = self.issuer.issue(
-            self.issuer.next_grant(),
-            GrantKind::Neighbours,
-            Duration::from_secs(600),
-            self.now,
-        );
+        self.grant_for(GrantKind::Neighbours, at)
+    }
+
+    fn grant_for(&self, kind: GrantKind, at: [&str; 2]) -> [TestEnd; 2] {
+        let credentials =
+            self.issuer.issue(self.issuer.next_grant(), kind, Duration::from_secs(600), self.now);
         [0, 1].map(|end| TestEnd {
             at: tuple(at[end]),
             signer: Signer::new(&credentials[end].user, &credentials[end].pass),
@@ -244,6 +244,28 @@ fn allocations_are_limited_per_source_once_they_are_scarce() {
     assert_eq!(local, [SUCCESS, SUCCESS, SUCCESS, 508]);
     let mut moved = TestEnd { at: tuple("[2001:db8::1]:6000"), ..site[0].1.clone() };
     assert_eq!(rig.ask(&mut moved, Ask::Allocate), SUCCESS, "a replacement takes no room");
+}
+
+#[test]
+fn member_links_leave_a_quarter_of_each_limit_to_neighbours() {
+    use GrantKind::{Members, Neighbours};
+
+    let limits = RelayOptions { allocations_max: 40, ..RelayOptions::default() };
+    let mut rig = TurnRig::new(RelayOptions { allocations_per_source_max: 8, ..limits });
+    let mut ports = 1000..;
+    let mut fill = |kind, ip: &str| {
+        let mut allocate = |port| {
+            let at = format!("{ip}:{port}");
+            let [mut end, _] = rig.grant_for(kind, [&at, &at]);
+            rig.ask(&mut end, Ask::Allocate)
+        };
+        ports.by_ref().map(&mut allocate).enumerate().find(|(_, code)| *code != SUCCESS).unwrap()
+    };
+    assert_eq!(fill(Members, "203.0.113.1"), (20, 486), "no address is bound until half are used");
+    assert_eq!(fill(Neighbours, "203.0.113.1"), (2, 486));
+    assert_eq!(fill(Members, "203.0.113.2"), (6, 486));
+    assert_eq!(fill(Members, "10.0.0.1"), (2, 508));
+    assert_eq!(fill(Neighbours, "10.0.0.1"), (10, 508));
 }
 
 #[test]

@@ -1,43 +1,18 @@
 //! Holds a CONNECT back until its IDENTIFY has arrived, so that one command binds the client's keys
 //! together with its join.
 
-use std::time::Instant;
-
-use super::{messages::error_reply, state::V2Session};
+use super::{
+    messages::error_reply,
+    state::{HeldConnect, V2Session},
+};
 use crate::{
-    base::{clock, ids::ChainName, limits::IDENTIFY_TIMEOUT},
-    registry::{BoundKeys, Command, IdentifiedSignIn, SignIn},
+    registry::{BoundKeys, Command, IdentifiedSignIn},
     server::session::{Next, Session},
     wire::{
-        extensions::Capabilities,
         identity::{Identify, ProofSubject},
-        v2::{Code, Secret},
+        v2::Code,
     },
 };
-
-/// A CONNECT that waits for its IDENTIFY.
-pub(super) struct HeldConnect {
-    request: SignIn,
-    capabilities: Capabilities,
-    /// As the client has sent them, for its proof.
-    named_chain: ChainName,
-    secret: Secret,
-    pub(super) deadline: Instant,
-}
-
-impl V2Session {
-    /// Keeps a CONNECT in place of any earlier one, whose deadline stays.
-    pub(super) fn hold(
-        &mut self,
-        request: SignIn,
-        capabilities: Capabilities,
-        (named_chain, secret): (ChainName, Secret),
-    ) {
-        let deadline = self.held.as_ref().map_or(clock::now() + IDENTIFY_TIMEOUT, |it| it.deadline);
-        let held = HeldConnect { request, capabilities, named_chain, secret, deadline };
-        self.held = Some(Box::new(held));
-    }
-}
 
 impl Session {
     pub(super) async fn handle_identify(

@@ -1,64 +1,23 @@
 //! Answers a client's requests about other members from this instance's replica, without a log
 //! entry. All are unreliable: the client repeats one that gets no answer.
 
-use std::{collections::BTreeMap, time::Instant};
-
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
-use super::state::V2Session;
+use super::{member_limits::MemberLimits, state::V2Session};
 use crate::{
     base::{
         clock,
         ids::MemberId,
-        limits::{MEMBER_REQUEST_RATE, MEMBER_SIGNAL_RATE, PEERS_RATE, SESSION_CERTIFICATE_RATE},
+        limits::{MEMBER_REQUEST_RATE, PEERS_RATE},
         runtime,
     },
-    net::ratelimit::TokenBucket,
-    registry::{KeyLookup, Serial},
+    registry::{KeyBinding, Serial},
     server::session::{Next, Session},
     wire::identity::{MemberRequest, key_line, peers_line},
 };
 
 /// The answers to KEYS in one write. They take a quarter of the send buffer.
 const KEYS_PER_WRITE: usize = 8;
-
-/// The rate limits of a session's requests about other members.
-pub(super) struct MemberLimits {
-    requests: TokenBucket,
-    certificates: TokenBucket,
-    peers: TokenBucket,
-    pub(super) grants: TokenBucket,
-    /// Of the members that it has signalled lately.
-    signals: BTreeMap<MemberId, TokenBucket>,
-    pruned_at: Instant,
-}
-
-impl MemberLimits {
-    pub(super) fn new() -> Self {
-        let now = clock::now();
-        let [requests, certificates, peers, grants] = [now; 4].map(TokenBucket::new);
-        Self { requests, certificates, peers, grants, signals: BTreeMap::new(), pruned_at: now }
-    }
-
-    fn admit_signal(&mut self, to: MemberId, now: Instant) -> bool {
-        self.signals
-            .entry(to)
-            .or_insert_with(|| TokenBucket::new(now))
-            .take(MEMBER_SIGNAL_RATE, now)
-    }
-
-    /// Forgets the members whose limits have recovered.
-    pub(super) fn prune(&mut self, now: Instant) {
-        if now >= self.pruned_at + MEMBER_SIGNAL_RATE.0 {
-            self.pruned_at = now;
-            self.signals.retain(|_, bucket| !bucket.is_full(now));
-            // An emptied tree keeps its root.
-            if self.signals.is_empty() {
-                self.signals = BTreeMap::new();
-            }
-        }
-    }
-}
 
 impl Session {
     pub(super) async fn handle_member_request(
@@ -115,11 +74,9 @@ impl Session {
         for part in found.chunks(KEYS_PER_WRITE) {
             let mut lines = Vec::new();
             for &(member, found) in part {
-                let mut admit = || {
-                    limits.certificates.take(SESSION_CERTIFICATE_RATE, clock::now())
-                        && certifier.admit_lookup()
-                };
-                if matches!(found, KeyLookup::Bound(_)) && !admit() {
+                if matches!(found, KeyBinding::Bound(_))
+                    && !limits.admit_certificate(clock::now(), || certifier.admit_lookup())
+                {
                     count("rate").inc();
                     continue;
                 }
@@ -146,11 +103,13 @@ impl Session {
             let asker = registry.account_at(self.session())?;
             Some(registry.sample_peers(asker, |below| random.random_range(0..below)))
         });
-        let Some((peers, members)) = sample else {
+        let Some((mut peers, members)) = sample else {
             count("unavailable");
             return Next::Continue;
         };
-        count("answered");
+        let is_listed = self.server.members.as_ref().is_some_and(|lists| lists.is_enabled());
+        count(if is_listed { "answered" } else { "off" });
+        peers.retain(|_| is_listed);
         let peers: Vec<_> = peers.into_iter().map(|peer| MemberId(peer.0)).collect();
         self.send(&peers_line(&peers, members)).await
     }

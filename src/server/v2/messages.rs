@@ -1,14 +1,8 @@
 //! Translates the registry's notifications, refusals and close reasons into protocol 2 messages.
 
 use crate::{
-    base::{
-        ids::{MemberId, Part},
-        runtime,
-    },
-    registry::{
-        Certification, CloseReason, LinkedBy, Notification, PartnerUpdate, Profile, Refusal, Serial,
-    },
-    server::certifier::Certifier,
+    base::{ids::Part, runtime},
+    registry::{CloseReason, LinkedBy, Notification, PartnerUpdate, Profile, Refusal, Serial},
     wire::{
         extensions,
         v2::{Code, ErrorReply, ServerMessage},
@@ -77,22 +71,6 @@ fn taken_over() -> ErrorReply {
 /// Returns the node name that other clients see.
 fn name_of(Serial(client): Serial) -> String {
     format!("n{client}")
-}
-
-/// Encodes a notification as one line; a WELCOME with its client's certificate.
-pub(crate) fn encode_certified(
-    notification: &Notification,
-    certification: Option<&Certification>,
-    certifier: &Certifier,
-) -> Vec<u8> {
-    let (Notification::Welcome { node, chain, is_resumed }, Some(certification)) =
-        (notification, certification)
-    else {
-        return encode(notification);
-    };
-    let welcome =
-        ServerMessage::Welcome { node: name_of(*node), chain: &chain.0, resumed: *is_resumed };
-    certifier.welcome(chain, MemberId(node.0), *certification).encode_in(&welcome)
 }
 
 /// Encodes a notification as one line.

@@ -5,6 +5,7 @@
 //! last message before the connection closes.
 
 mod identify;
+mod member_limits;
 mod member_requests;
 mod members;
 mod messages;
@@ -24,7 +25,7 @@ use tokio::{
 };
 
 pub(super) use messages::encode;
-pub(crate) use messages::{encode_certified, refused, released};
+pub(crate) use messages::{refused, released};
 #[cfg(test)]
 pub(crate) use presence::presence_at;
 

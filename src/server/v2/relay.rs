@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{member_requests::MemberLimits, state::V2Session};
+use super::{member_limits::MemberLimits, state::V2Session};
 use crate::{
     base::{
         clock,

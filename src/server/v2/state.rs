@@ -5,22 +5,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{identify::HeldConnect, member_requests::MemberLimits, probe::Prober};
+use super::{member_limits::MemberLimits, probe::Prober};
 use crate::{
     base::{
         clock,
+        ids::ChainName,
         limits::{
-            SESSION_MESSAGE_BURST, SESSION_MESSAGE_INTERVAL, SESSION_PINGS_MISSED,
-            SESSION_READY_TIMEOUT, SIGNAL_BURST, SIGNAL_INTERVAL,
+            IDENTIFY_TIMEOUT, SESSION_MESSAGE_BURST, SESSION_MESSAGE_INTERVAL,
+            SESSION_PINGS_MISSED, SESSION_READY_TIMEOUT, SIGNAL_BURST, SIGNAL_INTERVAL,
         },
     },
     net::ratelimit::{Rate, TokenBucket},
     registry::{
-        Command,
+        Command, SignIn,
         queue::{Claim, Queued},
     },
     server::{members::Subscription, reader::RequestReader},
-    wire::extensions::Capabilities,
+    wire::{extensions::Capabilities, v2::Secret},
 };
 
 /// What a protocol 2 session keeps in addition to its `Session`.
@@ -51,6 +52,16 @@ pub(super) struct V2Session {
     pub(super) subscription: Option<Box<Subscription>>,
 }
 
+/// A CONNECT that waits for its IDENTIFY.
+pub(super) struct HeldConnect {
+    pub(super) request: SignIn,
+    pub(super) capabilities: Capabilities,
+    /// As the client has sent them, for its proof.
+    pub(super) named_chain: ChainName,
+    pub(super) secret: Secret,
+    pub(super) deadline: Instant,
+}
+
 impl V2Session {
     pub(super) fn new(reader: RequestReader, confirmed: Capabilities) -> Self {
         let now = clock::now();
@@ -74,6 +85,18 @@ impl V2Session {
         }
     }
 
+    /// Keeps a CONNECT in place of any earlier one, whose deadline stays.
+    pub(super) fn hold(
+        &mut self,
+        request: SignIn,
+        capabilities: Capabilities,
+        (named_chain, secret): (ChainName, Secret),
+    ) {
+        let deadline = self.held.as_ref().map_or(clock::now() + IDENTIFY_TIMEOUT, |it| it.deadline);
+        let held = HeldConnect { request, capabilities, named_chain, secret, deadline };
+        self.held = Some(Box::new(held));
+    }
+
     /// Queues a command that, with the CONNECT before it, still applies if the client disconnects.
     pub(super) fn after_connect(&self, command: Command) -> Queued {
         match self.connects.back() {
@@ -94,9 +117,7 @@ impl V2Session {
     }
 
     pub(super) fn member_limits(&mut self) -> &mut MemberLimits {
-        let limits = self.member_limits.get_or_insert_with(|| Box::new(MemberLimits::new()));
-        limits.prune(clock::now());
-        limits
+        self.member_limits.get_or_insert_with(|| Box::new(MemberLimits::new()))
     }
 
     /// Returns whether a signal is within its own rate limit. One that is not counts as an ordinary

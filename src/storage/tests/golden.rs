@@ -243,6 +243,25 @@ fn golden_bytes_of_version_3() {
 }
 
 #[test]
+fn golden_bytes_of_version_7() {
+    use crate::registry::{BoundKeys, IdentifiedSignIn, IssuerSeed, Meta};
+
+    let mut page = crate::base::codec::golden::Page::open("../rules-7/storage.txt");
+    let (keys, seed) = (BoundKeys::new([1; 32], [2; 32], 300, true), IssuerSeed::new([3; 32]));
+    let Record::Account(mut account) = account(Some(session())) else { unreachable!("an account") };
+    account.keys = Some(Box::new(keys));
+    page.holds("record-account-with-keys", &(Serial(300), Record::Account(account)));
+    let strict = Box::new(JoinPolicy { is_strict: true, ..terms() });
+    page.holds("record-terms-strict", &(Serial(301), Record::Terms(strict.clone())));
+    page.holds("set-terms-strict", &Command::SetTerms(strict));
+    page.holds("set-issuer", &Command::SetIssuer(seed));
+    let request = Box::new(IdentifiedSignIn::new(sign_in(), keys));
+    page.holds("sign-in-with-keys", &Command::SignInWithKeys(request));
+    page.holds("meta", &Meta { rules: Rules::V7, issuer: Some(seed), ..Meta::default() });
+    page.close();
+}
+
+#[test]
 fn golden_bytes_of_version_6() {
     use crate::registry::{Grace, Meta};
 

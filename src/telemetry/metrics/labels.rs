@@ -136,7 +136,7 @@ impl Metrics {
                 &self.key_lookups,
                 &["certified", "gone", "keyless", "rate", "unassigned", "unavailable"],
             ),
-            (&self.peer_samples, &["answered", "rate", "unavailable"]),
+            (&self.peer_samples, &["answered", "off", "rate", "unavailable"]),
             (&self.member_signals, &["accepted", "delivered", "rate", "slow_reader", "unknown"]),
             (&self.v2_paths, &["direct", "relayed"]),
             (&self.made_room, &["answer", "client", "peer", "wait"]),

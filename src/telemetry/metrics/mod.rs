@@ -218,13 +218,17 @@ metrics! {
     /// Ids in KEYS, by outcome: certified, keyless, gone or unassigned; or left unanswered by a
     /// limit on signatures (rate), or without a leader or before WELCOME (unavailable).
     key_lookups: IntCounterVec = "emnetchain_key_lookups_total" ["outcome"];
-    /// PEERS requests, by outcome: answered, rate, or unavailable before WELCOME.
+    /// PEERS requests, by outcome: answered, off (`--member-list off`: it names nobody), rate, or
+    /// unavailable before WELCOME.
     peer_samples: IntCounterVec = "emnetchain_peer_samples_total" ["outcome"];
-    /// Signals addressed to a member, by outcome. At the sender's instance: accepted, rate (too many
-    /// to one member), or unknown (the two may not link, or the recipient has no session). At the
-    /// recipient's: delivered, or slow_reader. Those that are lost in between count as congested in
-    /// `emnetchain_v2_signals_total`.
+    /// Signals addressed to a member, by outcome. At the sender's instance: accepted, rate (too
+    /// many to one member, or to too many), or unknown (the two may not link, or the recipient has
+    /// no session). At the recipient's: delivered, or slow_reader. Those that are lost in between
+    /// count as congested in `emnetchain_v2_signals_total`.
     member_signals: IntCounterVec = "emnetchain_member_signals_total" ["outcome"];
+    /// Signals of members that wait for recipients with a full socket. Beyond 16 MiB, only one
+    /// waits for each recipient.
+    member_signal_backlog: IntGauge = "emnetchain_member_signal_backlog_bytes";
     /// Sessions that ended because this instance had no quorum. Their clients count as connected
     /// until the grace has passed after the outage.
     v2_disconnects_deferred: IntCounter = "emnetchain_v2_disconnects_deferred_total";

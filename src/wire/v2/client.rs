@@ -17,17 +17,8 @@ use super::{
     PROBE_CAPABILITY, VERSION,
 };
 use crate::{
-    base::{
-        ids::{ChainName, Part},
-        keys::PublicKeys,
-    },
-    wire::{
-        Object, Value,
-        certificate::Signature,
-        identity::{Identify, ProofSubject},
-        link::LeaveId,
-        object::INTEGER_MAX,
-    },
+    base::ids::Part,
+    wire::{Object, Value, link::LeaveId, object::INTEGER_MAX},
 };
 
 /// Upper bound on any interval that a server may set, in seconds.
@@ -58,20 +49,6 @@ impl Credentials {
     pub(crate) fn encoded_len(&self) -> usize {
         // One comma replaces the two braces.
         to_json(self).len() - 1
-    }
-
-    /// Returns the IDENTIFY for the CONNECT with this `seq`. `sign` signs with the private half of
-    /// `keys.signing`.
-    pub(crate) fn identify(
-        &self,
-        seq: u64,
-        keys: PublicKeys,
-        has_direct_links: bool,
-        sign: impl FnOnce(&[u8]) -> Signature,
-    ) -> String {
-        let chain = ChainName::parse(&self.chain).unwrap_or_default();
-        let subject = ProofSubject { chain: &chain.0, secret: &self.secret, seq };
-        Identify::new(keys, has_direct_links, subject, sign).encode()
     }
 }
 
@@ -356,7 +333,7 @@ pub(crate) fn highest_seq(text: &str) -> Option<u64> {
 mod tests {
     use super::*;
     use crate::{
-        base::ids::Socket,
+        base::ids::{ChainName, Socket},
         wire::{
             AddressPolicy, Decoder, Dialect,
             v2::{ClientMessage, ErrorReply, ServerMessage, is_asked_for},

@@ -189,6 +189,22 @@ pub(crate) fn link_end(object: &Object) -> Result<(Part, u64), ErrorReply> {
     Ok((part, required_integer(object, "link")?))
 }
 
+/// Reads the data of a SIGNAL. Other control characters take six bytes in JSON, and could make the
+/// forwarded message exceed the recipient's size limit.
+#[cfg(feature = "server")]
+pub(super) fn signal_data(object: &Object) -> Result<String, ErrorReply> {
+    use crate::base::limits::SIGNAL_BYTES_MAX;
+
+    let data = object.text("data").ok_or_else(|| bad("data", "must be a string"))?;
+    if data.len() > SIGNAL_BYTES_MAX {
+        return Err(bad("data", &format!("may have {SIGNAL_BYTES_MAX} bytes at most")));
+    }
+    if data.bytes().any(|byte| byte < b' ' && !b"\t\n\r".contains(&byte)) {
+        return Err(bad("data", "may have no control characters but tab, CR and LF"));
+    }
+    Ok(data.to_owned())
+}
+
 fn chain(object: &Object) -> Result<Option<ChainName>, ErrorReply> {
     let name = text(object, "chain", CHAIN_NAME_BYTES_MAX)?;
     let chain = ChainName::parse(&name).ok_or_else(|| bad("chain", ChainName::FORM))?;

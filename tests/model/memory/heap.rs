@@ -30,10 +30,15 @@ fn assert_within_budget(bound: &str, heap_each: u64) {
 
 #[test]
 fn a_client_in_an_abandoned_room_of_two_takes_about_a_kilobyte() {
-    let (driver, heap) = heap_of(Payload::Plain, |driver| drop(driver.abandon(ROOMS, 2)));
-    let Totals { clients, chains, links, .. } = driver.registry.totals();
-    assert_eq!((clients, chains, links), (2 * ROOMS, ROOMS, ROOMS));
-    assert!(heap / clients < 1100, "{} bytes each", heap / clients);
+    for (has_keys, bytes_max) in [(false, 1100), (true, 1180)] {
+        let (driver, heap) = heap_of(Payload::Plain, |driver| {
+            driver.has_keys = has_keys;
+            driver.abandon(ROOMS, 2);
+        });
+        let Totals { clients, chains, links, .. } = driver.registry.totals();
+        assert_eq!((clients, chains, links), (2 * ROOMS, ROOMS, ROOMS));
+        assert!(heap / clients < bytes_max, "{} bytes each", heap / clients);
+    }
 }
 
 #[test]

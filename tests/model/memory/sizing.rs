@@ -1,6 +1,6 @@
 //! The manifests' bounds against their memory limits, by the table in `deploy/README.md`.
 
-use std::{fs, path::Path};
+use std::{fmt::Debug, fs, path::Path, str::FromStr};
 
 const BOUNDS: [&str; 5] =
     ["clients_max", "connections_max", "repairs_max", "peers_max", "relay_allocations_max"];
@@ -18,7 +18,7 @@ fn number_after<'a>(text: &'a str, marker: &str) -> (u64, &'a str) {
 }
 
 /// Returns a column of a row of the sizing table.
-fn documented(row: &str, column: usize) -> u64 {
+fn documented<T: FromStr<Err: Debug>>(row: &str, column: usize) -> T {
     let page = read("README.md").replace(['`', ','], "");
     let line = page.lines().find(|line| line.starts_with(&format!("| {row} |"))).unwrap();
     line.split('|').nth(column + 1).unwrap().trim().parse().unwrap()
@@ -26,12 +26,12 @@ fn documented(row: &str, column: usize) -> u64 {
 
 /// Returns the documented bytes for one copy of an entry.
 pub(crate) fn budget(row: &str) -> u64 {
-    1000 * documented(row, 1)
+    (1000.0 * documented::<f64>(row, 1)).round() as u64
 }
 
 #[test]
 fn the_bounds_of_each_manifest_fit_its_memory_limit() {
-    let with_copies = |row| budget(row) * documented(row, 2);
+    let with_copies = |row| budget(row) * documented::<u64>(row, 2);
     for (name, marker, gibibytes) in [
         ("kubernetes/statefulset.yaml", "limits: {memory:", "Gi"),
         ("docker/compose.yml", "mem_limit:", "g"),
@@ -42,7 +42,7 @@ fn the_bounds_of_each_manifest_fit_its_memory_limit() {
         let mut needed = with_copies("fixed");
         for key in BOUNDS {
             let (bound, _) = number_after(&manifest, &format!("EMNETCHAIN_{}", key.to_uppercase()));
-            assert_eq!(bound, documented(key, 4), "{name} and the README differ on {key}");
+            assert_eq!(bound, documented::<u64>(key, 4), "{name} and the README differ on {key}");
             needed += bound * with_copies(key);
         }
         assert!(needed <= limit << 30, "{name}: the bounds need {needed} bytes");

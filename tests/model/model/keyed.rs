@@ -3,8 +3,8 @@
 use emnetchain::{
     ids::{Part, SessionId, Source, Timestamp},
     registry::{
-        DepartureReason, Effect, IceEffect, Lack, LinkedBy, Message, News, PartnerNews, ProbeState,
-        Profile, Refusal, SecretHash, Serial, SignIn, Then, Why,
+        BoundKeys, DepartureReason, Effect, IceEffect, Lack, LinkedBy, Message, News, PartnerNews,
+        ProbeState, Profile, Refusal, SecretHash, Serial, SignIn, Then, Why,
     },
 };
 
@@ -32,10 +32,12 @@ pub(super) struct Keyed {
     pub(super) excused: Option<Timestamp>,
     /// When its session resumed it (29).
     pub(super) resumed: Option<Timestamp>,
+    /// Those of its last CONNECT (32).
+    pub(super) keys: Option<BoundKeys>,
 }
 
 impl Model {
-    pub(super) fn sign_in(&mut self, request: &SignIn) {
+    pub(super) fn sign_in(&mut self, request: &SignIn, keys: Option<BoundKeys>) {
         let SignIn { session, source, chain, secret, seq, .. } = request;
         let by_prefix = self.planted == Planted::SecretsByPrefix;
         let is_its =
@@ -45,6 +47,10 @@ impl Model {
         let known = known.cloned();
         if let Some(why) = self.bars(request, known.as_ref().is_some_and(is_connected)) {
             return self.refuse(*session, why); // 22
+        }
+        let is_strict = self.terms.get(chain).is_some_and(|it| it.is_strict);
+        if is_strict && keys.is_none() && self.planted != Planted::StrictAdmitsAll {
+            return self.ice_effects.push(IceEffect::IdentityRequired(*session)); // 22
         }
         if self.terms.get(chain).is_some_and(|it| it.requires_encryption)
             && !request.profile.has_ice
@@ -84,12 +90,27 @@ impl Model {
         holders.dedup();
         holders.into_iter().for_each(|holder| self.forget(holder, Why::TakenOut));
         match known {
-            Some(name) => self.come_back(name, request),
-            None => self.admit(request),
+            Some(name) => {
+                self.rebind(name, keys);
+                self.come_back(name, request);
+            }
+            None => self.admit(request, keys),
         }
     }
 
-    fn admit(&mut self, request: &SignIn) {
+    /// Rule 32.
+    fn rebind(&mut self, name: Name, keys: Option<BoundKeys>) {
+        if keys.is_none() && self.planted == Planted::KeysStay {
+            return;
+        }
+        let keyed = self.client_mut(name).keyed.as_mut().expect("it was found by its secret");
+        let before = std::mem::replace(&mut keyed.keys, keys);
+        if before.is_some() && before != keys {
+            self.end_member(name, DepartureReason::Restarted); // 28
+        }
+    }
+
+    fn admit(&mut self, request: &SignIn, keys: Option<BoundKeys>) {
         let SignIn { session, source, chain, head, tail, secret, seq, profile, .. } = request;
         let (name, account) = (self.new_name(), self.new_name());
         self.clients.push(Client {
@@ -118,6 +139,7 @@ impl Model {
                 account,
                 excused: None,
                 resumed: None,
+                keys,
             }),
         });
         self.place_newcomer(chain, name);
@@ -159,6 +181,7 @@ impl Model {
             account,
             excused: None,
             resumed: None,
+            keys: None,
         });
         Some(name)
     }

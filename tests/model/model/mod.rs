@@ -337,8 +337,8 @@ impl Model {
                 self.reconnect(*session, *source, id, &orphan.0);
             }
             Command::SetPolicy(policy) => self.policy = *policy,
-            Command::SignIn(request) => self.sign_in(request),
-            Command::SignInWithKeys(it) => self.sign_in(&it.request),
+            Command::SignIn(request) => self.sign_in(request, None),
+            Command::SignInWithKeys(it) => self.sign_in(&it.request, Some(it.keys)),
             Command::Lose { session, part, link } => self.lose(*session, *part, link.0),
             Command::Leave { session } => {
                 if let Some(name) = self.listener(*session) {
@@ -411,7 +411,11 @@ impl Model {
         if let Some(known) = owners.iter().find(same) {
             return self.resume(session, known.name); // 2
         }
-        if self.terms.get(chain).is_some_and(|it| !it.takes_legacy || it.requires_encryption) {
+        if self
+            .terms
+            .get(chain)
+            .is_some_and(|it| !it.takes_legacy || it.requires_encryption || it.is_strict)
+        {
             return self.refuse(session, Refusal::BadToken); // 22
         }
         if owners.is_empty() && !self.room_for_client(source, chain) {

@@ -27,6 +27,10 @@ pub(crate) enum Planted {
     LostEndsStay,
     /// Only reported clients are probed.
     ProbesStop,
+    /// A resume without keys keeps the earlier ones.
+    KeysStay,
+    /// A strict chain admits clients without keys.
+    StrictAdmitsAll,
     /// Of all answers the oldest makes room, whichever source has the most.
     AnswersByAge,
     /// Clients that ask make room as readily as silent ones.
@@ -141,6 +145,9 @@ impl Planted {
     /// Those about what rules version 6 adds.
     pub(crate) const OF_OUTAGES: [Self; 3] =
         [Self::ExcusedAreCut, Self::LostEndsStay, Self::ProbesStop];
+
+    /// Those about what rules version 7 adds.
+    pub(crate) const OF_KEYS: [Self; 2] = [Self::KeysStay, Self::StrictAdmitsAll];
 
     /// Those about rule 21.
     pub(crate) const OF_SECRETS: [Self; 4] =

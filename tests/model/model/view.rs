@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use emnetchain::{
+    codec,
     ids::{ChainName, Endpoint, Part, RepairId, SessionId, Source, Timestamp},
     registry::{self, AskRef, Line, Past, Place, Record, Registry, Serial, Totals},
 };
@@ -33,6 +34,8 @@ struct ClientView {
     transports: [Option<(bool, Option<bool>)>; 2],
     /// Of a client of protocol 2.
     session: Option<Option<SessionId>>,
+    /// Encoded, so that they have an order.
+    keys: Option<Vec<u8>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -121,6 +124,7 @@ impl Model {
             sides: PARTS.map(side),
             transports: PARTS.map(|part| self.transport(name, part)),
             session: client.keyed.as_ref().map(|keyed| keyed.session),
+            keys: client.keyed.as_ref().and_then(|keyed| keyed.keys.as_ref()).map(codec::encode),
         }
     }
 
@@ -219,6 +223,7 @@ fn client_of(registry: &Registry, serial: Serial) -> ClientView {
             registry.link_transport(serial, part).map(|it| (it.is_encrypted, it.is_relayed))
         }),
         session: registry.account_of(serial).map(|account| account.session),
+        keys: registry.account_of(serial).and_then(|it| it.keys.as_deref()).map(codec::encode),
     }
 }
 

@@ -211,6 +211,8 @@ fn every_member_is_listed_with_its_key_which_a_secret_file_keeps() {
     };
     let a = join();
     let own = keys(&a)[0];
+    let permissions = dir.path().join("a.keys").metadata().unwrap().permissions();
+    assert_eq!(std::os::unix::fs::PermissionsExt::mode(&permissions) & 0o777, 0o600);
     let b = Chain::builder(&url).join_blocking().unwrap();
     let both = keys(&b);
     assert!(both.len() == 2 && both[0] == own && both[1] != own, "{both:?}");

@@ -3,6 +3,7 @@
 
 mod churn;
 mod defaults;
+mod identity;
 mod joins;
 mod members;
 mod signals;

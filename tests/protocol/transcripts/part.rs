@@ -307,9 +307,11 @@ impl Play {
     }
 
     /// Returns whether a client may say this where the transcript does not have it: its neighbours
-    /// never answer, so it may report each of them.
+    /// never answer, so it may report each of them, and it may offer keys before it knows whether
+    /// the service takes them.
     fn may_say(&self, said: &Words) -> bool {
         match said["msg"].as_str() {
+            Some("IDENTIFY") => self.seq.is_some(),
             Some("LOST") => self.numbers.values().any(|number| said["link"] == *number),
             Some("RECONNECT") => self.stand_ins.values().any(|own| said["ip"] == *own),
             Some(_) | None => false,

@@ -114,6 +114,7 @@ fn privileged_links_are_labelled_with_their_transports() {
     let (_dir, _service, stage) = begin();
     let mut list = chains(&[""], 1);
     list["terms"][0]["require_encryption"] = json!(true);
+    list["terms"][0]["strict"] = json!(true);
     stage.play("api/v1/chains", 200, list);
     let linked = |next: u64| {
         let partner = format!("10.0.0.{next}:2000");
@@ -136,7 +137,7 @@ fn privileged_links_are_labelled_with_their_transports() {
     let (direct, plain) = ("direct,encrypted", "direct,unencrypted");
     let unknown = "no path reported,encrypted";
     browser.until(labels, &json!([direct, "relayed,encrypted", unknown, plain, ""]));
-    browser.until_text("#list", &["encryption required"]);
+    browser.until_text("#list", &["encryption required", "strict"]);
     browser.assert_readable_everywhere("transports");
 
     chain["transports"][1]["path"] = json!("direct");

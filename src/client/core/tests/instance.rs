@@ -18,7 +18,7 @@ use crate::{
         ClientTransport, CredentialIssuer, DropReason, FiveTuple, GrantKind, RelayOptions,
         TurnOutput, TurnServer, relayed_addresses,
     },
-    server::{Certifier, encode, encode_certified, presence_at, refused, released, sign_in},
+    server::{Certifier, encode, presence_at, refused, released, sign_in},
     telemetry::metrics::Metrics,
     wire::{
         AddressPolicy, Object,
@@ -88,8 +88,8 @@ impl Instance {
             match effect {
                 Effect::Tell { session, message, then } => {
                     let certification = certifications.iter().find(|it| it.effect == index);
-                    let bytes = if let Message::News(news) = message {
-                        encode_certified(news, certification, &self.certifier)
+                    let bytes = if let (Message::News(news), Some(it)) = (message, certification) {
+                        self.certifier.welcome(news, it).unwrap()
                     } else {
                         encode(message)
                     };

@@ -353,7 +353,8 @@ fn of_refusal(why: Refusal) -> &'static str {
     match why {
         Refusal::AddressTaken(_) => "another client uses one of its sockets",
         Refusal::BadToken => {
-            "its token is missing or invalid for this chain, or the chain requires encryption"
+            "its token is missing or invalid for this chain, or the chain requires encryption \
+             or is strict"
         }
         Refusal::ChainFull => "its chain has reached its limit of connected clients",
         Refusal::NotOwner => "one of its sockets belongs to another source address",

@@ -51,9 +51,10 @@ const WAYS = {
 };
 
 /** On which terms clients join a chain that an operator has made. */
-export const termsWords = ({ token, legacy, max, connected, require_encryption: isEncrypted }) => [
+export const termsWords = ({ token, legacy, max, connected, require_encryption: isEncrypted, strict }) => [
   token ? "token required" : "",
   isEncrypted ? "encryption required" : "",
+  strict ? "strict" : "",
   legacy ? "" : "no legacy clients",
   max === null ? "" : `${count(connected)} of ${count(max)} connected`,
 ].filter(Boolean).join(" · ");

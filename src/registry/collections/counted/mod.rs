@@ -168,6 +168,15 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn nth_finds_serials_in_blocks_of_every_level() {
+        let serials: Vec<_> =
+            (0..2000_u64).map(|n| Serial(n * n * n + ((n / 1500) << 40))).collect();
+        let mut counted = CountedSet::default();
+        serials.iter().rev().for_each(|serial| counted.insert(*serial));
+        assert!((0..3000).map_while(|index| counted.nth(index)).eq(serials));
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
@@ -192,7 +201,8 @@ mod tests {
                 prop_assert_eq!(counted.is_empty(), tree.is_empty());
                 prop_assert_eq!(counted.first(), tree.first().copied());
                 prop_assert_eq!(counted.last(), tree.last().copied());
-                prop_assert_eq!(counted.nth(first / 3), tree.iter().nth(first as usize / 3).copied());
+                let nth = tree.iter().nth(first as usize / 3).copied();
+                prop_assert_eq!(counted.nth(first / 3), nth);
                 let within: Vec<_> = tree.iter().copied().filter(|at| range.contains(at)).collect();
                 prop_assert_eq!(counted.first_in(range.clone()), within.first().copied());
                 prop_assert_eq!(counted.last_in(range.clone()), within.last().copied());

@@ -170,3 +170,14 @@ fn a_query_waits_for_the_service_until_its_timeout() {
     reader.tracker.drive(ListAccess::Connecting, reader.now + QUERY_TIMEOUT);
     assert_eq!(reader.answers(), [Err(MembersError::Unavailable)]);
 }
+
+#[test]
+fn a_member_that_gets_its_key_after_an_upgrade_does_not_join_again() {
+    let mut list = MemberList::default();
+    list.insert(1, member(1));
+    assert!(matches!(list.next_event(), Some(NodeEvent::Joined(_))));
+    let keyed = Member { key: Some(crate::base::keys::MemberKey([7; 32])), ..member(1) };
+    list.rewind();
+    list.insert(1, keyed.clone());
+    assert!(list.next_event().is_none() && list.members().eq([&keyed]));
+}

@@ -1,6 +1,9 @@
 //! The node's keys in its session, and its requests about other members
 //! (`proto-docs/protocol/identity.md`).
 
+#[cfg(test)]
+mod tests;
+
 use std::{collections::VecDeque, sync::Arc};
 
 use tracing::{debug, warn};

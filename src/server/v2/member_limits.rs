@@ -1,0 +1,88 @@
+//! The rate limits of a session's requests about other members.
+
+use std::time::Instant;
+
+use crate::{
+    base::{
+        clock,
+        ids::MemberId,
+        limits::{
+            MEMBER_SIGNAL_RATE, MEMBERS_SIGNALLED_MAX, RESERVED_CERTIFICATE_RATE,
+            SESSION_CERTIFICATE_RATE,
+        },
+    },
+    net::ratelimit::TokenBucket,
+};
+
+/// A session has them from its first such request on.
+pub(super) struct MemberLimits {
+    pub(super) requests: TokenBucket,
+    certificates: TokenBucket,
+    reserved: TokenBucket,
+    pub(super) peers: TokenBucket,
+    pub(super) grants: TokenBucket,
+    /// Of the members that it has signalled lately.
+    signals: Vec<(MemberId, TokenBucket)>,
+}
+
+impl MemberLimits {
+    pub(super) fn new() -> Self {
+        let [requests, certificates, reserved, peers, grants] =
+            [clock::now(); 5].map(TokenBucket::new);
+        Self { requests, certificates, reserved, peers, grants, signals: Vec::new() }
+    }
+
+    /// `instance` takes one of the instance's signatures, if there is one.
+    pub(super) fn admit_certificate(
+        &mut self,
+        now: Instant,
+        instance: impl FnOnce() -> bool,
+    ) -> bool {
+        self.certificates.take(SESSION_CERTIFICATE_RATE, now)
+            && (self.reserved.take(RESERVED_CERTIFICATE_RATE, now) || instance())
+    }
+
+    pub(super) fn admit_signal(&mut self, to: MemberId, now: Instant) -> bool {
+        self.prune(now);
+        let is_new = self.signals.iter().all(|(member, _)| *member != to);
+        if is_new && self.signals.len() < MEMBERS_SIGNALLED_MAX {
+            self.signals.push((to, TokenBucket::new(now)));
+        }
+        let found = self.signals.iter_mut().find(|(member, _)| *member == to);
+        found.is_some_and(|(_, bucket)| bucket.take(MEMBER_SIGNAL_RATE, now))
+    }
+
+    /// Forgets the members whose limits have recovered.
+    pub(super) fn prune(&mut self, now: Instant) {
+        self.signals.retain(|(_, bucket)| !bucket.is_full(now));
+        self.signals.shrink_to(2 * self.signals.len());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_session_gets_some_certificates_however_many_the_others_take() {
+        for (is_available, expected) in [(true, 512), (false, 32)] {
+            let (mut limits, now) = (MemberLimits::new(), clock::now());
+            let admitted = (0..1000).filter(|_| limits.admit_certificate(now, || is_available));
+            assert_eq!(admitted.count(), expected);
+        }
+    }
+
+    #[test]
+    fn a_session_signals_a_bounded_number_of_members_each_at_a_bounded_rate() {
+        let (mut limits, now) = (MemberLimits::new(), clock::now());
+        assert_eq!((0..20).filter(|_| limits.admit_signal(MemberId(0), now)).count(), 16);
+        assert_eq!((1..300).filter(|id| limits.admit_signal(MemberId(*id), now)).count(), 255);
+        let later = now + Duration::from_secs(1);
+        assert_eq!((0..20).filter(|_| limits.admit_signal(MemberId(0), later)).count(), 2);
+        assert!(limits.admit_signal(MemberId(299), later));
+        limits.prune(later + Duration::from_secs(8));
+        assert_eq!(limits.signals.capacity(), 0);
+    }
+}

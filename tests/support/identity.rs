@@ -1,0 +1,72 @@
+//! A client's keys and certificates, written from `proto-docs/protocol/identity.md` alone.
+
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use ring::{
+    digest::{SHA256, digest},
+    signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey},
+};
+use serde_json::{Value, json};
+
+/// Keys that follow from a number.
+pub struct TestKeys {
+    pair: Ed25519KeyPair,
+    nonce: [u8; 8],
+    is_direct: bool,
+}
+
+const SEALING: [u8; 32] = [9; 32];
+
+fn text(bytes: impl AsRef<[u8]>) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(bytes)
+}
+
+fn bytes(text: &Value) -> Vec<u8> {
+    BASE64_URL_SAFE_NO_PAD.decode(text.as_str().unwrap()).unwrap()
+}
+
+impl TestKeys {
+    pub fn new(number: u64, is_direct: bool) -> Self {
+        let nonce = number.to_be_bytes();
+        let pair = Ed25519KeyPair::from_seed_unchecked(&nonce.repeat(4)).unwrap();
+        Self { pair, nonce, is_direct }
+    }
+
+    /// Returns the member key.
+    pub fn key(&self) -> String {
+        text(self.pair.public_key())
+    }
+
+    fn public(&self) -> Vec<u8> {
+        [self.pair.public_key().as_ref(), &SEALING, &self.nonce].concat()
+    }
+
+    /// Returns the IDENTIFY for a CONNECT with these fields.
+    pub fn identify(&self, chain: &str, secret: &str, seq: u64) -> Value {
+        let signed = [
+            format!("emnetchain identify 1\0{chain}\0").as_bytes(),
+            digest(&SHA256, secret.as_bytes()).as_ref(),
+            &seq.to_be_bytes(),
+            &self.public(),
+            &[self.is_direct.into()],
+        ]
+        .concat();
+        json!({
+            "msg": "IDENTIFY", "signing": self.key(), "sealing": text(SEALING),
+            "nonce": text(self.nonce), "direct": self.is_direct,
+            "proof": text(self.pair.sign(&signed)),
+        })
+    }
+
+    /// Asserts that a WELCOME or a KEY certifies these keys for its `node`. Returns when.
+    #[track_caller]
+    pub fn assert_certified(&self, message: &Value, issuer: &Value, chain: &str) -> u64 {
+        let certificate = bytes(&message["certificate"]);
+        let (fields, signature) = certificate.split_at(88);
+        let signed = [format!("emnetchain certificate 1\0{chain}\0").as_bytes(), fields].concat();
+        UnparsedPublicKey::new(&ED25519, bytes(issuer)).verify(&signed, signature).unwrap();
+        let number = |at: usize| u64::from_be_bytes(fields[at..at + 8].try_into().unwrap());
+        assert_eq!(message["node"], format!("n{}", number(0)));
+        assert_eq!(fields[8..80], self.public());
+        number(80)
+    }
+}
