@@ -2,7 +2,7 @@
 
 use emnetchain::client::{BlockingNode, Node, NodeEvent};
 
-use super::{FIRST_SITE, node::new_chain, start_service};
+use super::{FIRST_SITE, start_service};
 use crate::{
     hosted::{Hosted, INSTANCES},
     support::{PATIENCE, eventually, net::Access},
@@ -12,7 +12,8 @@ const SITES: [u8; 3] = [FIRST_SITE, FIRST_SITE + 1, FIRST_SITE + 2];
 const MESSAGE_BYTES: usize = 200_000;
 
 fn start_chain(hosted: &mut Hosted, ends: Access) -> [BlockingNode; 3] {
-    let url = new_chain();
+    // A node in this process cannot look up the test network's names.
+    let url = format!("emnet://{}/ends", hosted.net.ip(INSTANCES[0]));
     [(SITES[0], ends), (SITES[1], Access::Public), (SITES[2], ends)].map(|(site, access)| {
         hosted.add_client(site, access);
         let node = hosted.net.host(site).within(|| Node::builder(&url).join_blocking()).unwrap();
