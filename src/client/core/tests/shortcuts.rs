@@ -132,6 +132,8 @@ fn a_pair_without_a_direct_path_gives_up_and_is_relayed_only_when_wanted() {
     area.blocked.push([0, 2]);
     area.grow(3);
     area.pass(30 * SECOND);
+    // Three attempts, each of at most four signals.
+    assert!(area.member_requests("SIGNAL", began).len() <= 12);
     let since = area.now;
     area.pass(100 * SECOND);
     assert!(area.member_requests("SIGNAL", since).is_empty());

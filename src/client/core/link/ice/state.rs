@@ -382,8 +382,11 @@ impl IceLink {
         if !self.paths.is_direct() && self.paths.relays.poll_request(now) {
             return Some(LinkRequest::Relay);
         }
-        let is_incomplete =
-            self.path.is_none() || (!self.paths.is_direct() && self.paths.relays.is_incomplete());
+        // A member repeats its offer until it is answered, so the answer needs no repeats.
+        let is_neighbour = self.active_until.is_none();
+        let may_be_unheard = is_neighbour || self.paths.remote.is_none();
+        let is_incomplete = (self.path.is_none() && may_be_unheard)
+            || (!self.paths.is_direct() && self.paths.relays.is_incomplete());
         let is_due = self.resend_at.take_if(|at| *at <= now).is_some();
         if self.paths.has_news || (is_due && (is_incomplete || awaits_reply)) {
             self.resends = if self.paths.has_news { 0 } else { self.resends + 1 };
@@ -391,7 +394,6 @@ impl IceLink {
             return Some(LinkRequest::Signal(encode(self.paths.describe(identity))));
         }
         // One end's report is enough, and each costs the service a write.
-        let is_neighbour = self.active_until.is_none();
         let path = self.path.filter(|_| is_neighbour && self.paths.role == LinkRole::Initiator)?;
         if self.reported == Some(path) || !self.paths.is_working(now) {
             return None;

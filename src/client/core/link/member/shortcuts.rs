@@ -31,7 +31,7 @@ const SHORTCUTS_MAX: usize = 8;
 const JOIN_DELAY: Duration = Duration::from_millis(500);
 
 /// A question waits this long for a neighbour link that is being set up, which matters more.
-const NEIGHBOUR_PRECEDENCE: Duration = Duration::from_secs(2);
+const NEIGHBOUR_PRECEDENCE: Duration = Duration::from_secs(6);
 
 /// The least time between two questions, which doubles with each round that had a failure.
 const BACKOFF: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(1800)];
@@ -137,7 +137,9 @@ impl ShortcutSearch {
         self.failed_rounds += u32::from(!std::mem::replace(&mut self.has_round_failed, true));
     }
 
+    /// The cause may be here, so the next member is tried only in the next round.
     pub(super) fn record_failure(&mut self, member: MemberId, now: Instant) {
+        self.candidates.clear();
         self.failures.record(member, now);
         self.note_failed_round();
     }
@@ -183,10 +185,11 @@ impl Links {
     pub(in crate::client::core) fn poll_peers_request(&mut self) -> bool {
         let (now, search) = (self.now, &mut self.members.search);
         let mut neighbours = Part::BOTH.into_iter().filter_map(|part| self.table.get(part.into()));
-        let is_due = self.members.is_online
-            && search.ask_at.is_some_and(|at| at <= now)
-            && neighbours
-                .all(|it| it.info().is_some() || now >= it.opened_at + NEIGHBOUR_PRECEDENCE);
+        let wait = match neighbours.all(|link| link.info().is_some()) {
+            true => Duration::ZERO,
+            false => NEIGHBOUR_PRECEDENCE,
+        };
+        let is_due = self.members.is_online && search.ask_at.is_some_and(|at| at + wait <= now);
         if is_due {
             // An answer replaces this time.
             let repeat_at = now + search.backoff().max(ANSWER_LASTS);
