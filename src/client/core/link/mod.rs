@@ -25,7 +25,7 @@ use tracing::{debug, info, info_span, span::EnteredSpan};
 use self::{
     datagram::{auth::NodeKey, state::PeerLink},
     ice::IceLink,
-    member::MemberLinks,
+    member::MemberLinkSet,
     quic::{IdentityKey, TransportOptions},
     spec::LinkSpec,
     table::{LinkEntry, LinkTable},
@@ -113,7 +113,7 @@ enum LinkProtocol {
 /// All links of a node, and the keys that they share.
 pub(super) struct Links {
     table: LinkTable,
-    members: MemberLinks,
+    members: MemberLinkSet,
     /// The number of links so far.
     opened: u64,
     key: NodeKey,
@@ -142,7 +142,7 @@ impl Links {
     ) -> Self {
         Self {
             table: LinkTable::default(),
-            members: MemberLinks::new(has_member_links, now),
+            members: MemberLinkSet::new(has_member_links, now),
             opened: 0,
             key,
             identity: IdentityKey::new(keys.seeds.signing),

@@ -79,7 +79,7 @@ impl MemberState {
 
 /// What the member links of a node share.
 #[derive(Debug)]
-pub(super) struct MemberLinks {
+pub(super) struct MemberLinkSet {
     is_enabled: bool,
     links_max: usize,
     /// This node's id in its latest certified session.
@@ -98,7 +98,7 @@ pub(super) struct MemberLinks {
     search: ShortcutSearch,
 }
 
-impl MemberLinks {
+impl MemberLinkSet {
     pub(super) fn new(is_enabled: bool, now: Instant) -> Self {
         Self {
             is_enabled,

@@ -9,7 +9,7 @@ use tracing::debug;
 
 use super::{
     shortcuts::ShortcutState,
-    signal::{AttemptId, MemberDescription, MemberSignal, ShortcutWord},
+    signal::{AttemptId, MemberDescription, PairingSignal, ShortcutWord},
 };
 use crate::{
     base::ids::MemberId,
@@ -46,13 +46,13 @@ impl Links {
             return;
         }
         let _span = span(LinkId::Member(member));
-        match MemberSignal::parse(data) {
-            Some(MemberSignal::Describe(remote)) => {
+        match PairingSignal::parse(data) {
+            Some(PairingSignal::Describe(remote)) => {
                 if self.pair(member, &remote, network) {
                     self.apply_member_description(member, socket, *remote, network);
                 }
             }
-            Some(MemberSignal::Refuse { refuses }) => self.handle_refusal(member, refuses),
+            Some(PairingSignal::Refuse { refuses }) => self.handle_refusal(member, refuses),
             None => debug!("the member's signal is invalid"),
         }
     }

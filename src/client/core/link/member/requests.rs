@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::signal::{MemberDescription, MemberSignal};
+use super::signal::{MemberDescription, PairingSignal};
 use crate::{
     base::{clock::Instant, ids::MemberId, limits::MEMBER_REQUEST_RATE},
     client::core::{channel::LinkRequest, link::Links},
@@ -56,7 +56,7 @@ impl Links {
             .or_else(|| self.poll_links(|member| member <= last))
             .or_else(|| {
                 let (member, refuses) = self.members.refusals.pop_first()?;
-                Some((member, LinkRequest::Signal(MemberSignal::Refuse { refuses }.encode())))
+                Some((member, LinkRequest::Signal(PairingSignal::Refuse { refuses }.encode())))
             })?;
         self.members.pacer.charge(member, self.now);
         Some((member, request))
@@ -73,7 +73,7 @@ impl Links {
                 let (attempt, answers) = (state.attempt, state.peer_attempt);
                 let shortcut = state.shortcut.word();
                 let description = MemberDescription { attempt, answers, shortcut, link };
-                MemberSignal::Describe(Box::new(description)).encode()
+                PairingSignal::Describe(Box::new(description)).encode()
             });
             Some((member, request?))
         })

@@ -1,4 +1,4 @@
-//! Chooses the member links that carry broadcasts past the chain, and agrees on them with the peers.
+//! Chooses the member links that carry broadcasts, and agrees on them with the peers.
 //!
 //! In a small chain every pair has one. In a longer one each node picks a few random members, which
 //! gives a graph whose diameter grows with the logarithm of the chain's length.
@@ -223,7 +223,7 @@ impl Links {
         }
     }
 
-    /// Ends the shortcut to a member that has become a neighbour. The former neighbour may need one.
+    /// Ends the shortcut to a member that has become a neighbour. The former one may need one.
     pub(in crate::client::core::link) fn handle_new_neighbour(&mut self, member: Option<MemberId>) {
         member.into_iter().for_each(|member| self.end_shortcut(member));
         if self.members.search.is_near_mesh() {

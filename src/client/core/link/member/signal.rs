@@ -37,7 +37,7 @@ pub(super) enum ShortcutWord {
 /// One signal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub(super) enum MemberSignal {
+pub(super) enum PairingSignal {
     Describe(Box<MemberDescription>),
     /// The sender has no link for this attempt of the receiver's, and opens none.
     Refuse {
@@ -58,7 +58,7 @@ pub(super) struct MemberDescription {
     pub(super) link: LinkDescription,
 }
 
-impl MemberSignal {
+impl PairingSignal {
     /// Returns `None` if the text is malformed.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let mut this = serde_json::from_str(text).ok()?;
@@ -85,7 +85,7 @@ mod tests {
         },
     };
 
-    fn longest() -> MemberSignal {
+    fn longest() -> PairingSignal {
         let address = "[1111:2222:3333:4444:5555:6666:7777:8888]:65535".parse().unwrap();
         let [udp, tcp] = [0, 1].map(|_| vec![address; RELAY_ADDRESSES_MAX]);
         let [user, pass] = [0, 1].map(|_| "x".repeat(64));
@@ -105,25 +105,25 @@ mod tests {
         };
         let (attempt, shortcut) = (AttemptId::first(u64::MAX), Some(ShortcutWord::Ask));
         let description = MemberDescription { attempt, answers: Some(attempt), shortcut, link };
-        MemberSignal::Describe(Box::new(description))
+        PairingSignal::Describe(Box::new(description))
     }
 
     #[test]
     fn the_longest_signal_fits() {
         let text = longest().encode();
         assert!(text.len() <= SIGNAL_BYTES_MAX, "{}", text.len());
-        assert_eq!(MemberSignal::parse(&text), Some(longest()));
+        assert_eq!(PairingSignal::parse(&text), Some(longest()));
     }
 
     #[test]
     fn fuzz_member_signals() {
         let valid = [longest().encode().into_bytes(), br#"{"refuses":7}"#.to_vec()];
         Target::new("member_signal", 1 << 20).with(valid).run(3000, |input, _| {
-            MemberSignal::parse(&String::from_utf8_lossy(input)).is_some_and(|signal| {
-                if let MemberSignal::Describe(description) = &signal {
+            PairingSignal::parse(&String::from_utf8_lossy(input)).is_some_and(|signal| {
+                if let PairingSignal::Describe(description) = &signal {
                     assert!(description.link.hosts.len() <= HOSTS_MAX);
                 }
-                assert_eq!(MemberSignal::parse(&signal.encode()), Some(signal));
+                assert_eq!(PairingSignal::parse(&signal.encode()), Some(signal));
                 true
             })
         });
