@@ -2,6 +2,7 @@
 
 mod crowd;
 mod figures;
+mod host;
 mod transfer;
 mod vpn;
 

@@ -344,26 +344,3 @@ fn the_command_shows_keys_and_paths() {
     ada.leave();
     text.hears(&format!("* path to {id}: chain"));
 }
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "long"]
-async fn a_host_addresses_a_hundred_members() {
-    let stage = Stage::new();
-    let mut nodes: [_; 101] = stage.chain_with(|it| it.strict(true)).await;
-    let [host, members @ ..] = &mut nodes;
-    for round in ["first", "second"] {
-        for member in &*members {
-            host.send_to(member.id().unwrap(), round).await.unwrap();
-        }
-        for member in &mut *members {
-            expect(member, identity(host), round.as_bytes()).await;
-            member.send_to(host.id().unwrap(), round).await.unwrap();
-        }
-        let mut answered = Vec::new();
-        while answered.len() < members.len() {
-            answered.push(next_message(host).await.0);
-        }
-        assert!(members.iter().all(|member| answered.contains(&identity(member))));
-        assert_eq!(host.flush().await, Ok(()));
-    }
-}
