@@ -21,7 +21,8 @@ pub(crate) struct MessageOrder {
     pub(crate) follows: u64,
     /// Beyond this length, the log may have broadcasts that were sent after it.
     pub(crate) precedes: u64,
-    /// It waits for this many messages of the log, which may include earlier ones for its addressee.
+    /// It waits for this many messages of the log, which may include earlier ones for its
+    /// addressee.
     pub(crate) after: u64,
     /// Milliseconds since the last of those was sent.
     pub(crate) after_age: u32,

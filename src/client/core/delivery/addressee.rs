@@ -26,7 +26,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An addressed message that is not settled, and not in the log.
 #[derive(Debug)]
-pub(super) struct QueuedMessage {
+pub(super) struct AddressedMessage {
     pub(super) message: WaitingMessage,
     pub(super) number: u64,
     /// The length of the log, and the size of all broadcasts, after the last one before it.
@@ -37,7 +37,7 @@ pub(super) struct QueuedMessage {
 /// The state of sending to one member.
 #[derive(Debug, Default)]
 pub(super) struct AddresseeQueue {
-    pub(super) messages: VecDeque<QueuedMessage>,
+    pub(super) messages: VecDeque<AddressedMessage>,
     pub(super) bytes: usize,
     /// The length of the log after the last message for this member.
     pub(super) after: u64,
@@ -63,10 +63,10 @@ impl AddresseeQueue {
         self.sent
     }
 
-    fn order_of(&self, queued: &QueuedMessage, multicast: &Multicast) -> MessageOrder {
+    fn order_of(&self, queued: &AddressedMessage, multicast: &Multicast) -> MessageOrder {
         let after = queued.follows.max(self.after);
         let after_age = multicast.age_of(multicast.sent_at(after));
-        let QueuedMessage { number, follows, .. } = *queued;
+        let AddressedMessage { number, follows, .. } = *queued;
         let precedes = if Some(number) <= self.named { follows } else { multicast.accepted() };
         MessageOrder { number, follows, precedes, after, after_age }
     }
@@ -103,7 +103,7 @@ impl Courier {
             queue.may_go_plain =
                 matches!(keying, Keying::Plain | Keying::Unknown(_)) && !self.keyring.is_strict;
             queue.wake_at = None;
-            let Some(QueuedMessage { message, .. }) = queue.messages.front() else { return };
+            let Some(AddressedMessage { message, .. }) = queue.messages.front() else { return };
             let patient_until = message.since + to_millis(LINK_WAIT);
             let is_large = queue.chain_bytes + message.bytes.len() > IMPATIENT_BYTES;
             if let Keying::Unknown(until) = keying {
@@ -145,7 +145,7 @@ impl Courier {
     fn send_oldest_by_chain(&mut self, member: MemberId, keying: Keying) {
         let (queue, now) = (&self.dispatcher.addressees[&member], self.now());
         let order = queue.order_of(&queue.messages[0], &self.multicast);
-        let Some(QueuedMessage { message, .. }) = self.take_oldest(member) else { return };
+        let Some(AddressedMessage { message, .. }) = self.take_oldest(member) else { return };
         // It was accepted before this node knew its id.
         if message.to == self.multicast.id() {
             return self.multicast.send(message);
@@ -178,7 +178,7 @@ impl Courier {
         }
     }
 
-    fn take_oldest(&mut self, member: MemberId) -> Option<QueuedMessage> {
+    fn take_oldest(&mut self, member: MemberId) -> Option<AddressedMessage> {
         let queue = self.dispatcher.addressees.get_mut(&member)?;
         let oldest = queue.messages.pop_front()?;
         queue.bytes -= oldest.message.cost();

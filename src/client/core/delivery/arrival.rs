@@ -6,8 +6,8 @@ use std::{sync::Arc, time::Duration};
 use super::{
     Courier,
     dispatch::OVERTAKING_BYTES_MAX,
-    order::{Arrival, ArrivedMessage, DirectVerdict, Parked, SenderOrder},
-    peers::{InboundMessage, Peer},
+    order::{ArrivedMessage, DirectVerdict, Parked, ReaderEvent, SenderOrder},
+    peers::{InboundMessage, PeerChannel},
 };
 use crate::{
     base::{
@@ -50,14 +50,14 @@ impl Courier {
         &mut self,
         reader: ReaderState,
         links: &mut impl FrameLinks,
-    ) -> Option<Arrival> {
+    ) -> Option<ReaderEvent> {
         loop {
             if reader == ReaderState::Ready {
                 if let Some(arrival) = self.orders.ready.pop_front() {
                     return Some(arrival);
                 }
                 if let Some((_, (from, messages))) = self.orders.gaps.pop_first() {
-                    return Some(Arrival::Gap { from, messages });
+                    return Some(ReaderEvent::Gap { from, messages });
                 }
             }
             match self.multicast.poll_delivery(reader) {
@@ -67,7 +67,11 @@ impl Courier {
                 Some((log, count, Delivery::Gap { from, messages })) => {
                     // The gap may have held a barrier.
                     self.sender_order(log);
-                    self.orders.pass(log, count, Parked::Arrival(Arrival::Gap { from, messages }));
+                    self.orders.pass(
+                        log,
+                        count,
+                        Parked::Event(ReaderEvent::Gap { from, messages }),
+                    );
                 }
                 None if self.settle_inbound(reader, links) => {}
                 None => return None,
@@ -121,7 +125,7 @@ impl Courier {
                             place,
                             is_early,
                         };
-                        self.orders.pass(log, count, Parked::Arrival(Arrival::Message(message)));
+                        self.orders.pass(log, count, Parked::Event(ReaderEvent::Message(message)));
                     }
                 }
             }
@@ -248,7 +252,7 @@ impl Courier {
             state.next = order.number + 1;
             let (is_broadcast, place, is_early) = (false, None, false);
             let message = ArrivedMessage { from, key, bytes, is_broadcast, part, place, is_early };
-            self.orders.emit(log, Arrival::Message(message));
+            self.orders.emit(log, ReaderEvent::Message(message));
             DirectVerdict::Delivered
         } else {
             state.lose(order.number);
@@ -279,7 +283,7 @@ impl Courier {
     }
 
     pub(super) fn is_ordering(&self) -> bool {
-        !self.orders.parking.is_empty() || self.peers.iter().any(Peer::has_inbound)
+        !self.orders.parking.is_empty() || self.peers.iter().any(PeerChannel::has_inbound)
     }
 
     /// Returns the state of a sender, which is created if it is unknown.

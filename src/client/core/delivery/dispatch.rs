@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{
     Courier,
-    addressee::{AddresseeQueue, QueuedMessage},
+    addressee::{AddressedMessage, AddresseeQueue},
 };
 use crate::{
     base::{clock::Instant, ids::MemberId},
@@ -37,7 +37,7 @@ const ADDRESSEES_MAX: usize = 4096;
 
 /// The sending half of a node.
 #[derive(Debug, Default)]
-pub(super) struct Dispatcher {
+pub(super) struct OutgoingMessages {
     waiting: VecDeque<WaitingMessage>,
     waiting_bytes: usize,
     /// The number of messages that have left `waiting`.
@@ -57,16 +57,17 @@ pub(super) struct Dispatcher {
     pub(super) resumed_at: i64,
 }
 
-impl Dispatcher {
+impl OutgoingMessages {
     pub(super) fn active_queues(&self) -> impl Iterator<Item = &AddresseeQueue> {
         self.active.iter().filter_map(|member| self.addressees.get(member))
     }
 
-    fn oldest_messages(&self) -> impl Iterator<Item = &QueuedMessage> {
+    fn oldest_messages(&self) -> impl Iterator<Item = &AddressedMessage> {
         self.active_queues().filter_map(|queue| queue.messages.front())
     }
 
-    /// Returns how many of the first messages have all been settled on a link, or handed to the log.
+    /// Returns how many of the first messages have all been settled on a link, or handed to the
+    /// log.
     pub(super) fn left_queues(&self) -> u64 {
         self.oldest_messages().map(|it| it.number).fold(self.dispatched, u64::min)
     }
@@ -89,7 +90,7 @@ impl Dispatcher {
         }
         let (cost, queue) = (message.cost(), self.addressees.entry(to).or_default());
         queue.after = queue.after.max(self.forgotten_after);
-        queue.messages.push_back(QueuedMessage {
+        queue.messages.push_back(AddressedMessage {
             message,
             number: self.dispatched,
             follows: self.broadcast_count,
@@ -154,7 +155,7 @@ impl Courier {
             None => {
                 let total = dispatcher.broadcast_bytes + message.cost() as u64;
                 let is_close =
-                    |it: &QueuedMessage| total - it.broadcast_bytes <= OVERTAKING_BYTES_MAX;
+                    |it: &AddressedMessage| total - it.broadcast_bytes <= OVERTAKING_BYTES_MAX;
                 // An addressee without a key knows no barrier, so the log must have the order.
                 self.multicast.has_capacity()
                     && dispatcher.oldest_messages().all(is_close)

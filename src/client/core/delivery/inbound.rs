@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{
     Courier,
     order::DirectVerdict,
-    peers::{InboundMessage, Peer},
+    peers::{InboundMessage, PeerChannel},
 };
 use crate::{
     base::limits::RELIABLE_BYTES_MAX,
@@ -21,13 +21,14 @@ use crate::{
 const LARGE_BYTES_MIN: usize = 256 * 1024;
 const LARGE_BYTES_MAX: usize = 2 * RELIABLE_BYTES_MAX;
 
-/// A large message loses its turn after this long without a piece. Its sender has given the link up.
+/// A large message loses its turn after this long without a piece. Its sender has given the link
+/// up.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// How often a sender is told that its message waits here.
 const BUSY_INTERVAL: Duration = Duration::from_secs(5);
 
-impl Peer {
+impl PeerChannel {
     fn acknowledge(&mut self, lost: u64, now: i64) {
         let lost = lost + self.ack.map_or(0, |ack| ack.lost);
         (self.ack, self.inbound.acked_at) =

@@ -1,12 +1,15 @@
-//! Finds out whether an addressee has a key. Certificates also come with a member's own messages and
-//! links, so the service is needed only for first contact.
+//! Finds out whether an addressee has a key. Certificates also come with a member's own messages
+//! and links, so the service is needed only for first contact.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use super::Courier;
 use crate::{
     base::{ids::MemberId, limits::LINK_DELIVERY_TIMEOUT},
-    client::core::{keys::KeyAnswer, multicast::to_millis},
+    client::core::{
+        keys::KeyAnswer,
+        multicast::{LaneMode, to_millis},
+    },
 };
 
 /// How long a message waits for its addressee's key, unless it could not be sent without.
@@ -73,6 +76,9 @@ impl KeyLookups {
 impl Courier {
     /// Returns how a message for a member can travel, and asks the service if that is due.
     pub(crate) fn keying(&mut self, member: MemberId) -> Keying {
+        if self.is_older_neighbour(member) {
+            return Keying::Plain;
+        }
         let (now, KeyLookups { members, due, welcomed_at, .. }) = (self.now(), &mut self.lookups);
         if welcomed_at.is_some() && self.keyring.own().is_none() {
             return Keying::Plain;
@@ -113,6 +119,14 @@ impl Courier {
             }
             None => *lookup.outcome.insert(Keying::Plain),
         }
+    }
+
+    /// Returns whether a member's link shows that it has no key, which needs no service.
+    fn is_older_neighbour(&self, member: MemberId) -> bool {
+        self.multicast.side_of_neighbour(member).is_some_and(|part| {
+            let is_bridged = matches!(self.multicast.mode(part), LaneMode::Bridged(_));
+            is_bridged || self.peers.get(part.into()).is_some_and(|it| !it.link.has_direct_stream)
+        })
     }
 
     /// Returns the members to ask the service about. Call it only during a certified session.

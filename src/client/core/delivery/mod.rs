@@ -23,10 +23,12 @@ mod tests;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use self::{dispatch::Dispatcher, lookup::KeyLookups, order::SenderOrders, peers::Peers};
+use self::{
+    dispatch::OutgoingMessages, lookup::KeyLookups, order::SenderOrders, peers::PeerChannels,
+};
 pub(super) use self::{
     lookup::Keying,
-    order::{Arrival, ArrivedMessage},
+    order::{ArrivedMessage, ReaderEvent},
 };
 use super::{
     channel::{FrameChannel, FrameLinks, LinkId, OutStream},
@@ -48,9 +50,9 @@ use crate::{
 pub(super) struct Courier {
     pub(super) multicast: Multicast,
     pub(super) keyring: Keyring,
-    pub(super) peers: Peers,
+    pub(super) peers: PeerChannels,
     lookups: KeyLookups,
-    dispatcher: Dispatcher,
+    dispatcher: OutgoingMessages,
     orders: SenderOrders,
     /// When it was last driven, and when it has work that no input will bring.
     driven_at: i64,
@@ -67,9 +69,9 @@ impl Courier {
         Self {
             multicast: Multicast::new(keys.public.log(), now),
             keyring: Keyring::new(keys, is_strict, rng),
-            peers: Peers::default(),
+            peers: PeerChannels::default(),
             lookups: KeyLookups::default(),
-            dispatcher: Dispatcher::default(),
+            dispatcher: OutgoingMessages::default(),
             orders: SenderOrders::default(),
             driven_at: 0,
             wake_at: None,

@@ -1,6 +1,6 @@
-//! Restores each sender's order. An addressed message names the part of the log before it, and waits
-//! on its link. A barrier in the log names the addressed message before it, and the rest of the log
-//! is parked here, because that message may yet come by the log itself.
+//! Restores each sender's order. An addressed message names the part of the log before it, and
+//! waits on its link. A barrier in the log names the addressed message before it, and the rest of
+//! the log is parked here, because that message may yet come by the log itself.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -33,7 +33,7 @@ pub(crate) struct ArrivedMessage {
 
 /// What the application is given.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Arrival {
+pub(crate) enum ReaderEvent {
     Message(ArrivedMessage),
     /// At most this many of a sender's messages were missed.
     Gap {
@@ -53,12 +53,12 @@ pub(super) enum DirectVerdict {
 #[derive(Debug)]
 pub(super) enum Parked {
     Barrier { number: u64, is_verified: bool, since: i64 },
-    Arrival(Arrival),
+    Event(ReaderEvent),
 }
 
 impl Parked {
     fn cost(&self) -> usize {
-        let Self::Arrival(Arrival::Message(message)) = self else { return ENTRY_OVERHEAD_BYTES };
+        let Self::Event(ReaderEvent::Message(message)) = self else { return ENTRY_OVERHEAD_BYTES };
         ENTRY_OVERHEAD_BYTES + message.bytes.len()
     }
 }
@@ -70,7 +70,8 @@ pub(super) struct SenderOrder {
     /// The addressed messages below this number are settled, and these were the last to be lost.
     pub(super) next: u64,
     pub(super) lost: Range<u64>,
-    /// The log's messages below this have been overtaken, and those below `unowed` predate this node.
+    /// The log's messages below this have been overtaken, and those below `unowed` predate this
+    /// node.
     pub(super) overtaken: u64,
     pub(super) unowed: u64,
     /// Those below this have come hop by hop, past an older node, or cannot come.
@@ -96,7 +97,7 @@ pub(super) struct SenderOrders {
     pub(super) parking: BTreeSet<MessageLogId>,
     pub(super) parked_bytes: usize,
     /// In order, and waiting for the reader.
-    pub(super) ready: VecDeque<Arrival>,
+    pub(super) ready: VecDeque<ReaderEvent>,
     /// Missed messages that have no place in `ready` yet.
     pub(super) gaps: BTreeMap<MessageLogId, (Option<MemberId>, u64)>,
     /// The links that may have more in this turn.
@@ -107,21 +108,23 @@ pub(super) struct SenderOrders {
 
 impl SenderOrders {
     /// Passes on what the log has brought.
-    fn emit_logged(&mut self, log: MessageLogId, count: u64, arrival: Arrival) {
+    fn emit_logged(&mut self, log: MessageLogId, count: u64, arrival: ReaderEvent) {
         match (self.senders.get_mut(&log), &arrival) {
-            (Some(sender), Arrival::Gap { .. }) => sender.gap_at = count,
-            (Some(sender), Arrival::Message(it)) if it.is_broadcast => sender.broadcast_at = count,
+            (Some(sender), ReaderEvent::Gap { .. }) => sender.gap_at = count,
+            (Some(sender), ReaderEvent::Message(it)) if it.is_broadcast => {
+                sender.broadcast_at = count
+            }
             (Some(_) | None, _) => {}
         }
         match arrival {
-            Arrival::Gap { from, messages } => self.add_gap(log, from, messages),
-            Arrival::Message(_) => self.emit(log, arrival),
+            ReaderEvent::Gap { from, messages } => self.add_gap(log, from, messages),
+            ReaderEvent::Message(_) => self.emit(log, arrival),
         }
     }
 
-    pub(super) fn emit(&mut self, log: MessageLogId, arrival: Arrival) {
+    pub(super) fn emit(&mut self, log: MessageLogId, arrival: ReaderEvent) {
         if let Some((from, messages)) = self.gaps.remove(&log) {
-            self.ready.push_back(Arrival::Gap { from, messages });
+            self.ready.push_back(ReaderEvent::Gap { from, messages });
         }
         self.ready.push_back(arrival);
     }
@@ -135,9 +138,9 @@ impl SenderOrders {
     pub(super) fn pass(&mut self, log: MessageLogId, count: u64, item: Parked) {
         let is_parking = self.parking.contains(&log);
         match (item, self.senders.get_mut(&log)) {
-            (Parked::Arrival(arrival), _) if !is_parking => self.emit_logged(log, count, arrival),
+            (Parked::Event(arrival), _) if !is_parking => self.emit_logged(log, count, arrival),
             (item, Some(sender)) => {
-                sender.has_gap |= matches!(item, Parked::Arrival(Arrival::Gap { .. }));
+                sender.has_gap |= matches!(item, Parked::Event(ReaderEvent::Gap { .. }));
                 self.parked_bytes += item.cost();
                 sender.parked.push_back((count, item));
                 self.parking.insert(log);
@@ -163,7 +166,7 @@ impl SenderOrders {
             }
             self.parked_bytes -= item.cost();
             match item {
-                Parked::Arrival(arrival) => self.emit_logged(log, count, arrival),
+                Parked::Event(arrival) => self.emit_logged(log, count, arrival),
                 Parked::Barrier { number, is_verified, .. } if next <= number => {
                     // A forged barrier must not settle messages that are yet to be sent.
                     if is_verified {

@@ -10,7 +10,7 @@ use crate::{
     client::{
         core::{
             channel::LinkChannels,
-            delivery::{Arrival, ArrivedMessage},
+            delivery::{ArrivedMessage, ReaderEvent},
             multicast::LaneMode,
             queue::ReliableMessage,
         },
@@ -25,7 +25,7 @@ impl Messaging {
         self.courier.begin_arrivals(self.reader.state());
         while let Some(arrival) = self.courier.poll_arrival(self.reader.state(), links) {
             match self.unless_overtaken(arrival) {
-                Some(Arrival::Message(ArrivedMessage {
+                Some(ReaderEvent::Message(ArrivedMessage {
                     from,
                     key,
                     bytes,
@@ -36,7 +36,7 @@ impl Messaging {
                     self.reader.take(bytes.len());
                     self.deliver(NodeEvent::Message { from, key, bytes, is_broadcast, part });
                 }
-                Some(Arrival::Gap { from, messages }) => {
+                Some(ReaderEvent::Gap { from, messages }) => {
                     self.deliver(NodeEvent::Gap { from, messages })
                 }
                 None => {}
@@ -46,8 +46,9 @@ impl Messaging {
 
     /// A small broadcast may have come hop by hop before, past an older node that has since left.
     /// Other messages that it has overtaken cannot be delivered in order any more.
-    fn unless_overtaken(&mut self, arrival: Arrival) -> Option<Arrival> {
-        let Arrival::Message(message @ ArrivedMessage { place: Some((log, count)), .. }) = &arrival
+    fn unless_overtaken(&mut self, arrival: ReaderEvent) -> Option<ReaderEvent> {
+        let ReaderEvent::Message(message @ ArrivedMessage { place: Some((log, count)), .. }) =
+            &arrival
         else {
             return Some(arrival);
         };
@@ -58,7 +59,7 @@ impl Messaging {
         let seen = self.seen.iter().find(|it| it.origin == id.origin).map_or(0, |it| it.count);
         if !message.is_broadcast || message.bytes.len() > LINK_MESSAGE_BYTES_MAX {
             return Some(if seen > id.count {
-                Arrival::Gap { from: message.from, messages: 1 }
+                ReaderEvent::Gap { from: message.from, messages: 1 }
             } else {
                 arrival
             });

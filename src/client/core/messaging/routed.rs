@@ -52,8 +52,8 @@ impl DatagramInbox {
         Some(if is_first { [piece.bytes, &other] } else { [&other, piece.bytes] }.concat().into())
     }
 
-    /// Returns whether a broadcast is the second of two copies. An older node strips the number from
-    /// the chain's copy, so only the payload shows that a shortcut has brought it too.
+    /// Returns whether a broadcast is the second of two copies. An older node strips the number
+    /// from the chain's copy, so only the payload shows that a shortcut has brought it too.
     fn is_second_copy(&mut self, from: MemberId, bytes: &[u8], is_early: bool) -> bool {
         let checksum = crc32fast::hash(bytes);
         if let Some(at) = self.singles.iter().position(|it| *it == (from, checksum, !is_early)) {

@@ -1,6 +1,6 @@
 //! Sends unreliable messages. An addressed one takes its member's link, or else the chain. There
-//! each node passes it on until it reaches its addressee or an end, so only the sender has to choose
-//! a side.
+//! each node passes it on until it reaches its addressee or an end, so only the sender has to
+//! choose a side.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -31,9 +31,10 @@ const ROUTE_TIME: Duration = Duration::from_secs(2);
 
 const ROUTES_MAX: usize = 1024;
 
-/// The messages that may wait for their addressee's key, and for how long.
+/// The messages that may wait for their addressee's key, and for how long. That outlasts the wait
+/// for a service that is down, after which they go unsealed.
 const HELD_MAX: usize = 256;
-const HOLD_TIME: Duration = Duration::from_secs(1);
+const HOLD_TIME: Duration = Duration::from_secs(3);
 
 /// What the sending of unreliable messages keeps.
 #[derive(Debug, Default)]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::{
-    super::{Arrival, ArrivedMessage, Courier},
+    super::{ArrivedMessage, Courier, ReaderEvent},
     world::{SECOND, TICK},
 };
 use crate::{
@@ -138,17 +138,18 @@ impl Ledger {
         }
     }
 
-    pub(super) fn deliver(&mut self, node: usize, arrival: &Arrival) {
-        if let Arrival::Message(ArrivedMessage { key: None, .. }) = arrival {
+    pub(super) fn deliver(&mut self, node: usize, arrival: &ReaderEvent) {
+        if let ReaderEvent::Message(ArrivedMessage { key: None, .. }) = arrival {
             self.unverified += 1;
             if self.is_under_attack {
                 return;
             }
         }
-        let (Arrival::Message(ArrivedMessage { from, .. }) | Arrival::Gap { from, .. }) = arrival;
+        let (ReaderEvent::Message(ArrivedMessage { from, .. }) | ReaderEvent::Gap { from, .. }) =
+            arrival;
         let sender = from.expect("every node has an id").0 as usize;
         let from = self.nodes[node].received.entry(sender).or_default();
-        let Arrival::Message(ArrivedMessage { bytes, is_broadcast, key, .. }) = arrival else {
+        let ReaderEvent::Message(ArrivedMessage { bytes, is_broadcast, key, .. }) = arrival else {
             (from.is_after_gap, from.had_gap, self.gaps) = (true, true, self.gaps + 1);
             return;
         };

@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::{
-    super::{Arrival, Courier},
+    super::{Courier, ReaderEvent},
     forger::Forger,
     ledger::Ledger,
     links::{STREAMS, SimLink, SimLinks, frames_of},
@@ -418,7 +418,7 @@ impl World {
         };
         engine.begin_arrivals(reader(unread_bytes));
         while let Some(arrival) = engine.poll_arrival(reader(unread_bytes), links) {
-            if let Arrival::Message(message) = &arrival {
+            if let ReaderEvent::Message(message) = &arrival {
                 unread.push_back(message.bytes.len());
                 unread_bytes += message.bytes.len();
             }

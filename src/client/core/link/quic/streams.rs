@@ -1,7 +1,7 @@
 //! The five unidirectional streams that each end opens, in this order: acknowledgements and
-//! messages of hop-by-hop delivery, then control frames, entries and addressed messages of end-to-end
-//! delivery. They are separate so that nothing waits behind other data that is lost, blocked or
-//! unread. An older peer allows only the first four.
+//! messages of hop-by-hop delivery, then control frames, entries and addressed messages of
+//! end-to-end delivery. They are separate so that nothing waits behind other data that is lost,
+//! blocked or unread. An older peer allows only the first four.
 
 use bytes::Bytes;
 use noq_proto::{Connection, Dir, ReadError, StreamId};
