@@ -48,8 +48,6 @@ impl fmt::Debug for MemberKey {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PublicKeys {
     pub(crate) signing: MemberKey,
-    /// The X25519 key that messages are sealed to.
-    pub(crate) sealing: [u8; 32],
     /// Random, and new for each process.
     pub(crate) nonce: u64,
 }

@@ -31,6 +31,7 @@ use super::{
         udp::LinkSocket,
     },
     node::SEND_BUDGET_BYTES,
+    options::NodeIdentity,
 };
 use crate::base::{
     clock,
@@ -286,36 +287,15 @@ impl ChainBuilder {
         let resolver = Resolver::default();
         let proxy = HttpProxy::from_env(&service, &resolver);
         // A proxy may know a name that DNS does not.
-        if proxy.is_none()
-            && let Ok(Err(source)) =
-                timeout(NAME_CHECK_TIMEOUT, resolver.resolve(&service.chain)).await
-            && is_unknown_name(&source)
-        {
-            return Err(JoinFailed::Name { host: service.chain.host.clone(), source });
+        if proxy.is_none() {
+            check_name(&resolver, &service).await?;
         }
         let (tail, head) = (LinkSocket::bind()?, LinkSocket::bind()?);
         let ports = [tail.port(), head.port()];
 
         getrandom::u64().map_err(std::io::Error::from)?;
         let key = identity.keys.public.signing;
-        let join = JoinSettings {
-            url: (*service).clone(),
-            credentials: identity.credentials,
-            keys: identity.keys,
-            seq: clock::unix_milliseconds(),
-            ports,
-            requires_encryption: self.requires_encryption || self.delivery.is_strict,
-            watches_members: self.watches_members,
-            has_direct_links: self.has_direct_links,
-            is_strict: self.delivery.is_strict,
-        };
-        let settings = NodeSettings {
-            join,
-            key: identity.key,
-            transport: self.transport,
-            excluded: self.excluded.into(),
-            delivery: self.delivery,
-        };
+        let settings = self.settings(&service, identity, ports);
         let core = Core::new(settings, clock::now(), Arc::new(system_random));
         let (queries, query_queue) = MemberQueries::channel();
         let (commands, command_queue) = mpsc::channel(COMMANDS_MAX);
@@ -359,6 +339,27 @@ impl ChainBuilder {
         Ok((NodeSender { hop_by_hop, reliable, unreliable, queries, status }, Some(close)))
     }
 
+    fn settings(self, url: &ServiceUrl, identity: NodeIdentity, ports: [u16; 2]) -> NodeSettings {
+        let join = JoinSettings {
+            url: url.clone(),
+            credentials: identity.credentials,
+            keys: identity.keys,
+            seq: clock::unix_milliseconds(),
+            ports,
+            requires_encryption: self.requires_encryption || self.delivery.is_strict,
+            watches_members: self.watches_members,
+            has_direct_links: self.has_direct_links,
+            is_strict: self.delivery.is_strict,
+        };
+        NodeSettings {
+            join,
+            key: identity.key,
+            transport: self.transport,
+            excluded: self.excluded.into(),
+            delivery: self.delivery,
+        }
+    }
+
     fn tls(&self, scheme: Scheme) -> Result<Option<TlsClient>, JoinFailed> {
         match (scheme, &self.options.ca) {
             (Scheme::Secure, ca) => Ok(Some(TlsClient::new(ca.as_deref())?)),
@@ -369,6 +370,15 @@ impl ChainBuilder {
                 Err(JoinFailed::Trust(text.to_owned()))
             }
         }
+    }
+}
+
+async fn check_name(resolver: &Resolver, service: &ServiceUrl) -> Result<(), JoinFailed> {
+    match timeout(NAME_CHECK_TIMEOUT, resolver.resolve(&service.chain)).await {
+        Ok(Err(source)) if is_unknown_name(&source) => {
+            Err(JoinFailed::Name { host: service.chain.host.clone(), source })
+        }
+        Ok(_) | Err(_) => Ok(()),
     }
 }
 

@@ -61,9 +61,9 @@ pub struct BoundKeys {
 }
 
 impl BoundKeys {
-    /// Takes an Ed25519 key, an X25519 key, and the number that the client's process has drawn.
-    pub fn new(signing: [u8; 32], sealing: [u8; 32], nonce: u64, has_direct_links: bool) -> Self {
-        Self { keys: PublicKeys { signing: MemberKey(signing), sealing, nonce }, has_direct_links }
+    /// Takes an Ed25519 key and the number that the client's process has drawn.
+    pub fn new(signing: [u8; 32], nonce: u64, has_direct_links: bool) -> Self {
+        Self { keys: PublicKeys { signing: MemberKey(signing), nonce }, has_direct_links }
     }
 }
 

@@ -555,7 +555,7 @@ fn scripts() {
 }
 
 fn with_keys(request: SignIn, number: u8, has_direct_links: bool) -> Command {
-    let keys = BoundKeys::new([number; 32], [number; 32], number.into(), has_direct_links);
+    let keys = BoundKeys::new([number; 32], number.into(), has_direct_links);
     Command::SignInWithKeys(Box::new(IdentifiedSignIn::new(request, keys)))
 }
 

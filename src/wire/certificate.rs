@@ -13,7 +13,7 @@ use crate::base::{
     keys::{MemberKey, PublicKeys},
 };
 
-pub(crate) const CERTIFICATE_BYTES: usize = 152;
+pub(crate) const CERTIFICATE_BYTES: usize = 120;
 
 /// An Ed25519 signature.
 pub(crate) type Signature = [u8; 64];
@@ -67,7 +67,6 @@ impl MemberCertificate {
     fn encode_fields(&self, out: &mut Vec<u8>) {
         out.put_u64(self.member.0);
         out.put_slice(&self.keys.signing.0);
-        out.put_slice(&self.keys.sealing);
         out.put_u64(self.keys.nonce);
         out.put_u64(self.issued_at);
     }
@@ -80,8 +79,8 @@ impl MemberCertificate {
     /// Takes a certificate from the front of `body`. It is not verified.
     pub(crate) fn take(body: &mut &[u8]) -> Option<Self> {
         let member = MemberId(body.try_get_u64().ok()?);
-        let (signing, sealing) = (MemberKey(take_array(body)?), take_array(body)?);
-        let keys = PublicKeys { signing, sealing, nonce: body.try_get_u64().ok()? };
+        let signing = MemberKey(take_array(body)?);
+        let keys = PublicKeys { signing, nonce: body.try_get_u64().ok()? };
         let issued_at = body.try_get_u64().ok()?;
         Some(Self { member, keys, issued_at, signature: take_array(body)? })
     }

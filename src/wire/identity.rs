@@ -62,7 +62,6 @@ impl Identify {
         out.put_slice(digest(&SHA256, secret.as_bytes()).as_ref());
         out.put_u64(seq);
         out.put_slice(&self.keys.signing.0);
-        out.put_slice(&self.keys.sealing);
         out.put_u64(self.keys.nonce);
         out.put_u8(self.has_direct_links.into());
         out
@@ -74,14 +73,12 @@ impl Identify {
         #[serde(tag = "msg", rename = "IDENTIFY")]
         struct IdentifyFields {
             signing: String,
-            sealing: String,
             nonce: String,
             direct: bool,
             proof: String,
         }
         to_line(&IdentifyFields {
             signing: self.keys.signing.to_string(),
-            sealing: base64(&self.keys.sealing),
             nonce: base64(&self.keys.nonce.to_be_bytes()),
             direct: self.has_direct_links,
             proof: base64(&self.proof),
@@ -93,10 +90,10 @@ impl Identify {
         fn field<const N: usize>(it: &Object, name: &'static str) -> Result<[u8; N], ErrorReply> {
             bytes_in(it, name).ok_or_else(|| bad(name, &format!("must be {N} bytes in base64url")))
         }
-        let (signing, sealing) = (MemberKey(field(object, "signing")?), field(object, "sealing")?);
+        let signing = MemberKey(field(object, "signing")?);
         let nonce = u64::from_be_bytes(field(object, "nonce")?);
         let direct = object.truth("direct").ok_or_else(|| bad("direct", "must be a boolean"))?;
-        let keys = PublicKeys { signing, sealing, nonce };
+        let keys = PublicKeys { signing, nonce };
         Ok(Self { keys, has_direct_links: direct, proof: field(object, "proof")? })
     }
 

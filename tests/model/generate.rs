@@ -421,7 +421,7 @@ impl Generator {
             && extra.percent(85)
         {
             let (nonce, is_direct) = (extra.percent(10).into(), extra.percent(95));
-            let keys = BoundKeys::new(request.secret.0, [0; 32], nonce, is_direct);
+            let keys = BoundKeys::new(request.secret.0, nonce, is_direct);
             let request = IdentifiedSignIn::new((**request).clone(), keys);
             return Command::SignInWithKeys(Box::new(request));
         }

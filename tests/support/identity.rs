@@ -14,8 +14,6 @@ pub struct TestKeys {
     is_direct: bool,
 }
 
-const SEALING: [u8; 32] = [9; 32];
-
 fn text(bytes: impl AsRef<[u8]>) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(bytes)
 }
@@ -37,7 +35,7 @@ impl TestKeys {
     }
 
     fn public(&self) -> Vec<u8> {
-        [self.pair.public_key().as_ref(), &SEALING, &self.nonce].concat()
+        [self.pair.public_key().as_ref(), &self.nonce].concat()
     }
 
     /// Returns the IDENTIFY for a CONNECT with these fields.
@@ -51,7 +49,7 @@ impl TestKeys {
         ]
         .concat();
         json!({
-            "msg": "IDENTIFY", "signing": self.key(), "sealing": text(SEALING),
+            "msg": "IDENTIFY", "signing": self.key(),
             "nonce": text(self.nonce), "direct": self.is_direct,
             "proof": text(self.pair.sign(&signed)),
         })
@@ -61,12 +59,12 @@ impl TestKeys {
     #[track_caller]
     pub fn assert_certified(&self, message: &Value, issuer: &Value, chain: &str) -> u64 {
         let certificate = bytes(&message["certificate"]);
-        let (fields, signature) = certificate.split_at(88);
+        let (fields, signature) = certificate.split_at(56);
         let signed = [format!("emnetchain certificate 1\0{chain}\0").as_bytes(), fields].concat();
         UnparsedPublicKey::new(&ED25519, bytes(issuer)).verify(&signed, signature).unwrap();
         let number = |at: usize| u64::from_be_bytes(fields[at..at + 8].try_into().unwrap());
         assert_eq!(message["node"], format!("n{}", number(0)));
-        assert_eq!(fields[8..80], self.public());
-        number(80)
+        assert_eq!(fields[8..48], self.public());
+        number(48)
     }
 }

@@ -216,7 +216,7 @@ impl Driver {
         if !self.has_keys {
             return (session, Command::SignIn(Box::new(request)));
         }
-        let keys = BoundKeys::new(secret, secret, scramble(connection), true);
+        let keys = BoundKeys::new(secret, scramble(connection), true);
         (session, Command::SignInWithKeys(Box::new(IdentifiedSignIn::new(request, keys))))
     }
 }

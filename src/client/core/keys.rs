@@ -2,7 +2,6 @@
 
 use std::{fmt, sync::Arc};
 
-use hpke::{Kem as _, Serializable as _, kem::X25519HkdfSha256};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
 use crate::{
@@ -13,20 +12,13 @@ use crate::{
     wire::certificate::{IssuerKey, MemberCertificate, Signature, sign},
 };
 
-/// The key encapsulation that messages are sealed with.
-pub(super) type SealingKem = X25519HkdfSha256;
-
-/// The secret from which a node's keys are made. It must be random.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct KeySeeds {
-    pub(crate) signing: [u8; 32],
-    pub(crate) sealing: [u8; 32],
-}
+/// The secret from which a node's key is made. It must be random.
+pub(crate) type KeySeed = [u8; 32];
 
 /// The keys of one process.
 pub(crate) struct NodeKeys {
     pub(crate) public: PublicKeys,
-    pub(super) seeds: KeySeeds,
+    pub(super) seed: KeySeed,
     signing: Ed25519KeyPair,
 }
 
@@ -38,13 +30,11 @@ impl fmt::Debug for NodeKeys {
 
 impl NodeKeys {
     /// `nonce` must be random.
-    pub(crate) fn new(seeds: KeySeeds, nonce: u64) -> Arc<Self> {
-        let signing =
-            Ed25519KeyPair::from_seed_unchecked(&seeds.signing).expect("any 32 bytes are a seed");
+    pub(crate) fn new(seed: KeySeed, nonce: u64) -> Arc<Self> {
+        let signing = Ed25519KeyPair::from_seed_unchecked(&seed).expect("any 32 bytes are a seed");
         let key = signing.public_key().as_ref().try_into().expect("a public key has 32 bytes");
-        let sealing = SealingKem::derive_keypair(&seeds.sealing).1.to_bytes().into();
-        let public = PublicKeys { signing: MemberKey(key), sealing, nonce };
-        Arc::new(Self { public, seeds, signing })
+        let public = PublicKeys { signing: MemberKey(key), nonce };
+        Arc::new(Self { public, seed, signing })
     }
 
     /// `message` must begin with a [`signing_context`](crate::wire::certificate::signing_context).
@@ -55,12 +45,9 @@ impl NodeKeys {
     /// Returns keys that follow from a number.
     #[cfg(test)]
     pub(crate) fn of_number(number: u64) -> Arc<Self> {
-        let seed = |tag: u8| {
-            let mut seed = [tag; 32];
-            seed[..8].copy_from_slice(&number.to_be_bytes());
-            seed
-        };
-        Self::new(KeySeeds { signing: seed(1), sealing: seed(2) }, number)
+        let mut seed = [1; 32];
+        seed[..8].copy_from_slice(&number.to_be_bytes());
+        Self::new(seed, number)
     }
 }
 

@@ -1,7 +1,7 @@
-//! The file that keeps a node's private keys. It is separate from the secret file, which earlier
+//! The file that keeps a node's private key. It is separate from the secret file, which earlier
 //! releases must still read.
 //!
-//! It has one line: [`FORMAT`], the two seeds in base64url, and the member key, which shows damage.
+//! It has one line: [`FORMAT`], the seed in base64url, and the member key, which shows damage.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -13,7 +13,7 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 
 use super::{random_bytes, trim};
 use crate::{
-    client::core::keys::{KeySeeds, NodeKeys},
+    client::core::keys::{KeySeed, NodeKeys},
     platform::{private::for_owner_only, sync::sync_all},
 };
 
@@ -32,8 +32,8 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-/// Returns the stored seeds. If there is no file, it stores `new` first; it replaces none.
-pub(super) fn load_or_store(path: &Path, new: KeySeeds) -> io::Result<KeySeeds> {
+/// Returns the stored seed. If there is no file, it stores `new` first; it replaces none.
+pub(super) fn load_or_store(path: &Path, new: KeySeed) -> io::Result<KeySeed> {
     match load(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         result => return result,
@@ -44,9 +44,9 @@ pub(super) fn load_or_store(path: &Path, new: KeySeeds) -> io::Result<KeySeeds> 
     stored.and_then(|()| load(path))
 }
 
-fn write(path: &Path, seeds: KeySeeds) -> io::Result<()> {
+fn write(path: &Path, seed: KeySeed) -> io::Result<()> {
     let mut file = for_owner_only(OpenOptions::new().write(true).create_new(true)).open(path)?;
-    writeln!(file, "{}", encode(seeds))?;
+    writeln!(file, "{}", encode(seed))?;
     sync_all(&file)
 }
 
@@ -59,24 +59,22 @@ fn publish(draft: &Path, path: &Path) -> io::Result<()> {
     }
 }
 
-fn load(path: &Path) -> io::Result<KeySeeds> {
+fn load(path: &Path) -> io::Result<KeySeed> {
     let mut bytes = Vec::new();
     File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
     let damaged = "the file is damaged; restore it, or delete it to get a new key";
-    let seeds = decode(trim(&String::from_utf8_lossy(&bytes)));
-    seeds.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, damaged))
+    let seed = decode(trim(&String::from_utf8_lossy(&bytes)));
+    seed.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, damaged))
 }
 
-fn encode(seeds: KeySeeds) -> String {
-    let private = BASE64_URL_SAFE_NO_PAD.encode([seeds.signing, seeds.sealing].concat());
-    format!("{FORMAT} {private} {}", NodeKeys::new(seeds, 0).public.signing)
+fn encode(seed: KeySeed) -> String {
+    let private = BASE64_URL_SAFE_NO_PAD.encode(seed);
+    format!("{FORMAT} {private} {}", NodeKeys::new(seed, 0).public.signing)
 }
 
-fn decode(line: &str) -> Option<KeySeeds> {
-    let bytes = BASE64_URL_SAFE_NO_PAD.decode(line.split(' ').nth(1)?).ok()?;
-    let (signing, sealing) = bytes.split_first_chunk()?;
-    let seeds = KeySeeds { signing: *signing, sealing: sealing.try_into().ok()? };
-    (encode(seeds) == line).then_some(seeds)
+fn decode(line: &str) -> Option<KeySeed> {
+    let seed = BASE64_URL_SAFE_NO_PAD.decode(line.split(' ').nth(1)?).ok()?.try_into().ok()?;
+    (encode(seed) == line).then_some(seed)
 }
 
 #[cfg(test)]
@@ -97,7 +95,7 @@ mod tests {
         let (path, secret) = (dir.path().join("node.secret"), "0123456789-_abcdefghij\n");
         fs::write(&path, secret).unwrap();
         let (first, again) = (keys_with(&path), keys_with(&path));
-        assert_eq!((first.signing, first.sealing), (again.signing, again.sealing));
+        assert_eq!(first.signing, again.signing);
         assert_ne!(first.nonce, again.nonce);
         assert_eq!(fs::read_to_string(&path).unwrap(), secret);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "no draft is left");
@@ -134,7 +132,7 @@ mod tests {
         let (path, start) = (&dir.path().join("keys"), &Barrier::new(8));
         let race = |byte| {
             start.wait();
-            load_or_store(path, KeySeeds { signing: [byte; 32], sealing: [byte; 32] }).unwrap()
+            load_or_store(path, [byte; 32]).unwrap()
         };
         let all = thread::scope(|scope| {
             let threads = [0, 1, 2, 3, 4, 5, 6, 7].map(|byte| scope.spawn(move || race(byte)));

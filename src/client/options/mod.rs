@@ -13,10 +13,7 @@ use std::{
 
 use super::{
     JoinFailed,
-    core::{
-        keys::{KeySeeds, NodeKeys},
-        link::datagram::auth::NodeKey,
-    },
+    core::{keys::NodeKeys, link::datagram::auth::NodeKey},
 };
 use crate::{platform::private::for_owner_only, wire::v2::client::Credentials};
 
@@ -87,7 +84,7 @@ impl NodeOptions {
 /// Returns the keys that are stored beside a secret file, or else new ones for this process. They
 /// are never derived from the secret, which the service sees.
 pub(super) fn node_keys(secret_file: Option<&Path>) -> io::Result<Arc<NodeKeys>> {
-    let new = KeySeeds { signing: random_bytes()?, sealing: random_bytes()? };
+    let new = random_bytes()?;
     let stored = secret_file.map(key_file::path_beside).and_then(|path| {
         let warn = |error: &io::Error| {
             let file = path.display();

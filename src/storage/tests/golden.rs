@@ -247,7 +247,7 @@ fn golden_bytes_of_version_7() {
     use crate::registry::{BoundKeys, IdentifiedSignIn, IssuerSeed, Meta};
 
     let mut page = crate::base::codec::golden::Page::open("../rules-7/storage.txt");
-    let (keys, seed) = (BoundKeys::new([1; 32], [2; 32], 300, true), IssuerSeed::new([3; 32]));
+    let (keys, seed) = (BoundKeys::new([1; 32], 300, true), IssuerSeed::new([3; 32]));
     let Record::Account(mut account) = account(Some(session())) else { unreachable!("an account") };
     account.keys = Some(Box::new(keys));
     page.holds("record-account-with-keys", &(Serial(300), Record::Account(account)));

@@ -150,6 +150,10 @@ impl Metrics {
                 counters.with_label_values(&[*label]);
             }
         }
+        self.with_other_known_labels()
+    }
+
+    fn with_other_known_labels(self) -> Self {
         for listener in ["chain", "emnet", "http", "repair"] {
             self.connections.with_label_values(&[listener]);
         }

@@ -360,13 +360,7 @@ impl Model {
                 });
             }
             Command::SetAbandonedRetention(ms) => self.abandoned_ms = Some(*ms),
-            Command::DropChain(chain) => {
-                while let Some(client) = self.clients.iter().find(|it| it.chain == *chain) {
-                    let name = client.name;
-                    self.end_member(name, DepartureReason::Removed); // 28
-                    self.forget(name, Why::Expired); // 22
-                }
-            }
+            Command::DropChain(chain) => self.drop_chain(chain),
             Command::ReportPath(report) => self.report_path(*report),
             Command::Signal(signal) => self.signal(signal),
             Command::Count { .. }
@@ -375,6 +369,14 @@ impl Model {
             | Command::Tick => {}
             #[cfg(feature = "rules-3")]
             Command::Mark(_) => {}
+        }
+    }
+
+    fn drop_chain(&mut self, chain: &ChainName) {
+        while let Some(client) = self.clients.iter().find(|it| it.chain == *chain) {
+            let name = client.name;
+            self.end_member(name, DepartureReason::Removed); // 28
+            self.forget(name, Why::Expired); // 22
         }
     }
 

@@ -24,8 +24,9 @@ def send_lines(node, name):
         node.broadcast(f"{name}: {line.rstrip()}".encode())
 
 
-def main(url, name):
-    with emnetchain.BlockingNode(url, name=name, watch_members=True) as node:
+def main(url, name, *flags):
+    direct = "--no-direct-links" not in flags
+    with emnetchain.BlockingNode(url, name=name, watch_members=True, direct_links=direct) as node:
         threading.Thread(target=send_lines, args=(node, name), daemon=True).start()
         for event in node:
             print(json.dumps(describe(event)), flush=True)

@@ -1,4 +1,5 @@
 //! Rust and Python nodes in all kinds of network broadcast while nodes and instances are killed.
+//! With `EMNETCHAIN_TEST_NO_DIRECT_LINKS=1` they have only the chain.
 
 use std::{
     collections::BTreeMap,
@@ -40,12 +41,15 @@ struct Member {
 impl Member {
     fn start(hosted: &Hosted, url: &str, slot: usize) -> Self {
         let host = hosted.net.host(FIRST_SITE + slot as u8);
+        let has_only_chain = std::env::var_os("EMNETCHAIN_TEST_NO_DIRECT_LINKS").is_some();
+        let flags: &[&str] = if has_only_chain { &["--no-direct-links"] } else { &[] };
         let node = if slot.is_multiple_of(2) {
-            Node::start(host, &[url, "--members"])
+            Node::start(host, &[&[url, "--members"], flags].concat())
         } else {
             Node::start_as(|name| {
                 let mut command = host.command(wheel_python());
                 command.args(["-I", &format!("{ROOT}/tests/network/links/member.py"), url, name]);
+                command.args(flags);
                 command
             })
         };

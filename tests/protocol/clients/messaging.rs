@@ -130,8 +130,8 @@ async fn only_its_addressee_gets_a_message() {
     }
 
     c.send_unreliable_to(a_id, vec![2; UNRELIABLE_BYTES_MAX]).unwrap();
-    c.broadcast_unreliable("quick").unwrap();
     assert_eq!(receive(&mut a).await, (Some(c_id), vec![2; UNRELIABLE_BYTES_MAX]));
+    c.broadcast_unreliable("quick").unwrap();
     for node in [&mut a, &mut b] {
         assert_eq!(receive(node).await, (Some(c_id), b"quick".to_vec()));
     }

@@ -141,7 +141,7 @@ fn a_client_joins_only_with_the_proof_for_its_own_connect() {
         (keys.identify("blue", &format!("{:022}", 2), 5), "proof"),
         (keys.identify("blue", &secret, 4), "proof"),
         (changed("signing", TestKeys::new(2, true).key().into()), "proof"),
-        (changed("sealing", keys.key().into()), "proof"),
+        (changed("nonce", "AAAAAAAAAAA".into()), "proof"),
         (changed("direct", false.into()), "proof"),
         (changed("nonce", "AA".into()), "nonce"),
         (json!({"msg": "PEERS"}), "msg"),

@@ -145,7 +145,7 @@ impl Links {
             members: MemberLinkSet::new(has_member_links, now),
             opened: 0,
             key,
-            identity: IdentityKey::new(keys.seeds.signing),
+            identity: IdentityKey::new(keys.seed),
             options,
             excluded,
             leave_id: LeaveId(rng()),

@@ -28,11 +28,13 @@ const HALVES_MAX: usize = 64;
 /// The broadcasts whose copy on another path is still expected.
 const SINGLES_MAX: usize = 256;
 
+/// A half's link, its sender, its message, and whether it is the first.
+type HalfId = (LinkId, MemberId, u32, bool);
+
 /// What the receiving of unreliable messages keeps.
 #[derive(Debug, Default)]
 pub(super) struct DatagramInbox {
-    /// Each with its link, its sender, its id and whether it is the first.
-    halves: VecDeque<((LinkId, MemberId, u32, bool), Vec<u8>)>,
+    halves: VecDeque<(HalfId, Vec<u8>)>,
     /// The sender and checksum of each, and whether it took a shortcut.
     singles: VecDeque<(MemberId, u32, bool)>,
 }

@@ -3,19 +3,24 @@
 
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
 
+use curve25519_dalek::edwards::CompressedEdwardsY;
 use hpke::{
     Deserializable as _, Kem, OpModeR, OpModeS, Serializable as _,
     aead::ExportOnlyAead,
     kdf::HkdfSha256,
+    kem::X25519HkdfSha256 as SealingKem,
     rand_core::{TryCryptoRng, TryRng},
     setup_receiver, setup_sender_with_rng,
 };
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
+use ring::{
+    aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey},
+    digest::{SHA512, digest},
+};
 
 use super::Keyring;
 use crate::{
-    base::ids::MemberId,
-    client::core::{keys::SealingKem, random::RandomSource},
+    base::{ids::MemberId, keys::MemberKey},
+    client::core::random::RandomSource,
     wire::{
         certificate::{MemberCertificate, signing_context},
         direct::{
@@ -31,8 +36,6 @@ const PAIRS_MAX: usize = 1024;
 
 const EXPORT_CONTEXT: &[u8] = b"key";
 
-type SealingKey = <SealingKem as Kem>::PublicKey;
-
 /// Keeps an envelope from being replayed as the other kind of message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SealPurpose {
@@ -42,7 +45,7 @@ pub(crate) enum SealPurpose {
 
 #[derive(Debug)]
 struct SendingKey {
-    addressee: [u8; 32],
+    addressee: MemberKey,
     encapsulated: [u8; 32],
     key: LessSafeKey,
     counter: u64,
@@ -80,7 +83,7 @@ impl Keyring {
         message: &[u8],
         now: i64,
     ) -> Option<Vec<u8>> {
-        let (addressee, time) = (self.members.get(&to)?.keys.sealing, self.service_time(now));
+        let (addressee, time) = (self.members.get(&to)?.keys.signing, self.service_time(now));
         if self.seals.sending.get(&to).is_none_or(|known| known.addressee != addressee) {
             let key = self.encapsulate(to, addressee)?;
             if self.seals.sending.len() >= PAIRS_MAX {
@@ -134,13 +137,13 @@ impl Keyring {
         Some(OpenedEnvelope { sender, header, bytes })
     }
 
-    fn encapsulate(&self, to: MemberId, addressee: [u8; 32]) -> Option<SendingKey> {
+    fn encapsulate(&self, to: MemberId, addressee: MemberKey) -> Option<SendingKey> {
         let info = self.pair_info(self.own.as_ref()?, to);
-        let mode = OpModeS::Auth(SealingKem::derive_keypair(&self.keys.seeds.sealing));
+        let mode = OpModeS::Auth((self.private_key()?, sealing_key(self.own_key())?));
         let (encapsulated, context) =
             setup_sender_with_rng::<ExportOnlyAead, HkdfSha256, SealingKem>(
                 &mode,
-                &SealingKey::from_bytes(&addressee).ok()?,
+                &sealing_key(addressee)?,
                 &info,
                 &mut CoreRandom(&self.rng),
             )
@@ -158,8 +161,8 @@ impl Keyring {
     ) -> Option<ReceivingKey> {
         let sender = self.accept(sender)?;
         let context = setup_receiver::<ExportOnlyAead, HkdfSha256, SealingKem>(
-            &OpModeR::Auth(SealingKey::from_bytes(&sender.keys.sealing).ok()?),
-            &SealingKem::derive_keypair(&self.keys.seeds.sealing).0,
+            &OpModeR::Auth(sealing_key(sender.keys.signing)?),
+            &self.private_key()?,
             &<SealingKem as Kem>::EncappedKey::from_bytes(&encapsulated).ok()?,
             &self.pair_info(&sender, self.own.as_ref()?.member),
         )
@@ -167,6 +170,14 @@ impl Keyring {
         let mut secret = [0; 32];
         context.export(EXPORT_CONTEXT, &mut secret).ok()?;
         Some(ReceivingKey { sender, encapsulated, key: cipher(secret) })
+    }
+
+    /// Returns the scalar of the Ed25519 key (RFC 8032, 5.1.5), which X25519 clamps alike.
+    fn private_key(&self) -> Option<<SealingKem as Kem>::PrivateKey> {
+        <SealingKem as Kem>::PrivateKey::from_bytes(
+            &digest(&SHA512, &self.keys.seed).as_ref()[..32],
+        )
+        .ok()
     }
 
     /// Binds a key to its chain, its sender's process and its addressee.
@@ -177,6 +188,13 @@ impl Keyring {
         );
         info
     }
+}
+
+/// Returns a member's key in its X25519 form, as libsodium and age do. With a separate key, a false
+/// service could certify its own beside the one that a program knows.
+fn sealing_key(key: MemberKey) -> Option<<SealingKem as Kem>::PublicKey> {
+    let point = CompressedEdwardsY(key.0).decompress()?.to_montgomery();
+    <SealingKem as Kem>::PublicKey::from_bytes(point.as_bytes()).ok()
 }
 
 /// ring's cipher is fast in an unoptimised build too, where HPKE's would stall the node.

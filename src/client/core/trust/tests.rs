@@ -25,7 +25,7 @@ const TEXT: &[u8] = b"the authentic text";
 /// Returns a process of a member that joined at a log time.
 fn process(chain: &str, member: u64, issued_at: u64) -> Keyring {
     let issuer = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
-    let keys = NodeKeys::new(NodeKeys::of_number(member).seeds, issued_at);
+    let keys = NodeKeys::new(NodeKeys::of_number(member).seed, issued_at);
     let certificate =
         MemberCertificate::issue(&issuer, chain, MemberId(member), keys.public, issued_at);
     let issuer = IssuerKey(issuer.public_key().as_ref().try_into().unwrap());
@@ -80,6 +80,19 @@ fn only_its_addressee_opens_an_envelope_and_only_for_its_purpose() {
     let mut restarted = process("a", 2, 5000);
     let time = restarted.open_datagram(envelope, 0).unwrap().header.time;
     assert!(addressee.is_fresh(time) && !restarted.is_fresh(time));
+}
+
+#[test]
+fn a_false_service_cannot_seal_or_open_for_a_known_key() {
+    let ((mut sender, mut addressee), mut impostor) = (pair(), process("a", 3, 0));
+    impostor.members.clone_from(&sender.members);
+    impostor.own.clone_from(&sender.own);
+    let forged = impostor.seal_datagram(MemberId(2), TEXT, 0).unwrap();
+    assert!(addressee.open_datagram(forged, 0).is_none());
+    impostor.own.clone_from(&addressee.own);
+    assert!(
+        impostor.open_datagram(sender.seal_datagram(MemberId(2), TEXT, 0).unwrap(), 0).is_none()
+    );
 }
 
 #[test]

@@ -41,7 +41,7 @@ fn simulate(seed: u64, planted: Option<PlantedFault>) -> World {
         World::new(seed, if is_benign { MulticastLimits::default() } else { TIGHT }, planted);
     world.loss = world.chance.between(0, 10);
     world.ledger.is_timed = is_benign;
-    world.has_member_links = seed % 7 != 0;
+    world.has_member_links = !seed.is_multiple_of(7);
     let has_answers = seed % 10 != 1;
     let join = |world: &mut World| {
         let is_older = seed % 10 == 3 && world.chance.between(0, 1) == 0;
