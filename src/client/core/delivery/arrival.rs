@@ -7,7 +7,7 @@ use super::{
     Courier,
     dispatch::OVERTAKING_BYTES_MAX,
     order::{ArrivedMessage, DirectVerdict, Parked, ReaderEvent, SenderOrder},
-    peers::{InboundMessage, PeerChannel},
+    peers::{InboundMessage, PeerState},
 };
 use crate::{
     base::{
@@ -283,7 +283,7 @@ impl Courier {
     }
 
     pub(super) fn is_ordering(&self) -> bool {
-        !self.orders.parking.is_empty() || self.peers.iter().any(PeerChannel::has_inbound)
+        !self.orders.parking.is_empty() || self.peers.iter().any(PeerState::has_inbound)
     }
 
     /// Returns the state of a sender, which is created if it is unknown.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{
     Courier,
     order::DirectVerdict,
-    peers::{InboundMessage, PeerChannel},
+    peers::{InboundMessage, PeerState},
 };
 use crate::{
     base::limits::RELIABLE_BYTES_MAX,
@@ -28,7 +28,7 @@ const PIECE_TIMEOUT: Duration = Duration::from_secs(40);
 /// How often a sender is told that its message waits here.
 const BUSY_INTERVAL: Duration = Duration::from_secs(5);
 
-impl PeerChannel {
+impl PeerState {
     fn acknowledge(&mut self, lost: u64, now: i64) {
         let lost = lost + self.ack.map_or(0, |ack| ack.lost);
         (self.ack, self.inbound.acked_at) =

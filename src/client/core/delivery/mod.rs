@@ -24,7 +24,7 @@ mod tests;
 use std::{collections::BTreeMap, sync::Arc};
 
 use self::{
-    dispatch::OutgoingMessages, lookup::KeyLookups, order::SenderOrders, peers::PeerChannels,
+    dispatch::OutgoingMessages, lookup::KeyLookups, order::SenderOrders, peers::PeerStates,
 };
 pub(super) use self::{
     lookup::Keying,
@@ -50,7 +50,7 @@ use crate::{
 pub(super) struct Courier {
     pub(super) multicast: Multicast,
     pub(super) keyring: Keyring,
-    pub(super) peers: PeerChannels,
+    pub(super) peers: PeerStates,
     lookups: KeyLookups,
     dispatcher: OutgoingMessages,
     orders: SenderOrders,
@@ -69,7 +69,7 @@ impl Courier {
         Self {
             multicast: Multicast::new(keys.public.log(), now),
             keyring: Keyring::new(keys, is_strict, rng),
-            peers: PeerChannels::default(),
+            peers: PeerStates::default(),
             lookups: KeyLookups::default(),
             dispatcher: OutgoingMessages::default(),
             orders: SenderOrders::default(),

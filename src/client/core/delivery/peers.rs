@@ -79,7 +79,7 @@ pub(super) struct InboundStream {
 
 /// One encrypted link.
 #[derive(Debug)]
-pub(crate) struct PeerChannel {
+pub(crate) struct PeerState {
     pub(crate) link: OpenLink,
     /// The certificate that the other end has presented, and the same once it is verified.
     presented: Option<MemberCertificate>,
@@ -98,7 +98,7 @@ pub(crate) struct PeerChannel {
     introduced: BTreeMap<MessageLogId, (i64, i64)>,
 }
 
-impl PeerChannel {
+impl PeerState {
     fn new(link: OpenLink, now: i64) -> Self {
         Self {
             link,
@@ -202,12 +202,12 @@ impl PeerChannel {
 
 /// All encrypted links that are up.
 #[derive(Debug, Default)]
-pub(crate) struct PeerChannels {
-    links: BTreeMap<LinkId, PeerChannel>,
+pub(crate) struct PeerStates {
+    links: BTreeMap<LinkId, PeerState>,
     has_new_paths: bool,
 }
 
-impl PeerChannels {
+impl PeerStates {
     /// Follows the links, and returns whether any has changed.
     pub(super) fn update(&mut self, open: Vec<OpenLink>, now: i64) -> bool {
         if self.links.values().map(|peer| &peer.link).eq(&open) {
@@ -216,8 +216,8 @@ impl PeerChannels {
         let mut old = std::mem::take(&mut self.links);
         for link in open {
             let known = old.remove(&link.id).filter(|peer| peer.link.serial == link.serial);
-            let peer = known.unwrap_or_else(|| PeerChannel::new(link, now));
-            self.links.insert(link.id, PeerChannel { link, ..peer });
+            let peer = known.unwrap_or_else(|| PeerState::new(link, now));
+            self.links.insert(link.id, PeerState { link, ..peer });
         }
         self.has_new_paths = true;
         true
@@ -253,15 +253,15 @@ impl PeerChannels {
         self.links.is_empty()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &PeerChannel> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &PeerState> {
         self.links.values()
     }
 
-    pub(crate) fn get(&self, id: LinkId) -> Option<&PeerChannel> {
+    pub(crate) fn get(&self, id: LinkId) -> Option<&PeerState> {
         self.links.get(&id)
     }
 
-    pub(crate) fn get_mut(&mut self, id: LinkId) -> Option<&mut PeerChannel> {
+    pub(crate) fn get_mut(&mut self, id: LinkId) -> Option<&mut PeerState> {
         self.links.get_mut(&id)
     }
 
@@ -311,7 +311,7 @@ impl PeerChannels {
 
     pub(super) fn take_paths(&mut self) -> Option<BTreeMap<MemberId, MemberPath>> {
         std::mem::take(&mut self.has_new_paths).then_some(())?;
-        let paths = self.iter().filter_map(PeerChannel::member).filter_map(|member| {
+        let paths = self.iter().filter_map(PeerState::member).filter_map(|member| {
             let is_direct = self.links_to(member).next()?.path == LinkPath::Direct;
             Some((member, if is_direct { MemberPath::Direct } else { MemberPath::Relayed }))
         });
