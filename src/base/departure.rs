@@ -10,7 +10,8 @@ pub enum DepartureReason {
     Left,
     /// It crashed, sleeps or is offline; the service cannot tell which. It may return.
     Silent,
-    /// The service removed it: it was evicted, or its chain was dropped. Its id will not return.
+    /// The service removed it: by order of the host or an operator, or to make room. Its id will
+    /// not return.
     Removed,
     /// Its program restarted with the same secret. It joins again at once, with the same id.
     Restarted,

@@ -114,7 +114,8 @@ pub(crate) const PEERS_LISTED_MAX: usize = 9;
 #[cfg(feature = "server")]
 pub(crate) const PEER_DRAWS_MAX: u64 = 64;
 
-/// Longest time from a CONNECT that promises IDENTIFY to that message. It may take a round trip.
+/// Longest time from a CONNECT to the IDENTIFY and ACCESS that it promises. It may take a round
+/// trip.
 #[cfg(feature = "server")]
 pub(crate) const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -144,6 +145,51 @@ pub(crate) const MEMBER_PUSH_INTERVAL: Duration = Duration::from_millis(100);
 #[cfg(feature = "server")]
 pub(crate) const MEMBER_DEPARTURES_MAX: usize = 256;
 
+/// The state of a room, in bytes.
+#[cfg(feature = "client")]
+pub(crate) const ROOM_STATE_BYTES_MAX: usize = 16 * 1024;
+
+/// The bytes of state in one message. In base64 they stay below [`MESSAGE_BYTES_MAX`].
+#[cfg(feature = "client")]
+pub(crate) const ROOM_STATE_PART_BYTES: usize = 2048;
+
+/// The interval and the burst of a session's messages that change its room.
+#[cfg(feature = "client")]
+pub(crate) const ROOM_MESSAGE_RATE: (Duration, u32) = (Duration::from_millis(100), 32);
+
+/// The same for all sessions of an instance: 4 MB of log a second. A request's last message does
+/// not count, so that strangers cannot keep a host from small changes.
+#[cfg(feature = "server")]
+pub(crate) const INSTANCE_ROOM_PART_RATE: (Duration, u32) = (Duration::from_micros(500), 4000);
+
+/// What all rooms may hold together, in bytes. Replicas must agree on this limit and the next two.
+#[cfg(feature = "server")]
+pub(crate) const ROOM_BYTES_MAX: u64 = 256 * 1024 * 1024;
+
+/// What the rooms of one public address may hold, while all hold more than half of that.
+#[cfg(feature = "server")]
+pub(crate) const ROOM_BYTES_PER_SOURCE_MAX: u64 = 1024 * 1024;
+
+/// The removals that a room remembers. Their ids fit into half of a send buffer.
+#[cfg(feature = "server")]
+pub(crate) const REMOVALS_MAX: usize = 128;
+
+/// The reason that a removed member is told, in bytes.
+#[cfg(feature = "client")]
+pub(crate) const REASON_BYTES_MAX: usize = 128;
+
+/// The longest that a removed member is kept out. Beyond it, the back end denies it a token.
+#[cfg(feature = "client")]
+pub(crate) const BAN_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The user that an access token names, in bytes.
+#[cfg(feature = "server")]
+pub(crate) const USER_BYTES_MAX: usize = 128;
+
+/// The keys for access tokens. A forged token is tried with each.
+#[cfg(feature = "server")]
+pub(crate) const ACCESS_KEYS_MAX: usize = 8;
+
 /// Pings that a client of protocol 2 may leave out: networks lose packets for some seconds, and
 /// phones sleep.
 pub const SESSION_PINGS_MISSED: u32 = 3;
@@ -162,7 +208,7 @@ pub const ALTERNATIVES_MAX: usize = 2;
 pub const PEER_TEXT_BYTES_MAX: usize = 256;
 
 /// Commands in one raft entry: enough to hide the disk's sync, small enough for sled's batches. A
-/// command is at most about 1700 bytes, so an entry stays below 256 KiB.
+/// command is at most about 1700 bytes or counts as several, so an entry stays below 256 KiB.
 pub const ENTRY_COMMANDS_MAX: usize = 128;
 
 /// Raft entries in flight from one proposer.

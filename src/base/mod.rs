@@ -16,6 +16,8 @@ pub(crate) mod limits;
 pub(crate) mod mutex;
 #[cfg(feature = "client")]
 pub(crate) mod network;
+#[cfg(feature = "client")]
+pub(crate) mod room;
 #[cfg(feature = "server")]
 pub mod runtime;
 pub mod sanitise;

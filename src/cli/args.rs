@@ -11,7 +11,10 @@ use clap_complete::Shell;
 
 use super::{flags, help, parse};
 use crate::{
-    base::ids::InstanceId, client::MemberKey, config::Setting, storage::raft_types::Member,
+    base::ids::{InstanceId, MemberId},
+    client::MemberKey,
+    config::Setting,
+    storage::raft_types::Member,
     telemetry::logging::LogLevel,
 };
 
@@ -41,6 +44,9 @@ pub(super) enum CliCommand {
     /// Check a service from this host, and say what to change
     #[command(long_about = help::DOCTOR)]
     Doctor(DoctorArgs),
+    /// Print an access token that admits a user to a chain
+    #[command(args = flags::token())]
+    Token(TokenArgs),
     /// Inspect chains and manage their join policies
     #[command(subcommand, arg_required_else_help = false, args = flags::client())]
     Chain(ChainCommand),
@@ -119,10 +125,14 @@ pub(super) struct FormatArgs {
 /// What a client needs for a private chain, or a service with a private CA.
 #[derive(Debug, Args)]
 pub(super) struct AccessArgs {
-    /// File with the chain's access token
+    /// File with the token of the chain's join policy
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     #[arg(value_parser = parse::path(), long_help = help::NODE_TOKEN_FILE)]
     pub(super) token_file: Option<PathBuf>,
+    /// File with a user's access token, as `EMNetChain token` prints it
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    #[arg(value_parser = parse::path())]
+    pub(super) access_token_file: Option<PathBuf>,
     /// CA certificate to trust (PEM) [default: the system's CAs]
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     #[arg(value_parser = parse::path())]
@@ -145,10 +155,10 @@ pub(super) struct JoinArgs {
     /// Refuse messages that are unverified, or addressed and unsealed
     #[arg(long)]
     pub(super) strict: bool,
-    /// Link only to the two neighbours; no other member learns this address
+    /// Link only to the two neighbours; no others learn this address
     #[arg(long)]
     pub(super) no_direct_links: bool,
-    /// Log to stderr: `info` shows why a link failed, `debug` each attempt
+    /// Log to stderr: `info` shows why links fail, `debug` each attempt
     // An id of its own, because `log_level` is the instance's setting.
     #[arg(id = "node_log_level", long = "log-level", value_name = "LEVEL")]
     #[arg(value_parser = <LogLevel as Setting>::parse)]
@@ -221,7 +231,7 @@ pub(super) struct ReceiveArgs {
     /// Directory for the files; created if missing
     #[arg(value_parser = parse::output_path(), value_hint = ValueHint::DirPath)]
     pub(super) dir: PathBuf,
-    /// Exit after the first transfer, with 0 only if all its files were saved
+    /// Exit after the first transfer, with 0 only if all of it was saved
     #[arg(long)]
     pub(super) once: bool,
     /// Keep both files if a different one has the name
@@ -230,7 +240,7 @@ pub(super) struct ReceiveArgs {
     /// Refuse transfers over this size, such as 500MB or 2GiB
     #[arg(long, value_name = "SIZE", value_parser = parse::size, allow_negative_numbers = true)]
     pub(super) max_size: Option<u64>,
-    /// Accept only the sender with this key, which `send` prints; repeatable
+    /// Accept only a sender with this key (`send` prints it); repeatable
     #[arg(long, value_name = "KEY", value_parser = parse::member_key)]
     pub(super) from: Vec<MemberKey>,
 }
@@ -239,7 +249,7 @@ pub(super) struct ReceiveArgs {
 pub(super) struct DoctorArgs {
     /// URL of the service, as for `node`
     pub(super) url: OsString,
-    /// Join the URL's chain instead of a temporary one; its members notice
+    /// Join the URL's chain, not a temporary one; its members notice
     #[arg(long)]
     pub(super) join: bool,
     #[command(flatten)]
@@ -268,6 +278,40 @@ pub(super) enum ChainCommand {
     /// Remove all clients from a chain; its join policy stays
     #[command(args = flags::client())]
     Drop(ChainNameArgs),
+    /// Remove one member from a chain, and keep it out for a time
+    #[command(args = flags::client())]
+    Remove(RemovalArgs),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct TokenArgs {
+    #[command(flatten)]
+    pub(super) chain: ChainNameArgs,
+    /// The user, whom the other members see
+    pub(super) user: String,
+    /// How long it admits the user
+    #[arg(long, value_name = "DURATION", default_value = "1h")]
+    #[arg(value_parser = <Duration as Setting>::parse)]
+    pub(super) valid_for: Duration,
+    /// Number of members at which it admits no newcomer
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(super) size: Option<u64>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct RemovalArgs {
+    #[command(flatten)]
+    pub(super) chain: ChainNameArgs,
+    /// Id of the member, such as n17, or its serial from `chain show`
+    #[arg(value_name = "ID", value_parser = parse::member_id)]
+    pub(super) member: MemberId,
+    /// How long its secret and user stay out; at most 24h
+    #[arg(long, value_name = "DURATION", default_value = "10min")]
+    #[arg(value_parser = <Duration as Setting>::parse)]
+    pub(super) ban: Duration,
+    /// What the member is told
+    #[arg(long, value_name = "TEXT")]
+    pub(super) reason: Option<String>,
 }
 
 #[derive(Debug, Args)]

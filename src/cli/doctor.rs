@@ -15,12 +15,13 @@ use crate::{
 pub(super) fn run(args: &DoctorArgs) -> Result<Exit, Failure> {
     let url = args.url.to_string_lossy();
     let options = joining::options(&args.access)?;
+    let access_token = joining::access_token(&args.access)?;
     if args.join {
-        joining::warn_of_plaintext_token(&url, &options);
+        joining::warn_of_plaintext_token(&url, [&options.token, &access_token]);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::internal(format!("cannot start: {error}")))?;
-    let findings = runtime.block_on(Box::pin(diagnose(&url, &options, args.join)));
+    let findings = runtime.block_on(Box::pin(diagnose(&url, &options, &access_token, args.join)));
     // A DNS lookup that timed out may still block its thread.
     runtime.shutdown_background();
     let findings = findings.map_err(Failure::usage)?;

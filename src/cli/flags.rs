@@ -82,6 +82,13 @@ pub(super) fn import() -> Vec<Arg> {
     vec![described("data_dir", "Directory to migrate [default: ./emnetchain-data]"), config_file()]
 }
 
+pub(super) fn token() -> Vec<Arg> {
+    vec![
+        described("access_keys_file", "Keys; the first secret or private key signs"),
+        config_file(),
+    ]
+}
+
 pub(super) fn certs() -> Vec<Arg> {
     vec![
         described("initial_cluster", "Instances to certify: 1=HOST:PORT,2=HOST:PORT"),

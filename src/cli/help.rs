@@ -12,7 +12,7 @@ Usage: EMNetChain [OPTIONS] [COMMAND]
 Commands:
   serve                            Run an instance (the default)
   node, send, receive, doctor      Chat, transfer files, check a service
-  chain, explain                   Inspect and manage chains
+  chain, explain, token            Inspect and manage chains, admit users
   cluster, health                  Inspect and manage a running cluster
   backup, restore, check, migrate  Save, restore, verify and migrate data
   config                           Validate or print the configuration

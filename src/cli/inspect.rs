@@ -18,8 +18,8 @@ use crate::{
         sanitise::{escaped, plain},
     },
     ops::api::{
-        ChainList, ChainReport, Client, Explanation, JoinPolicyReport, KeyReport, LastSent, Side,
-        TransportReport,
+        ChainList, ChainReport, Client, Explanation, JoinPolicyReport, KeyReport, LastSent,
+        RoomReport, Side, TransportReport, UserReport,
     },
     platform::console::try_say,
 };
@@ -108,7 +108,9 @@ fn format_list(list: &ChainList) -> String {
     text
 }
 
-fn format_chain(ChainReport { window: shown, transports, host, keys }: &ChainReport) -> String {
+fn format_chain(
+    ChainReport { window: shown, transports, host, keys, users, room }: &ChainReport,
+) -> String {
     let totals = &shown.totals;
     let mut text = format!(
         "chain {}: {} clients, {} links, {} broken, {} waiting, {} cut off; oldest first\n\n",
@@ -140,6 +142,7 @@ fn format_chain(ChainReport { window: shown, transports, host, keys }: &ChainRep
     text.push_str(&table(head, rows.collect()));
     text.push_str(&accounts(clients));
     text.push_str(&key_table(keys));
+    text.push_str(&describe_room(users, room.as_ref()));
     if let Some(host) = host {
         let _ = writeln!(text, "\nhost: {host}");
     }
@@ -188,6 +191,23 @@ fn accounts(clients: &[Client]) -> String {
     let rows: Vec<_> = rows.collect();
     let head = ["PROTOCOL 2", "SIGNED IN", "TAIL LINK", "HEAD LINK", "NAME"];
     if rows.is_empty() { String::new() } else { format!("\n{}", table(head, rows)) }
+}
+
+/// Returns the table of users and a line about the room, as far as there are any.
+fn describe_room(users: &[UserReport], room: Option<&RoomReport>) -> String {
+    let rows = users.iter().map(|it| [it.serial.to_string(), plain(&it.user)]);
+    let mut text = String::new();
+    if !users.is_empty() {
+        text = format!("\n{}", table(["WITH TOKEN", "USER"], rows.collect()));
+    }
+    if let Some(RoomReport { version, bytes, closed, bans }) = room {
+        let door = if *closed { "closed" } else { "open" };
+        let _ = writeln!(
+            text,
+            "\nroom: {door}, {bans} bans, {bytes} bytes of state in version {version}"
+        );
+    }
+    text
 }
 
 /// Returns the table of clients with keys; empty if there are none.

@@ -1,15 +1,15 @@
-//! `EMNetChain chain create`, `change`, `delete` and `drop`: manage who may join a chain, and
-//! remove its clients.
+//! `EMNetChain chain create`, `change`, `delete`, `drop` and `remove`: manage who may join a chain,
+//! and remove its clients.
 
 use std::path::Path;
 
 use super::{
     admin_client::AdminClient,
-    args::{ChainNameArgs, JoinPolicyArgs},
+    args::{ChainNameArgs, JoinPolicyArgs, RemovalArgs},
     failure::Failure,
 };
 use crate::{
-    ops::api::{JoinPolicyRequest, OneChain, Window},
+    ops::api::{JoinPolicyRequest, OneChain, RemovalRequest, Window},
     platform::{console::try_say, secrets::read_token},
 };
 
@@ -77,6 +77,17 @@ pub(super) fn remove(
     args: ChainNameArgs,
 ) -> Result<(), Failure> {
     let outcome = client.post(route, &OneChain { name: args.name })?;
+    Ok(try_say(&format!("{outcome}\n"))?)
+}
+
+pub(super) fn remove_member(client: &AdminClient, args: RemovalArgs) -> Result<(), Failure> {
+    let request = RemovalRequest {
+        name: args.chain.name,
+        member: args.member.to_string(),
+        reason: args.reason.unwrap_or_default(),
+        ban_seconds: args.ban.as_secs(),
+    };
+    let outcome = client.post("/api/v1/chain/remove", &request)?;
     Ok(try_say(&format!("{outcome}\n"))?)
 }
 

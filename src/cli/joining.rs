@@ -11,6 +11,7 @@ use crate::{
     client::{ChainBuilder, CloseMode, Node, NodeOptions, Scheme, ServiceUrl},
     platform::{
         console::{Exit, complain},
+        secrets::read_token,
         signals,
     },
     telemetry::logging::{self, LogFormat},
@@ -33,9 +34,11 @@ pub(super) fn run_node(
     let name = args.name.as_ref().map(|name| name.to_string_lossy().into_owned());
     let name = name.unwrap_or_else(|| format!("node-{}", std::process::id()));
     let options = NodeOptions { name: name.clone(), ..options(&args.access)? };
-    warn_of_plaintext_token(&url, &options);
+    let access_token = access_token(&args.access)?;
+    warn_of_plaintext_token(&url, [&options.token, &access_token]);
     let builder = Node::builder(&url).options(options).require_encryption(args.require_encryption);
-    let builder = builder.strict(args.strict).direct_links(!args.no_direct_links);
+    let builder =
+        builder.strict(args.strict).direct_links(!args.no_direct_links).access_token(access_token);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -63,8 +66,15 @@ pub(super) fn options(args: &AccessArgs) -> Result<NodeOptions, Failure> {
     Ok(NodeOptions { token, ca: args.ca.clone(), ..NodeOptions::default() })
 }
 
-pub(super) fn warn_of_plaintext_token(url: &str, options: &NodeOptions) {
-    if !options.token.is_empty() && is_plaintext_remote(url) {
+/// Returns the access token; empty if there is none.
+pub(super) fn access_token(args: &AccessArgs) -> Result<String, Failure> {
+    let token = args.access_token_file.as_deref().map(read_token).transpose();
+    let token = token.map_err(|error| Failure::usage(format!("--access-token-file {error}")))?;
+    Ok(token.unwrap_or_default())
+}
+
+pub(super) fn warn_of_plaintext_token(url: &str, tokens: [&str; 2]) {
+    if tokens != ["", ""] && is_plaintext_remote(url) {
         complain(&format!("the token is sent to {url} in plaintext; use emnets:// to protect it"));
     }
 }

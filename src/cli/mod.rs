@@ -23,6 +23,7 @@ mod node;
 mod parse;
 mod replace;
 mod table;
+mod token;
 mod transfer;
 mod usage;
 
@@ -145,6 +146,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<Task, Failure> {
         CliCommand::Migrate(MigrateCommand::Import { file }) => migrate::import(&file, &sources)?,
         CliCommand::Config(ConfigCommand::Check) => check_config(&sources)?,
         CliCommand::Config(ConfigCommand::Print) => try_say(&sources.page()?)?,
+        CliCommand::Token(args) => token::run(args, &sources)?,
         CliCommand::Id => try_say(&format!("{:032x}\n", random_id()?))?,
         CliCommand::Completions { shell } => try_say(&manual::completions(shell))?,
         CliCommand::Man => try_say(&manual::man_page())?,
@@ -160,6 +162,7 @@ fn run_chain(command: ChainCommand, client: &AdminClient) -> Result<(), Failure>
         ChainCommand::Change(args) => join_policy::set(client, "/api/v1/chain/change", args),
         ChainCommand::Delete(args) => join_policy::remove(client, "/api/v1/chain/delete", args),
         ChainCommand::Drop(args) => join_policy::remove(client, "/api/v1/chain/drop", args),
+        ChainCommand::Remove(args) => join_policy::remove_member(client, args),
     }
 }
 

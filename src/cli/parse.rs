@@ -54,6 +54,11 @@ pub(super) fn member_key(text: &str) -> Result<MemberKey, ValueError> {
     text.trim().parse().map_err(|error| ValueError(format!("{text:?} is not a key; {error}")))
 }
 
+pub(super) fn member_id(text: &str) -> Result<crate::base::ids::MemberId, ValueError> {
+    let id = format!("n{}", text.strip_prefix('n').unwrap_or(text)).parse();
+    id.map_err(|_| ValueError(format!("{text:?} is not the id of a member; write it like n17")))
+}
+
 pub(super) fn limit(text: &str) -> Result<u64, ValueError> {
     positive(text, VIEW_ITEMS_MAX as u64)
 }

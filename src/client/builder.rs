@@ -31,14 +31,17 @@ use super::{
         udp::LinkSocket,
     },
     node::SEND_BUDGET_BYTES,
-    options::NodeIdentity,
+    options::{NodeIdentity, trim},
 };
 use crate::base::{
     clock,
     ids::Sides,
     limits::{LINK_MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX},
 };
-use crate::platform::suspend::SuspendWatch;
+use crate::{
+    platform::suspend::SuspendWatch,
+    wire::v2::{Secret, client::Credentials},
+};
 
 /// How long `join` waits for DNS to reject a mistyped name. A slower lookup continues in the node's
 /// task.
@@ -64,6 +67,8 @@ pub struct ChainBuilder {
     excluded: Vec<IpNetwork>,
     requires_encryption: bool,
     watches_members: bool,
+    watches_room: bool,
+    access_token: Secret,
     has_direct_links: bool,
     delivery: DeliveryOptions,
     event_queue_bytes: usize,
@@ -80,6 +85,8 @@ impl Node {
             excluded: Vec::new(),
             requires_encryption: false,
             watches_members: false,
+            watches_room: false,
+            access_token: Secret(String::new()),
             has_direct_links: true,
             delivery: DeliveryOptions {
                 message_bytes_max: RELIABLE_BYTES_MAX,
@@ -150,6 +157,12 @@ impl ChainBuilder {
         self
     }
 
+    /// Sets the access token: a JWT from the application's back end, which admits one user to one
+    /// chain. `emnet://` sends it in plaintext. See also [`NodeSender::set_access_token`].
+    pub fn access_token(self, token: impl AsRef<str>) -> Self {
+        Self { access_token: Secret(trim(token.as_ref()).to_owned()), ..self }
+    }
+
     /// Sets [`NodeOptions::ca`].
     pub fn ca(mut self, path: impl Into<PathBuf>) -> Self {
         self.options.ca = Some(path.into());
@@ -217,6 +230,12 @@ impl ChainBuilder {
     /// [`NodeEvent::WatchFailed`]: super::NodeEvent::WatchFailed
     pub fn watch_members(self, watches_members: bool) -> Self {
         Self { watches_members, ..self }
+    }
+
+    /// Like [`Self::watch_members`], and adds [`State`](super::NodeEvent::State) and
+    /// [`Updated`](super::NodeEvent::Updated). Off by default.
+    pub fn watch_room(self, watches_room: bool) -> Self {
+        Self { watches_room, ..self }
     }
 
     /// Adds the event [`Unreached`](super::NodeEvent::Unreached), which names the addressee of
@@ -342,12 +361,13 @@ impl ChainBuilder {
     fn settings(self, url: &ServiceUrl, identity: NodeIdentity, ports: [u16; 2]) -> NodeSettings {
         let join = JoinSettings {
             url: url.clone(),
-            credentials: identity.credentials,
+            credentials: Credentials { access_token: self.access_token.0, ..identity.credentials },
             keys: identity.keys,
             seq: clock::unix_milliseconds(),
             ports,
             requires_encryption: self.requires_encryption || self.delivery.is_strict,
-            watches_members: self.watches_members,
+            watches_members: self.watches_members || self.watches_room,
+            watches_room: self.watches_room,
             has_direct_links: self.has_direct_links,
             is_strict: self.delivery.is_strict,
         };

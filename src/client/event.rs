@@ -4,7 +4,10 @@ use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
 
 use crate::{
     base::ids::{Part, is_discard_only},
-    wire::v2::Secret,
+    wire::{
+        room::{BAD_ACCESS_TOKEN, TOKEN_EXPIRED},
+        v2::Secret,
+    },
 };
 
 /// An event returned by [`Chain::next`](super::Chain::next).
@@ -85,6 +88,11 @@ impl Trouble {
     /// The code for reliable messages that were dropped. `field` names the side. It appears in one
     /// [`Event::Status`] only; the next one has the lasting state again.
     pub const UNDELIVERED: &str = "UNDELIVERED";
+
+    /// Returns whether the service has refused the node's access token, or misses one.
+    pub fn is_about_access_token(&self) -> bool {
+        [BAD_ACCESS_TOKEN, TOKEN_EXPIRED].contains(&self.code.as_str())
+    }
 
     pub(super) fn of_side(code: &str, part: Part, text: String) -> Self {
         Self { code: code.to_owned(), field: part.to_string(), text }

@@ -1,8 +1,8 @@
 //! The members of a chain and its host, as an application sees them.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use crate::base::{departure::DepartureReason, ids::MemberId, keys::MemberKey};
+use crate::base::{departure::DepartureReason, ids::MemberId, keys::MemberKey, room::RoomError};
 
 /// How long a query waits for the service. It outlasts the failover from a frozen instance that a
 /// query reveals.
@@ -16,11 +16,24 @@ pub struct Member {
     pub id: MemberId,
     /// The name that it chose, with control characters replaced. It need not be unique.
     pub name: String,
-    /// The data that it joined with, unchanged.
+    /// The data that it joined with, or has [set](super::NodeSender::set_data) since.
     pub data: String,
     /// The key that it signs with, as the service has bound it; `None` for an older client, or
     /// with an older service.
     pub key: Option<MemberKey>,
+    /// The user that its access token names, as the service has verified it. One user may be
+    /// several members.
+    pub user: Option<String>,
+}
+
+/// The document that the host keeps for its chain.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RoomState {
+    /// Rises with each write, by any amount. It is 0 before the first.
+    pub version: u64,
+    /// The bytes; empty before the first write.
+    pub data: Arc<[u8]>,
 }
 
 /// The member that has been present the longest. All nodes get the same host for one epoch.
@@ -59,4 +72,15 @@ pub enum MembersError {
     /// The node has stopped.
     #[error("the node has ended")]
     Ended,
+}
+
+impl From<MembersError> for RoomError {
+    fn from(error: MembersError) -> Self {
+        match error {
+            MembersError::Disabled => Self::Disabled,
+            MembersError::Unsupported => Self::Unsupported,
+            MembersError::Unavailable => Self::Unavailable,
+            MembersError::Ended => Self::Ended,
+        }
+    }
 }

@@ -114,7 +114,7 @@ pub use self::{
 pub use self::{
     core::{CloseMode, link::quic::Congestion},
     event::{Event, LinkInfo, LinkPath, Loss, MemberPath, Neighbour, PeerInfo, Status, Trouble},
-    members::{Host, Member, MembersError},
+    members::{Host, Member, MembersError, RoomState},
     node_event::NodeEvent,
     url::{HostPort, Scheme, ServiceUrl, UrlError},
 };
@@ -123,6 +123,7 @@ pub use crate::base::{
     ids::{InvalidMemberId, MemberId, Part},
     keys::{InvalidMemberKey, MemberKey},
     network::{IpNetwork, IpNetworkError},
+    room::RoomError,
 };
 
 use crate::base::limits::LINK_MESSAGE_BYTES_MAX;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     event::{LinkInfo, Loss, PeerInfo, Status, Trouble},
-    members::{Host, Member, MembersError},
+    members::{Host, Member, MembersError, RoomState},
 };
 use crate::base::{
     ids::{MemberId, Part},
@@ -83,6 +83,13 @@ pub enum NodeEvent {
     /// The host is known, or has changed. Its [`Self::Joined`] has come before; the first one
     /// follows the whole list.
     Host(Host),
+    /// A member's data or user has changed. Only with
+    /// [`watch_room`](super::ChainBuilder::watch_room); quick changes are merged.
+    Updated(Member),
+    /// The room's state is known, or has changed. Only with
+    /// [`watch_room`](super::ChainBuilder::watch_room); quick changes are merged. A [`Self::Host`]
+    /// follows all that earlier hosts have written.
+    State(RoomState),
     /// The members cannot be watched, because the list is switched off or the service is too old.
     /// The node keeps trying; if it succeeds, the changes and a [`Self::Host`] follow.
     WatchFailed(MembersError),

@@ -7,6 +7,7 @@ use super::{
     Config, Key, Preset, Setting,
     raw::{RawConfig, key},
     relay::RelaySettings,
+    rooms::RoomSettings,
     value::{choose, days, within},
 };
 use crate::{base::limits::ABANDONED_RETENTION, registry::Policy};
@@ -59,6 +60,7 @@ pub(super) struct ExtraSettings {
     pub(super) is_member_list_off: bool,
     pub(super) hides_chain_names: bool,
     pub(super) relay: RelaySettings,
+    pub(super) rooms: RoomSettings,
 }
 
 impl ExtraSettings {
@@ -75,6 +77,7 @@ impl ExtraSettings {
         let is_off = |text: &str| choose(text, &[("on", false), ("off", true)]);
         let is_member_list_off = raw.read(MEMBER_LIST_KEY.name, is_off);
         let hides_chain_names = raw.read(METRICS_CHAIN_NAMES_KEY.name, is_off);
+        let rooms = RoomSettings::read(raw);
         let relay = RelaySettings::read(raw)?;
         let is_client_retention_set = raw.text(key("client_retention")).is_some();
         Some(Self {
@@ -83,6 +86,7 @@ impl ExtraSettings {
             is_member_list_off: is_member_list_off?,
             hides_chain_names: hides_chain_names?,
             relay,
+            rooms: rooms?,
         })
     }
 

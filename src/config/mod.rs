@@ -16,6 +16,7 @@ mod fuzz;
 mod origin;
 mod raw;
 mod relay;
+mod rooms;
 mod sources;
 mod spelling;
 mod template;
@@ -33,6 +34,7 @@ pub use error::{ConfigError, ConfigErrors, ValueError, near};
 pub use origin::Origin;
 pub(crate) use raw::key;
 pub(crate) use relay::changed_relay_keys;
+pub(crate) use rooms::changed_room_keys;
 pub(crate) use sources::Automatic;
 pub use sources::Sources;
 pub(crate) use spelling::switch;
@@ -137,6 +139,9 @@ macro_rules! settings {
                 extra::ABANDONED_RETENTION_KEY,
                 extra::MEMBER_LIST_KEY,
                 extra::METRICS_CHAIN_NAMES_KEY,
+                rooms::KEYS_FILE,
+                rooms::TOKENS,
+                rooms::STATE,
                 relay::MODE,
                 relay::ADDRESSES,
                 relay::SECRET_FILE,

@@ -25,7 +25,8 @@ const CONNECTION_LISTENERS: [&str; 5] =
     ["chain_addr", "dis_addr", "emnet_addr", "http_addr", "raft_addr"];
 
 /// The keys that name files which must exist.
-const FILES: [&str; 7] = [
+const FILES: [&str; 8] = [
+    "access_keys_file",
     "admin_token_file",
     "client_tls_cert",
     "client_tls_key",
@@ -155,6 +156,10 @@ impl RawConfig {
             if matches!(name, "admin_token_file" | "relay_secret_file") {
                 let why = read_token(path).err();
                 self.errors.extend(why.map(|it| ConfigError::BadValue { place, why: it.into() }));
+            } else if name == "access_keys_file" {
+                let why =
+                    crate::server::AccessKeys::read(path).err().map(|it| it.to_string().into());
+                self.errors.extend(why.map(|why| ConfigError::BadValue { place, why }));
             } else if let Err(source) = fs::read(path) {
                 self.errors.push(ConfigError::NoFile { place, path: path.to_owned(), source });
             }

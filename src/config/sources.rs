@@ -15,6 +15,7 @@ use super::{
     near,
     raw::{RawConfig, key},
     relay::RelaySettings,
+    rooms::RoomSettings,
     template,
 };
 use crate::base::mutex;
@@ -111,6 +112,11 @@ impl Sources {
     /// Returns the relay's settings in the configuration that was read last.
     pub(crate) fn relay(&self) -> RelaySettings {
         mutex::lock(&self.extra).relay.clone()
+    }
+
+    /// Returns the settings for rooms in the configuration that was read last.
+    pub(crate) fn rooms(&self) -> RoomSettings {
+        mutex::lock(&self.extra).rooms.clone()
     }
 
     /// Validates as [`Self::read`] does. Also opens the files that the configuration names, and

@@ -67,10 +67,11 @@ impl Dispatcher {
     }
 
     fn dispatch(&self, outcome: &ApplyOutcome) {
-        let ApplyOutcome { applied, ice_effects, member_changes, certifications } = outcome;
+        let ApplyOutcome { applied, ice_effects, member_changes, room_changes, certifications } =
+            outcome;
         counters::count(&applied.notes, &self.metrics);
         self.outbox.dispatch_certified(&applied.effects, certifications);
         self.outbox.dispatch_ice(ice_effects);
-        self.members.publish(member_changes);
+        self.members.publish(member_changes, room_changes);
     }
 }

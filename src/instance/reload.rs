@@ -1,6 +1,6 @@
-//! Reloads the configuration, the certificates and the admin token on SIGHUP. Settings that need a
-//! restart are only reported. If anything is invalid, the error is logged and the previous values
-//! stay in force.
+//! Reloads the configuration, the certificates, the keys and the admin token on SIGHUP. Settings
+//! that need a restart are only reported. If anything is invalid, the error is logged and the
+//! previous values stay in force.
 
 use std::time::Duration;
 
@@ -9,13 +9,15 @@ use tokio::sync::watch;
 use super::listeners::server_options;
 use crate::{
     cluster::{Cluster, node::bootstrap::Bootstrap, tcp::Security},
-    config::{Automatic, Changes, Config, ConfigErrors, Sources, changed_relay_keys},
+    config::{
+        Automatic, Changes, Config, ConfigErrors, Sources, changed_relay_keys, changed_room_keys,
+    },
     net::certificates::CertificateFileError,
     ops::http::access::AdminToken,
     platform::secrets::TokenError,
     registry::Policy,
     relay::RelayOptions,
-    server::{ClientTls, LiveOptions, ServerOptions},
+    server::{ClientTls, KeyFileError, LiveOptions, RoomOptions, ServerOptions},
     telemetry::{logging::LogHandle, metrics::Metrics},
 };
 
@@ -33,11 +35,15 @@ pub(super) struct Reload {
     member_list: watch::Sender<bool>,
     chain_names: watch::Sender<bool>,
     relay: watch::Sender<RelayOptions>,
+    rooms: watch::Sender<RoomOptions>,
 }
 
 /// Why a configuration cannot be applied.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReloadError {
+    /// The keys for access tokens cannot be read from their file.
+    #[error("--access-keys-file {0}")]
+    AccessKeys(#[from] KeyFileError),
     /// The client-facing certificate is unusable.
     #[error(transparent)]
     Certificate(#[from] CertificateFileError),
@@ -63,13 +69,15 @@ pub(super) struct LiveSettings {
     pub(super) member_list: watch::Receiver<bool>,
     pub(super) chain_names: watch::Receiver<bool>,
     pub(super) relay: watch::Receiver<RelayOptions>,
+    pub(super) rooms: watch::Receiver<RoomOptions>,
 }
 
 impl Reload {
     /// Applies the initial configuration.
     ///
     /// # Errors
-    /// If the admin token, the relay's secret or the client-facing certificate is unusable.
+    /// If the admin token, the relay's secret, the keys for access tokens or the client-facing
+    /// certificate is unusable.
     pub(super) fn new(
         config: Config,
         sources: Sources,
@@ -88,6 +96,7 @@ impl Reload {
         let member_list = watch::Sender::new(sources.member_list());
         let chain_names = watch::Sender::new(sources.metrics_chain_names());
         let relay = watch::Sender::new(sources.relay().load().map_err(ReloadError::RelaySecret)?);
+        let rooms = watch::Sender::new(sources.rooms().load()?);
         let live = LiveSettings {
             options: live_options,
             policy: live_policy,
@@ -97,6 +106,7 @@ impl Reload {
             member_list: member_list.subscribe(),
             chain_names: chain_names.subscribe(),
             relay: relay.subscribe(),
+            rooms: rooms.subscribe(),
         };
         Ok((
             Self {
@@ -111,6 +121,7 @@ impl Reload {
                 member_list,
                 chain_names,
                 relay,
+                rooms,
             },
             live,
         ))
@@ -179,8 +190,10 @@ impl Reload {
             None => {}
         }
         let relay = self.sources.relay().load().map_err(ReloadError::RelaySecret)?;
+        let rooms = self.sources.rooms().load()?;
         let mut changes = self.config.adopt(new);
         changes.adopted.extend(changed_relay_keys(&self.relay.borrow(), &relay));
+        changes.adopted.extend(changed_room_keys(&self.rooms.borrow(), &rooms));
         let (before, wanted) = (*self.automatic.borrow(), self.sources.automatic());
         if wanted.udp_addr != before.udp_addr && !changes.postponed.contains(&"udp_addr") {
             changes.postponed.push("udp_addr");
@@ -212,6 +225,7 @@ impl Reload {
         self.member_list.send_replace(self.sources.member_list());
         self.chain_names.send_replace(self.sources.metrics_chain_names());
         self.relay.send_replace(relay);
+        self.rooms.send_replace(rooms);
         self.token.send_replace(token);
         Ok(changes)
     }

@@ -36,10 +36,17 @@ pub(super) fn refresh_with(
     names_chains: bool,
 ) {
     // One read, so that all gauges describe the same log entry.
-    let (totals, census, policy, abandoned) = cluster.view().read(|registry| {
-        let census = registry.census(if names_chains { CHAIN_LABELS_MAX } else { 0 });
-        (registry.totals(), census, *registry.policy(), registry.abandoned_clients())
-    });
+    let (totals, census, policy, abandoned, (rooms, room_bytes)) =
+        cluster.view().read(|registry| {
+            let census = registry.census(if names_chains { CHAIN_LABELS_MAX } else { 0 });
+            (
+                registry.totals(),
+                census,
+                *registry.policy(),
+                registry.abandoned_clients(),
+                registry.room_totals(),
+            )
+        });
     metrics.clients.set(signed(totals.clients));
     metrics.chains.set(signed(totals.chains));
     metrics.asks.set(signed(totals.asks));
@@ -47,6 +54,8 @@ pub(super) fn refresh_with(
     metrics.broken_links.set(signed(totals.broken_links));
     metrics.cut_off.set(signed(totals.cut_off));
     metrics.abandoned.set(signed(abandoned));
+    metrics.rooms.set(signed(rooms));
+    metrics.room_bytes.set(signed(room_bytes));
     metrics.repairs_pending.set(signed(totals.repairs_pending));
     metrics.peers.set(signed(totals.peers));
     metrics.clients_max.set(signed(policy.clients_max));

@@ -12,6 +12,7 @@ pub mod counters;
 pub mod gauges;
 pub mod http;
 pub mod readiness;
+pub(crate) mod token;
 
 mod backend;
 mod compat;

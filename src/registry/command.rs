@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    IdentifiedSignIn, IssuerSeed, JoinPolicy, LinkSignal, PathReport, Policy, Rules, Serial, SignIn,
+    CheckedSignIn, Expulsion, IdentifiedSignIn, IssuerSeed, JoinPolicy, LinkSignal, PathReport,
+    Policy, RoomAction, RoomCommand, Rules, Serial, SignIn,
 };
 use crate::base::ids::{
     ChainName, HeadAddr, HistoryId, Incarnation, InstanceId, OrphanAddr, Part, PeerId, RepairId,
@@ -170,6 +171,15 @@ pub enum Command {
     /// Protocol 2's CONNECT with IDENTIFY: as [`Self::SignIn`], and binds the client's keys.
     #[serde(with = "crate::base::codec::Only::<7>")]
     SignInWithKeys(Box<IdentifiedSignIn>),
+    /// Protocol 2's CONNECT that has an access token, or needs one.
+    #[serde(with = "crate::base::codec::Only::<7>")]
+    SignInChecked(Box<CheckedSignIn>),
+    /// A member changes its data, or the host its room.
+    #[serde(with = "crate::base::codec::Only::<7>")]
+    Room(Box<RoomCommand>),
+    /// An operator removes a member.
+    #[serde(with = "crate::base::codec::Only::<7>")]
+    Expel(Box<Expulsion>),
     /// The made-up version 8 counts these.
     #[cfg(feature = "rules-3")]
     #[serde(with = "crate::base::codec::Only::<8>")]
@@ -239,8 +249,14 @@ impl Command {
         if matches!(self, Self::Mark(_)) {
             return Rules(8);
         }
-        let is_v7 = matches!(self, Self::SetIssuer(_) | Self::SignInWithKeys(_))
-            || matches!(self, Self::SetTerms(terms) if terms.is_strict);
+        let is_v7 = matches!(
+            self,
+            Self::Expel(_)
+                | Self::Room(_)
+                | Self::SetIssuer(_)
+                | Self::SignInChecked(_)
+                | Self::SignInWithKeys(_)
+        ) || matches!(self, Self::SetTerms(terms) if terms.is_strict);
         if is_v7 {
             return Rules::V7;
         }
@@ -260,6 +276,16 @@ impl Command {
         if is_v3 { Rules::V3 } else { Rules::FIRST }
     }
 
+    /// Returns how many of an entry's [`crate::base::limits::ENTRY_COMMANDS_MAX`] it counts as.
+    pub(crate) fn weight(&self) -> usize {
+        if let Self::Room(command) = self
+            && let RoomAction::SetState { data, .. } = &command.action
+        {
+            return 1 + data.0.len() / 1536;
+        }
+        1
+    }
+
     /// Returns the session that it comes from, if it comes from one.
     pub fn session(&self) -> Option<SessionId> {
         match self {
@@ -276,11 +302,14 @@ impl Command {
             | Self::Reconnect { session, .. } => Some(*session),
             Self::SignIn(request) => Some(request.session),
             Self::SignInWithKeys(it) => Some(it.request.session),
+            Self::SignInChecked(it) => Some(it.request.session),
+            Self::Room(command) => Some(command.session),
             Self::Signal(signal) => Some(signal.session),
             Self::ReportPath(report) => Some(report.session),
             Self::Late(request) => request.command().session(),
             Self::DropChain(_)
             | Self::DropTerms { .. }
+            | Self::Expel(_)
             | Self::SetAbandonedRetention(_)
             | Self::Found { .. }
             | Self::Raise { .. }

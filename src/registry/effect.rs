@@ -191,8 +191,8 @@ pub enum Refusal {
         /// The highest `seq` of its secret.
         newest: u64,
     },
-    /// The chain's join policy bars the client (by its token, protocol or lack of encryption), or
-    /// the chain does not exist.
+    /// The chain's join policy bars the client (by its token, protocol or lack of encryption), the
+    /// chain does not exist, or its room is closed to the client.
     BadToken,
     /// Protocol 2: the chain has as many clients as it may.
     ChainFull,
@@ -310,7 +310,8 @@ pub enum Forgotten {
 /// Why a client was taken out, or cut off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Cause {
-    /// It was silent for the retention time, or an operator dropped its chain.
+    /// It was silent for the retention time, an operator dropped its chain, or it was removed by
+    /// order.
     Forgotten,
     /// It was unresponsive or held down, and its neighbours have reported it lost.
     Lost,

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Applied, Certification, MemberChange, Serial};
+use super::{Applied, Certification, MemberChange, RoomChange, RoomNotice, Serial};
 use crate::base::ids::{Part, SessionId};
 
 /// A SIGNAL at one end of a link: the sender's in a command, the recipient's in an effect.
@@ -79,11 +79,12 @@ pub struct ApplyOutcome {
     pub ice_effects: Vec<IceEffect>,
     /// The memberships that began or ended, in order.
     pub member_changes: Vec<MemberChange>,
+    pub(crate) room_changes: Vec<RoomChange>,
     /// For each WELCOME of a client with keys, in order.
     pub(crate) certifications: Vec<Certification>,
 }
 
-/// An effect of the `ice` capability on one session.
+/// An effect on one session that came with the `ice` capability, or after it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum IceEffect {
@@ -93,6 +94,8 @@ pub enum IceEffect {
     EncryptionRequired(SessionId),
     /// Refuse a CONNECT without keys, because its chain is strict.
     IdentityRequired(SessionId),
+    /// Send a notice about the room.
+    Room(SessionId, RoomNotice),
 }
 
 impl IceEffect {
@@ -101,7 +104,8 @@ impl IceEffect {
         match self {
             Self::Signal(LinkSignal { session, .. })
             | Self::EncryptionRequired(session)
-            | Self::IdentityRequired(session) => *session,
+            | Self::IdentityRequired(session)
+            | Self::Room(session, _) => *session,
         }
     }
 }

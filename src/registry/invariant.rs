@@ -38,7 +38,25 @@ impl Registry {
         self.links_are_symmetric()?;
         self.facing_requests_are_linked()?;
         self.offers_are_mutual()?;
+        self.rooms_follow_their_chains()?;
         self.sent_updates_match_state()
+    }
+
+    fn rooms_follow_their_chains(&self) -> Result<(), Violation> {
+        for (client, serial) in &self.index.rooms.attributes {
+            require(self.account_of(*client).is_some(), "attributes are a client's", *serial)?;
+        }
+        for (chain, serial) in &self.index.rooms.by_chain {
+            let is_kept = self.room(chain).is_some_and(|room| {
+                let has_state = room.state.version > 0 || room.is_closed;
+                match self.clients_of(chain) {
+                    0 => !has_state || room.empty_until.is_some(),
+                    _ => room.empty_until.is_none(),
+                }
+            });
+            require(is_kept, "exactly the state of an empty chain expires", *serial)?;
+        }
+        Ok(())
     }
 
     fn sockets_belong_to_one_client(&self) -> Result<(), Violation> {

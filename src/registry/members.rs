@@ -34,7 +34,7 @@ impl Registry {
     }
 
     /// Returns the member that has a rank.
-    pub(super) fn member_at(&self, rank: Serial) -> Option<&Account> {
+    pub(crate) fn member_at(&self, rank: Serial) -> Option<&Account> {
         self.account_of(self.index.rejoined.get(&rank).copied().unwrap_or(rank))
     }
 

@@ -35,7 +35,8 @@
 //! # Cost
 //!
 //! Every command is amortised O(log n) in the number of clients. Removing a run of silent clients,
-//! or detaching the requests of a dead instance, touches each of them once.
+//! or detaching the requests of a dead instance, touches each of them once. Removing a member by
+//! order tells every client of its chain.
 
 mod account;
 mod census;
@@ -53,6 +54,7 @@ pub(crate) mod query;
 #[cfg(feature = "server")]
 pub mod queue;
 mod record;
+mod room;
 pub(crate) mod rules;
 #[cfg(feature = "rules-3")]
 mod test_version;
@@ -85,10 +87,17 @@ pub use record::{
     Answer, Caller, Client, ConnectionState, Cut, Image, Instance, Meta, Parting, Past, Peer,
     PendingRef, PendingRequest, Record, Request, Section, Side,
 };
+pub(crate) use room::RoomChange;
+pub use room::{
+    Attributes, CheckedSignIn, Removal, Room, RoomCommand, RoomNotice, StoredState, TokenAccess,
+};
 #[cfg(feature = "rules-3")]
 pub use test_version::{Mark, Marks};
 
-pub use crate::base::departure::DepartureReason;
+pub use crate::base::{
+    departure::DepartureReason,
+    room::{Expulsion, RoomAction, RoomError, StateBytes},
+};
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -120,6 +129,7 @@ pub struct Registry {
     applied: Applied,
     ice_effects: Vec<IceEffect>,
     member_changes: Vec<MemberChange>,
+    room_changes: Vec<RoomChange>,
     certifications: Vec<Certification>,
 }
 
@@ -204,6 +214,7 @@ impl Registry {
             applied: std::mem::take(&mut self.applied),
             ice_effects: std::mem::take(&mut self.ice_effects),
             member_changes: std::mem::take(&mut self.member_changes),
+            room_changes: std::mem::take(&mut self.room_changes),
             certifications: std::mem::take(&mut self.certifications),
         }
     }
@@ -310,7 +321,7 @@ impl Registry {
             Command::SetPolicy(policy) => self.set_policy(*policy),
             Command::DropTerms { chain } => self.drop_terms(chain),
             Command::SetTerms(terms) => self.set_terms(terms),
-            Command::SignIn(request) => self.sign_in(request, None),
+            Command::SignIn(request) => self.sign_in(request, None, None),
             Command::Start { instance, incarnation } => self.start(*instance, *incarnation),
             Command::Tick => {}
             Command::Found { history } => drop(self.image.meta.history.get_or_insert(*history)),
@@ -322,7 +333,10 @@ impl Registry {
             Command::Signal(signal) => self.signal(signal),
             Command::ReportPath(report) => self.report_path(*report),
             Command::SetIssuer(seed) => drop(self.image.meta.issuer.get_or_insert(*seed)),
-            Command::SignInWithKeys(it) => self.sign_in(&it.request, Some(it.keys)),
+            Command::SignInWithKeys(it) => self.sign_in(&it.request, Some(it.keys), None),
+            Command::SignInChecked(it) => self.sign_in(&it.request, it.keys, Some(&it.access)),
+            Command::Room(command) => self.execute_in_room(command),
+            Command::Expel(order) => self.expel(order, None),
             #[cfg(feature = "rules-3")]
             Command::Mark(_) => self.mark(),
         }
@@ -425,6 +439,9 @@ impl Registry {
         self.touch(serial, Some(&record));
         if let Some(account) = self.index.accounts.of(serial) {
             self.remove(account);
+        }
+        if let Some(attributes) = self.index.rooms.attributes.get(&serial) {
+            self.remove(*attributes);
         }
         Some(record)
     }

@@ -83,7 +83,7 @@ impl Rules {
     pub const V5: Self = Self(5);
     /// Keeps chains unchanged through a failure of the service, and probes past silent clients.
     pub const V6: Self = Self(6);
-    /// Binds keys to members, and brings strict chains.
+    /// Binds keys and users to members, and brings strict chains and rooms.
     pub const V7: Self = Self(7);
     /// The newest version that this binary can apply.
     pub const NEWEST: Self = Self(codec::NEWEST);

@@ -5,7 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Account, Cause, IssuerSeed, JoinPolicy, LinkedBy, Policy, Rules, Serial, Table,
+    Account, Attributes, Cause, IssuerSeed, JoinPolicy, LinkedBy, Policy, Room, Rules, Serial,
+    Table,
     policy::{HOLD_DOWN_MS, SHORT_MS},
 };
 use crate::base::{
@@ -34,6 +35,12 @@ pub enum Record {
     Account(Box<Account>),
     /// The join policy of a chain.
     Terms(Box<JoinPolicy>),
+    /// What the hosts of a chain have set.
+    #[serde(with = "codec::Only::<7>")]
+    Room(Box<Room>),
+    /// The user of a protocol 2 client, and the data that it has changed.
+    #[serde(with = "codec::Only::<7>")]
+    Attributes(Box<Attributes>),
 }
 
 /// A client of a chain.
@@ -299,6 +306,14 @@ impl Record {
     /// Returns the wait of a socket that no chain knows, if it is one.
     pub fn caller(&self) -> Option<&Caller> {
         if let Self::Caller(caller) = self { Some(caller) } else { None }
+    }
+
+    pub(super) fn room(&self) -> Option<&Room> {
+        if let Self::Room(room) = self { Some(room) } else { None }
+    }
+
+    pub(super) fn attributes(&self) -> Option<&Attributes> {
+        if let Self::Attributes(attributes) = self { Some(attributes) } else { None }
     }
 
     /// Returns the section, if it is one.

@@ -15,6 +15,7 @@ use super::{
     lookup_limit::LookupLimiter,
     members::MemberLists,
     relay::RelayService,
+    rooms::RoomService,
     session::{ServerContext, Session},
     stream::ClientStream,
 };
@@ -60,13 +61,19 @@ impl SessionFactory {
             relay: None,
             members: None,
             signals: None,
+            rooms: Arc::default(),
         };
         Self { server: Arc::new(server), outbox, admission }
     }
 
-    /// Lets its sessions read these member lists.
-    pub(super) fn with_members(mut self, members: Option<Arc<MemberLists>>) -> Self {
-        Arc::make_mut(&mut self.server).members = members;
+    /// Lets its sessions read these member lists, and follow these settings.
+    pub(super) fn with_members(
+        mut self,
+        members: Option<Arc<MemberLists>>,
+        rooms: Arc<RoomService>,
+    ) -> Self {
+        let server = Arc::make_mut(&mut self.server);
+        (server.members, server.rooms) = (members, rooms);
         self
     }
 

@@ -4,11 +4,11 @@
 //! have seen on earlier connections: its epoch never goes back.
 //!
 //! Subscribers pull. Arrivals need no record, because they have the highest ranks and a cursor
-//! finds them. Departures are kept once for each watched chain. So the dispatcher writes to no
-//! subscriber, and a slow one delays no other.
+//! finds them. Departures and updates are kept once for each watched chain, and a room's state has
+//! its version. So the dispatcher writes to no subscriber, and a slow one delays no other.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     fmt::Debug,
     future::pending,
     sync::{Arc, Mutex, MutexGuard},
@@ -26,11 +26,15 @@ use crate::{
             MEMBER_DEPARTURES_MAX, MEMBER_PAGE_BYTES_MAX, MEMBER_PUSH_INTERVAL,
             MEMBER_SHORT_PAGE_MAX, UNSENT_BYTES_MAX,
         },
+        room::{RoomError, StateBytes},
     },
     net::ratelimit::{Rate, TokenBucket},
-    registry::{MemberChange, Registry, Rules, Serial},
+    registry::{Account, MemberChange, Registry, RoomChange, Rules, Serial},
     telemetry::metrics::{GaugeGuard, Metrics},
-    wire::members::{PageEnd, PageMessage, PageRefusal, PageRequest},
+    wire::{
+        members::{PageEnd, PageMessage, PageRefusal, PageRequest},
+        room::{state_line, state_parts},
+    },
 };
 
 /// The interval between an instance's long pages, and their burst. Entries wait while a page is
@@ -58,25 +62,37 @@ pub(crate) struct MemberLists {
     long_pages: Mutex<TokenBucket>,
 }
 
-/// The latest departures from one chain.
+/// The latest departures from one chain, and the updates of its members.
 #[derive(Debug, Default)]
 struct Departures {
     /// The number of all departures, including those that are no longer kept.
     count: u64,
-    /// Client, rank and reason, the oldest first.
-    kept: VecDeque<(Serial, Serial, DepartureReason)>,
+    /// The oldest first.
+    kept: VecDeque<FeedItem>,
 }
+
+/// A rank, with its client and the reason if its membership has ended.
+type FeedItem = (Serial, Option<(Serial, DepartureReason)>);
+
+/// A room's state with its version, or why a page cannot have it.
+type PagedState = Result<(u64, StateBytes), RoomError>;
 
 /// A page that is being sent.
 #[derive(Debug)]
 pub(super) struct PageProgress {
     /// Its end, if it ended here.
     end: PageEnd,
-    limit: usize,
+    request: PageRequest,
     listed: usize,
     bytes: usize,
     /// For a pushed page, the end of the one before it.
     previous_end: Option<PageEnd>,
+    /// The ranks whose members are to be sent again.
+    updated: BTreeSet<Serial>,
+    pub(super) is_state_off: bool,
+    /// The state that is to follow the members, and how many of its parts are sent.
+    state: Option<(PagedState, usize)>,
+    is_listed: bool,
     pub(super) is_complete: bool,
 }
 
@@ -93,7 +109,9 @@ pub(super) struct Subscription {
     position: u64,
     /// The end of the last page.
     end: PageEnd,
-    limit: usize,
+    request: PageRequest,
+    /// The version of the state that was sent last.
+    version: Option<Result<u64, RoomError>>,
     next_push_at: Instant,
     _counted: GaugeGuard,
 }
@@ -118,10 +136,14 @@ impl MemberLists {
     }
 
     /// Wakes the subscribers of the chains that an entry has changed.
-    pub(crate) fn publish(&self, changes: &[MemberChange]) {
-        for change in changes {
-            if let Some(feed) = self.feeds().get(&change.chain) {
-                feed.send_modify(|departures| departures.record(change));
+    pub(crate) fn publish(&self, members: &[MemberChange], rooms: &[RoomChange]) {
+        let members = members
+            .iter()
+            .map(|it| (&it.chain, it.why.map(|why| (it.rank, Some((it.client, why))))));
+        let rooms = rooms.iter().map(|it| (&it.chain, it.rank.map(|rank| (rank, None))));
+        for (chain, item) in members.chain(rooms) {
+            if let Some(feed) = self.feeds().get(chain) {
+                feed.send_modify(|departures| departures.record(item));
             }
         }
     }
@@ -136,10 +158,10 @@ impl MemberLists {
         let previous = subscription.take().filter(|_| request.watch && request.from > 0);
         if request.watch {
             let current =
-                subscription.insert(previous.map_or_else(|| self.subscribe(session), Ok)?);
-            current.limit = request.limit;
+                subscription.insert(previous.map_or_else(|| self.subscribe(session, request), Ok)?);
+            current.request = request;
         }
-        Ok(PageProgress::new(request.from, request.limit, None))
+        Ok(PageProgress::new(request, None))
     }
 
     /// Returns the next messages of a page. Departures come before the members behind the cursor:
@@ -151,19 +173,12 @@ impl MemberLists {
         mut subscription: Option<&mut Subscription>,
     ) -> Result<Vec<u8>, PageRefusal> {
         let mut chunk = Vec::new();
-        if let Some(subscription) = &mut subscription {
-            subscription.read_departures(page.end.next, &mut chunk)?;
+        if !page.is_listed {
+            self.read_list(session, page, subscription.as_deref_mut(), &mut chunk)?;
         }
-        let subscriber = subscription.as_ref().map(|it| it.client);
-        self.with_registry(|registry| {
-            let (client, chain) = self.admit(registry, session)?;
-            if subscriber.is_some_and(|subscriber| subscriber != client) {
-                return Err(PageRefusal::NotJoined);
-            }
-            self.read_members(registry, &chain, page, &mut chunk);
-            Ok(())
-        })?;
+        page.append_state(&mut chunk);
         page.bytes += chunk.len();
+        page.is_complete = page.is_listed && page.state.is_none();
         if page.is_complete {
             subscription.into_iter().for_each(|subscription| subscription.end = page.end);
             if page.bytes > 0 || page.previous_end != Some(page.end) {
@@ -173,7 +188,42 @@ impl MemberLists {
         Ok(chunk)
     }
 
-    fn subscribe(self: &Arc<Self>, session: SessionId) -> Result<Box<Subscription>, PageRefusal> {
+    fn read_list(
+        &self,
+        session: SessionId,
+        page: &mut PageProgress,
+        mut subscription: Option<&mut Subscription>,
+        chunk: &mut Vec<u8>,
+    ) -> Result<(), PageRefusal> {
+        if let Some(subscription) = &mut subscription {
+            subscription.read_departures(page, chunk)?;
+        }
+        let subscriber = subscription.as_ref().map(|it| it.client);
+        self.with_registry(|registry| {
+            let (client, chain) = self.admit(registry, session)?;
+            if subscriber.is_some_and(|subscriber| subscriber != client) {
+                return Err(PageRefusal::NotJoined);
+            }
+            self.read_members(registry, &chain, page, chunk);
+            // Read together with the host, so that a new host has all that earlier ones wrote.
+            if page.is_listed && page.request.state {
+                page.state = Some((page.read_state(registry, &chain), 0));
+            }
+            Ok(())
+        })?;
+        if let (Some(subscription), Some((state, _))) = (subscription, &page.state) {
+            let version = Some(state.as_ref().map(|(version, _)| *version).map_err(|why| *why));
+            page.state
+                .take_if(|_| std::mem::replace(&mut subscription.version, version) == version);
+        }
+        Ok(())
+    }
+
+    fn subscribe(
+        self: &Arc<Self>,
+        session: SessionId,
+        request: PageRequest,
+    ) -> Result<Box<Subscription>, PageRefusal> {
         let (client, chain) = self.with_registry(|registry| self.admit(registry, session))?;
         let feed = self.feeds().entry(chain.clone()).or_default().subscribe();
         let position = feed.borrow().count;
@@ -185,7 +235,8 @@ impl MemberLists {
             feed,
             position,
             end: PageEnd { next: 0, has_more: true, host: None },
-            limit: 0,
+            request,
+            version: None,
             next_push_at: clock::now(),
             _counted: GaugeGuard::raise(self.metrics.member_subscriptions.clone()),
         }))
@@ -207,7 +258,7 @@ impl MemberLists {
         Ok((account.client, account.chain.clone()))
     }
 
-    /// Appends members until the chunk is full or the page is complete.
+    /// Appends members until the chunk is full or the page has all of its own.
     fn read_members(
         &self,
         registry: &Registry,
@@ -217,27 +268,30 @@ impl MemberLists {
     ) {
         let host = registry.chain_members(chain, Serial(0)).next();
         page.end.host = host.map(|(rank, account)| (account.client.0, rank.0));
+        while chunk.len() < CHUNK_BYTES
+            && let Some(rank) = page.updated.pop_first()
+        {
+            let member = registry.member_at(rank).map(|it| page.line_of(registry, rank, it));
+            chunk.extend(member.unwrap_or_default());
+        }
         let mut members = registry.chain_members(chain, Serial(page.end.next));
         page.end.has_more = loop {
-            if page.bytes + chunk.len() >= MEMBER_PAGE_BYTES_MAX {
+            if page.bytes + chunk.len() >= MEMBER_PAGE_BYTES_MAX && page.updated.is_empty() {
                 break true;
             }
             if chunk.len() >= CHUNK_BYTES {
                 return;
             }
             let Some((rank, account)) = members.next() else { break false };
-            if page.listed == page.limit
+            if page.listed == page.request.limit
                 || (page.listed == MEMBER_SHORT_PAGE_MAX && !self.admit_long_page())
             {
                 break true;
             }
-            let (name, data) = (&account.profile.name, &account.profile.data);
-            let (node, rank) = (account.client.0, rank.0);
-            let key = account.keys.as_ref().map(|bound| bound.keys.signing);
-            chunk.extend(PageMessage::Member { node, rank, name, data, key }.encode());
-            (page.end.next, page.listed) = (rank + 1, page.listed + 1);
+            chunk.extend(page.line_of(registry, rank, account));
+            (page.end.next, page.listed) = (rank.0 + 1, page.listed + 1);
         };
-        page.is_complete = true;
+        page.is_listed = true;
     }
 
     fn with_registry<T>(
@@ -266,21 +320,18 @@ impl MemberLists {
 }
 
 impl Departures {
-    fn record(&mut self, change: &MemberChange) {
-        if let Some(why) = change.why {
+    fn record(&mut self, item: Option<FeedItem>) {
+        if let Some(item) = item {
             if self.kept.len() == MEMBER_DEPARTURES_MAX {
                 self.kept.pop_front();
             }
-            self.kept.push_back((change.client, change.rank, why));
+            self.kept.push_back(item);
             self.count += 1;
         }
     }
 
     /// Returns those after the first `position`, unless some of them are no longer kept.
-    fn since(
-        &self,
-        position: u64,
-    ) -> Option<impl Iterator<Item = &(Serial, Serial, DepartureReason)>> {
+    fn since(&self, position: u64) -> Option<impl Iterator<Item = &FeedItem>> {
         let new = usize::try_from(self.count - position).ok()?;
         Some(self.kept.range(self.kept.len().checked_sub(new)?..))
     }
@@ -305,19 +356,28 @@ impl Subscription {
     /// Begins a page with the changes since the last one. It has no bytes if there are none.
     pub(super) fn begin_push(&mut self) -> PageProgress {
         self.next_push_at = clock::now() + MEMBER_PUSH_INTERVAL;
-        PageProgress::new(self.end.next, self.limit, Some(self.end))
+        PageProgress::new(PageRequest { from: self.end.next, ..self.request }, Some(self.end))
     }
 
-    /// Appends the new departures of members below `cursor`, until the chunk is full.
-    fn read_departures(&mut self, cursor: u64, chunk: &mut Vec<u8>) -> Result<(), PageRefusal> {
+    /// Appends the new departures of members that were sent, until the chunk is full, and notes
+    /// their updates.
+    fn read_departures(
+        &mut self,
+        page: &mut PageProgress,
+        chunk: &mut Vec<u8>,
+    ) -> Result<(), PageRefusal> {
         let departures = self.feed.borrow_and_update();
-        for (client, rank, why) in departures.since(self.position).ok_or(PageRefusal::Lagged)? {
+        for &(rank, end) in departures.since(self.position).ok_or(PageRefusal::Lagged)? {
             if chunk.len() >= CHUNK_BYTES {
                 break;
             }
-            if rank.0 < cursor {
-                let (node, rank, why) = (client.0, rank.0, Some(*why));
-                chunk.extend(PageMessage::Left { node, rank, why }.encode());
+            match end {
+                _ if rank.0 >= page.end.next => {}
+                Some((client, why)) => {
+                    let (node, rank, why) = (client.0, rank.0, Some(why));
+                    chunk.extend(PageMessage::Left { node, rank, why }.encode());
+                }
+                None => page.updated.extend(page.request.current.then_some(rank)),
             }
             self.position += 1;
         }
@@ -326,9 +386,58 @@ impl Subscription {
 }
 
 impl PageProgress {
-    fn new(from: u64, limit: usize, previous_end: Option<PageEnd>) -> Self {
-        let end = PageEnd { next: from, has_more: true, host: None };
-        Self { end, limit, listed: 0, bytes: 0, previous_end, is_complete: false }
+    fn new(request: PageRequest, previous_end: Option<PageEnd>) -> Self {
+        Self {
+            end: PageEnd { next: request.from, has_more: true, host: None },
+            request,
+            listed: 0,
+            bytes: 0,
+            previous_end,
+            updated: BTreeSet::new(),
+            is_state_off: false,
+            state: None,
+            is_listed: false,
+            is_complete: false,
+        }
+    }
+
+    /// Older watchers would take other data for another member, so they get that of its CONNECT.
+    fn line_of(&self, registry: &Registry, rank: Serial, account: &Account) -> Vec<u8> {
+        let attributes = registry.attributes_of(account.client);
+        let changed = attributes.filter(|_| self.request.current).and_then(|it| it.data.as_ref());
+        let member = PageMessage::Member {
+            node: account.client.0,
+            rank: rank.0,
+            name: &account.profile.name,
+            data: changed.unwrap_or(&account.profile.data),
+            key: account.keys.as_ref().map(|bound| bound.keys.signing),
+            user: attributes.and_then(|it| it.user.as_deref()),
+        };
+        member.encode()
+    }
+
+    fn read_state(&self, registry: &Registry, chain: &ChainName) -> PagedState {
+        if self.is_state_off {
+            return Err(RoomError::Disabled);
+        }
+        if registry.rules() < Rules::V7 {
+            return Err(RoomError::Unsupported);
+        }
+        let state = registry.room(chain).map(|room| (room.state.version, room.state.data.clone()));
+        Ok(state.unwrap_or_default())
+    }
+
+    /// Appends the next part of the state, if the chunk has room.
+    fn append_state(&mut self, chunk: &mut Vec<u8>) {
+        let Some((state, sent)) = self.state.as_mut().filter(|_| chunk.len() < CHUNK_BYTES / 2)
+        else {
+            return;
+        };
+        chunk.extend(state_line(state, *sent));
+        *sent += 1;
+        if *sent == state.as_ref().map_or(1, |(_, data)| state_parts(data.0.len())) {
+            self.state = None;
+        }
     }
 }
 

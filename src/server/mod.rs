@@ -12,12 +12,14 @@
 //! - `reflector` answers EMUDP and STUN. `relay` serves TURN on its sockets, and on the connections
 //!   that `turn` hands over.
 //! - `members` serves the member lists and their subscriptions.
-//! - `certifier` signs the certificates of members.
+//! - `certifier` signs the certificates of members. `access_token` verifies their tokens, by the
+//!   settings of `rooms`.
 //! - `counters` holds the session metrics.
 //!
 //! This module makes no decisions about chains, does not time out pending requests (the registry
 //! does, by log time), and forgets a client when its connection closes.
 
+mod access_token;
 mod admission;
 mod certifier;
 mod compat;
@@ -28,6 +30,7 @@ mod factory;
 mod listener;
 mod lookup_limit;
 mod members;
+mod notice;
 mod options;
 mod outbox;
 mod proxy;
@@ -35,6 +38,7 @@ mod reader;
 mod reflector;
 mod relay;
 mod requests;
+mod rooms;
 mod session;
 mod stream;
 #[cfg(test)]
@@ -53,12 +57,14 @@ use tokio::{
     task::{JoinError, JoinSet},
 };
 
+pub(crate) use access_token::{AccessClaims, AccessKeys, KeyFileError};
 pub use compat::*;
 pub use factory::SessionFactory;
 pub(crate) use members::{MemberLists, RegistryReader};
 pub use options::{Addresses, LiveOptions, ServerOptions};
 pub use outbox::Outbox;
 pub use requests::hash_of;
+pub(crate) use rooms::RoomOptions;
 pub use stream::ClientStream;
 pub use tls::ClientTls;
 #[cfg(test)]
@@ -73,6 +79,7 @@ pub(crate) use {
 use listener::{Acceptor, reached};
 use reflector::{Reflector, SharedRateLimit};
 use relay::RelayService;
+use rooms::RoomService;
 
 use crate::{
     base::ids::{ChainName, SessionId},
@@ -159,6 +166,7 @@ pub struct Servers {
     relay: Option<Arc<RelayService>>,
     members: Option<Arc<MemberLists>>,
     signals: Option<Arc<dyn SignalForwarder>>,
+    rooms: Arc<RoomService>,
 }
 
 impl Servers {
@@ -205,6 +213,7 @@ impl Servers {
             relay: None,
             members: None,
             signals: None,
+            rooms: Arc::default(),
         })
     }
 
@@ -236,6 +245,11 @@ impl Servers {
     /// Serves these member lists. Without this call, they count as switched off.
     pub(crate) fn offer_members(&mut self, members: Arc<MemberLists>) {
         self.members = Some(members);
+    }
+
+    /// Follows these settings. Without this call, no access token is valid or needed.
+    pub(crate) fn configure_rooms(&mut self, options: watch::Receiver<RoomOptions>) {
+        self.rooms = Arc::new(RoomService::new(options));
     }
 
     /// Sends signals through this forwarder. Without this call, they pass through the raft log.
@@ -311,7 +325,7 @@ impl Servers {
             metrics.clone(),
             phase.clone(),
         )
-        .with_members(self.members)
+        .with_members(self.members, self.rooms)
         .with_signals(self.signals);
         for (protocol, listener, chain) in self.acceptors {
             let factory = factory.for_chain(chain, self.directory.subscribe(), self.relay.clone());

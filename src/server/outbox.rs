@@ -23,6 +23,7 @@ use super::{
     connection::{Connection, Overflow, SessionCommand},
     counters::count_notification,
     encode,
+    notice::encode_notice,
 };
 use crate::{
     base::{
@@ -32,7 +33,7 @@ use crate::{
     net::sequence_map::SequenceMap,
     registry::{
         AddressedSignal, AfterSend, Certification, Effect, IceEffect, LinkSignal, Message,
-        Notification, Rules,
+        Notification, RoomNotice, Rules,
     },
     telemetry::metrics::Metrics,
     wire::{
@@ -211,7 +212,7 @@ impl Outbox {
         }
     }
 
-    /// Delivers the effects of the `ice` capability, after the other effects of their entry.
+    /// Delivers the effects of the `ice` capability and of rooms, after the others of their entry.
     pub fn dispatch_ice(&self, effects: &[IceEffect]) {
         for effect in effects {
             let Some(connection) = self.connection(effect.session()) else { continue };
@@ -234,9 +235,20 @@ impl Outbox {
                     self.metrics.v2_errors.with_label_values(&[IDENTITY_REQUIRED]).inc();
                     connection.send(&extensions::identity_required(), AfterSend::Close)
                 }
+                IceEffect::Room(_, notice) => self.send_notice(&connection, notice),
             };
             self.count_overflow(sent);
         }
+    }
+
+    fn send_notice(&self, connection: &Connection, notice: &RoomNotice) -> Result<(), Overflow> {
+        if let RoomNotice::Done { result, .. } = notice {
+            let outcome = result.map_or_else(|why| why.as_str(), |_| "done");
+            self.metrics.room_requests.with_label_values(&[outcome]).inc();
+        }
+        let (bytes, code) = encode_notice(notice);
+        code.inspect(|code| self.metrics.v2_errors.with_label_values(&[code]).inc());
+        connection.send(&bytes, if code.is_some() { AfterSend::Close } else { AfterSend::Stay })
     }
 
     /// Queues a signal from a member that need not be a neighbour, behind all other messages.

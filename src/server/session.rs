@@ -39,6 +39,7 @@ use super::{
     reader::{Read, RequestReader, readable, receive},
     relay::RelayService,
     requests::ClientRequest,
+    rooms::RoomService,
 };
 use crate::{
     base::{
@@ -48,7 +49,7 @@ use crate::{
     },
     net::directory::Directory,
     registry::{
-        AfterSend, Command, Rules,
+        AfterSend, Command, Refusal, Rules,
         queue::{Claim, Queued},
     },
     relay::framing::opens_turn,
@@ -75,6 +76,7 @@ pub(super) struct ServerContext {
     pub(super) relay: Option<Arc<RelayService>>,
     pub(super) members: Option<Arc<MemberLists>>,
     pub(super) signals: Option<Arc<dyn SignalForwarder>>,
+    pub(super) rooms: Arc<RoomService>,
 }
 
 /// One client connection, with its outbox registration and its admission permit.
@@ -324,6 +326,10 @@ impl Session {
         let policy = self.server.options.borrow().address_policy;
         let (session, from) = (self.session(), self.permit.from());
         match self.protocol {
+            // A legacy client has no way to show a token.
+            Protocol::Chain | Protocol::Repair if self.server.rooms.options().requires_token => {
+                Err(Rejection::Refused(Refusal::BadToken))
+            }
             Protocol::Chain => {
                 ClientRequest::connect(object, session, from, policy, &self.server.chain)
             }

@@ -10,10 +10,11 @@ use super::{
     identity::{Identify, MemberRequest},
     members::PageRequest,
     presence::PresenceRequest,
+    room::{RoomRequest, parse_access},
     v2::{
-        ClientMessage, Connect, ErrorReply, ICE_CAPABILITY, IDENTITY_CAPABILITY,
-        MEMBERS_CAPABILITY, PRESENCE_CAPABILITY, PROBE_CAPABILITY, ServerMessage, bad,
-        client::strings, link_end, signal_data,
+        ACCESS_CAPABILITY, ClientMessage, Connect, ErrorReply, ICE_CAPABILITY, IDENTITY_CAPABILITY,
+        MEMBERS_CAPABILITY, PRESENCE_CAPABILITY, PROBE_CAPABILITY, ROOM_CAPABILITY, Secret,
+        ServerMessage, bad, client::strings, link_end, signal_data,
     },
 };
 use crate::base::ids::Part;
@@ -52,6 +53,10 @@ pub(crate) enum V2Request {
     Identify(Box<Identify>),
     /// A request about other members.
     Member(MemberRequest),
+    /// Complete the CONNECT before it with this access token.
+    Access(Secret),
+    /// Change the room, or the sender's data.
+    Room(RoomRequest),
 }
 
 impl V2Request {
@@ -67,6 +72,9 @@ impl V2Request {
             && let Some(request) = MemberRequest::parse(object)?
         {
             return Ok(Self::Member(request));
+        }
+        if let Some(request) = RoomRequest::parse(object)? {
+            return Ok(Self::Room(request));
         }
         Ok(match object.text("msg") {
             Some("CONNECT") => {
@@ -85,6 +93,7 @@ impl V2Request {
             Some("IDENTIFY") if confirmed.identity => {
                 Self::Identify(Box::new(Identify::parse(object)?))
             }
+            Some("ACCESS") => Self::Access(parse_access(object)?),
             Some("SIGNAL") if confirmed.ice => {
                 let (part, link) = link_end(object)?;
                 Self::Signal { part, link, data: signal_data(object)? }
@@ -114,6 +123,8 @@ pub(crate) struct Capabilities {
     pub(crate) members: bool,
     pub(crate) presence: bool,
     pub(crate) identity: bool,
+    pub(crate) room: bool,
+    pub(crate) access: bool,
 }
 
 impl Capabilities {
@@ -128,6 +139,8 @@ impl Capabilities {
             members: has(MEMBERS_CAPABILITY),
             presence: has(PRESENCE_CAPABILITY) || has(MEMBERS_CAPABILITY),
             identity: has(IDENTITY_CAPABILITY),
+            room: has(ROOM_CAPABILITY) || has(IDENTITY_CAPABILITY),
+            access: has(ACCESS_CAPABILITY),
         })
     }
 
@@ -145,6 +158,8 @@ impl Capabilities {
             self.members.then_some(MEMBERS_CAPABILITY),
             self.presence.then_some(PRESENCE_CAPABILITY),
             self.identity.then_some(IDENTITY_CAPABILITY),
+            self.room.then_some(ROOM_CAPABILITY),
+            self.access.then_some(ACCESS_CAPABILITY),
         ];
         line(&Hello { hello, caps: caps.into_iter().flatten().collect() })
     }
@@ -173,11 +188,6 @@ pub(crate) fn signal(part: Part, link: u64, data: &str) -> Vec<u8> {
     line(&Forwarded { msg: "SIGNAL", part: part.as_str(), link, data })
 }
 
-/// Encodes the final ERROR for a client whose chain was dropped.
-pub(crate) fn chain_dropped() -> Vec<u8> {
-    final_error(CHAIN_DROPPED, "an operator has dropped this chain")
-}
-
 /// Encodes the final ERROR for a client without `ice` whose chain requires encryption.
 pub(crate) fn encryption_required() -> Vec<u8> {
     let text = "this chain requires encrypted links; use a client with the ice capability";
@@ -191,13 +201,14 @@ pub(crate) fn identity_required() -> Vec<u8> {
     final_error(IDENTITY_REQUIRED, text)
 }
 
-fn final_error(code: &'static str, text: &'static str) -> Vec<u8> {
+/// Encodes an ERROR after which the same request will fail again.
+pub(crate) fn final_error(code: &str, text: &str) -> Vec<u8> {
     #[derive(Serialize)]
-    struct Error {
-        msg: &'static str,
-        code: &'static str,
+    struct Error<'a> {
+        msg: &'a str,
+        code: &'a str,
         retry: bool,
-        text: &'static str,
+        text: &'a str,
     }
     line(&Error { msg: "ERROR", code, retry: false, text })
 }

@@ -201,8 +201,13 @@ fn v2() {
 #[test]
 fn ice() {
     port("ice", Dialect::Json, |object, policy, source| {
-        let confirmed =
-            extensions::Capabilities { ice: true, identity: true, ..Default::default() };
+        let confirmed = extensions::Capabilities {
+            ice: true,
+            identity: true,
+            access: true,
+            room: true,
+            ..Default::default()
+        };
         let json = match V2Request::parse(object, policy, source, confirmed).ok()? {
             V2Request::Connect(connect, capabilities, _) => {
                 for socket in [&connect.head.0, &connect.tail.0] {
@@ -241,6 +246,10 @@ fn ice() {
                     assert!(forwarded.len() <= MESSAGE_BYTES_MAX);
                 }
                 return Some(request.encode());
+            }
+            V2Request::Access(token) => serde_json::json!({"msg": "ACCESS", "token": token.0}),
+            V2Request::Room(request) => {
+                return super::room::request_lines(request.id, &request.action).pop();
             }
             V2Request::Basic(_) => return None,
         };

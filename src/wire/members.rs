@@ -20,6 +20,12 @@ pub(crate) struct PageRequest {
     pub(crate) limit: usize,
     /// Whether changes are to follow.
     pub(crate) watch: bool,
+    /// Whether members are to have the data that they have set since joining, and changes of it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) current: bool,
+    /// Whether the room's state is to precede the end of the page.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) state: bool,
 }
 
 /// Why there is no page. It also ends a subscription.
@@ -50,8 +56,19 @@ pub(crate) struct PageEnd {
 /// A message of the service. A `node` is the number in an id such as `n17`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PageMessage<'a> {
-    Member { node: u64, rank: u64, name: &'a str, data: &'a str, key: Option<MemberKey> },
-    Left { node: u64, rank: u64, why: Option<DepartureReason> },
+    Member {
+        node: u64,
+        rank: u64,
+        name: &'a str,
+        data: &'a str,
+        key: Option<MemberKey>,
+        user: Option<&'a str>,
+    },
+    Left {
+        node: u64,
+        rank: u64,
+        why: Option<DepartureReason>,
+    },
     End(PageEnd),
     Refused(PageRefusal),
 }
@@ -88,12 +105,19 @@ impl PageRequest {
             }
             None => Ok(default),
         };
-        let watch = match object.get("watch") {
-            Some(_) => object.truth("watch").ok_or_else(|| bad("watch", "must be a boolean"))?,
-            None => false,
+        let switch = |field: &'static str| match object.get(field) {
+            Some(_) => object.truth(field).ok_or_else(|| bad(field, "must be a boolean")),
+            None => Ok(false),
         };
+        let (watch, current, state) = (switch("watch")?, switch("current")?, switch("state")?);
         let limit = usize::try_from(integer("limit", u64::MAX)?).unwrap_or(usize::MAX);
-        Ok(Self { from: integer("from", 0)?, limit: limit.min(MEMBER_PAGE_MAX), watch })
+        Ok(Self {
+            from: integer("from", 0)?,
+            limit: limit.min(MEMBER_PAGE_MAX),
+            watch,
+            current,
+            state,
+        })
     }
 }
 
@@ -105,7 +129,14 @@ impl<'a> PageMessage<'a> {
             ("MEMBER", _) => {
                 let [name, data] = ["name", "data"].map(|key| object.text(key).unwrap_or_default());
                 let key = object.text("signing").and_then(|key| key.parse().ok());
-                Self::Member { node: node("node")?, rank: object.integer("rank")?, name, data, key }
+                Self::Member {
+                    node: node("node")?,
+                    rank: object.integer("rank")?,
+                    name,
+                    data,
+                    key,
+                    user: object.text("user"),
+                }
             }
             ("LEFT", why) => {
                 let why = why.and_then(DepartureReason::parse);
@@ -136,6 +167,8 @@ impl<'a> PageMessage<'a> {
                 data: &'a str,
                 #[serde(skip_serializing_if = "Option::is_none")]
                 signing: Option<String>,
+                #[serde(skip_serializing_if = "Option::is_none")]
+                user: Option<&'a str>,
             },
             Left {
                 node: String,
@@ -156,9 +189,9 @@ impl<'a> PageMessage<'a> {
         }
         let id = |node: u64| format!("n{node}");
         let fields = match self {
-            Self::Member { node, rank, name, data, key } => {
+            Self::Member { node, rank, name, data, key, user } => {
                 let signing = key.map(|key| key.to_string());
-                Fields::Member { node: id(node), rank, name, data, signing }
+                Fields::Member { node: id(node), rank, name, data, signing, user }
             }
             Self::Left { node, rank, why } => {
                 Fields::Left { node: id(node), rank, why: why.map(DepartureReason::as_str) }
@@ -188,9 +221,15 @@ mod tests {
 
     #[test]
     fn a_request_has_defaults_and_a_bound_and_names_an_invalid_field() {
-        let whole = PageRequest { from: 0, limit: MEMBER_PAGE_MAX, watch: false };
+        let whole = PageRequest {
+            from: 0,
+            limit: MEMBER_PAGE_MAX,
+            watch: false,
+            current: false,
+            state: false,
+        };
         assert_eq!([request("{}"), request(r#"{"limit":1e9}"#)], [Ok(whole); 2]);
-        let given = PageRequest { from: 7, limit: 0, watch: true };
+        let given = PageRequest { from: 7, limit: 0, watch: true, ..whole };
         assert_eq!(given.encode(), "{\"msg\":\"MEMBERS\",\"from\":7,\"limit\":0,\"watch\":true}\n");
         assert_eq!(request(&given.encode()), Ok(given));
         for (field, value) in [("from", "-1"), ("from", "\"n7\""), ("limit", "0.5"), ("watch", "1")]
@@ -208,8 +247,9 @@ mod tests {
                 name: "ada",
                 data: "}\n\u{1}é",
                 key: Some(MemberKey([7; 32])),
+                user: Some("ada@example"),
             },
-            PageMessage::Member { node: 3, rank: 3, name: "", data: "", key: None },
+            PageMessage::Member { node: 3, rank: 3, name: "", data: "", key: None, user: None },
             PageMessage::Left { node: 3, rank: 9, why: None },
             PageMessage::Left { node: 3, rank: 9, why: Some(DepartureReason::Restarted) },
             PageMessage::End(PageEnd { next: 10, has_more: true, host: Some((3, 9)) }),

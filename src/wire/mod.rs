@@ -79,6 +79,8 @@ pub mod reflector;
 pub(crate) mod relay;
 pub mod repair;
 #[cfg(feature = "client")]
+pub(crate) mod room;
+#[cfg(feature = "client")]
 pub(crate) mod routed;
 mod scanner;
 #[cfg(feature = "client")]

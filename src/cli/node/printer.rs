@@ -116,8 +116,8 @@ impl Printer {
                 &format!("* {id} is the host, in epoch {epoch}"),
                 &json!({"event": "host", "id": id.to_string(), "epoch": epoch}),
             ),
-            // The command sends only broadcasts, and does not ask for this.
-            NodeEvent::Unreached { .. } => Ok(()),
+            // The command sends only broadcasts, and does not ask for these.
+            NodeEvent::Unreached { .. } | NodeEvent::Updated(_) | NodeEvent::State(_) => Ok(()),
             NodeEvent::WatchFailed(error) => self.print(
                 &format!("* {error}"),
                 &json!({"event": "no_members", "why": error.to_string()}),
@@ -125,16 +125,20 @@ impl Printer {
         }
     }
 
-    fn print_member(&self, Member { id, name, key, .. }: &Member) -> Result<(), EarlyExit> {
+    fn print_member(&self, Member { id, name, key, user, .. }: &Member) -> Result<(), EarlyExit> {
         let key = key.map(|key| key.to_string());
         let detail = match &key {
             _ if !self.has_details => String::new(),
             Some(key) => format!(", with the key {key}"),
             None => ", without a key".to_owned(),
         };
+        // In front of the name, which could imitate it.
+        let who = user.as_ref().map_or(id.to_string(), |user| format!("{id}, user {user:?},"));
         self.print(
-            &format!("* {id} ({name}) is a member{detail}"),
-            &json!({"event": "joined", "id": id.to_string(), "name": name, "key": key}),
+            &format!("* {who} ({name}) is a member{detail}"),
+            &json!({
+                "event": "joined", "id": id.to_string(), "name": name, "key": key, "user": user,
+            }),
         )
     }
 

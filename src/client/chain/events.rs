@@ -89,6 +89,8 @@ impl NodeEvent {
             | Self::Joined(_)
             | Self::Left(_)
             | Self::Host(_)
+            | Self::Updated(_)
+            | Self::State(_)
             | Self::Unreached { .. }
             | Self::WatchFailed(_) => return None,
         })

@@ -3,9 +3,9 @@
 use std::{fmt, net::SocketAddr};
 
 use crate::{
-    base::ids::Part,
+    base::{ids::Part, room::RoomError},
     client::{
-        members::{Host, Member, MembersError},
+        members::{Host, Member, MembersError, RoomState},
         node_event::NodeEvent,
         url::HostPort,
     },
@@ -38,6 +38,8 @@ pub(crate) enum Action {
     Emit(NodeEvent),
     /// End a query about the members or the host.
     AnswerQuery { id: MemberQueryId, result: MemberQueryResult },
+    /// End a change of the room: with the new version of its state, or else with 0.
+    AnswerCall { id: RoomCallId, result: Result<u64, RoomError> },
     /// Send datagrams of `segment_size` bytes each, except for a shorter last one.
     TransmitBatch { socket: SocketId, to: SocketAddr, bytes: Vec<u8>, segment_size: usize },
     /// Send a datagram that passes this node's NATs, and expires before it reaches the neighbour's.
@@ -63,8 +65,19 @@ pub(crate) struct ConnectionId(pub(crate) u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct MemberQueryId(pub(super) u64);
 
-/// The host, and the members if the query was for them.
-pub(crate) type MemberQueryResult = Result<(Host, Vec<Member>), MembersError>;
+pub(crate) type MemberQueryResult = Result<MemberAnswer, MembersError>;
+
+/// The host, and the members or the room's state if the query was for them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct MemberAnswer {
+    pub(crate) host: Host,
+    pub(crate) members: Vec<Member>,
+    pub(crate) state: Result<RoomState, RoomError>,
+}
+
+/// Identifies a change of the room. It is random, because the service recognises a retry by it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RoomCallId(pub(super) u64);
 
 /// How the client reaches the TURN server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     base::ids::{MemberId, Part},
-    wire::{Object, WireError},
+    wire::{Object, WireError, v2::Secret},
 };
 
 /// An event for the state machine.
@@ -58,6 +58,8 @@ pub(crate) enum Input<'a> {
     RelayClosed { channel: u64, why: String },
     /// The system was suspended for this long, which the monotonic clock has not counted.
     Suspended(Duration),
+    /// The application has a new access token.
+    AccessToken(Secret),
     /// Nothing but the passing of time.
     #[cfg(test)]
     Timeout,

@@ -35,7 +35,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 pub use self::shutdown::CloseMode;
 use self::{
-    action::{Action, MemberQueryId},
+    action::{Action, MemberQueryId, RoomCallId},
     channel::{LinkChannels as _, LinkId},
     link::{
         LinkEvent, Links,
@@ -63,6 +63,7 @@ use crate::{
         clock::Instant,
         ids::{MemberId, Part, Sides},
         network::IpNetwork,
+        room::RoomAction,
     },
     wire::v2::client::Beyond,
 };
@@ -167,6 +168,7 @@ impl Core {
             Input::Rebound { socket, port } => service.handle_rebound(socket, port),
             Input::Discovered(route) => service.handle_discovered(route),
             Input::Interfaces(interfaces) => service.set_interfaces(interfaces),
+            Input::AccessToken(token) => service.set_access_token(token.0),
             Input::Suspended(time) => {
                 links.wake_member_links();
                 messaging.handle_suspend(time);
@@ -184,6 +186,7 @@ impl Core {
         if self.shutdown.is_open() {
             // 1. Members come first, so that messages cannot crowd out a change of host.
             self.service.drive_members();
+            self.service.drive_room();
             self.messaging.deliver_while_room(|| self.service.poll_member_event());
             // 2. Links come up.
             self.links.advance(&self.service.network());
@@ -306,6 +309,10 @@ impl Core {
             }
             ServiceEvent::Key { member, answer } => self.messaging.handle_key(member, answer),
             ServiceEvent::Peers { members, count } => self.links.handle_peers(members, count),
+            ServiceEvent::Removed(member) => {
+                self.links.close_all_to(member);
+                self.messaging.shut_out(member);
+            }
             ServiceEvent::Presence(reply) => self.messaging.handle_answer(reply),
             ServiceEvent::Introduced { part, peer, has_ice } => {
                 self.links.open(neighbour_link(part), peer, has_ice, &self.service.network());
@@ -483,6 +490,11 @@ impl Core {
     pub(super) fn query_members(&mut self, kind: MemberQueryKind, now: Instant) -> MemberQueryId {
         self.set_time(now);
         self.service.query_members(kind)
+    }
+
+    pub(super) fn change_room(&mut self, action: RoomAction, now: Instant) -> RoomCallId {
+        self.set_time(now);
+        self.service.change_room(action)
     }
 
     pub(super) fn take_departures(&mut self) -> Vec<Departure> {

@@ -12,9 +12,12 @@ use super::{
 use crate::{
     base::clock,
     client::options::node_keys,
-    wire::v2::{
-        Code,
-        client::{Credentials, NodeRequest},
+    wire::{
+        room::{BAD_ACCESS_TOKEN, TOKEN_EXPIRED},
+        v2::{
+            Code,
+            client::{Credentials, NodeRequest},
+        },
     },
 };
 
@@ -30,7 +33,7 @@ pub(super) enum TrialChain {
     /// One with a random name, so that no member of a real chain notices.
     Temporary,
     /// The URL's chain. An empty name or token is omitted.
-    Named { name: String, token: String },
+    Named { name: String, token: String, access_token: String },
 }
 
 /// Returns the findings about joining, and what is known of the relay.
@@ -96,18 +99,21 @@ pub(super) async fn check(
 fn prepare(instance: &GreetedInstance, chain: &TrialChain) -> io::Result<(String, [UdpSocket; 2])> {
     let bind = || UdpSocket::bind((instance.local_ip, 0));
     let (tail, head) = (bind()?, bind()?);
-    let (chain, token) = match chain {
-        TrialChain::Temporary => (format!("doctor-{:016x}", getrandom::u64()?), String::new()),
-        TrialChain::Named { name, token } => (name.clone(), token.clone()),
+    let (chain, [token, access_token]) = match chain {
+        TrialChain::Temporary => (format!("doctor-{:016x}", getrandom::u64()?), Default::default()),
+        TrialChain::Named { name, token, access_token } => {
+            (name.clone(), [token, access_token].map(String::clone))
+        }
     };
     let secret = format!("{:016x}{:016x}", getrandom::u64()?, getrandom::u64()?);
     let name = "doctor".to_owned();
-    let credentials = Credentials { secret, chain, token, name, ..Credentials::default() };
+    let credentials =
+        Credentials { secret, chain, token, name, access_token, ..Credentials::default() };
     let connect =
         NodeRequest::connect([tail.local_addr()?, head.local_addr()?], 1, &[], &credentials);
     let keys = node_keys(None)?;
     let identify = credentials.identify(1, keys.public, false, |bytes| keys.sign(bytes));
-    Ok((connect.encode() + &identify, [tail, head]))
+    Ok((connect.encode() + &identify + &credentials.access(), [tail, head]))
 }
 
 fn code(error: &StepError) -> Option<Code> {
@@ -116,7 +122,18 @@ fn code(error: &StepError) -> Option<Code> {
 
 fn explain_refusal(instance: &GreetedInstance, chain: &TrialChain, error: &StepError) -> Diagnosis {
     let topic = DoctorCheck::Join.of(instance.address.at);
+    let lacks_access = matches!(error, StepError::Refused { code, .. }
+        if [BAD_ACCESS_TOKEN, TOKEN_EXPIRED].contains(&code.as_str()));
     let advice = match (code(error), chain) {
+        (_, TrialChain::Temporary) if lacks_access => {
+            return topic.skip(
+                "it requires access tokens, so a temporary chain was refused",
+                "put an empty chain in the URL, and add --join and --access-token-file",
+            );
+        }
+        _ if lacks_access => {
+            "make a token for this chain with `EMNetChain token`, and add --access-token-file"
+        }
         (Some(Code::BadToken), TrialChain::Temporary) => {
             return topic.skip(
                 "ready, but it admits only listed chains, so a temporary one was refused",

@@ -50,6 +50,7 @@ const ADDRESSES_MAX: usize = 16;
 pub(crate) async fn diagnose(
     url: &str,
     options: &NodeOptions,
+    access_token: &str,
     joins_own_chain: bool,
 ) -> Result<Vec<Diagnosis>, JoinFailed> {
     let service: ServiceUrl = url.parse()?;
@@ -63,7 +64,7 @@ pub(crate) async fn diagnose(
     let mut doctor = Doctor { service, tls, proxy, resolver, findings: Vec::new() };
     let instances = doctor.find_instances().await;
     if !instances.is_empty() {
-        let chain = doctor.choose_chain(trim(&options.token), joins_own_chain);
+        let chain = doctor.choose_chain([trim(&options.token), access_token], joins_own_chain);
         doctor.check_instances(&instances, chain).await;
     }
     if let Some(at) = doctor.proxy.as_ref().and_then(HttpProxy::by_name) {
@@ -182,7 +183,7 @@ impl Doctor {
     }
 
     /// Returns the chain to join, if any, and reports what that leaves unchecked.
-    fn choose_chain(&mut self, token: &str, joins_own_chain: bool) -> Option<TrialChain> {
+    fn choose_chain(&mut self, tokens: [&str; 2], joins_own_chain: bool) -> Option<TrialChain> {
         let topic = DoctorCheck::Join.of(&self.service.chain);
         if self.service.scheme == Scheme::Legacy {
             let detail = "not checked: the legacy protocol has only one chain, and no relay";
@@ -190,10 +191,11 @@ impl Doctor {
             return None;
         }
         if joins_own_chain {
-            let (name, token) = (self.service.name.clone(), token.to_owned());
-            return Some(TrialChain::Named { name, token });
+            let (name, [token, access_token]) =
+                (self.service.name.clone(), tokens.map(str::to_owned));
+            return Some(TrialChain::Named { name, token, access_token });
         }
-        if !token.is_empty() {
+        if tokens != ["", ""] {
             let detail = "the token was not checked, as that means joining the chain";
             self.findings.push(topic.skip(detail, "add --join; the chain's members will notice"));
         }

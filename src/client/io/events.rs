@@ -173,7 +173,8 @@ impl NodeSink {
 }
 
 fn cost(event: &NodeEvent) -> usize {
-    EVENT_BYTES + if let NodeEvent::Message { bytes, .. } = event { bytes.len() } else { 0 }
+    let state = if let NodeEvent::State(state) = event { state.data.len() } else { 0 };
+    EVENT_BYTES + if let NodeEvent::Message { bytes, .. } = event { bytes.len() } else { state }
 }
 
 /// A `Node`'s end of the queue.

@@ -1,5 +1,5 @@
-//! Passes the application's queries about members to the core, and its answers back. Keeps the
-//! reasons for departures.
+//! Passes the application's queries about members and its changes of the room to the core, and the
+//! answers back. Keeps the reasons for departures.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -9,15 +9,22 @@ use std::{
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{
-    base::{clock, departure::DepartureReason, ids::MemberId, mutex},
+    base::{
+        clock,
+        departure::DepartureReason,
+        ids::MemberId,
+        mutex,
+        room::{RoomAction, RoomError},
+    },
     client::{
         core::{
-            Core,
-            action::{MemberQueryId, MemberQueryResult},
+            Core, Input,
+            action::{MemberQueryId, MemberQueryResult, RoomCallId},
             service::MemberQueryKind,
         },
         members::Departure,
     },
+    wire::v2::Secret,
 };
 
 /// Queries that may wait for the node's task. Further callers wait for room.
@@ -47,20 +54,26 @@ impl DepartureLog {
     }
 }
 
-/// A query, and where its answer goes.
-pub(crate) type MemberQuery = (MemberQueryKind, oneshot::Sender<MemberQueryResult>);
+/// A call that concerns the service, and where its answer goes.
+#[derive(Debug)]
+pub(crate) enum MemberQuery {
+    Read(MemberQueryKind, oneshot::Sender<MemberQueryResult>),
+    Change(RoomAction, oneshot::Sender<Result<u64, RoomError>>),
+    AccessToken(Secret),
+}
 
 /// The task's end of the queries.
 #[derive(Debug)]
 pub(crate) struct MemberQueries {
     incoming: mpsc::Receiver<MemberQuery>,
     pending: BTreeMap<MemberQueryId, oneshot::Sender<MemberQueryResult>>,
+    changes: BTreeMap<RoomCallId, oneshot::Sender<Result<u64, RoomError>>>,
 }
 
 impl MemberQueries {
     pub(crate) fn channel() -> (mpsc::Sender<MemberQuery>, Self) {
         let (sender, incoming) = mpsc::channel(QUERIES_MAX);
-        (sender, Self { incoming, pending: BTreeMap::new() })
+        (sender, Self { incoming, pending: BTreeMap::new(), changes: BTreeMap::new() })
     }
 
     /// Waits for a query. This method is cancel safe.
@@ -68,8 +81,23 @@ impl MemberQueries {
         self.incoming.recv().await
     }
 
-    pub(super) fn start(&mut self, (kind, reply): MemberQuery, core: &mut Core) {
-        self.pending.insert(core.query_members(kind, clock::now()), reply);
+    pub(super) fn start(&mut self, query: MemberQuery, core: &mut Core) {
+        let now = clock::now();
+        match query {
+            MemberQuery::Read(kind, reply) => {
+                self.pending.insert(core.query_members(kind, now), reply);
+            }
+            MemberQuery::Change(action, reply) => {
+                self.changes.insert(core.change_room(action, now), reply);
+            }
+            MemberQuery::AccessToken(token) => core.handle(Input::AccessToken(token), now),
+        }
+    }
+
+    pub(super) fn complete_change(&mut self, id: RoomCallId, result: Result<u64, RoomError>) {
+        if let Some(reply) = self.changes.remove(&id) {
+            let _ = reply.send(result);
+        }
     }
 
     pub(super) fn complete(&mut self, id: MemberQueryId, result: MemberQueryResult) {

@@ -304,6 +304,7 @@ impl NodeTask {
             Action::CloseRelay(channel) => _ = operations.relays.remove(&channel),
             Action::Emit(event) => self.events.emit(event),
             Action::AnswerQuery { id, result } => self.queries.complete(id, result),
+            Action::AnswerCall { id, result } => self.queries.complete_change(id, result),
         }
     }
 }

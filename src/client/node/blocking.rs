@@ -96,6 +96,11 @@ impl BlockingNode {
         self.runtime.block_on(self.node.host())
     }
 
+    /// Waits for any other call of [`Self::sender`], such as [`NodeSender::set_state`].
+    pub fn block_on<T>(&self, call: impl Future<Output = T>) -> T {
+        self.runtime.block_on(call)
+    }
+
     /// See [`NodeSender::broadcast`].
     ///
     /// # Errors

@@ -2,6 +2,7 @@
 
 mod blocking;
 mod error;
+mod room;
 mod sender;
 
 use std::{

@@ -190,7 +190,7 @@ impl NodeSender {
     /// # Errors
     /// If the service does not list members or cannot be reached, or the node has stopped.
     pub async fn members(&self) -> Result<Vec<Member>, MembersError> {
-        self.query(MemberQueryKind::Members).await.map(|(_, members)| members)
+        self.query(MemberQueryKind::Members).await.map(|answer| answer.members)
     }
 
     /// Returns the member that has been present the longest, and its epoch. A host that crashes is
@@ -201,12 +201,12 @@ impl NodeSender {
     /// # Errors
     /// As [`Self::members`].
     pub async fn host(&self) -> Result<Host, MembersError> {
-        self.query(MemberQueryKind::Host).await.map(|(host, _)| host)
+        self.query(MemberQueryKind::Host).await.map(|answer| answer.host)
     }
 
-    async fn query(&self, kind: MemberQueryKind) -> MemberQueryResult {
+    pub(super) async fn query(&self, kind: MemberQueryKind) -> MemberQueryResult {
         let (reply, answer) = oneshot::channel();
-        self.queries.send((kind, reply)).await.map_err(|_| MembersError::Ended)?;
+        self.queries.send(MemberQuery::Read(kind, reply)).await.map_err(|_| MembersError::Ended)?;
         answer.await.unwrap_or(Err(MembersError::Ended))
     }
 

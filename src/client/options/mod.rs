@@ -29,8 +29,8 @@ pub struct NodeOptions {
     pub name: String,
     /// Application data of at most 256 bytes, which the service passes to the neighbours.
     pub data: String,
-    /// The chain's access token, of at most 128 bytes. `emnet://` sends it in plaintext;
-    /// `emnets://` encrypts it.
+    /// The token of the chain's join policy, of at most 128 bytes. `emnet://` sends it in
+    /// plaintext; `emnets://` encrypts it.
     pub token: String,
     /// A PEM file of CA certificates to trust instead of the system's. Only valid with `emnets://`.
     pub ca: Option<PathBuf>,
@@ -72,6 +72,7 @@ impl NodeOptions {
             name: self.name.clone(),
             key: key.public.clone(),
             data: self.data.clone(),
+            access_token: String::new(),
         };
         let length = credentials.encoded_len();
         if length > CREDENTIALS_BYTES_MAX {

@@ -145,7 +145,13 @@ impl<W: EntryWriter> Proposer<W> {
             let pause =
                 last.map_or(Duration::ZERO, |(.., beat)| PACE.saturating_sub(beat.elapsed()));
             if room && pause.is_zero() && !batch.is_empty() {
-                self.propose(batch.drain(..).collect());
+                let mut weight = 0;
+                let fitting = batch.iter().take_while(|queued: &&Queued| {
+                    weight += queued.command.weight();
+                    weight <= ENTRY_COMMANDS_MAX
+                });
+                let count = fitting.count().max(1);
+                self.propose(batch.drain(..count).collect());
             }
             let left = ENTRY_COMMANDS_MAX - batch.len();
             tokio::select! {

@@ -41,6 +41,22 @@ pub struct OneChain {
     pub name: String,
 }
 
+/// Removes a member from its chain, with all other clients of its user.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RemovalRequest {
+    /// The name of the chain; empty for the default chain.
+    pub name: String,
+    /// The member's id, such as `n17`: its serial behind an `n`.
+    pub member: String,
+    /// What the member is told, in at most 128 bytes.
+    #[serde(default)]
+    pub reason: String,
+    /// How long its secret and its user may not return; at most a day.
+    pub ban_seconds: u64,
+}
+
 /// The join policy of a chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct JoinPolicy {

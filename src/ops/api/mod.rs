@@ -18,9 +18,9 @@ pub use self::{
     cluster::{AnyMember, ApiMessage, NewMember, Nothing, OneMember},
     compat::*,
     explain::{EventLogStats, Explanation, HistoryEvent},
-    join_policy::{JoinPolicy, JoinPolicyReport, JoinPolicyRequest, OneChain},
+    join_policy::{JoinPolicy, JoinPolicyReport, JoinPolicyRequest, OneChain, RemovalRequest},
     status::{Chains, Digest, Member, Status},
-    transport::{ChainReport, KeyReport, SocketReport, TransportReport},
+    transport::{ChainReport, KeyReport, RoomReport, SocketReport, TransportReport, UserReport},
     views::{
         Account, Chain, ChainList, Client, LastSent, PendingRequest, Run, Side, Totals, Window,
     },

@@ -36,6 +36,36 @@ pub struct ChainReport {
     /// The clients in the window that have keys, in chain order.
     #[serde(default)]
     pub keys: Vec<KeyReport>,
+    /// The clients in the window that have joined with an access token, in chain order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub users: Vec<UserReport>,
+    /// Present if the chain has a state or recent removals, or is closed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub room: Option<RoomReport>,
+}
+
+/// The user that a client's access token has named.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct UserReport {
+    /// The serial of the client.
+    pub serial: u64,
+    /// The claim `sub`.
+    pub user: String,
+}
+
+/// What the hosts of a chain have set. The state itself is for its members only.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct RoomReport {
+    /// The version of the state; 0 if there is none.
+    pub version: u64,
+    /// The size of the state.
+    pub bytes: u64,
+    /// Whether it refuses newcomers.
+    pub closed: bool,
+    /// The number of removed members that may not return yet.
+    pub bans: u64,
 }
 
 /// The key that the service has bound to a client.

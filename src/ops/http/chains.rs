@@ -17,8 +17,8 @@ use crate::{
         limits::VIEW_ITEMS_MAX,
     },
     ops::api::{
-        Chain, ChainList, ChainReport, Client, JoinPolicy, JoinPolicyReport, KeyReport, Run,
-        Totals, TransportReport, Window,
+        Chain, ChainList, ChainReport, Client, JoinPolicy, JoinPolicyReport, KeyReport, RoomReport,
+        Run, Totals, TransportReport, UserReport, Window,
     },
     registry::{self, ChainOrder, ChainTotals, CutOff, RegistryAndLog, Serial, WindowEntry},
 };
@@ -101,6 +101,26 @@ impl KeyReport {
         let bound = look.registry.account_of(client)?.keys.as_ref()?;
         let key = bound.keys.signing.to_string();
         Some(Self { serial: client.0, key, direct_links: bound.has_direct_links })
+    }
+}
+
+impl UserReport {
+    fn of(look: RegistryAndLog<'_>, client: Serial) -> Option<Self> {
+        let user = look.registry.attributes_of(client)?.user.as_ref()?;
+        Some(Self { serial: client.0, user: user.to_string() })
+    }
+}
+
+impl RoomReport {
+    fn of(look: RegistryAndLog<'_>, chain: &ChainName) -> Option<Self> {
+        let room = look.registry.room(chain)?;
+        let bans = room.removals.iter().filter(|it| look.registry.now() < it.banned_until);
+        Some(Self {
+            version: room.state.version,
+            bytes: room.state.data.0.len() as u64,
+            closed: room.is_closed,
+            bans: bans.count() as u64,
+        })
     }
 }
 
@@ -234,6 +254,8 @@ impl WindowQuery {
                 host: host.map(|(_, account)| account.client.0),
                 transports: TransportReport::of_clients(look, &shown.clients),
                 keys: shown.clients.iter().filter_map(|it| KeyReport::of(look, *it)).collect(),
+                users: shown.clients.iter().filter_map(|it| UserReport::of(look, *it)).collect(),
+                room: RoomReport::of(look, &name),
             })
         })
     }

@@ -1,5 +1,5 @@
-//! `POST /api/v1/chain/*`: creates, changes and deletes join policies, and drops the clients of a
-//! chain. Access rules and error statuses are those of [`super::admin`].
+//! `POST /api/v1/chain/*`: creates, changes and deletes join policies, and removes one or all
+//! clients of a chain. Access rules and error statuses are those of [`super::admin`].
 
 use axum::{extract::State, http::StatusCode, response::Response};
 
@@ -12,11 +12,11 @@ use super::{
 };
 use crate::{
     base::{
-        ids::ChainName,
-        limits::{TERMS_MAX, TOKEN_BYTES},
+        ids::{ChainName, MemberId},
+        limits::{BAN_MAX, REASON_BYTES_MAX, TERMS_MAX, TOKEN_BYTES},
     },
-    ops::api::{JoinPolicyRequest, OneChain},
-    registry::{Command, JoinPolicy, RegistryAndLog, Rules},
+    ops::api::{JoinPolicyRequest, OneChain, RemovalRequest},
+    registry::{Command, Expulsion, JoinPolicy, RegistryAndLog, Rules, Serial},
     server::hash_of,
 };
 
@@ -34,7 +34,12 @@ pub(super) fn routes() -> Vec<ApiRoute> {
             ),
         ApiRoute::action("/api/v1/chain/drop", "dropChain", drop_clients)
             .summary("Remove all clients from a chain")
-            .description("Its join policy stays. Requires rules version 3."),
+            .description(
+                "Its join policy stays, and its state is deleted. Requires rules version 3.",
+            ),
+        ApiRoute::action("/api/v1/chain/remove", "removeChainMember", remove_member)
+            .summary("Remove a member from a chain")
+            .description("Every node is told. Requires rules version 7."),
     ];
     routes.map(with_change_errors).into()
 }
@@ -81,6 +86,45 @@ async fn drop_clients(
     match sources.read(|look| describe_drop(look, &chain)) {
         Ok(done) => submit(&sources, Command::DropChain(chain), done).await,
         Err(error) => error.response(),
+    }
+}
+
+async fn remove_member(
+    State(sources): State<HttpSources>,
+    JsonBody(body): JsonBody<RemovalRequest>,
+) -> Response {
+    match sources.read(|look| body.resolve(look)) {
+        Ok((order, done)) => submit(&sources, Command::Expel(Box::new(order)), done).await,
+        Err(error) => error.response(),
+    }
+}
+
+impl RemovalRequest {
+    /// Validates the request, and returns its order with the success message.
+    fn resolve(self, look: RegistryAndLog<'_>) -> Result<(Expulsion, String), JoinPolicyError> {
+        if look.registry.rules() < Rules::V7 {
+            return Err(JoinPolicyError::OldRules("removing a member", Rules::V7.0));
+        }
+        let chain = ChainName::parse(&self.name).ok_or(JoinPolicyError::Name)?;
+        let is_there = |id: &MemberId| {
+            look.registry.account_of(Serial(id.0)).is_some_and(|account| account.chain == chain)
+        };
+        let member = self.member.parse().ok().filter(is_there);
+        let member = member.ok_or_else(|| JoinPolicyError::NoMember(quoted(&chain)))?;
+        let order = Expulsion::new(member.0, self.reason, self.ban_seconds.saturating_mul(1000));
+        if !order.is_within_limits() {
+            return Err(JoinPolicyError::Removal);
+        }
+        let attributes = look.registry.attributes_of(Serial(member.0));
+        let who = match attributes.and_then(|it| it.user.as_ref()) {
+            Some(user) => format!("its user {user:?}"),
+            None => "its secret (it has no user, so a new secret evades this)".to_owned(),
+        };
+        let (name, seconds) = (quoted(&chain), self.ban_seconds);
+        Ok((
+            order,
+            format!("removed {member} from chain {name}; {who} may not return for {seconds} s"),
+        ))
     }
 }
 
@@ -131,6 +175,13 @@ enum JoinPolicyError {
     LegacyWithStrict,
     #[error("a chain {}", ChainName::FORM)]
     Name,
+    #[error("chain {0} has no such member; an id is `n` and a serial from `EMNetChain chain show`")]
+    NoMember(String),
+    #[error(
+        "the reason may have {REASON_BYTES_MAX} bytes at most, and the ban {} hours",
+        BAN_MAX.as_secs() / 3600
+    )]
+    Removal,
     #[error("chain {0} has no join policy to delete; `EMNetChain chain drop` removes its clients")]
     NotMade(String),
     #[error("{0} needs rules version {1}; run `EMNetChain cluster upgrade` first")]

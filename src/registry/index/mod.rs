@@ -5,6 +5,7 @@ pub(super) mod link_paths;
 pub(super) mod path;
 pub(super) mod quotas;
 pub(super) mod removal_order;
+mod rooms;
 pub(super) mod sections;
 pub(super) mod sockets;
 pub(super) mod timers;
@@ -23,6 +24,7 @@ use super::{
         link_paths::LinkPaths,
         path::{Chain, NamedChains},
         quotas::Quotas,
+        rooms::RoomIndex,
         sockets::Sockets,
         timers::{Timer, Timers},
     },
@@ -70,6 +72,7 @@ pub(super) struct Index {
     pub(super) rejoined: BTreeMap<Serial, Serial>,
     /// The join policies of the chains that operators have created.
     pub(super) terms: BTreeMap<ChainName, Serial>,
+    pub(super) rooms: RoomIndex,
     /// The clients by their owners.
     pub(super) client_shares: Quotas,
     /// Those of them that are abandoned.

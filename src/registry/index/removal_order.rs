@@ -108,7 +108,14 @@ impl Index {
             Some(Record::Caller(_)) => &mut self.caller_shares,
             Some(Record::Answer(_)) => &mut self.answer_shares,
             Some(Record::Peer(_)) => &mut self.peer_shares,
-            Some(Record::Account(_) | Record::Section(_) | Record::Terms(_)) | None => return,
+            Some(
+                Record::Account(_)
+                | Record::Attributes(_)
+                | Record::Room(_)
+                | Record::Section(_)
+                | Record::Terms(_),
+            )
+            | None => return,
         };
         follow(shares, serial, [old, new], share_of);
     }
@@ -154,7 +161,8 @@ fn deadline_of(serial: Serial, record: &Record, meta: &Meta) -> Option<(Timestam
             let until = account.grace.until().or_else(|| account.membership?.until)?;
             Some((until, Timer::Forget(serial)))
         }
-        Record::Section(_) | Record::Terms(_) => None,
+        Record::Room(room) => Some((room.deadline()?, Timer::Forget(serial))),
+        Record::Attributes(_) | Record::Section(_) | Record::Terms(_) => None,
     }
 }
 
@@ -165,6 +173,10 @@ fn share_of(record: &Record) -> Option<(Source, EvictionRank)> {
         Record::Caller(Caller { source, .. })
         | Record::Answer(Answer { source, .. })
         | Record::Peer(Peer { source, .. }) => Some((*source, EvictionRank::Aging)),
-        Record::Account(_) | Record::Section(_) | Record::Terms(_) => None,
+        Record::Account(_)
+        | Record::Attributes(_)
+        | Record::Room(_)
+        | Record::Section(_)
+        | Record::Terms(_) => None,
     }
 }

@@ -66,6 +66,14 @@ impl Index {
                 self.link_paths.change(old, new);
                 self.change_rank(old, new);
             }
+            Some(Record::Room(_)) => {
+                let [old, new] = [old, new].map(|record| record.and_then(Record::room));
+                self.rooms.change_room(serial, old, new);
+            }
+            Some(Record::Attributes(_)) => {
+                let [old, new] = [old, new].map(|record| record.and_then(Record::attributes));
+                self.rooms.change_attributes(serial, old, new);
+            }
             // These never change: they come and go.
             Some(Record::Answer(answer)) => {
                 let key = (answer.socket, answer.source, answer.id.clone());

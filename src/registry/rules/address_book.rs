@@ -43,7 +43,9 @@ impl Registry {
                 | Record::Caller(_)
                 | Record::Answer(_)
                 | Record::Section(_)
-                | Record::Terms(_),
+                | Record::Terms(_)
+                | Record::Room(_)
+                | Record::Attributes(_),
             )
             | None => Message::PeerFailed,
         };

@@ -88,7 +88,7 @@ impl Registry {
             session: Some(session),
             what: EventKind::Joined,
         });
-        self.insert(Record::Client(Client {
+        let serial = self.insert(Record::Client(Client {
             chain: self.index.chains.name(chain),
             head: head.clone(),
             tail: tail.clone(),
@@ -100,7 +100,9 @@ impl Registry {
             is_abandoned: false,
             head_side,
             tail_side,
-        }))
+        }));
+        self.open_room_for(serial, chain);
+        serial
     }
 
     /// The client has reconnected: it gets its existing partners again, and waits for the missing
@@ -237,6 +239,7 @@ impl Registry {
             self.end_membership(client, DepartureReason::Removed);
             self.forget_client(client, Cause::Forgotten, None);
         }
+        self.clear_room(chain);
     }
 
     /// Takes a client out for good.
@@ -246,17 +249,6 @@ impl Registry {
         cause: Cause,
         session: Option<SessionId>,
     ) {
-        for part in [Part::Tail, Part::Head] {
-            // A socket that was offered this client may have read the offer, so the link is
-            // concluded before it ends.
-            self.conclude_offer_of(PendingRef::Side(serial, part));
-            self.part(serial, part, false, session);
-        }
-        let Some(client) = self.client(serial) else { return };
-        let asks = [client.tail_side.ask(), client.head_side.ask()].into_iter().flatten();
-        let mut sessions: Vec<SessionId> = asks.map(|ask| ask.session).collect();
-        sessions.extend(self.session_of(serial));
-        sessions.dedup();
         let (why, departure) = match cause {
             Cause::Forgotten => (CloseReason::Expired, DepartureReason::Silent),
             Cause::Left => (CloseReason::Left, DepartureReason::Left),
@@ -264,10 +256,32 @@ impl Registry {
                 (CloseReason::TakenOut, DepartureReason::Removed)
             }
         };
-        self.note_client(serial, session, EventKind::TakenOut(cause));
-        self.remove_client(serial, departure);
-        for session in sessions {
+        for session in self.take_out(serial, cause, departure, session) {
             self.release(session, why);
         }
+    }
+
+    /// Does the same, but returns the client's sessions instead of closing them.
+    pub(super) fn take_out(
+        &mut self,
+        serial: Serial,
+        cause: Cause,
+        departure: DepartureReason,
+        session: Option<SessionId>,
+    ) -> Vec<SessionId> {
+        for part in [Part::Tail, Part::Head] {
+            // A socket that was offered this client may have read the offer, so the link is
+            // concluded before it ends.
+            self.conclude_offer_of(PendingRef::Side(serial, part));
+            self.part(serial, part, false, session);
+        }
+        let Some(client) = self.client(serial) else { return Vec::new() };
+        let asks = [client.tail_side.ask(), client.head_side.ask()].into_iter().flatten();
+        let mut sessions: Vec<SessionId> = asks.map(|ask| ask.session).collect();
+        sessions.extend(self.session_of(serial));
+        sessions.dedup();
+        self.note_client(serial, session, EventKind::TakenOut(cause));
+        self.remove_client(serial, departure);
+        sessions
     }
 }

@@ -8,16 +8,21 @@ use crate::{
 impl Registry {
     /// Replaces the keys of a client that resumes. One that had others is a restarted program, and
     /// its membership ends, so that every member list gets the new key. One that had none may only
-    /// have waited for the cluster's upgrade.
-    pub(in crate::registry) fn rebind_keys(&mut self, client: Serial, new: Option<BoundKeys>) {
+    /// have waited for the cluster's upgrade. Returns whether it has restarted.
+    pub(in crate::registry) fn rebind_keys(
+        &mut self,
+        client: Serial,
+        new: Option<BoundKeys>,
+    ) -> bool {
         let old = self.account_of(client).and_then(|account| account.keys.as_deref().copied());
         if old == new {
-            return;
+            return false;
         }
         if old.is_some() {
             self.end_membership(client, DepartureReason::Restarted);
         }
         self.edit_account(client, |account| account.keys = new.map(Box::new));
+        old.is_some()
     }
 
     /// Has the next effect, which is a client's WELCOME, carry its certificate.

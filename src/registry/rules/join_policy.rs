@@ -10,15 +10,8 @@ use crate::{
 impl Registry {
     /// Returns the join policy of a chain, if an operator has created it.
     pub fn terms_of(&self, chain: &ChainName) -> Option<&JoinPolicy> {
-        match self.image.records.get(*self.index.terms.get(chain)?)? {
-            Record::Terms(terms) => Some(terms),
-            Record::Account(_)
-            | Record::Answer(_)
-            | Record::Caller(_)
-            | Record::Client(_)
-            | Record::Peer(_)
-            | Record::Section(_) => None,
-        }
+        let record = self.image.records.get(*self.index.terms.get(chain)?)?;
+        if let Record::Terms(terms) = record { Some(terms) } else { None }
     }
 
     /// Returns all join policies, by chain name.
@@ -49,13 +42,15 @@ impl Registry {
     }
 
     /// Returns why a client of protocol 2 may not be in the chain that it wants, if it may not.
+    /// An access token, which gives it a user, stands in for the chain's token.
     pub(in crate::registry) fn bars(
         &self,
         request: &SignIn,
         is_connected: bool,
+        has_user: bool,
     ) -> Option<Refusal> {
         let terms = self.terms_of(&request.chain);
-        let is_open = terms.map_or(!request.needs_terms, |it| it.token.is_none());
+        let is_open = has_user || terms.map_or(!request.needs_terms, |it| it.token.is_none());
         if !is_open && terms.is_none_or(|terms| terms.token != request.token) {
             return Some(Refusal::BadToken);
         }
@@ -65,7 +60,7 @@ impl Registry {
 
     /// Returns whether legacy clients may not join a chain.
     pub(in crate::registry) fn bars_legacy(&self, chain: &ChainName) -> bool {
-        self.terms_of(chain).is_some_and(|terms| !terms.admits_legacy())
+        self.terms_of(chain).is_some_and(|terms| !terms.admits_legacy()) || self.is_closed(chain)
     }
 
     /// Returns whether only clients with keys may join a chain.

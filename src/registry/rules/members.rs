@@ -109,7 +109,9 @@ impl Registry {
     pub(in crate::registry) fn remove_client(&mut self, client: Serial, why: DepartureReason) {
         let change = self.account_of(client).and_then(|it| it.departure(why));
         self.member_changes.extend(change);
-        self.remove(client);
+        if let Some(Record::Client(client)) = self.remove(client) {
+            self.update_room_retention(&client.chain);
+        }
     }
 
     /// Makes members of the clients that an upgrade finds running, in the order of joining.

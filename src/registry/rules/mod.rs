@@ -1,6 +1,7 @@
 //! The rules of `proto-docs/protocol/chains.md`, as methods of [`Registry`](super::Registry).
 
 pub(super) mod abandoned;
+mod access;
 pub(super) mod address_book;
 pub(super) mod chain;
 pub(super) mod eviction;
@@ -12,7 +13,9 @@ pub(super) mod late;
 pub(super) mod members;
 pub(super) mod pending;
 pub(super) mod probe;
+mod removal;
 pub(super) mod repair;
+mod room;
 pub(super) mod run;
 pub(super) mod settle;
 pub(super) mod sign_in;

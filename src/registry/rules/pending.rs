@@ -43,7 +43,9 @@ impl Registry {
                 | Record::Answer(_)
                 | Record::Peer(_)
                 | Record::Section(_)
-                | Record::Terms(_),
+                | Record::Terms(_)
+                | Record::Room(_)
+                | Record::Attributes(_),
                 _,
             ) => {}
         });

@@ -1,16 +1,16 @@
 //! Handles the requests of protocol 2 clients, and sends them updates of their sockets' state (rule
 //! 21).
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::members::DISCONNECTED_GRACE_MS;
 use crate::{
     base::ids::{ChainName, Part, SessionId, Source, Timestamp},
     registry::{
-        Account, AfterSend, BoundKeys, Cause, Client, CloseReason, ConnectionState, EventKind,
-        Grace, IceEffect, LastSent, LinkedBy, Message, Notification, PartnerUpdate, PendingRef,
-        ProbeState, Profile, Record, Refusal, Registry, Serial, Side, SignIn, UnlinkedReason,
-        index::path::Chain,
+        Account, AfterSend, Attributes, BoundKeys, Cause, Client, CloseReason, ConnectionState,
+        EventKind, Grace, IceEffect, LastSent, LinkedBy, Message, Notification, PartnerUpdate,
+        PendingRef, ProbeState, Profile, Record, Refusal, Registry, Serial, Side, SignIn,
+        TokenAccess, UnlinkedReason, index::path::Chain,
     },
 };
 
@@ -20,15 +20,8 @@ const PARTS: [Part; 2] = [Part::Tail, Part::Head];
 impl Registry {
     /// Returns what only protocol 2 knows of a client, if it speaks that.
     pub fn account_of(&self, client: Serial) -> Option<&Account> {
-        match self.image.records.get(self.index.accounts.of(client)?)? {
-            Record::Account(account) => Some(account),
-            Record::Answer(_)
-            | Record::Caller(_)
-            | Record::Client(_)
-            | Record::Peer(_)
-            | Record::Section(_)
-            | Record::Terms(_) => None,
-        }
+        let record = self.image.records.get(self.index.accounts.of(client)?)?;
+        if let Record::Account(account) = record { Some(account) } else { None }
     }
 
     /// Returns the session of a client of protocol 2, while it has one.
@@ -56,7 +49,12 @@ impl Registry {
     }
 
     /// CONNECT: joins, comes back or moves.
-    pub(in crate::registry) fn sign_in(&mut self, request: &SignIn, keys: Option<BoundKeys>) {
+    pub(in crate::registry) fn sign_in(
+        &mut self,
+        request: &SignIn,
+        keys: Option<BoundKeys>,
+        access: Option<&TokenAccess>,
+    ) {
         let known = self.index.accounts.with(&request.secret);
         let request = &*self.with_placeholders(request, known);
         let SignIn { session, source, chain, head, tail, seq, .. } = request;
@@ -64,7 +62,14 @@ impl Registry {
         let account = known.and_then(|client| self.account_of(client));
         let is_connected = account.is_some_and(|account| account.session.is_some());
         let newest = account.map(|account| account.seq);
-        if let Some(why) = self.bars(request, is_connected) {
+        let user = access.and_then(TokenAccess::user);
+        let has_user = user.or_else(|| self.user_of(known?)).is_some();
+        let is_full = || self.size_bars(chain, access.filter(|_| known.is_none())?);
+        if let Some(notice) = self.room_bars(request, known, access) {
+            self.note_refusal(*session, Refusal::BadToken, sockets);
+            return self.notify(*session, notice);
+        }
+        if let Some(why) = self.bars(request, is_connected, has_user).or_else(is_full) {
             return self.refuse(*session, why, sockets);
         }
         if self.is_strict(chain) && keys.is_none() {
@@ -100,11 +105,15 @@ impl Registry {
         }
         match known {
             Some(client) => {
-                self.rebind_keys(client, keys);
+                let has_new_keys = self.rebind_keys(client, keys);
+                let is_same = |it: &Account| it.profile.is_same_program(&request.profile);
+                let is_restarted = has_new_keys || !self.account_of(client).is_some_and(is_same);
+                self.resume_attributes(client, user, is_restarted);
                 self.return_with(client, request);
             }
-            None => self.join_with(request, keys),
+            None => self.join_with(request, keys, user),
         }
+        self.list_removals(*session, chain);
     }
 
     /// Returns whether a client yields its sockets to another owner at the same address, as when a
@@ -148,7 +157,7 @@ impl Registry {
         Some(client)
     }
 
-    fn join_with(&mut self, request: &SignIn, keys: Option<BoundKeys>) {
+    fn join_with(&mut self, request: &SignIn, keys: Option<BoundKeys>, user: Option<&Arc<str>>) {
         let SignIn { session, source, chain, head, tail, secret, seq, profile, .. } = request;
         let gap = self.open_gap(chain);
         let client = self.join((*session, *source), chain, (head, tail), [None, None]);
@@ -167,6 +176,11 @@ impl Registry {
             grace: Grace::default(),
             keys: keys.map(Box::new),
         })));
+        if let Some(user) = user {
+            let (chain, user) = (self.index.chains.name(chain), Some(Arc::clone(user)));
+            let attributes = Attributes { client, chain, user, data: None };
+            self.insert(Record::Attributes(Box::new(attributes)));
+        }
         self.welcome(client, *session, false);
         self.close_gap(chain, gap, client);
     }

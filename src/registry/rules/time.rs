@@ -6,7 +6,7 @@ use crate::{
     base::ids::{Incarnation, InstanceId, Part, SessionId, Timestamp},
     registry::{
         Asked, Cause, ConnectionState, Ended, EventKind, Forgotten, PendingRef, Record, Registry,
-        RegistryEvent, Request, Serial, index::timers::Timer,
+        RegistryEvent, Request, Room, Serial, index::timers::Timer,
     },
 };
 
@@ -79,8 +79,12 @@ impl Registry {
             Some(Record::Answer(answer)) => ([Some(answer.socket), None], Forgotten::Answer),
             Some(Record::Peer(_)) => ([None, None], Forgotten::Peer),
             Some(Record::Account(account)) => return self.time_out_member(account.client),
+            Some(Record::Room(room)) => return self.expire_in_room(Room::clone(room)),
             // They have no end of their own.
-            Some(Record::Caller(_) | Record::Section(_) | Record::Terms(_)) | None => return,
+            Some(
+                Record::Attributes(_) | Record::Caller(_) | Record::Section(_) | Record::Terms(_),
+            )
+            | None => return,
         };
         self.remove(serial);
         self.note(RegistryEvent { about, session: None, what: EventKind::Forgotten(what) });

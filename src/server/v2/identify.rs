@@ -1,16 +1,20 @@
-//! Holds a CONNECT back until its IDENTIFY has arrived, so that one command binds the client's keys
-//! together with its join.
+//! Holds a CONNECT back until the IDENTIFY and the ACCESS that it has promised have arrived, so
+//! that one command binds the client's keys and user together with its join.
 
 use super::{
     messages::error_reply,
     state::{HeldConnect, V2Session},
 };
 use crate::{
-    registry::{BoundKeys, Command, IdentifiedSignIn},
-    server::session::{Next, Session},
+    registry::{BoundKeys, CheckedSignIn, Command, IdentifiedSignIn, Rules, SignIn, TokenAccess},
+    server::{
+        access_token::AccessRefusal,
+        session::{Next, Session},
+    },
     wire::{
         identity::{Identify, ProofSubject},
-        v2::Code,
+        room::{BAD_ACCESS_TOKEN, TOKEN_EXPIRED},
+        v2::{Code, Secret},
     },
 };
 
@@ -20,28 +24,95 @@ impl Session {
         identify: &Identify,
         state: &mut V2Session,
     ) -> Next {
-        let Some(held) = state.held.take() else {
+        let held = state.held.as_deref_mut();
+        let Some(((chain, secret), held)) = held.and_then(|it| Some((it.unproven.take()?, it)))
+        else {
             self.count_identify("unexpected");
             let text = "IDENTIFY must follow a CONNECT with the capabilities ice and id";
             return self.reject_with(error_reply(Code::BadMessage, Some("msg"), text)).await;
         };
-        let HeldConnect { request, capabilities, named_chain, secret, .. } = *held;
-        let subject = ProofSubject { chain: &named_chain.0, secret: &secret.0, seq: request.seq };
+        let subject = ProofSubject { chain: &chain.0, secret: &secret.0, seq: held.request.seq };
         if !identify.is_proven(subject) {
             self.count_identify("bad_proof");
             let text = "proof is not the signature of these keys and of the CONNECT before them";
             return self.reject_with(error_reply(Code::BadMessage, Some("proof"), text)).await;
         }
         self.count_identify("proven");
-        let keys = BoundKeys { keys: identify.keys, has_direct_links: identify.has_direct_links };
-        let command = Command::SignInWithKeys(Box::new(IdentifiedSignIn::new(request, keys)));
+        held.keys =
+            Some(BoundKeys { keys: identify.keys, has_direct_links: identify.has_direct_links });
+        self.release_if_complete(state).await
+    }
+
+    pub(super) async fn handle_access(&mut self, token: Secret, state: &mut V2Session) -> Next {
+        let Some(held) = state.held.as_mut().filter(|held| held.awaits_token()) else {
+            let text = "ACCESS must follow a CONNECT with the capability access";
+            return self.reject_with(error_reply(Code::BadMessage, Some("msg"), text)).await;
+        };
+        held.token = Some(token);
+        self.release_if_complete(state).await
+    }
+
+    /// Proposes the CONNECT that is held, unless more is to follow or its token bars it.
+    pub(super) async fn release_if_complete(&mut self, state: &mut V2Session) -> Next {
+        let Some(held) = state.held.take_if(|it| it.unproven.is_none() && !it.awaits_token())
+        else {
+            return Next::Continue;
+        };
+        let HeldConnect { request, capabilities, keys, token, .. } = *held;
+        let has_users = self.registration.rules() >= Rules::V7;
+        let command = match (self.check_access(&request, token), keys) {
+            (Err(why), _) => {
+                let code =
+                    if why == AccessRefusal::Expired { TOKEN_EXPIRED } else { BAD_ACCESS_TOKEN };
+                return self.send_final_error(code, &why.to_string()).await;
+            }
+            (Ok(Some(access)), keys) if has_users => {
+                Command::SignInChecked(Box::new(CheckedSignIn::new(request, keys, access)))
+            }
+            (Ok(Some(TokenAccess::Granted { .. })), _) => {
+                let text = "access tokens need rules version 7; the operator must run \
+                            `EMNetChain cluster upgrade`";
+                return self.reject_with(error_reply(Code::NotReady, None, text)).await;
+            }
+            (Ok(_), Some(keys)) => {
+                Command::SignInWithKeys(Box::new(IdentifiedSignIn::new(request, keys)))
+            }
+            (Ok(_), None) => Command::SignIn(Box::new(request)),
+        };
         self.submit_connect(command, capabilities, state).await
     }
 
+    /// Returns what a token allows; `None` if the client has none, and needs none. The replica
+    /// decides here, so that a stranger causes no log entry. The registry decides again.
+    fn check_access(
+        &self,
+        request: &SignIn,
+        token: Option<Secret>,
+    ) -> Result<Option<TokenAccess>, AccessRefusal> {
+        let options = self.server.rooms.options();
+        let has_chain_token = || {
+            let own = self.read_replica(|registry| registry.terms_of(&request.chain)?.token);
+            own.is_some() && own == request.token
+        };
+        let verdict = match token {
+            Some(token) => options.keys.verify(&token.0, &request.chain),
+            None if options.requires_token && !has_chain_token() => Err(AccessRefusal::Missing),
+            None => return Ok(None),
+        };
+        let may_resume = || self.read_replica(|it| Some(it.may_resume(&request.secret)));
+        let (outcome, access) = match verdict {
+            Ok(access) => ("valid", Ok(Some(access))),
+            Err(_) if may_resume() == Some(true) => ("resumed", Ok(Some(TokenAccess::ResumeOnly))),
+            Err(why) => (why.as_str(), Err(why)),
+        };
+        self.server.metrics.access_tokens.with_label_values(&[outcome]).inc();
+        access
+    }
+
     /// The network may be at fault, so the client may retry.
-    pub(super) async fn reject_missing_identify(&self) -> Next {
+    pub(super) async fn reject_incomplete_connect(&self) -> Next {
         self.count_identify("overdue");
-        let text = "no IDENTIFY has followed the CONNECT in time; connect again";
+        let text = "no IDENTIFY or ACCESS has followed the CONNECT in time; connect again";
         self.reject_with(error_reply(Code::NotReady, None, text)).await
     }
 

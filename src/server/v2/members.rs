@@ -40,6 +40,7 @@ impl Session {
         outcome: &'static str,
         state: &mut V2Session,
     ) -> Next {
+        page.is_state_off = self.server.rooms.options().is_state_off;
         while !page.is_complete {
             let subscription = state.subscription.as_deref_mut();
             let chunk = match lists.next_chunk(self.session(), &mut page, subscription) {

@@ -13,6 +13,7 @@ mod outage;
 mod presence;
 mod probe;
 mod relay;
+mod room;
 mod signals;
 mod state;
 
@@ -248,7 +249,7 @@ impl Session {
             V2Event::Timeout
                 if state.held.as_ref().is_some_and(|it| it.deadline <= clock::now()) =>
             {
-                Box::pin(self.reject_missing_identify()).await
+                Box::pin(self.reject_incomplete_connect()).await
             }
             V2Event::PhaseChanged | V2Event::Timeout => Next::Continue,
         };
@@ -272,8 +273,8 @@ impl Session {
                 self.send_error(released(why)).await
             }
             SessionCommand::Release(CloseReason::Expired) => {
-                self.server.metrics.v2_errors.with_label_values(&[extensions::CHAIN_DROPPED]).inc();
-                self.send(&extensions::chain_dropped()).await.and_close()
+                let text = "an operator has dropped this chain";
+                self.send_final_error(extensions::CHAIN_DROPPED, text).await
             }
             SessionCommand::Release(why) => self.reject_with(released(why)).await,
             // The error is sent only if the socket accepts it without blocking.
@@ -328,7 +329,10 @@ impl Session {
     ) -> Next {
         state.junk_bytes = 0;
         let request = self.parse(found, state);
-        if !matches!(request, Ok(V2Request::Signal { .. } | V2Request::Member(_))) {
+        if !matches!(
+            request,
+            Ok(V2Request::Signal { .. } | V2Request::Member(_) | V2Request::Room(_))
+        ) {
             state.charge_message();
         }
         // No request can be answered here, and the client may not know that. Those about members
@@ -359,6 +363,7 @@ impl Session {
             Ok(V2Request::Identify(identify)) => {
                 return self.handle_identify(&identify, state).await;
             }
+            Ok(V2Request::Access(token)) => return self.handle_access(token, state).await,
             Ok(V2Request::Basic(ClientMessage::Id)) => {
                 return self.send_message(&ServerMessage::Id { id: new_id() }).await;
             }
@@ -381,6 +386,7 @@ impl Session {
             Ok(V2Request::Basic(ClientMessage::Status)) => Command::Count { session },
             Ok(V2Request::Members(request)) => return self.answer_members(request, state).await,
             Ok(V2Request::Member(it)) => return self.handle_member_request(it, state).await,
+            Ok(V2Request::Room(it)) => return self.handle_room_request(it, state).await,
             Ok(V2Request::Presence(request)) => return self.answer_presence(request).await,
             Ok(V2Request::Relay { part, link, is_shared }) => {
                 return self.send_grant((part, link), is_shared, state).await;
@@ -437,12 +443,8 @@ impl Session {
         if is_unverified {
             self.server.metrics.v2_unverified.inc();
         }
-        if let Some(named) = named {
-            state.hold(request, capabilities, named);
-            return Next::Continue;
-        }
-        state.held = None;
-        self.submit_connect(Command::SignIn(Box::new(request)), capabilities, state).await
+        state.hold(request, capabilities, named);
+        self.release_if_complete(state).await
     }
 
     async fn submit_connect(
@@ -534,6 +536,13 @@ impl Session {
         count_error(&self.server.metrics, error.code);
         tracing::debug!(?error, "sending an error");
         self.send_last(&(&error).into()).await
+    }
+
+    /// Does the same with a code that [`Code`] lacks.
+    async fn send_final_error(&self, code: &str, text: &str) -> Next {
+        self.server.metrics.v2_errors.with_label_values(&[code]).inc();
+        tracing::debug!(code, text, "sending an error");
+        self.send(&extensions::final_error(code, text)).await.and_close()
     }
 
     async fn send_last(&self, message: &ServerMessage<'_>) -> Next {

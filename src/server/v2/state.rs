@@ -14,10 +14,11 @@ use crate::{
             IDENTIFY_TIMEOUT, SESSION_MESSAGE_BURST, SESSION_MESSAGE_INTERVAL,
             SESSION_PINGS_MISSED, SESSION_READY_TIMEOUT, SIGNAL_BURST, SIGNAL_INTERVAL,
         },
+        room::RoomError,
     },
     net::ratelimit::{Rate, TokenBucket},
     registry::{
-        Command, SignIn,
+        BoundKeys, Command, SignIn,
         queue::{Claim, Queued},
     },
     server::{members::Subscription, reader::RequestReader},
@@ -50,16 +51,31 @@ pub(super) struct V2Session {
     member_limits: Option<Box<MemberLimits>>,
     pub(super) prober: Prober,
     pub(super) subscription: Option<Box<Subscription>>,
+    pub(super) room: Option<Box<RoomIntake>>,
 }
 
-/// A CONNECT that waits for its IDENTIFY.
+/// A session has it from its first request about its room on.
+pub(super) struct RoomIntake {
+    pub(super) messages: TokenBucket,
+    /// The request whose last part has yet to come: its bytes so far, or why it is refused.
+    pub(super) draft: Option<(u64, Result<Vec<u8>, RoomError>)>,
+}
+
+/// A CONNECT that waits for its IDENTIFY or its ACCESS.
 pub(super) struct HeldConnect {
     pub(super) request: SignIn,
     pub(super) capabilities: Capabilities,
-    /// As the client has sent them, for its proof.
-    pub(super) named_chain: ChainName,
-    pub(super) secret: Secret,
+    /// Until IDENTIFY: the chain and the secret as the client has sent them, for its proof.
+    pub(super) unproven: Option<(ChainName, Secret)>,
+    pub(super) keys: Option<BoundKeys>,
+    pub(super) token: Option<Secret>,
     pub(super) deadline: Instant,
+}
+
+impl HeldConnect {
+    pub(super) fn awaits_token(&self) -> bool {
+        self.capabilities.access && self.token.is_none()
+    }
 }
 
 impl V2Session {
@@ -82,6 +98,7 @@ impl V2Session {
             member_limits: None,
             prober: Prober::default(),
             subscription: None,
+            room: None,
         }
     }
 
@@ -90,10 +107,11 @@ impl V2Session {
         &mut self,
         request: SignIn,
         capabilities: Capabilities,
-        (named_chain, secret): (ChainName, Secret),
+        unproven: Option<(ChainName, Secret)>,
     ) {
         let deadline = self.held.as_ref().map_or(clock::now() + IDENTIFY_TIMEOUT, |it| it.deadline);
-        let held = HeldConnect { request, capabilities, named_chain, secret, deadline };
+        let held =
+            HeldConnect { request, capabilities, unproven, keys: None, token: None, deadline };
         self.held = Some(Box::new(held));
     }
 

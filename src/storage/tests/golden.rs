@@ -262,6 +262,56 @@ fn golden_bytes_of_version_7() {
 }
 
 #[test]
+fn golden_bytes_of_rooms() {
+    use crate::registry::{
+        Attributes, CheckedSignIn, Expulsion, Removal, Room, RoomAction, RoomCommand, StateBytes,
+        StoredState, TokenAccess,
+    };
+
+    let mut page = crate::base::codec::golden::Page::open("../rules-7/rooms.txt");
+    let (chain, client, user) = (terms().chain, Serial(12), Arc::<str>::from("ada"));
+    let (data, order) = (StateBytes([1, 2, 3].into()), Expulsion::new(12, "idle".into(), 60_000));
+    let removal = Removal {
+        client,
+        secret: sign_in().secret,
+        user: Some(Arc::clone(&user)),
+        reason: "idle".into(),
+        is_by_operator: true,
+        banned_until: Timestamp(60_000),
+        until: Timestamp(600_000),
+    };
+    let room = Room {
+        chain: chain.clone(),
+        source: source(),
+        state: StoredState { version: 299, data: data.clone(), request: 77 },
+        is_closed: true,
+        removals: vec![removal],
+        empty_until: Some(Timestamp(700_000)),
+    };
+    page.holds("record-room", &(Serial(300), Record::Room(Box::new(room))));
+    let attributes =
+        Attributes { client, chain, user: Some(Arc::clone(&user)), data: Some("ready".into()) };
+    page.holds("record-attributes", &(Serial(301), Record::Attributes(Box::new(attributes))));
+    for (name, access) in [
+        ("sign-in-granted", TokenAccess::Granted { user, size: Some(4) }),
+        ("sign-in-resume-only", TokenAccess::ResumeOnly),
+    ] {
+        let request = CheckedSignIn::new(sign_in(), None, access);
+        page.holds(name, &Command::SignInChecked(Box::new(request)));
+    }
+    for (name, action) in [
+        ("set-data", RoomAction::SetData("ready".into())),
+        ("set-state", RoomAction::SetState { epoch: 12, version: 299, data }),
+        ("remove", RoomAction::Remove(order.clone())),
+        ("set-closed", RoomAction::SetClosed(true)),
+    ] {
+        page.holds(name, &Command::Room(Box::new(RoomCommand::new(session(), 77, action))));
+    }
+    page.holds("expel", &Command::Expel(Box::new(order)));
+    page.close();
+}
+
+#[test]
 fn golden_bytes_of_version_6() {
     use crate::registry::{Grace, Meta};
 

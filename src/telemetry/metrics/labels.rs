@@ -63,6 +63,7 @@ const RELAY_ERROR_CODES: &[&str] =
 
 pub(crate) const V2_ERROR_CODES: &[&str] = &[
     "ADDRESS_TAKEN",
+    "BAD_ACCESS_TOKEN",
     "BAD_ADDRESS",
     "BAD_MESSAGE",
     "BAD_TOKEN",
@@ -71,9 +72,37 @@ pub(crate) const V2_ERROR_CODES: &[&str] = &[
     "ENCRYPTION_REQUIRED",
     "IDENTITY_REQUIRED",
     "NOT_READY",
+    "REMOVED",
+    "ROOM_CLOSED",
     "TAKEN_OVER",
+    "TOKEN_EXPIRED",
     "TOO_LARGE",
     "TOO_MANY",
+];
+
+const ACCESS_OUTCOMES: &[&str] = &[
+    "chain",
+    "claims",
+    "early",
+    "expired",
+    "malformed",
+    "missing",
+    "no_keys",
+    "resumed",
+    "signature",
+    "valid",
+];
+
+const ROOM_OUTCOMES: &[&str] = &[
+    "busy",
+    "conflict",
+    "disabled",
+    "done",
+    "full",
+    "no_such_member",
+    "not_host",
+    "too_large",
+    "unsupported",
 ];
 
 const RAFT_REFUSAL_REASONS: &[&str] = &[
@@ -131,6 +160,8 @@ impl Metrics {
             ),
             (&self.presence_requests, &["answered", "unavailable"]),
             (&self.identifications, &["bad_proof", "overdue", "proven", "unexpected"]),
+            (&self.access_tokens, ACCESS_OUTCOMES),
+            (&self.room_requests, ROOM_OUTCOMES),
             (&self.member_requests, &["accepted", "rate"]),
             (
                 &self.key_lookups,

@@ -112,6 +112,10 @@ metrics! {
     /// Protocol 2 clients with neither a session nor a live neighbour. They expire after
     /// `abandoned_retention`, and are evicted first.
     abandoned: IntGauge = "emnetchain_abandoned_clients";
+    /// Chains that have a state or recent removals, or are closed.
+    rooms: IntGauge = "emnetchain_rooms";
+    /// What those rooms count against their limit of 256 MiB.
+    room_bytes: IntGauge = "emnetchain_room_bytes";
     /// Sockets of legacy clients waiting for a partner after a RECONNECT.
     repairs_pending: IntGauge = "emnetchain_repairs_pending";
     /// EMNet entries in the registry.
@@ -210,8 +214,15 @@ metrics! {
     /// has joined or under rules older than version 5.
     presence_requests: IntCounterVec = "emnetchain_presence_requests_total" ["outcome"];
     /// IDENTIFY messages, by outcome: proven, bad_proof, unexpected (without a CONNECT), or overdue
-    /// (it did not follow its CONNECT in time).
+    /// (it, or an ACCESS, did not follow its CONNECT in time).
     identifications: IntCounterVec = "emnetchain_identifications_total" ["outcome"];
+    /// CONNECTs that have an access token or need one, by outcome: valid; resumed (a known client
+    /// without a valid one); or refused as missing, no_keys, malformed, signature, claims, chain,
+    /// expired or early.
+    access_tokens: IntCounterVec = "emnetchain_access_tokens_total" ["outcome"];
+    /// Requests to change member data or a room, by outcome: done, not_host, conflict,
+    /// no_such_member, too_large, full, busy, disabled or unsupported.
+    room_requests: IntCounterVec = "emnetchain_room_requests_total" ["outcome"];
     /// Requests about other members (KEYS, PEERS, and SIGNAL and RELAY for a member), by outcome:
     /// accepted, or dropped by the session's limit on all of them (rate).
     member_requests: IntCounterVec = "emnetchain_member_requests_total" ["outcome"];

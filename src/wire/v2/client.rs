@@ -13,8 +13,8 @@ use serde::{Deserialize as _, Serialize, Serializer, de::value::StrDeserializer}
 use serde_json::ser::Formatter;
 
 use super::{
-    Code, ICE_CAPABILITY, IDENTITY_CAPABILITY, MEMBERS_CAPABILITY, PRESENCE_CAPABILITY,
-    PROBE_CAPABILITY, VERSION,
+    ACCESS_CAPABILITY, Code, ICE_CAPABILITY, IDENTITY_CAPABILITY, MEMBERS_CAPABILITY,
+    PRESENCE_CAPABILITY, PROBE_CAPABILITY, ROOM_CAPABILITY, VERSION,
 };
 use crate::{
     base::ids::Part,
@@ -27,7 +27,8 @@ const SECONDS_MAX: f64 = 3600.0;
 /// The most bytes that the original implementation is sure to read at once.
 pub(crate) const FIRST_WRITE_BYTES_MAX: usize = 1000;
 
-/// The fields of CONNECT that stay the same for a node's lifetime. Empty fields are omitted.
+/// The fields of CONNECT that stay the same for a node's lifetime, and its access token. Empty
+/// fields are omitted.
 #[derive(Clone, Default, Serialize)]
 pub(crate) struct Credentials {
     #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
@@ -42,6 +43,9 @@ pub(crate) struct Credentials {
     pub(crate) key: String,
     #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
     pub(crate) data: String,
+    /// It may be replaced, and has a message of its own.
+    #[serde(skip)]
+    pub(crate) access_token: String,
 }
 
 impl Credentials {
@@ -62,7 +66,7 @@ pub(crate) enum NodeRequest<'a> {
         tail: SocketAddr,
         v: u8,
         seq: u64,
-        caps: [&'static str; 4],
+        caps: &'static [&'static str],
         #[serde(skip_serializing_if = "<[_]>::is_empty")]
         relay: &'a [&'static str],
         #[serde(flatten)]
@@ -88,20 +92,27 @@ pub(crate) enum NodeRequest<'a> {
 impl<'a> NodeRequest<'a> {
     /// Returns the CONNECT that joins, resumes or changes sockets. The original implementation
     /// accepts it as a legacy CONNECT, so it must be sent in one write, and no other write may
-    /// follow before HELLO. It promises an IDENTIFY. `relay` names the sides whose links need a
-    /// grant before WELCOME.
+    /// follow before HELLO. It promises an IDENTIFY, and with an access token an ACCESS. `relay`
+    /// names the sides whose links need a grant before WELCOME.
     pub(crate) fn connect(
         [tail, head]: [SocketAddr; 2],
         seq: u64,
         relay: &'a [&'static str],
         credentials: &'a Credentials,
     ) -> Self {
+        const CAPS: [&str; 5] = [
+            PROBE_CAPABILITY,
+            ICE_CAPABILITY,
+            MEMBERS_CAPABILITY,
+            IDENTITY_CAPABILITY,
+            ACCESS_CAPABILITY,
+        ];
         Self::Connect {
             head,
             tail,
             v: VERSION,
             seq,
-            caps: [PROBE_CAPABILITY, ICE_CAPABILITY, MEMBERS_CAPABILITY, IDENTITY_CAPABILITY],
+            caps: if credentials.access_token.is_empty() { &CAPS[..4] } else { &CAPS },
             relay,
             credentials,
         }
@@ -238,6 +249,7 @@ pub(crate) enum ServerUpdate<'a> {
         has_members: bool,
         has_presence: bool,
         has_identity: bool,
+        has_room: bool,
     },
     /// CONNECT or NONE: the current neighbour of a side, if it has one.
     Link { part: Part, link: u64, peer: Option<IntroducedPeer<'a>>, beyond: Beyond },
@@ -283,6 +295,7 @@ impl<'a> ServerUpdate<'a> {
                 has_members: confirms(MEMBERS_CAPABILITY),
                 has_presence: confirms(PRESENCE_CAPABILITY),
                 has_identity: confirms(IDENTITY_CAPABILITY),
+                has_room: confirms(ROOM_CAPABILITY),
             },
             "MOVE" => Self::Move {
                 servers: strings(object, "servers"),
@@ -354,7 +367,8 @@ mod tests {
         let sockets = ["10.0.0.1:5", "[fe80::1%3]:6"].map(|text| text.parse().unwrap());
         let [secret, chain, token, name, key, data] =
             ["s", "c", "a -._+/=", "n", "k", "\"\\\n,:}é"].map(String::from);
-        let credentials = Credentials { secret, chain, token, name, key, data };
+        let credentials =
+            Credentials { secret, chain, token, name, key, data, ..Credentials::default() };
         let fields = concat!(
             r#","secret":"s","chain":"c","token":"a -._+/=","name":"n","key":"k","#,
             r#""data":"\u0022\u005c\u000a\u002c\u003a\u007dé""#
@@ -439,6 +453,7 @@ mod tests {
                     has_members: false,
                     has_presence: false,
                     has_identity: false,
+                    has_room: false,
                 },
             ),
             (

@@ -106,6 +106,14 @@ pub(super) const PRESENCE_CAPABILITY: &str = "presence";
 #[cfg(feature = "client")]
 pub(super) const IDENTITY_CAPABILITY: &str = "id";
 
+/// The capability of changing the room. Announcing [`IDENTITY_CAPABILITY`] announces this one too.
+#[cfg(feature = "client")]
+pub(super) const ROOM_CAPABILITY: &str = "room";
+
+/// Promises that ACCESS follows the CONNECT.
+#[cfg(feature = "client")]
+pub(super) const ACCESS_CAPABILITY: &str = "access";
+
 /// Returns whether a first message asks for protocol 2.
 pub fn is_asked_for(object: &Object) -> bool {
     object.is_json() && object.number("v") == Some(VERSION.into())

@@ -152,6 +152,11 @@ impl Messaging {
         self.courier.handle_key(member, answer);
     }
 
+    /// Delivers nothing more from a member that was removed.
+    pub(super) fn shut_out(&mut self, member: MemberId) {
+        self.courier.keyring.mark_removed(member);
+    }
+
     /// Returns the members that have a link of their own, if that has changed.
     pub(super) fn take_member_paths(&mut self) -> Option<BTreeMap<MemberId, MemberPath>> {
         self.courier.take_member_paths()
@@ -342,7 +347,10 @@ impl Messaging {
     fn deliver(&mut self, event: NodeEvent) {
         let is_refused = matches!(event, NodeEvent::Message { key, .. }
             if !self.options.is_receiving || key.is_none() && self.courier.keyring.is_strict);
-        if !is_refused {
+        let is_from_removed = matches!(event,
+            NodeEvent::Message { from: Some(from), .. } | NodeEvent::Gap { from: Some(from), .. }
+            if self.courier.keyring.is_removed(from));
+        if !is_refused && !is_from_removed {
             self.events.push_back(MessagingEvent::Deliver(event));
         }
     }

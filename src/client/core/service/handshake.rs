@@ -26,6 +26,9 @@ const SEQ_MARGIN: u64 = 1000;
 /// Minimum backoff before a rejected address is announced again.
 const BAD_ADDRESS_BACKOFF: Duration = Duration::from_secs(1);
 
+/// How often a node that has been in its chain tries an access token that was refused.
+const ACCESS_BACKOFF: Duration = Duration::from_secs(10);
+
 impl ServiceClient {
     pub(super) fn start_handshake(&mut self, at: SocketAddr, alternatives: Alternatives) {
         self.failover.connected(at, alternatives);
@@ -189,6 +192,10 @@ impl ServiceClient {
                     session.seq_retries += 1;
                     retry_after = Some(Duration::ZERO);
                 }
+            }
+            // The application may still supply a new token.
+            None if session.was_established && trouble.is_about_access_token() => {
+                retry_after = Some(ACCESS_BACKOFF);
             }
             Some(_) | None => {}
         }

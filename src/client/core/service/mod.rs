@@ -19,7 +19,8 @@
 //! `discovery` and `stun` find the public addresses, and `preflight` shortens that where UDP is
 //! blocked. `connections`, `connector`, `handshake` and `failover` find a working instance, and
 //! `outage` speeds that up after a network outage. Their timeouts follow `round_trip`. `members`
-//! reads the member list. `identity` has the node's keys certified, and asks about other members.
+//! reads the member list, and `room` changes the room. `identity` has the node's keys certified,
+//! and asks about other members.
 
 mod connections;
 mod connector;
@@ -31,6 +32,7 @@ mod legacy;
 mod members;
 mod outage;
 mod preflight;
+mod room;
 mod round_trip;
 mod session;
 mod side;
@@ -49,6 +51,7 @@ use self::{
     legacy::REJOIN_TIMEOUT,
     members::MemberTracker,
     preflight::Preflight,
+    room::RoomCalls,
     session::ClientSession,
     side::{ServiceSide, SideState},
 };
@@ -107,6 +110,8 @@ pub(super) enum ServiceEvent {
         members: Vec<MemberId>,
         count: u64,
     },
+    /// The host or an operator has removed this member.
+    Removed(MemberId),
     /// The answer to PRESENCE, unless it was refused.
     Presence(Option<PresenceReply>),
     /// A side is to have a link to this peer, which it may have already.
@@ -187,6 +192,7 @@ pub(crate) struct JoinSettings {
     pub(crate) ports: [u16; 2],
     pub(crate) requires_encryption: bool,
     pub(crate) watches_members: bool,
+    pub(crate) watches_room: bool,
     /// Whether the node links with other members than its neighbours.
     pub(crate) has_direct_links: bool,
     /// Whether the node gives up if the service certifies no keys.
@@ -220,6 +226,7 @@ pub(super) struct ServiceClient {
     session: ClientSession,
     identity: SessionIdentity,
     members: MemberTracker,
+    room: RoomCalls,
     id: Option<Arc<str>>,
     trouble: Option<Arc<Trouble>>,
     now: Instant,
@@ -249,7 +256,8 @@ impl ServiceClient {
             is_head_introduced: false,
             session: ClientSession::new(settings.credentials, settings.seq, now),
             identity: SessionIdentity::new(keys, has_direct_links, is_strict, now),
-            members: MemberTracker::new(settings.watches_members),
+            members: MemberTracker::new(settings.watches_members, settings.watches_room),
+            room: RoomCalls::new(now),
             id: None,
             trouble: None,
             now,
@@ -279,6 +287,10 @@ impl ServiceClient {
     /// Returns whether the node is in its chain by a protocol 2 session.
     pub(super) fn is_established(&self) -> bool {
         self.session.is_established()
+    }
+
+    fn is_legacy(&self) -> bool {
+        self.url.scheme == Scheme::Legacy || self.members.has_legacy_service(self.now)
     }
 
     pub(super) fn network(&self) -> NetworkView<'_> {
@@ -345,6 +357,7 @@ impl ServiceClient {
         times.push(self.preflight.poll_timeout());
         times.extend(self.session.deadlines());
         times.extend(self.members.deadlines());
+        times.extend(self.room.deadlines());
         for side in self.sides.iter() {
             times.push(side.stun.poll_timeout());
             times.push(side.needs_discovery().then_some(self.discover_at));

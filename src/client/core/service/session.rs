@@ -22,6 +22,7 @@ use crate::{
         identity::MemberUpdate,
         members::PageMessage,
         presence::{PresenceReply, PresenceRequest},
+        room::RoomUpdate,
         v2::{
             Secret,
             client::{Beyond, Credentials, IntroducedPeer, NodeRequest, ServerUpdate},
@@ -201,11 +202,13 @@ impl ServiceClient {
                 has_members,
                 has_presence,
                 has_identity,
+                has_room,
                 ..
             }) if self.url.scheme != Scheme::Legacy => {
                 let interval = Duration::from_secs_f64(ping).max(PING_INTERVAL_MIN);
                 self.session.ping_interval = self.members.ping_interval(interval);
                 self.members.handle_hello(has_members);
+                self.resume_room(has_room);
                 self.session.has_presence = has_presence;
                 self.identify_after_hello(has_identity);
                 self.handle_hello(parse_advertised(servers), parse_advertised(reflectors));
@@ -218,6 +221,8 @@ impl ServiceClient {
                     self.emit(ServiceEvent::Presence(reply.ok()));
                 } else if let Some(update) = MemberUpdate::parse(object) {
                     return self.handle_member_update(update);
+                } else if let Some(update) = RoomUpdate::parse(object) {
+                    self.handle_room_update(update);
                 }
             }
             Some(_) | None => self.handle_connect_reply(object),

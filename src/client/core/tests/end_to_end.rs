@@ -86,6 +86,23 @@ impl Traffic {
     }
 }
 
+/// Node 2 goes on sending, and node 1, which has not heard of its removal yet, passes that on.
+#[test]
+fn nothing_more_is_delivered_from_a_removed_member() {
+    let mut traffic = Traffic::new(3, &[1, 2], 1, 0);
+    traffic.send_for(10 * SEND_INTERVAL);
+    traffic.assert_delivered(&[0, 1, 2]);
+    let [honest, removed] =
+        [1, 2].map(|node| traffic.world.core(node).status().id.unwrap().parse().unwrap());
+    let open = *traffic.world.connections.iter().rfind(|open| open.0 == 0).unwrap();
+    traffic.world.give(0, received(open, &crate::wire::room::removed_lines(&[removed])).1);
+    traffic.send_for(10 * SEND_INTERVAL);
+    traffic.world.pass(Duration::from_secs(2));
+    let counts = [(0, removed), (1, removed), (0, honest)]
+        .map(|(receiver, sender)| traffic.numbers(receiver, Some(sender)).len());
+    assert_eq!(counts, [10, 20, 20]);
+}
+
 #[test]
 fn a_node_that_leaves_delays_no_flush_by_a_second() {
     for (leaver, staying) in [(0, [1, 2, 3]), (2, [0, 1, 3]), (3, [0, 1, 2])] {

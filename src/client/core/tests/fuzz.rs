@@ -56,6 +56,7 @@ fn service() {
                     | Action::OpenNat { .. }
                     | Action::OpenRelay { .. }
                     | Action::WriteRelay { .. }
+                    | Action::AnswerCall { .. }
                     | Action::AnswerQuery { .. }
                     | Action::CloseRelay(_) => {}
                 }

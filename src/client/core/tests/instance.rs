@@ -244,7 +244,11 @@ impl Service for Instance {
                 return vec![received(from, &PresenceReply::encode(answer))];
             }
             V2Request::Basic(message) => message,
-            V2Request::Members(_) | V2Request::Path { .. } | V2Request::Relay { .. } => {
+            V2Request::Access(_)
+            | V2Request::Room(_)
+            | V2Request::Members(_)
+            | V2Request::Path { .. }
+            | V2Request::Relay { .. } => {
                 return Vec::new();
             }
         };

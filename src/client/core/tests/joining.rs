@@ -90,6 +90,7 @@ impl Newcomer {
                 | Action::OpenNat { .. }
                 | Action::OpenRelay { .. }
                 | Action::WriteRelay { .. }
+                | Action::AnswerCall { .. }
                 | Action::AnswerQuery { .. }
                 | Action::CloseRelay(_) => {}
             }

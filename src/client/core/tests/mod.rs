@@ -85,6 +85,7 @@ fn settings(url: &str, ports: [u16; 2], secret: &str) -> NodeSettings {
         ports,
         requires_encryption: false,
         watches_members: false,
+        watches_room: false,
         has_direct_links: true,
         is_strict: false,
     };
@@ -283,7 +284,7 @@ impl World {
             Action::TransmitBatch { socket: part, to, bytes, segment_size } => {
                 bytes.chunks(segment_size).for_each(|it| self.transmit(socket(node, part), to, it));
             }
-            Action::AnswerQuery { .. } => {}
+            Action::AnswerCall { .. } | Action::AnswerQuery { .. } => {}
             Action::OpenNat { .. }
             | Action::OpenRelay { .. }
             | Action::WriteRelay { .. }

@@ -180,6 +180,7 @@ impl Script {
                 | Action::OpenNat { .. }
                 | Action::OpenRelay { .. }
                 | Action::WriteRelay { .. }
+                | Action::AnswerCall { .. }
                 | Action::AnswerQuery { .. }
                 | Action::CloseRelay(_) => {}
             }

@@ -275,7 +275,9 @@ impl WideArea {
             Action::Emit(event) => {
                 self.links_lost += usize::from(matches!(event, NodeEvent::Down { .. }));
             }
-            Action::Rebind(_) | Action::AnswerQuery { .. } => panic!("{action:?}"),
+            Action::Rebind(_) | Action::AnswerCall { .. } | Action::AnswerQuery { .. } => {
+                panic!("{action:?}")
+            }
         }
     }
 

@@ -58,6 +58,8 @@ pub(crate) struct Keyring {
     issuers: Vec<IssuerKey>,
     own: Option<Arc<MemberCertificate>>,
     members: BTreeMap<MemberId, Arc<MemberCertificate>>,
+    /// The members that the host or an operator has removed. Their certificates stay valid.
+    removed: BTreeSet<MemberId>,
     /// The digests of valid signatures: the latest, and those before.
     remembered: [BTreeSet<[u8; 32]>; 2],
     /// Bounds on the service's log time when this node started.
@@ -81,6 +83,7 @@ impl Keyring {
             issuers: Vec::new(),
             own: None,
             members: BTreeMap::new(),
+            removed: BTreeSet::new(),
             remembered: Default::default(),
             started_by: 0,
             started_after: i64::MAX,
@@ -104,6 +107,7 @@ impl Keyring {
             self.issuers.insert(0, issuer);
             self.issuers.truncate(ISSUERS_MAX);
             self.members.clear();
+            self.removed.clear();
         }
         if is_new_issuer || self.own.as_ref().is_none_or(|own| own.member != certificate.member) {
             (self.own, self.seals) = (Some(Arc::new(certificate)), SealKeys::default());
@@ -116,6 +120,7 @@ impl Keyring {
     pub(super) fn decertify(&mut self) {
         self.own = None;
         self.members.clear();
+        self.removed.clear();
     }
 
     pub(super) fn own(&self) -> Option<&Arc<MemberCertificate>> {
@@ -129,6 +134,17 @@ impl Keyring {
     /// Returns the latest certificate of a member.
     pub(super) fn certificate_of(&self, member: MemberId) -> Option<&Arc<MemberCertificate>> {
         self.members.get(&member)
+    }
+
+    pub(super) fn mark_removed(&mut self, member: MemberId) {
+        if self.removed.len() >= MEMBERS_MAX {
+            self.removed.pop_first();
+        }
+        self.removed.insert(member);
+    }
+
+    pub(super) fn is_removed(&self, member: MemberId) -> bool {
+        self.removed.contains(&member)
     }
 
     pub(super) fn forget_member(&mut self, member: MemberId) {

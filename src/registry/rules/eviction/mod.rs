@@ -152,7 +152,9 @@ impl Registry {
                 | Record::Client(_)
                 | Record::Caller(_)
                 | Record::Section(_)
-                | Record::Terms(_),
+                | Record::Terms(_)
+                | Record::Room(_)
+                | Record::Attributes(_),
             )
             | None => return,
         };

@@ -169,6 +169,17 @@ impl Links {
         self.table.members().for_each(|(_, _, link)| _ = link.wake(self.now));
     }
 
+    /// Closes every link to a member that was removed.
+    pub(in crate::client::core) fn close_all_to(&mut self, member: MemberId) {
+        self.members.queue.remove(&member);
+        self.drop_member(member, "it was removed");
+        for id in Part::BOTH.map(LinkId::from) {
+            if self.table.get(id).is_some_and(|link| link.peer().id.parse() == Ok(member)) {
+                self.close(id, Loss::Left);
+            }
+        }
+    }
+
     pub(in crate::client::core) fn close_member_links(&mut self) {
         for member in Vec::from_iter(self.table.members().map(|(member, ..)| member)) {
             self.drop_member(member, "this node has left");

@@ -1,4 +1,4 @@
-//! The node's keys in its session, and its requests about other members
+//! The node's keys and access token in its session, and its requests about other members
 //! (`proto-docs/protocol/identity.md`).
 
 #[cfg(test)]
@@ -39,8 +39,8 @@ pub(super) struct SessionIdentity {
     keys: Arc<NodeKeys>,
     has_direct_links: bool,
     pub(super) is_strict: bool,
-    /// The IDENTIFY that waits for HELLO.
-    unsent: Option<String>,
+    /// The IDENTIFY and the ACCESS that wait for HELLO.
+    unsent: Option<[String; 2]>,
     /// When each unanswered CONNECT of this connection was made, oldest first.
     requested_at: VecDeque<Instant>,
     /// Whether the last WELCOME had a valid certificate.
@@ -80,7 +80,8 @@ impl SessionIdentity {
 impl ServiceClient {
     /// Appends IDENTIFY to the CONNECT that was just made, which saves a round trip. An instance
     /// that does not know it ignores it, and the original implementation discards the rest of its
-    /// one read. Where more would be left unread, it waits for HELLO.
+    /// one read. Where more would be left unread, it waits for HELLO. So does ACCESS, until the
+    /// service is known to speak protocol 2.
     pub(super) fn with_identify(&mut self, connect: String) -> String {
         let SessionIdentity { keys, has_direct_links, .. } = &self.identity;
         let (credentials, seq) = (&self.session.credentials, self.session.seq);
@@ -88,17 +89,32 @@ impl ServiceClient {
             credentials.identify(seq, keys.public, *has_direct_links, |it| keys.sign(it));
         self.identity.requested_at.push_back(self.now);
         let is_v2 = self.session.is_v2 || self.url.scheme == Scheme::Secure;
-        if is_v2 || connect.len() + identify.len() <= FIRST_WRITE_BYTES_MAX {
+        let access = credentials.access();
+        if is_v2 {
+            return connect + &identify + &access;
+        }
+        if connect.len() + identify.len() <= FIRST_WRITE_BYTES_MAX {
+            self.identity.unsent = Some([String::new(), access]);
             return connect + &identify;
         }
-        self.identity.unsent = Some(identify);
+        self.identity.unsent = Some([identify, access]);
         connect
     }
 
-    /// Sends the IDENTIFY that has waited for HELLO, if that has confirmed the capability.
+    /// Sends what has waited for HELLO: IDENTIFY only if that has confirmed the capability.
     pub(super) fn identify_after_hello(&mut self, is_confirmed: bool) {
-        if let Some(identify) = self.identity.unsent.take().filter(|_| is_confirmed) {
-            self.send_request(identify);
+        let [identify, access] = self.identity.unsent.take().unwrap_or_default();
+        let request = if is_confirmed { identify + &access } else { access };
+        if !request.is_empty() {
+            self.send_request(request);
+        }
+    }
+
+    /// Takes the token for the next CONNECT, which is due at once if the last one was refused.
+    pub(crate) fn set_access_token(&mut self, token: String) {
+        self.session.credentials.access_token = token;
+        if self.trouble.as_ref().is_some_and(|trouble| trouble.is_about_access_token()) {
+            self.connector.skip_backoff();
         }
     }
 

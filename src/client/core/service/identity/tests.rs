@@ -31,6 +31,7 @@ fn connected(url: &str, data_bytes: usize, is_strict: bool) -> ServiceClient {
         ports: [1, 2],
         requires_encryption: false,
         watches_members: false,
+        watches_room: false,
         has_direct_links: true,
         is_strict,
     };

@@ -28,6 +28,8 @@ pub(super) struct MemberList {
     was_complete: bool,
     /// The ranks of the members that the application has yet to be told of.
     arrivals: BTreeSet<u64>,
+    /// The ranks of those that it was told of, and that have changed.
+    updates: BTreeSet<u64>,
     /// Those that it was told of, and that have left.
     departures: VecDeque<Departure>,
     /// Those of the events that were returned since [`Self::take_reported`].
@@ -53,19 +55,26 @@ impl MemberList {
         self.cursor = 0;
     }
 
-    /// Takes the next member of a page. Those that the page has skipped have left.
+    /// Takes the next member of a page, or an update of an earlier one. Those that the page has
+    /// skipped have left.
     pub(super) fn insert(&mut self, rank: u64, member: Member) {
-        if rank < self.cursor {
-            return;
+        let is_next = rank >= self.cursor;
+        if is_next {
+            self.remove_all(self.cursor..rank);
+            self.cursor = rank + 1;
         }
-        self.remove_all(self.cursor..rank);
-        self.cursor = rank + 1;
         if let Some(known) = self.by_rank.get_mut(&rank) {
             // A member from before the cluster's upgrade gets its key without joining again.
             known.key = known.key.or(member.key);
-            if *known == member {
-                return;
+            if (known.id, &known.name, known.key) == (member.id, &member.name, member.key) {
+                if *known != member && !self.arrivals.contains(&rank) {
+                    self.updates.insert(rank);
+                }
+                return *known = member;
             }
+        }
+        if !is_next {
+            return;
         }
         // A service that has lost its data gives the ranks to others.
         self.remove(rank, None);
@@ -80,6 +89,7 @@ impl MemberList {
     pub(super) fn remove(&mut self, rank: u64, why: Option<DepartureReason>) {
         let Some(Member { id, .. }) = self.by_rank.remove(&rank) else { return };
         self.ranks.remove(&id);
+        self.updates.remove(&rank);
         if !self.arrivals.remove(&rank) {
             self.departures.push_back(Departure { id, why });
         }
@@ -116,14 +126,20 @@ impl MemberList {
         std::mem::take(&mut self.reported)
     }
 
-    /// Returns departures, then arrivals in order, then the host, which is thus a known member.
-    pub(super) fn next_event(&mut self) -> Option<NodeEvent> {
+    /// Returns departures, then arrivals in order, then updates if they are wanted, and then the
+    /// host, which is thus a known member.
+    pub(super) fn next_event(&mut self, reports_updates: bool) -> Option<NodeEvent> {
         if let Some(departure) = self.departures.pop_front() {
             self.reported.push(departure);
             return Some(NodeEvent::Left(departure.id));
         }
         if let Some(rank) = self.arrivals.pop_first() {
             return self.by_rank.get(&rank).cloned().map(NodeEvent::Joined);
+        }
+        while let Some(rank) = self.updates.pop_first() {
+            if reports_updates {
+                return self.by_rank.get(&rank).cloned().map(NodeEvent::Updated);
+            }
         }
         let is_listed = |host: &Host| self.ranks.get(&host.id) == Some(&host.epoch);
         let host = self.host.filter(|host| self.was_complete && is_listed(host))?;

@@ -1,23 +1,29 @@
-//! Reads the member list from the service (`proto-docs/protocol/members.md`).
+//! Reads the member list and the room's state from the service (`proto-docs/protocol/members.md`).
 //!
 //! A node that watches keeps a copy of the list, and answers queries from it. Any other reads the
 //! pages for each round of queries, and keeps nothing.
 
 mod list;
+mod state;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
-use self::list::MemberList;
+use self::{list::MemberList, state::StateCopy};
 use crate::{
-    base::{clock::Instant, ids::MemberId, limits::MEMBER_PAGE_MAX, sanitise::plain},
+    base::{
+        clock::Instant, ids::MemberId, limits::MEMBER_PAGE_MAX, room::RoomError, sanitise::plain,
+    },
     client::{
-        core::action::{MemberQueryId, MemberQueryResult},
-        members::{Departure, Member, MembersError, QUERY_TIMEOUT},
+        core::action::{MemberAnswer, MemberQueryId, MemberQueryResult},
+        members::{Departure, Member, MembersError, QUERY_TIMEOUT, RoomState},
         node_event::NodeEvent,
     },
-    wire::members::{PageEnd, PageMessage, PageRefusal, PageRequest},
+    wire::{
+        members::{PageEnd, PageMessage, PageRefusal, PageRequest},
+        room::StatePart,
+    },
 };
 
 /// The delay after a temporary refusal.
@@ -37,6 +43,7 @@ const WATCH_PING_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) enum MemberQueryKind {
     Host,
     Members,
+    State,
 }
 
 /// What the connection to the service allows.
@@ -72,6 +79,8 @@ struct PendingQuery {
 #[derive(Debug)]
 pub(super) struct MemberTracker {
     is_watching: bool,
+    /// Whether the application has asked for the events about the state and about updates.
+    reports_room: bool,
     /// Whether the instance has confirmed the capability.
     is_supported: bool,
     /// From when the service counts as a legacy server, unless it sends HELLO.
@@ -79,7 +88,9 @@ pub(super) struct MemberTracker {
     phase: ReadPhase,
     /// Whether the pages being read are to list members, and not only the host.
     lists_members: bool,
+    reads_state: bool,
     list: MemberList,
+    state: StateCopy,
     /// Why a subscription is impossible at present, and whether the application knows.
     failure: Option<(MembersError, bool)>,
     queries: Vec<PendingQuery>,
@@ -88,14 +99,17 @@ pub(super) struct MemberTracker {
 }
 
 impl MemberTracker {
-    pub(super) fn new(is_watching: bool) -> Self {
+    pub(super) fn new(is_watching: bool, reports_room: bool) -> Self {
         Self {
             is_watching,
+            reports_room,
             is_supported: false,
             legacy_from: None,
             phase: ReadPhase::Idle(None),
             lists_members: false,
+            reads_state: false,
             list: MemberList::default(),
+            state: StateCopy::default(),
             failure: None,
             queries: Vec::new(),
             last_query: MemberQueryId::default(),
@@ -115,6 +129,20 @@ impl MemberTracker {
     pub(super) fn handle_hello(&mut self, is_supported: bool) {
         (self.is_supported, self.phase) = (is_supported, ReadPhase::Idle(None));
         self.legacy_from = None;
+        self.state.handle_hello();
+    }
+
+    pub(super) fn handle_state(&mut self, part: Result<StatePart, RoomError>) {
+        self.state.handle_part(part);
+    }
+
+    pub(super) fn handle_own_write(&mut self, state: RoomState) {
+        self.state.advance(state);
+    }
+
+    /// Returns whether the service has turned out to have only the legacy protocol.
+    pub(super) fn has_legacy_service(&self, now: Instant) -> bool {
+        self.legacy_from.is_some_and(|from| from <= now)
     }
 
     /// No instance has sent HELLO, which may only mean that all are slow.
@@ -131,11 +159,9 @@ impl MemberTracker {
             return;
         }
         match message {
-            PageMessage::Member { node, rank, name, data, key } => {
-                self.list.insert(
-                    rank,
-                    Member { id: MemberId(node), name: plain(name), data: data.into(), key },
-                );
+            PageMessage::Member { node, rank, name, data, key, user } => {
+                let (id, name, data) = (MemberId(node), plain(name), data.into());
+                self.list.insert(rank, Member { id, name, data, key, user: user.map(plain) });
             }
             PageMessage::Left { rank, why, .. } => self.list.remove(rank, why),
             PageMessage::End(end) => return self.handle_end(end, now),
@@ -195,10 +221,11 @@ impl MemberTracker {
         let Some(host) = self.list.host() else { return };
         for query in self.queries.extract_if(.., |query| is_due(query)) {
             let members = match query.kind {
-                MemberQueryKind::Host => Vec::new(),
+                MemberQueryKind::Host | MemberQueryKind::State => Vec::new(),
                 MemberQueryKind::Members => self.list.members().cloned().collect(),
             };
-            self.answers.push((query.id, Ok((host, members))));
+            self.answers
+                .push((query.id, Ok(MemberAnswer { host, members, state: self.state.get() })));
         }
     }
 
@@ -213,7 +240,7 @@ impl MemberTracker {
         if !self.is_watching && self.queries.is_empty() && self.answers.is_empty() {
             return None;
         }
-        let is_legacy = is_legacy || self.legacy_from.is_some_and(|from| from <= now);
+        let is_legacy = is_legacy || self.has_legacy_service(now);
         let access = match is_established {
             true if self.is_supported => ListAccess::Ready,
             false if !is_legacy => ListAccess::Connecting,
@@ -246,7 +273,9 @@ impl MemberTracker {
         }
         self.phase = ReadPhase::Reading;
         let limit = if self.lists_members { MEMBER_PAGE_MAX } else { 0 };
-        Some(PageRequest { from: self.list.cursor(), limit, watch: self.is_watching })
+        let (from, watch) = (self.list.cursor(), self.is_watching);
+        let state = watch || self.reads_state && from == 0;
+        Some(PageRequest { from, limit, watch, current: self.lists_members, state })
     }
 
     fn is_round_due(&self, retry_at: Option<Instant>, now: Instant) -> bool {
@@ -258,6 +287,7 @@ impl MemberTracker {
     fn begin_round(&mut self) {
         let wants_members = |query: &PendingQuery| query.kind == MemberQueryKind::Members;
         self.lists_members = self.is_watching || self.queries.iter().any(wants_members);
+        self.reads_state = self.queries.iter().any(|query| query.kind == MemberQueryKind::State);
         self.queries.iter_mut().for_each(|query| query.is_in_round = true);
         self.list.rewind();
     }
@@ -271,7 +301,8 @@ impl MemberTracker {
             return (!std::mem::replace(is_reported, true))
                 .then_some(NodeEvent::WatchFailed(*error));
         }
-        self.list.next_event()
+        let state = self.state.take_unreported().filter(|_| self.reports_room);
+        state.map(NodeEvent::State).or_else(|| self.list.next_event(self.reports_room))
     }
 
     /// Returns the reasons for the [`NodeEvent::Left`] events since the last call.

@@ -12,7 +12,7 @@ struct Reader {
 }
 
 fn member(node: u64) -> Member {
-    Member { id: MemberId(node), name: String::new(), data: String::new(), key: None }
+    Member { id: MemberId(node), name: String::new(), data: String::new(), key: None, user: None }
 }
 
 fn joined(node: u64) -> NodeEvent {
@@ -29,13 +29,16 @@ fn host(node: u64, epoch: u64) -> Host {
 
 impl Reader {
     fn new(is_watching: bool) -> Self {
-        Self { tracker: MemberTracker::new(is_watching), now: clock::now() }
+        Self { tracker: MemberTracker::new(is_watching, false), now: clock::now() }
     }
 
     /// A subscriber that has been told of the members 1, 2 and 3.
     fn of_three() -> Self {
         let mut reader = Self::new(true);
-        assert_eq!(reader.request(), Some(PageRequest { from: 0, limit: 1000, watch: true }));
+        assert_eq!(
+            reader.request(),
+            Some(PageRequest { from: 0, limit: 1000, watch: true, current: true, state: true })
+        );
         reader.page(&[(1, 1), (2, 2)], true, (1, 1));
         assert_eq!(reader.events(), [joined(1), joined(2)], "the host follows the whole list");
         assert_eq!(reader.request().unwrap().from, 3);
@@ -56,7 +59,14 @@ impl Reader {
     /// Receives these nodes with their ranks.
     fn page(&mut self, members: &[(u64, u64)], has_more: bool, host: (u64, u64)) {
         for &(node, rank) in members {
-            self.receive(PageMessage::Member { node, rank, name: "", data: "", key: None });
+            self.receive(PageMessage::Member {
+                node,
+                rank,
+                name: "",
+                data: "",
+                key: None,
+                user: None,
+            });
         }
         let next = self.tracker.list.cursor();
         self.receive(PageMessage::End(PageEnd { next, has_more, host: Some(host) }));
@@ -70,8 +80,9 @@ impl Reader {
         self.tracker.query(kind, self.now);
     }
 
-    fn answers(&mut self) -> Vec<MemberQueryResult> {
-        self.tracker.answers.drain(..).map(|(_, result)| result).collect()
+    fn answers(&mut self) -> Vec<Result<(Host, Vec<Member>), MembersError>> {
+        let answers = self.tracker.answers.drain(..);
+        answers.map(|(_, result)| result.map(|it| (it.host, it.members))).collect()
     }
 }
 
@@ -144,12 +155,18 @@ fn a_query_is_answered_by_pages_that_were_requested_after_it() {
     let mut reader = Reader::new(false);
     assert_eq!(reader.request(), None);
     reader.query(MemberQueryKind::Host);
-    assert_eq!(reader.request(), Some(PageRequest { from: 0, limit: 0, watch: false }));
+    assert_eq!(
+        reader.request(),
+        Some(PageRequest { from: 0, limit: 0, watch: false, current: false, state: false })
+    );
     reader.query(MemberQueryKind::Members);
     reader.page(&[], true, (1, 1));
     assert_eq!(reader.answers(), [Ok((host(1, 1), Vec::new()))]);
 
-    assert_eq!(reader.request(), Some(PageRequest { from: 0, limit: 1000, watch: false }));
+    assert_eq!(
+        reader.request(),
+        Some(PageRequest { from: 0, limit: 1000, watch: false, current: true, state: false })
+    );
     for (node, has_more) in [(1, true), (2, true), (3, false)] {
         // Each page renews the timeout. The host leaves before the last one.
         reader.now += QUERY_TIMEOUT / 2;
@@ -175,9 +192,9 @@ fn a_query_waits_for_the_service_until_its_timeout() {
 fn a_member_that_gets_its_key_after_an_upgrade_does_not_join_again() {
     let mut list = MemberList::default();
     list.insert(1, member(1));
-    assert!(matches!(list.next_event(), Some(NodeEvent::Joined(_))));
+    assert!(matches!(list.next_event(true), Some(NodeEvent::Joined(_))));
     let keyed = Member { key: Some(crate::base::keys::MemberKey([7; 32])), ..member(1) };
     list.rewind();
     list.insert(1, keyed.clone());
-    assert!(list.next_event().is_none() && list.members().eq([&keyed]));
+    assert!(list.next_event(true).is_none() && list.members().eq([&keyed]));
 }

@@ -8,6 +8,8 @@
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test registry` writes the outputs again; read the difference.
 
+mod room;
+
 use std::{collections::BTreeMap, error::Error, fmt::Write};
 
 use goldenscript::{ArgumentConsumer, Block, Command as Line, Context};
@@ -169,6 +171,7 @@ impl Script {
             }
             IceEffect::EncryptionRequired(_) => "ENCRYPTION_REQUIRED".to_owned(),
             IceEffect::IdentityRequired(_) => "IDENTITY_REQUIRED".to_owned(),
+            IceEffect::Room(_, notice) => format!("{notice:?}"),
         };
         format!("→ {}: {what}\n", self.sessions[&effect.session()])
     }
@@ -189,8 +192,8 @@ impl Script {
     }
 
     /// `sign-in NAME [on=SESSION] [chain=NAME] [token=TEXT] [listed=true] [from=IP] [secret=NAME]
-    /// [seq=N] [key=TEXT] [head=SOCKET] [tail=SOCKET] [probes=yes] [ice=yes] [keys=NUMBER]`:
-    /// CONNECT by protocol 2; `seq` rises by itself.
+    /// [seq=N] [key=TEXT] [head=SOCKET] [tail=SOCKET] [probes=yes] [ice=yes] [keys=NUMBER]
+    /// [user=NAME [size=N] | access=none]`: CONNECT by protocol 2; `seq` rises by itself.
     fn sign_in(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<Applied, Box<dyn Error>> {
         let name = args.next_pos().ok_or("whose?")?;
         let session = self.session(args, name);
@@ -222,9 +225,12 @@ impl Script {
             seq,
             profile: Profile { key, has_ice, ..Profile::default() },
         };
-        let applied = self.apply(match args.take_key("keys") {
-            Some(number) => with_keys(request, number.parse()?, true),
-            None => Command::SignIn(Box::new(request)),
+        let applied = self.apply(match (args.take_key("keys"), room::access(args)?) {
+            (Some(number), _) => with_keys(request, number.parse()?, true),
+            (None, Some(access)) => {
+                Command::SignInChecked(Box::new(CheckedSignIn::new(request, None, access)))
+            }
+            (None, None) => Command::SignIn(Box::new(request)),
         });
         if args.take_key("probes").is_some() {
             self.apply(Command::AcceptProbes(session));
@@ -403,7 +409,7 @@ impl goldenscript::Runner for Script {
     type Command = Line;
 
     fn run(&mut self, line: &Line, _: &Context) -> Result<String, Box<dyn Error>> {
-        let mut args = line.consume_args();
+        let (mut args, policy) = (line.consume_args(), *self.registry.policy());
         let applied = match line.name.as_str() {
             // connect NAME [on=SESSION] [chain=NAME] [from=IP] [head=SOCKET] [tail=SOCKET] [age=S]
             "connect" => {
@@ -463,14 +469,13 @@ impl goldenscript::Runner for Script {
             "drop-chain" | "issuer" | "keep-abandoned" | "raise" => {
                 self.apply(operator_command(&line.name, args.next_pos().ok_or("operand?")?)?)
             }
+            "set-data" | "set-state" | "remove" | "close" => self.in_room(&line.name, &mut args)?,
+            "room" => return Ok(self.room(args.next_pos().unwrap_or_default())),
             "transports" => return Ok(self.transports()),
             "members" => return Ok(self.members(args.next_pos().unwrap_or_default())),
             "presence" => return self.presence(&mut args),
             "totals" => return Ok(self.totals()),
-            "policy" => {
-                let policy = settings(*self.registry.policy(), &mut args)?;
-                self.apply(Command::SetPolicy(policy))
-            }
+            "policy" => self.apply(Command::SetPolicy(settings(policy, &mut args)?)),
             name => return Err(format!("unknown command {name}").into()),
         };
         args.reject_next()?;
@@ -551,7 +556,7 @@ fn scripts() {
     assert!(run_scripts("rules-4", Rules::V3) > 5);
     assert!(run_scripts("rules-5", Rules::V4) > 4);
     assert!(run_scripts("rules-6", Rules::V5) > 8);
-    assert!(run_scripts("rules-7", Rules::V6) > 1);
+    assert!(run_scripts("rules-7", Rules::V6) > 5);
 }
 
 fn with_keys(request: SignIn, number: u8, has_direct_links: bool) -> Command {

@@ -1,0 +1,155 @@
+//! What a member may ask of its room, and why that fails: clients send it, and the registry
+//! decides.
+
+use std::{fmt, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use super::limits::{BAN_MAX, PROFILE_DATA_BYTES_MAX, REASON_BYTES_MAX, ROOM_STATE_BYTES_MAX};
+
+/// The bytes of a room's state. Copies share them.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateBytes(pub Arc<[u8]>);
+
+/// Omits the bytes, which are the application's.
+impl fmt::Debug for StateBytes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "StateBytes({})", self.0.len())
+    }
+}
+
+/// A change that a member asks for. All but the first are for the host alone.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum RoomAction {
+    /// Replaces the member's own data.
+    SetData(String),
+    /// Replaces the room's state.
+    SetState {
+        /// The epoch in which the writer is the host.
+        epoch: u64,
+        /// The version that it has read.
+        version: u64,
+        /// The new state.
+        data: StateBytes,
+    },
+    /// Removes a member.
+    Remove(Expulsion),
+    /// Closes the room to newcomers, or opens it.
+    SetClosed(bool),
+}
+
+/// The order to remove a member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Expulsion {
+    /// The number in its id.
+    pub member: u64,
+    /// What it is told.
+    pub reason: String,
+    /// How long its secret and its user may not return, in milliseconds.
+    pub ban_ms: u64,
+}
+
+impl Expulsion {
+    /// Creates an order.
+    pub fn new(member: u64, reason: String, ban_ms: u64) -> Self {
+        Self { member, reason, ban_ms }
+    }
+
+    pub(crate) fn is_within_limits(&self) -> bool {
+        self.reason.len() <= REASON_BYTES_MAX && u128::from(self.ban_ms) <= BAN_MAX.as_millis()
+    }
+}
+
+impl RoomAction {
+    pub(crate) fn check_limits(&self) -> Result<(), RoomError> {
+        let is_within = match self {
+            Self::SetData(data) => data.len() <= PROFILE_DATA_BYTES_MAX,
+            Self::SetState { data, .. } => data.0.len() <= ROOM_STATE_BYTES_MAX,
+            Self::Remove(order) => order.is_within_limits(),
+            Self::SetClosed(_) => true,
+        };
+        is_within.then_some(()).ok_or(RoomError::TooLarge)
+    }
+}
+
+/// Why a call about the room has failed. After any but [`Self::Unconfirmed`] and [`Self::Ended`],
+/// the room is unchanged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RoomError {
+    /// This node is not the host, or not in that epoch.
+    #[error("this node is not the host, or not in that epoch")]
+    NotHost,
+    /// The state has another version by now.
+    #[error("the room's state has changed since that version; read it again")]
+    Conflict,
+    /// No other client of the chain has that id.
+    #[error("no other member of this chain has that id")]
+    NoSuchMember,
+    /// A value is over its limit.
+    #[error(
+        "a value is over its limit: {ROOM_STATE_BYTES_MAX} bytes of state, \
+         {PROFILE_DATA_BYTES_MAX} of member data, {REASON_BYTES_MAX} of reason, or a ban of {} h",
+        BAN_MAX.as_secs() / 3600
+    )]
+    TooLarge,
+    /// The service has no room for more, in all or from this address.
+    #[error("the service holds as much room data as it may, in all or for this address")]
+    Full,
+    /// Too many changes at once. Try again later.
+    #[error("too many changes at once; try again later")]
+    Busy,
+    /// The service's operator has switched room state or the member list off.
+    #[error("the service's operator has switched this off (--room-state, --member-list)")]
+    Disabled,
+    /// The service is too old, or its cluster is not upgraded to rules version 7 yet.
+    #[error("the service is too old for rooms; it needs rules version 7")]
+    Unsupported,
+    /// The service could not be reached for 15 seconds.
+    #[error("the service could not be reached in time")]
+    Unavailable,
+    /// The request was sent, and its answer lost.
+    #[error("the service has not confirmed the change, which may have taken effect")]
+    Unconfirmed,
+    /// The node has stopped.
+    #[error("the node has ended")]
+    Ended,
+}
+
+impl RoomError {
+    /// Those that a service sends.
+    pub(crate) const OF_SERVICE: [Self; 8] = [
+        Self::NotHost,
+        Self::Conflict,
+        Self::NoSuchMember,
+        Self::TooLarge,
+        Self::Full,
+        Self::Busy,
+        Self::Disabled,
+        Self::Unsupported,
+    ];
+
+    /// Returns its name in protocol 2, in metrics and in Python.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::NotHost => "not_host",
+            Self::Conflict => "conflict",
+            Self::NoSuchMember => "no_such_member",
+            Self::TooLarge => "too_large",
+            Self::Full => "full",
+            Self::Busy => "busy",
+            Self::Disabled => "disabled",
+            Self::Unsupported => "unsupported",
+            Self::Unavailable => "unavailable",
+            Self::Unconfirmed => "unconfirmed",
+            Self::Ended => "ended",
+        }
+    }
+
+    /// A reason of a later version counts as temporary.
+    pub(crate) fn parse(why: &str) -> Self {
+        Self::OF_SERVICE.into_iter().find(|it| it.as_str() == why).unwrap_or(Self::Busy)
+    }
+}

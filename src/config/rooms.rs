@@ -1,0 +1,85 @@
+//! The keys about access tokens and rooms. Like those of `extra`, they have no field in
+//! [`Config`](super::Config).
+
+use std::path::PathBuf;
+
+use super::{ConfigError, Key, Preset, Setting, raw::RawConfig, value::choose};
+use crate::server::{AccessKeys, KeyFileError, RoomOptions};
+
+pub(super) const KEYS_FILE: Key = Key {
+    name: "access_keys_file",
+    section: "Rooms",
+    help: "File with the keys that sign access tokens: HS256 secrets of at least 32 characters,\n\
+           one a line, and Ed25519 keys in PEM; at most 8. With a secret in it, it must be\n\
+           readable only by its owner. Give all instances the same keys. Requires rules\n\
+           version 7.\n",
+    placeholder: Option::<PathBuf>::PLACEHOLDER,
+    is_switch: false,
+    is_list: false,
+    is_live: true,
+    preset: Preset::Default("none"),
+};
+
+pub(super) const TOKENS: Key = Key {
+    name: "access_tokens",
+    help: "Whether a newcomer needs an access token. With `required`, that holds for every chain,\n\
+           the default one included, unless the client has the token of the chain's join\n\
+           policy. Legacy clients are then refused.\n",
+    placeholder: "optional|required",
+    preset: Preset::Default("optional"),
+    ..KEYS_FILE
+};
+
+pub(super) const STATE: Key = Key {
+    name: "room_state",
+    help: "Whether the host of a chain may store a document of up to 16 KiB for its members.\n\
+           Give all instances the same value. Requires rules version 7.\n",
+    placeholder: "on|off",
+    preset: Preset::Default("on"),
+    ..KEYS_FILE
+};
+
+/// The values of these keys, before the file is read.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RoomSettings {
+    keys_file: Option<PathBuf>,
+    requires_token: bool,
+    is_state_off: bool,
+}
+
+impl RoomSettings {
+    /// Parses the keys, and records the errors in `raw`.
+    pub(super) fn read(raw: &mut RawConfig) -> Option<Self> {
+        let keys_file = raw.read(KEYS_FILE.name, Option::<PathBuf>::parse);
+        let requires_token =
+            raw.read(TOKENS.name, |text| choose(text, &[("optional", false), ("required", true)]));
+        let is_state_off =
+            raw.read(STATE.name, |text| choose(text, &[("on", false), ("off", true)]));
+        if requires_token == Some(true) && keys_file == Some(None) {
+            let why = "it is missing, though access_tokens is `required`".into();
+            raw.errors.push(ConfigError::BadValue { place: raw.origin(KEYS_FILE.name), why });
+        }
+        Some(Self {
+            keys_file: keys_file?,
+            requires_token: requires_token?,
+            is_state_off: is_state_off?,
+        })
+    }
+
+    /// Returns the options, with the keys from their file.
+    pub(crate) fn load(self) -> Result<RoomOptions, KeyFileError> {
+        let Self { keys_file, requires_token, is_state_off } = self;
+        let keys = keys_file.as_deref().map(AccessKeys::read).transpose()?.unwrap_or_default();
+        Ok(RoomOptions { keys, requires_token, is_state_off })
+    }
+}
+
+/// Returns the keys whose values differ.
+pub(crate) fn changed_room_keys(old: &RoomOptions, new: &RoomOptions) -> Vec<&'static str> {
+    let keys = [
+        (KEYS_FILE, old.keys == new.keys),
+        (TOKENS, old.requires_token == new.requires_token),
+        (STATE, old.is_state_off == new.is_state_off),
+    ];
+    keys.iter().filter(|(_, is_same)| !is_same).map(|(key, _)| key.name).collect()
+}

@@ -1,0 +1,72 @@
+//! Finds the rooms of chains and the attributes of clients, and sums what the rooms hold.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use crate::{
+    base::ids::{ChainName, QuotaKey},
+    registry::{Attributes, Room, Serial},
+};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::registry) struct RoomIndex {
+    pub(in crate::registry) by_chain: BTreeMap<ChainName, Serial>,
+    pub(in crate::registry) bytes: u64,
+    /// By the number of a quota key.
+    bytes_by_holder: BTreeMap<u64, u64>,
+    /// The record of a client's attributes.
+    pub(in crate::registry) attributes: BTreeMap<Serial, Serial>,
+    users: BTreeSet<(ChainName, Arc<str>, Serial)>,
+}
+
+impl RoomIndex {
+    /// Follows the change of a room; `None` stands for "not there".
+    pub(super) fn change_room(&mut self, serial: Serial, old: Option<&Room>, new: Option<&Room>) {
+        let Some(room) = old.or(new) else { return };
+        match new {
+            Some(_) => self.by_chain.insert(room.chain.clone(), serial),
+            None => self.by_chain.remove(&room.chain),
+        };
+        let [was, is] = [old, new].map(|room| room.map_or(0, Room::bytes));
+        self.bytes = self.bytes + is - was;
+        for holder in room.source.holders() {
+            match self.bytes_of(holder) + is - was {
+                0 => self.bytes_by_holder.remove(&holder.number()),
+                bytes => self.bytes_by_holder.insert(holder.number(), bytes),
+            };
+        }
+    }
+
+    pub(super) fn change_attributes(
+        &mut self,
+        serial: Serial,
+        old: Option<&Attributes>,
+        new: Option<&Attributes>,
+    ) {
+        let user_of = |it: &Attributes| Some((it.chain.clone(), it.user.clone()?, it.client));
+        if let Some(old) = old {
+            self.attributes.remove(&old.client);
+            user_of(old).inspect(|user| _ = self.users.remove(user));
+        }
+        if let Some(new) = new {
+            self.attributes.insert(new.client, serial);
+            self.users.extend(user_of(new));
+        }
+    }
+
+    pub(in crate::registry) fn bytes_of(&self, holder: QuotaKey) -> u64 {
+        self.bytes_by_holder.get(&holder.number()).copied().unwrap_or_default()
+    }
+
+    /// Returns the clients that a user has in a chain.
+    pub(in crate::registry) fn clients_of(
+        &self,
+        chain: &ChainName,
+        user: &Arc<str>,
+    ) -> Vec<Serial> {
+        let key = |serial| (chain.clone(), Arc::clone(user), Serial(serial));
+        self.users.range(key(0)..key(u64::MAX)).map(|(.., client)| *client).collect()
+    }
+}

@@ -1,0 +1,189 @@
+//! The records, commands and effects of rooms and access tokens (rules version 7).
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{BoundKeys, SecretHash, Serial, SignIn};
+use crate::base::{
+    ids::{ChainName, SessionId, Source, Timestamp},
+    room::{RoomAction, RoomError, StateBytes},
+};
+
+/// What a room, and each removal in it, counts beside its text.
+const ENTRY_BYTES: u64 = 256;
+
+/// What the hosts of a chain have set. Only a chain that has any of it has this record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Room {
+    /// The chain.
+    pub chain: ChainName,
+    /// The source address that it counts against: that of the client which it began with.
+    pub source: Source,
+    /// Its document.
+    pub state: StoredState,
+    /// Whether it refuses newcomers.
+    pub is_closed: bool,
+    /// The members that were removed lately, the oldest first.
+    pub removals: Vec<Removal>,
+    /// While the chain has no client: when the state ends.
+    pub empty_until: Option<Timestamp>,
+}
+
+/// The document of a room.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StoredState {
+    /// A serial, so that no version is used twice; 0 before the first write.
+    pub version: u64,
+    /// The bytes.
+    pub data: StateBytes,
+    /// The id of the request that wrote it, by which a retry is recognised.
+    pub request: u64,
+}
+
+/// A member that was removed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Removal {
+    /// The client that it was.
+    pub client: Serial,
+    /// Its secret.
+    pub secret: SecretHash,
+    /// Its user, if it had one.
+    pub user: Option<Arc<str>>,
+    /// What it is told.
+    pub reason: String,
+    /// Whether an operator has removed it, and not the host.
+    pub is_by_operator: bool,
+    /// Until when neither the secret nor the user may join.
+    pub banned_until: Timestamp,
+    /// Until when nodes that connect are told of it; not before the ban ends.
+    pub until: Timestamp,
+}
+
+impl Room {
+    /// Returns what it counts against the limits.
+    pub(super) fn bytes(&self) -> u64 {
+        ENTRY_BYTES + self.state.data.0.len() as u64 + self.removals.len() as u64 * Removal::BYTES
+    }
+
+    pub(super) fn deadline(&self) -> Option<Timestamp> {
+        self.removals.iter().map(|it| it.until).chain(self.empty_until).min()
+    }
+
+    pub(super) fn is_blank(&self) -> bool {
+        self.state.version == 0 && !self.is_closed && self.removals.is_empty()
+    }
+}
+
+impl Removal {
+    /// With the longest user and reason.
+    pub(super) const BYTES: u64 = 2 * ENTRY_BYTES;
+}
+
+/// What a client has beside its [`super::Account`]. It is a separate record, so that others do not
+/// pay for it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Attributes {
+    /// The record of the client.
+    pub client: Serial,
+    /// Its chain.
+    pub chain: ChainName,
+    /// The user that its access token has named.
+    pub user: Option<Arc<str>>,
+    /// The data that it has set since it joined. Its profile keeps that of its CONNECT, by which a
+    /// resume is told from a restart.
+    pub data: Option<String>,
+}
+
+/// A CONNECT, with what the instance has made of its access token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CheckedSignIn {
+    /// The CONNECT.
+    pub request: SignIn,
+    /// The keys of its IDENTIFY, if it had one.
+    pub keys: Option<BoundKeys>,
+    /// What the token allows.
+    pub access: TokenAccess,
+}
+
+impl CheckedSignIn {
+    /// Joins the three.
+    pub fn new(request: SignIn, keys: Option<BoundKeys>, access: TokenAccess) -> Self {
+        Self { request, keys, access }
+    }
+}
+
+/// What an access token allows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum TokenAccess {
+    /// It is valid, and has these claims.
+    Granted {
+        /// The user.
+        user: Arc<str>,
+        /// The number of members at which it admits no newcomer.
+        size: Option<u64>,
+    },
+    /// It is missing or invalid, so only a known client may resume.
+    ResumeOnly,
+}
+
+/// A member's request about its room.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RoomCommand {
+    /// The connection of the member.
+    pub session: SessionId,
+    /// Drawn by the client, and the same in a retry.
+    pub id: u64,
+    /// The change.
+    pub action: RoomAction,
+}
+
+impl RoomCommand {
+    /// Creates a request.
+    pub fn new(session: SessionId, id: u64, action: RoomAction) -> Self {
+        Self { session, id, action }
+    }
+}
+
+/// What a session is told about its room.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RoomNotice {
+    /// The answer to a request: the new version of a state, or else 0.
+    Done {
+        /// The request's id.
+        id: u64,
+        /// Its outcome.
+        result: Result<u64, RoomError>,
+    },
+    /// These clients were removed from its chain.
+    Removed(Vec<Serial>),
+    /// Its own client was removed, or may not join yet. The session ends.
+    Expelled {
+        /// The reason that was given.
+        reason: String,
+        /// Whether an operator has removed it, and not the host.
+        is_by_operator: bool,
+        /// What is left of the ban.
+        ban_ms: u64,
+    },
+    /// The room takes no newcomer. The session ends.
+    Closed,
+    /// The client needs a valid access token. The session ends.
+    TokenRequired,
+}
+
+/// A change that the watchers of a chain are to read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RoomChange {
+    pub(crate) chain: ChainName,
+    /// The rank of the member whose attributes have changed; `None` for the state.
+    pub(crate) rank: Option<Serial>,
+}

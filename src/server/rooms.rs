@@ -1,0 +1,46 @@
+//! An instance's settings for access tokens and rooms, and the limit that its sessions share.
+
+use std::sync::Mutex;
+
+use tokio::sync::watch;
+
+use super::access_token::AccessKeys;
+use crate::{
+    base::{clock, limits::INSTANCE_ROOM_PART_RATE, mutex},
+    net::ratelimit::TokenBucket,
+};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RoomOptions {
+    pub(crate) keys: AccessKeys,
+    pub(crate) requires_token: bool,
+    pub(crate) is_state_off: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct RoomService {
+    options: watch::Receiver<RoomOptions>,
+    parts: Mutex<TokenBucket>,
+}
+
+impl RoomService {
+    pub(super) fn new(options: watch::Receiver<RoomOptions>) -> Self {
+        Self { options, parts: Mutex::new(TokenBucket::new(clock::now())) }
+    }
+
+    /// Returns the options in force.
+    pub(super) fn options(&self) -> RoomOptions {
+        self.options.borrow().clone()
+    }
+
+    /// Returns whether the instance takes one more part of a long state.
+    pub(super) fn admit_part(&self) -> bool {
+        mutex::lock(&self.parts).take(INSTANCE_ROOM_PART_RATE, clock::now())
+    }
+}
+
+impl Default for RoomService {
+    fn default() -> Self {
+        Self::new(watch::channel(RoomOptions::default()).1)
+    }
+}

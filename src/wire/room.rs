@@ -1,0 +1,313 @@
+//! Both directions of access tokens and of the `room` capability
+//! (`proto-docs/protocol/rooms.md`).
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use serde::Serialize;
+
+#[cfg(feature = "server")]
+use super::v2::{ErrorReply, Secret, bad};
+use super::{
+    Object,
+    members::to_line,
+    v2::client::{Credentials, strings},
+};
+#[cfg(feature = "server")]
+use crate::base::room::{Expulsion, StateBytes};
+use crate::base::{
+    ids::MemberId,
+    limits::ROOM_STATE_PART_BYTES,
+    room::{RoomAction, RoomError},
+};
+
+/// The error code for an access token that is missing or invalid.
+pub(crate) const BAD_ACCESS_TOKEN: &str = "BAD_ACCESS_TOKEN";
+
+/// The error code for one that has expired.
+pub(crate) const TOKEN_EXPIRED: &str = "TOKEN_EXPIRED";
+
+/// The error code for a member that was removed, and for its user and secret during the ban.
+#[cfg(feature = "server")]
+pub(crate) const REMOVED: &str = "REMOVED";
+
+/// The error code for a newcomer to a closed room.
+#[cfg(feature = "server")]
+pub(crate) const ROOM_CLOSED: &str = "ROOM_CLOSED";
+
+/// The fields of all these messages.
+#[derive(Default, Serialize)]
+struct RoomFields<'a> {
+    msg: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    epoch: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data: Option<&'a str>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    more: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    nodes: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ban: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    closed: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    why: Option<&'a str>,
+}
+
+fn named(msg: &str) -> RoomFields<'_> {
+    RoomFields { msg, ..RoomFields::default() }
+}
+
+/// Returns the number of messages that carry this many bytes of state.
+pub(crate) fn state_parts(bytes: usize) -> usize {
+    bytes.div_ceil(ROOM_STATE_PART_BYTES).max(1)
+}
+
+/// Encodes one of the messages that carry a state.
+fn state_part(fields: RoomFields<'_>, state: &[u8], index: usize) -> String {
+    let part = state.chunks(ROOM_STATE_PART_BYTES).nth(index).unwrap_or_default();
+    let (data, more) = (BASE64_STANDARD.encode(part), index + 1 < state_parts(state.len()));
+    to_line(&RoomFields { data: Some(&data), more, ..fields })
+}
+
+fn part_in(object: &Object) -> Option<Vec<u8>> {
+    let part = BASE64_STANDARD.decode(object.text("data")?).ok()?;
+    (part.len() <= ROOM_STATE_PART_BYTES).then_some(part)
+}
+
+impl Credentials {
+    /// Returns ACCESS as one line, newline included; nothing without an access token.
+    pub(crate) fn access(&self) -> String {
+        let token = Some(self.access_token.as_str()).filter(|token| !token.is_empty());
+        token.map(|_| to_line(&RoomFields { token, ..named("ACCESS") })).unwrap_or_default()
+    }
+}
+
+#[cfg(feature = "server")]
+pub(super) fn parse_access(object: &Object) -> Result<Secret, ErrorReply> {
+    let token = object.text("token").ok_or_else(|| bad("token", "must be a string"))?;
+    Ok(Secret(token.to_owned()))
+}
+
+/// Returns the lines of a request.
+pub(crate) fn request_lines(id: u64, action: &RoomAction) -> Vec<String> {
+    let request = |msg| RoomFields { id: Some(id), ..named(msg) };
+    let fields = match action {
+        RoomAction::SetData(data) => RoomFields { data: Some(data), ..request("SET_DATA") },
+        RoomAction::SetState { epoch, version, data } => {
+            let (epoch, version) = (Some(*epoch), Some(*version));
+            let part =
+                |at| state_part(RoomFields { epoch, version, ..request("SET_STATE") }, &data.0, at);
+            return (0..state_parts(data.0.len())).map(part).collect();
+        }
+        RoomAction::Remove(order) => RoomFields {
+            node: Some(MemberId(order.member).to_string()),
+            reason: Some(&order.reason),
+            ban: Some(order.ban_ms.div_ceil(1000)),
+            ..request("REMOVE")
+        },
+        RoomAction::SetClosed(closed) => RoomFields { closed: Some(*closed), ..request("CLOSE") },
+    };
+    vec![to_line(&fields)]
+}
+
+/// One message of a request. Only a state takes several, and each has its next bytes.
+#[cfg(feature = "server")]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct RoomRequest {
+    pub(crate) id: u64,
+    pub(crate) action: RoomAction,
+    pub(crate) has_more: bool,
+}
+
+#[cfg(feature = "server")]
+impl RoomRequest {
+    /// Returns `None` for other messages.
+    pub(super) fn parse(object: &Object) -> Result<Option<Self>, ErrorReply> {
+        let number =
+            |field| object.integer(field).ok_or_else(|| bad(field, "must be a whole number"));
+        let text = |field| object.text(field).ok_or_else(|| bad(field, "must be a string"));
+        let mut has_more = false;
+        let action = match object.text("msg") {
+            Some("SET_DATA") => RoomAction::SetData(text("data")?.to_owned()),
+            Some("SET_STATE") => {
+                let why = format!("must be base64 of {ROOM_STATE_PART_BYTES} bytes at most");
+                let data = StateBytes(part_in(object).ok_or_else(|| bad("data", &why))?.into());
+                has_more = object.truth("more") == Some(true);
+                RoomAction::SetState { epoch: number("epoch")?, version: number("version")?, data }
+            }
+            Some("REMOVE") => {
+                let node = text("node")?.parse::<MemberId>();
+                let node = node.map_err(|_| bad("node", "must be an id such as \"n17\""))?;
+                let ban_ms = number("ban")?.saturating_mul(1000);
+                RoomAction::Remove(Expulsion::new(node.0, text("reason")?.to_owned(), ban_ms))
+            }
+            Some("CLOSE") => RoomAction::SetClosed(
+                object.truth("closed").ok_or_else(|| bad("closed", "must be a boolean"))?,
+            ),
+            Some(_) | None => return Ok(None),
+        };
+        Ok(Some(Self { id: number("id")?, action, has_more }))
+    }
+}
+
+/// A message of the service about the room.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum RoomUpdate {
+    /// The answer to a request: the new version of a state, or else 0.
+    Done {
+        id: u64,
+        result: Result<u64, RoomError>,
+    },
+    Removed(Vec<MemberId>),
+    /// The next bytes of the state, or why it cannot be had.
+    State(Result<StatePart, RoomError>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct StatePart {
+    pub(crate) version: u64,
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) has_more: bool,
+}
+
+impl RoomUpdate {
+    /// Decodes a message. Returns `None` for other messages and incomplete ones.
+    pub(crate) fn parse(object: &Object) -> Option<Self> {
+        let (why, version) = (object.text("why").map(RoomError::parse), object.integer("version"));
+        Some(match (object.text("msg")?, why) {
+            ("DONE", why) => {
+                let result = why.map_or(Ok(version.unwrap_or_default()), Err);
+                Self::Done { id: object.integer("id")?, result }
+            }
+            ("REMOVED", _) => {
+                let nodes = strings(object, "nodes").iter();
+                Self::Removed(nodes.filter_map(|node| node.parse().ok()).collect())
+            }
+            ("STATE", Some(why)) => Self::State(Err(why)),
+            ("STATE", None) => {
+                let has_more = object.truth("more") == Some(true);
+                Self::State(Ok(StatePart { version: version?, bytes: part_in(object)?, has_more }))
+            }
+            _ => return None,
+        })
+    }
+}
+
+#[cfg(feature = "server")]
+pub(crate) fn done_line(id: u64, result: Result<u64, RoomError>) -> Vec<u8> {
+    let (version, why) = (result.ok().filter(|it| *it > 0), result.err().map(RoomError::as_str));
+    to_line(&RoomFields { id: Some(id), version, why, ..named("DONE") }).into()
+}
+
+/// Encodes as many REMOVED as the ids take.
+#[cfg(feature = "server")]
+pub(crate) fn removed_lines(members: &[MemberId]) -> Vec<u8> {
+    let line = |part: &[MemberId]| {
+        let nodes = part.iter().map(MemberId::to_string).collect();
+        to_line(&RoomFields { nodes, ..named("REMOVED") })
+    };
+    members.chunks(super::object::TEXTS_MAX).map(line).collect::<String>().into()
+}
+
+/// Encodes one of the [`state_parts`] of a state with its version, or the refusal.
+#[cfg(feature = "server")]
+pub(crate) fn state_line(state: &Result<(u64, StateBytes), RoomError>, index: usize) -> Vec<u8> {
+    match state {
+        Ok((version, data)) => {
+            state_part(RoomFields { version: Some(*version), ..named("STATE") }, &data.0, index)
+        }
+        Err(why) => to_line(&RoomFields { why: Some(why.as_str()), ..named("STATE") }),
+    }
+    .into()
+}
+
+#[cfg(test)]
+#[cfg(feature = "server")]
+mod tests {
+    use super::*;
+    use crate::base::limits::{MESSAGE_BYTES_MAX, ROOM_STATE_BYTES_MAX};
+
+    fn object(line: impl AsRef<[u8]>) -> Object {
+        assert!(line.as_ref().len() <= MESSAGE_BYTES_MAX);
+        serde_json::from_slice(line.as_ref()).unwrap()
+    }
+
+    fn state(data: &[u8]) -> RoomAction {
+        RoomAction::SetState { epoch: 3, version: 9, data: StateBytes(data.into()) }
+    }
+
+    #[test]
+    fn requests_have_their_specified_bytes() {
+        for (action, text) in [
+            (RoomAction::SetData("ready".into()), r#""SET_DATA","id":7,"data":"ready""#),
+            (state(b"hi"), r#""SET_STATE","id":7,"epoch":3,"version":9,"data":"aGk=""#),
+            (state(b""), r#""SET_STATE","id":7,"epoch":3,"version":9,"data":"""#),
+            (
+                RoomAction::Remove(Expulsion::new(5, "idle".into(), 60_000)),
+                r#""REMOVE","id":7,"node":"n5","reason":"idle","ban":60"#,
+            ),
+            (RoomAction::SetClosed(true), r#""CLOSE","id":7,"closed":true"#),
+        ] {
+            let line = format!("{{\"msg\":{text}}}\n");
+            assert_eq!(request_lines(7, &action), [line.as_str()]);
+            let parsed = RoomRequest::parse(&object(line));
+            assert_eq!(parsed, Ok(Some(RoomRequest { id: 7, action, has_more: false })));
+        }
+    }
+
+    #[test]
+    fn an_invalid_field_is_named() {
+        for (text, field) in [
+            (r#""SET_DATA","data":"x""#, "id"),
+            (r#""SET_DATA","id":1,"data":5"#, "data"),
+            (r#""SET_STATE","id":1,"epoch":1,"version":0,"data":"?""#, "data"),
+            (r#""SET_STATE","id":1,"version":0,"data":"""#, "epoch"),
+            (r#""REMOVE","id":1,"node":"5","reason":"","ban":0"#, "node"),
+            (r#""REMOVE","id":1,"node":"n5","reason":"","ban":-1"#, "ban"),
+            (r#""CLOSE","id":1"#, "closed"),
+        ] {
+            let error = RoomRequest::parse(&object(format!("{{\"msg\":{text}}}"))).unwrap_err();
+            assert_eq!(error.field, Some(field), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_state_of_any_size_arrives_whole() {
+        for size in [0, 1, ROOM_STATE_PART_BYTES, ROOM_STATE_PART_BYTES + 1, ROOM_STATE_BYTES_MAX] {
+            let data = Vec::from_iter((0..size).map(|at| (at % 251) as u8));
+            let (sent, mut received) = (Ok((9, StateBytes(data.as_slice().into()))), Vec::new());
+            for index in 0..state_parts(size) {
+                let update = RoomUpdate::parse(&object(state_line(&sent, index)));
+                let Some(RoomUpdate::State(Ok(part))) = update else { panic!("{update:?}") };
+                assert_eq!((part.version, part.has_more), (9, index + 1 < state_parts(size)));
+                received.extend(part.bytes);
+            }
+            assert_eq!(received, data);
+        }
+    }
+
+    #[test]
+    fn answers_and_long_lists_round_trip() {
+        for result in RoomError::OF_SERVICE.map(Err).into_iter().chain([Ok(0), Ok(12)]) {
+            let parsed = RoomUpdate::parse(&object(done_line(4, result)));
+            assert_eq!(parsed, Some(RoomUpdate::Done { id: 4, result }));
+        }
+        let members = Vec::from_iter((0..70).map(MemberId));
+        let lines = String::from_utf8(removed_lines(&members)).unwrap();
+        let listed = lines.lines().flat_map(|line| match RoomUpdate::parse(&object(line)) {
+            Some(RoomUpdate::Removed(members)) => members,
+            other => panic!("{other:?}"),
+        });
+        assert_eq!(Vec::from_iter(listed), members);
+    }
+}
