@@ -30,6 +30,8 @@ pub(crate) struct MemberCertificate {
     /// The service's log time, in milliseconds.
     pub(crate) issued_at: u64,
     signature: Signature,
+    /// That of `keys`. It is a hash, and is needed for every message.
+    pub(crate) log: MessageLogId,
 }
 
 impl PublicKeys {
@@ -50,7 +52,7 @@ impl MemberCertificate {
         keys: PublicKeys,
         issued_at: u64,
     ) -> Self {
-        let unsigned = Self { member, keys, issued_at, signature: [0; 64] };
+        let unsigned = Self { member, keys, issued_at, signature: [0; 64], log: keys.log() };
         Self { signature: sign(issuer, &unsigned.signed_bytes(chain)), ..unsigned }
     }
 
@@ -82,7 +84,7 @@ impl MemberCertificate {
         let signing = MemberKey(take_array(body)?);
         let keys = PublicKeys { signing, nonce: body.try_get_u64().ok()? };
         let issued_at = body.try_get_u64().ok()?;
-        Some(Self { member, keys, issued_at, signature: take_array(body)? })
+        Some(Self { member, keys, issued_at, signature: take_array(body)?, log: keys.log() })
     }
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn chunk_digest(position: LogOffset, chunk: &MessageChunk) -> ChunkDi
     position.put(&mut header);
     put_addressee(&mut header, chunk.to, chunk.kind);
     header.put_u32(chunk.length as u32);
-    sha256(&[&header, &chunk.bytes])
+    blake3::Hasher::new().update(&header).update(&chunk.bytes).finalize().into()
 }
 
 pub(crate) fn sha256(parts: &[&[u8]]) -> [u8; 32] {

@@ -150,10 +150,8 @@ impl Courier {
         if let Some((_, start)) = start.filter(|(rest, _)| *rest == count) {
             bytes.splice(..0, start);
         }
-        let opened = self
-            .keyring
-            .open(SealPurpose::Reliable, bytes)
-            .filter(|it| it.sender.keys.log() == log);
+        let opened =
+            self.keyring.open(SealPurpose::Reliable, bytes).filter(|it| it.sender.log == log);
         let Some(OpenedEnvelope { sender, header, bytes }) = opened else {
             return self.multicast.refuse(log, count);
         };
@@ -175,7 +173,7 @@ impl Courier {
         message: Option<&mut InboundMessage>,
         reader: ReaderState,
     ) -> DirectVerdict {
-        let log = sender.keys.log();
+        let log = sender.log;
         self.multicast.note_sender(log, sender.member);
         let Some(message) = message else { return DirectVerdict::Waiting };
         if self.multicast.is_receiving
@@ -238,7 +236,7 @@ impl Courier {
         part: Option<Part>,
     ) -> DirectVerdict {
         let (log, from, is_receiving) =
-            (sender.keys.log(), Some(sender.member), self.multicast.is_receiving);
+            (sender.log, Some(sender.member), self.multicast.is_receiving);
         self.orders.release(log, order.follows);
         let state = self.sender_order(log);
         state.member = from;

@@ -32,7 +32,7 @@ impl Keyring {
         now: i64,
     ) -> Option<Arc<BatchProof>> {
         let (signer, time) = (Arc::clone(self.own.as_ref()?), self.service_time(now));
-        let log = signer.keys.log();
+        let log = signer.log;
         let mut batch = SignedBatch { log, span, time, digests, signature: [0; 64] };
         batch.signature = self.keys.sign(&batch.signed_bytes(&self.chain, signer.member));
         Some(Arc::new(BatchProof { signer, batch }))
@@ -98,7 +98,7 @@ impl ProofReader {
             EntryStreamFrame::Entry(frame) => (frame, None),
             EntryStreamFrame::Early(frame, served) => (frame, Some(served)),
             EntryStreamFrame::Certificate(certificate) => {
-                let log = certificate.keys.log();
+                let log = certificate.log;
                 let proofs = LogProofs { signer: keyring.accept(certificate), batch: None };
                 introduce(&mut self.0, log, proofs);
                 return None;

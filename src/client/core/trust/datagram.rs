@@ -65,7 +65,7 @@ impl Keyring {
         let mut datagram = SignedDatagram {
             served: None,
             certificate: None,
-            log: own.keys.log(),
+            log: own.log,
             number: self.datagrams.sent,
             time: self.service_time(now),
             signature: [0; 64],
@@ -87,12 +87,11 @@ impl Keyring {
         if let Some(known) = known.filter(|it| it.is_replay(datagram.number)) {
             return DatagramVerdict::Repeated(Arc::clone(&known.certificate));
         }
-        let peer = peer.filter(|it| it.member == from && it.keys.log() == datagram.log);
+        let peer = peer.filter(|it| it.member == from && it.log == datagram.log);
         let known =
             peer.or(known.map(|it| &it.certificate)).filter(|it| it.member == from).cloned();
         let attached = || self.accept(datagram.certificate.clone()?);
-        let Some(signer) = known.or_else(attached).filter(|it| it.keys.log() == datagram.log)
-        else {
+        let Some(signer) = known.or_else(attached).filter(|it| it.log == datagram.log) else {
             return DatagramVerdict::Unverified;
         };
         let signed = datagram.signed_bytes(&self.chain, signer.member);
@@ -120,7 +119,7 @@ impl Keyring {
     /// Opens an envelope, unless it has passed before.
     pub(crate) fn open_datagram(&mut self, envelope: Vec<u8>, now: i64) -> Option<OpenedEnvelope> {
         let opened = self.open(SealPurpose::Unreliable, envelope)?;
-        let known = self.datagrams.senders.get(&opened.sender.keys.log());
+        let known = self.datagrams.senders.get(&opened.sender.log);
         let number = opened.header.order.number;
         known.is_none_or(|it| !it.is_replay(number)).then_some(())?;
         self.pass(&opened.sender, number, opened.header.time, now);
@@ -128,7 +127,7 @@ impl Keyring {
     }
 
     fn pass(&mut self, certificate: &Arc<MemberCertificate>, number: u64, time: u64, now: i64) {
-        let (senders, log) = (&mut self.datagrams.senders, certificate.keys.log());
+        let (senders, log) = (&mut self.datagrams.senders, certificate.log);
         let mut passed = senders.remove(&log).map(|it| it.passed).unwrap_or_default();
         passed.insert(number);
         if passed.len() > WINDOW_MESSAGES {

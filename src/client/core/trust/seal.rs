@@ -111,7 +111,7 @@ impl Keyring {
         mut bytes: Vec<u8>,
     ) -> Option<OpenedEnvelope> {
         let EnvelopeHead { sender, encapsulated, counter } = EnvelopeHead::parse(&bytes)?;
-        let (member, log) = (sender.member, sender.keys.log());
+        let (member, log) = (sender.member, sender.log);
         let known = self.seals.receiving.get(&log);
         let is_known =
             known.is_some_and(|it| *it.sender == sender && it.encapsulated == encapsulated);
@@ -183,9 +183,7 @@ impl Keyring {
     /// Binds a key to its chain, its sender's process and its addressee.
     fn pair_info(&self, sender: &MemberCertificate, to: MemberId) -> Vec<u8> {
         let mut info = signing_context("seal", &self.chain);
-        info.extend(
-            [sender.member.0, sender.keys.log().0, to.0].map(u64::to_be_bytes).as_flattened(),
-        );
+        info.extend([sender.member.0, sender.log.0, to.0].map(u64::to_be_bytes).as_flattened());
         info
     }
 }
