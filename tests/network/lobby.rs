@@ -1,11 +1,12 @@
 //! The example `lobby.py` on the native wheel, behind NATs, through all that happens to a game.
 
-use std::{thread::sleep, time::Duration};
+use std::{collections::BTreeMap, process::Command, thread::sleep, time::Duration};
 
 use crate::{
     hosted::{Hosted, INSTANCES},
     support::{
         net::{Access, SERVICE_NAME},
+        proofs::write_token,
         python::{PAGES, wheel_python},
     },
     terminal::Terminal,
@@ -19,13 +20,30 @@ const KINDS: [Access; 5] =
 
 /// Starts a player, and returns it with its id once it is a member.
 fn join(hosted: &Hosted, number: u8) -> (Terminal, String) {
-    let mut command = hosted.net.host(FIRST_SITE + number).command(wheel_python());
-    command.args(["-IB", &format!("{PAGES}/examples/lobby.py")]);
-    command.args([format!("emnet://{SERVICE_NAME}/game"), format!("player-{number}")]);
-    let terminal = Terminal::start(command);
+    join_with(hosted, number, "")
+}
+
+fn join_with(hosted: &Hosted, number: u8, token: &str) -> (Terminal, String) {
+    let terminal = start(hosted, number, token);
     terminal.expect(": the host is");
     let id = terminal.output().split(':').next().unwrap().to_owned();
     (terminal, id)
+}
+
+fn start(hosted: &Hosted, number: u8, token: &str) -> Terminal {
+    let mut command = hosted.net.host(FIRST_SITE + number).command(wheel_python());
+    command.args(["-IB", &format!("{PAGES}/examples/lobby.py")]);
+    command.args([format!("emnet://{SERVICE_NAME}/game"), format!("player-{number}")]);
+    command.env("ACCESS_TOKEN", token);
+    Terminal::start(command)
+}
+
+/// Returns the JSON at the end of the last line that has `marker`.
+fn last_scores(player: &Terminal, marker: &str) -> BTreeMap<String, u64> {
+    let output = player.output();
+    let line = output.lines().rfind(|line| line.contains(marker) && line.ends_with('}'));
+    let line = line.expect(&output);
+    serde_json::from_str(&line[line.find('{').unwrap()..]).unwrap()
 }
 
 fn play(count: u8) {
@@ -74,4 +92,47 @@ fn two_players_end_with_equal_scores() {
 #[ignore = "needs root, nft, dnsmasq, maturin"]
 fn four_players_end_with_equal_scores() {
     play(4);
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, maturin"]
+fn a_game_with_tokens_goes_on_after_its_host_and_all_instances_are_killed() {
+    wheel_python();
+    let dir = tempfile::TempDir::new().unwrap();
+    let keys = dir.path().join("keys");
+    write_token(&keys, "the back end's secret, of enough length");
+    let keys = &*keys.to_str().unwrap().to_owned().leak();
+    let flags = Box::leak(Box::new(["--access-keys-file", keys, "--access-tokens", "required"]));
+    let mut hosted = Hosted::with(40, flags, None);
+    (FIRST_SITE..).zip(KINDS).for_each(|(site, kind)| hosted.add_client(site, kind));
+    let [ada, bob, cy, eve] = ["ada", "bob", "cy", "eve"].map(|user| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
+        let output = command.args(["token", "game", user, "--access-keys-file", keys]).output();
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    });
+    let (mut host, _) = join_with(&hosted, 0, &ada);
+    let mut players = [join_with(&hosted, 1, &bob), join_with(&hosted, 2, &cy)];
+    let (cheat, id) = join_with(&hosted, 3, &eve);
+    ["\"bob\"", "\"cy\""].into_iter().for_each(|user| _ = host.expect(user));
+    host.type_line(&id);
+    cheat.expect("the host has removed this member");
+    start(&hosted, 4, &eve).expect("may not return");
+
+    host.signal("KILL");
+    INSTANCES.into_iter().for_each(|id| hosted.kill(id));
+    INSTANCES.into_iter().for_each(|id| hosted.start(id));
+    hosted.wait_ready();
+    let (saved, heir) = (last_scores(&host, "saved"), format!("the host is {}", players[0].1));
+    for (player, _) in &players {
+        player.expect(&heir);
+        // One more write may have been stored, and not acknowledged.
+        let resumed = last_scores(player, &heir);
+        assert!(
+            saved.iter().all(|(user, points)| resumed[user] >= *points),
+            "{saved:?} {resumed:?}"
+        );
+    }
+    players.iter_mut().for_each(|(player, _)| _ = player.exit_status());
+    let [first, second] = players.map(|(player, _)| last_scores(&player.succeed(), "scores:"));
+    assert!(first == second && first["ada"] >= saved["ada"], "{first:?} {second:?}");
 }

@@ -1,7 +1,7 @@
-"""A lobby game: lobby.py emnet://127.0.0.1/game NAME (needs the wheel)
+"""A lobby game: [ACCESS_TOKEN=...] lobby.py emnet://127.0.0.1/game NAME (needs the wheel)
 
-Each player rolls a die ten times a second, and the host keeps the scores. Players may join late,
-sleep or crash, the host too. Enter ends the game for all, who then print the same scores.
+Players roll dice, and the host keeps the scores in the room's state. Anyone may join late, sleep or
+crash. The host removes a player by typing its id. An empty line ends the game for all.
 """
 
 from __future__ import annotations
@@ -9,51 +9,71 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import queue
 import random
 import sys
 import threading
 import time
-from typing import Any
 
-import emnetchain
+import emnetchain as em
 
 
-def play(node: emnetchain.BlockingNode, name: str, keyboard: threading.Thread) -> dict[str, int]:
-    me, host, points, roll_at = node.joined(), emnetchain.Host("", -1), 0, 0.0
-    game: dict[str, Any] = {"epoch": -1, "scores": {}, "is_over": False}
-    while not game["is_over"]:
+def play(node: em.BlockingNode, keys: queue.Queue[str]) -> dict[str, int]:
+    me, host, version, points, roll_at = node.joined(), em.Host("", -1), 0, 0, 0.0
+    players: dict[str, em.Member] = {}
+    scores: dict[str, int] = {}
+    while True:
         event = node.recv(timeout=0.02)
-        if isinstance(event, emnetchain.Host):
+        if isinstance(event, em.State) and event.version:
+            game = json.loads(event.data)
+            version, scores = max(version, event.version), game["scores"]
+            if game["is_over"]:
+                return scores
+        elif isinstance(event, (em.Joined, em.Updated)):
+            players[event.member.id] = event.member
+        elif isinstance(event, em.Host):  # the state has come before
             host = event
-            print(f"{me}: the host is {host.id}", flush=True)
-        elif isinstance(event, emnetchain.Gap):
+            print(f"{me}: the host is {host.id}, from {json.dumps(scores)}", flush=True)
+        elif isinstance(event, em.Gap):
             print(f"missed {event.messages} messages of {event.sender}", flush=True)
-        elif isinstance(event, emnetchain.Received):
-            with contextlib.suppress(ValueError, LookupError, TypeError, RecursionError):  # foreign
-                message = json.loads(event.data)
-                if event.is_broadcast and message["epoch"] >= max(host.epoch, 0):  # not deposed
-                    game = {"scores": {**message["scores"]}, "is_over": message["is_over"]}
-                elif not event.is_broadcast and host.id == me:
-                    scores = {**game["scores"], str(message["name"]): message["points"]}
-                    game = {"epoch": host.epoch, "scores": scores, "is_over": message["quits"]}
-                    node.broadcast(json.dumps(game).encode())
-        if host.id and not game["is_over"] and time.monotonic() >= roll_at:
-            # A move carries the total, so a new host needs nothing from the old one.
-            points, roll_at = points + random.randint(1, 6), time.monotonic() + 0.1
-            move = {"name": name, "points": points, "quits": not keyboard.is_alive()}
-            node.send_to(host.id, json.dumps(move).encode())
-    return dict(game["scores"])
+        elif isinstance(event, em.Received) and event.sender in players and host.id == me:
+            with contextlib.suppress(ValueError):  # not a move
+                who = players[event.sender].user or players[event.sender].name
+                scores[who] = max(scores.get(who, 0), int(event.data[:9]))
+        if event or me not in players or not host.id or time.monotonic() < roll_at:
+            continue
+        points = max(points, scores.get(players[me].user or players[me].name, 0))
+        points, roll_at = points + random.randint(1, 6), time.monotonic() + 0.3
+        node.send_to(host.id, b"%d" % points)  # the total, so a lost move costs nothing
+        try:
+            if not keys.empty():
+                line = keys.get()
+                node.remove_member(line, "no reason given") if line else node.set_data("quits")
+            if host.id == me:
+                is_over = any(player.data == "quits" for player in players.values())
+                state = json.dumps({"scores": scores, "is_over": is_over}).encode()
+                version = node.set_state(state, epoch=host.epoch, version=version)
+                print("saved", json.dumps(scores), flush=True)
+        except (em.RoomError, ValueError) as error:  # such as: this node was deposed
+            print(error, flush=True)
+
+
+def read_keys(keys: queue.Queue[str]) -> None:
+    while line := os.read(0, 64).decode(errors="replace").strip():
+        keys.put(line)
+    keys.put("")
 
 
 if __name__ == "__main__":
     if len(sys.argv) != 3:
         sys.exit("usage: lobby.py URL NAME")
-    enter = threading.Thread(target=os.read, args=[0, 1], daemon=True)
-    enter.start()
+    url, name, token = sys.argv[1], sys.argv[2], os.environ.get("ACCESS_TOKEN", "")
+    typed: queue.Queue[str] = queue.Queue()
+    threading.Thread(target=read_keys, args=[typed], daemon=True).start()
     try:
-        with emnetchain.BlockingNode(sys.argv[1], name=sys.argv[2], watch_members=True) as player:
-            print("scores:", json.dumps(play(player, sys.argv[2], enter), sort_keys=True))
-            player.broadcast(b'{"says": "bye"}')
+        with em.BlockingNode(url, name=name, access_token=token, watch_room=True) as player:
+            print("scores:", json.dumps(play(player, typed), sort_keys=True))
+            player.broadcast(b"bye")
     except (OSError, ValueError) as error:
         sys.exit(str(error))
     except KeyboardInterrupt:

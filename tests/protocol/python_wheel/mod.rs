@@ -45,6 +45,12 @@ fn senders_are_verified_and_strangers_do_no_harm() {
 
 #[test]
 #[ignore = "needs python3, maturin"]
+fn a_host_runs_its_room() {
+    run("test_room");
+}
+
+#[test]
+#[ignore = "needs python3, maturin"]
 fn the_example_ledger_is_safe_under_random_schedules() {
     run("test_ledger");
 }

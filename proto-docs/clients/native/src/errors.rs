@@ -2,7 +2,7 @@
 
 use std::error::Error as _;
 
-use emnetchain::client::{DeliveryError, FlushError, JoinFailed, MembersError, Part, Trouble};
+use emnetchain::client::{DeliveryError, FlushError, JoinFailed, MembersError, Part, RoomError, Trouble};
 use pyo3::{
     exceptions::{PyConnectionError, PyOSError, PyValueError},
     import_exception,
@@ -15,6 +15,7 @@ mod class {
     import_exception!(emnetchain._errors, DeliveryError);
     import_exception!(emnetchain._errors, MembersError);
     import_exception!(emnetchain._errors, NoNeighbour);
+    import_exception!(emnetchain._errors, RoomError);
     import_exception!(emnetchain._errors, Undelivered);
     import_exception!(socket, gaierror);
 }
@@ -58,6 +59,11 @@ pub(crate) fn join_failed(error: JoinFailed) -> PyErr {
 pub(crate) fn members(error: MembersError, trouble: Option<&Trouble>) -> PyErr {
     let trouble = trouble.filter(|_| error == MembersError::Unavailable);
     class::MembersError::new_err((explain(&error.to_string(), trouble), members_reason(error)))
+}
+
+pub(crate) fn room(error: RoomError, trouble: Option<&Trouble>) -> PyErr {
+    let trouble = trouble.filter(|_| matches!(error, RoomError::Unavailable | RoomError::Unconfirmed));
+    class::RoomError::new_err((explain(&error.to_string(), trouble), error.as_str()))
 }
 
 pub(crate) fn members_reason(error: MembersError) -> &'static str {

@@ -2,7 +2,7 @@
 
 use emnetchain::client::{
     DepartureReason, Event, Host, LinkInfo, Member, MemberId, Neighbour, NodeEvent, Part, PeerInfo,
-    Status, Trouble,
+    RoomState, Status, Trouble,
 };
 use pyo3::{
     call::PyCallArgs,
@@ -60,6 +60,7 @@ convert!((Part, LinkInfo), link);
 convert!(PeerInfo, peer);
 convert!(Member, member);
 convert!(Host, host);
+convert!(RoomState, state);
 
 fn chain_event<'py>(py: Python<'py>, event: &Event) -> Object<'py> {
     match event {
@@ -92,6 +93,8 @@ fn node_event<'py>(py: Python<'py>, (event, why): &ExplainedEvent) -> Object<'py
         NodeEvent::Joined(who) => new!(py, Joined(member(py, who)?)),
         NodeEvent::Left(id) => new!(py, Left(id.to_string(), why.map(DepartureReason::as_str))),
         NodeEvent::Host(who) => host(py, who),
+        NodeEvent::Updated(who) => new!(py, Updated(member(py, who)?)),
+        NodeEvent::State(now) => state(py, now),
         NodeEvent::WatchFailed(error) => {
             new!(py, WatchFailed(members_reason(*error), error.to_string()))
         }
@@ -113,7 +116,11 @@ fn peer<'py>(py: Python<'py>, peer: &PeerInfo) -> Object<'py> {
 
 fn member<'py>(py: Python<'py>, member: &Member) -> Object<'py> {
     let key = member.key.map(|key| key.to_string());
-    new!(py, Member(member.id.to_string(), &member.name, &member.data, key))
+    new!(py, Member(member.id.to_string(), &member.name, &member.data, key, &member.user))
+}
+
+fn state<'py>(py: Python<'py>, state: &RoomState) -> Object<'py> {
+    new!(py, State(state.version, PyBytes::new(py, &state.data)))
 }
 
 fn host<'py>(py: Python<'py>, host: &Host) -> Object<'py> {

@@ -11,7 +11,7 @@ use std::{
 
 use emnetchain::client::{
     ChainBuilder, CloseMode, DeliveryError, LinkInfo, MembersError, Node, NodeEvent, NodeSender,
-    Part, PeerInfo, SendError, Status, Trouble,
+    Part, PeerInfo, RoomError, SendError, Status, Trouble,
 };
 use emnetchain::limits::{LINK_MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX};
 use pyo3::{exceptions::PyValueError, prelude::*};
@@ -76,6 +76,8 @@ impl NodeHandle {
         event_queue_bytes: Option<usize>,
         strict: bool,
         direct_links: bool,
+        access_token: &str,
+        watch_room: bool,
     ) -> PyResult<Operation> {
         options.check_secret()?;
         let abandon_mode = options.abandon_mode();
@@ -87,7 +89,9 @@ impl NodeHandle {
             .watch_delivery(watch_delivery)
             .receive(receive)
             .strict(strict)
-            .direct_links(direct_links);
+            .direct_links(direct_links)
+            .access_token(access_token)
+            .watch_room(watch_room);
         let builder = event_queue_bytes.into_iter().fold(builder, ChainBuilder::event_queue_bytes);
         Ok(engine::start(async move {
             let node = builder.join().await?;
@@ -202,6 +206,33 @@ impl NodeHandle {
         self.awaiting(Awaited::Members, operation)
     }
 
+    fn set_access_token(&self, token: String) -> PyResult<Operation> {
+        self.in_room(|node| async move { node.set_access_token(token).await })
+    }
+
+    fn set_data(&self, data: String) -> PyResult<Operation> {
+        self.in_room(|node| async move { node.set_data(data).await })
+    }
+
+    fn state(&self) -> PyResult<Operation> {
+        self.in_room(|node| async move { node.state().await.map(Converted) })
+    }
+
+    fn set_state(&self, data: &Bound<'_, PyAny>, epoch: u64, version: u64) -> PyResult<Operation> {
+        let bytes = arguments::payload(data, usize::MAX)?;
+        self.in_room(|node| async move { node.set_state(epoch, version, bytes).await })
+    }
+
+    fn remove_member(&self, id: &str, reason: String, ban: f64) -> PyResult<Operation> {
+        let (id, time) = (arguments::member_id(id)?, Duration::try_from_secs_f64(ban));
+        let ban = time.map_err(|_| PyValueError::new_err(format!("ban is in seconds, not {ban}")))?;
+        self.in_room(|node| async move { node.remove_member(id, reason, ban).await })
+    }
+
+    fn set_closed(&self, is_closed: bool) -> PyResult<Operation> {
+        self.in_room(|node| async move { node.set_closed(is_closed).await })
+    }
+
     fn id(&self) -> PyResult<Option<String>> {
         Ok(self.shared()?.sender.id().map(|id| id.to_string()))
     }
@@ -272,6 +303,17 @@ impl NodeHandle {
         Ok(operation.with_cause(move || awaited.describe(&sender.status())))
     }
 
+    fn in_room<T, F>(&self, call: impl FnOnce(NodeSender) -> F) -> PyResult<Operation>
+    where
+        T: for<'py> IntoPyObject<'py>,
+        F: Future<Output = Result<T, RoomError>> + Send + 'static,
+    {
+        let shared = Arc::clone(self.running()?);
+        let call = call(shared.sender.clone());
+        let operation = Operation::new(async move { call.await.map_err(|it| shared.room_error(it)) });
+        self.awaiting(Awaited::Answer, operation)
+    }
+
     fn request(&self, new: CloseRequest) -> PyResult<()> {
         let close = &self.0.get()?.close;
         close.send_modify(|request| request.get_or_insert(new).is_hurried |= new.is_hurried);
@@ -304,6 +346,14 @@ impl SharedNode {
             self.ended()
         } else {
             errors::members(error, self.sender.status().trouble.as_deref())
+        }
+    }
+
+    fn room_error(&self, error: RoomError) -> PyErr {
+        if error == RoomError::Ended {
+            self.ended()
+        } else {
+            errors::room(error, self.sender.status().trouble.as_deref())
         }
     }
 

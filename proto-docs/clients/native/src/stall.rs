@@ -10,6 +10,7 @@ pub(crate) enum Awaited {
     Id,
     Link,
     Members,
+    Answer,
     Room,
     Confirmation,
 }
@@ -24,6 +25,7 @@ impl Awaited {
         let is_accepted = status.id.is_some();
         let text = match (self, introduced) {
             (Self::Room, _) => "the send buffer is full, because a member is slow or cut off",
+            (Self::Answer, _) => "the service has not answered yet; a change may still take effect",
             (Self::Confirmation, _) => "the messages are not confirmed yet",
             (Self::Link, Some(peer)) if peer.id.is_empty() => "the neighbour has not answered yet",
             (Self::Link, Some(peer)) => &format!("the neighbour {} has not answered yet", peer.id),

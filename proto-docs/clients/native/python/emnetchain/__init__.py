@@ -19,7 +19,7 @@ Messages are signed, and addressed ones are private, except with older nodes: se
 """
 
 from ._chain import Chain, join
-from ._errors import DeliveryError, MembersError, NoNeighbour, Undelivered
+from ._errors import DeliveryError, MembersError, NoNeighbour, RoomError, Undelivered
 from ._events import (
     Broadcast,
     Down,
@@ -36,9 +36,11 @@ from ._events import (
     Peer,
     Received,
     Refused,
+    State,
     Status,
     Unreached,
     Up,
+    Updated,
     WatchFailed,
 )
 from ._native import MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX
@@ -52,6 +54,6 @@ __all__ = [
     "HEAD", "MESSAGE_BYTES_MAX", "RELIABLE_BYTES_MAX", "TAIL", "UNRELIABLE_BYTES_MAX",
     "BlockingNode", "Broadcast", "Chain", "DeliveryError", "Down", "Event", "Gap", "Host", "Joined",
     "Left", "Link", "Member", "MembersError", "Message", "Missed", "NoNeighbour", "Node",
-    "NodeEvent", "Peer", "Received", "Refused", "Status", "Undelivered", "Unreached", "Up",
-    "WatchFailed", "join", "plain",
+    "NodeEvent", "Peer", "Received", "Refused", "RoomError", "State", "Status", "Undelivered",
+    "Unreached", "Up", "Updated", "WatchFailed", "join", "plain",
 ]  # fmt: skip

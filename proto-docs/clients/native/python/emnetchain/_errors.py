@@ -47,3 +47,20 @@ class MembersError(ConnectionError):
     def __init__(self, text: str, reason: str = "unavailable") -> None:
         super().__init__(text)
         self.reason = reason
+
+
+class RoomError(Exception):
+    """A call about the room has failed. `reason` is one of:
+
+    - "not_host": this node is not the host, or not in that epoch.
+    - "conflict": the state has another version by now.
+    - "no_such_member", "too_large": an argument is wrong.
+    - "full", "busy": the service holds, or is asked for, as much as it may.
+    - "disabled", "unsupported": its operator has switched this off, or it is too old.
+    - "unavailable": it could not be reached for 15 seconds.
+    - "unconfirmed": the answer was lost. Only after this may the room have changed.
+    """
+
+    def __init__(self, text: str, reason: str = "unavailable") -> None:
+        super().__init__(text)
+        self.reason = reason

@@ -122,6 +122,8 @@ class Member:
     data: str
     #: None for an older client. Comparisons and `repr` ignore it.
     key: str | None = field(default=None, compare=False, repr=False)
+    #: The user that its access token names, as the service has verified it. Ignored likewise.
+    user: str | None = field(default=None, compare=False, repr=False)
 
 
 @dataclass(frozen=True)
@@ -137,9 +139,9 @@ class Left:
 
     Its last messages may still follow, and it may join again with the same id.
 
-    `why` is "left", "silent" (crashed, asleep or offline), "removed" (by the service) or
-    "restarted". It is None if the service is too old, or if this node found the departure after
-    a reconnect. Comparisons ignore it.
+    `why` is "left", "silent" (crashed, asleep or offline), "removed" (by the host, an operator or
+    the service) or "restarted". It is None if the service is too old, or if this node found the
+    departure after a reconnect. Comparisons ignore it.
     """
 
     id: str
@@ -157,6 +159,25 @@ class Host:
     id: str
     #: Rises with each change of host, by any amount.
     epoch: int
+
+
+@dataclass(frozen=True)
+class Updated:
+    """With `watch_room`: a member's data or user has changed. Quick changes are merged."""
+
+    member: Member
+
+
+@dataclass(frozen=True)
+class State:
+    """The document that the host keeps for its chain. With `watch_room` it is also an event.
+
+    Quick changes are merged. A `Host` follows all that earlier hosts have written.
+    """
+
+    #: Rises with each write, by any amount. It is 0 before the first.
+    version: int
+    data: bytes
 
 
 @dataclass(frozen=True)
@@ -196,5 +217,6 @@ Event = Union[Up, Down, Message, Broadcast, Status, Refused, Missed]
 
 #: What a `Node` or a `BlockingNode` yields. Later releases may add to it.
 NodeEvent = Union[
-    Received, Gap, Unreached, Joined, Left, Host, WatchFailed, Up, Down, Link, Status, Refused
-]
+    Received, Gap, Unreached, Joined, Left, Host, WatchFailed, Up, Down, Link, Status, Refused,
+    Updated, State,
+]  # fmt: skip

@@ -10,7 +10,7 @@ from time import monotonic
 from typing import Union
 
 from ._errors import DeliveryError
-from ._events import Host, Link, Member, NodeEvent, Peer, Status
+from ._events import Host, Link, Member, NodeEvent, Peer, State, Status
 from ._exit import LOG, OPEN
 from ._native import NodeHandle, Operation, Options
 from ._waiting import TimeSlice, block_on, complete
@@ -39,6 +39,8 @@ class _NodeBase:
         exclude_networks: Sequence[str] = (),
         strict: bool = False,
         direct_links: bool = True,
+        access_token: str = "",
+        watch_room: bool = False,
     ) -> None:
         """Describe a node. It joins the chain as its newest member when `with` is entered.
 
@@ -56,6 +58,8 @@ class _NodeBase:
         `exclude_networks`, such as `["10.77.0.0/24"]`, keeps links out of a VPN's own network.
         `strict` refuses messages that are unverified, or addressed and unsealed.
         `direct_links=False` links only to the two neighbours, so no others learn the address.
+        `access_token` is a JWT from the application's back end, which admits one user to one chain.
+        `watch_room` is `watch_members`, and adds the events `State` and `Updated`.
         """
         if not 0 <= unreliable_rate < 2**64:
             raise ValueError(f"unreliable_rate is in bits per second, not {unreliable_rate}")
@@ -66,6 +70,7 @@ class _NodeBase:
         queue_bytes = None if event_queue_bytes is None else int(event_queue_bytes)
         self._delivery = bool(watch_delivery), bool(receive), queue_bytes
         self._privacy = bool(strict), bool(direct_links)
+        self._room = access_token, bool(watch_room)
         self._handle: NodeHandle | None = None
         self._slice = TimeSlice()
 
@@ -105,7 +110,9 @@ class _NodeBase:
     def _join(self) -> Operation[NodeHandle]:
         if self._handle is not None:
             raise RuntimeError("a node joins only once")
-        return NodeHandle.join(self._options, *self._settings, *self._delivery, *self._privacy)
+        return NodeHandle.join(
+            self._options, *self._settings, *self._delivery, *self._privacy, *self._room
+        )
 
     def _joined(self) -> NodeHandle:
         if self._handle is None:
@@ -149,7 +156,8 @@ class Node(_NodeBase):
     raises, and the member gets a `Gap`.
 
     Keep reading events: a node that leaves 32 MiB unread slows the senders, and after 8 seconds
-    misses messages. Every call may be cancelled, without losing an event or sending its message.
+    misses messages. Every call may be cancelled, without losing an event or sending its message;
+    only a change of the room may still take effect. Those changes raise `RoomError`.
     The end of `async with` flushes and leaves, and raises `DeliveryError` if messages were lost.
     """
 
@@ -233,6 +241,36 @@ class Node(_NodeBase):
         """Return the first of `members`, and its epoch."""
         return await complete(self._joined().host())
 
+    async def set_access_token(self, token: str) -> None:
+        """Replace the access token, for the next time that the node connects."""
+        await complete(self._joined().set_access_token(token))
+
+    async def set_data(self, data: str) -> None:
+        """Replace this node's `Member.data` (256 bytes). It keeps its membership and its links."""
+        await complete(self._joined().set_data(data))
+
+    async def state(self) -> State:
+        """Return the room's state."""
+        return await complete(self._joined().state())
+
+    async def set_state(self, data: Data, *, epoch: int, version: int) -> int:
+        """As the host, replace the room's state (16 KiB), and return its new version.
+
+        `epoch` is this node's as the `Host`, and `version` that of the `State` it has read.
+        """
+        return await complete(self._joined().set_state(data, epoch, version))
+
+    async def remove_member(self, id: str, reason: str = "", *, ban: float = 600) -> None:
+        """As the host, remove a member and all others of its user, for `ban` seconds.
+
+        It is `Refused` with the `reason`. Without access tokens, a new secret evades the ban.
+        """
+        await complete(self._joined().remove_member(str(id), reason, ban))
+
+    async def set_closed(self, is_closed: bool = True) -> None:
+        """As the host, close the room to newcomers, or open it. Members may still return."""
+        await complete(self._joined().set_closed(bool(is_closed)))
+
     async def leave(self) -> None:
         """Flush and leave; unread events are discarded. Raise as `flush` does, after leaving."""
         with self._closing(detach=False) as closed:
@@ -315,6 +353,34 @@ class BlockingNode(_NodeBase):
     def host(self, timeout: float | None = None) -> Host:
         """See `Node.host`."""
         return block_on(self._joined().host(), timeout)
+
+    def set_access_token(self, token: str) -> None:
+        """See `Node.set_access_token`."""
+        block_on(self._joined().set_access_token(token))
+
+    def set_data(self, data: str, *, timeout: float | None = None) -> None:
+        """See `Node.set_data`."""
+        block_on(self._joined().set_data(data), timeout)
+
+    def state(self, timeout: float | None = None) -> State:
+        """See `Node.state`."""
+        return block_on(self._joined().state(), timeout)
+
+    def set_state(
+        self, data: Data, *, epoch: int, version: int, timeout: float | None = None
+    ) -> int:
+        """See `Node.set_state`."""
+        return block_on(self._joined().set_state(data, epoch, version), timeout)
+
+    def remove_member(
+        self, id: str, reason: str = "", *, ban: float = 600, timeout: float | None = None
+    ) -> None:
+        """See `Node.remove_member`."""
+        block_on(self._joined().remove_member(str(id), reason, ban), timeout)
+
+    def set_closed(self, is_closed: bool = True, *, timeout: float | None = None) -> None:
+        """See `Node.set_closed`."""
+        block_on(self._joined().set_closed(bool(is_closed)), timeout)
 
     def leave(self) -> None:
         """See `Node.leave`."""

@@ -1,0 +1,54 @@
+"""Access tokens, member data, room state and removal, on loopback."""
+
+import asyncio
+
+from emnetchain import BlockingNode, Host, Left, Refused, RoomError, State, Updated
+from harness import bounded, expect
+from wheel_case import WheelCase
+
+
+class Room(WheelCase):
+    async def reason(self, call):
+        with self.assertRaises(RoomError) as raised:
+            await bounded(call)
+        return raised.exception.reason
+
+    async def test_the_host_runs_its_room(self):
+        host, other = await self.nodes(2, watch_room=True)
+        self.assertEqual(await expect(other, State), State(0, b""))
+        epoch = (await expect(other, Host)).epoch
+        version = await bounded(host.set_state(b"one", epoch=epoch, version=0))
+        self.assertEqual(await expect(other, State), State(version, b"one"))
+        self.assertEqual(await bounded(host.state()), State(version, b"one"))
+        self.assertEqual(await self.reason(host.set_state(b"", epoch=epoch, version=0)), "conflict")
+        self.assertEqual(await self.reason(other.set_closed()), "not_host")
+        self.assertEqual(await self.reason(other.set_data("x" * 257)), "too_large")
+        await bounded(other.set_data("ready"))
+        self.assertEqual((await expect(host, Updated)).member.data, "ready")
+
+        with self.assertRaisesRegex(ValueError, "seconds"):
+            await host.remove_member(other.id, ban=-1)
+        await bounded(host.remove_member(other.id, "idle"))
+        self.assertTrue((await expect(other, Refused)).text.endswith("600 s: idle"))
+        self.assertEqual((await expect(host, Left)).why, "removed")
+        await bounded(host.set_closed())
+        self.assertEqual((await expect(await self.node(self.url), Refused)).code, "ROOM_CLOSED")
+
+    async def test_a_blocking_node_has_the_same_calls(self):
+        url = await self.service()
+
+        def play():
+            with BlockingNode(url) as node:
+                version = node.set_state(b"one", epoch=node.host().epoch, version=0, timeout=30)
+                node.set_data("ready")
+                node.set_closed(False)
+                node.set_access_token("")
+                with self.assertRaises(RoomError):
+                    node.remove_member("n999")
+                return node.state() == State(version, b"one"), node.members()[0].data
+
+        self.assertEqual(await bounded(asyncio.to_thread(play)), (True, "ready"))
+
+    async def test_a_token_is_refused_by_a_service_without_keys(self):
+        node = await self.node(await self.service(), access_token="a.b.c")
+        self.assertIn("--access-keys-file", (await expect(node, Refused)).text)
