@@ -295,6 +295,7 @@ groups:
             label_replace(emnetchain_clients / emnetchain_clients_max, "setting", "clients_max", "", "")
             or label_replace(emnetchain_repairs_pending / emnetchain_repairs_max, "setting", "repairs_max", "", "")
             or label_replace(emnetchain_peers / emnetchain_peers_max, "setting", "peers_max", "", "")
+            or label_replace(emnetchain_room_bytes / (256 * 1024 * 1024), "setting", "the rooms' limit", "", "")
           ) > 0.8
         for: 5m
         labels: {severity: warning}

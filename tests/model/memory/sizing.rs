@@ -39,11 +39,16 @@ fn the_bounds_of_each_manifest_fit_its_memory_limit() {
         let manifest = read(name);
         let (limit, unit) = number_after(&manifest, marker);
         assert!(unit.starts_with(gibibytes), "{name}: the limit is in another unit");
-        let mut needed = with_copies("fixed");
+        let mut needed = with_copies("fixed") + with_copies("rooms");
         for key in BOUNDS {
             let (bound, _) = number_after(&manifest, &format!("EMNETCHAIN_{}", key.to_uppercase()));
             assert_eq!(bound, documented::<u64>(key, 4), "{name} and the README differ on {key}");
-            needed += bound * with_copies(key);
+            let beside = match key {
+                "clients_max" => with_copies("user and data"),
+                "connections_max" => with_copies("unfinished write"),
+                _ => 0,
+            };
+            needed += bound * (with_copies(key) + beside);
         }
         assert!(needed <= limit << 30, "{name}: the bounds need {needed} bytes");
     }
