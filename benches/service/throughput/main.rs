@@ -23,6 +23,7 @@ mod protocol;
 mod rates;
 #[path = "../../support/report.rs"]
 mod report;
+mod tokens;
 
 use std::{io, path::PathBuf, process::ExitCode, time::Duration};
 
@@ -113,6 +114,10 @@ enum Job {
     Links,
     /// Rooms of two nodes that join, signal, report their path and leave.
     Nodes,
+    /// The same with an access token signed with `EdDSA`.
+    NodesEddsa,
+    /// The same with an access token signed with HS256.
+    NodesHs256,
     /// The same over TLS.
     NodesTls,
     /// Pairs of orphans with a common id.
@@ -129,7 +134,7 @@ impl Job {
     }
 
     fn is_of_nodes(self) -> bool {
-        matches!(self, Self::Nodes | Self::NodesTls | Self::Sessions | Self::SessionsTls)
+        !matches!(self, Self::Fill | Self::Hold | Self::Large | Self::Links | Self::Repairs)
     }
 }
 
@@ -176,7 +181,14 @@ fn measure(options: &Options) -> io::Result<bool> {
     let wanted = |jobs: &[Job]| -> Vec<Job> {
         jobs.iter().copied().filter(|job| options.jobs.contains(job)).collect()
     };
-    let timed = wanted(&[Job::Links, Job::Nodes, Job::NodesTls, Job::Repairs]);
+    let timed = wanted(&[
+        Job::Links,
+        Job::Nodes,
+        Job::NodesTls,
+        Job::NodesHs256,
+        Job::NodesEddsa,
+        Job::Repairs,
+    ]);
     if !timed.is_empty() {
         bench.rates(&timed)?.print();
     }

@@ -28,6 +28,7 @@ use super::{
     ledger::Wrong,
     load::{Doors, Outcome, Plan, Turn, each},
     protocol,
+    tokens::Signer,
 };
 
 /// The size of a description with a few candidates and a relay ticket.
@@ -38,6 +39,20 @@ const SIGNAL_BYTES: usize = 300;
 pub(crate) struct Entrance {
     pub(crate) doors: Doors,
     pub(crate) tls: Option<TlsConnector>,
+    pub(crate) signer: Option<Signer>,
+}
+
+/// Writes a new file that only its owner can read.
+///
+/// # Errors
+/// If it cannot be written.
+pub(crate) fn write_private(path: &Path, text: &str) -> io::Result<()> {
+    fs::File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?
+        .write_all(text.as_bytes())
 }
 
 /// Writes a certificate. Returns the server's arguments for it, and a client that trusts it.
@@ -53,8 +68,7 @@ pub(crate) fn certificate(directory: &Path) -> io::Result<(Vec<String>, TlsConne
         ("--client-tls-key", made.signing_key.serialize_pem()),
     ] {
         let path = directory.join(flag.trim_start_matches('-'));
-        let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(&path)?;
-        file.write_all(pem.as_bytes())?;
+        write_private(&path, &pem)?;
         arguments.extend([flag.to_owned(), path.display().to_string()]);
     }
     let mut roots = RootCertStore::empty();
@@ -127,9 +141,13 @@ impl Node {
         let mut node = Self::open(entrance, own).await.map_err(|_| Wrong::NoConnection)?;
         let legacy = protocol::connect(own);
         let sockets = legacy.trim_end_matches('}');
-        let version = r#""v":2,"seq":1,"caps":["probe","ice","members"]"#;
+        let token = entrance.signer.as_ref().map(|it| it.token(&format!("room-{room}"), own));
+        let (capability, access) = token.map_or_else(Default::default, |token| {
+            (r#","access""#, format!("\n{{\"msg\":\"ACCESS\",\"token\":\"{token}\"}}"))
+        });
+        let version = format!(r#""v":2,"seq":1,"caps":["probe","ice","members"{capability}]"#);
         let identity = format!(r#""secret":"{own:022}","chain":"room-{room}","key":"{own:043}""#);
-        node.send(&format!("{sockets},{version},{identity}}}")).await?;
+        node.send(&format!("{sockets},{version},{identity}}}{access}")).await?;
         let introduction = node.expect("CONNECT", &["HELLO", "WELCOME", "NONE"]).await?;
         if introduction.key.parse() != Ok(other) {
             return Err(Wrong::Unknown);

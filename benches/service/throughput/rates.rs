@@ -10,6 +10,7 @@ use super::{
     peers::Peer,
     process::{self, Program, Server},
     report::{Table, median, milliseconds, ratio, whole},
+    tokens::Signer,
 };
 
 /// One job at one server, with a figure for each round.
@@ -43,6 +44,7 @@ impl Bench<'_> {
             "÷ null",
             "÷ links",
             "÷ baseline",
+            "÷ nodes",
         ]);
         for clients in &self.options.clients {
             check_files(2 * clients)?;
@@ -113,25 +115,28 @@ impl Bench<'_> {
     }
 }
 
-/// Starts a server for a job, with a certificate if the job uses TLS.
+/// Starts a server for a job, with the certificate or the access keys that it needs.
 pub(super) fn start(
     job: Job,
     program: &Program,
     directory: &Path,
 ) -> io::Result<(Server, Entrance)> {
     let (mut program, mut tls) = (program.clone(), None);
-    if let (
-        Job::NodesTls | Job::SessionsTls,
-        Program::Service { arguments, .. } | Program::Cluster { arguments, .. },
-    ) = (job, &mut program)
-    {
-        let (more, connector) = nodes::certificate(directory)?;
-        arguments.extend(more);
-        tls = Some(connector);
+    let signer = (job == Job::NodesHs256).then(Signer::hs256);
+    let signer = signer.or_else(|| (job == Job::NodesEddsa).then(Signer::eddsa));
+    if let Program::Service { arguments, .. } | Program::Cluster { arguments, .. } = &mut program {
+        if matches!(job, Job::NodesTls | Job::SessionsTls) {
+            let (more, connector) = nodes::certificate(directory)?;
+            arguments.extend(more);
+            tls = Some(connector);
+        }
+        if let Some(signer) = &signer {
+            arguments.extend(signer.arguments(directory)?);
+        }
     }
     let server = Server::start(&program, directory)?;
     let doors = server.chain.clone();
-    Ok((server, Entrance { doors, tls }))
+    Ok((server, Entrance { doors, tls, signer }))
 }
 
 impl Case {
@@ -167,6 +172,7 @@ impl Case {
             relative_to(self.job, "null"),
             relative_to(Job::Links, self.name),
             relative_to(self.job, &format!("baseline {}", self.name)),
+            relative_to(Job::Nodes, self.name),
         ]
     }
 }
