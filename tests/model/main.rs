@@ -16,6 +16,7 @@ mod liveness;
 mod lives;
 mod memory;
 mod model;
+mod rooms;
 mod run;
 mod told;
 
@@ -56,6 +57,7 @@ properties! {
     clients_with_ice_beside_others: 500, |seed| assert_agrees(seed, ICE);
     clients_that_outlast_outages: 2_000, |seed| assert_agrees(seed, OUTAGES);
     clients_with_keys_beside_others: 500, |seed| assert_agrees(seed, KEYS);
+    rooms_with_tokens_removals_and_state: 1_000, rooms::assert_agrees;
     runs_that_are_cut_off_and_return: 1_500, |seed| assert_agrees(seed, RUNS);
     neighbours_that_doubt_each_other: 1_500, |seed| assert_agrees(seed, DOUBTS);
     survivors_of_many_runs_become_one_path: 1_000, |seed| assert_heals(seed, RUNS);

@@ -235,8 +235,13 @@ impl Instance {
         let (id, newest) = (self.id, self.newest);
         tokio::spawn(tasks.run(async move {
             let path = Path::new(ROOT);
+            let (unused, _) = mpsc::channel(1);
             let stores =
-                Stores::open_on(disk, path, id, Some(CLUSTER), effects, &metrics, &reporter);
+                Stores::open_on(disk, path, id, Some(CLUSTER), unused, &metrics, &reporter);
+            let stores = stores.map(|mut stores| {
+                stores.machine.send_outcomes_to(effects);
+                stores
+            });
             let ended = async {
                 let stores = match newest {
                     Some(newest) => stores.and_then(|stores| stores.limited_to(newest)),

@@ -47,6 +47,7 @@ mod pipe;
 mod planted;
 mod plays;
 mod post;
+mod rooms;
 mod run;
 #[path = "../support/sim_disk/mod.rs"]
 mod sim_disk;
@@ -286,6 +287,18 @@ fn an_outage_changes_no_order_host_or_membership() {
 #[ignore = "long"]
 fn many_outages_change_no_order_host_or_membership() {
     assert_plays(Play::Outages, 1..12);
+}
+
+#[test]
+fn the_state_of_a_room_outlasts_leaders_and_hosts() {
+    let seed = Chance::given_seed().unwrap_or_default();
+    assert_plays(Play::Rooms, seed..seed + 1);
+}
+
+#[test]
+#[ignore = "long"]
+fn the_states_of_many_rooms_outlast_leaders_and_hosts() {
+    assert_plays(Play::Rooms, 1..12);
 }
 
 #[test]

@@ -39,25 +39,42 @@ struct LinkEnd {
     lost_at: Option<u64>,
 }
 
-struct Node {
+pub(crate) struct Node {
     person: Person,
     seq: u64,
     connection: Option<(u64, Visit)>,
     /// The connection that got MOVE stays open, and unread, until the next WELCOME.
     previous: Option<Visit>,
-    is_welcomed: bool,
+    pub(crate) is_welcomed: bool,
+    /// The instance and the number of its latest connection.
+    pub(crate) at: Option<(InstanceId, u64)>,
+    /// It does nothing before this time.
+    pub(crate) paused_until: u64,
+    /// The answers to its requests about the room.
+    pub(crate) answers: Vec<Value>,
     /// The time of the next connection attempt, WELCOME timeout or PING.
     due: u64,
     links: [Option<LinkEnd>; 2],
 }
 
 impl Node {
-    fn new(person: Person) -> Self {
+    pub(crate) fn new(person: Person) -> Self {
         let (connection, previous, links) = (None, None, [None; 2]);
-        Self { person, seq: 0, connection, previous, is_welcomed: false, due: 0, links }
+        Self {
+            person,
+            seq: 0,
+            connection,
+            previous,
+            is_welcomed: false,
+            at: None,
+            paused_until: 0,
+            answers: Vec::new(),
+            due: 0,
+            links,
+        }
     }
 
-    fn send(&self, message: &Value) {
+    pub(crate) fn send(&self, message: &Value) {
         self.connection.iter().for_each(|(_, visit)| visit.say(format!("{message}\n")));
     }
 
@@ -65,7 +82,9 @@ impl Node {
         let mut ids = world.ids();
         world.chance.shuffle(&mut ids);
         let source = self.person.source();
-        self.connection = ids.into_iter().find_map(|id| world.visit(id, Protocol::Chain, source));
+        self.connection = ids.into_iter().find_map(|id| {
+            world.visit(id, Protocol::Chain, source).inspect(|it| self.at = Some((id, it.0)))
+        });
         let Some((number, visit)) = &self.connection else { return self.back_off(world) };
         world.inboxes.insert(*number, Inbox::default());
         self.seq += 1;
@@ -99,6 +118,7 @@ impl Node {
                     *end = Some(LinkEnd { number, is_up: false, lost_at });
                 }
             }
+            "DONE" => self.answers.push(message.clone()),
             "NONE" => *end = None,
             "PROBE" => self.send(&json!({"msg": "PING"})),
             "MOVE" => {
@@ -110,6 +130,9 @@ impl Node {
     }
 
     fn step(&mut self, world: &mut World) {
+        if now_ms() < self.paused_until {
+            return;
+        }
         while let Some(message) = self.next_message(world) {
             world.oracle.note(format!("{} hears {message}", self.person.number));
             self.handle(&message, world);
@@ -145,15 +168,15 @@ fn standing(registry: &Registry) -> Standing {
 }
 
 #[derive(Default)]
-struct Room {
-    nodes: Vec<Node>,
+pub(crate) struct Room {
+    pub(crate) nodes: Vec<Node>,
     /// The numbers of the links that an outage has broken.
     broken: BTreeSet<u64>,
     expected: Option<Standing>,
 }
 
 impl Room {
-    async fn step(&mut self, world: &mut World) {
+    pub(crate) async fn step(&mut self, world: &mut World) {
         world.pass(STEP).await;
         self.nodes.iter_mut().for_each(|node| node.step(world));
         for index in 1..self.nodes.len() {
@@ -186,7 +209,7 @@ impl Room {
             && ends.filter(|end| end.is_up).count() == 2 * (self.nodes.len() - 1)
     }
 
-    async fn wait_until_whole(&mut self, world: &mut World) {
+    pub(crate) async fn wait_until_whole(&mut self, world: &mut World) {
         let end = now_ms() + 60_000;
         while !self.is_whole() && world.oracle.failure().is_none() {
             self.step(world).await;
@@ -197,7 +220,7 @@ impl Room {
     }
 
     /// Breaks most links. The others stand for direct ones.
-    fn break_links(&mut self, world: &mut World) {
+    pub(crate) fn break_links(&mut self, world: &mut World) {
         let heads = self.nodes.iter().filter_map(|node| node.links[1]);
         self.broken.extend(heads.map(|end| end.number).filter(|_| world.chance.percent(80)));
         let ends = self.nodes.iter_mut().flat_map(|node| &mut node.links).flatten();

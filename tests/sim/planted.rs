@@ -34,6 +34,8 @@ pub(crate) enum Planted {
     DurableTooEarly,
     /// Entries sent to other instances are not always those in the log.
     EntriesChanged,
+    /// A write to a room counts as its present host's.
+    EpochsIgnored,
     /// Members that are down at a start do not belong to the list of those that found a cluster.
     FoundedWithoutAll,
     /// Raft hears the others before it is known that this store has forgotten nothing.
@@ -64,6 +66,8 @@ pub(crate) enum Planted {
     OldAddressKept,
     /// An older copy of a disk is put back, and is taken for the disk.
     OldCopyTaken,
+    /// A node reads its room at an instance that has not welcomed it.
+    ReadsAnywhere,
     /// Two secrets whose hashes begin alike are one.
     SecretsByPrefix,
     /// A CONNECT counts by the time at which it arrives, and not by its `seq`.
@@ -86,6 +90,8 @@ pub(crate) enum Planted {
     SyncRemoved,
     /// A new leader stamps entries by the time for which its process has run.
     TermKeepsTimeBase,
+    /// A write to a room counts as one on its present version.
+    VersionsIgnored,
     /// The disk says that a vote is durable, and forgets it.
     VoteNotStored,
     /// A vote may take no longer than on a quick disk.
@@ -177,6 +183,7 @@ found! {
         "divergence: a replica that differs leaves service"
     durable_too_early DurableTooEarly Wild 1 "S12: what is applied is on the disks of a majority"
     entries_changed EntriesChanged Wild 1 "S14: logs match"
+    epochs_ignored EpochsIgnored Rooms 0 "R3: no write of an old epoch follows one of a newer"
     founded_without_all FoundedWithoutAll LostDisks 0
         "lost-disk: without a majority none serves or bootstrap: a cluster is founded once"
     gate_always_open GateAlwaysOpen OlderCopy 0 "rollback: a store that went back votes no more"
@@ -195,6 +202,7 @@ found! {
     old_address_kept OldAddressKept Moves 0 "move: a member is reached where it is now"
     old_copy_taken OldCopyTaken Wild 8
         "S6: what was durable survives a crash or S14: a vote never goes back"
+    reads_anywhere ReadsAnywhere Rooms 0 "R2: versions never go back"
     secrets_by_prefix SecretsByPrefix Wild 1 "P5: a wrong secret never gets a place"
     seqs_ignored SeqsIgnored Wild 1 "P4: a stale seq changes nothing"
     sessions_outlive_lives SessionsOutliveLives Wild 19
@@ -209,6 +217,7 @@ found! {
     suspects_tear SuspectsTear Wild 1 "P3: SUSPECT tears no link"
     sync_removed SyncRemoved Wild 1 "S6: "
     term_keeps_time_base TermKeepsTimeBase Wild 1 "log-time: log time passes while its stamper runs"
+    versions_ignored VersionsIgnored Rooms 0 "R1: an acknowledged write is never lost"
     vote_not_stored VoteNotStored Wild 20 "S14: a vote never goes back or S6: a store opens again"
     votes_hurried VotesHurried SlowDisks 0 "slow-disk: with syncs of "
     waiter_not_told WaiterNotTold Wild 1 "L2: every caller that waits is told"

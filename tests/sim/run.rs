@@ -24,6 +24,7 @@ use crate::{
     planted::Planted,
     plays,
     post::Post,
+    rooms,
     world::World,
 };
 
@@ -76,6 +77,8 @@ pub(crate) enum Play {
     Mixed,
     /// One, two or all instances are killed under a chain whose nodes stay alive.
     Outages,
+    /// Hosts write the state of their room while they are paused, and leaders die.
+    Rooms,
 }
 
 impl Play {
@@ -152,6 +155,7 @@ async fn simulate(chance: Chance, play: Play, planted: Planted) -> Outcome {
         }
         Play::Mixed => mixed::play(&mut world).await,
         Play::Outages => outages::play(&mut world).await,
+        Play::Rooms => rooms::play(&mut world).await,
     }
     finish(world, play != Play::LostDisks).await
 }

@@ -12,11 +12,12 @@ use std::{
 
 use emnetchain::{
     cluster::ClientSessions,
-    ids::{Incarnation, InstanceId, Part},
+    ids::{ChainName, Incarnation, InstanceId, Part},
     queue::Queued,
     raft::{Entry, LogId, Vote},
     registry::{
-        Applied, BatchId, Command, Effect, Message, News, Proposal, Record, Registry, Rules, Serial,
+        ApplyOutcome, BatchId, Command, Effect, Message, News, Proposal, Record, Registry,
+        RoomAction, Rules, Serial,
     },
     server::Outbox,
     storage::RegistryView,
@@ -35,7 +36,7 @@ pub(crate) struct Witness {
     outbox: Arc<Outbox>,
     /// For a planted mistake.
     reports: mpsc::Sender<Queued>,
-    effects: Mutex<mpsc::Receiver<Applied>>,
+    effects: Mutex<mpsc::Receiver<ApplyOutcome>>,
     view: OnceLock<RegistryView>,
     /// A life has begun.
     begun: AtomicBool,
@@ -115,7 +116,7 @@ impl Witness {
         oracle: Arc<Oracle>,
         outbox: Arc<Outbox>,
         reports: mpsc::Sender<Queued>,
-        effects: mpsc::Receiver<Applied>,
+        effects: mpsc::Receiver<ApplyOutcome>,
     ) -> Arc<Self> {
         let (effects, state) = (Mutex::new(effects), Mutex::default());
         let (view, [begun, damage]) = (OnceLock::new(), [false; 2].map(AtomicBool::new));
@@ -200,15 +201,17 @@ impl Witness {
             return;
         }
         let index = entry.log_id.index;
-        let said: Vec<Effect> = {
-            let mut effects = self.effects.lock().unwrap();
-            std::iter::from_fn(|| effects.try_recv().ok()).flat_map(|a| a.effects).collect()
-        };
+        let (mut said, mut notices) = (Vec::new(), Vec::new());
+        while let Ok(outcome) = self.effects.lock().unwrap().try_recv() {
+            said.extend(outcome.applied.effects);
+            notices.extend(outcome.ice_effects);
+        }
         let view = self.view.get().expect("it sees the registry before it applies");
         self.oracle.applied(self.instance, entry, view);
         self.outbox.set_rules(view.read(Registry::rules));
         if !self.is_deaf(entry) && self.planted != Planted::AnswerBeforeCommit {
             self.tell(index, self.mine(said));
+            self.outbox.dispatch_ice(&notices);
         }
         if let Some(life) = self.is_open() {
             self.oracle.has_told(self.instance, life, index);
@@ -279,6 +282,9 @@ impl Witness {
                 (Planted::ClockRunsInPauses, _) => {
                     proposal.at = proposal.at.plus_ms(state.paused_ms());
                 }
+                (Planted::EpochsIgnored | Planted::VersionsIgnored, _) => {
+                    proposal.commands.iter_mut().for_each(|command| self.forge_write(command));
+                }
                 (Planted::TermKeepsTimeBase, _) => {
                     proposal.at = proposal.at.plus_ms(3_000 * (leader.term - 1));
                 }
@@ -287,6 +293,20 @@ impl Witness {
             entry
         };
         entries.into_iter().map(alter).collect()
+    }
+
+    /// A planted mistake: a write to a room is made to pass one of its two checks.
+    fn forge_write(&self, command: &mut Command) {
+        let (Command::Room(request), Some(view)) = (command, self.view.get()) else { return };
+        let RoomAction::SetState { epoch, version, .. } = &mut request.action else { return };
+        view.read(|registry| {
+            let chain = ChainName::default();
+            if self.planted == Planted::VersionsIgnored {
+                *version = registry.room(&chain).map_or(0, |room| room.state.version);
+            } else if let Some((rank, host)) = registry.chain_members(&chain, Serial(0)).next() {
+                (*epoch, request.session) = (rank.0, host.session.unwrap_or(request.session));
+            }
+        });
     }
 
     /// The process is stopped where it stands, or goes on.

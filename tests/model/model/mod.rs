@@ -367,6 +367,9 @@ impl Model {
             | Command::Found { .. }
             | Command::SetIssuer(_)
             | Command::Tick => {}
+            Command::SignInChecked(_) | Command::Room(_) | Command::Expel(_) => {
+                unreachable!("rooms have a model of their own")
+            }
             #[cfg(feature = "rules-3")]
             Command::Mark(_) => {}
         }

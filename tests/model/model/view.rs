@@ -197,7 +197,9 @@ pub(crate) fn view_of(registry: &Registry) -> View {
             | Record::Client(_)
             | Record::Peer(_)
             | Record::Section(_)
-            | Record::Terms(_) => {}
+            | Record::Terms(_)
+            | Record::Room(_)
+            | Record::Attributes(_) => {}
         }
     }
     view

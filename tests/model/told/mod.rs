@@ -205,6 +205,7 @@ impl Told {
             | Command::DropChain(_)
             | Command::Late(_)
             | Command::ReportPath(_)
+            | Command::Room(_)
             | Command::Signal(_)
             | Command::SetAbandonedRetention(_)
             | Command::AddPeer { .. }
@@ -221,6 +222,9 @@ impl Told {
             | Command::Found { .. }
             | Command::Raise { .. }
             | Command::Tick => {}
+            Command::SignInChecked(_) | Command::Expel(_) => {
+                return Err("tokens and removals have a model of their own".to_owned());
+            }
             #[cfg(feature = "rules-3")]
             Command::Mark(_) => {}
         }

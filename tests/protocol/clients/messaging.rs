@@ -18,14 +18,33 @@ use crate::support::PATIENCE;
 pub(super) struct Stage {
     pub(super) url: String,
     pub(super) service: Service,
-    _dir: TempDir,
+    dir: TempDir,
+    flags: Vec<String>,
 }
 
 impl Stage {
     pub(super) fn new() -> Self {
+        Self::with(&[])
+    }
+
+    pub(super) fn with(flags: &[&str]) -> Self {
         let dir = TempDir::new().unwrap();
-        let service = Service::start(dir.path(), &[]);
-        Self { url: service.chain().to_string(), service, _dir: dir }
+        let service = Service::start(dir.path(), flags);
+        let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
+        Self { url: service.chain().to_string(), service, dir, flags }
+    }
+
+    /// Starts the service, which must have stopped, at the address that its nodes know.
+    pub(super) fn start_again(&mut self) {
+        let addresses = [&self.url, "127.0.0.1:0", "127.0.0.1:0"];
+        self.service = Service::try_start_at(addresses, &[], self.dir.path(), self.flags.clone())
+            .unwrap_or_else(|(status, log)| panic!("it ended with {status}:\n{log}"));
+    }
+
+    /// Deletes the data of the service, which must have stopped.
+    pub(super) fn wipe(&self) {
+        std::fs::remove_dir_all(self.dir.path()).unwrap();
+        std::fs::create_dir(self.dir.path()).unwrap();
     }
 
     pub(super) async fn join(&self) -> client::Node {

@@ -10,6 +10,8 @@ mod messaging;
 #[cfg(target_os = "linux")]
 mod network;
 mod owed;
+mod rooms;
+mod tokens;
 mod verified;
 
 use std::{

@@ -1,0 +1,243 @@
+//! Member data, room state and removal, as the guide states them.
+
+use std::time::Duration;
+
+use emnetchain::client::{
+    self, ChainBuilder, DepartureReason, NodeEvent, Part, RoomError, Trouble,
+};
+use serde_json::json;
+use tokio::time::timeout;
+
+use super::{
+    messaging::{Stage, wait_for_link},
+    *,
+};
+use crate::support::{Client, PATIENCE};
+
+/// Reads events until `find` takes one.
+pub(super) async fn find<T>(
+    node: &mut client::Node,
+    mut find: impl FnMut(NodeEvent) -> Option<T>,
+) -> T {
+    loop {
+        let event = timeout(4 * PATIENCE, node.next()).await.expect("the event comes");
+        if let Some(found) = find(event.expect("the node is running")) {
+            return found;
+        }
+    }
+}
+
+pub(super) async fn refusal(node: &mut client::Node) -> Arc<Trouble> {
+    find(node, |event| if let NodeEvent::Refused(why) = event { Some(why) } else { None }).await
+}
+
+pub(super) async fn refusal_of(builder: ChainBuilder) -> Arc<Trouble> {
+    refusal(&mut builder.join().await.unwrap()).await
+}
+
+/// Returns the state that a newcomer has at its first `Host`.
+async fn first_state(node: &mut client::Node) -> Vec<u8> {
+    let mut state = None;
+    find(node, |event| {
+        if let NodeEvent::State(new) = &event {
+            state = Some(new.data.to_vec());
+        }
+        matches!(event, NodeEvent::Host(_)).then(|| state.take().expect("the state comes first"))
+    })
+    .await
+}
+
+fn watching(builder: ChainBuilder) -> ChainBuilder {
+    builder.watch_room(true)
+}
+
+/// Joins by protocol 2 itself, as a program that may ignore what it is told.
+fn raw_member(service: &Service, port: u16) -> Client {
+    let (head, tail) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{}", port + 1));
+    let connect = json!({
+        "msg": "CONNECT", "v": 2, "head": head, "tail": tail, "seq": 1,
+        "secret": format!("{port:022}"),
+    });
+    let mut client = Client::say(service.chain(), connect.to_string());
+    hear(&mut client, "WELCOME");
+    client
+}
+
+fn hear(client: &mut Client, name: &str) -> Value {
+    let mut all =
+        std::iter::repeat_with(|| serde_json::from_str::<Value>(&client.object()).unwrap());
+    all.find(|message| message["msg"] == name).unwrap()
+}
+
+#[tokio::test]
+async fn the_host_writes_and_watchers_readers_and_newcomers_get_the_state() {
+    let stage = Stage::new();
+    let [mut host, mut other] = stage.chain_with(watching).await;
+    assert_eq!((first_state(&mut host).await, first_state(&mut other).await), (vec![], vec![]));
+    let epoch = host.host().await.unwrap().epoch;
+    let large = Vec::from_iter((0..16 * 1024).map(|at| (at % 251) as u8));
+    let first = host.set_state(epoch, 0, "small").await.unwrap();
+    assert_eq!(host.state().await.unwrap().version, first, "it reads its own write");
+    let version = host.set_state(epoch, first, &large).await.unwrap();
+    assert!(version > first);
+    find(&mut other, |it| matches!(it, NodeEvent::State(it) if *it.data == large).then_some(()))
+        .await;
+
+    assert_eq!(host.set_state(epoch, first, "x").await, Err(RoomError::Conflict));
+    assert_eq!(host.set_state(epoch + 1, version, "x").await, Err(RoomError::NotHost));
+    assert_eq!(other.set_state(epoch, version, "x").await, Err(RoomError::NotHost));
+    let too_large = host.set_state(epoch, version, vec![0; large.len() + 1]).await;
+    assert_eq!(too_large, Err(RoomError::TooLarge));
+    let read = stage.join().await.state().await.unwrap();
+    assert_eq!((read.version, &*read.data), (version, &large[..]));
+
+    // The state outlasts its writer, and an empty chain.
+    host.leave().await.unwrap();
+    let is_heir = |it| matches!(it, NodeEvent::Host(it) if it.epoch > epoch);
+    find(&mut other, |event| is_heir(event).then_some(())).await;
+    other.set_state(other.host().await.unwrap().epoch, version, "heir").await.unwrap();
+    other.leave().await.unwrap();
+    assert_eq!(first_state(&mut stage.join_with(watching).await).await, b"heir");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changes_made_while_the_service_is_down_arrive_and_the_host_stays() {
+    let mut stage = Stage::new();
+    let [host, mut other] = stage.chain_with(watching).await;
+    let before = host.host().await.unwrap();
+    let version = host.set_state(before.epoch, 0, "one").await.unwrap();
+    host.set_data("waiting").await.unwrap();
+    stage.service.kill();
+    let sender = host.sender();
+    let changes = tokio::spawn(async move {
+        tokio::join!(sender.set_data("ready"), sender.set_state(before.epoch, version, "two"))
+    });
+    stage.start_again();
+    let (data, state) = changes.await.unwrap();
+    // A slow restart may outlast the calls. The data is set all the same.
+    assert!(
+        matches!(data, Ok(()) | Err(RoomError::Unavailable | RoomError::Unconfirmed)),
+        "{data:?}"
+    );
+    find(&mut other, |event| {
+        assert!(!matches!(event, NodeEvent::Left(_) | NodeEvent::Down { .. }), "{event:?}");
+        matches!(event, NodeEvent::Updated(it) | NodeEvent::Joined(it) if it.data == "ready")
+            .then_some(())
+    })
+    .await;
+    assert_eq!(other.host().await, Ok(before));
+    let read = stage.join().await.state().await.unwrap();
+    assert!(state.is_err() || (Ok(read.version), &*read.data) == (state, b"two"), "{read:?}");
+}
+
+#[tokio::test]
+async fn only_those_that_ask_get_the_new_events_and_older_watchers_the_data_of_the_join() {
+    let stage = Stage::new();
+    let host = stage.join_with(|it| it.data("joined")).await;
+    let mut plain = stage.join_with(|it| it.watch_members(true)).await;
+    let mut watcher = stage.join_with(watching).await;
+    first_state(&mut watcher).await;
+    host.set_data("changed").await.unwrap();
+    host.set_state(host.host().await.unwrap().epoch, 0, "state").await.unwrap();
+    assert_eq!(host.set_data("x".repeat(257)).await, Err(RoomError::TooLarge));
+    let updated =
+        find(&mut watcher, |it| if let NodeEvent::Updated(it) = it { Some(it) } else { None })
+            .await;
+    assert_eq!((Some(updated.id), updated.data.as_str()), (host.id(), "changed"));
+    assert_eq!(host.members().await.unwrap()[0].data, "changed");
+
+    let mut old = raw_member(&stage.service, 40_000);
+    old.send(r#"{"msg":"MEMBERS","watch":true}"#);
+    assert_eq!(hear(&mut old, "MEMBER")["data"], "joined");
+    let mut joined = 0;
+    find(&mut plain, |event| {
+        assert!(
+            !matches!(event, NodeEvent::State(_) | NodeEvent::Updated(_) | NodeEvent::Left(_)),
+            "{event:?}"
+        );
+        joined += usize::from(matches!(event, NodeEvent::Joined(_)));
+        (joined == 4).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_removed_member_is_told_why_and_its_secret_stays_out() {
+    let (stage, dir) = (Stage::new(), TempDir::new().unwrap());
+    let secret = dir.path().join("secret");
+    let mut host = stage.join_with(watching).await;
+    let mut cheat = stage.join_with(|it| it.secret_file(&secret)).await;
+    let mut third = stage.join().await;
+    wait_for_link(&third, Part::Tail).await;
+    let (id, minute) = (cheat.id().unwrap(), Duration::from_secs(60));
+    find(&mut host, |it| matches!(it, NodeEvent::Joined(it) if it.id == id).then_some(())).await;
+    assert_eq!(third.remove_member(id, "", minute).await, Err(RoomError::NotHost));
+    assert_eq!(
+        host.remove_member(host.id().unwrap(), "", minute).await,
+        Err(RoomError::NoSuchMember)
+    );
+    assert_eq!(host.remove_member(id, "", minute * 1441).await, Err(RoomError::TooLarge));
+    host.remove_member(id, "loaded \x1b[2J dice", minute).await.unwrap();
+
+    let told = refusal(&mut cheat).await;
+    assert_eq!(told.code, "REMOVED");
+    assert!(
+        told.text.starts_with("the host") && told.text.ends_with("60 s: loaded \u{fffd}[2J dice"),
+        "{told}"
+    );
+    find(&mut host, |event| (event == NodeEvent::Left(id)).then_some(())).await;
+    assert_eq!(host.why_left(id), Some(DepartureReason::Removed));
+    let again = refusal_of(client::Node::builder(&stage.url).secret_file(&secret)).await;
+    assert_eq!(again.code, "REMOVED");
+    host.broadcast("on we go").await.unwrap();
+    find(&mut third, |it| matches!(it, NodeEvent::Message { .. }).then_some(())).await;
+
+    let (code, said) = run(
+        &stage.service,
+        &["chain", "remove", "default", &host.id().unwrap().to_string(), "--reason", "bye"],
+    );
+    assert_eq!(code, 0, "{said}");
+    assert!(refusal(&mut host).await.text.starts_with("an operator"));
+    assert_eq!(third.host().await.map(|it| it.id).ok(), third.id());
+    let (code, said) = run(&stage.service, &["chain", "remove", "default", "n999"]);
+    assert!(code != 0 && said.contains("no such member"), "{said}");
+}
+
+#[tokio::test]
+async fn a_closed_room_refuses_newcomers_until_it_is_opened() {
+    let stage = Stage::new();
+    let [host, other] = stage.chain().await;
+    assert_eq!(other.set_closed(true).await, Err(RoomError::NotHost));
+    host.set_closed(true).await.unwrap();
+    assert_eq!(refusal_of(client::Node::builder(&stage.url)).await.code, "ROOM_CLOSED");
+    assert!(run(&stage.service, &["chain", "show", "default"]).1.contains("room: closed"));
+    host.set_closed(false).await.unwrap();
+    stage.join().await;
+    stage.service.expect_metric("emnetchain_rooms", 0.0);
+}
+
+#[tokio::test]
+async fn with_room_state_off_the_rest_works() {
+    let stage = Stage::with(&["--room-state", "off"]);
+    let host = stage.join_with(watching).await;
+    let epoch = host.host().await.unwrap().epoch;
+    assert_eq!(host.state().await, Err(RoomError::Disabled));
+    assert_eq!(host.set_state(epoch, 0, "x").await, Err(RoomError::Disabled));
+    assert_eq!(host.set_data("ready").await, Ok(()));
+}
+
+#[test]
+fn the_service_refuses_what_is_too_large_or_too_fast_and_keeps_the_session() {
+    let stage = Stage::new();
+    let mut client = raw_member(&stage.service, 40_000);
+    let part = json!({
+        "msg": "SET_STATE", "id": 1, "epoch": 1, "version": 0, "data": "A".repeat(2728),
+        "more": true,
+    });
+    (0..9).for_each(|_| client.send(part.to_string()));
+    client.send(r#"{"msg":"SET_STATE","id":1,"epoch":1,"version":0,"data":""}"#);
+    assert_eq!(hear(&mut client, "DONE"), json!({"msg": "DONE", "id": 1, "why": "too_large"}));
+    client.send(r#"{"msg":"SET_DATA","id":2,"data":"x"}"#.repeat(60));
+    let answers = Vec::from_iter((0..60).map(|_| hear(&mut client, "DONE")["why"].clone()));
+    assert!(answers.contains(&json!("busy")) && answers.contains(&Value::Null), "{answers:?}");
+}
