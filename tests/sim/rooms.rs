@@ -22,6 +22,9 @@ use crate::{
 /// So that the state fits into one message.
 const LINES_MAX: usize = 150;
 
+/// A writer gives a request up after this long, as the library does, and goes on with the next.
+const ANSWER_PATIENCE_MS: u64 = 15_000;
+
 /// A version, and its lines of an epoch and a request's id.
 type State = (u64, Vec<(u64, u64)>);
 
@@ -80,6 +83,7 @@ impl Writer {
         let is_running = node.is_welcomed && node.paused_until <= now_ms();
         let Some((instance, connection)) = node.at.filter(|_| is_running) else { return };
         self.read(number, instance, world);
+        self.pending.take_if(|_| self.next_at + ANSWER_PATIENCE_MS <= now_ms());
         if let (None, Some(epoch), true) = (&self.pending, self.epoch, self.next_at <= now_ms()) {
             let (version, mut lines) = self.read[usize::from(world.chance.percent(20))].clone();
             history.requests += 1;
