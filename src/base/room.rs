@@ -1,6 +1,8 @@
 //! What a member may ask of its room, and why that fails: clients send it, and the registry
 //! decides.
 
+#![cfg_attr(not(feature = "server"), expect(unreachable_pub, reason = "the registry exports them"))]
+
 use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
