@@ -22,7 +22,9 @@ impl Visitor {
         let text: String = messages.iter().map(|message| format!("{message}\n")).collect();
         let client = Client::say(service.chain(), text);
         let mut talker = Talker { secret: String::new(), seq: 0, client };
-        assert_eq!(talker.hear("HELLO")["caps"], messages[0]["caps"]);
+        let mut caps = messages[0]["caps"].as_array().unwrap().clone();
+        caps.extend(caps.contains(&json!("id")).then(|| json!("room")));
+        assert_eq!(talker.hear("HELLO")["caps"], json!(caps));
         Self { reply: talker.hear_any(), talker }
     }
 
