@@ -1,7 +1,5 @@
 """Keys, verified senders, paths and strict mode, on loopback."""
 
-import json
-
 from emnetchain import DeliveryError, Host, Member, Received
 from harness import bounded, expect, until
 from wheel_case import CLIENTS, WheelCase, one_file
@@ -60,15 +58,19 @@ class Lobby(WheelCase):
         url = await self.service()
         player = await self.python(CLIENTS / "examples/lobby.py", url, "ada")
         self.assertIn(b"the host is", await bounded(player.stdout.readline()))
-        stranger = await self.node(url, watch_members=True)
+        stranger = await self.node(url, name="bob", watch_members=True)
         host = await expect(stranger, Host)
-        shapes = [7, [], {}, {"epoch": "x"}, {"epoch": 2**62}, {"name": "eve", "points": 1}]
-        shapes.append({"epoch": 2**62, "scores": 7, "is_over": True})
-        junk = [b"", b"hi", b"\xff", b"[" * 100_000]
-        for data in junk + [json.dumps(it).encode() for it in shapes]:
+        for data in [b"", b"hi", b"\xff", b"[" * 100_000, b"7.5", b"-9", b'{"is_over": true}']:
             await stranger.broadcast(data)
             await stranger.send_to(host.id, data)
-        await stranger.send_to(host.id, b'{"name": "bob", "points": 5, "quits": true}')
-        output = (await bounded(player.stdout.readline())).decode()
-        self.assertRegex(output, r'^scores: {("ada": \d+, )?"bob": 5}$')
+
+        async def move_until_it_counts():
+            while b'"bob": 5' not in (line := await player.stdout.readline()):
+                self.assertTrue(line.startswith(b"saved "), line)
+                await stranger.send_to(host.id, b"5")
+
+        await bounded(move_until_it_counts())
+        await stranger.set_data("quits")
+        last = (await bounded(player.stdout.read())).decode().splitlines()[-1]
+        self.assertRegex(last, r'^scores: {("ada": \d+, )?"bob": 5}$')
         self.assertEqual(await bounded(player.wait()), 0)
