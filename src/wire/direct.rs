@@ -146,6 +146,16 @@ pub(crate) fn encode_barrier(named: &[(MemberId, u64)]) -> Vec<u8> {
         .collect()
 }
 
+/// Returns the notice that an addressed message will not come. It is sent as a barrier is.
+pub(crate) fn encode_withdrawal(member: MemberId, number: u64) -> Vec<u8> {
+    [encode_barrier(&[(member, number)]), vec![0]].concat()
+}
+
+/// Returns whether a message of the barriers' kind withdraws the message that it names.
+pub(crate) fn is_withdrawal(barrier: &[u8]) -> bool {
+    barrier.len() == 17
+}
+
 /// Returns the number that a barrier has for a member.
 pub(crate) fn number_in_barrier(barrier: &[u8], member: MemberId) -> Option<u64> {
     let mut pairs = barrier.as_chunks::<16>().0.iter();

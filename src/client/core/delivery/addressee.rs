@@ -12,7 +12,7 @@ use crate::{
         trust::SealPurpose,
     },
     wire::{
-        direct::{DirectAck, DirectFrame, MessageOrder, split_envelope},
+        direct::{DirectAck, DirectFrame, MessageOrder, encode_withdrawal, split_envelope},
         multicast::{CHUNK_BYTES, MessageKind},
     },
 };
@@ -145,37 +145,54 @@ impl Courier {
     fn send_oldest_by_chain(&mut self, member: MemberId, keying: Keying) {
         let (queue, now) = (&self.dispatcher.addressees[&member], self.now());
         let order = queue.order_of(&queue.messages[0], &self.multicast);
+        let is_named = Some(order.number) <= queue.named;
         let Some(AddressedMessage { message, .. }) = self.take_oldest(member) else { return };
         // It was accepted before this node knew its id.
         if message.to == self.multicast.id() {
             return self.multicast.send(message);
         }
-        match keying {
+        // Without an envelope the addressee does not learn the number, which it may be waiting for.
+        let is_withdrawn = match keying {
             Keying::Plain if self.keyring.is_strict => {
                 tracing::warn!(%member, "dropped a message, because its addressee has no key");
-                return self.multicast.add_losses(LossTally { lost: 1, ..LossTally::default() });
+                self.multicast.add_losses(LossTally { lost: 1, ..LossTally::default() });
+                true
             }
-            Keying::Plain => self.multicast.send(message),
-            // An empty envelope finds out what has become of a member, and shows nothing.
+            Keying::Plain => {
+                self.multicast.send(message);
+                is_named
+            }
             Keying::Sealed | Keying::Gone | Keying::Unknown(_) => {
                 let sealed =
                     self.keyring.seal(member, SealPurpose::Reliable, order, &message.bytes, now);
-                let (kind, mut bytes) = (MessageKind::Sealed, sealed.unwrap_or_default());
-                if let Some(bytes) = split_envelope(&mut bytes) {
-                    self.multicast.send(WaitingMessage {
-                        kind,
-                        bytes,
-                        is_auxiliary: true,
-                        ..message
-                    });
-                }
-                self.multicast.send(WaitingMessage { kind, bytes, ..message });
+                let is_empty = sealed.is_none();
+                // An empty envelope finds out what has become of a member, and shows nothing.
+                self.send_envelope(sealed.unwrap_or_default(), message);
+                is_named && is_empty
             }
+        };
+        if is_withdrawn {
+            self.multicast.send(WaitingMessage {
+                to: None,
+                kind: MessageKind::Barrier,
+                bytes: encode_withdrawal(member, order.number),
+                since: now,
+                is_for_newcomer: false,
+                is_auxiliary: true,
+            });
         }
         let count = self.note_logged(order.number);
         if let Some(queue) = self.dispatcher.addressees.get_mut(&member) {
             queue.after = count;
         }
+    }
+
+    fn send_envelope(&mut self, mut bytes: Vec<u8>, message: WaitingMessage) {
+        let kind = MessageKind::Sealed;
+        if let Some(bytes) = split_envelope(&mut bytes) {
+            self.multicast.send(WaitingMessage { kind, bytes, is_auxiliary: true, ..message });
+        }
+        self.multicast.send(WaitingMessage { kind, bytes, ..message });
     }
 
     fn take_oldest(&mut self, member: MemberId) -> Option<AddressedMessage> {

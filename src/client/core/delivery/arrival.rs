@@ -22,7 +22,7 @@ use crate::{
     },
     wire::{
         certificate::MemberCertificate,
-        direct::{MessageOrder, is_envelope_start, number_in_barrier},
+        direct::{MessageOrder, is_envelope_start, is_withdrawal, number_in_barrier},
         multicast::{MessageKind, MessageLogId},
     },
 };
@@ -106,8 +106,10 @@ impl Courier {
                 let (is_verified, since) = (key.is_some(), self.now());
                 let sender = self.sender_order(log);
                 sender.member = sender.member.or(from);
-                if sender.next <= number {
+                if sender.next <= number && !is_withdrawal(&bytes) {
                     self.orders.pass(log, count, Parked::Barrier { number, is_verified, since });
+                } else if sender.next <= number && is_verified {
+                    self.orders.withdraw(log, number);
                 }
             }
             MessageKind::Plain => {

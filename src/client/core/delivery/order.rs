@@ -149,6 +149,20 @@ impl SenderOrders {
         }
     }
 
+    /// Gives up an addressed message that its sender has dropped, and the barriers that await it.
+    pub(super) fn withdraw(&mut self, log: MessageLogId, withdrawn: u64) {
+        let Some(sender) = self.senders.get(&log) else { return };
+        let last = sender.parked.iter().rfind(
+            |(_, item)| matches!(item, Parked::Barrier { number, .. } if *number <= withdrawn),
+        );
+        self.release(log, last.map_or(0, |(count, _)| *count));
+        if let Some(sender) = self.senders.get_mut(&log).filter(|it| it.next <= withdrawn) {
+            sender.lose(withdrawn);
+            let from = sender.member;
+            self.add_gap(log, from, 1);
+        }
+    }
+
     /// Passes on what is no longer behind a barrier. Those among the log's first `forced` messages
     /// give way.
     pub(super) fn release(&mut self, log: MessageLogId, forced: u64) {

@@ -115,6 +115,25 @@ fn shortcuts_outrun_the_chain() {
     assert!(delays[0] >= 11 && delays[1] <= 2, "{delays:?}");
 }
 
+/// The sender cannot learn the key, so it drops the message after 15 s.
+#[test]
+fn a_message_that_a_strict_sender_drops_is_a_gap_and_holds_no_broadcast_back() {
+    for broadcasts in [0, 1] {
+        let mut world = World::new(1, MulticastLimits::default(), None);
+        (world.is_strict, world.has_member_links) = (true, false);
+        (0..3).for_each(|_| world.join());
+        world.settle();
+        (world.service.down_until, world.ledger.had_outage) = (world.tick + 30 * SECOND, true);
+        world.send(0, Some(2), 100);
+        (0..broadcasts).for_each(|_| assert!(world.send(0, None, 100)));
+        world.pass(17 * SECOND);
+        world.send(0, None, 100);
+        world.pass(SECOND);
+        assert_eq!(world.ledger.nodes[0].losses, LossTally { lost: 1, ..LossTally::default() });
+        assert_eq!((world.ledger.gaps, world.ledger.deliveries), (1, 2 * (broadcasts + 1)));
+    }
+}
+
 #[test]
 fn strict_mode_refuses_an_older_member_both_ways() {
     let mut world = World::new(1, MulticastLimits::default(), None);
