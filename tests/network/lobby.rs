@@ -1,6 +1,9 @@
 //! The example `lobby.py` on the native wheel, behind NATs, through all that happens to a game.
 
-use std::{collections::BTreeMap, process::Command, thread::sleep, time::Duration};
+use std::{
+    collections::BTreeMap, fs, os::unix::fs::PermissionsExt as _, process::Command, thread::sleep,
+    time::Duration,
+};
 
 use crate::{
     hosted::{Hosted, INSTANCES},
@@ -99,15 +102,22 @@ fn four_players_end_with_equal_scores() {
 fn a_game_with_tokens_goes_on_after_its_host_and_all_instances_are_killed() {
     wheel_python();
     let dir = tempfile::TempDir::new().unwrap();
-    let keys = dir.path().join("keys");
-    write_token(&keys, "the back end's secret, of enough length");
+    let (keys, private) = (dir.path().join("keys"), dir.path().join("private"));
+    let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+    write_token(&private, &pair.serialize_pem());
+    fs::write(&keys, pair.public_key_pem()).unwrap();
+    // The instances run as a user of their own.
+    for path in [dir.path(), &keys] {
+        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
     let keys = &*keys.to_str().unwrap().to_owned().leak();
     let flags = Box::leak(Box::new(["--access-keys-file", keys, "--access-tokens", "required"]));
     let mut hosted = Hosted::with(40, flags, None);
     (FIRST_SITE..).zip(KINDS).for_each(|(site, kind)| hosted.add_client(site, kind));
     let [ada, bob, cy, eve] = ["ada", "bob", "cy", "eve"].map(|user| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
-        let output = command.args(["token", "game", user, "--access-keys-file", keys]).output();
+        let output =
+            command.args(["token", "game", user, "--access-keys-file"]).arg(&private).output();
         String::from_utf8(output.unwrap().stdout).unwrap()
     });
     let (mut host, _) = join_with(&hosted, 0, &ada);

@@ -26,9 +26,10 @@ def play(node: em.BlockingNode, keys: queue.Queue[str]) -> dict[str, int]:
         event = node.recv(timeout=0.02)
         if isinstance(event, em.State) and event.version:
             game = json.loads(event.data)
-            version, scores = max(version, event.version), game["scores"]
-            if game["is_over"]:
-                return scores
+            if game["is_over"] and host.id:  # before the first host, it is an earlier game's
+                return dict(game["scores"])
+            if event.version > version:  # the host is ahead of its own writes
+                version, scores = event.version, {} if game["is_over"] else game["scores"]
         elif isinstance(event, (em.Joined, em.Updated)):
             players[event.member.id] = event.member
         elif isinstance(event, em.Host):  # the state has come before
@@ -73,7 +74,6 @@ if __name__ == "__main__":
     try:
         with em.BlockingNode(url, name=name, access_token=token, watch_room=True) as player:
             print("scores:", json.dumps(play(player, typed), sort_keys=True))
-            player.broadcast(b"bye")
     except (OSError, ValueError) as error:
         sys.exit(str(error))
     except KeyboardInterrupt:

@@ -65,12 +65,12 @@ class Lobby(WheelCase):
             await stranger.send_to(host.id, data)
 
         async def move_until_it_counts():
-            while b'"bob": 5' not in (line := await player.stdout.readline()):
+            while b'"bob": 5' not in (line := await player.stdout.readline()) or b"ada" not in line:
                 self.assertTrue(line.startswith(b"saved "), line)
                 await stranger.send_to(host.id, b"5")
 
         await bounded(move_until_it_counts())
         await stranger.set_data("quits")
         last = (await bounded(player.stdout.read())).decode().splitlines()[-1]
-        self.assertRegex(last, r'^scores: {("ada": \d+, )?"bob": 5}$')
+        self.assertRegex(last, r'^scores: {"ada": \d+, "bob": 5}$')
         self.assertEqual(await bounded(player.wait()), 0)
