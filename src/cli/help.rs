@@ -201,7 +201,7 @@ Keep the node's identity in this file across restarts. The file is created if mi
 Ctrl-C then detaches from the chain instead of leaving it.";
 
 pub(super) const NODE_TOKEN_FILE: &str = "\
-File with the chain's access token, readable only by its owner.
+File with the chain's shared token, readable only by its owner.
 Use emnets://, or the token is sent in plaintext.";
 
 pub(super) const STDIN: &str = "\

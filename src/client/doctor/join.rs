@@ -13,7 +13,7 @@ use crate::{
     base::clock,
     client::options::node_keys,
     wire::{
-        room::{BAD_ACCESS_TOKEN, TOKEN_EXPIRED},
+        room::{BAD_ACCESS_TOKEN, REMOVED, ROOM_CLOSED, TOKEN_EXPIRED},
         v2::{
             Code,
             client::{Credentials, NodeRequest},
@@ -122,8 +122,8 @@ fn code(error: &StepError) -> Option<Code> {
 
 fn explain_refusal(instance: &GreetedInstance, chain: &TrialChain, error: &StepError) -> Diagnosis {
     let topic = DoctorCheck::Join.of(instance.address.at);
-    let lacks_access = matches!(error, StepError::Refused { code, .. }
-        if [BAD_ACCESS_TOKEN, TOKEN_EXPIRED].contains(&code.as_str()));
+    let is = |it: &str| matches!(error, StepError::Refused { code, .. } if code == it);
+    let lacks_access = is(BAD_ACCESS_TOKEN) || is(TOKEN_EXPIRED);
     let advice = match (code(error), chain) {
         (_, TrialChain::Temporary) if lacks_access => {
             return topic.skip(
@@ -134,6 +134,8 @@ fn explain_refusal(instance: &GreetedInstance, chain: &TrialChain, error: &StepE
         _ if lacks_access => {
             "make a token for this chain with `EMNetChain token`, and add --access-token-file"
         }
+        _ if is(ROOM_CLOSED) => "have the host open the room, or name another chain",
+        _ if is(REMOVED) => "wait for the end of the ban, or use the token of another user",
         (Some(Code::BadToken), TrialChain::Temporary) => {
             return topic.skip(
                 "ready, but it admits only listed chains, so a temporary one was refused",
