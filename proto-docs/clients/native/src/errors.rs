@@ -2,7 +2,9 @@
 
 use std::error::Error as _;
 
-use emnetchain::client::{DeliveryError, FlushError, JoinFailed, MembersError, Part, RoomError, Trouble};
+use emnetchain::client::{
+    DeliveryError, FlushError, JoinFailed, MembersError, Part, RoomError, Trouble,
+};
 use pyo3::{
     exceptions::{PyConnectionError, PyOSError, PyValueError},
     import_exception,
@@ -62,7 +64,8 @@ pub(crate) fn members(error: MembersError, trouble: Option<&Trouble>) -> PyErr {
 }
 
 pub(crate) fn room(error: RoomError, trouble: Option<&Trouble>) -> PyErr {
-    let trouble = trouble.filter(|_| matches!(error, RoomError::Unavailable | RoomError::Unconfirmed));
+    let trouble =
+        trouble.filter(|_| matches!(error, RoomError::Unavailable | RoomError::Unconfirmed));
     class::RoomError::new_err((explain(&error.to_string(), trouble), error.as_str()))
 }
 

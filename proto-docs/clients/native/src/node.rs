@@ -225,7 +225,8 @@ impl NodeHandle {
 
     fn remove_member(&self, id: &str, reason: String, ban: f64) -> PyResult<Operation> {
         let (id, time) = (arguments::member_id(id)?, Duration::try_from_secs_f64(ban));
-        let ban = time.map_err(|_| PyValueError::new_err(format!("ban is in seconds, not {ban}")))?;
+        let ban =
+            time.map_err(|_| PyValueError::new_err(format!("ban is in seconds, not {ban}")))?;
         self.in_room(|node| async move { node.remove_member(id, reason, ban).await })
     }
 
@@ -310,7 +311,8 @@ impl NodeHandle {
     {
         let shared = Arc::clone(self.running()?);
         let call = call(shared.sender.clone());
-        let operation = Operation::new(async move { call.await.map_err(|it| shared.room_error(it)) });
+        let operation =
+            Operation::new(async move { call.await.map_err(|it| shared.room_error(it)) });
         self.awaiting(Awaited::Answer, operation)
     }
 
