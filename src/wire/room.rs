@@ -26,9 +26,11 @@ pub(crate) const BAD_ACCESS_TOKEN: &str = "BAD_ACCESS_TOKEN";
 pub(crate) const TOKEN_EXPIRED: &str = "TOKEN_EXPIRED";
 
 /// The error code for a member that was removed, and for its user and secret during the ban.
+#[cfg(feature = "server")]
 pub(crate) const REMOVED: &str = "REMOVED";
 
 /// The error code for a newcomer to a closed room.
+#[cfg(feature = "server")]
 pub(crate) const ROOM_CLOSED: &str = "ROOM_CLOSED";
 
 /// The fields of all these messages.
