@@ -54,8 +54,10 @@ impl Multicast {
                 self.outbox.handle_progress(self.now);
             }
             let summary = mode.is_linked().then(|| self.summary());
-            self.lanes[part] =
-                LaneState { mode, summary, since: self.millis, ..LaneState::default() };
+            let (old, since) = (&self.lanes[part], self.millis);
+            let was_awaited = matches!(old.mode, LaneMode::Waiting | LaneMode::Broken);
+            let awaited = if was_awaited { since - old.since } else { 0 };
+            self.lanes[part] = LaneState { mode, summary, since, awaited, ..LaneState::default() };
             let logs: Vec<_> = self.logs.keys().copied().collect();
             logs.into_iter().for_each(|id| self.abandon_fetch(part.opposite(), id));
             // Other nodes may be on this side now, so the acknowledgements of the old ones are

@@ -17,6 +17,9 @@ use crate::{
 /// Ages refer to the start of a link, which its two ends see up to this far apart.
 const LINK_SKEW: Duration = Duration::from_millis(500);
 
+/// The same for a link that took long: this end may have been paused, or its packets lost.
+const SLOW_LINK_SKEW: Duration = Duration::from_secs(5);
+
 /// Older than any entry.
 const AGE_MAX: u64 = 1 << 40;
 
@@ -62,6 +65,8 @@ pub(super) struct LaneState {
     /// When the mode began, and whether the neighbour has been told how old this node was then.
     pub(super) since: i64,
     pub(super) has_sent_uptime: bool,
+    /// How long this node had awaited the link. The neighbour cannot have seen it begin earlier.
+    pub(super) awaited: i64,
     /// The neighbour wants nothing that was sent before this. An older release wants all.
     pub(super) wants_since: Option<i64>,
     /// The logs that remain of this node's summary, until it has been sent.
@@ -114,6 +119,7 @@ impl LaneState {
 
     /// Returns the earliest time that the neighbour can mean by an age.
     pub(super) fn time_of(&self, age: u64) -> i64 {
-        self.since - age.min(AGE_MAX) as i64 - to_millis(LINK_SKEW)
+        let skew = self.awaited.clamp(to_millis(LINK_SKEW), to_millis(SLOW_LINK_SKEW));
+        self.since - age.min(AGE_MAX) as i64 - skew
     }
 }

@@ -142,6 +142,26 @@ fn a_late_joiner_on_a_slow_line_skips_the_history() {
     }
 }
 
+/// The newcomer sees the link begin long before its neighbour does.
+#[test]
+fn a_newcomer_beside_a_neighbour_that_pauses_misses_nothing() {
+    for seed in 0..8 {
+        let mut world = World::new(seed, MulticastLimits::default(), None);
+        world.has_member_links = false;
+        (0..2).for_each(|_| world.join());
+        world.settle();
+        world.join();
+        world.pass(1);
+        world.send(0, None, 100);
+        while !world.ledger.nodes[2].is_linked {
+            world.pass(1);
+        }
+        world.nodes[1].life = Life::Paused { until: world.tick + 3 * SECOND / 2 };
+        expect_no_loss(&mut world);
+        assert_eq!(world.ledger.deliveries, 2, "seed {seed}");
+    }
+}
+
 #[test]
 fn a_slow_reader_raises_no_alarm() {
     let mut world = chain(3);
