@@ -4,8 +4,6 @@ Players roll dice, and the host keeps the scores in the room's state. Anyone may
 crash. The host removes a player by typing its id. An empty line ends the game for all.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
@@ -72,7 +70,8 @@ if __name__ == "__main__":
     typed: queue.Queue[str] = queue.Queue()
     threading.Thread(target=read_keys, args=[typed], daemon=True).start()
     try:
-        with em.BlockingNode(url, name=name, access_token=token, watch_room=True) as player:
+        player = em.BlockingNode(url, name=name, access_token=token, watch_room=True)
+        with contextlib.suppress(em.DeliveryError), player:  # a last move may find the host gone
             print("scores:", json.dumps(play(player, typed), sort_keys=True))
     except (OSError, ValueError) as error:
         sys.exit(str(error))
