@@ -131,8 +131,8 @@ impl Ledger {
     /// Checks that a node is sent a chunk only if it is owed that, or has asked for it.
     pub(super) fn transmit(&mut self, node: usize, frame: &EntryFrame) {
         let age = u64::from(frame.age) / TICK.as_millis() as u64;
-        // Each link that a request crosses adds half a second.
-        let margin = self.nodes.len() as u64 * SECOND / 2;
+        // Each link that a request crosses adds half a second, and a slow one five.
+        let margin = (self.nodes.len() as u64 + 9) * SECOND / 2;
         if !self.is_under_attack && self.tick + margin < self.nodes[node].started_at + age {
             self.violate(format!("node {node} is sent history that it is not owed"));
         }
