@@ -55,8 +55,7 @@ impl Multicast {
             }
             let summary = mode.is_linked().then(|| self.summary());
             let (old, since) = (&self.lanes[part], self.millis);
-            let was_awaited = matches!(old.mode, LaneMode::Waiting | LaneMode::Broken);
-            let awaited = if was_awaited { since - old.since } else { 0 };
+            let awaited = old.awaited_by(since);
             self.lanes[part] = LaneState { mode, summary, since, awaited, ..LaneState::default() };
             let logs: Vec<_> = self.logs.keys().copied().collect();
             logs.into_iter().for_each(|id| self.abandon_fetch(part.opposite(), id));

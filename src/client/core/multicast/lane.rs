@@ -112,6 +112,15 @@ impl LaneState {
         self.next_batch_at.filter(|_| !self.changed.is_empty())
     }
 
+    /// Returns for how long a link has been awaited. A side that breaks goes on waiting.
+    pub(super) fn awaited_by(&self, now: i64) -> i64 {
+        match self.mode {
+            LaneMode::Waiting => now - self.since,
+            LaneMode::Broken => self.awaited + now - self.since,
+            LaneMode::Linked(_) | LaneMode::Bridged(_) | LaneMode::End => 0,
+        }
+    }
+
     /// Returns how long before the link a time was.
     pub(super) fn age_of(&self, time: i64) -> u64 {
         u64::try_from(self.since.saturating_sub(time)).unwrap_or(0).min(AGE_MAX)
@@ -121,5 +130,18 @@ impl LaneState {
     pub(super) fn time_of(&self, age: u64) -> i64 {
         let skew = self.awaited.clamp(to_millis(LINK_SKEW), to_millis(SLOW_LINK_SKEW));
         self.since - age.min(AGE_MAX) as i64 - skew
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_just_after_a_side_has_broken_was_awaited_all_the_time() {
+        let waiting = LaneState::default();
+        let awaited = waiting.awaited_by(15_000);
+        let broken = LaneState { mode: LaneMode::Broken, since: 15_000, awaited, ..waiting };
+        assert_eq!(broken.awaited_by(15_100), 15_100);
     }
 }
