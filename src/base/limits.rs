@@ -237,6 +237,14 @@ pub const LOG_ENTRIES_KEPT: u64 = 10_000;
 /// The bytes that a client may send without a valid request before it is disconnected.
 pub const JUNK_BYTES_MAX: usize = 64 * 1024;
 
+/// The longest WebSocket message in either direction.
+#[cfg(feature = "client")]
+pub(crate) const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 16 * 1024;
+
+/// The time for the rest of a WebSocket handshake, which a browser sends in one write.
+#[cfg(feature = "server")]
+pub(crate) const WEBSOCKET_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// The most bytes that are read and discarded behind a client's request; beyond it the client's
 /// kernel keeps them.
 pub const DISCARDED_BYTES_MAX: usize = 1024 * 1024;

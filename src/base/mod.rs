@@ -13,6 +13,8 @@ pub(crate) mod ids;
 pub(crate) mod keys;
 pub(crate) mod limits;
 #[cfg(feature = "client")]
+pub(crate) mod link_tls;
+#[cfg(feature = "client")]
 pub(crate) mod mutex;
 #[cfg(feature = "client")]
 pub(crate) mod network;
@@ -23,3 +25,5 @@ pub mod runtime;
 pub mod sanitise;
 #[cfg(feature = "client")]
 pub(crate) mod turn;
+#[cfg(feature = "client")]
+pub(crate) mod web_url;

@@ -9,8 +9,9 @@ use super::{
     relay::RelaySettings,
     rooms::RoomSettings,
     value::{choose, days, within},
+    web,
 };
-use crate::{base::limits::ABANDONED_RETENTION, registry::Policy};
+use crate::{base::limits::ABANDONED_RETENTION, registry::Policy, server::WebOptions};
 
 pub(super) const ABANDONED_RETENTION_KEY: Key = Key {
     name: "abandoned_retention",
@@ -61,6 +62,7 @@ pub(super) struct ExtraSettings {
     pub(super) hides_chain_names: bool,
     pub(super) relay: RelaySettings,
     pub(super) rooms: RoomSettings,
+    pub(super) web: WebOptions,
 }
 
 impl ExtraSettings {
@@ -78,6 +80,7 @@ impl ExtraSettings {
         let is_member_list_off = raw.read(MEMBER_LIST_KEY.name, is_off);
         let hides_chain_names = raw.read(METRICS_CHAIN_NAMES_KEY.name, is_off);
         let rooms = RoomSettings::read(raw);
+        let web = web::read(raw);
         let relay = RelaySettings::read(raw)?;
         let is_client_retention_set = raw.text(key("client_retention")).is_some();
         Some(Self {
@@ -87,6 +90,7 @@ impl ExtraSettings {
             hides_chain_names: hides_chain_names?,
             relay,
             rooms: rooms?,
+            web: web?,
         })
     }
 

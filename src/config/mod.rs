@@ -21,6 +21,7 @@ mod sources;
 mod spelling;
 mod template;
 mod value;
+mod web;
 
 use std::{
     net::SocketAddr,
@@ -39,6 +40,7 @@ pub(crate) use sources::Automatic;
 pub use sources::Sources;
 pub(crate) use spelling::switch;
 pub use value::{ChainAddrs, ChainsOpen, HostPorts, Setting, UdpAddrs};
+pub(crate) use web::changed_web_keys;
 
 use crate::{
     base::ids::InstanceId,
@@ -142,6 +144,9 @@ macro_rules! settings {
                 rooms::KEYS_FILE,
                 rooms::TOKENS,
                 rooms::STATE,
+                web::ORIGINS,
+                web::URLS,
+                web::PROXIES,
                 relay::MODE,
                 relay::ADDRESSES,
                 relay::SECRET_FILE,

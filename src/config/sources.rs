@@ -119,6 +119,11 @@ impl Sources {
         mutex::lock(&self.extra).rooms.clone()
     }
 
+    /// Returns the settings for browsers in the configuration that was read last.
+    pub(crate) fn web(&self) -> crate::server::WebOptions {
+        mutex::lock(&self.extra).web.clone()
+    }
+
     /// Validates as [`Self::read`] does. Also opens the files that the configuration names, and
     /// checks `variables` for misspelt names.
     ///

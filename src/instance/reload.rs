@@ -11,13 +11,14 @@ use crate::{
     cluster::{Cluster, node::bootstrap::Bootstrap, tcp::Security},
     config::{
         Automatic, Changes, Config, ConfigErrors, Sources, changed_relay_keys, changed_room_keys,
+        changed_web_keys,
     },
     net::certificates::CertificateFileError,
     ops::http::access::AdminToken,
     platform::secrets::TokenError,
     registry::Policy,
     relay::RelayOptions,
-    server::{ClientTls, KeyFileError, LiveOptions, RoomOptions, ServerOptions},
+    server::{ClientTls, KeyFileError, LiveOptions, RoomOptions, ServerOptions, WebOptions},
     telemetry::{logging::LogHandle, metrics::Metrics},
 };
 
@@ -36,6 +37,7 @@ pub(super) struct Reload {
     chain_names: watch::Sender<bool>,
     relay: watch::Sender<RelayOptions>,
     rooms: watch::Sender<RoomOptions>,
+    web: watch::Sender<WebOptions>,
 }
 
 /// Why a configuration cannot be applied.
@@ -70,6 +72,7 @@ pub(super) struct LiveSettings {
     pub(super) chain_names: watch::Receiver<bool>,
     pub(super) relay: watch::Receiver<RelayOptions>,
     pub(super) rooms: watch::Receiver<RoomOptions>,
+    pub(super) web: watch::Receiver<WebOptions>,
 }
 
 impl Reload {
@@ -97,6 +100,7 @@ impl Reload {
         let chain_names = watch::Sender::new(sources.metrics_chain_names());
         let relay = watch::Sender::new(sources.relay().load().map_err(ReloadError::RelaySecret)?);
         let rooms = watch::Sender::new(sources.rooms().load()?);
+        let web = watch::Sender::new(sources.web());
         let live = LiveSettings {
             options: live_options,
             policy: live_policy,
@@ -107,6 +111,7 @@ impl Reload {
             chain_names: chain_names.subscribe(),
             relay: relay.subscribe(),
             rooms: rooms.subscribe(),
+            web: web.subscribe(),
         };
         Ok((
             Self {
@@ -122,6 +127,7 @@ impl Reload {
                 chain_names,
                 relay,
                 rooms,
+                web,
             },
             live,
         ))
@@ -194,6 +200,7 @@ impl Reload {
         let mut changes = self.config.adopt(new);
         changes.adopted.extend(changed_relay_keys(&self.relay.borrow(), &relay));
         changes.adopted.extend(changed_room_keys(&self.rooms.borrow(), &rooms));
+        changes.adopted.extend(changed_web_keys(&self.web.borrow(), &self.sources.web()));
         let (before, wanted) = (*self.automatic.borrow(), self.sources.automatic());
         if wanted.udp_addr != before.udp_addr && !changes.postponed.contains(&"udp_addr") {
             changes.postponed.push("udp_addr");
@@ -226,6 +233,7 @@ impl Reload {
         self.chain_names.send_replace(self.sources.metrics_chain_names());
         self.relay.send_replace(relay);
         self.rooms.send_replace(rooms);
+        self.web.send_replace(self.sources.web());
         self.token.send_replace(token);
         Ok(changes)
     }

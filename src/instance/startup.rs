@@ -63,6 +63,7 @@ impl Instance {
             Arc::new(MemberLists::new(Box::new(view.clone()), live.member_list, metrics.clone()));
         listeners.servers.offer_members(Arc::clone(&members));
         listeners.servers.configure_rooms(live.rooms);
+        listeners.servers.configure_web(live.web);
         let (signals, watch_signals) = oneshot::channel();
         let dispatcher =
             Dispatcher { outbox: Arc::clone(&outbox), members, metrics: metrics.clone() };

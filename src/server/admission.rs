@@ -281,6 +281,12 @@ impl Permit {
         self.from
     }
 
+    /// Counts a silent connection under the address that its proxy has named.
+    pub(super) fn set_source(&mut self, from: IpAddr) {
+        self.from = from;
+        self.mark_silent();
+    }
+
     /// Records that a request is pending. Returns false if the connection was evicted.
     pub(super) fn mark_pending(&mut self) -> bool {
         let mut state = self.admission.state();

@@ -18,7 +18,7 @@ use std::{
 
 use prometheus::IntGauge;
 
-use super::stream::ClientStream;
+use super::{stream::ClientStream, web::MaybeWebSocket};
 use crate::{
     base::limits::{
         INSTANCE_SIGNAL_BACKLOG_BYTES_MAX, MEMBER_SIGNAL_BACKLOG_BYTES_MAX, UNSENT_BYTES_MAX,
@@ -51,7 +51,7 @@ pub(super) enum SessionCommand {
 /// A client's stream with its send buffer and command queue.
 #[derive(Debug)]
 pub(super) struct Connection {
-    stream: Box<dyn ClientStream>,
+    stream: MaybeWebSocket,
     state: Mutex<State>,
 }
 
@@ -114,12 +114,17 @@ pub(super) struct Overflow;
 
 impl Connection {
     pub(super) fn new(stream: Box<dyn ClientStream>) -> Self {
-        Self { stream, state: Mutex::default() }
+        Self { stream: MaybeWebSocket::new(stream), state: Mutex::default() }
     }
 
     /// Returns the stream, for reading and for its metadata.
     pub(super) fn stream(&self) -> &dyn ClientStream {
-        &*self.stream
+        &self.stream
+    }
+
+    /// Returns the same stream, for what concerns WebSocket.
+    pub(super) fn web(&self) -> &MaybeWebSocket {
+        &self.stream
     }
 
     /// Writes a message, buffering what the socket does not accept, and queues `then`.
@@ -135,14 +140,14 @@ impl Connection {
     /// Writes a message from the session's own task, which must flush it. Returns false if the
     /// write failed or the buffer is full.
     pub(super) fn send_local(&self, message: &[u8]) -> bool {
-        let outcome = self.state().write(&*self.stream, message, false);
+        let outcome = self.state().write(&self.stream, message, false);
         matches!(outcome, Outcome::Written | Outcome::Buffered)
     }
 
     fn write(&self, message: &[u8], next: SessionCommand) -> Result<(), Overflow> {
         let mut state = self.state();
         let outcome =
-            state.write(&*self.stream, message, next == SessionCommand::Sent(AfterSend::Close));
+            state.write(&self.stream, message, next == SessionCommand::Sent(AfterSend::Close));
         let next = match outcome {
             // Nothing is left to do, so the task may sleep on.
             Outcome::Written if next == SessionCommand::Sent(AfterSend::Stay) => return Ok(()),
@@ -171,7 +176,7 @@ impl Connection {
     pub(super) fn poll_signals(&self, context: &mut Context<'_>) -> Poll<io::Error> {
         loop {
             let mut state = self.state();
-            let writable = match state.write_signals(&*self.stream) {
+            let writable = match state.write_signals(&self.stream) {
                 Ok(true) => return state.wait(context),
                 Ok(false) => {
                     drop(state);
@@ -188,7 +193,7 @@ impl Connection {
     /// Returns whether the client has yet to read more than the signals of members.
     pub(super) fn is_congested(&self) -> bool {
         let mut state = self.state();
-        matches!(state.flush(&*self.stream), Ok(false))
+        matches!(state.flush(&self.stream), Ok(false))
             && (state.signals.is_none() || state.counted_bytes() > 0)
     }
 
@@ -240,7 +245,7 @@ impl Connection {
 
     /// Writes buffered bytes without blocking. Returns true if none are left.
     pub(super) fn try_flush(&self) -> io::Result<bool> {
-        self.state().flush(&*self.stream)
+        self.state().flush(&self.stream)
     }
 
     /// Waits until all buffered bytes are written.

@@ -18,6 +18,7 @@ use super::{
     rooms::RoomService,
     session::{ServerContext, Session},
     stream::ClientStream,
+    web::WebOptions,
 };
 use crate::{
     base::ids::ChainName,
@@ -62,6 +63,7 @@ impl SessionFactory {
             members: None,
             signals: None,
             rooms: Arc::default(),
+            web: watch::channel(WebOptions::default()).1,
         };
         Self { server: Arc::new(server), outbox, admission }
     }
@@ -74,6 +76,12 @@ impl SessionFactory {
     ) -> Self {
         let server = Arc::make_mut(&mut self.server);
         (server.members, server.rooms) = (members, rooms);
+        self
+    }
+
+    /// Lets its sessions follow these settings for browsers.
+    pub(super) fn with_web(mut self, web: watch::Receiver<WebOptions>) -> Self {
+        Arc::make_mut(&mut self.server).web = web;
         self
     }
 

@@ -7,6 +7,7 @@
 //! - `listener` accepts connections, `factory` creates their sessions, and `admission` enforces the
 //!   connection limits.
 //! - `session` drives one connection; `reader`, `connection`, `stream` and `tls` do its IO.
+//! - `upgrade` switches a browser's connection to the WebSocket of `web`.
 //! - `requests` turns messages into commands. `v2` and `emnet` are the protocols that exchange
 //!   several messages on one connection.
 //! - `reflector` answers EMUDP and STUN. `relay` serves TURN on its sockets, and on the connections
@@ -45,7 +46,9 @@ mod stream;
 mod tests;
 mod tls;
 mod turn;
+mod upgrade;
 mod v2;
+mod web;
 
 use std::{io, net::SocketAddr, sync::Arc};
 
@@ -69,6 +72,7 @@ pub use stream::ClientStream;
 pub use tls::ClientTls;
 #[cfg(test)]
 pub(crate) use v2::presence_at;
+pub(crate) use web::{WebOptions, WebOrigin};
 #[cfg(test)]
 pub(crate) use {
     certifier::Certifier,
@@ -167,6 +171,7 @@ pub struct Servers {
     members: Option<Arc<MemberLists>>,
     signals: Option<Arc<dyn SignalForwarder>>,
     rooms: Arc<RoomService>,
+    web: watch::Receiver<WebOptions>,
 }
 
 impl Servers {
@@ -214,6 +219,7 @@ impl Servers {
             members: None,
             signals: None,
             rooms: Arc::default(),
+            web: watch::channel(WebOptions::default()).1,
         })
     }
 
@@ -250,6 +256,11 @@ impl Servers {
     /// Follows these settings. Without this call, no access token is valid or needed.
     pub(crate) fn configure_rooms(&mut self, options: watch::Receiver<RoomOptions>) {
         self.rooms = Arc::new(RoomService::new(options));
+    }
+
+    /// Follows these settings. Without this call, only pages on loopback may connect.
+    pub(crate) fn configure_web(&mut self, options: watch::Receiver<WebOptions>) {
+        self.web = options;
     }
 
     /// Sends signals through this forwarder. Without this call, they pass through the raft log.
@@ -326,6 +337,7 @@ impl Servers {
             phase.clone(),
         )
         .with_members(self.members, self.rooms)
+        .with_web(self.web)
         .with_signals(self.signals);
         for (protocol, listener, chain) in self.acceptors {
             let factory = factory.for_chain(chain, self.directory.subscribe(), self.relay.clone());
@@ -388,8 +400,12 @@ enum Rejection {
     Ignored(Ignored),
     /// A legacy request to an instance that has not been able to start serving.
     NotReady,
+    /// A page whose origin is not admitted.
+    Origin,
     /// No request within the deadline.
     Overdue,
+    /// A page behind a proxy that is not listed, or does not name it.
+    Proxy,
     /// The registry refused the request.
     Refused(Refusal),
     /// Evicted before it had sent a request.
@@ -411,7 +427,9 @@ impl Rejection {
             Self::Flood => "flood",
             Self::Ignored(ignored) => ignored.reason(),
             Self::NotReady => "not_ready",
+            Self::Origin => "origin",
             Self::Overdue => "overdue",
+            Self::Proxy => "proxy",
             Self::Refused(Refusal::AddressTaken(_)) => "address_taken",
             Self::Refused(Refusal::BadToken) => "bad_token",
             Self::Refused(Refusal::ChainFull) => "chain_full",

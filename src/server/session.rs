@@ -6,7 +6,8 @@
 //! an RST, which can destroy the answer. Results arrive as [`SessionCommand`]s through the
 //! [`Connection`]. Finally the session sends its FIN and waits briefly for the client's.
 //!
-//! EMNet sessions continue in `emnet`, protocol 2 sessions in `v2`, and TURN sessions in `turn`.
+//! EMNet sessions continue in `emnet`, protocol 2 sessions in `v2`, and TURN sessions in `turn`. A
+//! browser's session begins anew after its handshake in `upgrade`.
 
 use std::{
     future::poll_fn,
@@ -40,6 +41,7 @@ use super::{
     relay::RelayService,
     requests::ClientRequest,
     rooms::RoomService,
+    web::WebOptions,
 };
 use crate::{
     base::{
@@ -77,6 +79,7 @@ pub(super) struct ServerContext {
     pub(super) members: Option<Arc<MemberLists>>,
     pub(super) signals: Option<Arc<dyn SignalForwarder>>,
     pub(super) rooms: Arc<RoomService>,
+    pub(super) web: watch::Receiver<WebOptions>,
 }
 
 /// One client connection, with its outbox registration and its admission permit.
@@ -110,6 +113,8 @@ enum SessionStage {
     V2(Box<V2Start>),
     /// Switching to TURN, with the bytes received so far.
     Turn(Vec<u8>),
+    /// Switching to WebSocket, with the bytes received so far.
+    Upgrade(Vec<u8>),
     /// Finished.
     Closed,
 }
@@ -176,6 +181,10 @@ impl Session {
                     }
                     SessionStage::V2(first) => return Box::pin(self.run_v2(first)).await,
                     SessionStage::Turn(first) => return Box::pin(self.run_turn(first)).await,
+                    SessionStage::Upgrade(first) => match Box::pin(self.upgrade(first)).await {
+                        true => SessionStage::Reading,
+                        false => SessionStage::Closed,
+                    },
                     SessionStage::Closed => return,
                 };
             }
@@ -186,17 +195,12 @@ impl Session {
     async fn submit_next_request(&mut self) -> SessionStage {
         let mut reader = RequestReader::new(self.protocol);
         let deadline = self.server.options.borrow().first_message_deadline;
-        let mut may_be_turn = self.protocol == Protocol::Chain
-            && self.server.relay.as_ref().is_some_and(|relay| relay.is_on());
+        let mut is_undecided = self.protocol == Protocol::Chain;
         let opening = self.read_until(&mut reader, deadline, |reader| {
-            if may_be_turn {
-                let bytes = reader.unread();
-                let bytes = &bytes[proxy::header_length(bytes).unwrap_or_default()..];
-                if opens_turn(bytes)? {
-                    return Some(ControlFlow::Break(SessionStage::Turn(bytes.to_vec())));
-                }
-                may_be_turn = false;
+            if is_undecided && let Some(stage) = self.other_protocol(reader.unread())? {
+                return Some(ControlFlow::Break(stage));
             }
+            is_undecided = false;
             self.next_request(reader).map(ControlFlow::Continue)
         });
         let request = match opening.await {
@@ -217,6 +221,19 @@ impl Session {
             true => SessionStage::Waiting { _claim: claim, input: InputState::On { discarded: 0 } },
             false => SessionStage::Closed,
         }
+    }
+
+    /// Returns the stage of a stream that begins with TURN or HTTP; `None` if more bytes are needed
+    /// to tell.
+    fn other_protocol(&self, bytes: &[u8]) -> Option<Option<SessionStage>> {
+        const GET: &[u8] = b"GET ";
+        let bytes = &bytes[proxy::header_length(bytes).unwrap_or_default()..];
+        if self.server.relay.as_ref().is_some_and(|relay| relay.is_on()) && opens_turn(bytes)? {
+            return Some(Some(SessionStage::Turn(bytes.to_vec())));
+        }
+        let is_http = bytes.starts_with(GET) && !self.connection.web().is_websocket();
+        (bytes.len() >= GET.len() || !GET.starts_with(bytes))
+            .then(|| is_http.then(|| SessionStage::Upgrade(bytes.to_vec())))
     }
 
     /// Returns when the request that was just read reached this host, if the rules in force have a
@@ -248,7 +265,7 @@ impl Session {
     }
 
     /// Reads until `find` returns something. Returns `None` on disconnect, timeout or eviction.
-    async fn read_until<T>(
+    pub(super) async fn read_until<T>(
         &self,
         reader: &mut RequestReader,
         deadline: Duration,

@@ -510,7 +510,12 @@ impl Session {
         let route =
             Route { client: self.permit.from(), local: self.connection.stream().local_ip() };
         let (options, directory) = (self.server.options.borrow(), self.server.directory.borrow());
+        let (stream, web) = (self.connection.web(), self.server.web.borrow());
         let servers = match options.client_servers.as_slice() {
+            // The other addresses would lead a page past its proxy.
+            _ if stream.is_proxied() || (stream.is_websocket() && !web.urls.is_empty()) => {
+                web.urls.iter().map(ToString::to_string).collect()
+            }
             [] => directory.servers(route, &self.server.chain),
             configured => configured.to_vec(),
         };

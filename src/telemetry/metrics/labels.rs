@@ -29,7 +29,9 @@ pub(crate) const REJECTION_REASONS: &[&str] = &[
     "not_a_socket",
     "not_owner",
     "not_ready",
+    "origin",
     "overdue",
+    "proxy",
     "silent",
     "slow_reader",
     "taken_over",
@@ -38,6 +40,7 @@ pub(crate) const REJECTION_REASONS: &[&str] = &[
     "too_large",
     "too_many",
     "unknown_message",
+    "websocket",
 ];
 
 pub(crate) const UDP_DROP_REASONS: &[&str] =

@@ -182,6 +182,8 @@ metrics! {
     sessions: IntGaugeVec = "emnetchain_sessions" ["protocol", "tls"];
     /// Client connections that sent a request, by protocol and TLS.
     sessions_started: IntCounterVec = "emnetchain_sessions_started_total" ["protocol", "tls"];
+    /// Open WebSocket connections: one for each page's session, and one for each relayed path.
+    websockets: IntGauge = "emnetchain_websockets";
     /// Protocol 2 clients that joined as new nodes.
     v2_joins: IntCounter = "emnetchain_v2_joins_total";
     /// Protocol 2 clients that resumed their position in a chain.

@@ -7,6 +7,7 @@ mod identity;
 mod joins;
 mod members;
 mod signals;
+mod websocket;
 
 use std::{
     fs::{self, Permissions},

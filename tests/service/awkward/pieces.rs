@@ -181,13 +181,13 @@ fn a_request_is_read_behind_foreign_bytes() {
 }
 
 /// Proves that no client is heard whose first bytes are an HTTP request: a browser can be made to
-/// send one by any page.
+/// send one by any page. A GET is refused, unless it opens a WebSocket (`protocol_2::websocket`).
 #[test]
 fn a_browser_is_not_heard() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let mut tip = waiting(&service, Member(0));
-    let lines = ["POST / HTTP/1.1\r\nhost: x\r\n\r\n", "OPTIONS * HTTP/1.1\r\n\r\n", "GET /"];
+    let lines = ["POST / HTTP/1.1\r\nhost: x\r\n\r\n", "OPTIONS * HTTP/1.1\r\n\r\n", "PUT /"];
     let text = |line| format!("{line}{}", Member(1).connect());
     let messages = lines.iter().flat_map(|line| [0, 2, line.len()].map(|at| (text(line), at)));
     let browsers: Vec<_> = Cut::begin(service.chain(), messages).finish().collect();

@@ -1,0 +1,84 @@
+//! The algorithms of a link's TLS handshake, all of them ring's. With rustls's default provider, a
+//! web page would also download RSA and the NIST curves, which no node uses.
+
+use std::sync::Arc;
+
+use noq_proto::rustls::{
+    Error, SignatureScheme,
+    crypto::{
+        CryptoProvider, GetRandomFailed, KeyProvider, SecureRandom, WebPkiSupportedAlgorithms,
+        ring::{cipher_suite, kx_group, sign::any_eddsa_type},
+    },
+    pki_types::{
+        AlgorithmIdentifier, InvalidSignature, PrivateKeyDer, SignatureVerificationAlgorithm,
+        alg_id,
+    },
+    sign::SigningKey,
+};
+use ring::signature::{ED25519, UnparsedPublicKey};
+
+/// Elsewhere, as in a browser, ring computes AES in software, and ChaCha20 is twice as fast.
+pub(crate) const HAS_FAST_AES: bool =
+    cfg!(any(target_arch = "x86", target_arch = "x86_64", target_arch = "aarch64"));
+
+/// Returns the algorithms of links, with the cheapest cipher first.
+pub(crate) fn provider() -> Arc<CryptoProvider> {
+    let mut cipher_suites = vec![
+        cipher_suite::TLS13_AES_128_GCM_SHA256,
+        cipher_suite::TLS13_AES_256_GCM_SHA384,
+        cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
+    ];
+    if !HAS_FAST_AES {
+        cipher_suites.rotate_right(1);
+    }
+    Arc::new(CryptoProvider {
+        cipher_suites,
+        kx_groups: vec![kx_group::X25519],
+        signature_verification_algorithms: SIGNATURES,
+        secure_random: &SystemGenerator,
+        key_provider: &OnlyEd25519,
+    })
+}
+
+pub(crate) const SIGNATURES: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorithms {
+    all: &[&OnlyEd25519],
+    mapping: &[(SignatureScheme::ED25519, &[&OnlyEd25519])],
+};
+
+/// Hands ring's Ed25519 to rustls.
+#[derive(Debug)]
+struct OnlyEd25519;
+
+impl KeyProvider for OnlyEd25519 {
+    fn load_private_key(&self, key: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, Error> {
+        any_eddsa_type(&key.secret_der().into())
+    }
+}
+
+impl SignatureVerificationAlgorithm for OnlyEd25519 {
+    fn verify_signature(
+        &self,
+        key: &[u8],
+        message: &[u8],
+        signature: &[u8],
+    ) -> Result<(), InvalidSignature> {
+        UnparsedPublicKey::new(&ED25519, key).verify(message, signature).or(Err(InvalidSignature))
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        alg_id::ED25519
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        alg_id::ED25519
+    }
+}
+
+#[derive(Debug)]
+struct SystemGenerator;
+
+impl SecureRandom for SystemGenerator {
+    fn fill(&self, bytes: &mut [u8]) -> Result<(), GetRandomFailed> {
+        getrandom::fill(bytes).or(Err(GetRandomFailed))
+    }
+}

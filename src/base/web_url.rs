@@ -1,0 +1,90 @@
+//! The URL at which a browser reaches an instance.
+
+use std::{fmt, str::FromStr};
+
+use super::host_port;
+
+/// A `ws://` or `wss://` URL without a query, in its normal form.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct WebSocketUrl {
+    pub(crate) is_secure: bool,
+    /// An IPv6 address has no brackets.
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    /// It begins with a slash.
+    pub(crate) path: String,
+}
+
+/// A text that is not a [`WebSocketUrl`]. It is not quoted, because a query may hold a token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("write a WebSocket URL like wss://chain.example/path, without user, query or fragment")]
+pub(crate) struct WebSocketUrlError;
+
+impl FromStr for WebSocketUrl {
+    type Err = WebSocketUrlError;
+
+    fn from_str(text: &str) -> Result<Self, WebSocketUrlError> {
+        let (scheme, rest) = text.trim().split_once("://").ok_or(WebSocketUrlError)?;
+        let (is_secure, default_port) = match scheme.to_ascii_lowercase().as_str() {
+            "ws" => (false, 80),
+            "wss" => (true, 443),
+            _ => return Err(WebSocketUrlError),
+        };
+        let (address, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let (host, port) =
+            host_port::parse(address, "", default_port).map_err(|_| WebSocketUrlError)?;
+        if port == 0 || !path.bytes().all(|it| it.is_ascii_graphic() && !b"?#".contains(&it)) {
+            return Err(WebSocketUrlError);
+        }
+        Ok(Self { is_secure, host: host.to_lowercase(), port, path: format!("/{path}") })
+    }
+}
+
+impl WebSocketUrl {
+    /// Reads a URL or a `host:port` that a service advertises. A secure session never moves to a
+    /// plain one.
+    pub(crate) fn advertised(text: &str, is_secure: bool) -> Option<Self> {
+        let scheme = if is_secure { "wss" } else { "ws" };
+        let url = text.parse().or_else(|_| format!("{scheme}://{text}").parse());
+        url.ok().filter(|url: &Self| url.is_secure || !is_secure)
+    }
+
+    /// Removes the last segment of the path, which in a page's URL names the chain.
+    pub(crate) fn take_chain_name(&mut self) -> String {
+        self.path.split_off(self.path.rfind('/').map_or(0, |slash| slash + 1))
+    }
+
+    /// Returns `host:port`.
+    pub(crate) fn authority(&self) -> String {
+        let Self { host, port, .. } = self;
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    }
+}
+
+impl fmt::Display for WebSocketUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let scheme = if self.is_secure { "wss" } else { "ws" };
+        write!(f, "{scheme}://{}{}", self.authority(), self.path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_url_has_one_normal_form() {
+        for (text, normal) in [
+            (" WSS://Chain.Example ", "wss://chain.example:443/"),
+            ("ws://[::1]/A/", "ws://[::1]:80/A/"),
+            ("ws://a:8081/b", "ws://a:8081/b"),
+        ] {
+            assert_eq!(text.parse::<WebSocketUrl>().unwrap().to_string(), normal);
+        }
+        for text in
+            ["", "a:1", "http://a", "ws://", "ws://a:0", "ws://u@a", "ws://a/?b", "ws://a?b"]
+        {
+            assert_eq!(text.parse::<WebSocketUrl>(), Err(WebSocketUrlError), "{text}");
+        }
+    }
+}

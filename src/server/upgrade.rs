@@ -1,0 +1,87 @@
+//! The WebSocket handshake of a session on the chain port.
+
+use tungstenite::handshake::{
+    machine::TryParse as _,
+    server::{Request, create_response, write_response},
+};
+
+use super::{Protocol, Rejection, reader::RequestReader, session::Session, web::WebRefusal};
+use crate::{base::limits::WEBSOCKET_HANDSHAKE_TIMEOUT, wire::WireError};
+
+/// What a proxy gets that does not pass the upgrade on, and a person who opens the port.
+const UPGRADE_REQUIRED: &[u8] = b"HTTP/1.1 426 Upgrade Required\r\n\
+    upgrade: websocket\r\nsec-websocket-version: 13\r\nconnection: upgrade, close\r\n\
+    content-type: text/plain\r\n\r\n\
+    This is the chain port of EMNetChain, where pages connect by WebSocket.\n\
+    A proxy must use HTTP/1.1, and pass the headers Upgrade and Connection on.\n";
+
+impl Session {
+    /// Completes the handshake that begins with the `first` bytes. Returns whether the session goes
+    /// on, inside the WebSocket.
+    pub(super) async fn upgrade(&mut self, first: Vec<u8>) -> bool {
+        let mut reader = RequestReader::new(Protocol::Chain);
+        reader.push(&first);
+        let deadline = self.server.options.borrow().first_message_deadline;
+        let mut searched = 0_usize;
+        let head = self.read_until(&mut reader, deadline.min(WEBSOCKET_HANDSHAKE_TIMEOUT), |it| {
+            // Parsing all again after each byte would take quadratic time.
+            let new = &it.unread()[searched.saturating_sub(3)..];
+            searched = it.unread().len();
+            new.windows(4).any(|bytes| bytes == b"\r\n\r\n").then_some(())
+        });
+        if head.await.is_none() {
+            return false;
+        }
+        let Some((length, request, response)) = accept(reader.unread()) else {
+            self.reject(Rejection::Wire(WireError::Http));
+            self.connection.send_local(UPGRADE_REQUIRED);
+            self.close(&mut |_| {}).await;
+            return false;
+        };
+        if !self.connection.send_local(&response) || !self.flushed().await {
+            return false;
+        }
+        let peer = self.permit.from();
+        let admitted = self.server.web.borrow().admit(request.headers(), peer);
+        let (stream, is_proxied) = (self.connection.web(), admitted.is_ok_and(|it| it != peer));
+        stream.upgrade(&reader.unread()[length..], is_proxied, &self.server.metrics);
+        match admitted {
+            Ok(client) => self.permit.set_source(client),
+            // A script cannot see the status of a failed handshake, but it sees a close frame.
+            Err(refusal) => {
+                let is_origin = refusal == WebRefusal::Origin;
+                self.reject(if is_origin { Rejection::Origin } else { Rejection::Proxy });
+                stream.refuse(refusal);
+                self.close(&mut |_| {}).await;
+            }
+        }
+        admitted.is_ok()
+    }
+}
+
+/// Returns the length of a valid handshake, its request, and the response.
+fn accept(bytes: &[u8]) -> Option<(usize, Request, Vec<u8>)> {
+    let (length, request) = Request::try_parse(bytes).ok()??;
+    let mut response = Vec::new();
+    write_response(&mut response, &create_response(&request).ok()?).ok()?;
+    Some((length, request, response))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{fuzz::Target, server::web::WebOptions};
+
+    #[test]
+    fn fuzz_handshakes() {
+        let valid = b"GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
+            Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
+            Origin: http://[::1]:80\r\nX-Forwarded-For: 192.0.2.1, [::1]:7\r\n\r\n";
+        let options = WebOptions { proxies: vec!["::1".parse().unwrap()], ..Default::default() };
+        Target::new("handshake", 1 << 20).with([valid.to_vec()]).run(3000, |input, _| {
+            let Some((length, request, response)) = accept(input) else { return false };
+            assert!(length <= input.len() && response.starts_with(b"HTTP/1.1 101 "));
+            options.admit(request.headers(), "::1".parse().unwrap()).is_ok()
+        });
+    }
+}
