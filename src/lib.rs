@@ -49,7 +49,7 @@
 )]
 #![cfg_attr(
     target_arch = "wasm32",
-    allow(dead_code, unused_imports, reason = "nothing drives the client's core in a browser")
+    allow(dead_code, unused_imports, reason = "a browser starts no native node")
 )]
 
 #[cfg(test)]

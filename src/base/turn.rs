@@ -40,3 +40,9 @@ impl TurnFraming {
         Ok(stream.split_off(..total))
     }
 }
+
+/// Tells a client's request from its data, which congestion may drop. The type of a TURN request is
+/// below 16 (RFC 8489, 5).
+pub(crate) fn is_request(message: &[u8]) -> bool {
+    matches!(message, [0, 0..16, ..])
+}

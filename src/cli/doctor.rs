@@ -6,8 +6,11 @@ use serde_json::json;
 
 use super::{args::DoctorArgs, failure::Failure, joining};
 use crate::{
-    base::sanitise::{escaped, plain},
-    client::doctor::{CheckStatus, Diagnosis, diagnose},
+    base::{
+        sanitise::{escaped, plain},
+        web_url::WebSocketUrl,
+    },
+    client::doctor::{CheckStatus, Diagnosis, diagnose, diagnose_web},
     platform::console::{Exit, try_say},
 };
 
@@ -21,7 +24,14 @@ pub(super) fn run(args: &DoctorArgs) -> Result<Exit, Failure> {
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::internal(format!("cannot start: {error}")))?;
-    let findings = runtime.block_on(Box::pin(diagnose(&url, &options, &access_token, args.join)));
+    let findings = match web_url(&url, args)? {
+        Some(url) => {
+            let origin = args.origin.as_deref().map(str::parse).transpose();
+            let origin = origin.map_err(|_| Failure::usage("--origin has a control character"))?;
+            runtime.block_on(Box::pin(diagnose_web(url, &options, origin)))
+        }
+        None => runtime.block_on(Box::pin(diagnose(&url, &options, &access_token, args.join))),
+    };
     // A DNS lookup that timed out may still block its thread.
     runtime.shutdown_background();
     let findings = findings.map_err(Failure::usage)?;
@@ -32,6 +42,17 @@ pub(super) fn run(args: &DoctorArgs) -> Result<Exit, Failure> {
         report(&findings)
     })?;
     Ok(if is_ok { Exit::Clean } else { Exit::Unavailable })
+}
+
+/// Returns the URL if it is a web page's, and checks that the options fit its kind.
+fn web_url(url: &str, args: &DoctorArgs) -> Result<Option<WebSocketUrl>, Failure> {
+    let scheme = url.trim().split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
+    match (matches!(scheme.as_deref(), Some("ws" | "wss")), args.join, &args.origin) {
+        (true, false, _) => url.parse().map(Some).map_err(Failure::usage),
+        (true, true, _) => Err(Failure::usage("--join needs an emnet:// or emnets:// URL")),
+        (false, _, Some(_)) => Err(Failure::usage("--origin needs a ws:// or wss:// URL")),
+        (false, _, None) => Ok(None),
+    }
 }
 
 fn count(findings: &[Diagnosis], status: CheckStatus) -> usize {

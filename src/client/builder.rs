@@ -1,5 +1,5 @@
-//! [`ChainBuilder`], which collects a node's options and starts it, and the constructors of the
-//! handles that use it.
+//! [`ChainBuilder`], which collects a node's options and assembles its parts. `io` and
+//! `browser` start them.
 
 use std::{
     path::PathBuf,
@@ -7,45 +7,28 @@ use std::{
     time::Duration,
 };
 
-use tokio::{
-    sync::{Semaphore, mpsc, oneshot, watch},
-    time::timeout,
-};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::{
-    BlockingNode, Chain, ChainSender, CloseMode, Congestion, IpNetwork, JoinFailed, Node,
-    NodeOptions, NodeSender, Scheme, ServiceUrl, Status,
-    chain::ChainReader,
+    ChainSender, CloseMode, Congestion, IpNetwork, JoinFailed, Node, NodeOptions, NodeSender,
+    ServiceUrl, Status,
     core::{
         Core, DeliveryOptions, NodeSettings, link::quic::TransportOptions, service::JoinSettings,
     },
-    io::{
+    driver::{
+        NodeDriver, SuspendSource,
         commands::NodeShared,
-        events::{EventQueue, EventSink, NodeEventReceiver, QUEUE_BYTES, ReaderSignals},
+        events::{EventQueue, EventSink, QUEUE_BYTES, ReaderSignals},
         intake::CommandIntake,
         members::MemberQueries,
-        proxy::HttpProxy,
-        resolver::{Resolver, is_unknown_name},
-        task::NodeTask,
-        tls::TlsClient,
-        udp::LinkSocket,
     },
     node::SEND_BUDGET_BYTES,
     options::{NodeIdentity, trim},
 };
-use crate::base::{
-    clock,
-    ids::Sides,
-    limits::{LINK_MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX},
-};
 use crate::{
-    platform::suspend::SuspendWatch,
+    base::{clock, ids::Sides, limits::RELIABLE_BYTES_MAX},
     wire::v2::{Secret, client::Credentials},
 };
-
-/// How long `join` waits for DNS to reject a mistyped name. A slower lookup continues in the node's
-/// task.
-const NAME_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Capacity of the channel from the application to the node's task. The task sends what it finds
 /// there together, so this must hold a full batch of packets.
@@ -55,14 +38,14 @@ const COMMANDS_MAX: usize = 96;
 const UNRELIABLE_COMMANDS_MAX: usize = 2048;
 
 /// Ends a node's task.
-type CloseHandle = Option<oneshot::Sender<(CloseMode, Duration)>>;
+pub(super) type CloseHandle = Option<oneshot::Sender<(CloseMode, Duration)>>;
 
 /// The options of a node that is about to join. Created by [`Node::builder`].
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until `join` is awaited"]
 pub struct ChainBuilder {
-    url: String,
-    options: NodeOptions,
+    pub(super) url: String,
+    pub(super) options: NodeOptions,
     transport: TransportOptions,
     excluded: Vec<IpNetwork>,
     requires_encryption: bool,
@@ -70,8 +53,8 @@ pub struct ChainBuilder {
     watches_room: bool,
     access_token: Secret,
     has_direct_links: bool,
-    delivery: DeliveryOptions,
-    event_queue_bytes: usize,
+    pub(super) delivery: DeliveryOptions,
+    pub(super) event_queue_bytes: usize,
 }
 
 impl Node {
@@ -96,40 +79,6 @@ impl Node {
             },
             event_queue_bytes: QUEUE_BYTES,
         }
-    }
-}
-
-impl Chain {
-    /// Joins a chain as its newest node. See [`ServiceUrl`] for the URL syntax.
-    ///
-    /// Returns as soon as the sockets are open. [`Event::Up`](super::Event::Up) then reports each
-    /// neighbour.
-    ///
-    /// # Errors
-    /// If the URL is invalid, its host does not exist, no sockets can be opened or, for
-    /// `emnets://`, the system has no certificate authorities.
-    ///
-    /// # Panics
-    /// Outside a tokio runtime with time and IO enabled.
-    pub async fn join(url: &str) -> Result<Self, JoinFailed> {
-        Self::join_with(url, &NodeOptions::default()).await
-    }
-
-    /// Like [`Self::join`], with options such as a name, a token or a persistent identity.
-    ///
-    /// # Errors
-    /// As [`Self::join`], or if the options are invalid.
-    ///
-    /// # Panics
-    /// Outside a tokio runtime with time and IO enabled.
-    pub async fn join_with(url: &str, options: &NodeOptions) -> Result<Self, JoinFailed> {
-        // Unreliable messages were never congestion controlled for these programs.
-        Node::builder(url).options(options.clone()).unreliable_rate(u64::MAX).start_chain().await
-    }
-
-    /// The earlier name of [`Node::builder`].
-    pub fn builder(url: &str) -> ChainBuilder {
-        Node::builder(url)
     }
 }
 
@@ -258,63 +207,17 @@ impl ChainBuilder {
         Self { event_queue_bytes, ..self }
     }
 
-    /// Joins the chain as its newest node. Returns as soon as the sockets are open.
-    ///
-    /// # Errors
-    /// If the URL or the options are invalid, the URL's host does not exist, no sockets can be
-    /// opened or, for `emnets://`, there is no certificate authority.
-    ///
-    /// # Panics
-    /// Outside a tokio runtime with time and IO enabled.
-    pub async fn join(self) -> Result<Node, JoinFailed> {
-        let reader = Arc::<ReaderSignals>::default();
-        let (sink, events) =
-            NodeEventReceiver::channel(self.event_queue_bytes, Arc::clone(&reader));
-        let (sender, close) = self.start(sink, reader).await?;
-        Ok(Node { sender, events, close })
-    }
-
-    /// Like [`Self::join`], for a program without an async runtime.
-    ///
-    /// # Errors
-    /// As [`Self::join`], or if no thread can be started.
-    ///
-    /// # Panics
-    /// Inside an async runtime.
-    pub fn join_blocking(self) -> Result<BlockingNode, JoinFailed> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let node = runtime.block_on(self.join())?;
-        Ok(BlockingNode::spawn(node, runtime)?)
-    }
-
-    async fn start_chain(mut self) -> Result<Chain, JoinFailed> {
-        self.delivery.message_bytes_max = LINK_MESSAGE_BYTES_MAX;
-        let (sink, reader) = ChainReader::channel();
-        let (sender, close) = self.start(sink, Arc::default()).await?;
-        Ok(Chain::new(sender.hop_by_hop, reader, sender.status, close))
-    }
-
-    /// Spawns the node's task.
-    async fn start(
+    /// Creates the core, and the channels between it and the application's handles.
+    pub(super) fn assemble(
         self,
-        sink: Box<dyn EventSink>,
-        reader: Arc<ReaderSignals>,
-    ) -> Result<(NodeSender, CloseHandle), JoinFailed> {
-        let service: Arc<ServiceUrl> = Arc::new(self.url.parse()?);
-        let identity = self.options.identity(&service.name)?;
-        let tls = self.tls(service.scheme)?;
-        let resolver = Resolver::default();
-        let proxy = HttpProxy::from_env(&service, &resolver);
-        // A proxy may know a name that DNS does not.
-        if proxy.is_none() {
-            check_name(&resolver, &service).await?;
-        }
-        let (tail, head) = (LinkSocket::bind()?, LinkSocket::bind()?);
-        let ports = [tail.port(), head.port()];
-
+        service: &ServiceUrl,
+        (identity, ports): (NodeIdentity, [u16; 2]),
+        (sink, reader): (Box<dyn EventSink>, Arc<ReaderSignals>),
+        suspends: SuspendSource,
+    ) -> Result<(NodeDriver, NodeSender, CloseHandle), JoinFailed> {
         getrandom::u64().map_err(std::io::Error::from)?;
         let key = identity.keys.public.signing;
-        let settings = self.settings(&service, identity, ports);
+        let settings = self.settings(service, identity, ports);
         let core = Core::new(settings, clock::now(), Arc::new(system_random));
         let (queries, query_queue) = MemberQueries::channel();
         let (commands, command_queue) = mpsc::channel(COMMANDS_MAX);
@@ -335,27 +238,21 @@ impl ChainBuilder {
             reader,
             send_budget: Arc::new(Semaphore::new(SEND_BUDGET_BYTES)),
         });
-        let task = NodeTask {
+        let driver = NodeDriver {
             core,
-            service,
-            tls,
-            proxy,
-            tail,
-            head,
             commands: CommandIntake::new(command_queue, reliable_queue, unreliable_queue),
             queries: query_queue,
             events: EventQueue::new(sink),
             status: changed,
             links,
-            resolver,
             close: closed,
             finished,
-            suspends: SuspendWatch::new(),
+            suspends,
             shared: Arc::clone(&shared),
+            is_reader_full: false,
         };
-        tokio::spawn(task.run());
         let hop_by_hop = ChainSender { commands, shared };
-        Ok((NodeSender { hop_by_hop, reliable, unreliable, queries, status }, Some(close)))
+        Ok((driver, NodeSender { hop_by_hop, reliable, unreliable, queries, status }, Some(close)))
     }
 
     fn settings(self, url: &ServiceUrl, identity: NodeIdentity, ports: [u16; 2]) -> NodeSettings {
@@ -378,27 +275,6 @@ impl ChainBuilder {
             excluded: self.excluded.into(),
             delivery: self.delivery,
         }
-    }
-
-    fn tls(&self, scheme: Scheme) -> Result<Option<TlsClient>, JoinFailed> {
-        match (scheme, &self.options.ca) {
-            (Scheme::Secure, ca) => Ok(Some(TlsClient::new(ca.as_deref())?)),
-            (Scheme::Legacy | Scheme::Plain, None) => Ok(None),
-            (Scheme::Legacy | Scheme::Plain, Some(_)) => {
-                let text =
-                    "`ca` is for a URL that begins with emnets://; this one does not use TLS";
-                Err(JoinFailed::Trust(text.to_owned()))
-            }
-        }
-    }
-}
-
-async fn check_name(resolver: &Resolver, service: &ServiceUrl) -> Result<(), JoinFailed> {
-    match timeout(NAME_CHECK_TIMEOUT, resolver.resolve(&service.chain)).await {
-        Ok(Err(source)) if is_unknown_name(&source) => {
-            Err(JoinFailed::Name { host: service.chain.host.clone(), source })
-        }
-        Ok(_) | Err(_) => Ok(()),
     }
 }
 

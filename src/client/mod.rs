@@ -81,41 +81,39 @@
 //! # Other languages
 //!
 //! The Python package `emnetchain-native` has this engine, and `emnetchain` is a Python client
-//! without dependencies. Their nodes share a chain with these.
+//! without dependencies. The npm package `emnetchain` runs this engine in a web page. Their nodes
+//! share a chain with these.
 
-// A browser has no sockets and no threads, so it gets only the core and its types.
-#[cfg(not(target_arch = "wasm32"))]
+// The engine of the npm package, which is built from the same checkout. It is no stable interface.
+#[doc(hidden)]
+pub mod browser;
 mod builder;
-#[cfg(not(target_arch = "wasm32"))]
 mod chain;
 mod core;
 #[cfg(feature = "server")]
 pub(crate) mod doctor;
+mod driver;
 mod event;
+// A browser has no sockets, files or threads.
 #[cfg(not(target_arch = "wasm32"))]
 mod io;
 mod members;
-#[cfg(not(target_arch = "wasm32"))]
 mod node;
 mod node_event;
-#[cfg(not(target_arch = "wasm32"))]
 mod options;
 mod url;
 
 use std::path::PathBuf;
 
-#[cfg(not(target_arch = "wasm32"))]
 pub use self::{
     builder::ChainBuilder,
     chain::{Chain, ChainSender, FlushError},
-    node::{BlockingNode, DeliveryError, Node, NodeSender, SendError},
-    options::NodeOptions,
-};
-pub use self::{
     core::{CloseMode, link::quic::Congestion},
     event::{Event, LinkInfo, LinkPath, Loss, MemberPath, Neighbour, PeerInfo, Status, Trouble},
     members::{Host, Member, MembersError, RoomState},
+    node::{BlockingNode, DeliveryError, Node, NodeSender, SendError},
     node_event::NodeEvent,
+    options::NodeOptions,
     url::{HostPort, Scheme, ServiceUrl, UrlError},
 };
 pub use crate::base::{

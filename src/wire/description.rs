@@ -7,6 +7,8 @@ use std::net::SocketAddr;
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
+use super::pipe::PipeEnd;
+
 /// Entries of each list that count. They bound the checks that a neighbour can cause, and keep a
 /// description within the size of a SIGNAL.
 pub(crate) const HOSTS_MAX: usize = 6;
@@ -46,6 +48,9 @@ pub(crate) struct LinkDescription {
     /// The round of direct checks that `opened` belongs to.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) round: u32,
+    /// Present if this end is a web page: its end of that round's pipe, or else an empty one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) rtc: Option<PipeEnd>,
 }
 
 /// All that one end needs to allocate at a relay.
@@ -130,6 +135,7 @@ mod tests {
             allocations: vec![RelayedCandidate { id: u32::MAX, address }; ALLOCATIONS_MAX],
             rtt: 2000,
             round: u32::MAX,
+            rtc: None,
         }
     }
 

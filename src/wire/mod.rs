@@ -69,6 +69,8 @@ pub(crate) mod members;
 pub(crate) mod multicast;
 mod object;
 #[cfg(feature = "client")]
+pub(crate) mod pipe;
+#[cfg(feature = "client")]
 pub(crate) mod presence;
 #[cfg(test)]
 mod properties;

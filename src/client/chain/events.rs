@@ -1,17 +1,17 @@
 //! Turns the core's events into a `Chain`'s, and queues them. The queue drops the oldest.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Instant,
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
 };
 
 use tokio::sync::broadcast;
 
 use super::pacing::{EVENTS_HIGH_WATER, EVENTS_MAX, ReaderPace};
-use crate::client::{core::ReaderRoom, event::Event, io::events::EventSink, node_event::NodeEvent};
+use crate::{
+    base::clock::Instant,
+    client::{core::ReaderRoom, driver::events::EventSink, event::Event, node_event::NodeEvent},
+};
 
 /// A `Chain`'s end of the queue.
 #[derive(Debug)]

@@ -13,8 +13,8 @@ pub use self::sender::{ChainSender, FlushError};
 use super::{
     SendFailed,
     core::CloseMode,
+    driver::commands::NodeCommand,
     event::{Event, LinkInfo, Neighbour, Status},
-    io::commands::NodeCommand,
 };
 use crate::base::{ids::Part, limits::LINK_DELIVERY_TIMEOUT};
 

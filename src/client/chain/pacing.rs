@@ -4,7 +4,9 @@
 //! therefore waits for a reader that is working through them. It does not wait for a slow or absent
 //! one, which must not stall the chain, and gets [`Event::Missed`](crate::client::Event::Missed).
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use crate::base::clock::Instant;
 
 /// Capacity of the event queue. Beyond it, the oldest events are dropped.
 pub(super) const EVENTS_MAX: usize = 1024;

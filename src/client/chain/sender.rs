@@ -8,7 +8,7 @@ use crate::{
     base::{ids::Part, limits::LINK_MESSAGE_BYTES_MAX},
     client::{
         SendFailed,
-        io::commands::{NodeCommand, NodeShared},
+        driver::commands::{NodeCommand, NodeShared},
     },
 };
 

@@ -1,6 +1,9 @@
 //! What the core asks its caller to do.
 
-use std::{fmt, net::SocketAddr};
+use std::{
+    fmt,
+    net::{IpAddr, Ipv6Addr, SocketAddr},
+};
 
 use crate::{
     base::{ids::Part, room::RoomError},
@@ -9,6 +12,7 @@ use crate::{
         node_event::NodeEvent,
         url::HostPort,
     },
+    wire::pipe::PipeEnd,
 };
 
 /// An effect for the caller to perform.
@@ -51,6 +55,47 @@ pub(crate) enum Action {
     WriteRelay { channel: u64, bytes: Vec<u8> },
     /// Close a socket or connection to a relay.
     CloseRelay(u64),
+    /// Set up or end a pipe, and report `Input::Pipe`.
+    Pipe(PipeId, PipeAction),
+}
+
+/// Identifies a *pipe*: an unreliable data channel between two web pages. It is random.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PipeId(pub(crate) u32);
+
+impl PipeId {
+    /// A pipe's datagrams go to an address in this discard-only network, and come from it.
+    const PREFIX: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 1, 0, 0, 0);
+
+    pub(super) fn address(self) -> SocketAddr {
+        (Ipv6Addr::from_bits(Self::PREFIX.to_bits() | u128::from(self.0)), 1).into()
+    }
+
+    pub(crate) fn of_address(address: SocketAddr) -> Option<Self> {
+        let IpAddr::V6(ip) = address.ip() else { return None };
+        (ip.to_bits() ^ Self::PREFIX.to_bits()).try_into().ok().map(Self)
+    }
+}
+
+/// What to do with a pipe.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum PipeAction {
+    /// Create it, and gather candidates. One of its ends is the DTLS client.
+    Open {
+        is_client: bool,
+    },
+    /// Apply the other end's description, which later calls extend by candidates.
+    Connect(Box<PipeEnd>),
+    Close,
+}
+
+/// What the caller reports of a pipe.
+#[derive(Debug)]
+pub(crate) enum PipeEvent<'a> {
+    /// This end's description, with all candidates so far.
+    Described(&'a PipeEnd),
+    Opened,
+    Received(&'a [u8]),
 }
 
 /// One of the node's two UDP sockets, named after the side that announces its address. Any number

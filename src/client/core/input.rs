@@ -7,12 +7,14 @@ use std::{
 };
 
 use super::{
-    action::{ConnectionId, SocketId},
+    action::{ConnectionId, PipeEvent, PipeId, SocketId},
+    network::PageNetwork,
     service::{Alternatives, ServiceRoute},
     shutdown::CloseMode,
 };
 use crate::{
     base::ids::{MemberId, Part},
+    client::event::Trouble,
     wire::{Object, WireError, v2::Secret},
 };
 
@@ -27,8 +29,8 @@ pub(crate) enum Input<'a> {
     Routed { to: Option<MemberId>, bytes: &'a [u8] },
     /// A datagram arrived on one of the two sockets.
     Datagram { socket: SocketId, from: SocketAddr, bytes: &'a [u8] },
-    /// The TLS handshake failed.
-    TlsFailed { connection: ConnectionId, why: String },
+    /// The handshake of TLS or WebSocket failed.
+    Rejected { connection: ConnectionId, trouble: Trouble },
     /// A connection has ended. `why` is set if it was never established.
     Disconnected { connection: ConnectionId, why: Option<String> },
     /// The application closes the node, which may flush for `linger`.
@@ -56,6 +58,10 @@ pub(crate) enum Input<'a> {
     RelayReceived { channel: u64, bytes: &'a [u8] },
     /// The socket or connection to a relay has failed.
     RelayClosed { channel: u64, why: String },
+    /// The node is a web page, which knows this much of the service. It precedes any link.
+    Page(PageNetwork),
+    /// Something has happened to a pipe.
+    Pipe(PipeId, PipeEvent<'a>),
     /// The system was suspended for this long, which the monotonic clock has not counted.
     Suspended(Duration),
     /// The application has a new access token.

@@ -22,7 +22,7 @@ pub(super) mod keys;
 pub(super) mod link;
 mod messaging;
 pub(super) mod multicast;
-mod network;
+pub(super) mod network;
 mod queue;
 mod random;
 pub(super) mod service;
@@ -162,12 +162,16 @@ impl Core {
                     self.route_link_message(message);
                 }
             }
-            Input::TlsFailed { connection, why } => service.handle_tls_failure(connection, why),
+            Input::Rejected { connection, trouble } => {
+                service.handle_rejection(connection, trouble)
+            }
             Input::Disconnected { connection, why } => service.handle_disconnected(connection, why),
             Input::OnlyFamily { is_v4 } => service.prefer_family(is_v4),
             Input::Rebound { socket, port } => service.handle_rebound(socket, port),
             Input::Discovered(route) => service.handle_discovered(route),
             Input::Interfaces(interfaces) => service.set_interfaces(interfaces),
+            Input::Page(page) => service.set_page(page),
+            Input::Pipe(id, event) => links.handle_pipe_event(id, &event),
             Input::AccessToken(token) => service.set_access_token(token.0),
             Input::Suspended(time) => {
                 links.wake_member_links();
@@ -271,7 +275,7 @@ impl Core {
             Some(ShutdownStep::NotifyNeighbours) => self.links.announce_leave(),
             Some(ShutdownStep::Stop) => {
                 self.links.close_member_links();
-                self.links.release_relays();
+                self.links.release_paths();
             }
             None => {}
         }

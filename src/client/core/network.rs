@@ -2,6 +2,7 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
+    sync::Arc,
     time::Duration,
 };
 
@@ -23,6 +24,17 @@ pub(super) struct NetworkView<'a> {
     /// Whether the service is reached by TLS.
     pub(super) is_secure: bool,
     pub(super) round_trip: Duration,
+    /// Set if the node is a web page, which has no UDP sockets.
+    pub(super) page: Option<&'a Arc<PageNetwork>>,
+}
+
+/// What a web page knows of the service.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PageNetwork {
+    /// The instances that it has URLs for, by the addresses that stand for those.
+    pub(crate) instances: Vec<SocketAddr>,
+    /// Its address, as an instance sees it.
+    pub(crate) seen: Option<IpAddr>,
 }
 
 /// The addresses of one socket.

@@ -117,8 +117,7 @@ impl DoctorConnection {
     ) -> Result<Object, StepError> {
         let exchange = async {
             // After a failed write, an ERROR may still be there to read.
-            let _ = self.stream.write_all(lines.as_bytes()).await;
-            let _ = self.stream.flush().await;
+            let _ = self.write_bytes(lines.as_bytes()).await;
             self.read_until(awaited).await
         };
         timeout(within, exchange).await.unwrap_or(Err(StepError::Silent { awaited, within }))
@@ -130,13 +129,23 @@ impl DoctorConnection {
         timeout(STEP_TIMEOUT, self.read_until(awaited)).await.unwrap_or(Err(silent))
     }
 
+    pub(super) async fn write_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.stream.write_all(bytes).await?;
+        self.stream.flush().await
+    }
+
+    pub(super) async fn read_byte(&mut self) -> io::Result<u8> {
+        self.read_bytes += 1;
+        match self.read_bytes {
+            ..=READ_BYTES_MAX => self.stream.read_u8().await,
+            _ => Err(io::ErrorKind::QuotaExceeded.into()),
+        }
+    }
+
     /// Skips other messages, but not an ERROR.
     async fn read_until(&mut self, awaited: &'static str) -> Result<Object, StepError> {
         // By the byte, so that nothing of the next message is consumed.
-        while self.read_bytes < READ_BYTES_MAX
-            && let Ok(byte) = self.stream.read_u8().await
-        {
-            self.read_bytes += 1;
+        while let Ok(byte) = self.read_byte().await {
             let Some(Ok(object)) = self.decoder.next(&mut &[byte][..]) else { continue };
             if object.text("msg") == Some(awaited) {
                 return Ok(object);

@@ -21,6 +21,7 @@ pub(crate) enum DoctorCheck {
     Stun,
     Nat,
     Relay,
+    Web,
 }
 
 /// How a check ended.

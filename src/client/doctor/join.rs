@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     base::clock,
-    client::options::node_keys,
+    client::options::{node_keys, random_bytes},
     wire::{
         room::{BAD_ACCESS_TOKEN, REMOVED, ROOM_CLOSED, TOKEN_EXPIRED},
         v2::{
@@ -111,7 +111,7 @@ fn prepare(instance: &GreetedInstance, chain: &TrialChain) -> io::Result<(String
         Credentials { secret, chain, token, name, access_token, ..Credentials::default() };
     let connect =
         NodeRequest::connect([tail.local_addr()?, head.local_addr()?], 1, &[], &credentials);
-    let keys = node_keys(None)?;
+    let keys = node_keys(random_bytes()?)?;
     let identify = credentials.identify(1, keys.public, false, |bytes| keys.sign(bytes));
     Ok((connect.encode() + &identify + &credentials.access(), [tail, head]))
 }

@@ -3,6 +3,7 @@
 //! The name is resolved, and each address is greeted (`instance`), then each further one that the
 //! instances advertise. After that, `join` and `relay` run at every instance while `nat` queries
 //! the STUN servers. Every step has a timeout and every list a limit, so a run always ends.
+//! A page's URL gets the checks of `web` instead.
 
 mod connection;
 mod finding;
@@ -10,6 +11,7 @@ mod instance;
 mod join;
 mod nat;
 mod relay;
+mod web;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,6 +20,7 @@ use std::{
 };
 
 use tokio::{task::JoinSet, time::timeout};
+use tungstenite::http::HeaderValue;
 
 pub(crate) use self::finding::{CheckStatus, Diagnosis};
 use self::{
@@ -37,7 +40,7 @@ use super::{
     options::{NodeOptions, trim},
     url::{HostPort, Scheme, ServiceUrl},
 };
-use crate::base::ids::is_local;
+use crate::base::{ids::is_local, web_url::WebSocketUrl};
 
 /// The most addresses that are checked from each source: the URL, and what instances advertise.
 const ADDRESSES_MAX: usize = 16;
@@ -75,6 +78,36 @@ pub(crate) async fn diagnose(
         }
     }
     doctor.findings.sort_by_key(|finding| finding.check);
+    Ok(doctor.findings)
+}
+
+/// Checks the URL of a web page with this `origin`.
+///
+/// # Errors
+///
+/// If the CA file is unusable.
+pub(crate) async fn diagnose_web(
+    mut url: WebSocketUrl,
+    options: &NodeOptions,
+    origin: Option<HeaderValue>,
+) -> Result<Vec<Diagnosis>, JoinFailed> {
+    url.take_chain_name();
+    let service: ServiceUrl = url.authority().parse()?;
+    let tls = url.is_secure.then(|| TlsClient::new(options.ca.as_deref())).transpose()?;
+    let resolver = Resolver::default();
+    let mut doctor = Doctor { service, tls, proxy: None, resolver, findings: Vec::new() };
+    let (mut findings, mut advertised) = doctor.greet_as_page(&url, origin.as_ref()).await;
+    advertised.sort_by_key(ToString::to_string);
+    advertised.dedup();
+    for other in advertised.iter().filter(|other| **other != url).take(ADDRESSES_MAX) {
+        let (mut more, _) = doctor.greet_as_page(other, origin.as_ref()).await;
+        for advice in more.iter_mut().filter_map(|finding| finding.advice.as_mut()) {
+            advice.push_str("; the service advertises this URL, which --web-urls changes");
+        }
+        findings.extend(more);
+    }
+    excuse_if_any_works(&mut findings);
+    doctor.findings.extend(findings);
     Ok(doctor.findings)
 }
 
@@ -180,6 +213,28 @@ impl Doctor {
         });
         let (findings, instances): (_, Vec<_>) = concurrently(greetings).await.into_iter().unzip();
         (findings, instances.into_iter().flatten().collect())
+    }
+
+    /// Returns the findings about each address of a URL, and the URLs that they advertise.
+    async fn greet_as_page(
+        &mut self,
+        url: &WebSocketUrl,
+        origin: Option<&HeaderValue>,
+    ) -> (Vec<Diagnosis>, Vec<WebSocketUrl>) {
+        let mut addresses =
+            self.resolve([HostPort { host: url.host.clone(), port: url.port }]).await;
+        if addresses.keys().any(|at| has_route(*at)) {
+            self.skip_unroutable(&mut addresses);
+        }
+        // Unlike a native node, a browser verifies an IP address as it stands.
+        let tls =
+            url.is_secure.then(|| self.tls.clone().or_else(|| TlsClient::new(None).ok())).flatten();
+        let greetings = addresses.into_keys().map(|at| {
+            let tls = tls.clone().map(|tls| (tls, url.host.clone()));
+            web::greet(url.clone(), InstanceAddress { at, tls, proxy: None }, origin.cloned())
+        });
+        let (findings, urls): (_, Vec<_>) = concurrently(greetings).await.into_iter().unzip();
+        (findings, urls.concat())
     }
 
     /// Returns the chain to join, if any, and reports what that leaves unchecked.

@@ -25,6 +25,7 @@ use crate::{
             action::ConnectionId,
             service::{ADDRESSES_MAX, Alternatives},
         },
+        event::Trouble,
         url::HostPort,
     },
     wire::{Decoder, Dialect},
@@ -100,8 +101,8 @@ pub(super) async fn run_connection(
                         _ = exchange(stream, connection, request, requests, &reports).await
                     }
                     Err(error) => {
-                        let why = format!("{host}: {error}");
-                        let _ = reports.send(Input::TlsFailed { connection, why }).await;
+                        let trouble = Trouble::new(format!("{host}: {error}"));
+                        let _ = reports.send(Input::Rejected { connection, trouble }).await;
                     }
                 },
             }

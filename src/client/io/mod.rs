@@ -1,15 +1,14 @@
-//! The node's IO: a tokio task that drives [`super::core`], and the sockets, DNS lookups and TLS
-//! handshakes that it uses.
+//! A native node's IO: a tokio task around the [`super::driver`], and the sockets, DNS lookups, TLS
+//! handshakes and files that it uses.
 
-pub(super) mod commands;
 mod dial;
-pub(super) mod events;
-pub(super) mod intake;
+mod identity;
 mod interfaces;
-pub(super) mod members;
+mod key_file;
 pub(super) mod proxy;
 pub(super) mod relay;
 pub(super) mod resolver;
-pub(super) mod task;
+mod start;
+mod task;
 pub(super) mod tls;
 pub(super) mod udp;

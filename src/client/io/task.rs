@@ -1,25 +1,17 @@
-//! The node's event loop. It feeds datagrams, connection events, commands and timeouts into the
-//! [`Core`], and executes the actions that the core returns. It contains no protocol logic.
+//! A native node's event loop. It feeds datagrams, connection events and timeouts into the
+//! [`NodeDriver`], and executes the actions that it returns. It contains no protocol logic.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use tokio::{
-    sync::{mpsc, oneshot, watch},
+    sync::mpsc,
     task::AbortHandle,
     time::{Instant, sleep_until},
 };
 
 use super::{
-    commands::NodeShared,
     dial::{self, Destination},
-    events::EventQueue,
-    intake::CommandIntake,
     interfaces,
-    members::MemberQueries,
     proxy::HttpProxy,
     relay::{RelayChannel, RelayReport},
     resolver::Resolver,
@@ -27,21 +19,15 @@ use super::{
     udp::LinkSocket,
 };
 use crate::{
-    base::{
-        clock,
-        ids::{Part, Sides},
-        limits::LINK_DELIVERY_TIMEOUT,
-        mutex,
-    },
+    base::ids::Part,
     client::{
         core::{
-            CloseMode, Core, CoreOutput, Input,
+            Input,
             action::{Action, ConnectionId},
         },
-        event::{LinkInfo, Status},
+        driver::NodeDriver,
         url::{HostPort, ServiceUrl},
     },
-    platform::suspend::SuspendWatch,
 };
 
 /// The receive buffer, which holds a batch of coalesced datagrams.
@@ -58,25 +44,15 @@ const OPEN_NAT_TTL: u32 = 3;
 const REQUESTS_MAX: usize = 1024;
 
 /// The state and sockets of a running node.
-pub(crate) struct NodeTask {
-    pub(crate) core: Core,
-    pub(crate) service: Arc<ServiceUrl>,
+pub(super) struct NodeTask {
+    pub(super) driver: NodeDriver,
+    pub(super) service: Arc<ServiceUrl>,
     /// Set for `emnets://`.
-    pub(crate) tls: Option<TlsClient>,
-    pub(crate) proxy: Option<HttpProxy>,
-    pub(crate) tail: LinkSocket,
-    pub(crate) head: LinkSocket,
-    pub(crate) commands: CommandIntake,
-    pub(crate) queries: MemberQueries,
-    pub(crate) events: EventQueue,
-    pub(crate) links: watch::Sender<Sides<Option<LinkInfo>>>,
-    pub(crate) status: watch::Sender<Status>,
-    pub(crate) resolver: Resolver,
-    /// Separate from the commands, which are not read while a send queue is full.
-    pub(crate) close: oneshot::Receiver<(CloseMode, Duration)>,
-    pub(crate) finished: watch::Sender<bool>,
-    pub(crate) suspends: SuspendWatch,
-    pub(crate) shared: Arc<NodeShared>,
+    pub(super) tls: Option<TlsClient>,
+    pub(super) proxy: Option<HttpProxy>,
+    pub(super) tail: LinkSocket,
+    pub(super) head: LinkSocket,
+    pub(super) resolver: Resolver,
 }
 
 /// Aborts a task when dropped.
@@ -105,7 +81,7 @@ struct NodeOperations {
 
 impl NodeTask {
     /// Runs the node until the application has left, or the service refuses it.
-    pub(crate) async fn run(mut self) {
+    pub(super) async fn run(mut self) {
         let (reporter, mut reports) = mpsc::channel(16);
         let (relay_reporter, mut relay_reports) = mpsc::channel(INPUTS_PER_TURN);
         let mut running = NodeOperations {
@@ -117,57 +93,30 @@ impl NodeTask {
         };
         let operations = &mut running;
         let (mut buffer, mut relayed) = (vec![0; BATCH_BYTES_MAX], Vec::new());
-        let mut is_reader_full = self.drive(operations).await;
-        while !self.core.is_closed() {
-            let (is_running, deadline) = (self.core.is_running(), self.core.poll_timeout());
-            let reader_deadline = self.events.poll_timeout();
-            let deadline = reader_deadline.map_or(deadline, |at| at.min(deadline));
+        self.drive(operations).await;
+        while !self.driver.core.is_closed() {
+            let deadline = self.driver.poll_timeout();
             tokio::select! {
-                Some(command) = self.commands.next(&self.core), if is_running => {
-                    self.note_suspend();
-                    self.commands.handle_batch(command, &mut self.core);
-                }
-                Some(query) = self.queries.next() => {
-                    self.queries.start(query, &mut self.core);
-                }
-                close = &mut self.close, if is_running => {
-                    self.commands.drain(&mut self.core, &self.shared);
-                    let (mode, linger) = close.unwrap_or((CloseMode::Leave, LINK_DELIVERY_TIMEOUT));
-                    self.core.handle(Input::Close { mode, linger }, clock::now());
-                }
+                () = self.driver.serve_application() => {}
                 Some(report) = reports.recv() => {
                     if let Input::Disconnected { connection, .. } = &report {
                         operations.connections.remove(connection);
                     }
-                    self.core.handle(report, clock::now());
+                    self.driver.handle(report);
                 }
                 _ = relay_reports.recv_many(&mut relayed, INPUTS_PER_TURN) => {
                     relayed.drain(..).for_each(|report| self.handle_relay_report(report));
                 }
                 () = self.tail.readable() => self.receive(Part::Tail, &mut buffer),
                 () = self.head.readable() => self.receive(Part::Head, &mut buffer),
-                () = self.shared.reader.has_read.notified(), if is_reader_full => {
-                    self.events.handle_read();
-                }
                 () = sleep_until(Instant::from_std(deadline)) => {}
             }
-            is_reader_full = self.drive(operations).await;
+            self.drive(operations).await;
         }
-        self.commands.drain(&mut self.core, &self.shared);
-        self.core.abandon_queues();
-        self.commands.complete_flushes(&mut self.core, &self.shared);
-        // The process may exit next, so the requests that free the allocations must be written
-        // first. A relay's task ends soon after its channel is dropped.
+        // A relay's task writes the request that frees its allocation, and ends soon after its
+        // channel is dropped.
         drop(running);
-        while relay_reports.recv().await.is_some() {}
-        self.finished.send_replace(true);
-    }
-
-    /// Must precede new messages, which would otherwise age with the old ones.
-    fn note_suspend(&mut self) {
-        if let Some(time) = self.suspends.poll() {
-            self.core.handle(Input::Suspended(time), clock::now());
-        }
+        self.driver.finish(async { while relay_reports.recv().await.is_some() {} }).await;
     }
 
     fn receive(&mut self, part: Part, buffer: &mut [u8]) {
@@ -176,8 +125,7 @@ impl NodeTask {
         while count < INPUTS_PER_TURN
             && socket.try_receive(buffer, |from, bytes| {
                 count += 1;
-                // A time from before a preemption would understate the round trip.
-                self.core.handle(Input::Datagram { socket: part, from, bytes }, clock::now());
+                self.driver.handle(Input::Datagram { socket: part, from, bytes });
             })
         {
             // An empty datagram counts too.
@@ -186,41 +134,21 @@ impl NodeTask {
     }
 
     fn handle_relay_report(&mut self, report: RelayReport) {
-        let now = clock::now();
         match report {
             RelayReport::Received { id, bytes } => {
-                self.core.handle(Input::RelayReceived { channel: id, bytes: &bytes }, now);
+                self.driver.handle(Input::RelayReceived { channel: id, bytes: &bytes });
             }
             RelayReport::Closed { id, why } => {
-                self.core.handle(Input::RelayClosed { channel: id, why }, now);
+                self.driver.handle(Input::RelayClosed { channel: id, why });
             }
         }
     }
 
-    /// Lets the core act on the inputs so far, and executes its actions. Returns whether delivery
-    /// waits for the reader.
-    async fn drive(&mut self, operations: &mut NodeOperations) -> bool {
-        self.note_suspend();
-        let now = clock::now();
-        let room = self.events.room(now);
-        let CoreOutput { actions, is_reader_full } = self.core.drive(room, now);
-        if is_reader_full {
-            self.events.handle_full(now);
-        }
-        // Publish the status first: an application may send as soon as it sees `Event::Up`.
-        let (status, links) = (self.core.status(), self.core.links());
-        self.status.send_if_modified(|old| std::mem::replace(old, status.clone()) != status);
-        self.links.send_if_modified(|old| std::mem::replace(old, links) != links);
-        self.shared.departures.record(self.core.take_departures());
-        if let Some(paths) = self.core.take_member_paths() {
-            *mutex::lock(&self.shared.paths) = paths;
-        }
-        self.shared.rejected.store(self.core.rejected(), Ordering::Relaxed);
-        for action in actions {
+    async fn drive(&mut self, operations: &mut NodeOperations) {
+        for action in self.driver.drive() {
             self.execute(action, operations).await;
         }
-        self.commands.complete_flushes(&mut self.core, &self.shared);
-        is_reader_full
+        self.driver.complete_flushes();
     }
 
     fn socket(&self, part: Part) -> &LinkSocket {
@@ -302,9 +230,10 @@ impl NodeTask {
                 }
             }
             Action::CloseRelay(channel) => _ = operations.relays.remove(&channel),
-            Action::Emit(event) => self.events.emit(event),
-            Action::AnswerQuery { id, result } => self.queries.complete(id, result),
-            Action::AnswerCall { id, result } => self.queries.complete_change(id, result),
+            Action::Pipe(..) => unreachable!("only a page has pipes"),
+            Action::Emit(event) => self.driver.events.emit(event),
+            Action::AnswerQuery { id, result } => self.driver.queries.complete(id, result),
+            Action::AnswerCall { id, result } => self.driver.queries.complete_change(id, result),
         }
     }
 }

@@ -22,7 +22,7 @@ pub use self::{
     error::{DeliveryError, SendError},
     sender::NodeSender,
 };
-use super::{core::CloseMode, io::events::NodeEventReceiver, node_event::NodeEvent};
+use super::{core::CloseMode, driver::events::NodeEventReceiver, node_event::NodeEvent};
 use crate::base::limits::LINK_DELIVERY_TIMEOUT;
 
 /// A node in a chain: a [`Stream`] of events, with all methods of [`NodeSender`]. It is made by

@@ -11,7 +11,8 @@ use crate::{
         room::{Expulsion, RoomAction, RoomError, StateBytes},
     },
     client::{
-        core::service::MemberQueryKind, io::members::MemberQuery, members::RoomState, options::trim,
+        core::service::MemberQueryKind, driver::members::MemberQuery, members::RoomState,
+        options::trim,
     },
     wire::v2::Secret,
 };

@@ -19,9 +19,9 @@ use crate::{
     client::{
         chain::ChainSender,
         core::{action::MemberQueryResult, service::MemberQueryKind},
+        driver::commands::{BudgetedCommand, NodeShared, ReliableCommand, UnreliableCommand},
+        driver::members::MemberQuery,
         event::{LinkInfo, MemberPath, Status},
-        io::commands::{BudgetedCommand, NodeShared, ReliableCommand, UnreliableCommand},
-        io::members::MemberQuery,
         members::{Host, Member, MembersError},
     },
 };

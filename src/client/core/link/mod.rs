@@ -31,7 +31,7 @@ use self::{
     table::{LinkEntry, LinkTable},
 };
 use super::{
-    action::{Action, SocketId},
+    action::{Action, PipeEvent, PipeId, SocketId},
     channel::{LinkId, LinkRequest},
     keys::NodeKeys,
     network::{NetworkView, is_private, likely_cause},
@@ -254,6 +254,10 @@ impl Links {
         self.table.ice_links().for_each(|(_, link)| link.handle_relay_closed(channel, why));
     }
 
+    pub(super) fn handle_pipe_event(&mut self, id: PipeId, event: &PipeEvent<'_>) {
+        self.table.ice_links().for_each(|(_, link)| link.handle_pipe_event(id, event, self.now));
+    }
+
     /// Runs the connectivity checks and the handshakes, by which links come up.
     pub(super) fn advance(&mut self, network: &NetworkView<'_>) {
         self.observe_network(network);
@@ -321,11 +325,11 @@ impl Links {
         }
     }
 
-    /// Frees what the links hold at relays, because the node ends.
-    pub(super) fn release_relays(&mut self) {
+    /// Frees the links' allocations and pipes, because the node ends.
+    pub(super) fn release_paths(&mut self) {
         self.table
             .ice_links()
-            .for_each(|(_, link)| link.release_relays(self.now, &mut self.actions));
+            .for_each(|(_, link)| link.release_paths(self.now, &mut self.actions));
     }
 
     fn insert(&mut self, spec: LinkSpec, protocol: LinkProtocol) {
@@ -338,11 +342,11 @@ impl Links {
         self.events.extend(spec.member().is_none().then_some(LinkEvent::Opened { id: spec.id }));
     }
 
-    /// Removes a link, and frees what it holds at a relay.
+    /// Removes a link, and frees its allocations and its pipe.
     fn remove(&mut self, id: LinkId) {
         if let Some(LinkEntry { protocol: LinkProtocol::Ice(mut link), .. }) = self.table.remove(id)
         {
-            link.release_relays(self.now, &mut self.actions);
+            link.release_paths(self.now, &mut self.actions);
         }
     }
 

@@ -148,9 +148,9 @@ impl ServiceClient {
         connection.into_iter().for_each(|connection| self.act(Action::Disconnect(connection)));
     }
 
-    pub(crate) fn handle_tls_failure(&mut self, connection: ConnectionId, why: String) {
+    pub(crate) fn handle_rejection(&mut self, connection: ConnectionId, trouble: Trouble) {
         if self.connector.connection() == Some(connection) {
-            self.abort_connection(Trouble::new(why));
+            self.abort_connection(trouble);
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::{
     io,
     net::{IpAddr, SocketAddr},
+    sync::Arc,
     time::Duration,
 };
 
@@ -15,7 +16,10 @@ use super::{
 use crate::{
     base::ids::{Part, Sides},
     client::{
-        core::action::{Action, SocketId},
+        core::{
+            action::{Action, SocketId},
+            network::PageNetwork,
+        },
         event::Trouble,
     },
 };
@@ -71,6 +75,13 @@ impl ServiceClient {
 
     pub(crate) fn set_interfaces(&mut self, interfaces: Vec<IpAddr>) {
         self.interfaces = interfaces;
+    }
+
+    pub(crate) fn set_page(&mut self, page: PageNetwork) {
+        if page.instances.len() > 1 {
+            self.failover.learn_of_others();
+        }
+        self.page = Some(Arc::new(page));
     }
 
     pub(crate) fn handle_rebound(&mut self, socket: SocketId, port: u16) {

@@ -63,7 +63,7 @@ pub(crate) use self::{
 use super::{
     action::{Action, MemberQueryId},
     keys::{Certified, KeyAnswer, NodeKeys},
-    network::{NetworkView, SocketView},
+    network::{NetworkView, PageNetwork, SocketView},
     random::RandomSource,
 };
 use crate::{
@@ -205,6 +205,7 @@ pub(super) struct ServiceClient {
     requires_encryption: bool,
     sides: Sides<ServiceSide>,
     interfaces: Vec<IpAddr>,
+    page: Option<Arc<PageNetwork>>,
     /// The address family in use, and the one to use if it has a route. Neighbours need the same
     /// family, so all prefer IPv4, which most have.
     is_v4: bool,
@@ -242,6 +243,7 @@ impl ServiceClient {
             requires_encryption: settings.requires_encryption,
             sides: Sides(settings.ports.map(ServiceSide::new)),
             interfaces: Vec::new(),
+            page: None,
             is_v4: true,
             prefers_v4: true,
             discover_at: now,
@@ -306,6 +308,7 @@ impl ServiceClient {
             is_welcomed: self.session.is_established(),
             is_secure: self.url.scheme == Scheme::Secure,
             round_trip: self.session.round_trip.get(),
+            page: self.page.as_ref(),
         }
     }
 

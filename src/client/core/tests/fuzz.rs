@@ -54,6 +54,7 @@ fn service() {
                     | Action::Emit(_)
                     | Action::TransmitBatch { .. }
                     | Action::OpenNat { .. }
+                    | Action::Pipe(..)
                     | Action::OpenRelay { .. }
                     | Action::WriteRelay { .. }
                     | Action::AnswerCall { .. }

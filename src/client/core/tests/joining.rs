@@ -88,6 +88,7 @@ impl Newcomer {
                 | Action::Emit(_)
                 | Action::TransmitBatch { .. }
                 | Action::OpenNat { .. }
+                | Action::Pipe(..)
                 | Action::OpenRelay { .. }
                 | Action::WriteRelay { .. }
                 | Action::AnswerCall { .. }

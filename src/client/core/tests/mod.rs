@@ -12,6 +12,7 @@ mod lines;
 mod member_links;
 mod original;
 mod outage;
+mod pages;
 mod paths;
 mod scripts;
 mod shortcuts;
@@ -27,7 +28,7 @@ use std::{
 
 use self::{instance::Instance, original::Original};
 use super::{
-    action::ConnectionId,
+    action::{ConnectionId, PipeId},
     service::{Alternatives, ServiceRoute},
     *,
 };
@@ -149,6 +150,7 @@ struct World {
     deliveries: Option<Vec<(usize, NodeEvent)>>,
     /// The node that speaks the legacy protocol with each service.
     legacy_node: Option<usize>,
+    pipes: pages::Pipes,
 }
 
 fn socket(node: usize, part: Part) -> SocketAddr {
@@ -171,6 +173,7 @@ impl World {
             events: Vec::new(),
             deliveries: None,
             legacy_node: Some(3),
+            pipes: pages::Pipes::default(),
         }
     }
 
@@ -278,12 +281,21 @@ impl World {
                 let route = ServiceRoute { local, reflectors: Vec::new() };
                 inputs.push_back((node, Input::Discovered(Ok(route))));
             }
+            Action::Transmit { to, bytes, .. } if let Some(id) = PipeId::of_address(to) => {
+                self.pipes.send(id, &bytes, bytes.len());
+            }
+            Action::TransmitBatch { to, bytes, segment_size, .. }
+                if let Some(id) = PipeId::of_address(to) =>
+            {
+                self.pipes.send(id, &bytes, segment_size);
+            }
             Action::Transmit { socket: part, to, bytes } => {
                 self.transmit(socket(node, part), to, &bytes)
             }
             Action::TransmitBatch { socket: part, to, bytes, segment_size } => {
                 bytes.chunks(segment_size).for_each(|it| self.transmit(socket(node, part), to, it));
             }
+            Action::Pipe(id, action) => self.pipes.act(node, id, action),
             Action::AnswerCall { .. } | Action::AnswerQuery { .. } => {}
             Action::OpenNat { .. }
             | Action::OpenRelay { .. }
@@ -348,6 +360,7 @@ impl World {
         }
         let now = self.now;
         self.sent = [std::mem::take(&mut self.sent[1]), BTreeMap::new()];
+        self.deliver_pipe_events();
         let (due, flying) =
             std::mem::take(&mut self.flying).into_iter().partition(|it| it.0 <= now);
         self.flying = flying;

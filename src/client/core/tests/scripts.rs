@@ -77,7 +77,10 @@ impl goldenscript::Runner for Script {
                 }
             }
             "distrusted" => {
-                self.give(Input::TlsFailed { connection, why: next()? }, &mut output);
+                self.give(
+                    Input::Rejected { connection, trouble: Trouble::new(next()?) },
+                    &mut output,
+                );
             }
             "closed" => self.give(Input::Disconnected { connection, why: None }, &mut output),
             "failed" => {
@@ -178,6 +181,7 @@ impl Script {
                 }
                 Action::TransmitBatch { .. }
                 | Action::OpenNat { .. }
+                | Action::Pipe(..)
                 | Action::OpenRelay { .. }
                 | Action::WriteRelay { .. }
                 | Action::AnswerCall { .. }

@@ -275,7 +275,10 @@ impl WideArea {
             Action::Emit(event) => {
                 self.links_lost += usize::from(matches!(event, NodeEvent::Down { .. }));
             }
-            Action::Rebind(_) | Action::AnswerCall { .. } | Action::AnswerQuery { .. } => {
+            Action::Rebind(_)
+            | Action::Pipe(..)
+            | Action::AnswerCall { .. }
+            | Action::AnswerQuery { .. } => {
                 panic!("{action:?}")
             }
         }

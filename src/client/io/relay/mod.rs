@@ -19,7 +19,7 @@ use super::{
     proxy::{self, HttpProxy},
     tls::TlsClient,
 };
-use crate::client::core::link::turn::RelayTransport;
+use crate::{base::turn::is_request, client::core::link::turn::RelayTransport};
 
 /// Timeout for the handshakes of TCP, a proxy and TLS together. A link usually gives up sooner.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -100,8 +100,7 @@ impl RelayChannel {
 
     /// Queues one whole TURN message, or drops it if the queue is full.
     pub(crate) fn send(&self, message: Vec<u8>) {
-        // The type of a TURN request is below 16 (RFC 8489, 5).
-        if self.queue.capacity() > QUEUE_REQUESTS_MAX || matches!(message[..], [0, 0..16, ..]) {
+        if self.queue.capacity() > QUEUE_REQUESTS_MAX || is_request(&message) {
             let _ = self.queue.try_send(message);
         }
     }

@@ -3,6 +3,7 @@
 //!
 //! - [`state`]: one link, and [`liveness`] its failure detector.
 //! - [`path`]: chooses among the [`direct`] paths and the [`relays`], each of which is a [`route`].
+//! - [`pipe`]: the direct path between two web pages.
 //! - [`checks`]: the connectivity checks on a path, and [`pace`] how often they repeat.
 //! - [`retry`]: when a relayed link looks for a direct path again.
 //! - [`timing`]: the timeouts that follow the round trip.
@@ -13,6 +14,7 @@ mod direct;
 mod liveness;
 mod pace;
 mod path;
+mod pipe;
 mod relays;
 mod retry;
 mod route;
@@ -252,5 +254,6 @@ fn local_network(
         is_secure: network.is_secure,
         round_trip: network.round_trip,
         excluded: Arc::clone(excluded),
+        page: network.page.cloned(),
     })
 }

@@ -9,6 +9,7 @@ use super::{
     checks::{CheckCredentials, Checks},
     direct::DirectPaths,
     pace::CheckPace,
+    pipe::PipeSlot,
     relays::Relays,
     retry::{BACKOFF, DirectRetries},
     scope::{AddressScope, LocalNetwork},
@@ -51,6 +52,7 @@ pub(super) struct Paths {
     pub(super) remote: Option<LinkDescription>,
     credentials: Option<CheckCredentials>,
     pub(super) direct: DirectPaths,
+    pub(super) pipe: PipeSlot,
     retries: DirectRetries,
     pub(super) relays: Relays,
     pub(super) selected: Option<SelectedPath>,
@@ -77,6 +79,7 @@ impl Paths {
             remote: None,
             credentials: None,
             direct: DirectPaths::default(),
+            pipe: PipeSlot::default(),
             retries: DirectRetries::default(),
             selected: None,
             direct_since: None,
@@ -118,7 +121,12 @@ impl Paths {
             allocations: self.described.clone(),
             rtt: self.scope.local.round_trip.as_millis() as u32,
             round: self.retries.round,
+            rtc: self.scope.local.page.as_ref().map(|_| self.pipe.describe(self.retries.round)),
         }
+    }
+
+    pub(super) fn is_peer_page(&self) -> bool {
+        self.remote.as_ref().is_some_and(|remote| remote.rtc.is_some())
     }
 
     pub(super) fn round_trips(&self) -> RoundTrips {
@@ -160,6 +168,7 @@ impl Paths {
         random: u128,
         now: Instant,
     ) {
+        self.pipe.seed((random >> 96) as u32);
         self.credentials.get_or_insert_with(|| CheckCredentials {
             local: self.local.clone(),
             remote: IceCreds { ufrag: remote.ufrag.clone(), pass: remote.pwd.clone() },
@@ -183,6 +192,7 @@ impl Paths {
         }
         let peer = self.remote.as_ref().and_then(|it| it.public).unwrap_or(self.scope.peer);
         self.has_news |= self.direct.open_nat(self.socket, peer, &self.scope, actions);
+        self.drive_pipe(actions);
         self.direct.drive(self.socket, self.pace, now, actions);
         self.relays.drive(self.credentials.as_ref(), (times, self.pace), now, actions);
         self.has_news |= self.relays.candidates().any(|it| !self.described.contains(&it));
@@ -201,6 +211,17 @@ impl Paths {
         self.direct_since = is_direct.then(|| self.direct_since.unwrap_or(now));
         if self.direct_since.is_some_and(|since| now >= since + SETTLE_AFTER) {
             self.relays.release(now, actions);
+        }
+    }
+
+    /// Between two pages, offers their pipe to the direct checks once it is open.
+    fn drive_pipe(&mut self, actions: &mut Vec<Action>) {
+        let Some(remote) = self.remote.as_ref().filter(|_| self.scope.local.page.is_some()) else {
+            return;
+        };
+        let turn = (self.retries.round, self.role);
+        if let Some(address) = self.pipe.drive(remote, turn, &self.scope, actions) {
+            self.direct.checks.iter_mut().for_each(|checks| checks.add_candidate(address, true));
         }
     }
 

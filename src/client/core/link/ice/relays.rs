@@ -288,6 +288,8 @@ fn ticket(
     scope: &AddressScope,
 ) -> Option<RelayTicket> {
     let list = |dialled: Option<SocketAddr>, listed: &[String]| {
+        // To a page, such an address only stands for a URL.
+        let dialled = dialled.filter(|it| scope.local.page.is_none() || !is_discard_only(it.ip()));
         let listed = listed.iter().filter_map(|text| text.parse().ok());
         dialled.into_iter().chain(listed.filter(|it| Some(*it) != dialled)).collect()
     };

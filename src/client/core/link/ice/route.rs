@@ -292,9 +292,16 @@ fn servers(ticket: &RelayTicket, scope: &AddressScope) -> Vec<(SocketAddr, Relay
         usable.extend(own.filter(|own| ticket.builtin && !usable.contains(own)));
         usable
     };
-    let own_udp = ticket.udp.first().map(|it| SocketAddr::new(local.instance.ip(), it.port()));
     let stream =
         if ticket.builtin && local.is_secure { RelayTransport::Tls } else { RelayTransport::Tcp };
+    // A page dials only the URLs that it has from its program and the service. A ticket names its
+    // instance by addresses, which need not be theirs, so the page tries all.
+    if let Some(page) = &local.page {
+        let mut instances = if ticket.builtin { page.instances.clone() } else { Vec::new() };
+        instances.sort_by_key(|it| (!ticket.tcp.contains(it), *it != local.instance));
+        return instances.into_iter().map(|instance| (instance, stream)).collect();
+    }
+    let own_udp = ticket.udp.first().map(|it| SocketAddr::new(local.instance.ip(), it.port()));
     let mut lists = [
         (usable(&ticket.udp, own_udp), RelayTransport::Udp),
         (usable(&ticket.tcp, Some(local.instance)), stream),

@@ -12,7 +12,8 @@ use crate::{
         ids::{Endpoint, is_discard_only, is_local},
         network::IpNetwork,
     },
-    wire::{AddressPolicy, allow, description::HOSTS_MAX},
+    client::core::network::PageNetwork,
+    wire::{AddressPolicy, allow, description::HOSTS_MAX, pipe::PipeCandidate},
 };
 
 /// Stands for a member's address until its first signal. Nothing is disclosed or tried meanwhile.
@@ -34,6 +35,8 @@ pub(crate) struct LocalNetwork {
     pub(crate) round_trip: Duration,
     /// The networks that the application keeps its links out of.
     pub(crate) excluded: Arc<[IpNetwork]>,
+    /// Set if this node is a web page.
+    pub(crate) page: Option<Arc<PageNetwork>>,
 }
 
 /// The rules for one pair of nodes.
@@ -52,7 +55,10 @@ impl AddressScope {
 
     /// Returns whether the two nodes plausibly share a private network.
     pub(super) fn shares_network(&self) -> bool {
-        let LocalNetwork { announced, is_confirmed, instance, .. } = &self.local;
+        let LocalNetwork { announced, is_confirmed, instance, page, .. } = &self.local;
+        if page.is_some() {
+            return false;
+        }
         if is_discard_only(self.peer.ip()) {
             // Nodes behind one firewall that blocks UDP both lack a verified address.
             return !is_confirmed && !announced.ip().is_loopback();
@@ -67,7 +73,7 @@ impl AddressScope {
     /// Returns whether an address of either node is worth a connectivity check.
     pub(super) fn is_candidate(&self, address: SocketAddr) -> bool {
         let ip = address.ip();
-        if self.is_excluded(ip) || self.peer == UNKNOWN_ADDRESS {
+        if self.is_excluded(ip) || self.peer == UNKNOWN_ADDRESS || self.local.page.is_some() {
             return false;
         }
         if self.is_loopback() || ip.is_loopback() {
@@ -76,6 +82,15 @@ impl AddressScope {
         // `allow` admits private addresses for a private source only.
         let source = if self.shares_network() { [10, 0, 0, 1] } else { [192, 0, 2, 1] };
         is_allowed(source.into(), address) && !is_link_local(ip)
+    }
+
+    /// Returns whether a page may disclose or try a candidate of a pipe. The service vouches for no
+    /// page's address, so a private one is only for a service in the page's own network.
+    pub(super) fn is_pipe_candidate(&self, candidate: &PipeCandidate) -> bool {
+        let Some(address) = candidate.address() else { return true };
+        let seen = self.local.page.as_ref().and_then(|page| page.seen);
+        let (seen, ip) = (seen.unwrap_or([192, 0, 2, 1].into()), address.ip());
+        is_allowed(seen, address) && !is_link_local(ip) && (seen.is_loopback() || !ip.is_loopback())
     }
 
     /// Returns the announced address, if the neighbour may use it.
@@ -143,7 +158,7 @@ mod tests {
         let hosts = ["127.0.0.1", "192.168.1.2", "fe80::1", "2001:db8::2"].map(at).to_vec();
         let (announced, instance) = (at(own), at(instance));
         let is_confirmed = !is_local(announced.ip());
-        let (is_secure, round_trip, excluded) = Default::default();
+        let (is_secure, round_trip, excluded, page) = Default::default();
         let local = LocalNetwork {
             announced,
             is_confirmed,
@@ -152,6 +167,7 @@ mod tests {
             is_secure,
             round_trip,
             excluded,
+            page,
         };
         AddressScope { local, peer: at(peer) }
     }
@@ -175,6 +191,22 @@ mod tests {
                 assert!(!scope.is_candidate(at(never)) && !scope.is_relay(at(never)), "{never}");
             }
         }
+    }
+
+    #[test]
+    fn a_page_uses_private_addresses_only_with_a_private_service() {
+        let usable = |seen: &str| {
+            let mut scope = scope("100::", "100::5", "100::6");
+            let seen = seen.parse().ok();
+            scope.local.page = Some(Arc::new(PageNetwork { seen, instances: Vec::new() }));
+            assert!(!scope.is_candidate(at("203.0.113.1")), "it has no UDP");
+            ["203.0.113.1", "192.168.1.9", "127.0.0.1", "169.254.0.9"].map(|ip| {
+                scope.is_pipe_candidate(&PipeCandidate::parse(&at(ip).to_string()).unwrap())
+            })
+        };
+        assert_eq!([usable(""), usable("192.0.2.7")], [[true, false, false, false]; 2]);
+        assert_eq!(usable("10.0.0.2"), [true, true, false, false]);
+        assert_eq!(usable("127.0.0.1"), [true, true, true, false]);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::{
     base::{clock::Instant, keys::MemberKey, limits::LINK_MESSAGE_BYTES_MAX},
     client::{
         core::{
-            action::Action,
+            action::{Action, PipeEvent, PipeId},
             channel::LinkRequest,
             link::{
                 quic::QuicTransport,
@@ -266,6 +266,18 @@ impl IceLink {
         }
     }
 
+    pub(crate) fn handle_pipe_event(&mut self, id: PipeId, event: &PipeEvent<'_>, now: Instant) {
+        let Some(pipe) = self.paths.pipe.get(id) else { return };
+        self.has_input = true;
+        match event {
+            PipeEvent::Described(end) => {
+                self.paths.has_news |= pipe.set_local(end, &self.paths.scope);
+            }
+            PipeEvent::Opened => pipe.is_open = true,
+            PipeEvent::Received(bytes) => _ = self.handle_datagram(id.address(), bytes, now),
+        }
+    }
+
     /// Returns whether the link has come up, or has moved to another kind of path.
     pub(super) fn update_path(&mut self, now: Instant) -> bool {
         let is_established = self.transport.as_ref().is_some_and(QuicTransport::is_established);
@@ -366,7 +378,8 @@ impl IceLink {
         self.transmit(now, actions);
     }
 
-    pub(crate) fn release_relays(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    pub(crate) fn release_paths(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        self.paths.pipe.close(actions);
         self.paths.relays.release(now, actions);
     }
 
@@ -412,7 +425,10 @@ impl IceLink {
         }
         let relay = self.paths.relays.obstacle.as_deref();
         let relay = relay.unwrap_or("it does not answer through the relay");
-        format!("a NAT or firewall drops UDP between the two nodes, and {relay}")
+        match self.paths.scope.local.page.is_some() == self.paths.is_peer_page() {
+            true => format!("a NAT or firewall drops UDP between the two nodes, and {relay}"),
+            false => format!("a web page and a native node need the built-in relay, and {relay}"),
+        }
     }
 
     /// Returns the first deadline, of all or of those `after` a time.

@@ -102,6 +102,7 @@ mod tests {
             allocations: vec![relayed; ALLOCATIONS_MAX],
             rtt: 2000,
             round: u32::MAX,
+            rtc: None,
         };
         let (attempt, shortcut) = (AttemptId::first(u64::MAX), Some(ShortcutWord::Ask));
         let description = MemberDescription { attempt, answers: Some(attempt), shortcut, link };
@@ -113,6 +114,13 @@ mod tests {
         let text = longest().encode();
         assert!(text.len() <= SIGNAL_BYTES_MAX, "{}", text.len());
         assert_eq!(PairingSignal::parse(&text), Some(longest()));
+
+        let PairingSignal::Describe(mut page) = longest() else { unreachable!() };
+        (page.link.public, page.link.opened, page.link.hosts) = (None, None, Vec::new());
+        page.link.rtc = Some(crate::wire::pipe::tests::longest());
+        let page = PairingSignal::Describe(page);
+        assert!(page.encode().len() <= SIGNAL_BYTES_MAX, "{}", page.encode().len());
+        assert_eq!(PairingSignal::parse(&page.encode()), Some(page));
     }
 
     #[test]

@@ -11,11 +11,7 @@ use noq_proto::{
             AlwaysResolvesClientRawPublicKeys, Resumption,
             danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         },
-        crypto::{
-            CryptoProvider, WebPkiSupportedAlgorithms,
-            ring::{cipher_suite, default_provider, sign::any_eddsa_type},
-            verify_tls13_signature_with_raw_key,
-        },
+        crypto::{ring::sign::any_eddsa_type, verify_tls13_signature_with_raw_key},
         pki_types::{CertificateDer, ServerName, UnixTime},
         server::{
             AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage,
@@ -26,6 +22,8 @@ use noq_proto::{
     },
 };
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
+
+use crate::base::link_tls::{HAS_FAST_AES, SIGNATURES, provider};
 
 const ALPN: &[u8] = b"emnet-link/1";
 
@@ -92,6 +90,7 @@ impl IdentityKey {
             .with_cert_resolver(Arc::new(own));
         tls.alpn_protocols = vec![ALPN.to_vec()];
         tls.send_tls13_tickets = 0;
+        tls.ignore_client_order = !HAS_FAST_AES;
         tls.session_storage = Arc::new(NoServerSessionStorage {});
         tls.try_into().expect("the provider has QUIC's initial cipher suite")
     }
@@ -101,29 +100,17 @@ fn spki(public: [u8; 32]) -> Vec<u8> {
     [SPKI_PREFIX, &public].concat()
 }
 
-/// Returns ring's algorithms, with the cheapest cipher first.
-fn provider() -> Arc<CryptoProvider> {
-    let cipher_suites = vec![
-        cipher_suite::TLS13_AES_128_GCM_SHA256,
-        cipher_suite::TLS13_AES_256_GCM_SHA384,
-        cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
-    ];
-    Arc::new(CryptoProvider { cipher_suites, ..default_provider() })
-}
-
 /// Accepts exactly one public key, and only with a valid handshake signature.
 #[derive(Debug)]
 struct PinnedKey {
     spki: Vec<u8>,
-    algorithms: WebPkiSupportedAlgorithms,
 }
 
 type Verified<T> = Result<T, rustls::Error>;
 
 impl PinnedKey {
     fn new(public: [u8; 32]) -> Arc<Self> {
-        let algorithms = default_provider().signature_verification_algorithms;
-        Arc::new(Self { spki: spki(public), algorithms })
+        Arc::new(Self { spki: spki(public) })
     }
 
     /// Refuses any other key, with the alert `access_denied`.
@@ -138,7 +125,7 @@ impl PinnedKey {
         signature: &DigitallySignedStruct,
     ) -> Verified<HandshakeSignatureValid> {
         let key = self.spki.as_slice().into();
-        verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms)
+        verify_tls13_signature_with_raw_key(message, &key, signature, &SIGNATURES)
     }
 }
 

@@ -1,21 +1,16 @@
 //! The options for joining a chain, and the node identity (secret and key pair) that is built from
 //! them.
 
-mod key_file;
-
-use std::{
-    fmt,
-    fs::{self, OpenOptions},
-    io::{self, Write as _},
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{fmt, io, path::PathBuf, sync::Arc};
 
 use super::{
     JoinFailed,
-    core::{keys::NodeKeys, link::datagram::auth::NodeKey},
+    core::{
+        keys::{KeySeed, NodeKeys},
+        link::datagram::auth::NodeKey,
+    },
 };
-use crate::{platform::private::for_owner_only, wire::v2::client::Credentials};
+use crate::wire::v2::client::Credentials;
 
 /// Maximum encoded size of the credentials. The original implementation reads 1,024 bytes once,
 /// which must hold the whole CONNECT.
@@ -58,12 +53,12 @@ impl fmt::Debug for NodeOptions {
 
 impl NodeOptions {
     /// Builds the identity of a new node, with a fresh key pair for the datagram protocol.
-    pub(super) fn identity(&self, chain: &str) -> Result<NodeIdentity, JoinFailed> {
-        let secret = match &self.secret_file {
-            Some(path) => load_or_create_secret(path)
-                .map_err(|source| JoinFailed::Secret { path: path.clone(), source })?,
-            None => new_secret()?,
-        };
+    pub(super) fn identity_with(
+        &self,
+        chain: &str,
+        secret: String,
+        seed: KeySeed,
+    ) -> Result<NodeIdentity, JoinFailed> {
         let key = NodeKey::new(random_bytes()?);
         let credentials = Credentials {
             secret,
@@ -78,22 +73,13 @@ impl NodeOptions {
         if length > CREDENTIALS_BYTES_MAX {
             return Err(JoinFailed::TooMuch(length));
         }
-        Ok(NodeIdentity { credentials, key, keys: node_keys(self.secret_file.as_deref())? })
+        Ok(NodeIdentity { credentials, key, keys: node_keys(seed)? })
     }
 }
 
-/// Returns the keys that are stored beside a secret file, or else new ones for this process. They
-/// are never derived from the secret, which the service sees.
-pub(super) fn node_keys(secret_file: Option<&Path>) -> io::Result<Arc<NodeKeys>> {
-    let new = random_bytes()?;
-    let stored = secret_file.map(key_file::path_beside).and_then(|path| {
-        let warn = |error: &io::Error| {
-            let file = path.display();
-            tracing::warn!(%file, %error, "cannot keep the node's key; each start has a new one");
-        };
-        key_file::load_or_store(&path, new).inspect_err(warn).ok()
-    });
-    Ok(NodeKeys::new(stored.unwrap_or(new), u64::from_be_bytes(random_bytes()?)))
+/// Returns the keys of this process.
+pub(super) fn node_keys(seed: KeySeed) -> io::Result<Arc<NodeKeys>> {
+    Ok(NodeKeys::new(seed, u64::from_be_bytes(random_bytes()?)))
 }
 
 /// Removes what editors and shells put around a value: a byte order mark and whitespace.
@@ -101,31 +87,10 @@ pub(super) fn trim(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}')
 }
 
-/// Returns 128 random bits.
-fn new_secret() -> io::Result<String> {
-    Ok(format!("{:032x}", u128::from_be_bytes(random_bytes()?)))
-}
-
-fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
+pub(super) fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes)?;
     Ok(bytes)
-}
-
-/// Reads the secret, or creates one. An empty file counts as missing, because a power cut can leave
-/// a new file empty.
-fn load_or_create_secret(path: &Path) -> io::Result<String> {
-    match fs::read_to_string(path) {
-        Ok(text) if !trim(&text).is_empty() => return Ok(trim(&text).to_owned()),
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(_) | Err(_) => {}
-    }
-    let secret = new_secret()?;
-    let mut file =
-        for_owner_only(OpenOptions::new().write(true).create(true).truncate(true)).open(path)?;
-    writeln!(file, "{secret}")?;
-    crate::platform::sync::sync_all(&file)?;
-    Ok(secret)
 }
 
 #[cfg(test)]
@@ -134,28 +99,10 @@ mod tests {
     use crate::wire::v2::client::NodeRequest;
 
     #[test]
-    fn a_secret_is_made_once_and_kept() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("secret");
-        let options = NodeOptions { secret_file: Some(path.clone()), ..NodeOptions::default() };
-        let secret = |options: &NodeOptions| options.identity("").unwrap().credentials.secret;
-        let first = secret(&options);
-        assert_eq!(secret(&options), first);
-        assert_ne!(secret(&NodeOptions::default()), first);
-        fs::write(&path, format!("\u{feff} {}\r\n", fs::read_to_string(&path).unwrap())).unwrap();
-        assert_eq!(secret(&options), first);
-        fs::write(&path, "\n").unwrap();
-        assert_ne!(secret(&options), first);
-        let options =
-            NodeOptions { secret_file: Some(dir.path().into()), ..NodeOptions::default() };
-        assert!(matches!(options.identity(""), Err(JoinFailed::Secret { .. })));
-    }
-
-    #[test]
     fn what_the_original_would_not_read_whole_is_refused() {
         let identity = |data: &str| {
             let options = NodeOptions { data: data.repeat(256), ..NodeOptions::default() };
-            options.identity(&"x".repeat(64))
+            options.identity_with(&"x".repeat(64), "s".repeat(32), [0; 32])
         };
         assert!(identity("x").is_ok());
         assert!(matches!(identity("{"), Err(JoinFailed::TooMuch(_))));
@@ -174,7 +121,8 @@ mod tests {
     fn a_token_goes_to_the_service_and_to_no_log() {
         let options =
             NodeOptions { token: "\u{feff}open sesame\r\n".into(), ..NodeOptions::default() };
-        assert_eq!(options.identity("").unwrap().credentials.token, "open sesame");
+        let identity = options.identity_with("", String::new(), [0; 32]).unwrap();
+        assert_eq!(identity.credentials.token, "open sesame");
         assert!(!format!("{options:?}").contains("sesame"));
     }
 }

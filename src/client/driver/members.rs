@@ -94,13 +94,13 @@ impl MemberQueries {
         }
     }
 
-    pub(super) fn complete_change(&mut self, id: RoomCallId, result: Result<u64, RoomError>) {
+    pub(crate) fn complete_change(&mut self, id: RoomCallId, result: Result<u64, RoomError>) {
         if let Some(reply) = self.changes.remove(&id) {
             let _ = reply.send(result);
         }
     }
 
-    pub(super) fn complete(&mut self, id: MemberQueryId, result: MemberQueryResult) {
+    pub(crate) fn complete(&mut self, id: MemberQueryId, result: MemberQueryResult) {
         if let Some(reply) = self.pending.remove(&id) {
             // The caller may have given up.
             let _ = reply.send(result);

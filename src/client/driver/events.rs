@@ -9,13 +9,13 @@ use std::{
         atomic::{AtomicUsize, Ordering},
     },
     task::{Context, Poll},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use tokio::sync::{Notify, mpsc};
 
 use crate::{
-    base::{ids::MemberId, limits::RELIABLE_BYTES_MAX, mutex},
+    base::{clock::Instant, ids::MemberId, limits::RELIABLE_BYTES_MAX, mutex},
     client::{core::ReaderRoom, node_event::NodeEvent},
 };
 
@@ -118,7 +118,7 @@ impl EventQueue {
         stall.into_iter().chain(self.sink.poll_timeout()).min()
     }
 
-    pub(super) fn emit(&mut self, event: NodeEvent) {
+    pub(crate) fn emit(&mut self, event: NodeEvent) {
         self.sink.emit(event, self.is_stalled);
     }
 }

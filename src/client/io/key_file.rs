@@ -11,9 +11,11 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 
-use super::{random_bytes, trim};
 use crate::{
-    client::core::keys::{KeySeed, NodeKeys},
+    client::{
+        core::keys::{KeySeed, NodeKeys},
+        options::{random_bytes, trim},
+    },
     platform::{private::for_owner_only, sync::sync_all},
 };
 

@@ -1,0 +1,173 @@
+//! The URLs of the instances: those that the page was given, and those that the service advertises.
+//! The core knows an instance by an address, and a page cannot resolve a name, so an address in the
+//! discard-only network stands for each URL.
+
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+
+use crate::{
+    base::web_url::WebSocketUrl,
+    client::{
+        core::{network::PageNetwork, service::ADDRESSES_MAX},
+        url::{HostPort, Scheme, ServiceUrl},
+    },
+    wire::v2::client::ServerUpdate,
+};
+
+/// What a page announces. The service replaces it by a placeholder.
+pub(super) const OWN_ADDRESS: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 0);
+
+const STUN_PORT: u16 = 3478;
+
+/// Browsers gather more slowly with more.
+const STUN_SERVERS_MAX: usize = 3;
+
+const URL_FORM: &str = "write the URL like ws://127.0.0.1:8081/CHAIN or wss://chain.example/CHAIN, \
+    without a query, and with only letters, digits, `-`, `.` and `_` in the chain's name";
+
+/// What a page knows of the instances.
+#[derive(Debug, Default)]
+pub(super) struct InstanceDirectory {
+    given: Vec<WebSocketUrl>,
+    advertised: Vec<WebSocketUrl>,
+    /// The one that has last sent HELLO.
+    current: Option<WebSocketUrl>,
+    seen: Option<IpAddr>,
+    pub(super) stun: Vec<String>,
+}
+
+impl InstanceDirectory {
+    /// Also returns what the first URL is to the core.
+    pub(super) fn new(urls: &[String]) -> Result<(Self, ServiceUrl), &'static str> {
+        let parsed: Option<Vec<_>> = urls.iter().map(|url| parse(url)).collect();
+        let (given, services): (Vec<_>, Vec<_>) = parsed.ok_or(URL_FORM)?.into_iter().unzip();
+        let service = services.first().filter(|_| urls.len() <= ADDRESSES_MAX);
+        let service = service.ok_or("give from 1 to 32 URLs")?;
+        if services.iter().any(|other| other.name != service.name) {
+            return Err("all URLs must end in the same chain's name");
+        }
+        Ok((Self { given, ..Self::default() }, service.clone()))
+    }
+
+    /// Takes the addresses in a message from the instance at `from`. Returns whether it has any.
+    pub(super) fn learn(&mut self, from: &WebSocketUrl, update: &ServerUpdate<'_>) -> bool {
+        let (ServerUpdate::Hello { servers, .. } | ServerUpdate::Move { servers, .. }) = update
+        else {
+            return false;
+        };
+        let urls = servers.iter().filter_map(|text| WebSocketUrl::advertised(text, from.is_secure));
+        let urls = Vec::from_iter(urls.take(ADDRESSES_MAX));
+        if !urls.is_empty() {
+            self.advertised = urls;
+        }
+        if let ServerUpdate::Hello { seen, reflectors, .. } = update {
+            (self.current, self.seen) = (Some(from.clone()), *seen);
+            self.stun = stun_servers(from, reflectors);
+        }
+        true
+    }
+
+    /// Returns the URLs to try for a session, in order. The random one spreads pages over instances.
+    pub(super) fn candidates(&self, tried: &[SocketAddr]) -> Vec<WebSocketUrl> {
+        let mut urls = distinct(self.given.iter().chain(&self.advertised));
+        urls.sort_by_cached_key(|url| {
+            let last_tried = tried.iter().position(|at| *at == address_of(url));
+            (last_tried, !self.given.contains(url), getrandom::u32().ok())
+        });
+        urls
+    }
+
+    pub(super) fn url_of(&self, address: SocketAddr) -> Option<&WebSocketUrl> {
+        let mut all = self.current.iter().chain(&self.advertised).chain(&self.given);
+        all.find(|url| address_of(url) == address)
+    }
+
+    pub(super) fn network(&self) -> PageNetwork {
+        // The service's list is complete, and the page's may name the same instances otherwise.
+        let others = if self.advertised.is_empty() { &self.given } else { &self.advertised };
+        let instances = distinct(self.current.iter().chain(others));
+        PageNetwork { instances: instances.iter().map(address_of).collect(), seen: self.seen }
+    }
+}
+
+/// Returns the address that a URL names, which a relay's ticket may name too, or else a stand-in.
+pub(super) fn address_of(url: &WebSocketUrl) -> SocketAddr {
+    let literal = url.host.parse::<IpAddr>().ok().filter(|_| url.path == "/");
+    let stand_in = || {
+        let hash = blake3::hash(url.to_string().as_bytes());
+        let hash = u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("32 bytes"));
+        Ipv6Addr::from_bits(OWN_ADDRESS.to_bits() | u128::from(hash)).into()
+    };
+    SocketAddr::new(literal.unwrap_or_else(stand_in), url.port)
+}
+
+fn distinct<'a>(urls: impl Iterator<Item = &'a WebSocketUrl>) -> Vec<WebSocketUrl> {
+    let mut found = Vec::new();
+    for url in urls {
+        if !found.contains(url) {
+            found.push(url.clone());
+        }
+    }
+    found
+}
+
+/// Splits the chain's name off a WebSocket URL. A native node's URL stands for its chain port.
+fn parse(text: &str) -> Option<(WebSocketUrl, ServiceUrl)> {
+    let Ok(mut url) = text.parse::<WebSocketUrl>() else {
+        let service = text.parse().ok().filter(|it: &ServiceUrl| it.scheme != Scheme::Legacy)?;
+        let url =
+            WebSocketUrl::advertised(&service.chain.to_string(), service.scheme == Scheme::Secure)?;
+        return Some((url, service));
+    };
+    let name = url.take_chain_name();
+    let scheme = if url.is_secure { "emnets" } else { "emnet" };
+    let service = format!("{scheme}://{}/{name}", url.authority()).parse().ok()?;
+    Some((url, service))
+}
+
+/// The instance's own host comes first: behind a NAT or a proxy, it knows only its port.
+fn stun_servers(instance: &WebSocketUrl, reflectors: &[String]) -> Vec<String> {
+    let listed = reflectors.iter().filter_map(|text| HostPort::parse(text, "", STUN_PORT).ok());
+    let mut servers = Vec::from_iter(listed);
+    let port = servers.first().map_or(STUN_PORT, |first| first.port);
+    let own = HostPort { host: instance.host.clone(), port };
+    servers.retain(|server| *server != own);
+    [own].iter().chain(&servers).take(STUN_SERVERS_MAX).map(ToString::to_string).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn directory(urls: &[&str]) -> Result<(InstanceDirectory, ServiceUrl), &'static str> {
+        InstanceDirectory::new(&Vec::from_iter(urls.iter().map(|it| (*it).to_owned())))
+    }
+
+    #[test]
+    fn the_last_segment_of_a_url_names_the_chain() {
+        for (text, dialled, chain) in [
+            ("ws://a:8081", "ws://a:8081/", ""),
+            ("wss://a/blue", "wss://a:443/", "blue"),
+            ("wss://a/one/blue", "wss://a:443/one/", "blue"),
+            ("wss://a/one/", "wss://a:443/one/", ""),
+            ("emnets://a/blue", "wss://a:8081/", "blue"),
+        ] {
+            let (directory, service) = directory(&[text]).unwrap();
+            assert_eq!((&*directory.given[0].to_string(), &*service.name), (dialled, chain));
+        }
+        for urls in [&[][..], &["ws://a/b c"], &["emnet+seed://a"], &["ws://a/b", "ws://c/d"]] {
+            assert!(directory(urls).is_err(), "{urls:?}");
+        }
+    }
+
+    #[test]
+    fn an_instance_that_has_failed_comes_last_and_none_is_less_secure() {
+        let (mut directory, _) = directory(&["wss://a/blue"]).unwrap();
+        let own = directory.given[0].clone();
+        let servers = &["ws://b", "c:8081", "wss://a/", "no url"].map(String::from);
+        assert!(directory.learn(&own, &ServerUpdate::Move { servers, within: 0.0 }));
+        let order =
+            |tried| Vec::from_iter(directory.candidates(tried).into_iter().map(|it| it.host));
+        let tried = [address_of(&own)];
+        assert_eq!([order(&[]), order(&tried)], [["a", "c"], ["c", "a"]]);
+    }
+}

@@ -1,0 +1,145 @@
+//! Starts a native node: opens its sockets, and spawns its task.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::timeout;
+
+use super::{
+    proxy::HttpProxy,
+    resolver::{Resolver, is_unknown_name},
+    task::NodeTask,
+    tls::TlsClient,
+    udp::LinkSocket,
+};
+use crate::{
+    base::limits::LINK_MESSAGE_BYTES_MAX,
+    client::{
+        BlockingNode, Chain, ChainBuilder, JoinFailed, Node, NodeOptions, NodeSender, Scheme,
+        ServiceUrl,
+        builder::CloseHandle,
+        chain::ChainReader,
+        driver::events::{EventSink, NodeEventReceiver, ReaderSignals},
+    },
+    platform::suspend::SuspendWatch,
+};
+
+/// How long `join` waits for DNS to reject a mistyped name. A slower lookup continues in the node's
+/// task.
+const NAME_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Chain {
+    /// Joins a chain as its newest node. See [`ServiceUrl`] for the URL syntax.
+    ///
+    /// Returns as soon as the sockets are open. [`Event::Up`](crate::client::Event::Up) then reports each
+    /// neighbour.
+    ///
+    /// # Errors
+    /// If the URL is invalid, its host does not exist, no sockets can be opened or, for
+    /// `emnets://`, the system has no certificate authorities.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime with time and IO enabled.
+    pub async fn join(url: &str) -> Result<Self, JoinFailed> {
+        Self::join_with(url, &NodeOptions::default()).await
+    }
+
+    /// Like [`Self::join`], with options such as a name, a token or a persistent identity.
+    ///
+    /// # Errors
+    /// As [`Self::join`], or if the options are invalid.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime with time and IO enabled.
+    pub async fn join_with(url: &str, options: &NodeOptions) -> Result<Self, JoinFailed> {
+        // Unreliable messages were never congestion controlled for these programs.
+        Node::builder(url).options(options.clone()).unreliable_rate(u64::MAX).start_chain().await
+    }
+
+    /// The earlier name of [`Node::builder`].
+    pub fn builder(url: &str) -> ChainBuilder {
+        Node::builder(url)
+    }
+}
+
+impl ChainBuilder {
+    /// Joins the chain as its newest node. Returns as soon as the sockets are open.
+    ///
+    /// # Errors
+    /// If the URL or the options are invalid, the URL's host does not exist, no sockets can be
+    /// opened or, for `emnets://`, there is no certificate authority.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime with time and IO enabled.
+    pub async fn join(self) -> Result<Node, JoinFailed> {
+        let reader = Arc::<ReaderSignals>::default();
+        let (sink, events) =
+            NodeEventReceiver::channel(self.event_queue_bytes, Arc::clone(&reader));
+        let (sender, close) = self.start(sink, reader).await?;
+        Ok(Node { sender, events, close })
+    }
+
+    /// Like [`Self::join`], for a program without an async runtime.
+    ///
+    /// # Errors
+    /// As [`Self::join`], or if no thread can be started.
+    ///
+    /// # Panics
+    /// Inside an async runtime.
+    pub fn join_blocking(self) -> Result<BlockingNode, JoinFailed> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let node = runtime.block_on(self.join())?;
+        Ok(BlockingNode::spawn(node, runtime)?)
+    }
+
+    async fn start_chain(mut self) -> Result<Chain, JoinFailed> {
+        self.delivery.message_bytes_max = LINK_MESSAGE_BYTES_MAX;
+        let (sink, reader) = ChainReader::channel();
+        let (sender, close) = self.start(sink, Arc::default()).await?;
+        Ok(Chain::new(sender.hop_by_hop, reader, sender.status, close))
+    }
+
+    /// Spawns the node's task.
+    async fn start(
+        self,
+        sink: Box<dyn EventSink>,
+        reader: Arc<ReaderSignals>,
+    ) -> Result<(NodeSender, CloseHandle), JoinFailed> {
+        let service: Arc<ServiceUrl> = Arc::new(self.url.parse()?);
+        let identity = self.options.identity(&service.name)?;
+        let tls = self.tls(service.scheme)?;
+        let resolver = Resolver::default();
+        let proxy = HttpProxy::from_env(&service, &resolver);
+        // A proxy may know a name that DNS does not.
+        if proxy.is_none() {
+            check_name(&resolver, &service).await?;
+        }
+        let (tail, head) = (LinkSocket::bind()?, LinkSocket::bind()?);
+        let (ports, mut suspends) = ([tail.port(), head.port()], SuspendWatch::new());
+        let suspends = Box::new(move || suspends.poll());
+        let (driver, sender, close) =
+            self.assemble(&service, (identity, ports), (sink, reader), suspends)?;
+        tokio::spawn(NodeTask { driver, service, tls, proxy, tail, head, resolver }.run());
+        Ok((sender, close))
+    }
+
+    fn tls(&self, scheme: Scheme) -> Result<Option<TlsClient>, JoinFailed> {
+        match (scheme, &self.options.ca) {
+            (Scheme::Secure, ca) => Ok(Some(TlsClient::new(ca.as_deref())?)),
+            (Scheme::Legacy | Scheme::Plain, None) => Ok(None),
+            (Scheme::Legacy | Scheme::Plain, Some(_)) => {
+                let text =
+                    "`ca` is for a URL that begins with emnets://; this one does not use TLS";
+                Err(JoinFailed::Trust(text.to_owned()))
+            }
+        }
+    }
+}
+
+async fn check_name(resolver: &Resolver, service: &ServiceUrl) -> Result<(), JoinFailed> {
+    match timeout(NAME_CHECK_TIMEOUT, resolver.resolve(&service.chain)).await {
+        Ok(Err(source)) if is_unknown_name(&source) => {
+            Err(JoinFailed::Name { host: service.chain.host.clone(), source })
+        }
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
