@@ -1,0 +1,129 @@
+// A chat with shared cursors. `?url=` chooses the service and the chain, and `?name=` the name.
+// What members send is only ever set as `textContent`.
+
+import { join } from "../dist/index.js";
+
+/** The member data of those that draw cursors. `EMNetChain node` would print them as text. */
+const DRAWS_CURSORS = "cursors";
+const CHAT_LINES_MAX = 500;
+
+/** @param {string} id */
+const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
+
+/**
+ * @param {string} className
+ * @param {string} text
+ */
+function label(className, text) {
+  return Object.assign(document.createElement("bdi"), { className, textContent: text });
+}
+
+/** @param {(HTMLElement | string)[]} parts */
+function item(...parts) {
+  const element = document.createElement("li");
+  element.append(...parts);
+  return element;
+}
+
+/** @param {(HTMLElement | string)[]} parts */
+function addLine(...parts) {
+  const chat = byId("chat");
+  chat.append(item(...parts));
+  if (chat.childElementCount > CHAT_LINES_MAX) chat.firstElementChild?.remove();
+  chat.scrollTop = chat.scrollHeight;
+}
+
+/** @param {Error} error */
+function showError(error) {
+  byId("status").textContent = error.message;
+}
+
+const query = new URLSearchParams(location.search);
+const url = query.get("url") ?? `ws://${location.hostname}:8081/`;
+const name = query.get("name") ?? (sessionStorage.name ??= `guest-${Math.floor(Math.random() * 1000)}`);
+byId("command").textContent = `EMNetChain node ${url.replace(/^ws/, "emnet")} --stdin`;
+
+const node = await join(url, { name, data: DRAWS_CURSORS }).catch((error) => {
+  showError(error);
+  throw error;
+});
+
+/** @type {Map<string, HTMLElement>} */
+const cursors = new Map();
+/** Names outlast the membership, because a member's last messages may follow its `left`. */
+const names = new Map([[node.id, name]]);
+
+/** @param {string} id */
+function nameOf(id) {
+  const element = label("name", names.get(id) || id);
+  element.style.setProperty("--hue", String(Number(id.slice(1)) * 137));
+  return element;
+}
+
+async function showMembers() {
+  const paths = await node.paths();
+  const items = [...node.members.keys()].map((id) =>
+    item(
+      nameOf(id),
+      label("note", id === node.host?.id ? "host" : ""),
+      label("note", id === node.id ? "you" : (paths.get(id) ?? "along the chain")),
+    ),
+  );
+  byId("members").replaceChildren(...items);
+}
+
+/**
+ * @param {string} id
+ * @param {Uint8Array<ArrayBuffer>} bytes
+ */
+function showCursor(id, bytes) {
+  const cursor = cursors.get(id) ?? byId("cursors").appendChild(nameOf(id));
+  const [x = 0, y = 0] = new Float32Array(bytes.buffer);
+  Object.assign(cursor.style, { left: `${x}%`, top: `${y}%` });
+  cursors.set(id, cursor);
+}
+
+addEventListener("pointermove", ({ clientX, clientY }) => {
+  const position = Float32Array.of((100 * clientX) / innerWidth, (100 * clientY) / innerHeight);
+  for (const { id, data } of node.members.values()) {
+    if (data === DRAWS_CURSORS && id !== node.id) node.sendUnreliableTo(id, position);
+  }
+});
+
+byId("form").addEventListener("submit", (event) => {
+  event.preventDefault();
+  const line = /** @type {HTMLInputElement} */ (byId("line"));
+  if (!line.value) return;
+  // The form of `EMNetChain node`.
+  node.broadcast(`${name}: ${line.value}`).catch(showError);
+  addLine(nameOf(node.id), line.value);
+  line.value = "";
+});
+
+const refresh = setInterval(() => showMembers().catch(showError), 500);
+try {
+  for await (const event of node) {
+    if (event.type === "message" && event.isBroadcast) {
+      const prefix = `${names.get(event.from ?? "")}: `;
+      const text = event.text.startsWith(prefix) ? event.text.slice(prefix.length) : event.text;
+      addLine(event.key && event.from ? nameOf(event.from) : label("note", "not verified: "), text);
+    } else if (event.type === "message") {
+      if (node.members.has(event.from ?? "") && event.bytes.length === 8) {
+        showCursor(event.from ?? "", event.bytes);
+      }
+    } else if (event.type === "joined") {
+      names.set(event.member.id, event.member.name);
+    } else if (event.type === "left") {
+      addLine(nameOf(event.id), label("note", "has left"));
+      cursors.get(event.id)?.remove();
+      cursors.delete(event.id);
+    } else if (event.type === "gap") {
+      addLine(label("note", `missed up to ${event.messages} messages`));
+    } else if (event.type === "status") {
+      byId("status").textContent = event.trouble?.text ?? `${name} (${node.id}) at ${url}`;
+    }
+  }
+} catch (error) {
+  showError(/** @type {Error} */ (error));
+}
+clearInterval(refresh);

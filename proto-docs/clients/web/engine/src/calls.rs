@@ -1,0 +1,106 @@
+//! The methods of a page's `Node`, and their errors.
+
+use std::{fmt::Display, time::Duration};
+
+use emnetchain::client::{DeliveryError, MemberId, NodeSender, RoomError, SendError};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// `Call` in `messages.ts`.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+enum Call {
+    Send { to: Option<String> },
+    SendUnreliable { to: Option<String> },
+    Flush,
+    Linked,
+    Paths,
+    Rejected,
+    SetAccessToken(String),
+    SetData(String),
+    SetState { epoch: u64, version: u64 },
+    RemoveMember { id: String, reason: String, ban_ms: u64 },
+    SetClosed(bool),
+}
+
+/// The fields of an `EMNetChainError`.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct CallError {
+    code: &'static str,
+    message: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    messages: Option<u64>,
+    is_expected: bool,
+}
+
+impl CallError {
+    fn new(code: &'static str, message: impl Display) -> Self {
+        Self { code, message: message.to_string(), messages: None, is_expected: false }
+    }
+
+    pub(crate) fn aborted() -> Self {
+        Self::new("aborted", "the call was aborted")
+    }
+}
+
+impl From<SendError> for CallError {
+    fn from(error: SendError) -> Self {
+        let is_too_large = matches!(error, SendError::TooLarge { .. });
+        Self::new(if is_too_large { "too_large" } else { "ended" }, error)
+    }
+}
+
+impl From<RoomError> for CallError {
+    fn from(error: RoomError) -> Self {
+        Self::new(error.as_str(), error)
+    }
+}
+
+impl From<DeliveryError> for CallError {
+    fn from(error: DeliveryError) -> Self {
+        let (code, messages) = match error {
+            DeliveryError::Lost { messages, .. } => ("lost", Some(messages)),
+            DeliveryError::NotReceived { messages, .. } => ("not_received", Some(messages)),
+            DeliveryError::Alone { messages, .. } => ("alone", Some(messages)),
+            DeliveryError::NotConfirmed { messages, .. } => ("not_confirmed", Some(messages)),
+            DeliveryError::Unconfirmed => ("unconfirmed", None),
+            _ => ("ended", None),
+        };
+        Self { messages, is_expected: error.is_expected(), ..Self::new(code, error) }
+    }
+}
+
+fn member(id: &str) -> Result<MemberId, CallError> {
+    id.parse().map_err(|error| CallError::new("invalid", error))
+}
+
+pub(crate) async fn perform(
+    node: &NodeSender,
+    call: &str,
+    bytes: Vec<u8>,
+) -> Result<Value, CallError> {
+    match serde_json::from_str(call).map_err(|error| CallError::new("invalid", error))? {
+        Call::Send { to: Some(to) } => node.send_to(member(&to)?, bytes).await?,
+        Call::Send { to: None } => node.broadcast(bytes).await?,
+        Call::SendUnreliable { to: Some(to) } => node.send_unreliable_to(member(&to)?, bytes)?,
+        Call::SendUnreliable { to: None } => node.broadcast_unreliable(bytes)?,
+        Call::Flush => node.flush().await?,
+        Call::Linked => node.linked().await?,
+        Call::Paths => {
+            let paths = node.paths().into_iter();
+            return Ok(paths.map(|(id, path)| json!([id.to_string(), path.to_string()])).collect());
+        }
+        Call::Rejected => return Ok(node.rejected().into()),
+        Call::SetAccessToken(token) => node.set_access_token(token).await?,
+        Call::SetData(data) => node.set_data(data).await?,
+        Call::SetState { epoch, version } => {
+            return Ok(node.set_state(epoch, version, bytes).await?.into());
+        }
+        Call::RemoveMember { id, reason, ban_ms } => {
+            node.remove_member(member(&id)?, reason, Duration::from_millis(ban_ms)).await?;
+        }
+        Call::SetClosed(is_closed) => node.set_closed(is_closed).await?,
+    }
+    Ok(Value::Null)
+}

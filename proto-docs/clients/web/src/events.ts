@@ -1,0 +1,73 @@
+// The events of a node, and the values in them. engine/src/events.rs makes their fields.
+
+import type { EMNetChainError } from "./error.js";
+
+/** A node that the service counts as present in the chain. */
+export interface Member {
+  readonly id: string;
+  /** The name that it chose. It is neither unique nor verified. */
+  readonly name: string;
+  readonly data: string;
+  /** The key that it signs with; `null` for an older client. */
+  readonly key: string | null;
+  /** The user that its access token names, as the service has verified it. */
+  readonly user: string | null;
+}
+
+/** The member that has been present the longest. All nodes get the same host for one epoch. */
+export interface Host {
+  readonly id: string;
+  readonly epoch: number;
+}
+
+export interface Payload {
+  readonly bytes: Uint8Array<ArrayBuffer>;
+  /** The bytes as UTF-8. */
+  readonly text: string;
+}
+
+/** The document that the host keeps for its chain. Its version is 0 before the first write. */
+export interface RoomState extends Payload {
+  readonly version: number;
+}
+
+/** A problem with the service or a neighbour, which the node keeps trying to overcome. */
+export interface Trouble {
+  readonly code: string;
+  readonly text: string;
+}
+
+/** The tail faces the neighbour that joined earlier, and the head the later one. */
+export type Side = "head" | "tail";
+
+export type Path = "direct" | "relayed";
+
+interface EventFields {
+  /** With `key`, the message is verified: it is from that member, and unaltered. */
+  message: Payload & { from: string | null; key: string | null; isBroadcast: boolean };
+  /** Up to this many reliable messages of a sender were missed here. */
+  gap: { from: string | null; messages: number };
+  /** Messages of this node have not met their addressee. If final, they never will. */
+  unreached: { to: string; messages: number; isFinal: boolean };
+  /** It comes for each existing member first, in order and including this node. */
+  joined: { member: Member };
+  updated: { member: Member };
+  left: { id: string; why: "left" | "silent" | "removed" | "restarted" | null };
+  host: Host;
+  state: RoomState;
+  /** The service does not list members. */
+  watchfailed: { why: string };
+  up: { side: Side; id: string };
+  /** It follows each `up`, and each change of path. */
+  link: { side: Side; path: Path };
+  down: { side: Side; why: string };
+  status: { id: string | null; trouble: Trouble | null };
+  /** The last event. It has an error unless the page has left or detached. */
+  close: { error: EMNetChainError | null };
+}
+
+export type NodeEventMap = {
+  [Type in keyof EventFields]: Event & { readonly type: Type } & Readonly<EventFields[Type]>;
+};
+
+export type NodeEvent = NodeEventMap[keyof NodeEventMap];

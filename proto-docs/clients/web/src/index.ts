@@ -1,0 +1,6 @@
+// The package's interface. README.md is its manual.
+
+export { EMNetChainError } from "./error.js";
+export type * from "./events.js";
+export { join, type JoinOptions } from "./join.js";
+export type { CallOptions, Data, Node } from "./node.js";

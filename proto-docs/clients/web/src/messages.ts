@@ -1,0 +1,48 @@
+// What the page and its worker tell each other.
+
+import type { ErrorFields } from "./error.js";
+
+/** `Call` in engine/src/calls.rs. */
+export type Call =
+  | "flush"
+  | "linked"
+  | "paths"
+  | "rejected"
+  | { send: { to?: string } }
+  | { sendUnreliable: { to?: string } }
+  | { setAccessToken: string }
+  | { setData: string }
+  | { setState: { epoch: number; version: number } }
+  | { removeMember: { id: string; reason: string; banMs: number } }
+  | { setClosed: boolean };
+
+export type Outcome = { value: unknown } | { error: ErrorFields };
+
+/** `PipeEnd` in the engine. */
+export interface PipeEnd {
+  ufrag: string;
+  pwd: string;
+  fingerprint: string;
+  candidates?: string[];
+}
+
+export type ToWorker =
+  | { type: "join"; options: string; identity: Uint8Array }
+  | { type: "call"; id: number; call: string; bytes: Uint8Array }
+  | { type: "cancel"; id: number }
+  | { type: "read"; cost: number }
+  | { type: "end"; id: number; isLeaving: boolean }
+  | { type: "channel"; pipe: number; channel: RTCDataChannel }
+  | { type: "described"; pipe: number; end: PipeEnd };
+
+export type PipeMessage =
+  | { type: "openPipe"; pipe: number; isClient: boolean; stun: string[] }
+  | { type: "connectPipe"; pipe: number; remote: string }
+  | { type: "closePipe"; pipe: number };
+
+export type ToPage =
+  | { type: "started"; key: string }
+  | { type: "answer"; id: number; outcome: string }
+  | { type: "event"; fields: string; bytes: Uint8Array<ArrayBuffer>; cost: number }
+  | { type: "ended"; error?: ErrorFields }
+  | PipeMessage;

@@ -1,0 +1,255 @@
+// The page's handle of a node.
+
+import { type Report, WorkerConnection } from "./connection.js";
+import { EMNetChainError, type ErrorFields } from "./error.js";
+import type { Host, Member, NodeEvent, NodeEventMap, Path, RoomState, Trouble } from "./events.js";
+import { EventQueue } from "./queue.js";
+
+const UNRELIABLE_BYTES_MAX = 1180;
+
+/** A string is sent as UTF-8. */
+export type Data = string | ArrayBuffer | ArrayBufferView;
+
+export interface CallOptions {
+  signal?: AbortSignal;
+}
+
+/** The service's last word, which becomes the error of `close`. */
+interface Refusal {
+  type: "refused";
+  trouble: Trouble;
+}
+
+/** Returns a copy, so that the caller may reuse its buffer at once. */
+function toBytes(data: Data): Uint8Array<ArrayBuffer> {
+  if (typeof data === "string") return new TextEncoder().encode(data);
+  if (data instanceof ArrayBuffer) return new Uint8Array(data.slice(0));
+  if (!ArrayBuffer.isView(data)) {
+    throw new TypeError("the data must be a string or bytes; use JSON.stringify for an object");
+  }
+  return new Uint8Array(data.buffer, data.byteOffset, data.byteLength).slice();
+}
+
+function withBytes<T extends object>(target: T, bytes: Uint8Array<ArrayBuffer>): T {
+  let text: string | undefined;
+  const decode = (): string => (text ??= new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytes));
+  return Object.defineProperties(target, {
+    bytes: { value: bytes, enumerable: true },
+    text: { get: decode, enumerable: true },
+  });
+}
+
+/** A missing id must not turn a private message into a broadcast. */
+function checkId(id: unknown): string {
+  if (typeof id !== "string") throw new TypeError('the id must be a string, such as "n7"');
+  return id;
+}
+
+/**
+ * A member of a chain, as `join` returns it. Its events wait until the page adds a listener, or
+ * loops over them with `for await`. Its properties are current, and may be ahead of unread events.
+ */
+export class Node extends EventTarget {
+  readonly #connection = new WorkerConnection((report) => this.#handle(report));
+  readonly #queue = new EventQueue(
+    (event) => this.dispatchEvent(event),
+    (cost) => this.#connection.post({ type: "read", cost }),
+  );
+  readonly #members = new Map<string, Member>();
+  #id = "";
+  #key = "";
+  #host: Host | null = null;
+  #state = withBytes({ version: 0 }, new Uint8Array()) as RoomState;
+  #trouble: Trouble | null = null;
+  #refusal: ErrorFields | undefined;
+  #leaving: Promise<void> | undefined;
+  /** Sees every event on arrival. */
+  readonly #observe: (event: NodeEvent) => void;
+
+  /** @internal */
+  static start(
+    request: { options: string; identity: Uint8Array },
+    observe: (event: NodeEvent) => void,
+  ): [Node, (error: ErrorFields) => void] {
+    const node = new Node(observe);
+    node.#connection.post({ type: "join", ...request });
+    return [node, (error) => node.#connection.end(error)];
+  }
+
+  private constructor(observe: (event: NodeEvent) => void) {
+    super();
+    this.#observe = observe;
+  }
+
+  /** The id that the service has assigned, such as `n17`. */
+  get id(): string {
+    return this.#id;
+  }
+
+  /** The key that other members see in this node's messages. */
+  get key(): string {
+    return this.#key;
+  }
+
+  /** The members by id, in the order in which they joined, this node included. */
+  get members(): ReadonlyMap<string, Member> {
+    return this.#members;
+  }
+
+  /** It is `null` only if the service does not list members. */
+  get host(): Host | null {
+    return this.#host;
+  }
+
+  get state(): RoomState {
+    return this.#state;
+  }
+
+  get trouble(): Trouble | null {
+    return this.#trouble;
+  }
+
+  /** Sends up to 16 MiB reliably to every other member. It waits while the send buffer is full. */
+  async broadcast(data: Data, { signal }: CallOptions = {}): Promise<void> {
+    await this.#connection.call({ send: {} }, signal, toBytes(data));
+  }
+
+  /** Like `broadcast`, privately to one member. */
+  async sendTo(id: string, data: Data, { signal }: CallOptions = {}): Promise<void> {
+    await this.#connection.call({ send: { to: checkId(id) } }, signal, toBytes(data));
+  }
+
+  /** Sends up to 1,180 bytes to every other member, like UDP. */
+  broadcastUnreliable(data: Data): void {
+    this.#sendUnreliable(undefined, toBytes(data));
+  }
+
+  sendUnreliableTo(id: string, data: Data): void {
+    this.#sendUnreliable(checkId(id), toBytes(data));
+  }
+
+  /** Waits until all reliable messages so far are delivered, and rejects if one is not. */
+  async flush({ signal }: CallOptions = {}): Promise<void> {
+    await this.#connection.call("flush", signal);
+  }
+
+  /** Waits until a link to a neighbour is up. */
+  async linked({ signal }: CallOptions = {}): Promise<void> {
+    await this.#connection.call("linked", signal);
+  }
+
+  /** Returns the path of each member that has a link to this node. Others are reached by the chain. */
+  async paths(): Promise<Map<string, Path>> {
+    return new Map((await this.#connection.call("paths")) as [string, Path][]);
+  }
+
+  /** Returns how many frames were dropped for a wrong signature or seal. */
+  async rejected(): Promise<number> {
+    return (await this.#connection.call("rejected")) as number;
+  }
+
+  /** Replaces the access token, for the next time that the node connects. */
+  async setAccessToken(token: string): Promise<void> {
+    await this.#connection.call({ setAccessToken: token });
+  }
+
+  /** Replaces this member's `data` by up to 256 bytes. */
+  async setData(data: string, { signal }: CallOptions = {}): Promise<void> {
+    await this.#connection.call({ setData: data }, signal);
+  }
+
+  /** As the host of `epoch`, replaces `version` of the room's state. Returns the new version. */
+  async setState(
+    epoch: number,
+    version: number,
+    data: Data,
+    { signal }: CallOptions = {},
+  ): Promise<number> {
+    const call = { setState: { epoch, version } };
+    return (await this.#connection.call(call, signal, toBytes(data))) as number;
+  }
+
+  /** As the host, removes a member, and bans it for up to 24 hours. */
+  async removeMember(
+    id: string,
+    { reason = "", banMs = 0, signal }: CallOptions & { reason?: string; banMs?: number } = {},
+  ): Promise<void> {
+    await this.#connection.call({ removeMember: { id, reason, banMs: Math.round(banMs) } }, signal);
+  }
+
+  /** As the host, closes the room to newcomers, or opens it. */
+  async setClosed(isClosed: boolean, { signal }: CallOptions = {}): Promise<void> {
+    await this.#connection.call({ setClosed: isClosed }, signal);
+  }
+
+  /** Flushes, and leaves the chain. It rejects if a member has missed a message, and has left. */
+  leave(): Promise<void> {
+    return (this.#leaving ??= this.#connection.leave(true));
+  }
+
+  /** Like `leave`, but this tab's next `join` resumes with the same id. */
+  detach(): Promise<void> {
+    return (this.#leaving ??= this.#connection.leave(false));
+  }
+
+  /** Ends with the node, and throws if the service has refused it. */
+  [Symbol.asyncIterator](): AsyncGenerator<NodeEvent, void> {
+    return this.#queue.loop();
+  }
+
+  override addEventListener<Type extends keyof NodeEventMap>(
+    type: Type,
+    listener: (event: NodeEventMap[Type]) => unknown,
+    options?: AddEventListenerOptions | boolean,
+  ): void;
+  override addEventListener(...parameters: Parameters<EventTarget["addEventListener"]>): void;
+  override addEventListener(...parameters: Parameters<EventTarget["addEventListener"]>): void {
+    super.addEventListener(...parameters);
+    this.#queue.listen();
+  }
+
+  #sendUnreliable(to: string | undefined, bytes: Uint8Array<ArrayBuffer>): void {
+    if (bytes.length > UNRELIABLE_BYTES_MAX) {
+      const sizes = `${String(bytes.length)} bytes, over the limit of ${String(UNRELIABLE_BYTES_MAX)}`;
+      throw new EMNetChainError({ code: "too_large", message: `the message has ${sizes}` });
+    }
+    // One that cannot be sent is lost, as any other may be.
+    this.#connection.call({ sendUnreliable: { to } }, undefined, bytes).catch(() => undefined);
+  }
+
+  #handle(report: Report): void {
+    if (report.type === "started") {
+      this.#key = report.key;
+    } else if (report.type === "ended") {
+      const fields = report.error ?? this.#refusal;
+      const error = fields ? new EMNetChainError(fields) : null;
+      this.#emit(Object.assign(new Event("close"), { error }) as NodeEvent, 0);
+    } else {
+      const { type, ...fields } = JSON.parse(report.fields) as NodeEvent | Refusal;
+      const event = Object.assign(new Event(type), fields) as NodeEvent | Refusal;
+      if (event.type === "refused") {
+        this.#refusal = { code: event.trouble.code, message: event.trouble.text };
+      } else {
+        const hasBytes = type === "message" || type === "state";
+        this.#emit(hasBytes ? withBytes(event, report.bytes) : event, report.cost);
+      }
+    }
+  }
+
+  #emit(event: NodeEvent, cost: number): void {
+    if (event.type === "joined" || event.type === "updated") {
+      this.#members.set(event.member.id, event.member);
+    } else if (event.type === "left") {
+      this.#members.delete(event.id);
+    } else if (event.type === "host") {
+      this.#host = { id: event.id, epoch: event.epoch };
+    } else if (event.type === "state") {
+      this.#state = withBytes({ version: event.version }, event.bytes) as RoomState;
+    } else if (event.type === "status") {
+      this.#id = event.id ?? this.#id;
+      this.#trouble = event.trouble;
+    }
+    this.#observe(event);
+    this.#queue.push(event, cost);
+  }
+}

@@ -1,0 +1,69 @@
+// The events that the page has yet to read. The worker sends more only as they are read.
+
+import type { NodeEvent } from "./events.js";
+
+/** Reads are reported in steps of this cost, which is far below the worker's window. */
+const REPORT_STEP = 64 * 1024;
+
+export class EventQueue {
+  readonly #events: [NodeEvent, number][] = [];
+  readonly #dispatch: (event: NodeEvent) => void;
+  readonly #report: (cost: number) => void;
+  #unreported = 0;
+  #hasListener = false;
+  #hasEnded = false;
+  /** Set while a loop reads the events. */
+  #wakeLoop: (() => void) | null = null;
+
+  constructor(dispatch: (event: NodeEvent) => void, report: (cost: number) => void) {
+    this.#dispatch = dispatch;
+    this.#report = report;
+  }
+
+  push(event: NodeEvent, cost: number): void {
+    this.#events.push([event, cost]);
+    this.#drain();
+  }
+
+  /** The listeners that are added together all get the events that have waited. */
+  listen(): void {
+    queueMicrotask(() => {
+      this.#hasListener = true;
+      this.#drain();
+    });
+  }
+
+  async *loop(): AsyncGenerator<NodeEvent, void> {
+    if (this.#wakeLoop) throw new TypeError("another loop reads this node's events");
+    this.#wakeLoop = () => undefined;
+    try {
+      while (!this.#hasEnded) {
+        const event = this.#take();
+        if (!event) await new Promise<void>((resolve) => (this.#wakeLoop = resolve));
+        else if (event.type !== "close") yield event;
+        else if (event.error) throw event.error;
+      }
+    } finally {
+      this.#wakeLoop = null;
+      this.#drain();
+    }
+  }
+
+  #drain(): void {
+    this.#wakeLoop?.();
+    while (this.#hasListener && !this.#wakeLoop && this.#take());
+  }
+
+  #take(): NodeEvent | undefined {
+    const [event, cost = 0] = this.#events.shift() ?? [];
+    if (!event) return undefined;
+    this.#unreported += cost;
+    if (this.#unreported >= REPORT_STEP) {
+      this.#report(this.#unreported);
+      this.#unreported = 0;
+    }
+    this.#hasEnded = event.type === "close";
+    this.#dispatch(event);
+    return event;
+  }
+}

@@ -1,0 +1,90 @@
+// A real browser for the tests in tests/network/web: `node browser.js chromium|firefox DIRECTORY`.
+//
+// It serves the directory on port 8000. Each line of input is a command, {id, tab, op, argument},
+// and is answered by {id, value} or {id, error}. What a page logs as JSON is printed with its tab.
+
+import { execSync } from "node:child_process";
+import { readFile } from "node:fs/promises";
+import { createServer } from "node:http";
+import { extname, join } from "node:path";
+import { createInterface } from "node:readline";
+
+import puppeteer from "puppeteer-core";
+
+const TYPES = { ".html": "text/html", ".js": "text/javascript", ".css": "text/css", ".wasm": "application/wasm" };
+
+const [kind, root] = process.argv.slice(2);
+const print = (object) => console.log(JSON.stringify(object));
+
+createServer(async (request, response) => {
+  const path = new URL(request.url, "http://any").pathname.replace(/\/$/, "/index.html");
+  try {
+    const body = await readFile(join(root, path));
+    response.writeHead(200, { "content-type": TYPES[extname(path)] ?? "text/plain", "cache-control": "max-age=600" });
+    response.end(body);
+  } catch {
+    response.writeHead(404).end();
+  }
+}).listen(8000);
+
+const find = (names) => execSync(names.map((name) => `command -v ${name}`).join(" || "), { encoding: "utf8" }).trim();
+const browser = await puppeteer.launch({
+  protocolTimeout: 120_000,
+  timeout: 120_000,
+  acceptInsecureCerts: true,
+  ...(kind === "firefox"
+    ? { browser: "firefox", executablePath: find(["firefox-esr", "firefox"]), extraPrefsFirefox: { "network.dns.disableIPv6": false } }
+    : {
+        executablePath: find(["chromium", "chromium-browser"]),
+        pipe: true,
+        args: ["--disable-gpu", "--disable-component-update", "--ignore-certificate-errors", ...(process.getuid() === 0 ? ["--no-sandbox"] : [])],
+        // A user's hidden tab is throttled.
+        ignoreDefaultArgs: ["--disable-background-timer-throttling", "--disable-backgrounding-occluded-windows", "--disable-renderer-backgrounding"],
+      }),
+});
+
+const tabs = new Map();
+
+/** Firefox has no command for it, so all of its processes stop. */
+async function setFrozen(page, isFrozen) {
+  if (kind === "firefox") return process.kill(-browser.process().pid, isFrozen ? "SIGSTOP" : "SIGCONT");
+  page.session ??= await page.createCDPSession();
+  await page.session.send("Page.setWebLifecycleState", { state: isFrozen ? "frozen" : "active" });
+}
+
+const operations = {
+  async open(_, url, tab) {
+    const page = await browser.newPage();
+    page.on("console", (message) => {
+      const text = message.text();
+      print(text.startsWith("{") ? { tab, ...JSON.parse(text) } : { tab, log: text });
+    });
+    page.on("pageerror", (error) => print({ tab, uncaught: String(error) }));
+    tabs.set(tab, page);
+    await page.goto(url, { timeout: 60_000 });
+  },
+  evaluate: (page, script) => page.evaluate(script),
+  reload: async (page) => void (await page.reload()),
+  close: (page) => page.close(),
+  show: (page) => page.bringToFront(),
+  freeze: setFrozen,
+  type: (page, text) => page.type("input", text),
+  point: (page, [x, y]) => page.mouse.move(x, y),
+  async screenshot(page, path) {
+    await page.screenshot({ path });
+  },
+};
+
+async function perform({ id, tab, op, argument }) {
+  try {
+    print({ id, value: (await operations[op](tabs.get(tab), argument, tab)) ?? null });
+  } catch (error) {
+    print({ id, error: error.stack ?? String(error) });
+  }
+}
+
+print({ id: 0, value: await browser.version() });
+for await (const line of createInterface({ input: process.stdin })) void perform(JSON.parse(line));
+if (kind === "firefox") await setFrozen(null, false);
+await browser.close();
+process.exit();

@@ -1,0 +1,141 @@
+// The package's interface, as its README describes it. Each case has a chain of its own, whose
+// nodes are all in this page.
+
+import { EMNetChainError, join } from "../dist/index.js";
+
+function same(found, expected) {
+  const [a, b] = [found, expected].map((value) => JSON.stringify(value));
+  if (a !== b) throw new Error(`found ${a}, expected ${b}`);
+}
+
+/** Returns the code of the error, or its name if it is the browser's own. */
+async function failure(action) {
+  try {
+    await action();
+  } catch (error) {
+    return error instanceof EMNetChainError ? error.code : error.name;
+  }
+  throw new Error(`${action} has succeeded`);
+}
+
+async function next(node, type, matches = () => true) {
+  for await (const event of node) if (event.type === type && matches(event)) return event;
+  throw new Error(`the node has ended before ${type}`);
+}
+
+const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
+async function pair(url, options = {}) {
+  return [await join(url, { name: "ada", ...options }), await join(url, { name: "bob", ...options })];
+}
+
+export async function twoNodesTalkAndLeave(url) {
+  const [ada, bob] = await pair(url, { strict: true });
+  same([...bob.members.values()].map(({ id, name, key }) => [id, name, key]), [[ada.id, "ada", ada.key], [bob.id, "bob", bob.key]]);
+  same(bob.host.id, ada.id);
+  const reused = Uint8Array.of(9, 0, 255, 9);
+  void bob.broadcast("\ufeffgrüß <b>");
+  void bob.sendTo(ada.id, reused.subarray(1, 3));
+  reused.fill(1);
+  void bob.broadcast(new ArrayBuffer(0));
+  await bob.leave();
+  const heard = [await next(ada, "message"), await next(ada, "message"), await next(ada, "message")];
+  same(heard.map(({ from, key, isBroadcast }) => [from, key, isBroadcast]), [true, false, true].map((it) => [bob.id, bob.key, it]));
+  same([heard[0].text, [...heard[1].bytes], heard[2].text], ["\ufeffgrüß <b>", [0, 255], ""]);
+  while (ada.members.size > 1) await sleep(10);
+  same(await failure(() => bob.broadcast("late")), "ended");
+  await ada.leave();
+  await ada.leave();
+}
+
+export async function aNodeThatIsAloneIsToldSo(url) {
+  const node = await join(url);
+  await node.broadcast("to nobody");
+  same(await failure(() => node.flush()), "alone");
+  await node.broadcast("to nobody");
+  await node.leave();
+}
+
+export async function eventsWaitForTheFirstListener(url) {
+  const [ada, bob] = await pair(url);
+  const count = 3000;
+  for (let number = 0; number < count; number++) void bob.broadcast(String(number).padEnd(1000));
+  await bob.flush();
+  const [heard, joined] = [[], []];
+  ada.addEventListener("joined", (event) => joined.push(event.member.name));
+  await new Promise((resolve) => ada.addEventListener("message", (event) => heard.push(Number(event.text)) === count && resolve()));
+  same([joined, heard.every((number, index) => number === index)], [["ada", "bob"], true]);
+  await Promise.all([ada.leave(), bob.leave()]);
+}
+
+export async function largeAndUnreliableMessagesArrive(url) {
+  const [ada, bob] = await pair(url);
+  const large = Uint8Array.from({ length: 2 << 20 }, (_, index) => index % 251);
+  await ada.broadcast(large);
+  const { bytes } = await next(bob, "message");
+  same([bytes.length, bytes.every((byte, index) => byte === index % 251)], [large.length, true]);
+  const repeat = setInterval(() => ada.sendUnreliableTo(bob.id, "x".repeat(1180)), 50);
+  same((await next(bob, "message")).text.length, 1180);
+  clearInterval(repeat);
+  same([[...(await ada.paths()).keys()], await ada.rejected()], [[bob.id], 0]);
+  await Promise.all([ada.leave(), bob.leave()]);
+}
+
+export async function theHostKeepsTheRoom(url) {
+  const [ada, bob] = await pair(url);
+  const version = await ada.setState(ada.host.epoch, 0, "round 1");
+  await next(bob, "state", (state) => state.version === version);
+  same([bob.state.version, bob.state.text], [version, "round 1"]);
+  same(await failure(() => ada.setState(ada.host.epoch, 0, "stale")), "conflict");
+  same(await failure(() => bob.setClosed(true)), "not_host");
+  await bob.setData("ready");
+  same((await next(ada, "updated")).member.data, "ready");
+  const late = await join(url);
+  same(late.state.text, "round 1");
+  await ada.setClosed(true);
+  same(await failure(() => join(url)), "room_closed");
+  await ada.removeMember(bob.id, { reason: "idle", banMs: 1000 });
+  same(await failure(() => next(bob, "none")), "removed");
+  await ada.leave();
+  await next(late, "host", (host) => host.id === late.id);
+  await late.leave();
+}
+
+export async function aDetachedNodeResumes(url) {
+  const [ada, bob] = await pair(url);
+  await ada.linked();
+  await ada.detach();
+  const again = await join(url);
+  same([again.id, again.key], [ada.id, ada.key]);
+  await Promise.all([again.leave(), bob.leave()]);
+}
+
+export async function badInputGetsAClearError(url) {
+  for (const [code, action] of [
+    ["invalid", () => join("ftp://127.0.0.1")],
+    ["invalid", () => join(`${url}?a=b`)],
+    ["invalid", () => join([url, `${url}2`])],
+    ["invalid", () => join([])],
+    ["TypeError", () => join(url, { stict: true })],
+    ["TypeError", () => join(url, { name: 7 })],
+    ["bad_message", () => join(url, { name: "x".repeat(33) })],
+    ["bad_access_token", () => join(url, { accessToken: "a.b.c" })],
+    ["TimeoutError", () => join("ws://127.0.0.1:8099", { signal: AbortSignal.timeout(1000) })],
+  ]) {
+    same([String(action), await failure(action)], [String(action), code]);
+  }
+  const node = await join(url, { receive: false });
+  for (const [code, action] of [
+    ["TypeError", () => node.broadcast({ a: 1 })],
+    ["TypeError", () => node.sendTo(undefined, "private")],
+    ["invalid", () => node.sendTo("bob", "private")],
+    ["too_large", () => node.broadcast(new Uint8Array((16 << 20) + 1))],
+    ["too_large", () => node.broadcastUnreliable(new Uint8Array(1181))],
+    ["AbortError", () => node.broadcast("never", { signal: AbortSignal.abort() })],
+    ["TimeoutError", () => node.linked({ signal: AbortSignal.timeout(100) })],
+  ]) {
+    same([String(action), await failure(action)], [String(action), code]);
+  }
+  await node.flush();
+  await node.leave();
+}
