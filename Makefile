@@ -4,9 +4,10 @@
 CARGO ?= cargo
 ADDRS ?= -dis-addr 127.0.0.1:8080 -chain-addr 127.0.0.1:8081
 EXAMPLE = deploy/emnetchain.example.toml
+WEB = proto-docs/clients/web
 SIM_SECONDS ?= 3600
 
-.PHONY: verify fmt clippy test test-all stages compat soak matrix links messages transfers doc deny advisories fix bench performance instructions mutants run help
+.PHONY: verify fmt clippy test test-all stages compat soak matrix links messages transfers browsers demo doc deny advisories fix bench performance instructions mutants run help
 
 help:
 	@echo 'make verify       format, lints, tests, documentation, dependencies; changes nothing'
@@ -18,6 +19,7 @@ help:
 	@echo 'make links        the same, and the times of chains and of recovery (root)'
 	@echo 'make messages     five minutes of broadcasts under crashes, and their latency (root)'
 	@echo 'make transfers    time and memory of `send` to one and to eight receivers (root)'
+	@echo 'make browsers     the long forms of the tests of web pages, and their speed (root)'
 	@echo 'make advisories   known faults of dependencies; needs the network'
 	@echo 'make fix          format, apply the lints, write the example configuration'
 	@echo 'make bench        all benchmarks'
@@ -25,6 +27,7 @@ help:
 	@echo 'make instructions what each step of a request costs the processor, beside the last release'
 	@echo 'make mutants      mistakes that tests must find: a fifth of them; PIECE=0/8 for a part of that'
 	@echo 'make run          one instance; ADDRS="-dis-addr A -chain-addr B" to choose where'
+	@echo 'make demo         build the npm package, and serve its demo'
 
 # tests/stages/stages.sh defines the stages.
 verify:
@@ -66,6 +69,9 @@ messages:
 transfers:
 	$(call long_form,uses::figures::)
 
+browsers:
+	$(call long_form,web::)
+
 # Known faults of dependencies; it fetches the list of them, so it is not part of verify.
 advisories:
 	$(CARGO) deny --locked check advisories
@@ -74,6 +80,7 @@ fix:
 	$(CARGO) clippy --fix --allow-dirty --allow-staged --all-targets
 	$(CARGO) fmt
 	$(CARGO) fmt --manifest-path proto-docs/clients/native/Cargo.toml
+	cd $(WEB)/engine && $(CARGO) fmt -p emnetchain-web -p bindgen
 	$(CARGO) run --quiet -- config print -chain-addr '[::]:8081' -dis-addr '[::]:8080' > $(EXAMPLE).new
 	mv $(EXAMPLE).new $(EXAMPLE)
 
@@ -93,3 +100,7 @@ mutants:
 
 run:
 	$(CARGO) run --locked --release -- $(ADDRS)
+
+demo:
+	$(WEB)/build
+	cd $(WEB) && npx vite preview --outDir . --host 127.0.0.1 --port 8000 --strictPort

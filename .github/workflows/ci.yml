@@ -38,6 +38,9 @@ jobs:
           path: ~/.cache/emnetchain
           key: ci-${{ hashFiles('Cargo.lock', '.ci/install') }}
           restore-keys: ci-
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 22
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
       - run: .ci/run
 
@@ -63,6 +66,9 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 22
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
       - run: .ci/install
       - run: make ${{ matrix.target }}

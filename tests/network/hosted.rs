@@ -225,7 +225,9 @@ impl Hosted {
 
     /// Follows the page's section on TLS, and returns the certificate that clients must trust.
     pub(crate) fn enable_tls(&self) -> PathBuf {
-        let made = rcgen::generate_simple_self_signed([SERVICE_NAME.to_owned()]).unwrap();
+        let names = INSTANCES.map(|id| format!("host{id}.test"));
+        let names = [&[SERVICE_NAME.to_owned()][..], &names].concat();
+        let made = rcgen::generate_simple_self_signed(names).unwrap();
         for id in INSTANCES {
             fs::write(self.home(id).join("fullchain.pem"), made.cert.pem()).unwrap();
             fs::write(self.home(id).join("privkey.pem"), made.signing_key.serialize_pem()).unwrap();

@@ -3,7 +3,7 @@
 //!
 //! Run as root: `cargo test --test network -- --ignored --nocapture --skip faults::`.
 //! `EMNETCHAIN_SOAK=1` selects the long form. [`faults`] injects faults on the same test network,
-//! and [`links`] links neighbours behind every kind of NAT.
+//! [`links`] links neighbours behind every kind of NAT, and [`web`] runs browsers there.
 
 #![cfg(target_os = "linux")]
 #![allow(
@@ -24,6 +24,7 @@ mod hosting;
 mod joining;
 mod ledger;
 mod links;
+mod lives;
 mod lobby;
 mod manual;
 mod readme;
@@ -33,6 +34,7 @@ mod sealed;
 mod terminal;
 mod timeline;
 mod uses;
+mod web;
 
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 

@@ -32,9 +32,10 @@ fn the_readme_works_from_top_to_bottom() {
     let host = net.add(1, Access::Server);
     let open = |typed: &str| Terminal::shell(host, dir.path(), typed);
     let readme = page("README.md");
-    let [install, run, chat, test] = blocks(&readme, "shell");
+    // The demo is in `web::package`.
+    let [install, run, _demo, chat, test] = blocks(&readme, "shell");
     // They install the clients, which this test takes from the checkout.
-    blocks::<2>(&page(GUIDE), "shell");
+    blocks::<3>(&page(GUIDE), "shell");
     let by_hand = blocks(&page("proto-docs/protocol/messages.md"), "shell");
     let operations = page("deploy/README.md");
     let section = operations
@@ -122,7 +123,7 @@ fn follow_by_hand(host: &Host, open: impl Fn(&str) -> Terminal, blocks: &[String
 #[test]
 #[ignore = "needs root, nft, dnsmasq, python3"]
 fn the_first_command_serves_nodes_behind_nats_even_if_the_stun_port_is_taken() {
-    let [_, run, ..] = blocks::<4>(&page("README.md"), "shell");
+    let [_, run, ..] = blocks::<5>(&page("README.md"), "shell");
     let run = run.replace("127.0.0.1", "0.0.0.0");
     for taken in [0, 3478] {
         let (mut net, dir) = (Net::new(), TempDir::new().unwrap());

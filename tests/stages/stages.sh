@@ -14,17 +14,17 @@ mapfile -t PROGRAMS < <(
 # The `compat` stages run this one whole.
 COMPAT_PROGRAM=releases
 
-STAGES=(fmt python deny clippy doc wasm test ignored-lib)
+STAGES=(fmt python deny clippy doc web test ignored-lib)
 for program in "${PROGRAMS[@]}"; do
     [ "$program" != "$COMPAT_PROGRAM" ] || continue
     mapfile -t -O "${#STAGES[@]}" STAGES < <(ignored_stages "$program")
 done
-STAGES+=(compat-api compat-processes compat-earlier features instructions packages platforms)
+STAGES+=(compat-api compat-processes compat-earlier features firefox instructions packages platforms)
 
 # The stages that only `make test-all` runs. CI runs all others, new ones included.
 LONG_STAGES=(
     ignored-{lib,model,sim} 'ignored-cluster*' 'ignored-service*' 'ignored-system*'
-    ignored-network-{faults,uses} compat-earlier features instructions packages platforms
+    ignored-network-{faults,uses} compat-earlier features firefox instructions packages platforms
 )
 # These compute so much that optimising our own code saves more time than it takes. That is another
 # build of the crate, so all of them are long stages.
@@ -54,19 +54,23 @@ stage() {
 # On a terminal, `timeout` would keep Ctrl-C from the tests.
 bounded() { if [ -t 0 ]; then "$@"; else timeout --kill-after=30 30m "$@"; fi; }
 
-# The crate of the Python wheel, which is not a member of the root package.
-WHEEL_MANIFEST=proto-docs/clients/native/Cargo.toml
+# The crates of the Python wheel and the npm package, which are not members of the root package.
+CLIENT_MANIFESTS=(proto-docs/clients/{native,web/engine,web/engine/bindgen}/Cargo.toml)
 
 stage_fmt() {
     cargo fmt --check
-    cargo fmt --check --manifest-path "$WHEEL_MANIFEST"
+    local manifest
+    for manifest in "${CLIENT_MANIFESTS[@]}"; do cargo fmt --check --manifest-path "$manifest"; done
 }
 
 stage_clippy() {
     cargo clippy --locked --quiet --all-targets --all-features -- -D warnings
     cargo clippy --locked --quiet --lib --no-default-features --features client -- -D warnings
-    cargo clippy --locked --quiet --all-targets --manifest-path "$WHEEL_MANIFEST" \
-        --target-dir "${CARGO_TARGET_DIR:-target}" -- -D warnings
+    local manifest
+    for manifest in "${CLIENT_MANIFESTS[@]}"; do
+        cargo clippy --locked --quiet --all-targets --manifest-path "$manifest" \
+            --target-dir "${CARGO_TARGET_DIR:-target}" -- -D warnings
+    done
 }
 
 stage_doc() {
@@ -75,21 +79,10 @@ stage_doc() {
         --document-private-items --lib --bins --examples
 }
 
-# The client's core must stay fit for a browser.
-stage_wasm() {
-    local target=wasm32-unknown-unknown toolchain
-    toolchain=$(rustc --print sysroot)
-    [ -d "$toolchain/lib/rustlib/$target" ] ||
-        toolchain=${XDG_CACHE_HOME:-$HOME/.cache}/emnetchain/wasm-rust
-    if [ ! -d "$toolchain/lib/rustlib/$target" ]; then
-        echo "the standard library for $target is missing: run \`.ci/install wasm\`" >&2
-        return 1
-    fi
-    # Nothing is linked, so the compilers of C and of archives need not do anything.
-    CC_wasm32_unknown_unknown=true AR_wasm32_unknown_unknown=true RUSTC=$toolchain/bin/rustc \
-        cargo check --locked --quiet --lib --no-default-features --features client \
-        --target "$target" --target-dir "${CARGO_TARGET_DIR:-target}/wasm"
-}
+# Builds the npm package, and lints its TypeScript and JavaScript.
+stage_web() { proto-docs/clients/web/build check; }
+
+stage_firefox() { EMNETCHAIN_TEST_BROWSER=firefox run_ignored network-web; }
 
 # These predate the linters, and get functional changes only.
 UNLINTED_PYTHON=(

@@ -21,22 +21,28 @@ pub fn python() -> Command {
 pub fn wheel_python() -> &'static Path {
     static PYTHON: LazyLock<PathBuf> = LazyLock::new(|| {
         super::privileged::require(&["python3", "flock"]);
-        let mut build = Command::new(Path::new(PAGES).join("native/build"));
-        // Cargo's variables for this test would make build scripts that watch them run again.
-        for (name, _) in std::env::vars_os() {
-            let is_for_test = |name: &str| {
-                ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"].iter().any(|it| name.starts_with(it))
-            };
-            if name.to_str().is_some_and(is_for_test) {
-                build.env_remove(name);
-            }
-        }
-        // The script takes a file lock, so other test programs may run it too.
-        let output = build.output().expect("the script starts");
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8_lossy(&output.stdout).trim_end().into()
+        run_build(&Path::new(PAGES).join("native/build")).into()
     });
     &PYTHON
+}
+
+/// Runs the build script of a client, and returns its output. The script takes a file lock, so
+/// other test programs may run it too.
+pub fn run_build(script: &Path) -> String {
+    let mut build = Command::new(script);
+    // Cargo's variables for this test would make build scripts that watch them run again.
+    for (name, _) in std::env::vars_os() {
+        let is_for_test = |name: &str| {
+            ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"].iter().any(|it| name.starts_with(it))
+        };
+        if name.to_str().is_some_and(is_for_test) {
+            build.env_remove(name);
+        }
+    }
+    let output = build.output().expect("the script starts");
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+    assert!(output.status.success(), "{stdout}{stderr}");
+    stdout.trim_end().to_owned()
 }
 
 /// Runs a `unittest` program, and fails unless all of its tests have run and passed.

@@ -12,7 +12,7 @@ mod delivery;
 mod matrix;
 mod members;
 mod mtu;
-mod node;
+pub(crate) mod node;
 mod paths;
 mod privacy;
 mod proxy;
@@ -37,10 +37,10 @@ use crate::{
 const ROUND_TRIP_MS: u64 = 40;
 
 /// The first site that no instance has.
-const FIRST_SITE: u8 = 10;
+pub(crate) const FIRST_SITE: u8 = 10;
 
 /// The kinds of network, with their names in the manual.
-const KINDS: [(Access, &str); 12] = [
+pub(crate) const KINDS: [(Access, &str); 12] = [
     (Access::Public, "public"),
     (Access::Cone, "full cone"),
     (Access::Home, "home"),
@@ -56,7 +56,7 @@ const KINDS: [(Access, &str); 12] = [
 ];
 
 /// Returns whether standard ICE finds a direct path between two kinds.
-fn can_be_direct(kinds: [Access; 2]) -> bool {
+pub(crate) fn can_be_direct(kinds: [Access; 2]) -> bool {
     use Access::{CarrierSymmetric, Cone, DualStack, Ipv6Only, NoUdp, Public, Symmetric};
     let admits = |one, other| {
         one != NoUdp
@@ -67,7 +67,7 @@ fn can_be_direct(kinds: [Access; 2]) -> bool {
 }
 
 /// Starts the instances. Only the long form, whose times are of interest, runs alone.
-fn start_service(flags: &'static [&'static str]) -> Hosted {
+pub(crate) fn start_service(flags: &'static [&'static str]) -> Hosted {
     Hosted::with(ROUND_TRIP_MS, flags, is_soak().then(exclusive))
 }
 
@@ -118,7 +118,7 @@ fn in_pool<T, R: Send>(
 }
 
 /// Polls like [`crate::support::eventually`], but leaves the verdict to the caller.
-fn poll<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
+pub(crate) fn poll<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = clock::now() + PATIENCE;
     loop {
         let found = look();
@@ -137,7 +137,7 @@ fn percentile(times: &[Duration], percent: usize) -> f64 {
     times.get(rank.saturating_sub(1)).map_or(f64::NAN, Duration::as_secs_f64)
 }
 
-fn print_times(what: &str, times: &[Duration]) {
+pub(crate) fn print_times(what: &str, times: &[Duration]) {
     let [p50, p95, max] = [50, 95, 100].map(|percent| percentile(times, percent));
     eprintln!("{what}: p50 {p50:.2} s, p95 {p95:.2} s, max {max:.2} s (n = {})", times.len());
 }

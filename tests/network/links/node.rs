@@ -12,41 +12,46 @@ use serde_json::Value;
 use super::{Sites, can_be_direct, poll};
 use crate::{
     hosted::Hosted,
+    lives::Life,
+    manual::ROOT,
     program,
-    support::net::{Host, SERVICE_NAME},
+    support::{
+        net::{Host, SERVICE_NAME},
+        python::wheel_python,
+    },
     terminal::Terminal,
 };
 
 /// How a link runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Route {
+pub(crate) enum Route {
     Direct,
     Relayed,
     Unencrypted,
 }
 
 /// Returns a word that this process has not used before.
-fn unique(prefix: &str) -> String {
+pub(crate) fn unique(prefix: &str) -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     format!("{prefix}{:05}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 /// Returns the URL of a new chain.
-pub(super) fn new_chain() -> String {
+pub(crate) fn new_chain() -> String {
     format!("emnet://{SERVICE_NAME}/{}", unique("chain"))
 }
 
 /// A node with a unique name. It is killed when dropped.
-pub(super) struct Node {
-    pub(super) name: String,
-    pub(super) terminal: Terminal,
+pub(crate) struct Node {
+    pub(crate) name: String,
+    pub(crate) terminal: Terminal,
     events: Vec<(Instant, Value)>,
     bytes_read: usize,
 }
 
 impl Node {
     /// Starts a node. The arguments begin with the URL.
-    pub(super) fn start(host: &Host, arguments: &[&str]) -> Self {
+    pub(crate) fn start(host: &Host, arguments: &[&str]) -> Self {
         Self::start_as(|name| {
             let mut command = host.command(program());
             command.arg("node").args(arguments).args(["--json", "--stdin", "--name", name]);
@@ -54,26 +59,44 @@ impl Node {
         })
     }
 
+    /// Starts a node on the Python wheel, which watches the members.
+    pub(crate) fn start_python(host: &Host, url: &str, flags: &[&str]) -> Self {
+        Self::start_as(|name| {
+            let mut command = host.command(wheel_python());
+            command.args(["-I", &format!("{ROOT}/tests/network/links/member.py"), url, name]);
+            command.args(flags);
+            command
+        })
+    }
+
+    pub(crate) fn into_life(
+        mut self,
+        sent: Vec<(Instant, String)>,
+        ended_at: Option<Instant>,
+    ) -> Life {
+        Life { events: self.events().to_vec(), name: self.name, sent, ended_at }
+    }
+
     /// Starts another program with the same input and output, given the node's name.
-    pub(super) fn start_as(command: impl FnOnce(&str) -> Command) -> Self {
+    pub(crate) fn start_as(command: impl FnOnce(&str) -> Command) -> Self {
         let name = unique("node");
         let terminal = Terminal::start(command(&name));
         Self { name, terminal, events: Vec::new(), bytes_read: 0 }
     }
 
     /// Returns its events so far, with their times.
-    pub(super) fn events(&mut self) -> &[(Instant, Value)] {
+    pub(crate) fn events(&mut self) -> &[(Instant, Value)] {
         let lines = self.terminal.lines_after(&mut self.bytes_read).into_iter();
         self.events.extend(lines.filter_map(|(at, line)| Some((at, line.parse().ok()?))));
         &self.events
     }
 
     /// Waits for an event, and returns its time.
-    pub(super) fn wait_for(&mut self, matches: impl Fn(&Value) -> bool) -> Option<Instant> {
+    pub(crate) fn wait_for(&mut self, matches: impl Fn(&Value) -> bool) -> Option<Instant> {
         poll(|| self.events().iter().find(|(_, event)| matches(event)).map(|(at, _)| *at))
     }
 
-    pub(super) fn wait_joined(&mut self) -> Option<Instant> {
+    pub(crate) fn wait_joined(&mut self) -> Option<Instant> {
         self.wait_for(|event| event["event"] == "service" && event["id"].is_string())
     }
 
@@ -86,13 +109,13 @@ impl Node {
     }
 
     /// Returns the name of a neighbour that is up, and since when it is.
-    pub(super) fn neighbour(&mut self, part: &str) -> Option<(String, Instant)> {
+    pub(crate) fn neighbour(&mut self, part: &str) -> Option<(String, Instant)> {
         let (at, event) = self.last(&["up", "down"], Some(part))?;
         Some((event["name"].as_str()?.to_owned(), *at))
     }
 
     /// Returns how the link runs that changed last.
-    pub(super) fn route(&mut self) -> Option<Route> {
+    pub(crate) fn route(&mut self) -> Option<Route> {
         let (_, event) = self.last(&["link", "down"], None)?;
         match (event["path"].as_str()?, event["encrypted"].as_bool()?) {
             ("direct", true) => Some(Route::Direct),
@@ -102,12 +125,12 @@ impl Node {
         }
     }
 
-    pub(super) fn links_lost(&mut self) -> usize {
+    pub(crate) fn links_lost(&mut self) -> usize {
         self.events().iter().filter(|(_, event)| event["event"] == "down").count()
     }
 
     /// Broadcasts a new line that ends with this text, and returns it as others print it.
-    pub(super) fn say(&mut self, text: &str) -> String {
+    pub(crate) fn say(&mut self, text: &str) -> String {
         let line = format!("{}{text}", unique("line"));
         // If the node has exited, the failure is that nobody hears the line.
         let _ = self.terminal.try_type_line(&line);
@@ -115,7 +138,7 @@ impl Node {
     }
 
     /// Waits for a line, and returns when it came.
-    pub(super) fn hear(&mut self, line: &str) -> Option<Instant> {
+    pub(crate) fn hear(&mut self, line: &str) -> Option<Instant> {
         self.wait_for(|event| event["text"] == line)
     }
 }

@@ -2,7 +2,6 @@
 //! With `EMNETCHAIN_TEST_NO_DIRECT_LINKS=1` they have only the chain.
 
 use std::{
-    collections::BTreeMap,
     thread,
     time::{Duration, Instant},
 };
@@ -12,12 +11,12 @@ use emnetchain::clock;
 use super::{
     FIRST_SITE, KINDS,
     node::{Node, new_chain},
-    poll, print_times, start_service,
+    poll, start_service,
 };
 use crate::{
     hosted::{Hosted, INSTANCES},
     is_soak,
-    manual::ROOT,
+    lives::{check_lives, hosts},
     support::{Chance, python::wheel_python},
 };
 
@@ -26,9 +25,6 @@ const TICK: Duration = Duration::from_millis(10);
 const NODE_LIFE_TICKS: u32 = 500;
 const INSTANCE_LIFE_TICKS: u32 = 2000;
 const INSTANCE_DOWN_TICKS: u32 = 300;
-
-/// Two nodes that both live this long after a message count as survivors for it.
-const SURVIVAL: Duration = Duration::from_secs(20);
 
 /// One process, from its start to its death.
 struct Member {
@@ -46,19 +42,9 @@ impl Member {
         let node = if slot.is_multiple_of(2) {
             Node::start(host, &[&[url, "--members"], flags].concat())
         } else {
-            Node::start_as(|name| {
-                let mut command = host.command(wheel_python());
-                command.args(["-I", &format!("{ROOT}/tests/network/links/member.py"), url, name]);
-                command.args(flags);
-                command
-            })
+            Node::start_python(host, url, flags)
         };
         Self { node, sent: Vec::new(), killed_at: None }
-    }
-
-    fn hosts(&mut self) -> Vec<(u64, String)> {
-        let hosts = self.node.events().iter().filter(|(_, event)| event["event"] == "host");
-        hosts.map(|(_, it)| (it["epoch"].as_u64().unwrap(), it["id"].to_string())).collect()
     }
 }
 
@@ -97,48 +83,11 @@ fn run(hosted: &mut Hosted, nodes: usize, ticks: u32) -> Vec<Member> {
         living[sender].sent.push((at, line));
     }
     let agree = || {
-        let mut last = living.iter_mut().map(|member| member.hosts().pop());
+        let mut last = living.iter_mut().map(|member| hosts(member.node.events()).pop());
         last.next().flatten().filter(|first| last.all(|it| it.as_ref() == Some(first)))
     };
     poll(agree).expect("all nodes have the same host in the end");
     dead.into_iter().chain(living).collect()
-}
-
-/// Checks that each node has a run of each sender's lines, without a hole or a duplicate, from its
-/// join until one of the two was about to die. Returns the time that each line took.
-fn check_delivery(members: &mut [Member]) -> Vec<Duration> {
-    let mut times = Vec::new();
-    for receiver in 0..members.len() {
-        let (node, mut joined_at) = (&mut members[receiver].node, None);
-        let mut heard = BTreeMap::<_, Vec<_>>::new();
-        for (at, event) in node.events() {
-            assert_ne!(event["event"], "missed");
-            joined_at = joined_at
-                .or((event["event"] == "service" && event["id"].is_string()).then_some(*at));
-            if let Some((name, _)) = event["text"].as_str().and_then(|it| it.split_once(':')) {
-                heard.entry(name.to_owned()).or_default().push((*at, event["text"].clone()));
-            }
-        }
-        let (Some(joined_at), receiver) = (joined_at, &members[receiver]) else { continue };
-        for sender in members.iter().filter(|sender| sender.node.name != receiver.node.name) {
-            let pair = format!("from {} to {}", sender.node.name, receiver.node.name);
-            let heard = heard.remove(&sender.node.name).unwrap_or_default();
-            let end = sender.killed_at.into_iter().chain(receiver.killed_at).min();
-            let due_from = sender.sent.partition_point(|(at, _)| *at < joined_at);
-            let due_until =
-                sender.sent.partition_point(|(at, _)| end.is_none_or(|end| *at + SURVIVAL < end));
-            let first =
-                heard.first().and_then(|it| sender.sent.iter().position(|sent| it.1 == sent.1));
-            let first = first.unwrap_or(due_from);
-            assert!(first <= due_from && first + heard.len() >= due_until, "lines are lost {pair}");
-            for ((heard_at, line), (sent_at, expected)) in heard.iter().zip(&sender.sent[first..]) {
-                assert_eq!(line, expected, "{pair}");
-                times.push(*heard_at - *sent_at);
-            }
-            assert!(first + heard.len() <= sender.sent.len(), "a line is repeated {pair}");
-        }
-    }
-    times
 }
 
 #[test]
@@ -152,16 +101,7 @@ fn survivors_lose_no_message_and_agree_on_the_host() {
         // 5 and 12 have no common factor, so this passes through all kinds.
         hosted.add_client(FIRST_SITE + slot as u8, KINDS[(offset + 5 * slot) % KINDS.len()].0);
     }
-    let mut members = run(&mut hosted, nodes, ticks);
-    let mut epochs = BTreeMap::new();
-    for hosts in members.iter_mut().map(Member::hosts) {
-        assert!(hosts.is_sorted_by(|one, next| one.0 < next.0), "{hosts:?}");
-        for (epoch, id) in hosts {
-            assert_eq!(*epochs.entry(epoch).or_insert_with(|| id.clone()), id, "epoch {epoch}");
-        }
-    }
-    let times = check_delivery(&mut members);
-    assert!(times.len() > ticks as usize * nodes / 2, "only {} deliveries", times.len());
-    eprintln!("{} processes, {} epochs, no loss", members.len(), epochs.len());
-    print_times("from a broadcast to its delivery", &times);
+    let members = run(&mut hosted, nodes, ticks).into_iter();
+    let lives = Vec::from_iter(members.map(|it| it.node.into_life(it.sent, it.killed_at)));
+    check_lives(&lives, ticks as usize * nodes / 2);
 }

@@ -1,0 +1,78 @@
+//! Judges a soak from what its nodes have sent and reported.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use serde_json::Value;
+
+use crate::links::print_times;
+
+/// Two nodes that both live this long after a message count as survivors for it.
+const SURVIVAL: Duration = Duration::from_secs(20);
+
+/// One process or page, from its start to its end.
+pub(crate) struct Life {
+    pub(crate) name: String,
+    /// As `EMNetChain node --json` prints them.
+    pub(crate) events: Vec<(Instant, Value)>,
+    /// The lines that it was given.
+    pub(crate) sent: Vec<(Instant, String)>,
+    pub(crate) ended_at: Option<Instant>,
+}
+
+/// Returns the epochs and the hosts among a node's events.
+pub(crate) fn hosts(events: &[(Instant, Value)]) -> Vec<(u64, String)> {
+    let hosts = events.iter().filter(|(_, event)| event["event"] == "host");
+    hosts.map(|(_, it)| (it["epoch"].as_u64().unwrap(), it["id"].to_string())).collect()
+}
+
+/// Checks that no epoch has two hosts, and that survivors have lost nothing.
+pub(crate) fn check_lives(lives: &[Life], deliveries_min: usize) {
+    let mut epochs = BTreeMap::new();
+    for hosts in lives.iter().map(|life| hosts(&life.events)) {
+        assert!(hosts.is_sorted_by(|one, next| one.0 < next.0), "{hosts:?}");
+        for (epoch, id) in hosts {
+            assert_eq!(*epochs.entry(epoch).or_insert_with(|| id.clone()), id, "epoch {epoch}");
+        }
+    }
+    let times = Vec::from_iter(lives.iter().flat_map(|receiver| check_delivery(receiver, lives)));
+    assert!(times.len() > deliveries_min, "only {} deliveries", times.len());
+    eprintln!("{} processes, {} epochs, no loss", lives.len(), epochs.len());
+    print_times("from a broadcast to its delivery", &times);
+}
+
+/// Checks that a node has a run of each sender's lines, without a hole or a duplicate, from its
+/// join until one of the two was about to end. Returns the time that each line took.
+fn check_delivery(receiver: &Life, lives: &[Life]) -> Vec<Duration> {
+    let (mut times, mut joined_at) = (Vec::new(), None);
+    let mut heard = BTreeMap::<_, Vec<_>>::new();
+    for (at, event) in &receiver.events {
+        assert_ne!(event["event"], "missed", "{}: {event}", receiver.name);
+        joined_at =
+            joined_at.or((event["event"] == "service" && event["id"].is_string()).then_some(*at));
+        if let Some((name, _)) = event["text"].as_str().and_then(|it| it.split_once(':')) {
+            heard.entry(name).or_default().push((*at, event["text"].clone()));
+        }
+    }
+    let Some(joined_at) = joined_at else { return times };
+    for sender in lives.iter().filter(|sender| sender.name != receiver.name) {
+        let heard = heard.remove(&*sender.name).unwrap_or_default();
+        let end = sender.ended_at.into_iter().chain(receiver.ended_at).min();
+        let due_from = sender.sent.partition_point(|(at, _)| *at < joined_at);
+        let due_until =
+            sender.sent.partition_point(|(at, _)| end.is_none_or(|end| *at + SURVIVAL < end));
+        let first = heard.first().and_then(|it| sender.sent.iter().position(|sent| it.1 == sent.1));
+        let first = first.unwrap_or(due_from);
+        let (got, due) = (first..first + heard.len(), due_from..due_until);
+        let pair = format!("from {} to {}: {got:?} of {due:?}", sender.name, receiver.name);
+        assert!(got.start <= due.start && got.end >= due.end, "lines are lost {pair}");
+        for ((heard_at, line), (sent_at, expected)) in heard.iter().zip(&sender.sent[first..]) {
+            assert_eq!(line, expected, "{pair}");
+            times.push(*heard_at - *sent_at);
+        }
+        assert!(got.end <= sender.sent.len(), "a line is repeated {pair}");
+    }
+    times
+}

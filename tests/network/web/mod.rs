@@ -1,0 +1,43 @@
+//! Web pages as members, in real browsers on separate hosts. The browser is Chromium, or Firefox
+//! with `EMNETCHAIN_TEST_BROWSER=firefox`. `make browsers` runs the long forms, for the manual.
+
+mod browser;
+mod figures;
+mod hosting;
+mod life;
+mod package;
+mod paths;
+mod soak;
+
+use tempfile::TempDir;
+
+use crate::{
+    links::node::new_chain,
+    manual::{blocks, page},
+    support::net::{Access, Net},
+    terminal::Terminal,
+};
+
+/// Returns the URLs of a new chain in the hosting guide's cluster, for a native node and for a page.
+fn new_urls() -> [String; 2] {
+    let native = new_chain();
+    [native.clone(), native.replace("emnet:", "ws:").replace(".test/", ".test:8081/")]
+}
+
+/// One machine, on which the README's instance runs.
+struct Desk {
+    _service: Terminal,
+    net: Net,
+    dir: TempDir,
+}
+
+impl Desk {
+    fn new(flags: &str) -> Self {
+        let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
+        let [_, run, ..] = blocks::<5>(&page("README.md"), "shell");
+        let command = format!("{} {flags}", run.trim_end());
+        let service = Terminal::shell(net.add(1, Access::Home), dir.path(), &command);
+        service.expect("HTTP Server listening");
+        Self { _service: service, net, dir }
+    }
+}

@@ -1,0 +1,59 @@
+//! Pages behind every kind of NAT.
+
+use super::{
+    browser::{Browser, build_package},
+    new_urls,
+};
+use crate::{
+    is_soak,
+    links::{FIRST_SITE, KINDS, can_be_direct, node::Node, start_service},
+    support::net::Access,
+};
+
+/// Each kind has a page, which links with another kind's page and with a native node there. The
+/// long form takes all pairs.
+#[test]
+#[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
+fn a_page_links_with_a_page_and_a_native_node_over_every_kind_of_network() {
+    build_package();
+    let mut hosted = start_service(&[]);
+    let site = |kind: usize, end: u8| FIRST_SITE + 2 * kind as u8 + end;
+    for (kind, (access, _)) in KINDS.into_iter().enumerate() {
+        (0..2).for_each(|end| hosted.add_client(site(kind, end), access));
+    }
+    let start = |site| Browser::start(hosted.net.host(site));
+    let home = KINDS.iter().position(|(access, _)| *access == Access::Home).unwrap();
+    let partners = if is_soak() { Vec::from_iter(0..KINDS.len()) } else { vec![home] };
+    let partners = Vec::from_iter(partners.into_iter().map(|it| (it, start(site(it, 1)))));
+    let (mut pairs, mut direct) = (0, 0);
+    for (kind, (access, name)) in KINDS.into_iter().enumerate() {
+        let browser = start(site(kind, 0));
+        for (other, partner) in partners.iter().filter(|(other, _)| !is_soak() || *other <= kind) {
+            let [native, url] = new_urls();
+            let [first, page] = [partner, &browser].map(|browser| browser.join(&*url));
+            let mut node = Node::start(hosted.net.host(site(*other, 1)), &[&native]);
+            node.wait_joined().unwrap();
+            let line = page.say();
+            first.hear(&line);
+            assert!(node.hear(&line).is_some(), "{name} does not reach a native node");
+            page.hear(&first.say());
+            page.hear(&node.say(""));
+            page.expect_path("head", "relayed");
+            if [access, KINDS[*other].0] == [Access::Home; 2] {
+                page.expect_path("tail", "direct");
+            }
+            if is_soak() && can_be_direct([access, KINDS[*other].0]) {
+                std::thread::sleep(std::time::Duration::from_secs(1));
+                let path = page.run("node.paths().then((paths) => paths.get(node.host.id))");
+                eprintln!("{name} and {}: {path}", KINDS[*other].1);
+                direct += usize::from(path == "direct");
+            }
+            pairs += 1;
+            [first, page].iter().for_each(|tab| _ = tab.ask("close", ()));
+        }
+    }
+    eprintln!("{pairs} pairs of networks link, in {}", partners[0].1.version());
+    if is_soak() {
+        eprintln!("{direct} of them directly");
+    }
+}
