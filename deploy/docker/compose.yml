@@ -5,6 +5,10 @@
 # Everything runs in the host's network and listens on loopback only. Published ports would hide
 # the clients' addresses, and the instances would take the operator for a stranger.
 # Addresses and commands: ../README.md.
+#
+# A web page on localhost joins ws://127.0.0.1:8081/CHAIN with these settings, and is told all three
+# instances. Another origin needs EMNETCHAIN_WEB_ORIGINS in x-environment. A proxy in front also
+# needs EMNETCHAIN_WEB_PROXIES, and EMNETCHAIN_WEB_URLS with a URL for each instance (../web.md).
 
 x-instance: &instance
   image: emnetchain

@@ -1,5 +1,6 @@
 # An address for the relay of each pod, because both ends of a link must reach the same one.
 # It takes three more load balancers, so kustomization.yaml leaves it out. See README.md.
+# For web pages, each of web_urls leads to one of these Services, directly or through an ingress.
 apiVersion: v1
 kind: Service
 metadata:

@@ -59,6 +59,8 @@ spec:
               value: /tls/node.key
             - name: EMNETCHAIN_LOG_FORMAT
               value: json
+            # Web pages need EMNETCHAIN_WEB_ORIGINS, and EMNETCHAIN_WEB_URLS with a URL for each pod;
+            # behind an ingress also EMNETCHAIN_WEB_PROXIES. See README.md.
             # These bounds fit the memory limit below; change them together (../README.md#sizing).
             - name: EMNETCHAIN_CLIENTS_MAX
               value: "150000"
