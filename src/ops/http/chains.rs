@@ -106,7 +106,7 @@ impl KeyReport {
 
 impl UserReport {
     fn of(look: RegistryAndLog<'_>, client: Serial) -> Option<Self> {
-        let user = look.registry.attributes_of(client)?.user.as_ref()?;
+        let user = look.registry.user_of(client)?;
         Some(Self { serial: client.0, user: user.to_string() })
     }
 }

@@ -115,8 +115,7 @@ impl RemovalRequest {
         if !order.is_within_limits() {
             return Err(JoinPolicyError::Removal);
         }
-        let attributes = look.registry.attributes_of(Serial(member.0));
-        let who = match attributes.and_then(|it| it.user.as_ref()) {
+        let who = match look.registry.user_of(Serial(member.0)) {
             Some(user) => format!("its user {user:?}"),
             None => "its secret (it has no user, so a new secret evades this)".to_owned(),
         };

@@ -16,7 +16,7 @@ impl Registry {
     /// would be refused.
     pub(crate) fn encrypted_link_to_resume(&self, request: &SignIn, part: Part) -> Option<Serial> {
         let account = self.account_of(self.index.accounts.with(&request.secret)?)?;
-        let has_user = self.attributes_of(account.client).is_some_and(|it| it.user.is_some());
+        let has_user = self.user_of(account.client).is_some();
         // A full chain does not end the links of its members, so it is no reason to refuse here.
         let is_admitted = self.bars(request, true, has_user).is_none() && request.seq > account.seq;
         self.encrypted_link(account, part).filter(|_| is_admitted)

@@ -29,7 +29,7 @@ impl Registry {
             || self.client(client).is_some_and(|it| is_recent(it.refreshed.min(self.now())))
     }
 
-    pub(super) fn user_of(&self, client: Serial) -> Option<&Arc<str>> {
+    pub(crate) fn user_of(&self, client: Serial) -> Option<&Arc<str>> {
         self.attributes_of(client)?.user.as_ref()
     }
 

@@ -34,7 +34,7 @@ impl Registry {
     pub(in crate::registry) fn expel(&mut self, order: &Expulsion, host: Option<Serial>) {
         let target = Serial(order.member);
         let Some(chain) = self.account_of(target).map(|it| it.chain.clone()) else { return };
-        let user = self.attributes_of(target).and_then(|it| it.user.clone());
+        let user = self.user_of(target).cloned();
         let mut clients =
             user.as_ref().map_or(vec![target], |user| self.index.rooms.clients_of(&chain, user));
         clients.retain(|client| Some(*client) != host);
