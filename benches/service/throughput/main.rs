@@ -11,6 +11,9 @@
 
 mod fill;
 mod hold;
+#[allow(dead_code, unreachable_pub, clippy::unwrap_used, reason = "it is written for tests")]
+#[path = "../../../tests/support/identity.rs"]
+mod identity;
 mod large;
 mod ledger;
 mod load;

@@ -1,5 +1,6 @@
-//! Nodes as the client libraries speak: protocol 2, in rooms of two. They join, exchange two
-//! signals each way, report their path and leave. Every message from the server is checked.
+//! Nodes as the client libraries speak: protocol 2, in rooms of two. They join with a key,
+//! exchange two signals each way, report their path and leave. Every message from the server is
+//! checked.
 
 use std::{
     cell::RefCell,
@@ -25,6 +26,7 @@ use tokio_rustls::{
 };
 
 use super::{
+    identity::TestKeys,
     ledger::Wrong,
     load::{Doors, Outcome, Plan, Turn, each},
     protocol,
@@ -145,9 +147,11 @@ impl Node {
         let (capability, access) = token.map_or_else(Default::default, |token| {
             (r#","access""#, format!("\n{{\"msg\":\"ACCESS\",\"token\":\"{token}\"}}"))
         });
-        let version = format!(r#""v":2,"seq":1,"caps":["probe","ice","members"{capability}]"#);
-        let identity = format!(r#""secret":"{own:022}","chain":"room-{room}","key":"{own:043}""#);
-        node.send(&format!("{sockets},{version},{identity}}}{access}")).await?;
+        let version = format!(r#""v":2,"seq":1,"caps":["probe","ice","members","id"{capability}]"#);
+        let (secret, chain) = (format!("{own:022}"), format!("room-{room}"));
+        let identity = format!(r#""secret":"{secret}","chain":"{chain}","key":"{own:043}""#);
+        let identify = TestKeys::new(own as u64, true).identify(&chain, &secret, 1);
+        node.send(&format!("{sockets},{version},{identity}}}\n{identify}{access}")).await?;
         let introduction = node.expect("CONNECT", &["HELLO", "WELCOME", "NONE"]).await?;
         if introduction.key.parse() != Ok(other) {
             return Err(Wrong::Unknown);
