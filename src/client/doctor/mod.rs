@@ -101,11 +101,13 @@ pub(crate) async fn diagnose_web(
     advertised.dedup();
     for other in advertised.iter().filter(|other| **other != url).take(ADDRESSES_MAX) {
         let (mut more, _) = doctor.greet_as_page(other, origin.as_ref()).await;
-        for advice in more.iter_mut().filter_map(|finding| finding.advice.as_mut()) {
+        let failures = more.iter_mut().filter(|finding| !web::is_refusal(finding));
+        for advice in failures.filter_map(|finding| finding.advice.as_mut()) {
             advice.push_str("; the service advertises this URL, which --web-urls changes");
         }
         findings.extend(more);
     }
+    doctor.findings.extend(findings.extract_if(.., |finding| web::is_refusal(finding)));
     excuse_if_any_works(&mut findings);
     doctor.findings.extend(findings);
     Ok(doctor.findings)

@@ -34,6 +34,13 @@ use crate::{
 const PROXY_ADVICE: &str = "check that the URL leads to --chain-addr of a current release; a proxy \
     must use HTTP/1.1, and pass the headers Upgrade and Connection on";
 
+const SETTING_ADVICE: &str = "change that setting on every instance";
+
+/// Returns whether an instance has refused the page. Its `join` then fails, even if others admit it.
+pub(super) fn is_refusal(finding: &Diagnosis) -> bool {
+    finding.advice.as_deref() == Some(SETTING_ADVICE)
+}
+
 /// Why a page would not get HELLO.
 #[derive(Debug, thiserror::Error)]
 enum WebError {
@@ -75,7 +82,7 @@ pub(super) async fn greet(
     let hello = match hello.unwrap_or_else(|_| Err(io::Error::from(ErrorKind::TimedOut).into())) {
         Ok(hello) => hello,
         Err(error @ WebError::Refused(_)) => {
-            return (topic.fail(error, "change that setting on every instance"), Vec::new());
+            return (topic.fail(error, SETTING_ADVICE), Vec::new());
         }
         Err(error) => return (topic.fail(error, PROXY_ADVICE), Vec::new()),
     };
@@ -131,6 +138,7 @@ async fn ask(
             }
             Err(error) => return Err(Box::new(error).into()),
         };
+        // HELLO is the first line of a session.
         let object = decoder.next(&mut &bytes[..]).and_then(Result::ok);
         if let Some(ServerUpdate::Hello { seen, servers, .. }) =
             object.as_ref().and_then(ServerUpdate::parse)

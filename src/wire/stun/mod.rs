@@ -202,7 +202,8 @@ fn set_length(message: &mut [u8], more: usize) {
 
 /// Returns the value of FINGERPRINT for the message before it (section 14.7).
 fn fingerprint(message: &[u8]) -> [u8; 4] {
-    (crc32fast::hash(message) ^ 0x5354_554e).to_be_bytes()
+    static CRC: crc::Crc<u32> = crc::Crc::<u32>::new(&crc::CRC_32_ISO_HDLC);
+    (CRC.checksum(message) ^ 0x5354_554e).to_be_bytes()
 }
 
 fn be16(bytes: &[u8]) -> u16 {

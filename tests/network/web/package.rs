@@ -30,7 +30,10 @@ fn the_packed_package_runs_the_guides_example_plainly_and_with_vite() {
     assert!(example.lines().count() <= 15);
     let (desk, project) = (Desk::new(""), TempDir::new().unwrap());
     let (host, project) = (desk.net.host(1), project.path());
-    shell(project, &format!("npm pack '{PACKAGE}'; echo {{}} >package.json; npm install --offline ./*.tgz"));
+    shell(
+        project,
+        &format!("npm pack '{PACKAGE}'; echo {{}} >package.json; npm install --offline ./*.tgz"),
+    );
     let files = "find node_modules/emnetchain/dist -name '*.js' -o -name '*.wasm'";
     let size = shell(project, &format!("{files} | xargs gzip -c | wc -c"));
     let size: usize = size.trim().parse().unwrap();

@@ -8,6 +8,9 @@ import type { ToPage, ToWorker } from "./messages.js";
 const SOCKET_QUEUE_BYTES = 128 * 1024;
 const PIPE_QUEUE_BYTES = 128 * 1024;
 
+/** A peer can send much longer messages than any packet of a link. */
+const PACKET_BYTES_MAX = 2048;
+
 type Bytes = Uint8Array<ArrayBuffer>;
 
 function post(message: ToPage, transfer: Transferable[] = []): void {
@@ -80,9 +83,8 @@ class Shell {
     channel.onopen = () => this.engine.pipeOpened(pipe);
     // The packets that are waiting come before the next task, and so share one turn of the engine.
     channel.onmessage = ({ data }: MessageEvent<unknown>) => {
-      if (data instanceof ArrayBuffer && this.#packets.push([pipe, data]) === 1) {
-        this.#nextTask.port2.postMessage(null);
-      }
+      if (!(data instanceof ArrayBuffer) || data.byteLength > PACKET_BYTES_MAX) return;
+      if (this.#packets.push([pipe, data]) === 1) this.#nextTask.port2.postMessage(null);
     };
   }
 

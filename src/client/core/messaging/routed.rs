@@ -57,7 +57,8 @@ impl DatagramInbox {
     /// Returns whether a broadcast is the second of two copies. An older node strips the number
     /// from the chain's copy, so only the payload shows that a shortcut has brought it too.
     fn is_second_copy(&mut self, from: MemberId, bytes: &[u8], is_early: bool) -> bool {
-        let checksum = crc32fast::hash(bytes);
+        let [a, b, c, d, ..] = *blake3::hash(bytes).as_bytes();
+        let checksum = u32::from_be_bytes([a, b, c, d]);
         if let Some(at) = self.singles.iter().position(|it| *it == (from, checksum, !is_early)) {
             return self.singles.remove(at).is_some();
         }
