@@ -249,7 +249,7 @@ pub(super) struct ReceiveArgs {
 pub(super) struct DoctorArgs {
     /// URL of the service, as for `node`; or the ws:// or wss:// URL of a web page's `join`
     pub(super) url: OsString,
-    /// With a ws:// or wss:// URL: the page's origin, such as `https://game.example`
+    /// With a page's URL: its origin, such as `https://game.example`
     #[arg(long, value_name = "ORIGIN")]
     pub(super) origin: Option<String>,
     /// Join the URL's chain, not a temporary one; its members notice

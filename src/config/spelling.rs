@@ -56,6 +56,9 @@ fn keywords(key: &Key) -> (Option<&'static str>, Option<&'static str>) {
         ("udp_addr" | "http_addr", _) => (Some("auto"), Some("off")),
         ("client_servers" | "client_reflectors", _) => (Some("auto"), Some("none")),
         ("relay_addresses", _) => (Some("auto"), None),
+        // An empty list is `none`, which leaves nothing but the automatic URLs.
+        ("web_urls", _) => (Some("auto"), Some("auto")),
+        ("web_origins" | "web_proxies", _) => (None, Some("none")),
         ("emnet_addr" | "raft_addr", _) => (None, Some("off")),
         ("http_open" | "initial_cluster" | "otlp_endpoint", _) => (None, Some("none")),
         _ => (None, None),
@@ -96,7 +99,7 @@ mod tests {
         let mut sources = Sources::default();
         sources.give_file(file.path().to_owned());
         let config = sources.read().map_err(|errors| errors.to_string())?;
-        let switches = (sources.member_list(), sources.metrics_chain_names());
+        let switches = (sources.member_list(), sources.metrics_chain_names(), sources.web());
         Ok(format!("{config:?} {:?} {:?} {switches:?}", sources.automatic(), sources.relay()))
     }
 
@@ -116,6 +119,9 @@ mod tests {
             ("log_level", "info,emnetchain::cluster=debug"),
             ("client_servers", "a:1,b:2"),
             ("client_reflectors", "a:1,b:2"),
+            ("web_origins", "https://a,loopback"),
+            ("web_urls", "ws://a:1,wss://b/c"),
+            ("web_proxies", "::1,10.0.0.0/8"),
             ("relay_addresses", "192.0.2.1,udp://192.0.2.1:30478"),
         ];
         let declared = Config::KEYS.iter().filter(|key| key.is_list).map(|key| key.name);
@@ -126,6 +132,8 @@ mod tests {
         assert_same("udp_addr", "[]", "off");
         assert_same("http_open", "[]", "none");
         assert_same("client_servers", "[]", "none");
+        assert_same("web_origins", "[]", "none");
+        assert_same("web_urls", "[]", "auto");
     }
 
     #[test]

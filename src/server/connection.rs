@@ -114,7 +114,7 @@ pub(super) struct Overflow;
 
 impl Connection {
     pub(super) fn new(stream: Box<dyn ClientStream>) -> Self {
-        Self { stream: MaybeWebSocket::new(stream), state: Mutex::default() }
+        Self { stream: MaybeWebSocket::wrap(stream), state: Mutex::default() }
     }
 
     /// Returns the stream, for reading and for its metadata.

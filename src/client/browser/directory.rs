@@ -21,8 +21,22 @@ const STUN_PORT: u16 = 3478;
 /// Browsers gather more slowly with more.
 const STUN_SERVERS_MAX: usize = 3;
 
-const URL_FORM: &str = "write the URL like ws://127.0.0.1:8081/CHAIN or wss://chain.example/CHAIN, \
-    without a query, and with only letters, digits, `-`, `.` and `_` in the chain's name";
+/// Why a page's URLs are unusable. They are not quoted, because a query may hold a token.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub enum PageUrlError {
+    /// One is invalid.
+    #[error(
+        "write the URL like ws://127.0.0.1:8081/CHAIN or wss://chain.example/CHAIN, without a \
+         query, and with only letters, digits, `-`, `.` and `_` in the chain's name"
+    )]
+    Form,
+    /// There are none, or too many.
+    #[error("give from 1 to {ADDRESSES_MAX} URLs")]
+    Count,
+    /// They name different chains.
+    #[error("all URLs must end in the same chain's name")]
+    Chains,
+}
 
 /// What a page knows of the instances.
 #[derive(Debug, Default)]
@@ -37,13 +51,14 @@ pub(super) struct InstanceDirectory {
 
 impl InstanceDirectory {
     /// Also returns what the first URL is to the core.
-    pub(super) fn new(urls: &[String]) -> Result<(Self, ServiceUrl), &'static str> {
+    pub(super) fn new(urls: &[String]) -> Result<(Self, ServiceUrl), PageUrlError> {
         let parsed: Option<Vec<_>> = urls.iter().map(|url| parse(url)).collect();
-        let (given, services): (Vec<_>, Vec<_>) = parsed.ok_or(URL_FORM)?.into_iter().unzip();
+        let (given, services): (Vec<_>, Vec<_>) =
+            parsed.ok_or(PageUrlError::Form)?.into_iter().unzip();
         let service = services.first().filter(|_| urls.len() <= ADDRESSES_MAX);
-        let service = service.ok_or("give from 1 to 32 URLs")?;
+        let service = service.ok_or(PageUrlError::Count)?;
         if services.iter().any(|other| other.name != service.name) {
-            return Err("all URLs must end in the same chain's name");
+            return Err(PageUrlError::Chains);
         }
         Ok((Self { given, ..Self::default() }, service.clone()))
     }
@@ -66,7 +81,7 @@ impl InstanceDirectory {
         true
     }
 
-    /// Returns the URLs to try for a session, in order. The random one spreads pages over instances.
+    /// Returns the URLs to try for a session, in order. Chance spreads pages over instances.
     pub(super) fn candidates(&self, tried: &[SocketAddr]) -> Vec<WebSocketUrl> {
         let mut urls = distinct(self.given.iter().chain(&self.advertised));
         urls.sort_by_cached_key(|url| {
@@ -138,7 +153,7 @@ fn stun_servers(instance: &WebSocketUrl, reflectors: &[String]) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn directory(urls: &[&str]) -> Result<(InstanceDirectory, ServiceUrl), &'static str> {
+    fn directory(urls: &[&str]) -> Result<(InstanceDirectory, ServiceUrl), PageUrlError> {
         InstanceDirectory::new(&Vec::from_iter(urls.iter().map(|it| (*it).to_owned())))
     }
 

@@ -14,8 +14,11 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::sync::mpsc;
 
-pub use self::io::{PageAction, PageInput, PageIo};
 use self::{directory::InstanceDirectory, task::PageTask};
+pub use self::{
+    directory::PageUrlError,
+    io::{PageAction, PageInput, PageIo},
+};
 use super::{
     ChainBuilder, JoinFailed, Node,
     driver::{
@@ -32,8 +35,8 @@ const SUSPEND_MIN: Duration = Duration::from_secs(2);
 #[derive(Debug, thiserror::Error)]
 pub enum PageJoinError {
     /// A URL is invalid, or they do not fit together.
-    #[error("{0}")]
-    Url(&'static str),
+    #[error(transparent)]
+    Url(#[from] PageUrlError),
     /// The options are invalid.
     #[error(transparent)]
     Options(#[from] JoinFailed),
@@ -62,7 +65,7 @@ impl ChainBuilder {
         identity: &[u8; 48],
         io: Io,
     ) -> Result<PageNode<impl Future<Output = ()> + use<Io>>, PageJoinError> {
-        let (directory, service) = InstanceDirectory::new(urls).map_err(PageJoinError::Url)?;
+        let (directory, service) = InstanceDirectory::new(urls)?;
         let secret = u128::from_be_bytes(*identity.first_chunk().expect("it is long enough"));
         let seed = *identity.last_chunk().expect("it is long enough");
         let identity = self.options.identity_with(&service.name, format!("{secret:032x}"), seed)?;

@@ -1,5 +1,5 @@
-//! The checks for a `ws://` or `wss://` URL: what a web page would meet at each address of that URL,
-//! and of those that the service advertises to it.
+//! The checks for a `ws://` or `wss://` URL: what a web page would meet at each address of that
+//! URL, and of those that the service advertises to it.
 
 use std::{
     io::{self, ErrorKind},
@@ -36,7 +36,7 @@ const PROXY_ADVICE: &str = "check that the URL leads to --chain-addr of a curren
 
 const SETTING_ADVICE: &str = "change that setting on every instance";
 
-/// Returns whether an instance has refused the page. Its `join` then fails, even if others admit it.
+/// Returns whether an instance has refused the page. That fails a `join`, whatever others do.
 pub(super) fn is_refusal(finding: &Diagnosis) -> bool {
     finding.advice.as_deref() == Some(SETTING_ADVICE)
 }

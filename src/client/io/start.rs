@@ -30,8 +30,8 @@ const NAME_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 impl Chain {
     /// Joins a chain as its newest node. See [`ServiceUrl`] for the URL syntax.
     ///
-    /// Returns as soon as the sockets are open. [`Event::Up`](crate::client::Event::Up) then reports each
-    /// neighbour.
+    /// Returns as soon as the sockets are open. [`Event::Up`](crate::client::Event::Up) then
+    /// reports each neighbour.
     ///
     /// # Errors
     /// If the URL is invalid, its host does not exist, no sockets can be opened or, for

@@ -83,7 +83,7 @@ impl io::Write for FrameIo<'_> {
 }
 
 impl MaybeWebSocket {
-    pub(in crate::server) fn new(inner: Box<dyn ClientStream>) -> Self {
+    pub(in crate::server) fn wrap(inner: Box<dyn ClientStream>) -> Self {
         Self { inner, upgraded: OnceLock::new() }
     }
 

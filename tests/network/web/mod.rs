@@ -18,7 +18,7 @@ use crate::{
     terminal::Terminal,
 };
 
-/// Returns the URLs of a new chain in the hosting guide's cluster, for a native node and for a page.
+/// Returns the URLs of a new chain in the hosting guide's cluster: a native node's and a page's.
 fn new_urls() -> [String; 2] {
     let native = new_chain();
     [native.clone(), native.replace("emnet:", "ws:").replace(".test/", ".test:8081/")]
