@@ -26,8 +26,11 @@ pub(super) fn run(args: &DoctorArgs) -> Result<Exit, Failure> {
     let runtime = runtime.map_err(|error| Failure::internal(format!("cannot start: {error}")))?;
     let findings = match web_url(&url, args)? {
         Some(url) => {
-            let origin = args.origin.as_deref().map(str::parse).transpose();
-            let origin = origin.map_err(|_| Failure::usage("--origin has a control character"))?;
+            let parse = |text: &String| {
+                let origin = text.parse().ok().filter(|_| text.contains("://"));
+                origin.ok_or_else(|| Failure::usage("write --origin like https://game.example"))
+            };
+            let origin = args.origin.as_ref().map(parse).transpose()?;
             runtime.block_on(Box::pin(diagnose_web(url, &options, origin)))
         }
         None => runtime.block_on(Box::pin(diagnose(&url, &options, &access_token, args.join))),

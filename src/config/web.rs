@@ -78,8 +78,8 @@ fn origin(text: &str) -> Result<WebOrigin, ValueError> {
         "loopback" => Ok(WebOrigin::Loopback),
         _ => WebOrigin::exact(text).ok_or_else(|| {
             ValueError(format!(
-                "{text:?} is not an origin; write it like https://game.example, in ASCII and \
-                 without a path or a wildcard"
+                "{text:?} is not an origin; write `loopback`, or one like https://game.example, in \
+                 ASCII and without a path or a wildcard"
             ))
         }),
     }

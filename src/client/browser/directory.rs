@@ -27,7 +27,7 @@ pub enum PageUrlError {
     /// One is invalid.
     #[error(
         "write the URL like ws://127.0.0.1:8081/CHAIN or wss://chain.example/CHAIN, without a \
-         query, and with only letters, digits, `-`, `.` and `_` in the chain's name"
+         query or a final slash, and with only letters, digits, `-`, `.` and `_` in the chain's name"
     )]
     Form,
     /// There are none, or too many.
@@ -133,7 +133,8 @@ fn parse(text: &str) -> Option<(WebSocketUrl, ServiceUrl)> {
             WebSocketUrl::advertised(&service.chain.to_string(), service.scheme == Scheme::Secure)?;
         return Some((url, service));
     };
-    let name = url.take_chain_name();
+    // A slash behind the name must not put all chains into the default one.
+    let name = Some(url.take_chain_name()).filter(|name| !name.is_empty() || url.path == "/")?;
     let scheme = if url.is_secure { "emnets" } else { "emnet" };
     let service = format!("{scheme}://{}/{name}", url.authority()).parse().ok()?;
     Some((url, service))
@@ -163,13 +164,18 @@ mod tests {
             ("ws://a:8081", "ws://a:8081/", ""),
             ("wss://a/blue", "wss://a:443/", "blue"),
             ("wss://a/one/blue", "wss://a:443/one/", "blue"),
-            ("wss://a/one/", "wss://a:443/one/", ""),
             ("emnets://a/blue", "wss://a:8081/", "blue"),
         ] {
             let (directory, service) = directory(&[text]).unwrap();
             assert_eq!((&*directory.given[0].to_string(), &*service.name), (dialled, chain));
         }
-        for urls in [&[][..], &["ws://a/b c"], &["emnet+seed://a"], &["ws://a/b", "ws://c/d"]] {
+        for urls in [
+            &[][..],
+            &["ws://a/b c"],
+            &["ws://a/b/"],
+            &["emnet+seed://a"],
+            &["ws://a/b", "ws://c/d"],
+        ] {
             assert!(directory(urls).is_err(), "{urls:?}");
         }
     }

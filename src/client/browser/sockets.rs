@@ -226,8 +226,8 @@ impl PageSockets {
             self.failed_rounds += 1;
             // A script is never told why a handshake has failed.
             let text = format!(
-                "cannot open a WebSocket to {url}; the browser's console and `EMNetChain doctor \
-                 {url}` say why"
+                "cannot open a WebSocket to {url}; if the service runs there, `EMNetChain doctor \
+                 {url}` says why"
             );
             driver.handle(Input::Rejected { connection, trouble: Trouble::new(text) });
         }

@@ -71,7 +71,8 @@ pub(super) async fn greet(
         Ok(connection) => connection,
         Err(error) => {
             let Diagnosis { detail, advice, .. } = explain(&address, &error);
-            return (topic.fail(detail, advice.unwrap_or_default()), Vec::new());
+            let advice = advice.unwrap_or_default().replace("emnet://", "ws://");
+            return (topic.fail(detail, advice), Vec::new());
         }
     };
     let page = match origin.as_ref().and_then(|origin| origin.to_str().ok()) {

@@ -78,8 +78,8 @@ impl Browser {
         tab
     }
 
-    pub(super) fn version(&self) -> Value {
-        self.answer(0)
+    pub(super) fn version(&self) -> String {
+        self.answer(0).as_str().unwrap().to_owned()
     }
 
     fn next_id(&self) -> u64 {

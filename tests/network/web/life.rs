@@ -92,7 +92,7 @@ fn a_hidden_busy_or_frozen_page_misses_nothing() {
     page.tell("evaluate", "for (const end = Date.now() + 6000; Date.now() < end; );");
     talk(6).iter().for_each(|line| page.hear(line));
     // Firefox passes a worker's WebSockets through the main thread.
-    if browsers[1].version().as_str().unwrap().contains("Chrome") {
+    if browsers[1].version().contains("Chrome") {
         assert_eq!(page.count("down"), 0, "a busy page stays linked");
     }
 

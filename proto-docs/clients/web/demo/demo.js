@@ -1,7 +1,7 @@
 // A chat with shared cursors. `?url=` chooses the service and the chain, and `?name=` the name.
 // What members send is only ever set as `textContent`.
 
-import { join } from "../dist/index.js";
+import { EMNetChainError, join } from "../dist/index.js";
 
 /** The member data of those that draw cursors. `EMNetChain node` would print them as text. */
 const DRAWS_CURSORS = "cursors";
@@ -43,10 +43,16 @@ const url = query.get("url") ?? `ws://${location.hostname}:8081/`;
 const name = query.get("name") ?? (sessionStorage.name ??= `guest-${Math.floor(Math.random() * 1000)}`);
 byId("command").textContent = `EMNetChain node ${url.replace(/^ws/, "emnet")} --stdin`;
 
-const node = await join(url, { name, data: DRAWS_CURSORS }).catch((error) => {
-  showError(error);
-  throw error;
-});
+/** @returns {Promise<import("../dist/index.js").Node>} */
+function joinOnceItRuns() {
+  return join(url, { name, data: DRAWS_CURSORS }).catch((error) => {
+    showError(error);
+    if (error instanceof EMNetChainError && error.code === "unavailable") return joinOnceItRuns();
+    throw error;
+  });
+}
+
+const node = await joinOnceItRuns();
 
 /** @type {Map<string, HTMLElement>} */
 const cursors = new Map();
@@ -112,7 +118,9 @@ try {
         showCursor(event.from ?? "", event.bytes);
       }
     } else if (event.type === "joined") {
-      names.set(event.member.id, event.member.name);
+      const { id } = event.member;
+      if (id !== node.id && names.has(id)) addLine(nameOf(id), label("note", "is back"));
+      names.set(id, event.member.name);
     } else if (event.type === "left") {
       addLine(nameOf(event.id), label("note", "has left"));
       cursors.get(event.id)?.remove();

@@ -43,7 +43,10 @@ export type Side = "head" | "tail";
 export type Path = "direct" | "relayed";
 
 interface EventFields {
-  /** With `key`, the message is verified: it is from that member, and unaltered. */
+  /**
+   * With `key`, the message is verified: it is from that member, and unaltered. Only a broadcast
+   * of the earlier API has no `from`.
+   */
   message: Payload & { from: string | null; key: string | null; isBroadcast: boolean };
   /** Up to this many reliable messages of a sender were missed here. */
   gap: { from: string | null; messages: number };

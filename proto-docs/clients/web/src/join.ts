@@ -73,7 +73,8 @@ export async function join(
     } else if (event.type === "host" || event.type === "watchfailed") {
       if (node.id) settle(null);
     } else if (isJoining && event.type === "status" && event.trouble?.code === "forbidden") {
-      stop({ code: event.trouble.code, message: event.trouble.text });
+      const message = `${event.trouble.text} (the page is at ${location.origin})`;
+      stop({ code: event.trouble.code, message });
     }
   };
   const [node, stop] = Node.start({ options: JSON.stringify({ ...options, urls }), identity }, observe);

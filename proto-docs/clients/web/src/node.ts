@@ -165,6 +165,9 @@ export class Node extends EventTarget {
     data: Data,
     { signal }: CallOptions = {},
   ): Promise<number> {
+    if (![epoch, version].every(Number.isSafeInteger)) {
+      throw new TypeError("setState takes host.epoch and state.version before the data");
+    }
     const call = { setState: { epoch, version } };
     return (await this.#connection.call(call, signal, toBytes(data))) as number;
   }
@@ -206,6 +209,16 @@ export class Node extends EventTarget {
   override addEventListener(...parameters: Parameters<EventTarget["addEventListener"]>): void {
     super.addEventListener(...parameters);
     this.#queue.listen();
+  }
+
+  override removeEventListener<Type extends keyof NodeEventMap>(
+    type: Type,
+    listener: (event: NodeEventMap[Type]) => unknown,
+    options?: EventListenerOptions | boolean,
+  ): void;
+  override removeEventListener(...parameters: Parameters<EventTarget["removeEventListener"]>): void;
+  override removeEventListener(...parameters: Parameters<EventTarget["removeEventListener"]>): void {
+    super.removeEventListener(...parameters);
   }
 
   #sendUnreliable(to: string | undefined, bytes: Uint8Array<ArrayBuffer>): void {

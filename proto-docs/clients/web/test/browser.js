@@ -33,7 +33,7 @@ const browser = await puppeteer.launch({
   timeout: 120_000,
   acceptInsecureCerts: true,
   ...(kind === "firefox"
-    ? { browser: "firefox", executablePath: find(["firefox-esr", "firefox"]), extraPrefsFirefox: { "network.dns.disableIPv6": false } }
+    ? { browser: "firefox", executablePath: find(["firefox-esr", "firefox"]) }
     : {
         executablePath: find(["chromium", "chromium-browser"]),
         pipe: true,
@@ -59,7 +59,8 @@ const operations = {
       const text = message.text();
       print(text.startsWith("{") ? { tab, ...JSON.parse(text) } : { tab, log: text });
     });
-    page.on("pageerror", (error) => print({ tab, uncaught: String(error) }));
+    // Firefox reports its console's notes on WebSockets as errors of the page.
+    page.on("pageerror", (error) => print({ tab, [/ wss?:\/\//.test(error) && kind === "firefox" ? "log" : "uncaught"]: String(error) }));
     tabs.set(tab, page);
     await page.goto(url, { timeout: 60_000 });
   },

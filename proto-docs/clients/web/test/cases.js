@@ -116,6 +116,7 @@ export async function badInputGetsAClearError(url) {
     ["invalid", () => join(`${url}?a=b`)],
     ["invalid", () => join([url, `${url}2`])],
     ["invalid", () => join([])],
+    ["invalid", () => join(`${url}/`)],
     ["TypeError", () => join(url, { stict: true })],
     ["TypeError", () => join(url, { name: 7 })],
     ["bad_message", () => join(url, { name: "x".repeat(33) })],

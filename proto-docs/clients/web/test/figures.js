@@ -21,7 +21,8 @@ function responder(reply) {
 }
 
 async function bareChannel(stun, negotiate) {
-  const connection = new RTCPeerConnection({ iceServers: [{ urls: `stun:${stun}` }] });
+  // Firefox collects a connection that only its channel refers to.
+  const connection = (window.connection = new RTCPeerConnection({ iceServers: [{ urls: `stun:${stun}` }] }));
   const channel = connection.createDataChannel("", { negotiated: true, id: 0 });
   channel.binaryType = "arraybuffer";
   const opened = new Promise((resolve) => (channel.onopen = resolve));
