@@ -103,4 +103,5 @@ run:
 
 demo:
 	$(WEB)/build
-	cd $(WEB) && npx vite preview --outDir . --host 127.0.0.1 --port 8000 --strictPort
+	@echo 'open http://127.0.0.1:8000/demo/'
+	@cd $(WEB) && npx vite preview --logLevel error --outDir . --host 127.0.0.1 --port 8000 --strictPort

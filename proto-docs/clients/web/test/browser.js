@@ -32,6 +32,7 @@ const browser = await puppeteer.launch({
   protocolTimeout: 120_000,
   timeout: 120_000,
   acceptInsecureCerts: true,
+  defaultViewport: { width: 800, height: 340 },
   ...(kind === "firefox"
     ? { browser: "firefox", executablePath: find(["firefox-esr", "firefox"]) }
     : {
