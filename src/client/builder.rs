@@ -163,7 +163,7 @@ impl ChainBuilder {
     /// States the rate, in bits per second, up to which unreliable messages are sent even if
     /// congestion control would drop them. Use it for media or a VPN on a lossy line. Heavy loss
     /// still lowers the rate. The default is 0, with which up to 8 Mbit/s pass while a link has
-    /// neither loss nor a queue. [`Chain::join`] sets no limit.
+    /// neither loss nor a queue. [`Chain::join`](super::Chain::join) sets no limit.
     pub fn unreliable_rate(mut self, bits_per_second: u64) -> Self {
         self.transport.unreliable_rate = bits_per_second;
         self

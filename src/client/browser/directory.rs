@@ -27,7 +27,8 @@ pub enum PageUrlError {
     /// One is invalid.
     #[error(
         "write the URL like ws://127.0.0.1:8081/CHAIN or wss://chain.example/CHAIN, without a \
-         query or a final slash, and with only letters, digits, `-`, `.` and `_` in the chain's name"
+         query or a final slash, and with only letters, digits, `-`, `.` and `_` in the \
+         chain's name"
     )]
     Form,
     /// There are none, or too many.

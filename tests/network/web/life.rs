@@ -9,7 +9,6 @@ use super::{
     new_urls,
 };
 use crate::{
-    exclusive,
     links::{node::Node, start_service},
     support::net::Access,
 };
@@ -65,8 +64,6 @@ fn a_reload_keeps_the_id_and_a_closed_tab_has_left_after_three_seconds() {
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
 fn a_hidden_busy_or_frozen_page_misses_nothing() {
     build_package();
-    // A lost link would be blamed on the hidden tab.
-    let _alone = (!crate::is_soak()).then(exclusive);
     let mut hosted = start_service(&[]);
     [10, 11].into_iter().for_each(|site| hosted.add_client(site, Access::Home));
     let ([native, url], browsers) = (new_urls(), [10, 11].map(|it| hosted.net.host(it)));
