@@ -47,7 +47,7 @@ function checkId(id: unknown): string {
 
 /**
  * A member of a chain, as `join` returns it. Its events wait until the page adds a listener, or
- * loops over them with `for await`. Its properties are current, and may be ahead of unread events.
+ * loops over them with `for await`. Its properties may be up to 1 MiB ahead of unread events.
  */
 export class Node extends EventTarget {
   readonly #connection = new WorkerConnection((report) => this.#handle(report));
@@ -62,6 +62,7 @@ export class Node extends EventTarget {
   #state = withBytes({ version: 0 }, new Uint8Array()) as RoomState;
   #trouble: Trouble | null = null;
   #refusal: ErrorFields | undefined;
+  #hasMembers = false;
   #leaving: Promise<void> | undefined;
   /** Sees every event on arrival. */
   readonly #observe: (event: NodeEvent) => void;
@@ -263,6 +264,9 @@ export class Node extends EventTarget {
       this.#trouble = event.trouble;
     }
     this.#observe(event);
-    this.#queue.push(event, cost);
+    // The page cannot read before `join` resolves, and a long member list must not hold that up.
+    if (!this.#hasMembers) this.#connection.post({ type: "read", cost });
+    this.#queue.push(event, this.#hasMembers ? cost : 0);
+    this.#hasMembers ||= event.type === "host" || event.type === "watchfailed";
   }
 }
