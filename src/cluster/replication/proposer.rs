@@ -2,7 +2,7 @@
 //! retries.
 //!
 //! Commands accumulate while earlier batches are in flight. They are proposed as one entry when all
-//! earlier batches are applied, or 5 ms after the previous one. So a lone command is proposed at
+//! earlier batches are applied, or 5 ms after the previous one. So a lone join is proposed at
 //! once, concurrent commands share a sync, and distant instances keep several batches in flight.
 //! Batches are numbered, and the registry applies each number once, in order. The outcome of a
 //! failed batch is unknown, so it and all later ones are retried under their original numbers.
@@ -40,6 +40,18 @@ pub use self::{EntryWriter as Writer, WrittenEntry as Written};
 /// to a distant leader. Under CPU load it halves the number of entries, each of which costs every
 /// instance a sync and several wake-ups.
 const PACE: Duration = Duration::from_millis(5);
+
+/// Returns how long a command may wait for another to share its entry. No join waits.
+fn patience(command: &Command) -> Duration {
+    if matches!(command, Command::ReportPath(_)) {
+        // It has no answer.
+        20 * PACE
+    } else if matches!(command, Command::Leave { .. }) {
+        PACE
+    } else {
+        Duration::ZERO
+    }
+}
 
 /// Something that commands can be written to: raft, or a double of it.
 pub trait EntryWriter: Send + Sync + 'static {
@@ -138,12 +150,10 @@ impl<W: EntryWriter> Proposer<W> {
         let mut open = true;
         // One for all rounds, because it has room for a full entry.
         let mut batch = Vec::with_capacity(ENTRY_COMMANDS_MAX);
+        let mut begun = clock::now();
         while open || !batch.is_empty() || !self.in_flight.is_empty() {
             let room = self.unacknowledged.len() < PROPOSALS_IN_FLIGHT_MAX;
-            // A full batch has nothing to wait for.
-            let last = self.unacknowledged.back().filter(|_| batch.len() < ENTRY_COMMANDS_MAX);
-            let pause =
-                last.map_or(Duration::ZERO, |(.., beat)| PACE.saturating_sub(beat.elapsed()));
+            let pause = self.pause_before(&batch, begun);
             if room && pause.is_zero() && !batch.is_empty() {
                 let mut weight = 0;
                 let fitting = batch.iter().take_while(|queued: &&Queued| {
@@ -162,6 +172,13 @@ impl<W: EntryWriter> Proposer<W> {
                 }
                 received = queue.recv_many(&mut batch, left), if open && left > 0 => {
                     open = received > 0;
+                    if received == batch.len() {
+                        begun = clock::now();
+                    }
+                    // The other sessions that are ready go first, or each would wake this task.
+                    tokio::task::yield_now().await;
+                    let pending = std::iter::from_fn(|| queue.try_recv().ok());
+                    batch.extend(pending.take(left - received));
                     // The registry would attribute every session in the batch to this incarnation.
                     batch.retain(|queued| self.is_of_this_life(&queued.command));
                 }
@@ -170,6 +187,16 @@ impl<W: EntryWriter> Proposer<W> {
             self.metrics.raft_proposals_pending.set(self.unacknowledged.len() as i64);
         }
         Ok(())
+    }
+
+    /// Returns how long a batch is yet to wait for more commands.
+    fn pause_before(&self, batch: &[Queued], begun: clock::Instant) -> Duration {
+        if batch.len() == ENTRY_COMMANDS_MAX {
+            return Duration::ZERO;
+        }
+        let pace = self.unacknowledged.back().map(|(.., beat)| PACE.saturating_sub(beat.elapsed()));
+        let patience = batch.iter().map(|queued| patience(&queued.command)).min();
+        pace.max(patience.map(|it| it.saturating_sub(clock::now() - begun))).unwrap_or_default()
     }
 
     fn is_of_this_life(&self, command: &Command) -> bool {
@@ -340,6 +367,33 @@ mod tests {
         let serials: Vec<_> = registry.image().records.iter().collect();
         assert!(serials.windows(2).all(|pair| pair[0].0 < pair[1].0));
         *writes.lock().unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_path_and_a_leave_wait_for_company_and_other_commands_do_not() {
+        use crate::{
+            base::ids::Part,
+            registry::{PathReport, Serial},
+        };
+        let (writer, instance, incarnation) = flaky(1, |_| Fault::None);
+        let (writes, (sender, mut receiver)) = (writer.writes.clone(), mpsc::channel(16));
+        let proposer =
+            Proposer::new(writer, instance, incarnation, Metrics::new(), StallMonitor::default());
+        tokio::spawn(async move { proposer.run(&mut receiver).await });
+        let session = SessionId { instance, incarnation, connection: 1 };
+        let path = Command::ReportPath(PathReport::new(session, Part::Tail, Serial(1), false));
+        let leave = Command::Leave { session };
+        for (command, millis, entries) in [
+            (path.clone(), 1, 0),
+            (leave.clone(), 1, 0),
+            (add_peer(session), 1, 1),
+            (leave, 7, 2),
+            (path, 102, 3),
+        ] {
+            sender.send(command.into()).await.unwrap();
+            sleep(Duration::from_millis(millis)).await;
+            assert_eq!(*writes.lock().unwrap(), entries);
+        }
     }
 
     /// The registry applies a batch of the present life, for every session that it names.

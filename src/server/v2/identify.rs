@@ -93,7 +93,7 @@ impl Session {
             }
             (Ok(_), None) => Command::SignIn(Box::new(request)),
         };
-        let is_page = self.connection.web().is_upgraded() && rules >= Rules::V8;
+        let is_page = self.connection.web().is_websocket() && rules >= Rules::V8;
         match self.submit_connect(command, capabilities, state).await {
             Next::Continue if is_page => {
                 self.submit_with_timeout(Command::MarkPage(self.session()).into()).await

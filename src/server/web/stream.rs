@@ -12,7 +12,13 @@ use std::{
 use futures_util::future::BoxFuture;
 use tungstenite::{
     Bytes, Error, Message,
-    protocol::{CloseFrame, Role, WebSocketConfig, WebSocketContext, frame::coding::CloseCode},
+    protocol::{
+        CloseFrame, Role, WebSocketConfig, WebSocketContext,
+        frame::{
+            Frame, FrameHeader,
+            coding::{CloseCode, Data, OpCode},
+        },
+    },
 };
 
 use super::policy::WebRefusal;
@@ -25,7 +31,7 @@ use crate::{
     telemetry::metrics::{GaugeGuard, Metrics},
 };
 
-/// Every connection holds this much, and more only for a longer frame.
+/// A codec holds this much, and more only for a longer frame.
 const READ_BUFFER_BYTES: usize = 2048;
 
 /// The bytes of frames that each byte of payload allows. Without a bound, pings and empty frames
@@ -41,7 +47,9 @@ pub(in crate::server) struct MaybeWebSocket {
 
 #[derive(Debug)]
 struct WebSocketState {
-    context: WebSocketContext,
+    /// `None` between messages, so that an idle page holds no buffer.
+    codec: Option<Box<WebSocketContext>>,
+    traffic: FrameTraffic,
     /// The rest of the last message.
     unread: Bytes,
     /// Whether a read would not block, even if nothing more arrives.
@@ -49,37 +57,67 @@ struct WebSocketState {
     has_ended: bool,
     /// Whether the FIN is to follow what is still to be sent.
     is_finishing: bool,
-    allowance: usize,
     is_proxied: bool,
     metrics: Metrics,
     _counted: GaugeGuard,
 }
 
+/// The bytes between the codec and the inner stream.
+#[derive(Debug)]
+struct FrameTraffic {
+    allowance: usize,
+    /// An upper bound on what the codec has read, and not returned as a message.
+    undecoded: usize,
+    unsent: Vec<u8>,
+}
+
 /// The inner stream as tungstenite reads and writes it.
 struct FrameIo<'a> {
     inner: &'a dyn ClientStream,
-    allowance: &'a mut usize,
+    traffic: &'a mut FrameTraffic,
 }
 
 impl io::Read for FrameIo<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if *self.allowance == 0 {
+        if self.traffic.allowance == 0 {
             return Err(ErrorKind::QuotaExceeded.into());
         }
         let count = self.inner.try_read(buffer)?;
-        *self.allowance = self.allowance.saturating_sub(count);
+        self.traffic.allowance = self.traffic.allowance.saturating_sub(count);
+        self.traffic.undecoded = self.traffic.undecoded.saturating_add(count);
         Ok(count)
     }
 }
 
 impl io::Write for FrameIo<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.inner.try_write(bytes)
+        // A client could pile up pongs by not reading them.
+        if self.traffic.unsent.len() >= READ_BUFFER_BYTES {
+            return Err(ErrorKind::WouldBlock.into());
+        }
+        self.traffic.unsent.extend_from_slice(bytes);
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        if self.inner.try_flush()? { Ok(()) } else { Err(ErrorKind::WouldBlock.into()) }
+        Ok(())
     }
+}
+
+fn new_codec(received: &[u8]) -> Box<WebSocketContext> {
+    let config = WebSocketConfig::default()
+        .read_buffer_size(READ_BUFFER_BYTES)
+        .write_buffer_size(0)
+        .max_write_buffer_size(2 * WEBSOCKET_MESSAGE_BYTES_MAX)
+        .max_frame_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX))
+        .max_message_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX));
+    Box::new(WebSocketContext::from_partially_read(received.to_vec(), Role::Server, Some(config)))
+}
+
+/// Returns the length of the shortest frame in which a client can send a message.
+fn framed_length(message: &Message) -> usize {
+    let header = FrameHeader { mask: Some([0; 4]), ..FrameHeader::default() };
+    header.len(message.len() as u64) + message.len()
 }
 
 impl MaybeWebSocket {
@@ -87,29 +125,16 @@ impl MaybeWebSocket {
         Self { inner, upgraded: OnceLock::new() }
     }
 
-    pub(in crate::server) fn is_upgraded(&self) -> bool {
-        self.upgraded.get().is_some()
-    }
-
     /// Switches to frames, which begin with the bytes that were `received` behind the handshake.
     pub(in crate::server) fn upgrade(&self, received: &[u8], is_proxied: bool, metrics: &Metrics) {
-        let config = WebSocketConfig::default()
-            .read_buffer_size(READ_BUFFER_BYTES)
-            .write_buffer_size(0)
-            .max_write_buffer_size(2 * WEBSOCKET_MESSAGE_BYTES_MAX)
-            .max_frame_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX))
-            .max_message_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX));
+        let undecoded = received.len();
         let state = WebSocketState {
-            context: WebSocketContext::from_partially_read(
-                received.to_vec(),
-                Role::Server,
-                Some(config),
-            ),
+            codec: (undecoded > 0).then(|| new_codec(received)),
+            traffic: FrameTraffic { allowance: JUNK_BYTES_MAX, undecoded, unsent: Vec::new() },
             unread: Bytes::new(),
-            is_readable: true,
+            is_readable: undecoded > 0,
             has_ended: false,
             is_finishing: false,
-            allowance: JUNK_BYTES_MAX,
             is_proxied,
             metrics: metrics.clone(),
             _counted: GaugeGuard::raise(metrics.websockets.clone()),
@@ -141,44 +166,53 @@ impl MaybeWebSocket {
 impl WebSocketState {
     fn read(&mut self, buffer: &mut [u8], inner: &dyn ClientStream) -> io::Result<usize> {
         self.is_readable = true;
+        let decoded = self.decode(inner);
+        // The replies to a ping or a close. A broken connection shows in the next read.
+        let _ = self.flush(inner);
+        decoded?;
+        let count = buffer.len().min(self.unread.len());
+        buffer[..count].copy_from_slice(&self.unread.split_to(count));
+        if self.unread.is_empty() {
+            self.unread = Bytes::new(); // it would keep the codec's buffer alive
+            self.is_readable = self.has_ended || self.traffic.undecoded > 0;
+        }
+        Ok(count)
+    }
+
+    /// Reads frames until there is a payload, or the input has ended.
+    fn decode(&mut self, inner: &dyn ClientStream) -> io::Result<()> {
         while self.unread.is_empty() && !self.has_ended {
-            match self.context.read(&mut FrameIo { inner, allowance: &mut self.allowance }) {
-                Ok(message @ (Message::Binary(_) | Message::Text(_))) => {
-                    self.unread = message.into_data();
-                    let earned = ALLOWANCE_PER_BYTE * self.unread.len();
-                    self.allowance = JUNK_BYTES_MAX.min(self.allowance + earned);
-                }
-                Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_)) => {}
-                Ok(Message::Close(_)) => {
-                    self.has_ended = true;
-                    // The reply, for which the page waits.
-                    let _ = self.flush(inner);
-                }
+            let (codec, traffic) =
+                (self.codec.get_or_insert_with(|| new_codec(&[])), &mut self.traffic);
+            let message = match codec.read(&mut FrameIo { inner, traffic }) {
+                Ok(message) => message,
                 Err(Error::Io(error)) if error.kind() == ErrorKind::WouldBlock => {
                     self.is_readable = false;
                     return Err(error);
                 }
                 Err(error) => return self.fail(error, inner),
+            };
+            traffic.undecoded = traffic.undecoded.saturating_sub(framed_length(&message));
+            self.has_ended = message.is_close();
+            if message.is_binary() || message.is_text() {
+                self.unread = message.into_data();
+                let earned = ALLOWANCE_PER_BYTE * self.unread.len();
+                traffic.allowance = JUNK_BYTES_MAX.min(traffic.allowance + earned);
             }
         }
-        let count = buffer.len().min(self.unread.len());
-        buffer[..count].copy_from_slice(&self.unread.split_to(count));
-        if self.unread.is_empty() {
-            self.unread = Bytes::new(); // it would keep tungstenite from reusing its buffer
-        }
-        Ok(count)
+        Ok(())
     }
 
     /// Ends the input, and tells the client if that is its fault.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other errors are invalid frames")]
-    fn fail(&mut self, error: Error, inner: &dyn ClientStream) -> io::Result<usize> {
+    fn fail(&mut self, error: Error, inner: &dyn ClientStream) -> io::Result<()> {
         use tungstenite::error::ProtocolError::ResetWithoutClosingHandshake;
         self.has_ended = true;
         let (reason, code, text) = match error {
             // A closed tab sends no close frame.
             Error::Protocol(ResetWithoutClosingHandshake)
             | Error::ConnectionClosed
-            | Error::AlreadyClosed => return Ok(0),
+            | Error::AlreadyClosed => return Ok(()),
             Error::Io(error) if error.kind() != ErrorKind::QuotaExceeded => return Err(error),
             Error::Io(_) => ("flood", CloseCode::Policy, "too many frames without data".into()),
             Error::Capacity(_) => {
@@ -194,18 +228,33 @@ impl WebSocketState {
 
     /// Queues a close frame, unless there has been one.
     fn close(&mut self, inner: &dyn ClientStream, code: CloseCode, reason: &str) {
-        let mut io = FrameIo { inner, allowance: &mut self.allowance };
+        let mut io = FrameIo { inner, traffic: &mut self.traffic };
+        let codec = self.codec.get_or_insert_with(|| new_codec(&[]));
         // A broken connection shows in the next flush.
-        let _ = self.context.close(&mut io, Some(CloseFrame { code, reason: reason.into() }));
+        let _ = codec.close(&mut io, Some(CloseFrame { code, reason: reason.into() }));
     }
 
     /// Writes buffered frames, then the FIN if it is due. Returns true if nothing is left.
     fn flush(&mut self, inner: &dyn ClientStream) -> io::Result<bool> {
-        match self.context.flush(&mut FrameIo { inner, allowance: &mut self.allowance }) {
-            Ok(()) | Err(Error::ConnectionClosed) => {}
-            Err(Error::Io(error)) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
-            Err(error) => return Err(io::Error::other(error)),
+        loop {
+            let mut io = FrameIo { inner, traffic: &mut self.traffic };
+            let has_all = match self.codec.as_mut().map(|codec| codec.flush(&mut io)) {
+                None | Some(Ok(()) | Err(Error::ConnectionClosed)) => true,
+                Some(Err(Error::Io(error))) if error.kind() == ErrorKind::WouldBlock => false,
+                Some(Err(error)) => return Err(io::Error::other(error)),
+            };
+            let (unsent, is_last) = (&mut self.traffic.unsent, self.is_finishing && has_all);
+            if unsent.is_empty() {
+                break;
+            }
+            match if is_last { inner.try_write_last(unsent) } else { inner.try_write(unsent) } {
+                Ok(taken) => *unsent = unsent.split_off(taken),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
+                Err(error) => return Err(error),
+            }
+            self.is_finishing &= !(is_last && unsent.is_empty());
         }
+        self.codec.take_if(|codec| self.traffic.undecoded == 0 && codec.can_write());
         if std::mem::take(&mut self.is_finishing) {
             inner.finish()?;
         }
@@ -213,18 +262,30 @@ impl WebSocketState {
     }
 
     /// Takes one frame's bytes. What the socket does not accept is buffered, and further writes
-    /// block until it is sent.
-    fn write(&mut self, bytes: &[u8], inner: &dyn ClientStream) -> io::Result<usize> {
+    /// block until it is sent. The last frame shares a packet with the close frame and the FIN.
+    fn write(
+        &mut self,
+        bytes: &[u8],
+        is_last: bool,
+        inner: &dyn ClientStream,
+    ) -> io::Result<usize> {
         if !self.flush(inner)? {
             return Err(ErrorKind::WouldBlock.into());
+        } else if self.codec.as_ref().is_some_and(|codec| !codec.can_write()) {
+            return Err(ErrorKind::BrokenPipe.into());
         }
-        let taken = &bytes[..bytes.len().min(WEBSOCKET_MESSAGE_BYTES_MAX)];
-        let mut io = FrameIo { inner, allowance: &mut self.allowance };
-        match self.context.write(&mut io, Message::binary(taken.to_vec())) {
-            Ok(()) => Ok(taken.len()),
-            Err(Error::Io(error)) if error.kind() == ErrorKind::WouldBlock => Ok(taken.len()),
-            Err(error) => Err(io::Error::other(error)),
-        }
+        let taken = bytes.len().min(WEBSOCKET_MESSAGE_BYTES_MAX);
+        let frame = Frame::message(bytes[..taken].to_vec(), OpCode::Data(Data::Binary), true);
+        self.traffic.unsent.reserve(frame.len());
+        frame.format(&mut self.traffic.unsent).map_err(io::Error::other)?;
+        if is_last && taken == bytes.len() { self.finish(inner) } else { self.flush(inner) }?;
+        Ok(taken)
+    }
+
+    fn finish(&mut self, inner: &dyn ClientStream) -> io::Result<bool> {
+        self.close(inner, CloseCode::Normal, "");
+        self.is_finishing = true;
+        self.flush(inner)
     }
 }
 
@@ -238,20 +299,16 @@ impl ClientStream for MaybeWebSocket {
 
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         match self.state() {
-            Some(mut state) => state.write(bytes, &*self.inner),
+            Some(mut state) => state.write(bytes, false, &*self.inner),
             None => self.inner.try_write(bytes),
         }
     }
 
     fn try_write_last(&self, bytes: &[u8]) -> io::Result<usize> {
-        if !self.is_websocket() {
-            return self.inner.try_write_last(bytes);
+        match self.state() {
+            Some(mut state) => state.write(bytes, true, &*self.inner),
+            None => self.inner.try_write_last(bytes),
         }
-        let taken = self.try_write(bytes)?;
-        if taken == bytes.len() {
-            self.finish()?;
-        }
-        Ok(taken)
     }
 
     fn try_flush(&self) -> io::Result<bool> {
@@ -282,9 +339,7 @@ impl ClientStream for MaybeWebSocket {
 
     fn finish(&self) -> io::Result<()> {
         let Some(mut state) = self.state() else { return self.inner.finish() };
-        state.close(&*self.inner, CloseCode::Normal, "");
-        state.is_finishing = true;
-        state.flush(&*self.inner).map(drop)
+        state.finish(&*self.inner).map(drop)
     }
 
     fn abort(&self) {

@@ -186,3 +186,20 @@ fn the_doctor_checks_a_pages_url_and_origin() {
         assert!(exit == code && report.contains(words), "{exit} {report}");
     }
 }
+
+#[test]
+fn an_answer_in_the_middle_of_a_frame_or_a_message_loses_none_of_it() {
+    let (service, _dir) = start(&[]);
+    let frame = |kind, text: &[u8]| [&[kind, 0x80 | text.len() as u8, 0, 0, 0, 0], text].concat();
+    let ping = b"{\"msg\":\"PING\"}\n";
+    let whole = frame(0x81, ping);
+    let fragments = [frame(0x01, &ping[..5]), frame(0x80, &ping[5..])].concat();
+    for (start, rest) in [whole.split_at(1), whole.split_at(6), fragments.split_at(11)] {
+        let mut page = open(&service, &[]);
+        hello(&mut page);
+        for bytes in [&[&whole, start].concat(), rest] {
+            page.get_mut().write_all(bytes).unwrap();
+            assert_eq!(hear(&mut page, 1)[0]["msg"], "PONG");
+        }
+    }
+}
