@@ -141,7 +141,8 @@ impl ChainBuilder {
     }
 
     /// With `false`, the node links only to its two neighbours, so no other member learns its
-    /// address. Its messages then travel along the chain, still signed and sealed. On by default.
+    /// address. Its messages then travel along the chain, still signed and sealed: it opens no
+    /// relayed link to another member either. On by default.
     pub fn direct_links(self, has_direct_links: bool) -> Self {
         Self { has_direct_links, ..self }
     }

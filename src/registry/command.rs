@@ -186,6 +186,9 @@ pub enum Command {
     /// The client of this session has come over a WebSocket.
     #[serde(with = "crate::base::codec::Only::<8>")]
     MarkPage(SessionId),
+    /// The client of this session has read its WELCOME, so a close is no aborted handshake.
+    #[serde(with = "crate::base::codec::Only::<8>")]
+    EndHandshake(SessionId),
     /// The made-up version 9 counts these.
     #[cfg(feature = "rules-3")]
     #[serde(with = "crate::base::codec::Only::<9>")]
@@ -255,7 +258,7 @@ impl Command {
         if matches!(self, Self::Mark(_)) {
             return Rules(9);
         }
-        let is_v8 = matches!(self, Self::MarkPage(_) | Self::Order(_))
+        let is_v8 = matches!(self, Self::EndHandshake(_) | Self::MarkPage(_) | Self::Order(_))
             || matches!(self, Self::SignInChecked(it) if it.grants != Grants::default());
         if is_v8 {
             return Rules::V8;
@@ -301,6 +304,7 @@ impl Command {
     pub fn session(&self) -> Option<SessionId> {
         match self {
             Self::AcceptProbes(session)
+            | Self::EndHandshake(session)
             | Self::MarkPage(session)
             | Self::AddPeer { session, .. }
             | Self::AskIp { session, .. }

@@ -349,6 +349,7 @@ impl Registry {
                 let result = self.execute_order(order);
                 self.order_results.push((order.id, result));
             }
+            Command::EndHandshake(session) => self.end_handshake(*session),
             Command::MarkPage(session) => self.mark_page(*session),
             Command::Room(command) => self.execute_in_room(command),
             Command::Expel(order) => self.expel(order, None),

@@ -144,6 +144,14 @@ impl Connection {
         matches!(outcome, Outcome::Written | Outcome::Buffered)
     }
 
+    /// Does the same with the session's last message, which shares a packet with the FIN.
+    pub(super) fn send_last(&self, message: &[u8]) -> bool {
+        let mut state = self.state();
+        // The signals that wait would follow the FIN.
+        state.signals = None;
+        matches!(state.write(&self.stream, message, true), Outcome::Written | Outcome::Buffered)
+    }
+
     fn write(&self, message: &[u8], next: SessionCommand) -> Result<(), Overflow> {
         let mut state = self.state();
         let outcome =

@@ -32,7 +32,7 @@ use crate::{
     registry::{Account, MemberChange, Registry, RoomChange, Rules, Serial},
     telemetry::metrics::{GaugeGuard, Metrics},
     wire::{
-        members::{PageEnd, PageMessage, PageRefusal, PageRequest},
+        members::{ListMessage, PageEnd, PageRefusal, PageRequest},
         room::{state_line, state_parts},
     },
 };
@@ -182,7 +182,7 @@ impl MemberLists {
         if page.is_complete {
             subscription.into_iter().for_each(|subscription| subscription.end = page.end);
             if page.bytes > 0 || page.previous_end != Some(page.end) {
-                chunk.extend(PageMessage::End(page.end).encode());
+                chunk.extend(ListMessage::End(page.end).encode());
             }
         }
         Ok(chunk)
@@ -376,7 +376,7 @@ impl Subscription {
                 _ if rank.0 >= page.end.next.max(self.end.next) => {}
                 Some((client, why)) => {
                     let (node, rank, why) = (client.0, rank.0, Some(why));
-                    chunk.extend(PageMessage::Left { node, rank, why }.encode());
+                    chunk.extend(ListMessage::Left { node, rank, why }.encode());
                 }
                 None => page.updated.extend(page.request.current.then_some(rank)),
             }
@@ -406,7 +406,7 @@ impl PageProgress {
     fn line_of(&self, registry: &Registry, rank: Serial, account: &Account) -> Vec<u8> {
         let attributes = registry.attributes_of(account.client);
         let changed = attributes.filter(|_| self.request.current).and_then(|it| it.data.as_ref());
-        let member = PageMessage::Member {
+        let member = ListMessage::Member {
             node: account.client.0,
             rank: rank.0,
             name: &account.profile.name,

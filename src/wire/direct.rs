@@ -12,34 +12,53 @@ use crate::base::{ids::MemberId, limits::RELIABLE_BYTES_MAX};
 
 const ORDER_BYTES: usize = 36;
 
+/// Rises with each message of a process, whichever path that takes, by any amount.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct MessageNumber(pub(crate) u64);
+
+impl MessageNumber {
+    pub(crate) fn next(self) -> Self {
+        Self(self.0 + 1)
+    }
+}
+
+/// How many messages a log has, barriers included. The length after a message names that.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LogLength(pub(crate) u64);
+
+impl LogLength {
+    pub(crate) const ZERO: Self = Self(0);
+    pub(crate) const MAX: Self = Self(u64::MAX);
+}
+
 /// Where an addressed message stands among its sender's other messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MessageOrder {
-    /// Rises with each message of the process, by any amount.
-    pub(crate) number: u64,
+    pub(crate) number: MessageNumber,
     /// The length of the sender's log after the last broadcast before it.
-    pub(crate) follows: u64,
+    pub(crate) follows: LogLength,
     /// Beyond this length, the log may have broadcasts that were sent after it.
-    pub(crate) precedes: u64,
+    pub(crate) precedes: LogLength,
     /// It waits for this many messages of the log, which may include earlier ones for its
     /// addressee.
-    pub(crate) after: u64,
+    pub(crate) after: LogLength,
     /// Milliseconds since the last of those was sent.
     pub(crate) after_age: u32,
 }
 
 impl MessageOrder {
     fn put(self, out: &mut Vec<u8>) {
-        out.put_u64(self.number);
-        out.put_u64(self.follows);
-        out.put_u64(self.precedes);
-        out.put_u64(self.after);
+        out.put_u64(self.number.0);
+        out.put_u64(self.follows.0);
+        out.put_u64(self.precedes.0);
+        out.put_u64(self.after.0);
         out.put_u32(self.after_age);
     }
 
     fn take(body: &mut &[u8]) -> Option<Self> {
-        let (number, follows) = (take_counter(body)?, take_counter(body)?);
-        let (precedes, after) = (take_counter(body)?, take_counter(body)?);
+        let number = MessageNumber(take_counter(body)?);
+        let mut length = || take_counter(body).map(LogLength);
+        let (follows, precedes, after) = (length()?, length()?, length()?);
         Some(Self { number, follows, precedes, after, after_age: body.try_get_u32().ok()? })
     }
 }
@@ -88,7 +107,7 @@ impl DirectFrame {
 /// Settles the messages below `next`, of which `lost` more than before were not delivered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DirectAck {
-    pub(crate) next: u64,
+    pub(crate) next: MessageNumber,
     pub(crate) lost: u64,
 }
 
@@ -119,7 +138,7 @@ impl ControlStreamFrame {
             Self::Clock(uptime) => put_frame(out, b't', |out| out.put_u64(*uptime)),
             Self::Hello(certificate) => put_frame(out, b'i', |out| certificate.encode(out)),
             Self::Ack(DirectAck { next, lost }) => put_frame(out, b'q', |out| {
-                out.put_u64(*next);
+                out.put_u64(next.0);
                 out.put_u64(*lost);
             }),
         }
@@ -129,9 +148,10 @@ impl ControlStreamFrame {
         let body = &mut body;
         match kind {
             b'i' => MemberCertificate::take(body).map(Self::Hello),
-            b'q' => {
-                Some(Self::Ack(DirectAck { next: take_counter(body)?, lost: take_counter(body)? }))
-            }
+            b'q' => Some(Self::Ack(DirectAck {
+                next: MessageNumber(take_counter(body)?),
+                lost: take_counter(body)?,
+            })),
             b't' => take_counter(body).map(Self::Clock),
             _ => ControlFrame::parse(kind, body).map(Self::Chain),
         }
@@ -143,16 +163,16 @@ pub(crate) const BARRIER_ADDRESSEES_MAX: usize = CHUNK_BYTES / 16;
 
 /// Returns a barrier: for each member, the number of an addressed message that precedes the rest of
 /// the log.
-pub(crate) fn encode_barrier(named: &[(MemberId, u64)]) -> Vec<u8> {
+pub(crate) fn encode_barrier(named: &[(MemberId, MessageNumber)]) -> Vec<u8> {
     named
         .iter()
-        .flat_map(|(member, number)| [member.0, *number])
+        .flat_map(|(member, number)| [member.0, number.0])
         .flat_map(u64::to_be_bytes)
         .collect()
 }
 
 /// Returns the notice that an addressed message will not come. It is sent as a barrier is.
-pub(crate) fn encode_withdrawal(member: MemberId, number: u64) -> Vec<u8> {
+pub(crate) fn encode_withdrawal(member: MemberId, number: MessageNumber) -> Vec<u8> {
     [encode_barrier(&[(member, number)]), vec![0]].concat()
 }
 
@@ -162,10 +182,10 @@ pub(crate) fn is_withdrawal(barrier: &[u8]) -> bool {
 }
 
 /// Returns the number that a barrier has for a member.
-pub(crate) fn number_in_barrier(barrier: &[u8], member: MemberId) -> Option<u64> {
+pub(crate) fn number_in_barrier(barrier: &[u8], member: MemberId) -> Option<MessageNumber> {
     let mut pairs = barrier.as_chunks::<16>().0.iter();
     let mut number = pairs.find_map(|pair| pair.strip_prefix(&member.0.to_be_bytes()))?;
-    take_counter(&mut number)
+    take_counter(&mut number).map(MessageNumber)
 }
 
 /// What an envelope adds to its message.

@@ -55,7 +55,7 @@ pub(crate) struct PageEnd {
 
 /// A message of the service. A `node` is the number in an id such as `n17`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PageMessage<'a> {
+pub(crate) enum ListMessage<'a> {
     Member {
         node: u64,
         rank: u64,
@@ -122,7 +122,7 @@ impl PageRequest {
     }
 }
 
-impl<'a> PageMessage<'a> {
+impl<'a> ListMessage<'a> {
     /// Decodes a message. Returns `None` for other messages and incomplete ones.
     pub(crate) fn parse(object: &'a Object) -> Option<Self> {
         let node = |key| object.text(key)?.strip_prefix('n')?.parse::<u64>().ok();
@@ -260,7 +260,7 @@ mod tests {
     #[test]
     fn messages_round_trip() {
         for message in [
-            PageMessage::Member {
+            ListMessage::Member {
                 node: 3,
                 rank: 9,
                 name: "ada",
@@ -269,7 +269,7 @@ mod tests {
                 user: Some("ada@example"),
                 grants: Grants::new(Some(false), true),
             },
-            PageMessage::Member {
+            ListMessage::Member {
                 node: 3,
                 rank: 3,
                 name: "",
@@ -278,15 +278,15 @@ mod tests {
                 user: None,
                 grants: Grants::default(),
             },
-            PageMessage::Left { node: 3, rank: 9, why: None },
-            PageMessage::Left { node: 3, rank: 9, why: Some(DepartureReason::Restarted) },
-            PageMessage::End(PageEnd { next: 10, has_more: true, host: Some((3, 9)) }),
-            PageMessage::End(PageEnd { next: 0, has_more: false, host: None }),
-            PageMessage::Refused(PageRefusal::Off),
-            PageMessage::Refused(PageRefusal::Unavailable),
+            ListMessage::Left { node: 3, rank: 9, why: None },
+            ListMessage::Left { node: 3, rank: 9, why: Some(DepartureReason::Restarted) },
+            ListMessage::End(PageEnd { next: 10, has_more: true, host: Some((3, 9)) }),
+            ListMessage::End(PageEnd { next: 0, has_more: false, host: None }),
+            ListMessage::Refused(PageRefusal::Off),
+            ListMessage::Refused(PageRefusal::Unavailable),
         ] {
             let object = serde_json::from_slice(&message.encode()).unwrap();
-            assert_eq!(PageMessage::parse(&object), Some(message));
+            assert_eq!(ListMessage::parse(&object), Some(message));
         }
     }
 }

@@ -34,7 +34,7 @@ const SEALED: u64 = 1 << 62;
 pub(crate) const ADDRESSEE_MAX: MemberId = MemberId(SEALED - 1);
 
 /// Names the log of one process's reliable messages. It is random.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct MessageLogId(pub(crate) u64);
 
 /// A place in a log: the number of a message, and of a chunk in it.
@@ -98,7 +98,7 @@ pub(crate) enum MessageKind {
 }
 
 /// A piece of a message.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MessageChunk {
     /// `None` for a broadcast.
     pub(crate) to: Option<MemberId>,

@@ -345,6 +345,9 @@ impl Generator {
         if let Command::SignIn(request) = &command {
             self.pending
                 .extend(extra.percent(70).then_some(Command::AcceptProbes(request.session)));
+            if self.weights.keys && !self.is_frozen && extra.percent(50) {
+                self.pending.push(Command::EndHandshake(request.session));
+            }
         } else if matches!(command, Command::SetPolicy(_)) {
             let ms = extra.pick(&[0, 3_000, 20_000, 3_600_000]);
             self.pending.push(Command::SetAbandonedRetention(ms));

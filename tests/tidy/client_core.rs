@@ -90,3 +90,22 @@ fn a_planted_violation_of_each_rule_is_found() {
         assert!(!is_rejected(module, code), "{module}: {code}");
     }
 }
+
+#[test]
+fn the_states_of_messaging_have_methods_only_in_their_own_modules() {
+    let all = sources(false);
+    for (state, module) in [
+        ("Carrier", "carrier"),
+        ("ChainLogs", "logs"),
+        ("Courier", "courier"),
+        ("IncomingMessages", "receiving"),
+        ("Keyring", "trust"),
+        ("OutgoingMessages", "sending"),
+        ("PeerState", "carrier"),
+    ] {
+        let found = all.iter().filter(|it| it.code.contains(&format!("impl {state} {{")));
+        let (paths, home) =
+            (Vec::from_iter(found.map(|it| &it.path)), format!("{CORE}::messaging::{module}"));
+        assert!(!paths.is_empty() && paths.iter().all(|it| is_within(it, &home)), "{paths:?}");
+    }
+}

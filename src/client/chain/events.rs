@@ -10,7 +10,7 @@ use tokio::sync::broadcast;
 use super::pacing::{EVENTS_HIGH_WATER, EVENTS_MAX, ReaderPace};
 use crate::{
     base::clock::Instant,
-    client::{core::ReaderRoom, driver::events::EventSink, event::Event, node_event::NodeEvent},
+    client::{core::ReaderSpace, driver::events::EventSink, event::Event, node_event::NodeEvent},
 };
 
 /// A `Chain`'s end of the queue.
@@ -41,8 +41,8 @@ struct ChainSink {
 }
 
 impl EventSink for ChainSink {
-    fn room(&mut self, is_overdue: bool, now: Instant) -> ReaderRoom {
-        let mut room = ReaderRoom::UNLIMITED;
+    fn room(&mut self, is_overdue: bool, now: Instant) -> ReaderSpace {
+        let mut room = ReaderSpace::UNLIMITED;
         if self.has_backpressure.load(Ordering::Relaxed) {
             self.pace = ReaderPace::default();
             room.events = EVENTS_HIGH_WATER.saturating_sub(self.events.len());
@@ -50,7 +50,7 @@ impl EventSink for ChainSink {
         } else {
             room.events = self.pace.room(self.events.len(), now);
         }
-        ReaderRoom { is_stalled: is_overdue && room.is_full(), ..room }
+        ReaderSpace { is_stalled: is_overdue && room.is_full(), ..room }
     }
 
     fn handle_full(&mut self, now: Instant) {

@@ -22,11 +22,11 @@ use crate::{
 #[derive(Debug)]
 pub(crate) enum Input<'a> {
     /// The application sends a broadcast hop by hop.
-    Broadcast(&'a [u8]),
+    HopByHop(&'a [u8]),
     /// The application sends a message end to end, to one member or to all.
     Multicast { to: Option<MemberId>, bytes: Vec<u8> },
     /// The application sends an unreliable message to one member or to all.
-    Routed { to: Option<MemberId>, bytes: &'a [u8] },
+    Unreliable { to: Option<MemberId>, bytes: &'a [u8] },
     /// A datagram arrived on one of the two sockets.
     Datagram { socket: SocketId, from: SocketAddr, bytes: &'a [u8] },
     /// The handshake of TLS or WebSocket failed.

@@ -47,7 +47,7 @@ use self::{
 };
 pub(super) use self::{
     input::Input,
-    messaging::{DeliveryOptions, FlushMark, ReaderRoom},
+    messaging::{DeliveryOptions, FlushMark, ReaderSpace},
 };
 use super::{
     event::{LinkInfo, Loss, MemberPath, PeerInfo, Status, Trouble},
@@ -132,9 +132,9 @@ impl Core {
         self.set_time(now);
         let Self { service, links, messaging, shutdown, .. } = self;
         match input {
-            Input::Broadcast(bytes) => messaging.broadcast(bytes),
+            Input::HopByHop(bytes) => messaging.broadcast(bytes),
             Input::Multicast { to, bytes } => messaging.multicast(to, bytes, links),
-            Input::Routed { to, bytes } => messaging.send_routed(to, bytes, links),
+            Input::Unreliable { to, bytes } => messaging.send_unreliable(to, bytes, links),
             Input::Send { part, bytes, reliable: true } => messaging.send_to_neighbour(part, bytes),
             Input::Send { part, bytes, reliable: false } => {
                 links.send_unreliable(part.into(), bytes)
@@ -172,6 +172,7 @@ impl Core {
             Input::Suspended(time) => {
                 service.handle_suspend();
                 links.wake_member_links();
+                Part::BOTH.into_iter().for_each(|part| links.suspect(part.into()));
                 messaging.handle_suspend(time);
             }
             #[cfg(test)]
@@ -181,7 +182,7 @@ impl Core {
     }
 
     /// Handles the timeouts that are due, and delivers as much as the `reader` has room for.
-    pub(super) fn drive(&mut self, reader: ReaderRoom, now: Instant) -> CoreOutput {
+    pub(super) fn drive(&mut self, reader: ReaderSpace, now: Instant) -> CoreOutput {
         self.set_time(now);
         self.messaging.set_reader(reader);
         if self.shutdown.is_open() {
@@ -267,7 +268,8 @@ impl Core {
 
     fn drive_shutdown(&mut self) {
         let (is_drained, has_session) = (self.messaging.try_drain(), self.service.is_established());
-        match self.shutdown.poll_step(is_drained, has_session, self.now) {
+        match self.shutdown.poll_step(is_drained, has_session, self.service.is_joining(), self.now)
+        {
             Some(ShutdownStep::SendLeave) => self.service.leave(),
             Some(ShutdownStep::NotifyNeighbours) => self.links.announce_leave(),
             Some(ShutdownStep::Stop) => {
@@ -322,6 +324,7 @@ impl Core {
             ServiceEvent::Unusable { part, peer, cause } => {
                 self.report_unreachable(part, &peer, cause)
             }
+            ServiceEvent::InstanceAlive => self.links.handle_instance_alive(),
             ServiceEvent::Suspect { part } => self.links.suspect(part.into()),
             ServiceEvent::Withdrawn { part, is_member } => {
                 self.links.withdraw(part.into(), is_member, &self.service.network());
@@ -403,7 +406,7 @@ impl Core {
             | LinkEvent::Abandoned { id: Member(_) } => {}
             LinkEvent::RelaySilent => self.service.check_session(),
             LinkEvent::Closed { id: Neighbour(part), end } => {
-                self.service.handle_link_closed(part, end.repair_id, end.was_up, end.lasted);
+                self.service.handle_link_closed(part, end.repair_id, end.lasted);
                 self.messaging.handle_link_lost(part, end.last_ack);
                 if end.was_up {
                     self.emit(NodeEvent::Down { part, why: end.why });

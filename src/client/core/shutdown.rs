@@ -29,6 +29,8 @@ pub(super) enum ShutdownState {
     Running,
     /// Waiting for the neighbours to acknowledge the last messages.
     Flushing { mode: CloseMode, by: Option<Instant> },
+    /// Waiting for the WELCOME of a CONNECT that is under way, which would leave a member behind.
+    AwaitingWelcome { mode: CloseMode, by: Instant },
     /// LEAVE was sent.
     AwaitingBye { by: Instant },
     /// Sending leave datagrams; `sent` counts them.
@@ -48,7 +50,7 @@ pub(super) enum ShutdownStep {
 impl ShutdownState {
     /// Returns whether the node is still in the chain, and forwards messages.
     pub(super) fn is_open(self) -> bool {
-        matches!(self, Self::Running | Self::Flushing { .. })
+        matches!(self, Self::Running | Self::Flushing { .. } | Self::AwaitingWelcome { .. })
     }
 
     /// Begins to flush, unless the node is closing already.
@@ -68,6 +70,7 @@ impl ShutdownState {
         &mut self,
         is_drained: bool,
         has_session: bool,
+        is_joining: bool,
         now: Instant,
     ) -> Option<ShutdownStep> {
         let notifying = |sent| {
@@ -76,8 +79,13 @@ impl ShutdownState {
                 ShutdownStep::NotifyNeighbours,
             )
         };
+        if let Self::Flushing { mode, by } = *self
+            && (is_drained || by.is_some_and(|by| now >= by))
+        {
+            *self = Self::AwaitingWelcome { mode, by: now + BYE_TIMEOUT };
+        }
         let (next, step) = match *self {
-            Self::Flushing { mode, by } if is_drained || by.is_some_and(|by| now >= by) => {
+            Self::AwaitingWelcome { mode, by } if !is_joining || now >= by => {
                 match mode {
                     // A leave datagram would make the neighbours close the gap before a restart.
                     CloseMode::Detach => (Self::Closed, ShutdownStep::Stop),
@@ -94,6 +102,7 @@ impl ShutdownState {
             Self::Notifying { sent, next_at } if now >= next_at => notifying(sent + 1),
             Self::Running
             | Self::Flushing { .. }
+            | Self::AwaitingWelcome { .. }
             | Self::AwaitingBye { .. }
             | Self::Notifying { .. }
             | Self::Closed => return None,
@@ -107,7 +116,9 @@ impl ShutdownState {
         match self {
             Self::Running | Self::Closed => None,
             Self::Flushing { by, .. } => by,
-            Self::AwaitingBye { by: at } | Self::Notifying { next_at: at, .. } => Some(at),
+            Self::AwaitingWelcome { by: at, .. }
+            | Self::AwaitingBye { by: at }
+            | Self::Notifying { next_at: at, .. } => Some(at),
         }
     }
 }

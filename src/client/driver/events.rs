@@ -16,7 +16,7 @@ use tokio::sync::{Notify, mpsc};
 
 use crate::{
     base::{clock::Instant, ids::MemberId, limits::RELIABLE_BYTES_MAX, mutex},
-    client::{core::ReaderRoom, node_event::NodeEvent},
+    client::{core::ReaderSpace, node_event::NodeEvent},
 };
 
 /// A reader whose queue is full, and that takes nothing for this long, is skipped. Older neighbours
@@ -66,7 +66,7 @@ impl ReaderSignals {
 /// Where the events of one kind of handle go.
 pub(crate) trait EventSink: fmt::Debug + Send + Sync {
     /// Returns how much the queue takes. `is_overdue` if it has been full for too long.
-    fn room(&mut self, is_overdue: bool, now: Instant) -> ReaderRoom;
+    fn room(&mut self, is_overdue: bool, now: Instant) -> ReaderSpace;
 
     /// Notes that delivery has filled the room.
     fn handle_full(&mut self, _now: Instant) {}
@@ -94,7 +94,7 @@ impl EventQueue {
     }
 
     /// Returns how much the queue takes.
-    pub(super) fn room(&mut self, now: Instant) -> ReaderRoom {
+    pub(super) fn room(&mut self, now: Instant) -> ReaderSpace {
         let is_overdue = self.full_since.is_some_and(|since| since + READER_TIMEOUT <= now);
         let room = self.sink.room(is_overdue, now);
         self.full_since = self.full_since.filter(|_| room.is_full());
@@ -134,8 +134,8 @@ struct NodeSink {
 }
 
 impl EventSink for NodeSink {
-    fn room(&mut self, is_overdue: bool, _now: Instant) -> ReaderRoom {
-        let mut room = ReaderRoom::UNLIMITED;
+    fn room(&mut self, is_overdue: bool, _now: Instant) -> ReaderSpace {
+        let mut room = ReaderSpace::UNLIMITED;
         // Otherwise the application has dropped its node, which is leaving.
         if !self.events.is_closed() {
             room.bytes = self.capacity.saturating_sub(self.unread_bytes());

@@ -96,7 +96,7 @@ impl CommandIntake {
         let now = clock::now();
         match command {
             AnyCommand::HopByHop(NodeCommand::Broadcast(bytes)) => {
-                core.handle(Input::Broadcast(&bytes), now);
+                core.handle(Input::HopByHop(&bytes), now);
             }
             AnyCommand::HopByHop(NodeCommand::Flush(done)) => {
                 self.link_flushes.push((core.flush_mark(), done));
@@ -111,7 +111,7 @@ impl CommandIntake {
                 self.chain_flushes.push((core.multicast_mark(), done));
             }
             AnyCommand::Unreliable(UnreliableCommand { to, bytes }) => {
-                core.handle(Input::Routed { to, bytes: &bytes }, now);
+                core.handle(Input::Unreliable { to, bytes: &bytes }, now);
             }
         }
     }

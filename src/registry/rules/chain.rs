@@ -201,9 +201,11 @@ impl Registry {
             client.side(part),
             Side::Linked { since, .. } if self.was_disrupted_since(*since)
         );
+        let has_path = self.rules() >= Rules::V8
+            && self.account_of(serial).is_some_and(|it| it.word(part).is_relayed.is_some());
         let parted = |owner, from, is_reported| {
             // Judged by the socket's own client: a hostile reporter must not choose the threshold.
-            let has_worked = (lasted_ms >= SHORT_V2_MS || is_disrupted)
+            let has_worked = (lasted_ms >= SHORT_V2_MS || is_disrupted || has_path)
                 && self.rules() >= Rules::V3
                 && self.account_of(owner).is_some();
             let lasted_ms = if has_worked { u32::MAX } else { lasted_ms };
@@ -227,6 +229,7 @@ impl Registry {
                 self.doubt_reported_member(other);
                 // For a member this waits for its deadline.
                 if !self.is_member(other) {
+                    self.end_hold_downs(other);
                     self.probe_beyond(other);
                 }
             }

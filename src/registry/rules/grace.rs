@@ -7,7 +7,7 @@
 
 use super::settle::ABSENT_WINDOW_DIVISOR;
 use crate::{
-    base::ids::Timestamp,
+    base::ids::{SessionId, Timestamp},
     registry::{Policy, Profile, Registry, Rules, Serial},
 };
 
@@ -97,6 +97,12 @@ impl Registry {
             self.edit_account(client, |account| {
                 account.grace.handshake_until = until.unwrap_or_default()
             });
+        }
+    }
+
+    pub(in crate::registry) fn end_handshake(&mut self, session: SessionId) {
+        if let Some(client) = self.index.accounts.at(session) {
+            self.edit_account(client, |it| it.grace.handshake_until = Timestamp::default());
         }
     }
 

@@ -36,6 +36,11 @@ impl Registry {
         self.account_of(client).is_some_and(|account| account.membership.is_some())
     }
 
+    pub(in crate::registry) fn is_running(&self, client: Serial) -> bool {
+        self.account_of(client)
+            .is_some_and(|it| it.session.is_some() && it.probe != ProbeState::Pending)
+    }
+
     /// A client has shown that it is running: it stays a member, or becomes the newest one.
     pub(in crate::registry) fn confirm_membership(&mut self, client: Serial) {
         self.end_excuse(client);
@@ -70,8 +75,7 @@ impl Registry {
 
     /// Shortens the grace of a client that was just reported, unless its session vouches for it.
     pub(in crate::registry) fn doubt_reported_member(&mut self, client: Serial) {
-        let is_silent = |it: &Account| it.session.is_none() || it.probe == ProbeState::Pending;
-        if self.account_of(client).is_some_and(is_silent) {
+        if !self.is_running(client) {
             self.limit_membership(client, REPORTED_GRACE_MS);
         }
     }
@@ -88,9 +92,19 @@ impl Registry {
     /// A client that is not running has reached the end of its excuse, or else of its membership.
     pub(in crate::registry) fn time_out_member(&mut self, client: Serial) {
         if self.is_excused(client) {
+            // Another outage has begun the client's backoff anew.
+            if let Some(end) = self
+                .image
+                .meta
+                .recovery_until
+                .filter(|end| self.rules() >= Rules::V8 && self.now() < *end)
+            {
+                return self.excuse(client, end);
+            }
             self.end_excuse(client);
         } else {
             self.end_membership(client, DepartureReason::Silent);
+            self.end_hold_downs(client);
             if self.rules() >= Rules::V6 {
                 self.remove_if_never_linked(client);
             }

@@ -54,9 +54,13 @@ impl Registry {
     /// Probes the clients that are still linked with a silent one. If they were running, they would
     /// have reported it by now.
     pub(in crate::registry) fn probe_beyond(&mut self, client: Serial) {
-        let is_reported = || self.client(client).is_some_and(|it| it.is_reported());
+        // Its only neighbour may have fallen silent too, and so report nothing.
+        let is_gone = || {
+            self.rules() >= Rules::V8 && !self.is_member(client)
+                || self.client(client).is_some_and(|it| it.is_reported())
+        };
         let is_silent = self.account_of(client).is_some_and(|account| {
-            account.probe == ProbeState::Pending || account.session.is_none() && is_reported()
+            account.probe == ProbeState::Pending || account.session.is_none() && is_gone()
         });
         if self.rules() < Rules::V6 || !is_silent {
             return;
@@ -66,7 +70,9 @@ impl Registry {
             self.begin_probe(suspect);
             self.doubt_reported_member(suspect);
             // A probe travels with an update, and this client has lost no link.
-            self.index.accounts.repeat(suspect);
+            if self.session_of(suspect).is_some() {
+                self.index.accounts.repeat(suspect);
+            }
         }
     }
 
@@ -80,7 +86,13 @@ impl Registry {
         };
         let stretch = 1 + along(part.opposite()).take(REACH - 1).take_while(is_probed).count();
         let unknown = along(part).take_while(|it| !is_probed(it) && !is_active(it));
-        unknown.take(stretch * REACH).filter(|it| self.probe_of(*it) == ProbeState::Idle).collect()
+        let is_suspect = |it: &Serial| {
+            self.probe_of(*it) == ProbeState::Idle
+                || self.rules() >= Rules::V8
+                    && self.is_member(*it)
+                    && self.session_of(*it).is_none()
+        };
+        unknown.take(stretch * REACH).filter(is_suspect).collect()
     }
 
     /// Resumes the requests of a client that has answered its probe.

@@ -303,6 +303,32 @@ impl Registry {
         self.held_down_until(left, Part::Head).max(self.held_down_until(right, Part::Tail))
     }
 
+    /// Rule 7: ends the hold-downs between a client and those beside it. Its absence explains why
+    /// their links have failed.
+    pub(in crate::registry) fn end_hold_downs(&mut self, absent: Serial) {
+        if self.rules() < Rules::V8 || self.account_of(absent).is_none() {
+            return;
+        }
+        for part in [Part::Tail, Part::Head] {
+            let Some(other) = self.neighbour(absent, part) else { continue };
+            for (owner, part, from) in [(absent, part, other), (other, part.opposite(), absent)] {
+                self.edit_client(owner, |client| {
+                    let past = match client.side_mut(part) {
+                        Side::Open(past) => past,
+                        Side::Asking(ask) => &mut std::sync::Arc::make_mut(ask).past,
+                        Side::Linked { .. } | Side::Paired { .. } => return,
+                    };
+                    if let Past::Parted(parting) = past
+                        && parting.from == from
+                    {
+                        parting.lasted_ms = u32::MAX;
+                    }
+                });
+                self.unsettle(PendingRef::Side(owner, part));
+            }
+        }
+    }
+
     fn is_reported(&self, serial: Serial, part: Part) -> bool {
         self.client(serial).is_some_and(|client| client.side(part).is_reported())
     }
@@ -313,7 +339,9 @@ impl Registry {
     fn absent_since(&self, serial: Serial, part: Part) -> Option<Timestamp> {
         let is_v2 = self.rules() >= Rules::V3 && self.account_of(serial).is_some();
         let client = self.client(serial).filter(|_| is_v2)?;
-        client.side(part).reported_at().or(client.is_abandoned.then_some(client.refreshed))
+        let is_absent =
+            client.is_abandoned || self.rules() >= Rules::V8 && !self.is_running(serial);
+        client.side(part).reported_at().or(is_absent.then_some(client.refreshed))
     }
 
     /// Rule 7: returns until when a waiting socket holds its neighbour down, if it does.

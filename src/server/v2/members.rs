@@ -6,7 +6,7 @@ use crate::{
         members::{MemberLists, PageProgress},
         session::{Next, Session},
     },
-    wire::members::{PageMessage, PageRefusal, PageRequest},
+    wire::members::{ListMessage, PageRefusal, PageRequest},
 };
 
 impl Session {
@@ -61,6 +61,6 @@ impl Session {
     async fn refuse_page(&self, why: PageRefusal, state: &mut V2Session) -> Next {
         state.subscription = None;
         self.server.metrics.member_pages.with_label_values(&[why.as_str()]).inc();
-        self.send(&PageMessage::Refused(why).encode()).await
+        self.send(&ListMessage::Refused(why).encode()).await
     }
 }

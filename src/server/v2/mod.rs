@@ -170,9 +170,13 @@ impl Session {
         let is_excused = state.is_welcomed
             && last != Some(FinalMessage::Leave)
             && (state.is_sent_away || state.is_overdue() || self.registration.is_unavailable());
+        let has_read_welcome = state.has_read_welcome && self.registration.rules() >= Rules::V8;
         drop(state);
         if is_excused {
             return self.disconnect_after_outage();
+        }
+        if has_read_welcome {
+            self.submit(Command::EndHandshake(session).into()).await;
         }
         // Also after a LEAVE: a CONNECT may have been in flight, and would hold the session for
         // ever.
@@ -267,7 +271,12 @@ impl Session {
             }
             // The outbox has counted the rejection.
             SessionCommand::Refused(why) => self.send_error(refused(why)).await,
-            SessionCommand::Release(CloseReason::Left) => self.send_bye().await,
+            SessionCommand::Release(CloseReason::Left) => {
+                // The registry has forgotten the session, so its end needs no entry.
+                state.is_known = !state.connects.is_empty();
+                let bye = ServerMessage::Bye { id: new_id() }.encode();
+                if self.connection.send_last(&bye) { Next::Close } else { Next::Lost }
+            }
             // No rejection: the client has resumed on another connection.
             SessionCommand::Release(why @ CloseReason::Superseded) => {
                 self.send_error(released(why)).await
@@ -327,7 +336,7 @@ impl Session {
         found: Result<Object, WireError>,
         state: &mut V2Session,
     ) -> Next {
-        state.junk_bytes = 0;
+        (state.junk_bytes, state.has_read_welcome) = (0, state.is_welcomed);
         let request = self.parse(found, state);
         if !matches!(
             request,
@@ -526,10 +535,6 @@ impl Session {
         (servers, reflectors)
     }
 
-    async fn send_bye(&self) -> Next {
-        self.send_last(&ServerMessage::Bye { id: new_id() }).await
-    }
-
     /// Counts a rejection and sends its error.
     async fn reject_with(&self, error: ErrorReply) -> Next {
         self.reject(Rejection::V2(error.code));
@@ -540,7 +545,7 @@ impl Session {
     async fn send_error(&self, error: ErrorReply) -> Next {
         count_error(&self.server.metrics, error.code);
         tracing::debug!(?error, "sending an error");
-        self.send_last(&(&error).into()).await
+        self.send_message(&(&error).into()).await.and_close()
     }
 
     /// Does the same with a code that [`Code`] lacks.
@@ -548,10 +553,6 @@ impl Session {
         self.server.metrics.v2_errors.with_label_values(&[code]).inc();
         tracing::debug!(code, text, "sending an error");
         self.send(&extensions::final_error(code, text)).await.and_close()
-    }
-
-    async fn send_last(&self, message: &ServerMessage<'_>) -> Next {
-        self.send_message(message).await.and_close()
     }
 
     async fn send_message(&self, message: &ServerMessage<'_>) -> Next {

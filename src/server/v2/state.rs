@@ -41,6 +41,8 @@ pub(super) struct V2Session {
     pub(super) is_known: bool,
     /// Whether the registry has accepted a CONNECT.
     pub(super) is_welcomed: bool,
+    /// Whether the client has sent anything since, which one that waits for WELCOME does not.
+    pub(super) has_read_welcome: bool,
     /// Whether the client was sent MOVE because the instance is draining.
     pub(super) is_moved: bool,
     /// Whether it was sent MOVE because the instance had no quorum.
@@ -91,6 +93,7 @@ impl V2Session {
             connects: VecDeque::new(),
             is_known: false,
             is_welcomed: false,
+            has_read_welcome: false,
             is_moved: false,
             is_sent_away: false,
             confirmed,

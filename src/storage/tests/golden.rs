@@ -294,6 +294,7 @@ fn golden_bytes_of_version_8() {
     let access = TokenAccess::Granted { user, size: None };
     let request = CheckedSignIn { request: sign_in(), keys: None, access, grants };
     page.holds("sign-in-with-grants", &Command::SignInChecked(Box::new(request)));
+    page.holds("end-handshake", &Command::EndHandshake(session()));
     page.holds("mark-page", &Command::MarkPage(session()));
     page.close();
 }

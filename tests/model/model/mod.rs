@@ -355,6 +355,11 @@ impl Model {
             }
             Command::SetAbandonedRetention(ms) => self.abandoned_ms = Some(*ms),
             Command::DropChain(chain) => self.drop_chain(chain),
+            Command::EndHandshake(session) => {
+                if let Some(name) = self.listener(*session) {
+                    self.client_mut(name).keyed.as_mut().expect("it listens").resumed = None; // 29
+                }
+            }
             Command::ReportPath(report) => self.report_path(*report),
             Command::Signal(signal) => self.signal(signal),
             Command::Count { .. }
@@ -584,7 +589,8 @@ impl Model {
         let client = self.client(name);
         let is_again = client.again[at(part)] || self.planted == Planted::DoubtsFromTheFirst;
         let is_again = is_again && matches!(client.partners[at(part)], Partner::Linked(..));
-        let lasted_ms = is_again.then(|| self.now.ms_since(client.since[at(part)]));
+        let has_path = self.rules >= Rules::V8 && self.paths.contains_key(&client.links[at(part)]);
+        let lasted_ms = (is_again && !has_path).then(|| self.now.ms_since(client.since[at(part)]));
         let since = self.now;
         let has_own_threshold = self.is_v3() && self.planted != Planted::WorkingLinksDoubted;
         let is_disrupted = self.is_disrupted(client.since[at(part)]); // 29
@@ -603,6 +609,7 @@ impl Model {
             }
             self.begin_probe(gone); // 23
             if !self.is_member(gone) {
+                self.end_doubts(gone); // 7
                 self.spread_probes(gone); // 30
             }
         }

@@ -68,7 +68,10 @@ impl Model {
             _ if !self.is_v3() || client.keyed.is_none() => None,
             Past::Parted(parted) if self.is_reported(name, part) => Some(parted.since),
             Past::New | Past::Lost | Past::Parted(_) => {
-                client.is_abandoned.then_some(client.refreshed)
+                let is_running =
+                    self.listens(name).is_some() && self.probe(name) != ProbeState::Pending;
+                (client.is_abandoned || self.rules >= Rules::V8 && !is_running)
+                    .then_some(client.refreshed)
             }
         }
     }

@@ -84,8 +84,12 @@ impl Model {
     }
 
     pub(super) fn member_is_due(&mut self, name: Name) {
+        if self.rules >= Rules::V8 && self.is_excused(name) && self.is_disrupted(self.now) {
+            return self.excuse(name, self.recovery.unwrap_or_default());
+        }
         if self.client_mut(name).keyed.as_mut().and_then(|it| it.excused.take()).is_none() {
             self.end_member(name, DepartureReason::Silent);
+            self.end_doubts(name);
             let pasts = self.client(name).pasts;
             let is_unused =
                 |part: &Part| self.is_open(name, *part) && pasts[at(*part)] == Past::New;
@@ -100,6 +104,20 @@ impl Model {
         self.spread_probes(name);
     }
 
+    /// The links of a client that has turned out to be absent were not short (7).
+    pub(super) fn end_doubts(&mut self, name: Name) {
+        let applies = self.rules >= Rules::V8 && self.client(name).keyed.is_some();
+        for part in PARTS {
+            let other = self.neighbour(name, part).filter(|_| applies);
+            let ends = other.map(|it| [(name, part, it), (it, part.opposite(), name)]);
+            for (owner, part, from) in ends.into_iter().flatten() {
+                if let Past::Parted(parted) = &mut self.client_mut(owner).pasts[at(part)] {
+                    parted.lasted_ms.take_if(|_| parted.from == from);
+                }
+            }
+        }
+    }
+
     /// The clients that links lead to from one side of a client, the nearest first.
     fn linked_from(&self, mut name: Name, part: Part) -> Vec<Name> {
         let mut all = Vec::new();
@@ -111,9 +129,12 @@ impl Model {
     }
 
     pub(super) fn spread_probes(&mut self, name: Name) {
+        let mut disconnected = Vec::new();
         let is_probed = |name: &Name| self.probe(*name) == ProbeState::Pending;
         let is_reported = PARTS.into_iter().any(|part| self.is_reported(name, part));
-        let is_suspect = is_probed(&name) || self.is_disconnected(name) && is_reported;
+        let is_suspect = is_probed(&name)
+            || self.is_disconnected(name)
+                && (is_reported || self.rules >= Rules::V8 && !self.is_member(name));
         if !self.is_v6() || !is_suspect || self.planted == Planted::ProbesStop {
             return;
         }
@@ -126,9 +147,13 @@ impl Model {
                 if is_probed(&other) || is_active && self.listens(other).is_some() {
                     break;
                 }
+                disconnected.extend(
+                    (self.rules >= Rules::V8 && self.is_disconnected(other)).then_some(other),
+                );
                 found.extend((self.probe(other) == ProbeState::Idle).then_some(other));
             }
         }
+        disconnected.into_iter().for_each(|other| self.begin_probe(other));
         for other in found {
             self.begin_probe(other);
             self.client_mut(other).keyed.as_mut().expect("it is probed").again = true;

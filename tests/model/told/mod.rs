@@ -221,6 +221,7 @@ impl Told {
             | Command::Start { .. }
             | Command::Found { .. }
             | Command::Raise { .. }
+            | Command::EndHandshake(_)
             | Command::MarkPage(_)
             | Command::Tick => {}
             Command::SignInChecked(_) | Command::Expel(_) | Command::Order(_) => {

@@ -1,15 +1,12 @@
 //! Judges the results of `flush`, `leave` and `detach`.
 
 use super::{
-    Millis, NEVER, SECOND,
-    oracle::{Breach, DETECTION, KEPT, Oracle, REPAIR},
+    Millis, NEVER,
+    oracle::{Breach, DETECTION, KEPT, NEWCOMER, Oracle, REPAIR, TRANSIT},
     record::{Call, MessageId, Outcome, Seen},
     script::Act,
     seconds,
 };
-
-/// How long a flush waits for a newcomer.
-const NEWCOMER: Millis = 2 * SECOND;
 
 impl Oracle<'_> {
     pub(super) fn judge_calls(&self, sender: usize, report: &mut impl FnMut(Breach, String)) {
@@ -19,7 +16,8 @@ impl Oracle<'_> {
         for &Call { act, at, sent, result } in &life.calls {
             let name = format!("calls {act} at {}", seconds(at));
             let done = result.map_or(life.end.end.min(self.record.now), |it| it.0);
-            let wait = self.delays_between(sender, sender).longest_break(at..done);
+            let unnoticed = self.unnoticed_failures().map(|it| it.start..it.end.min(at + KEPT));
+            let wait = self.delays_between(sender, sender).with(unnoticed).longest_break(at..done);
             if wait > DETECTION + NEWCOMER + self.record.lag {
                 report(Breach::Hang, format!("{name}, and waits {} s", seconds(wait)));
             }
@@ -90,7 +88,9 @@ impl Oracle<'_> {
                 || self.record.lag > 0 && self.addressees(id).any(has_stopped);
         }
         self.audience(id, done).all(|it| {
-            self.arrival(id, it).is_some_and(|at| at <= by) || self.was_absent(it, sent.at..by)
+            self.arrival(id, it).is_some_and(|at| at <= by)
+                || self.is_joining(it, sent.at)
+                || self.was_absent(it, sent.at..by)
         })
     }
 
@@ -109,12 +109,15 @@ impl Oracle<'_> {
         let has_missed = |it: usize| {
             let (had_gap, may_lapse) = (self.gap_for(id, it).is_some(), self.may_lapse(id, it));
             // A message that was kept for a newcomer can be missed like one that is owed.
+            let is_ending = self.lives[it].end.contains(&self.sent(id).at);
             let was_kept = self.is_for(id, it) && !self.is_too_old(id, it);
             self.arrival(id, it).is_none()
                 && (self.is_owed(id, it) && (is_abandoned || had_gap || may_lapse)
-                    || was_kept && had_gap && may_lapse)
+                    || was_kept && (had_gap || is_ending) && may_lapse)
+                || had_gap && self.is_out_of_reach(id, it)
         };
         self.everyone().any(has_missed)
+            || self.first_arrival(id) == NEVER && self.may_stay_unsent(id)
             || self.first_arrival(id) == NEVER && self.addressees(id).any(has_died)
     }
 
@@ -124,38 +127,55 @@ impl Oracle<'_> {
             let life = &self.lives[it];
             life.end.end <= done && !life.seen.iter().any(|(_, seen)| matches!(seen, Seen::Up(_)))
         };
-        self.first_arrival(id) == NEVER
+        !self.addressees(id).any(|it| self.is_confirmed(id, it, done, TRANSIT))
             && self.addressees(id).any(|it| self.is_leaving(it, done) || is_forgotten(it))
     }
 
     /// Returns whether a message has missed an addressee that was not just leaving.
     fn is_avoidable(&self, id: MessageId, done: Millis) -> bool {
-        let was_there =
-            |it| self.is_leaving(it, done) && self.sent(id).at <= self.lives[it].end.start;
-        self.is_not_received(id, done) && !self.addressees(id).any(was_there)
+        let at = self.sent(id).at;
+        let was_there = |it: usize| {
+            // Of a member that it has not just heard, a sender first has to ask.
+            let is_heard = self.lives[id.0].seen.iter().any(|(when, seen)| {
+                matches!(seen, Seen::Message { id, .. } if id.0 == it)
+                    && at.abs_diff(*when) < TRANSIT
+            });
+            let asked_at = at + if is_heard { 0 } else { 20.max(self.record.slow_trip) };
+            self.is_leaving(it, done) && asked_at <= self.lives[it].end.start
+        };
+        self.is_not_received(id, done)
+            && (self.was_absent(id.0, at..at) || !self.addressees(id).any(was_there))
     }
 
     fn is_alone(&self, id: MessageId, done: Millis) -> bool {
         self.first_arrival(id) == NEVER && self.audience(id, done).all(|it| self.may_lapse(id, it))
     }
 
+    /// Returns whether a reader has had a message, and this much time to tell its sender.
+    fn is_confirmed(&self, id: MessageId, reader: usize, done: Millis, time: Millis) -> bool {
+        let period =
+            self.arrival(id, reader).unwrap_or(NEVER)..done.min(self.lives[reader].end.start);
+        self.delays_between(id.0, reader).longest_break(period) > time + self.record.lag
+            && !self.is_out_of_reach(id, reader)
+    }
+
     fn is_in_doubt(&self, id: MessageId, done: Millis) -> bool {
         let sent = self.sent(id);
-        let is_confirmed = |reader: usize| {
-            let period =
-                self.arrival(id, reader).unwrap_or(NEVER)..done.min(self.lives[reader].end.end);
-            self.delays_between(id.0, reader).longest_break(period) > REPAIR + self.record.lag
-        };
+        let is_confirmed = |reader: usize| self.is_confirmed(id, reader, done, REPAIR);
+        // Only the service can tell a member that has left from one that is absent.
+        let is_unanswered =
+            self.outages.touches(sent.at..done) || self.was_absent(id.0, sent.at..done);
         let is_absent = |it: usize| {
             let life = &self.lives[it];
             let heir = self.lives[it + 1..].iter().find(|heir| heir.id == life.id);
             let is_down = life.end.end <= done
                 && sent.at < heir.map_or(NEVER, |heir| heir.joined_at + REPAIR)
-                && (life.exit != Some(Act::Leave) || self.may_leave_unheard(it));
-            is_down || self.was_absent(it, sent.at..done)
+                && (life.exit != Some(Act::Leave) || self.may_leave_unheard(it) || is_unanswered);
+            is_down || self.is_joining(it, sent.at) || self.was_absent(it, sent.at..done)
         };
         // A sender that is behind a gap cannot know who else there is, or what they have.
-        let gaps = self.outages.with(self.absences(id.0)).bridged(REPAIR);
+        let gaps =
+            self.outages.with(self.absences(id.0).chain(self.unnoticed_failures())).bridged(REPAIR);
         let is_behind_gap = gaps.touching(sent.at.saturating_sub(REPAIR)..done).any(|gap| {
             let is_over = self.delays.longest_break(gap.end..done) > REPAIR + self.record.lag;
             gap.start + KEPT <= done.min(gap.end + REPAIR) + REPAIR

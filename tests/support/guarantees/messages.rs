@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Millis, NEVER, SECOND,
-    oracle::{ABSENCE, Breach, DETECTION, KEPT, Oracle, REPAIR},
+    oracle::{ABSENCE, Breach, DETECTION, KEPT, NEWCOMER, Oracle, REPAIR},
     record::{MessageId, Outcome, Seen},
     script::Act,
     seconds,
@@ -13,6 +13,9 @@ use super::{
 
 /// How well nodes agree on when one of them has started.
 const CLOCK_ERROR: Millis = SECOND;
+
+/// The round trips that a new link takes.
+const LINK_TRIPS: u64 = 12;
 
 impl Oracle<'_> {
     pub(super) fn judge_events(&self, reader: usize, report: &mut impl FnMut(Breach, String)) {
@@ -41,11 +44,22 @@ impl Oracle<'_> {
                 }
                 Seen::Gap(from) => {
                     let is_missed = |id: MessageId| {
-                        self.lives[id.0].id == from
-                            && self.is_for(id, reader)
-                            && (self.lives[reader].start.start..=at).contains(&self.sent(id).at)
+                        let is_new = self.lives[reader].start.start <= self.sent(id).at;
+                        let is_lacked = self.is_for(id, reader)
                             && latest.get(&id.0) < Some(&id.1)
-                            && self.arrival(id, reader).is_none()
+                            && self.arrival(id, reader).is_none();
+                        let is_forgotten =
+                            || self.is_out_of_reach(id, reader) || self.is_unkept(id, reader, at);
+                        // What was kept for a newcomer can be missed like what is owed.
+                        let was_kept =
+                            || !self.is_too_old(id, reader) && self.may_lapse(id, reader);
+                        self.lives[id.0].id == from
+                            && self.sent(id).at <= at
+                            && if is_new {
+                                is_lacked || is_forgotten()
+                            } else {
+                                is_lacked && was_kept()
+                            }
                     };
                     (!self.messages().any(is_missed)).then_some(Breach::FalseGap)
                 }
@@ -83,8 +97,16 @@ impl Oracle<'_> {
     fn came_too_late(&self, id: MessageId, reader: usize) -> bool {
         let call = self.lives[id.0].calls.iter().find(|call| id.1 < call.sent);
         let result = call.and_then(|call| call.result);
-        self.sent(id).at <= self.lives[reader].joined_at
-            && matches!(result, Some((_, Outcome::Alone)))
+        // Any other error hides that one.
+        let waited = match result {
+            Some((_, Outcome::Alone)) => 0,
+            Some((_, Outcome::NotReceived { .. } | Outcome::NotConfirmed | Outcome::Lost)) => {
+                NEWCOMER
+            }
+            Some((_, Outcome::Flushed)) | None => return false,
+        };
+        self.sent(id).at + waited <= self.lives[reader].joined_at
+            && (waited == 0 || self.first_arrival(id) == NEVER)
     }
 
     fn had_before_restart(&self, id: MessageId, reader: usize) -> bool {
@@ -97,26 +119,37 @@ impl Oracle<'_> {
     pub(super) fn is_too_old(&self, id: MessageId, reader: usize) -> bool {
         let sent = self.sent(id);
         let age = self.lives[reader].start.start.saturating_sub(sent.at + self.record.lag);
-        let count = |is_it: fn(&Seen) -> bool, until| {
-            self.lives[id.0].seen.iter().filter(|(at, seen)| *at <= until && is_it(seen)).count()
-        };
-        let had_neighbour = || {
-            count(|it| matches!(it, Seen::Up(_)), sent.at.saturating_sub(self.record.lag + 1))
-                > count(|it| *it == Seen::Down, sent.at + self.record.lag)
-        };
+        let around = sent.at.saturating_sub(self.record.lag)..sent.at + self.record.lag;
+        let had_neighbour = || self.lives[id.0].had_neighbour(around);
         sent.to.is_none() && age > CLOCK_ERROR && (age > KEPT + CLOCK_ERROR || had_neighbour())
     }
 
     /// Returns for how long, if too long, a reader has lacked a message that another process had,
     /// while both were present and nothing was in its way.
     fn needless_wait(&self, id: MessageId, reader: usize, until: Millis) -> Option<Millis> {
-        let limit = REPAIR + self.record.lag;
+        let limit = REPAIR + LINK_TRIPS * self.record.slow_trip + self.record.lag;
         let waits = self.holders(id).filter(|it| it.1 + limit < until).map(|(holder, since)| {
             let delays = self.delays_between(holder, reader).with(self.order_waits(id, reader));
             let since = since.max(self.lives[reader].start.end);
-            delays.longest_break(since..until.min(self.lives[holder].end.end))
+            // A holder that is away for long forgets the message.
+            let away = self.outages.with(self.absences(holder)).bridged(REPAIR);
+            let long = away
+                .touching(since..until)
+                .find(|it| holder != id.0 && it.start + ABSENCE <= it.end);
+            delays.longest_break(
+                since..until.min(long.map_or(NEVER, |it| it.start)).min(self.lives[holder].end.end),
+            )
         });
-        waits.max().filter(|wait| *wait > limit)
+        let is_searching = || {
+            (0..id.1).any(|it| {
+                self.is_unkept((id.0, it), reader, until)
+                    && self
+                        .lives
+                        .iter()
+                        .any(|life| (self.sent((id.0, it)).at..until).contains(&life.start.start))
+            })
+        };
+        waits.max().filter(|wait| *wait > limit && (*wait > limit + KEPT || !is_searching()))
     }
 
     /// Returns when a message may wait for an earlier one that only its silent sender has.

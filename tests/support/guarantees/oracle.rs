@@ -22,8 +22,17 @@ pub(super) const REPAIR: Millis = 5 * SECOND;
 /// How long messages wait for a newcomer, for a gap to close, and for a key in strict mode.
 pub(super) const KEPT: Millis = 15 * SECOND;
 
+/// How long a flush waits for a newcomer.
+pub(super) const NEWCOMER: Millis = 2 * SECOND;
+
 /// How long nodes have to return after an outage of the service.
 const RETURN: Millis = 12 * SECOND;
+
+/// How long it takes to pass a message or a piece of news along a whole chain.
+pub(super) const TRANSIT: Millis = SECOND;
+
+/// How long a node without a neighbour may take to notice that it was offline.
+const KEEPALIVE: Millis = 25 * SECOND;
 
 /// How long a program may leave a full queue unread.
 const UNREAD: Millis = 8 * SECOND;
@@ -88,7 +97,7 @@ pub(crate) struct Oracle<'a> {
 
 impl<'a> Oracle<'a> {
     pub(crate) fn new(record: &'a Record) -> Self {
-        let (mut outages, mut delays) = (Vec::new(), record.congestion.clone());
+        let (mut outages, mut delays) = (record.hold_downs.clone(), record.congestion.clone());
         for (_, fault, Span { start, end }) in record.faults.iter().cloned() {
             match fault {
                 Fault::Outage => outages.push(start..end + RETURN),
@@ -203,7 +212,15 @@ impl<'a> Oracle<'a> {
     }
 
     pub(super) fn absences(&self, life: usize) -> impl Iterator<Item = Span> {
-        self.faults_of(life, &[Fault::Pause, Fault::Suspend, Fault::Cut])
+        let cuts = self.faults_of(life, &[Fault::Cut]).map(move |cut| {
+            let life = &self.lives[life];
+            let is_noticed =
+                life.had_neighbour(cut.start..cut.start) || cut.start <= life.start.end;
+            let linked = life.seen.iter().find(|it| cut.end < it.0 && matches!(it.1, Seen::Up(_)));
+            let back_at = linked.map_or(NEVER, |it| it.0).min(cut.end + KEEPALIVE);
+            if is_noticed { cut } else { cut.start..back_at.min(life.end.end) }
+        });
+        self.faults_of(life, &[Fault::Pause, Fault::Suspend]).chain(cuts)
     }
 
     /// Returns when nothing can be expected to pass between two processes.
@@ -220,20 +237,75 @@ impl<'a> Oracle<'a> {
         })
     }
 
-    /// Returns whether the guide lets a reader miss a message that it was owed.
-    pub(super) fn may_lapse(&self, id: MessageId, reader: usize) -> bool {
-        let Sent { at, to, .. } = self.sent(id);
+    /// Returns when a member has counted as present, because no neighbour has seen it fail.
+    pub(super) fn unnoticed_failures(&self) -> impl Iterator<Item = Span> {
+        self.everyone().flat_map(move |index| {
+            let end = self.lives[index].end.end;
+            let outage = self.outages.touching(end..end).map(|it| it.end).max();
+            let death = outage.map(|until| end..until + ABSENCE - RETURN);
+            let linked = self
+                .absences(index)
+                .filter(move |it| self.lives[index].had_neighbour(it.start..it.start));
+            linked.chain(death).filter(move |span| {
+                let others = self.everyone().filter(|it| *it != index);
+                let soon = span.start..span.start + REPAIR;
+                !others
+                    .flat_map(|it| &self.lives[it].seen)
+                    .any(|it| it.1 == Seen::Down && soon.contains(&it.0))
+            })
+        })
+    }
+
+    /// Returns whether a process had only just joined, so that the chain may not have known of it.
+    pub(super) fn is_joining(&self, life: usize, at: Millis) -> bool {
+        let life = &self.lives[life];
+        let is_link = |seen: &Seen| matches!(seen, Seen::Up(_) | Seen::Message { .. });
+        let was_linked = life.seen.iter().any(|it| it.0 < at && is_link(&it.1));
+        let time = if was_linked { TRANSIT } else { REPAIR };
+        self.outages.longest_break(life.joined_at..at) < time
+    }
+
+    /// Returns whether one of these periods is so long, and lies in a message's way to a reader.
+    fn is_held_up(&self, id: MessageId, reader: usize, by: &Spans, time: Millis) -> bool {
+        let at = self.sent(id).at;
         let around = at.saturating_sub(REPAIR)..at + REPAIR;
         let delays = self.delays_between(id.0, reader).bridged(REPAIR);
-        let due = delays.touching(around).map(|it| it.end).fold(at, Millis::max) + REPAIR;
-        let lasts = |spans: Spans, time| {
-            spans.touching(at.saturating_sub(REPAIR)..due).any(|it| it.end - it.start >= time)
-        };
-        let offline = self.outages.with(self.absences(id.0));
+        let due = delays.touching(around.clone()).map(|it| it.end).fold(at, Millis::max) + REPAIR;
+        by.touching(around.start..due).any(|it| it.end - it.start >= time)
+    }
+
+    /// Returns whether a reader was out of a message's reach for longer than it is owed anything.
+    pub(super) fn is_out_of_reach(&self, id: MessageId, reader: usize) -> bool {
+        let apart = self.outages.with(self.absences(id.0).chain(self.absences(reader)));
+        self.is_held_up(id, reader, &apart.bridged(REPAIR), ABSENCE)
+    }
+
+    /// Returns whether the guide lets a reader miss a message that it was owed.
+    pub(super) fn may_lapse(&self, id: MessageId, reader: usize) -> bool {
+        let unread = self.faults_of(reader, &[Fault::Deaf]).collect();
+        self.is_out_of_reach(id, reader)
+            || self.is_held_up(id, reader, &unread, UNREAD)
+            || self.may_stay_unsent(id)
+    }
+
+    /// Returns whether a message's sender has lacked the service for too long: to join, or to get
+    /// a key in strict mode.
+    pub(super) fn may_stay_unsent(&self, id: MessageId) -> bool {
+        let (sender, Sent { at, to, .. }) = (&self.lives[id.0], self.sent(id));
+        let offline = self.outages.with(self.absences(id.0)).bridged(REPAIR);
         let needs_key = self.record.mode == Mode::Strict && to.is_some();
-        lasts(offline.with(self.absences(reader)).bridged(REPAIR), ABSENCE)
-            || lasts(self.faults_of(reader, &[Fault::Deaf]).collect(), UNREAD)
-            || needs_key && lasts(offline.bridged(REPAIR), KEPT - REPAIR)
+        at.max(sender.start.start + KEPT) <= sender.joined_at.min(sender.end.end)
+            || needs_key && self.is_held_up(id, id.0, &offline, KEPT - REPAIR)
+    }
+
+    /// Returns whether a reader has come back for a message when nobody had stayed to keep it.
+    pub(super) fn is_unkept(&self, id: MessageId, reader: usize, at: Millis) -> bool {
+        let sent_at = self.sent(id).at;
+        let has_stayed = |it: usize| {
+            let life = &self.lives[it];
+            life.start.end < sent_at && at < life.end.start && !self.was_absent(it, sent_at..at)
+        };
+        self.was_absent(reader, sent_at..at) && !self.everyone().any(has_stayed)
     }
 
     /// Returns whether a process had begun to leave at some time.

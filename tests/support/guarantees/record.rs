@@ -100,6 +100,12 @@ impl Life {
         self.exit.is_none() && self.calls.last().is_some_and(|call| call.result.is_none())
     }
 
+    /// Returns whether it had a link for certain, at a time that is only known to be in a period.
+    pub(super) fn had_neighbour(&self, period: Span) -> bool {
+        let ups = self.seen.iter().filter(|it| it.0 < period.start && matches!(it.1, Seen::Up(_)));
+        ups.count() > self.seen.iter().filter(|it| it.0 <= period.end && it.1 == Seen::Down).count()
+    }
+
     /// Returns when it has first read each message.
     pub(super) fn arrivals(&self) -> BTreeMap<MessageId, Millis> {
         let arrival = |(at, seen): &(Millis, Seen)| {
@@ -116,6 +122,10 @@ pub(crate) struct Record {
     pub(crate) faults: Vec<(char, Fault, Span)>,
     /// When a slow line was full.
     pub(crate) congestion: Vec<Span>,
+    /// When two members were kept apart because their link had failed twice.
+    pub(crate) hold_downs: Vec<Span>,
+    /// The longest round trip, if a line is slower than the usual 40 ms.
+    pub(crate) slow_trip: Millis,
     /// How late something may have been recorded.
     pub(crate) lag: Millis,
     pub(crate) now: Millis,

@@ -72,7 +72,10 @@ impl FrameLinks for Links {
         let mut neighbours = Part::BOTH.into_iter().filter_map(|part| self.table.get(part.into()));
         let neighbour = neighbours.find(|link| link.peer().id.parse() == Ok(member));
         let is_encrypted = neighbour.map(|link| matches!(link.protocol, LinkProtocol::Ice(_)));
-        is_encrypted.unwrap_or_else(|| Self::want(self, member))
+        // A link that exists may be in use, and notices a dead peer only while it is wanted.
+        is_encrypted
+            .filter(|_| self.table.get(LinkId::Member(member)).is_none())
+            .unwrap_or_else(|| Self::want(self, member))
     }
 }
 

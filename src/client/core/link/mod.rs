@@ -38,9 +38,12 @@ use super::{
     random::RandomSource,
 };
 use crate::{
-    base::{clock::Instant, network::IpNetwork},
+    base::{clock::Instant, ids::Sides, network::IpNetwork},
     client::event::{LinkInfo, Loss, Neighbour, PeerInfo},
-    wire::link::{LeaveId, LinkPayload},
+    wire::{
+        link::{LeaveId, LinkPayload},
+        v2::Secret,
+    },
 };
 
 /// What has happened to a neighbour link. Member links only appear in and vanish from `open_links`.
@@ -116,6 +119,8 @@ pub(super) struct Links {
     members: MemberLinkSet,
     /// The number of links so far.
     opened: u64,
+    /// The key of the neighbour on each side that was given up without a word from it.
+    unheard: Sides<Option<Secret>>,
     key: NodeKey,
     identity: IdentityKey,
     options: TransportOptions,
@@ -144,6 +149,7 @@ impl Links {
             table: LinkTable::default(),
             members: MemberLinkSet::new(has_member_links, now),
             opened: 0,
+            unheard: Sides::default(),
             key,
             identity: IdentityKey::new(keys.seed),
             options,
@@ -221,6 +227,11 @@ impl Links {
             Some(LinkProtocol::Ice(link)) => link.suspect(self.now),
             None => {}
         }
+    }
+
+    /// Takes the answer to [`LinkEvent::RelaySilent`].
+    pub(super) fn handle_instance_alive(&mut self) {
+        self.table.ice_links().for_each(|(_, link)| link.blame_peer(self.now));
     }
 
     /// Notes that the node has a new session, perhaps with another instance.

@@ -69,6 +69,9 @@ impl Courier {
             None if id != self.net.logs.id() => self.net.keyring.decertify(),
             None => {}
         }
+        if self.net.logs.id().is_none() && id.is_some_and(|id| self.sending.has_logged_for(id)) {
+            self.net.logs.miss_own();
+        }
         self.net.logs.handle_welcome(id, has_presence);
         self.net.lookups.handle_welcome(now);
     }
@@ -143,7 +146,7 @@ impl Courier {
 
     /// Hands the links as much as they take. `is_urgent` ignores the limit on acknowledgements.
     pub(super) fn send(&mut self, links: &mut impl FrameLinks, is_urgent: bool) {
-        if !self.net.peers.is_empty() {
+        if self.net.peers.iter().next().is_some() {
             self.net.sign_and_flood();
         }
         self.sending.send_addressed(&mut self.net, links);

@@ -49,22 +49,16 @@ impl Messaging {
     /// A small broadcast may have come hop by hop before, past an older node that has since left.
     /// Other messages that it has overtaken cannot be delivered in order any more.
     fn unless_overtaken(&mut self, arrival: ReaderEvent) -> Option<ReaderEvent> {
-        let ReaderEvent::Message(message @ ArrivedMessage { place: Some((log, count)), .. }) =
-            &arrival
+        let ReaderEvent::Message(message) = &arrival else { return Some(arrival) };
+        let Some((log, count)) = message.place.filter(|_| !self.courier.net.keyring.is_strict)
         else {
             return Some(arrival);
         };
-        if self.courier.net.keyring.is_strict {
-            return Some(arrival);
-        }
-        let id = BroadcastId { origin: log.0, count: *count };
+        let id = BroadcastId { origin: log.0, count: count.0 };
         let seen = self.seen.iter().find(|it| it.origin == id.origin).map_or(0, |it| it.count);
         if !message.is_broadcast || message.bytes.len() > LINK_MESSAGE_BYTES_MAX {
-            return Some(if seen > id.count {
-                ReaderEvent::Gap { from: message.from, messages: 1 }
-            } else {
-                arrival
-            });
+            let gap = ReaderEvent::Gap { from: message.from, messages: 1 };
+            return Some(if seen > id.count { gap } else { arrival });
         }
         // A hop-by-hop copy of one that has taken a shortcut must still be forwarded.
         let is_first = if message.is_early { seen < id.count } else { is_new(&mut self.seen, id) };
@@ -80,7 +74,7 @@ impl Messaging {
 
     /// Hands the links as many entries and acknowledgements as they take.
     pub(super) fn send_multicast(&mut self, links: &mut impl LinkChannels) {
-        let (now, is_closing) = (self.now, self.is_closing());
+        let (now, is_closing) = (self.now, self.alone_by.is_some());
         // Bridging acknowledges, which may open the window again.
         loop {
             self.courier.admit(links);

@@ -17,11 +17,14 @@ use crate::{
         event::Trouble,
         node_event::NodeEvent,
     },
-    wire::{link::BroadcastId, multicast::MessageLogId, v2::client::Beyond},
+    wire::{direct::LogLength, link::BroadcastId, multicast::MessageLogId, v2::client::Beyond},
 };
 
 /// The number of origins tracked for deduplicating broadcasts.
 const ORIGINS_MAX: usize = 256;
+
+/// Stands for a message that strict mode does not deliver, because nothing proves its sender.
+const REFUSED: NodeEvent = NodeEvent::Gap { from: None, messages: 1 };
 
 /// A position in the send queues of tail and head. A flush does not wait for later messages.
 #[derive(Clone, Copy, Debug)]
@@ -55,7 +58,7 @@ impl Messaging {
         let own_origins = [self.broadcast.origin, self.courier.net.logs.own_log().0];
         // The datagram protocol's small window cannot overrun a reader in one burst.
         let SideLink::Up { is_encrypted: is_paced } = self.sides[part].link else { return };
-        let mut has_accepted = false;
+        let (is_strict, mut has_accepted) = (self.courier.net.keyring.is_strict, false);
         // Accept a broadcast only if it can be forwarded. A slow link thus applies backpressure
         // upstream instead of losing messages.
         while !self.reader.is_behind
@@ -69,11 +72,7 @@ impl Messaging {
             self.reader.take(message.bytes.len());
             let bytes = message.bytes.to_vec();
             match message.broadcast {
-                None if self.neighbour_key(part).is_none()
-                    && self.courier.net.keyring.is_strict =>
-                {
-                    self.refuse()
-                }
+                None if is_strict && self.neighbour_key(part).is_none() => self.deliver(REFUSED),
                 None => self.deliver_from_neighbour(part, bytes),
                 Some(id) if !own_origins.contains(&id.origin) && is_new(&mut self.seen, id) => {
                     self.deliver_broadcast(id, bytes, part);
@@ -91,18 +90,11 @@ impl Messaging {
             return;
         }
         if self.courier.net.keyring.is_strict {
-            return self.refuse();
+            return self.deliver(REFUSED);
         }
-        self.courier.receiving.handle_hop_by_hop(&mut self.courier.net, log, id.count);
+        self.courier.receiving.handle_hop_by_hop(&mut self.courier.net, log, LogLength(id.count));
         let (is_broadcast, part) = (true, Some(part));
         self.deliver(NodeEvent::Message { from: None, key: None, bytes, is_broadcast, part });
-    }
-
-    /// Reports a message that strict mode does not deliver, because nothing proves its sender.
-    fn refuse(&mut self) {
-        if self.options.is_receiving {
-            self.deliver(NodeEvent::Gap { from: None, messages: 1 });
-        }
     }
 
     /// Returns whether broadcasts from this side are accepted. A closing node must drain its
@@ -111,7 +103,7 @@ impl Messaging {
         let onward = &self.sides[part.opposite()];
         // Two closing neighbours would wait for each other, so the later one yields.
         let yields = part == Part::Tail && !self.sides[Part::Tail].outgoing.is_empty();
-        !self.is_closing() || onward.beyond == Beyond::End || yields
+        self.alone_by.is_none() || onward.beyond == Beyond::End || yields
     }
 
     /// Returns whether a closing node has nothing left to wait for. Until `alone_by`, a newcomer

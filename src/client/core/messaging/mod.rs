@@ -33,11 +33,10 @@ use std::{
 
 use self::{
     courier::Courier,
-    logs::Unreached,
     side::{NodeSide, SideLink},
     unreliable::UnreliableState,
 };
-pub(crate) use self::{hop_by_hop::FlushMark, logs::LossTally, reader::ReaderRoom};
+pub(crate) use self::{hop_by_hop::FlushMark, logs::LossTally, reader::ReaderSpace};
 use super::{
     channel::LinkChannels,
     keys::{Certified, KeyAnswer, NodeKeys},
@@ -91,7 +90,7 @@ pub(super) struct Messaging {
     courier: Courier,
     unreliable: UnreliableState,
     /// What may be delivered before the caller raises it.
-    reader: ReaderRoom,
+    reader: ReaderSpace,
     /// The latest hop-by-hop broadcast from each origin, least recently seen first.
     seen: Vec<BroadcastId>,
     /// This node's latest one.
@@ -118,7 +117,7 @@ impl Messaging {
             sides: Sides([NodeSide::new(now), NodeSide::new(now)]),
             courier,
             unreliable: UnreliableState::default(),
-            reader: ReaderRoom::UNLIMITED,
+            reader: ReaderSpace::UNLIMITED,
             seen: Vec::new(),
             broadcast: BroadcastId { origin, count: 0 },
             alone_by: None,
@@ -211,6 +210,8 @@ impl Messaging {
     }
 
     pub(super) fn handle_link_opened(&mut self, part: Part) {
+        self.courier.set_time(self.now);
+        self.courier.net.logs.handle_link_opened(part);
         self.sides[part].link = SideLink::Connecting;
     }
 
@@ -231,7 +232,7 @@ impl Messaging {
         side.handle_link_lost(self.now);
     }
 
-    pub(super) fn set_reader(&mut self, room: ReaderRoom) {
+    pub(super) fn set_reader(&mut self, room: ReaderSpace) {
         self.reader = room;
     }
 
@@ -260,7 +261,7 @@ impl Messaging {
         self.courier.sending.accept(&mut self.courier.net, to, bytes, links);
     }
 
-    pub(super) fn send_routed(
+    pub(super) fn send_unreliable(
         &mut self,
         to: Option<MemberId>,
         bytes: &[u8],
@@ -339,12 +340,10 @@ impl Messaging {
         self.drive_multicast();
         self.courier.settle(links);
         self.report_dropped();
-        while let Some(Unreached { to, messages, is_final }) =
-            self.courier.net.logs.poll_unreached()
-        {
-            tracing::debug!(%to, messages, is_final, "messages have not met their addressee");
+        while let Some(event) = self.courier.net.logs.poll_unreached() {
+            tracing::debug!(?event, "messages have not met their addressee");
             if self.options.is_watching {
-                self.deliver(NodeEvent::Unreached { to, messages, is_final });
+                self.deliver(event);
             }
         }
     }
@@ -360,24 +359,18 @@ impl Messaging {
         self.courier.sending.try_drain(&mut self.courier.net) && self.are_queues_drained(alone_by)
     }
 
-    fn is_closing(&self) -> bool {
-        self.alone_by.is_some()
-    }
-
     #[cfg(test)]
     pub(super) fn check_invariants(&self) {
         self.courier.check_invariants();
     }
 
     fn deliver(&mut self, event: NodeEvent) {
-        let is_refused = matches!(event, NodeEvent::Message { key, .. }
-            if !self.options.is_receiving || key.is_none() && self.courier.net.keyring.is_strict);
-        let is_from_removed = matches!(event,
-            NodeEvent::Message { from: Some(from), .. } | NodeEvent::Gap { from: Some(from), .. }
-            if self.courier.net.keyring.is_removed(from));
-        if !is_refused && !is_from_removed {
-            self.events.push_back(MessagingEvent::Deliver(event));
-        }
+        let keyring = &self.courier.net.keyring;
+        let is_refused = keyring.is_strict && matches!(event, NodeEvent::Message { key: None, .. });
+        let is_unwanted = matches!(event,
+            NodeEvent::Message { from, .. } | NodeEvent::Gap { from, .. }
+            if !self.options.is_receiving || from.is_some_and(|from| keyring.is_removed(from)));
+        self.events.extend((!is_refused && !is_unwanted).then_some(MessagingEvent::Deliver(event)));
     }
 
     /// Delivers a message that a neighbour has sent to this node alone.

@@ -4,7 +4,7 @@ use super::logs::ReaderState;
 
 /// How much more the application's event queue takes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ReaderRoom {
+pub(crate) struct ReaderSpace {
     pub(crate) events: usize,
     pub(crate) bytes: usize,
     /// While set, no hop-by-hop or unreliable messages are accepted from neighbours.
@@ -15,7 +15,7 @@ pub(crate) struct ReaderRoom {
     pub(crate) is_stalled: bool,
 }
 
-impl ReaderRoom {
+impl ReaderSpace {
     pub(crate) const UNLIMITED: Self = Self {
         events: usize::MAX,
         bytes: usize::MAX,

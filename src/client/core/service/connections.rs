@@ -20,6 +20,9 @@ impl ServiceClient {
     pub(super) fn connect(&mut self, sockets: [SocketAddr; 2]) {
         (self.announced, self.legacy_replies, self.is_head_introduced) = (Some(sockets), 0, false);
         let (connection, jitter) = (self.next_connection_id(), self.jitter());
+        if self.is_isolated() {
+            self.connector.limit_backoff();
+        }
         self.connector.begin(connection, self.now, jitter);
         self.session.restart();
         self.identity.restart();
@@ -102,6 +105,9 @@ impl ServiceClient {
             return self.handle_preflight_reply(None);
         }
         if self.connector.connection() == Some(connection) {
+            if self.connector.is_unanswered(now) {
+                self.suspect_own_network();
+            }
             self.connector.end(now, jitter);
             let phase = std::mem::replace(&mut self.session.phase, SessionPhase::Idle);
             let port = "the URL names the port of -chain-addr, usually 8081";
@@ -128,16 +134,18 @@ impl ServiceClient {
         }
     }
 
+    /// Returns whether a CONNECT is under way that may yet be answered with WELCOME.
+    pub(crate) fn is_joining(&self) -> bool {
+        use SessionPhase::{AwaitingHello, AwaitingWelcome};
+        matches!(self.session.phase, AwaitingHello { .. } | AwaitingWelcome { .. })
+            || self.connector.connection().is_some() && self.connector.connected_at().is_none()
+    }
+
     /// Begins a handshake anew that a suspend has interrupted. Its certificate would look fresh,
     /// and newer members would skip this node's messages as older than themselves.
     pub(crate) fn handle_suspend(&mut self) {
-        let is_waiting = matches!(
-            self.session.phase,
-            SessionPhase::AwaitingHello { .. } | SessionPhase::AwaitingWelcome { .. }
-        );
-        let is_dialling =
-            self.connector.connection().is_some() && self.connector.connected_at().is_none();
-        if is_waiting || is_dialling {
+        // A backoff has run out meanwhile.
+        if self.is_joining() || self.connector.connection().is_none() {
             let connection = self.connector.reset();
             self.disconnect(connection);
             self.session.restart();

@@ -17,6 +17,9 @@ pub(super) const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// Maximum delay after a stable connection ends. It spreads a failed instance's clients over time.
 const RECONNECT_JITTER: Duration = Duration::from_secs(1);
 
+/// A dial that fails sooner was refused by some host.
+const UNANSWERED_AFTER: Duration = Duration::from_millis(1500);
+
 /// Addresses that one connection attempt dials at most.
 pub(crate) const ADDRESSES_MAX: usize = 32;
 
@@ -36,6 +39,7 @@ pub(super) struct Connector {
     connection: Option<ConnectionId>,
     /// When the open connection was established.
     connected_at: Option<Instant>,
+    dialled_at: Option<Instant>,
     attempts: u32,
     not_before: Option<Instant>,
 }
@@ -72,9 +76,15 @@ impl Connector {
     pub(super) fn begin(&mut self, connection: ConnectionId, now: Instant, jitter: f64) {
         let [first, max] = BACKOFF;
         let longest = first.saturating_mul(1 << self.attempts.min(16)).min(max);
-        self.attempts += 1;
+        (self.attempts, self.dialled_at) = (self.attempts + 1, Some(now));
         self.not_before = Some(now + longest.mul_f64(jitter));
         (self.connection, self.connected_at) = (Some(connection), None);
+    }
+
+    /// Returns whether no host has reacted to the current dial.
+    pub(super) fn is_unanswered(&self, now: Instant) -> bool {
+        self.connected_at.is_none()
+            && self.dialled_at.is_some_and(|at| at + UNANSWERED_AFTER <= now)
     }
 
     /// Records that the connection has ended.

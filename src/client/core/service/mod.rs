@@ -131,6 +131,8 @@ pub(super) enum ServiceEvent {
         peer: PeerInfo,
         cause: &'static str,
     },
+    /// The instance has passed [`ServiceClient::check_session`].
+    InstanceAlive,
     /// The neighbour may be gone.
     Suspect {
         part: Part,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::ServiceClient;
 
-/// How long after losing its last link a node uses the short timers.
+/// How long after such a sign a node uses the short timers.
 const ISOLATED_FOR: Duration = Duration::from_secs(30);
 
 /// An isolated node's wait for an answer after LOST. By then both kernels have backed their
@@ -17,12 +17,12 @@ const ISOLATED_FOR: Duration = Duration::from_secs(30);
 pub(super) const ISOLATED_PONG_TIMEOUT: Duration = Duration::from_millis(1500);
 
 impl ServiceClient {
-    /// Notes that a link that was up has ended.
-    pub(super) fn note_link_loss(&mut self) {
+    /// Notes that a link has ended, or that a dial has met only silence.
+    pub(super) fn suspect_own_network(&mut self) {
         self.isolated_until = Some(self.now + ISOLATED_FOR);
     }
 
-    /// Returns whether the node has recently lost its last link.
+    /// Returns whether the node has no link, and a recent sign that it is offline.
     pub(super) fn is_isolated(&self) -> bool {
         !self.has_link() && self.isolated_until.is_some_and(|until| self.now < until)
     }

@@ -43,6 +43,10 @@ impl RoundTripEstimate {
         self.estimate = self.last_sample.replace(sample).map_or(sample, |last| last.min(sample));
     }
 
+    pub(super) fn is_answered(&self) -> bool {
+        self.requests.is_empty()
+    }
+
     pub(super) fn get(&self) -> Duration {
         self.estimate
     }

@@ -20,7 +20,7 @@ use crate::{
     wire::{
         Object,
         identity::MemberUpdate,
-        members::PageMessage,
+        members::ListMessage,
         presence::{PresenceReply, PresenceRequest},
         room::RoomUpdate,
         v2::{
@@ -79,7 +79,7 @@ pub(super) struct ClientSession {
     pong_by: Option<Instant>,
     /// When to move to another instance, because this one is shutting down.
     move_at: Option<Instant>,
-    /// When to move unless some message arrives, because the instance may have failed silently.
+    /// When to move unless PONG arrives, because the instance may have failed silently.
     doubted_until: Option<Instant>,
     /// The connection to the instance that the node moves from. It stays open until another sends
     /// WELCOME, because closing it would make the neighbours suspect this node.
@@ -190,9 +190,15 @@ impl ServiceClient {
             }
             return None;
         };
-        (self.session.pong_by, self.session.doubted_until) = (None, None);
+        self.session.pong_by = None;
         if matches!(object.text("msg"), Some("HELLO" | "PONG")) {
             self.session.round_trip.handle_reply(self.now);
+            // An earlier message may have waited in the socket since before the fault.
+            let is_current =
+                self.session.round_trip.is_answered() && self.now < self.session.ping_at;
+            if self.session.doubted_until.take_if(|_| is_current).is_some() {
+                self.emit(ServiceEvent::InstanceAlive);
+            }
         }
         match ServerUpdate::parse(object) {
             Some(ServerUpdate::Hello {
@@ -215,7 +221,7 @@ impl ServiceClient {
             }
             Some(update) if has_hello => return self.handle_update(update, object),
             None if has_hello => {
-                if let Some(message) = PageMessage::parse(object) {
+                if let Some(message) = ListMessage::parse(object) {
                     self.members.handle_message(message, self.now);
                 } else if let Some(reply) = PresenceReply::parse(object) {
                     self.emit(ServiceEvent::Presence(reply.ok()));
@@ -298,10 +304,12 @@ impl ServiceClient {
         }
         self.failover.succeeded();
         self.session.instance = self.failover.current();
-        (self.session.phase, self.session.was_established) = (SessionPhase::Established, true);
+        self.session.phase = SessionPhase::Established;
+        // The instance takes a resumed session that ends without a word for one that it has failed.
+        let is_resumed = std::mem::replace(&mut self.session.was_established, true);
         // A busy instance may have delayed HELLO, which must not slow failure detection down.
         let is_slow = self.session.round_trip.timeout(RELAY_PONG_TIMEOUT) > RELAY_PONG_TIMEOUT;
-        let delay = if is_slow { Duration::ZERO } else { self.session.ping_interval };
+        let delay = if is_slow || is_resumed { Duration::ZERO } else { self.session.ping_interval };
         (self.session.ping_at, self.session.pong_by) = (self.now + delay, None);
         let previous = self.session.previous.take();
         self.disconnect(previous);
@@ -377,9 +385,7 @@ impl ServiceClient {
         if self.session.awaits_address && is_confirmed && self.announced != Some(sockets) {
             self.connector.skip_backoff();
         }
-        if self.is_isolated() {
-            self.connector.limit_backoff();
-        }
+
         if self.connector.is_ready(now) {
             return self.connect(sockets);
         }

@@ -101,13 +101,7 @@ impl ServiceClient {
     }
 
     /// Starts the repair of a side whose link has ended.
-    pub(crate) fn handle_link_closed(
-        &mut self,
-        part: Part,
-        repair_id: LeaveId,
-        was_up: bool,
-        lasted: Duration,
-    ) {
+    pub(crate) fn handle_link_closed(&mut self, part: Part, repair_id: LeaveId, lasted: Duration) {
         let side = &mut self.sides[part];
         // A node that joins anew needs no repair.
         if side.is_linked() {
@@ -119,9 +113,7 @@ impl ServiceClient {
             side.connector.reset();
         }
         self.discover_at = self.now;
-        if was_up {
-            self.note_link_loss();
-        }
+        self.suspect_own_network();
     }
 
     /// Starts the repair of a side whose link could not be opened.

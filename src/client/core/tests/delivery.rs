@@ -11,7 +11,7 @@ impl World {
                 self.until("there is room", |world| {
                     world.nodes[node].as_ref().unwrap().has_capacity()
                 });
-                self.give(node, Input::Broadcast(&number.to_be_bytes()));
+                self.give(node, Input::HopByHop(&number.to_be_bytes()));
             }
         }
     }

@@ -26,7 +26,7 @@ fn fuzz_packets_on_the_path_change_nothing() {
     let (mut world, mut chance) = (linked(2, 2), Seeded::new());
     let (mut seen, third) = (Vec::<Flying>::new(), socket(7, Part::Tail));
     for number in 0..150_u8 {
-        world.give(0, Input::Broadcast(&[b"secret", &[number][..]].concat()));
+        world.give(0, Input::HopByHop(&[b"secret", &[number][..]].concat()));
         seen.extend(world.flying.iter().filter(|it| !it.3.is_empty()).cloned());
         for _ in 0..20 {
             let Some((_, to, from, mut bytes)) = chance.pick_any(&seen) else { break };
@@ -57,7 +57,7 @@ fn fuzz_packets_on_the_path_change_nothing() {
 fn a_link_that_one_end_has_lost_is_restarted_once() {
     let mut world = linked(2, 3);
     world.hold(Duration::from_millis(2200), &[(socket(0, Part::Head), socket(1, Part::Tail))]);
-    world.give(0, Input::Broadcast(b"after"));
+    world.give(0, Input::HopByHop(b"after"));
     world.until("it arrives", |world| !world.heard(1).is_empty());
     world.pass(Duration::from_secs(5));
     assert_eq!((world.downs_of(0), world.downs_of(1), world.is_whole()), (1, 1, true));

@@ -16,7 +16,8 @@ use crate::{
     client::core::{Input, action::RelayTransport},
     registry::{
         ApplyOutcome, BoundKeys, Command, Effect, IdentifiedSignIn, IssuerSeed, LinkSignal,
-        MemberChange, Message, Proposal, Registry, Rules, Serial, SignIn, Then, Why,
+        MemberChange, Message, PathReport, Proposal, Registry, Rules, Serial, SignIn, Then,
+        UnlinkedReason, Why,
     },
     relay::{
         ClientTransport, CredentialIssuer, DropReason, FiveTuple, GrantKind, RelayOptions,
@@ -29,7 +30,7 @@ use crate::{
         chain::ConnectRequest,
         extensions::{self, Capabilities, V2Request},
         identity::{MemberRequest, key_line, peers_line, signal_line},
-        members::{PageEnd, PageMessage, PageRefusal},
+        members::{ListMessage, PageEnd, PageRefusal},
         presence::PresenceReply,
         relay::{self, GrantFields},
         repair::ReconnectRequest,
@@ -48,6 +49,8 @@ pub(super) struct Instance {
     held: BTreeMap<SessionId, SignIn>,
     /// The sessions whose next PING answers a probe.
     probed: BTreeSet<SessionId>,
+    /// The sessions that have sent something since WELCOME.
+    confirmed: BTreeSet<SessionId>,
     /// The sessions that watch the members, each with the first rank that it has not been sent.
     watchers: BTreeMap<SessionId, u64>,
     certifier: Certifier,
@@ -66,6 +69,7 @@ impl Instance {
             has_ice,
             held: BTreeMap::new(),
             probed: BTreeSet::new(),
+            confirmed: BTreeSet::new(),
             watchers: BTreeMap::new(),
             certifier: Certifier::new(),
             draws: 0,
@@ -95,6 +99,15 @@ impl Instance {
     /// Returns the time until the registry's next deadline.
     pub(super) fn idle_millis(&self) -> Option<u64> {
         Some(self.registry.next_deadline()?.0.saturating_sub(self.now.0))
+    }
+
+    /// Returns whether two members are kept apart because their link has failed twice.
+    pub(super) fn has_hold_down(&self) -> bool {
+        let chain = ChainName::default();
+        let mut members = self.registry.chain_members(&chain, Serial(0));
+        members.any(|(_, it)| {
+            it.session.is_some() && it.word(Part::Head).lack == Some(UnlinkedReason::Unreachable)
+        })
     }
 
     fn probes(&self) -> bool {
@@ -161,11 +174,11 @@ impl Instance {
     fn page(&mut self, session: SessionId, from: u64, changes: &[MemberChange]) -> Vec<Answer> {
         let open = self.open[&session];
         let Some(asker) = self.registry.account_at(session) else {
-            return vec![received(open, &PageMessage::Refused(PageRefusal::NotJoined).encode())];
+            return vec![received(open, &ListMessage::Refused(PageRefusal::NotJoined).encode())];
         };
         let ended = changes.iter().filter(|it| it.has_ended && it.rank.0 < from);
         let left =
-            ended.map(|it| PageMessage::Left { node: it.client.0, rank: it.rank.0, why: it.why });
+            ended.map(|it| ListMessage::Left { node: it.client.0, rank: it.rank.0, why: it.why });
         let (mut page, mut end) =
             (Vec::from_iter(left), PageEnd { next: from, has_more: false, host: None });
         for (Serial(rank), member) in self.registry.chain_members(&asker.chain, Serial(0)) {
@@ -173,7 +186,7 @@ impl Instance {
             end.host.get_or_insert((node, rank));
             if rank >= from {
                 let (user, grants) = Default::default();
-                page.push(PageMessage::Member {
+                page.push(ListMessage::Member {
                     node,
                     rank,
                     name: "",
@@ -185,7 +198,7 @@ impl Instance {
                 end.next = rank + 1;
             }
         }
-        page.push(PageMessage::End(end));
+        page.push(ListMessage::End(end));
         self.watchers.insert(session, end.next);
         page.iter().map(|message| received(open, &message.encode())).collect()
     }
@@ -291,6 +304,9 @@ impl Service for Instance {
         if matches!(object.text("msg"), Some("CONNECT" | "RECONNECT")) && !is_asked_for(&object) {
             return self.apply(legacy(session, &object));
         }
+        if self.probes() && self.registry.account_at(session).is_some() {
+            self.confirmed.insert(session);
+        }
         let confirmed =
             Capabilities { ice: self.has_ice, identity: self.probes(), ..Capabilities::default() };
         let message = match V2Request::parse(&object, AddressPolicy::Any, local, confirmed).unwrap()
@@ -320,11 +336,12 @@ impl Service for Instance {
                 return vec![received(from, &PresenceReply::encode(answer))];
             }
             V2Request::Members(request) => return self.page(session, request.from, &[]),
+            V2Request::Path { part, link, is_relayed } => {
+                let report = PathReport::new(session, part, Serial(link), is_relayed);
+                return self.apply(Command::ReportPath(report));
+            }
             V2Request::Basic(message) => message,
-            V2Request::Access(_)
-            | V2Request::Room(_)
-            | V2Request::Path { .. }
-            | V2Request::Relay { .. } => {
+            V2Request::Access(_) | V2Request::Room(_) | V2Request::Relay { .. } => {
                 return Vec::new();
             }
         };
@@ -351,7 +368,12 @@ impl Service for Instance {
     fn handle_disconnect(&mut self, open: Open) -> Vec<Answer> {
         let session = self.session(open);
         self.open.remove(&session);
-        self.apply(Command::Disconnect { session })
+        let confirmed = self.confirmed.take(&session).map(Command::EndHandshake);
+        confirmed
+            .into_iter()
+            .chain([Command::Disconnect { session }])
+            .flat_map(|it| self.apply(it))
+            .collect()
     }
 
     fn end(&mut self) -> Vec<Open> {

@@ -113,7 +113,7 @@ impl Core {
     /// Processes one input, and returns the actions to perform.
     fn handle_input(&mut self, input: Input<'_>, now: Instant) -> Vec<Action> {
         self.handle(input, now);
-        self.drive(ReaderRoom::UNLIMITED, now).actions
+        self.drive(ReaderSpace::UNLIMITED, now).actions
     }
 }
 
@@ -441,7 +441,7 @@ fn messages_to_the_chain_arrive_everywhere_once_and_in_order() {
         let mut world = five(service, seed, 5);
         let sent: Vec<Vec<u8>> = (0..100_u8).map(|number| vec![number]).collect();
         for message in &sent {
-            world.give(2, Input::Broadcast(message));
+            world.give(2, Input::HopByHop(message));
             world.pass(Duration::from_millis(10));
         }
         for node in [0, 1, 3, 4] {
@@ -458,7 +458,7 @@ fn a_crashed_node_is_replaced_within_two_seconds_and_no_message_of_others_is_los
     each(|service, seed| {
         let mut world = five(service, seed, 2);
         world.kill(2);
-        world.give(1, Input::Broadcast(b"into the gap"));
+        world.give(1, Input::HopByHop(b"into the gap"));
         let time = world.until("the gap is closed", World::is_whole);
         assert!(time <= Duration::from_millis(2500), "seed {seed}: {time:?}");
         world.until("it arrives", |world| !world.heard(4).is_empty());
@@ -478,7 +478,7 @@ fn no_message_is_given_up_while_a_repair_is_under_way() {
             while world.now < end {
                 if world.nodes[1].as_ref().unwrap().has_capacity() {
                     let message = sent.len().to_be_bytes();
-                    world.give(1, Input::Broadcast(&message));
+                    world.give(1, Input::HopByHop(&message));
                     sent.push(message.to_vec());
                 }
                 world.step();
@@ -654,7 +654,7 @@ fn a_program_on_the_way_between_nodes_can_say_nothing() {
         let bytes = &number.to_be_bytes();
         let has_capacity = |world: &World| world.nodes[0].as_ref().is_some_and(Core::has_capacity);
         world.until("there is room", has_capacity);
-        world.give(0, Input::Broadcast(bytes));
+        world.give(0, Input::HopByHop(bytes));
         world.give(0, Input::Send { part: Part::Head, bytes, reliable: false });
         read.extend(world.flying.iter().filter(is_proven).cloned());
         for kind in 0..12 {
@@ -726,7 +726,7 @@ fn words_of_an_older_link_change_nothing() {
     let before = world.events.len();
     for (_, to, from, bytes) in old.iter().chain(&old).cloned() {
         world.flying.push((world.now, to, from, bytes));
-        world.give(2, Input::Broadcast(b"still here"));
+        world.give(2, Input::HopByHop(b"still here"));
         world.pass(Duration::from_millis(100));
     }
     world.pass(Duration::from_secs(1));

@@ -82,7 +82,7 @@ fn two(pages: &[usize]) -> World {
 #[test]
 fn two_pages_talk_through_a_pipe_and_close_it() {
     let mut world = two(&[0, 1]);
-    world.give(1, Input::Broadcast(b"hello"));
+    world.give(1, Input::HopByHop(b"hello"));
     world.until("it arrives", |world| world.heard(0) == [b"hello"]);
     world.pass(Duration::from_secs(20));
     assert_eq!((world.losses(), world.pipes.ends.len()), (0, 2));

@@ -33,7 +33,7 @@ pub(super) enum LinkStage {
     ConnectingByRelay(RoundTrips),
     /// 2 s. Holds the path's round trip.
     Direct(Duration),
-    /// 4.5 s: it may be the relay that has failed, and the link can move to another.
+    /// 4.5 s while it may be the relay that has failed, because the link can move to another.
     Relayed(Duration),
 }
 
@@ -57,11 +57,33 @@ pub(super) struct Liveness {
     due_at: Instant,
     suspect_until: Instant,
     quiet_time: Duration,
+    /// How long a peer may be silent while the link connects, if it repeats its description, and
+    /// the interval in which it was last heard.
+    patience: Option<Duration>,
+    heard_in: u32,
 }
 
 impl Liveness {
     pub(super) fn new(now: Instant) -> Self {
-        Self { intervals: 0, due_at: now, suspect_until: now, quiet_time: QUIET_TIME }
+        Self {
+            intervals: 0,
+            due_at: now,
+            suspect_until: now,
+            quiet_time: QUIET_TIME,
+            patience: None,
+            heard_in: 0,
+        }
+    }
+
+    /// Gives a neighbour no longer to speak than on a link that is up, or twice that if it has
+    /// failed to before: its round trip is unknown until it has.
+    pub(super) fn expect_descriptions(&mut self, is_retry: bool) {
+        self.patience = Some(INTERVAL * if is_retry { 16 } else { 8 });
+    }
+
+    /// Notes a sign of life on a link that is not up.
+    pub(super) fn mark_heard(&mut self) {
+        self.heard_in = self.intervals.saturating_sub(1);
     }
 
     /// The silence before a change of pace does not count, unless counting has begun.
@@ -101,6 +123,12 @@ impl Liveness {
             LinkStage::Direct(time) | LinkStage::Relayed(time) => on_path(time, 2, 5 * INTERVAL),
         };
         let limit = timeout.div_duration_f32(INTERVAL) as u32;
+        if let LinkStage::Connecting(times) | LinkStage::ConnectingByRelay(times) = stage
+            && let Some(patience) = self.patience
+            && INTERVAL * (self.intervals - self.heard_in) >= times.to_peer(4, patience)
+        {
+            return LinkSilence::Expired;
+        }
         (self.intervals, self.due_at) = (self.intervals + 1, now + INTERVAL);
         match self.intervals {
             intervals if intervals > limit => LinkSilence::Expired,

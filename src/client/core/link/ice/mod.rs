@@ -85,6 +85,11 @@ impl Links {
             return self.abandon(spec.id);
         };
         let mut link = IceLink::new(spec, peer, local, credentials, self.now);
+        if spec.member().is_none() {
+            link.liveness.expect_descriptions(
+                self.unheard[spec.socket].take().is_some_and(|key| key == link.peer.key),
+            );
+        }
         if network.page.is_some() {
             link.paths.pipe.seed((self.rng)() as u32);
         }
@@ -115,6 +120,7 @@ impl Links {
     pub(super) fn apply_description(&mut self, id: LinkId, remote: LinkDescription) {
         debug!(public = ?remote.public, hosts = ?remote.hosts, "the peer's candidates");
         if let Some(link) = self.table.ice(id) {
+            link.liveness.mark_heard();
             link.paths.handle_description(remote, (self.rng)(), self.now);
         }
         self.start_transport(id);
@@ -235,6 +241,9 @@ impl Links {
                 let checks = link.paths.direct.checks.iter();
                 let unanswered = Vec::from_iter(checks.flat_map(Checks::unanswered));
                 info!(?unanswered, cause, "the ICE checks failed");
+            }
+            if let (LinkId::Neighbour(part), None) = (id, &link.paths.remote) {
+                self.unheard[part] = loss.map(|_| link.peer.key.clone());
             }
             let peer = Arc::clone(&link.peer);
             self.events.push_back(LinkEvent::Unreachable { id, peer, cause });

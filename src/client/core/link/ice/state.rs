@@ -38,6 +38,9 @@ const RESENDS_MAX: u32 = 8;
 /// within this time.
 const ACTIVE_FOR: Duration = Duration::from_secs(4);
 
+/// On a path that answers checks, QUIC waits no longer to retransmit.
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+
 /// The most that the send queue holds on a fast link.
 const QUEUED_MAX: usize = 8192;
 
@@ -52,7 +55,7 @@ pub(crate) struct IceLink {
     /// The responder listens once it has the neighbour's key; the initiator connects once a path
     /// works.
     pub(crate) transport: Option<QuicTransport>,
-    liveness: Liveness,
+    pub(super) liveness: Liveness,
     /// The path that the application was told; `None` until the link is up.
     pub(super) path: Option<LinkPath>,
     /// The path that the service was told.
@@ -181,6 +184,13 @@ impl IceLink {
         self.liveness.suspect(now);
     }
 
+    /// The instance answers, so its relay is not the reason for a silence.
+    pub(crate) fn blame_peer(&mut self, now: Instant) {
+        if self.path == Some(LinkPath::Relayed) && self.liveness.is_counting() {
+            self.suspect(now);
+        }
+    }
+
     /// The neighbour may have missed the description, or have started over.
     pub(crate) fn reintroduce(&mut self, is_new: bool, now: Instant) {
         self.paths.has_news = true;
@@ -199,9 +209,14 @@ impl IceLink {
 
     /// A link that does not come up must time out even if the neighbour answers.
     fn mark_alive(&mut self, now: Instant) {
-        if self.path.is_some() {
-            self.liveness.mark_alive(now);
+        // An idle link outlives a break, which QUIC takes for congestion.
+        if let Some(transport) = &mut self.transport
+            && self.heard_at.is_some_and(|at| at + ACTIVE_FOR <= now)
+            && (self.liveness.is_counting() || transport.poll_timeout() > Some(now + BACKOFF_MAX))
+        {
+            transport.path_changed(now);
         }
+        if self.path.is_some() { self.liveness.mark_alive(now) } else { self.liveness.mark_heard() }
     }
 
     /// Returns whether the neighbour has signalled this address, or authenticated from it.
@@ -336,8 +351,8 @@ impl IceLink {
         if std::mem::take(&mut self.has_input)
             && self.transport.as_mut().is_some_and(QuicTransport::poll_activity)
         {
-            self.heard_at = Some(now);
             self.mark_alive(now);
+            self.heard_at = Some(now);
         }
         self.least_round_trip = self.round_trip().into_iter().chain(self.least_round_trip).min();
         if now < self.liveness.poll_timeout() {

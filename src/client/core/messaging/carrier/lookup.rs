@@ -4,15 +4,11 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{
-    super::{
-        clock::LocalTime,
-        logs::LaneMode,
-        timing::{
-            ABSENCE_MAX, DETOUR_WAIT, REFRESH_INTERVAL, REQUEST_INTERVAL, RETRY_INTERVAL,
-            TRANSIT_TIME,
-        },
+    super::logs::LaneMode,
+    Carrier, LocalTime,
+    timing::{
+        ABSENCE_MAX, DETOUR_WAIT, REFRESH_INTERVAL, REQUEST_INTERVAL, RETRY_INTERVAL, TRANSIT_TIME,
     },
-    Carrier,
 };
 use crate::{
     base::{ids::MemberId, limits::LINK_DELIVERY_TIMEOUT},

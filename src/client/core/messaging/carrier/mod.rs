@@ -7,14 +7,11 @@ mod peers;
 use std::sync::Arc;
 
 use self::{lookup::KeyLookups, peers::PeerStates};
-pub(super) use self::{
-    lookup::Keying,
-    peers::{InboundMessage, PeerState},
-};
+pub(super) use self::{lookup::Keying, peers::InboundMessage};
 use super::{
     clock::{LinkClock, LocalTime},
     logs::ChainLogs,
-    timing::TRANSIT_TIME,
+    timing::{self, TRANSIT_TIME},
     trust::{BatchProof, CheckedFrame, Keyring},
 };
 use crate::{
@@ -66,7 +63,12 @@ impl Carrier {
                     }
                 }
                 (proof, None, LinkId::Neighbour(part)) => {
-                    proof.iter().for_each(|proof| self.flood_from_chain(&frame, proof));
+                    let may_flood = is_urgent(&frame) && self.peers.has_shortcuts();
+                    if let Some(it) =
+                        proof.as_ref().filter(|_| may_flood && self.logs.is_news(&frame))
+                    {
+                        self.flood(&frame, it, vec![it.signer.member], true);
+                    }
                     self.logs.handle_entry(part, (frame, proof));
                 }
                 (None, Some(_), _) | (_, None, LinkId::Member(_)) => {}
@@ -88,13 +90,6 @@ impl Carrier {
             for (frame, proof) in Vec::from_iter(urgent) {
                 proof.iter().for_each(|proof| self.flood(&frame, proof, Vec::new(), true));
             }
-        }
-    }
-
-    /// Floods an entry that the chain has brought, unless a shortcut was faster.
-    fn flood_from_chain(&mut self, frame: &EntryFrame, proof: &Arc<BatchProof>) {
-        if is_urgent(frame) && self.peers.has_shortcuts() && self.logs.is_news(frame) {
-            self.flood(frame, proof, vec![proof.signer.member], true);
         }
     }
 

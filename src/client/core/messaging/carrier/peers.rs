@@ -19,43 +19,38 @@ use crate::{
     },
     wire::{
         certificate::MemberCertificate,
-        direct::{ControlStreamFrame, DirectAck, MessageOrder},
+        direct::{ControlStreamFrame, DirectAck, MessageNumber, MessageOrder},
         multicast::MessageLogId,
         signed::EntryStreamFrame,
     },
 };
 
 /// What a link may carry ahead of the chain in a second. Twice that may go at once.
-const SHORTCUT_BYTES: i64 = 32 * 1024;
+const SHORTCUT_BYTES: u64 = 32 * 1024;
 
 /// The frames that a further link may have verified in a second, more than any budget holds.
-const READ_FRAMES: i64 = 2048;
+const READ_FRAMES: u64 = 2048;
 
 /// The logs whose unreliable broadcasts a link remembers.
 const INTRODUCED_MAX: usize = 1024;
 
 /// A token bucket that holds two seconds of its rate.
-#[derive(Debug)]
-struct RateBudget {
-    rate: i64,
+#[derive(Debug, Default)]
+struct RateBudget<const RATE: u64> {
     /// In thousandths, at `updated_at`.
-    tokens: i64,
+    spent: u64,
     updated_at: LocalTime,
 }
 
-impl RateBudget {
-    fn new(rate: i64, now: LocalTime) -> Self {
-        Self { rate, tokens: 2000 * rate, updated_at: now }
-    }
-
+impl<const RATE: u64> RateBudget<RATE> {
     fn has_room(&mut self, now: LocalTime) -> bool {
         let elapsed = now.millis_since(std::mem::replace(&mut self.updated_at, now));
-        self.tokens = (self.tokens + elapsed.min(2000) as i64 * self.rate).min(2000 * self.rate);
-        self.tokens > 0
+        self.spent = self.spent.saturating_sub(elapsed.min(2000) * RATE);
+        self.spent < 2000 * RATE
     }
 
     fn spend(&mut self, amount: usize) {
-        self.tokens -= 1000 * amount as i64;
+        self.spent += 1000 * amount as u64;
     }
 }
 
@@ -78,7 +73,7 @@ pub(crate) struct InboundMessage {
 pub(crate) struct InboundStream {
     pub(crate) message: Option<InboundMessage>,
     /// The messages below this number are settled, and when the sender was last told so.
-    pub(crate) next: u64,
+    pub(crate) next: MessageNumber,
     pub(crate) acked_at: LocalTime,
 }
 
@@ -101,15 +96,16 @@ pub(crate) struct PeerState {
     /// Encoded frames for the entry stream, which precede all later ones.
     early: Vec<u8>,
     pub(crate) inbound: InboundStream,
-    pub(crate) ack: Option<DirectAck>,
-    send_budget: RateBudget,
-    read_budget: RateBudget,
+    /// Set while an acknowledgement is due: how many more messages are lost.
+    ack: Option<u64>,
+    send_budget: RateBudget<SHORTCUT_BYTES>,
+    read_budget: RateBudget<READ_FRAMES>,
     /// When the link first and last had each log's certificate in a datagram.
     introduced: BTreeMap<MessageLogId, (LocalTime, LocalTime)>,
 }
 
 impl PeerState {
-    fn new(link: OpenLink, now: LocalTime) -> Self {
+    fn new(link: OpenLink) -> Self {
         Self {
             link,
             presented: None,
@@ -123,8 +119,8 @@ impl PeerState {
             early: Vec::new(),
             inbound: InboundStream::default(),
             ack: None,
-            send_budget: RateBudget::new(SHORTCUT_BYTES, now),
-            read_budget: RateBudget::new(READ_FRAMES, now),
+            send_budget: RateBudget::default(),
+            read_budget: RateBudget::default(),
             introduced: BTreeMap::new(),
         }
     }
@@ -171,6 +167,10 @@ impl PeerState {
         is_due
     }
 
+    pub(crate) fn acknowledge(&mut self, lost: u64, now: LocalTime) {
+        (self.ack, self.inbound.acked_at) = (Some(self.ack.unwrap_or(0) + lost), now);
+    }
+
     /// Sends the frames that are for this link alone.
     pub(crate) fn send_own_frames(
         &mut self,
@@ -187,7 +187,8 @@ impl PeerState {
                     ControlStreamFrame::Hello((**self.own.insert(Arc::clone(own))).clone())
                         .encode(out);
                 }
-                self.ack.take().map(|ack| ControlStreamFrame::Ack(ack).encode(out)).is_some()
+                let ack = self.ack.take().map(|lost| DirectAck { next: self.inbound.next, lost });
+                ack.map(|ack| ControlStreamFrame::Ack(ack).encode(out)).is_some()
             });
         }
         if !self.early.is_empty() {
@@ -226,7 +227,7 @@ impl PeerState {
         self.writer.write(proof, &mut out);
         self.tell_time(now, &mut out);
         frame.encode(&mut out);
-        self.count_early(out.len());
+        self.send_budget.spend(out.len());
         self.early.append(&mut out);
     }
 
@@ -256,7 +257,7 @@ impl PeerStates {
         let mut old = std::mem::take(&mut self.links);
         for link in open {
             let known = old.remove(&link.id).filter(|peer| peer.link.serial == link.serial);
-            let peer = known.unwrap_or_else(|| PeerState::new(link, logs.now()));
+            let peer = known.unwrap_or_else(|| PeerState::new(link));
             self.links.insert(link.id, PeerState { link, ..peer });
         }
         self.has_new_paths = true;
@@ -271,7 +272,7 @@ impl PeerStates {
     ) {
         let Some(peer) = self.links.get_mut(&id) else { return };
         // Each costs a verification, and an honest peer repeats it only with a new id.
-        if peer.presented.is_none() || peer.read_budget.tokens > 0 {
+        if peer.presented.is_none() || peer.read_budget.spent < 2000 * READ_FRAMES {
             peer.read_budget.spend(READ_FRAMES as usize / 8);
             peer.presented = Some(certificate);
             peer.identify(keyring);
@@ -287,10 +288,6 @@ impl PeerStates {
 
     pub(crate) fn ids(&self) -> Vec<LinkId> {
         self.links.keys().copied().collect()
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.links.is_empty()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &PeerState> {

@@ -2,15 +2,12 @@
 //! linked again, so the node asks the service whenever that decides the fate of a message.
 
 use super::{
-    super::{
-        clock::LocalTime,
-        timing::{
-            ABSENCE_MAX, QUESTION_TIMEOUT, REQUEST_INTERVAL, RETRY_INTERVAL, TICK_INTERVAL,
-            TRANSIT_TIME,
-        },
-    },
-    ChainLogs,
+    ChainLogs, LocalTime,
     lane::LaneMode,
+    timing::{
+        ABSENCE_MAX, QUESTION_TIMEOUT, REQUEST_INTERVAL, RETRY_INTERVAL, TICK_INTERVAL,
+        TRANSIT_TIME,
+    },
 };
 use crate::{
     base::{
@@ -43,10 +40,8 @@ pub(super) struct Audience {
     pub(super) is_needed: bool,
     /// Whether another member has been present since the node last knew that it was alone.
     had_company: bool,
-    /// Until then, a node with two ends expects a neighbour, unless it is known to be alone.
-    distrusts_ends_until: LocalTime,
-    /// Until then, a side without a link may only be suffering from this node's own pause.
-    recovers_until: LocalTime,
+    /// When each side was last in order, or this node back from an absence.
+    whole_at: Sides<LocalTime>,
     /// Messages sent before this were not sent by a node that was alone.
     owed_until: Option<LocalTime>,
 }
@@ -79,26 +74,23 @@ impl Audience {
 
     /// Returns the mode of each side.
     fn modes(&self, now: LocalTime) -> Sides<LaneMode> {
-        let modes =
-            [Part::Tail, Part::Head].map(|part| match (self.links[part], self.is_present) {
-                (mode, Some(is_present)) if !mode.has_neighbour() && !is_present[part] => {
-                    LaneMode::End
-                }
-                (LaneMode::Broken, _) if now < self.recovers_until => LaneMode::Waiting,
-                (mode, _) => mode,
-            });
+        let is_end = |part| match self.links[part] {
+            LaneMode::End => true,
+            mode => !mode.has_neighbour() && self.is_present.is_some_and(|it| !it[part]),
+        };
         // A member that was cut off is on neither side, and yet present.
-        if modes != [LaneMode::End; 2] || self.is_empty() || !self.has_answers() {
-            return Sides(modes);
-        }
-        Sides(
-            [if now < self.distrusts_ends_until { LaneMode::Waiting } else { LaneMode::Broken }; 2],
-        )
+        let trusts_ends =
+            Part::BOTH.map(is_end) != [true; 2] || self.is_empty() || !self.has_answers();
+        Sides(Part::BOTH.map(|part| match self.links[part] {
+            _ if is_end(part) && trusts_ends => LaneMode::End,
+            mode if !is_end(part) && mode != LaneMode::Broken => mode,
+            _ if now < self.whole_at[part] + LINK_DELIVERY_TIMEOUT => LaneMode::Waiting,
+            _ => LaneMode::Broken,
+        }))
     }
 
     pub(super) fn handle_pause(&mut self, now: LocalTime) {
-        self.recovers_until = now + LINK_DELIVERY_TIMEOUT;
-        self.distrusts_ends_until = self.recovers_until;
+        self.whole_at = Sides([now; 2]);
         self.forget();
     }
 
@@ -112,7 +104,7 @@ impl ChainLogs {
     /// Begins a session with the service, which has assigned an id.
     pub(crate) fn handle_welcome(&mut self, id: Option<MemberId>, answers_questions: bool) {
         let audience = &mut self.audience;
-        audience.distrusts_ends_until = self.now + LINK_DELIVERY_TIMEOUT;
+        audience.whole_at = Sides([self.now; 2]);
         (self.id, audience.is_known) = (id, answers_questions);
         (audience.is_present, audience.pending, audience.wanted_at) = (None, None, None);
         self.log(self.own).sender = id;
@@ -130,20 +122,21 @@ impl ChainLogs {
 
     /// Combines the modes that the links suggest with what the service has said.
     pub(super) fn set_links(&mut self, links: Sides<LaneMode>) {
-        let (was_alone, audience, now) = (self.has_two_ends(), &mut self.audience, self.now);
-        let neighbours = |links: Sides<LaneMode>| links.map(|mode| mode.has_neighbour());
-        let (before, after) = (neighbours(audience.links), neighbours(links));
-        if before != after {
-            audience.forget();
+        let (audience, now) = (&mut self.audience, self.now);
+        for part in Part::BOTH {
+            let (before, after) =
+                (audience.links[part].has_neighbour(), links[part].has_neighbour());
+            if before != after {
+                audience.forget();
+            }
+            audience.had_company |= before || after;
+            audience.was_deserted[part] &= !after;
+            if before || self.lanes[part].mode == LaneMode::End {
+                audience.whole_at[part] = audience.wanted_at.unwrap_or(now);
+            }
         }
-        let has_neighbour = before.iter().chain(after.iter()).any(|it| *it);
-        audience.had_company |= has_neighbour;
-        Part::BOTH.into_iter().for_each(|part| audience.was_deserted[part] &= !after[part]);
         if audience.wanted_at.is_some_and(|at| at + LINK_DELIVERY_TIMEOUT <= now) {
-            audience.distrusts_ends_until = now;
             audience.forget();
-        } else if has_neighbour || was_alone {
-            audience.distrusts_ends_until = now + LINK_DELIVERY_TIMEOUT;
         }
         audience.links = links;
         self.set_modes(self.audience.modes(now));
@@ -217,9 +210,8 @@ impl ChainLogs {
         self.touch_all();
     }
 
-    pub(super) fn audience_deadlines(&self) -> [Option<LocalTime>; 4] {
-        let Audience { distrusts_ends_until, recovers_until, wanted_at, .. } = self.audience;
-        let unanswered_at = wanted_at.map(|at| at + LINK_DELIVERY_TIMEOUT);
-        [self.question_due(), Some(distrusts_ends_until), Some(recovers_until), unanswered_at]
+    pub(super) fn audience_deadlines(&self) -> [Option<LocalTime>; 3] {
+        let [tail, head] = self.audience.whole_at.0.map(|at| Some(at + LINK_DELIVERY_TIMEOUT));
+        [self.question_due(), tail, head]
     }
 }

@@ -9,6 +9,7 @@ use super::{
     ChainLogs,
     lane::LaneMode,
     log::{Fetch, StoredEntry, Wanted},
+    timing::TRANSIT_TIME,
 };
 use crate::{
     base::{ids::Part, limits::LINK_DELIVERY_TIMEOUT},
@@ -45,22 +46,17 @@ impl ChainLogs {
         let log = &self.logs[&id];
         let cursor = &log.cursors[part];
         let patient_until = cursor.caught_up_at.max(self.lanes[part].since) + LINK_DELIVERY_TIMEOUT;
-        let is_patient = self.now < patient_until;
-        let is_omitted = |entry: StoredEntry| entry.cause == HoleCause::Omitted;
-        if !(is_patient
-            && cursor.is_wanting
-            && log.entry_at(wanted.span.start).is_some_and(is_omitted))
-        {
+        let cause = || log.entry_at(wanted.span.start).map(|entry| entry.cause);
+        if cursor.search_at <= self.now || cause() != Some(HoleCause::Omitted) {
             let entry = self.entry_for(part, id, wanted)?;
             if entry.cause != HoleCause::NotFound {
                 return Some(entry);
-            } else if !is_patient {
+            } else if patient_until <= self.now {
                 return Some(StoredEntry { cause: HoleCause::Evicted, ..entry });
             }
-            self.log(id).cursors[part].is_wanting = true;
+            self.log(id).cursors[part].search_at = self.now + TRANSIT_TIME;
         }
-        let retry_at = &mut self.lanes[part].retry_at;
-        *retry_at = Some(retry_at.map_or(patient_until, |at| at.min(patient_until)));
+        self.lanes[part].retry_at.get_or_insert(self.now + TRANSIT_TIME);
         None
     }
 
@@ -138,12 +134,8 @@ impl ChainLogs {
     pub(super) fn handle_fetched(&mut self, source: Part, id: MessageLogId, entry: StoredEntry) {
         let Some(log) = self.logs.get_mut(&id) else { return };
         let slot = &mut log.cursors[source].fetch;
-        let Some(fetch) = slot
-            .as_mut()
-            .filter(|it| it.missing.span.start == entry.span.start && !it.missing.span.is_empty())
-        else {
-            return;
-        };
+        let is_next = |span: &Range<_>| span.start == entry.span.start && !span.is_empty();
+        let Some(fetch) = slot.as_mut().filter(|it| is_next(&it.missing.span)) else { return };
         fetch.missing.span.start = entry.span.end;
         let mut entry = StoredEntry { date: entry.date.min(fetch.sent_at), ..entry };
         let bytes = &mut self.lanes[source].fetched_bytes;

@@ -4,13 +4,9 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    super::{
-        clock::LocalTime,
-        timing::{HISTORY_TIME, RETRY_INTERVAL, TRANSIT_TIME},
-        trust::BatchProof,
-    },
-    ChainLogs,
+    BatchProof, ChainLogs, LocalTime,
     log::StoredEntry,
+    timing::{HISTORY_TIME, RETRY_INTERVAL, TRANSIT_TIME},
 };
 use crate::{
     base::limits::ALONE_LINGER,
@@ -58,7 +54,7 @@ impl ChainLogs {
             self.early.bytes += entry.cost();
             self.early.waiting.insert((frame.log, frame.span.start), (entry, self.now));
             self.early.sweep_at.get_or_insert(self.now + RETRY_INTERVAL);
-            self.inbox.schedule(frame.log);
+            self.inbox.pending.logs.insert(frame.log);
         }
         is_kept
     }
@@ -72,7 +68,7 @@ impl ChainLogs {
             let end = self.log(id).end;
             self.early.bytes -= entry.cost();
             if position == end && at + TRANSIT_TIME <= self.now {
-                self.append_received(id, entry);
+                self.append(id, entry);
             } else if position >= end && self.now < at + HISTORY_TIME {
                 self.early.bytes += entry.cost();
                 self.early.waiting.insert((id, position), (entry, at));
@@ -92,7 +88,7 @@ impl ChainLogs {
         let Some(log) = self.logs.get_mut(&id) else { return };
         let reached = log.delivered_early.min(log.end);
         if log.delivered < reached {
-            log.delivered = reached;
+            log.deliver_until(reached, self.id.filter(|_| self.is_receiving));
             self.touch(id);
         }
     }
@@ -109,12 +105,9 @@ impl ChainLogs {
     /// Returns whether a message that this node has delivered early has yet to get its receipt.
     pub(crate) fn owes_receipt(&self) -> bool {
         self.early.waiting.iter().any(|((id, position), (entry, at))| {
+            let ahead = self.logs.get(id).map(|log| log.end..log.delivered_early);
             entry.chunk.as_ref().is_some_and(|chunk| chunk.to.is_some() && chunk.to == self.id)
-                && self
-                    .logs
-                    .get(id)
-                    .is_some_and(|it| (it.end..it.delivered_early).contains(position))
-                && self.now < *at + ALONE_LINGER
+                && ahead.is_some_and(|it| it.contains(position) && self.now < *at + ALONE_LINGER)
         })
     }
 }

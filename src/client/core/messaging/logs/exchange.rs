@@ -3,14 +3,10 @@
 use std::sync::Arc;
 
 use super::{
-    super::{
-        clock::LocalTime,
-        timing::{ACK_INTERVAL, REFRESH_INTERVAL},
-        trust::BatchProof,
-    },
-    ChainLogs, PlantedFault,
+    BatchProof, ChainLogs, LocalTime, PlantedFault,
     lane::{LaneMode, LaneState},
     log::{LaneCursor, StoredEntry, Wanted},
+    timing::{ACK_INTERVAL, REFRESH_INTERVAL},
 };
 use crate::{
     base::{
@@ -42,6 +38,10 @@ impl ChainLogs {
         self.lanes[part].mode
     }
 
+    pub(crate) fn handle_link_opened(&mut self, part: Part) {
+        self.lanes[part].opened_at = self.now;
+    }
+
     pub(super) fn set_modes(&mut self, modes: Sides<LaneMode>) {
         let mut has_changed = false;
         for part in [Part::Tail, Part::Head] {
@@ -51,23 +51,20 @@ impl ChainLogs {
             }
             has_changed = true;
             if self.logs[&self.own].unstable_bytes == 0 {
-                self.outbox.handle_progress(self.now);
+                self.outbox.progress_at = self.now;
             }
             let summary = mode.is_linked().then(|| self.summary());
-            let (old, since) = (&self.lanes[part], self.now);
-            let awaited_since = old.awaits_since(since);
-            self.lanes[part] =
-                LaneState { mode, summary, since, awaited_since, ..LaneState::default() };
+            let (opened_at, since) = (self.lanes[part].opened_at, self.now);
+            self.lanes[part] = LaneState { mode, summary, since, opened_at, ..Default::default() };
             let logs: Vec<_> = self.logs.keys().copied().collect();
             logs.into_iter().for_each(|id| self.abandon_fetch(part.opposite(), id));
-            // Other nodes may be on this side now, so the acknowledgements of the old ones are
-            // void.
+            // Other nodes may be on this side now, so earlier acknowledgements are void.
             for log in self.logs.values_mut() {
                 let sent = if mode.is_linked() { LogOffset::default() } else { log.stable };
                 // A member that returns may lack stable entries too, and a flush waits for it.
                 let acked = if log.entries.is_empty() { log.stable } else { sent };
                 log.cursors[part] = LaneCursor { sent, acked, ..LaneCursor::default() };
-                log.cursors[part.opposite()].is_wanting = false;
+                log.cursors[part.opposite()].search_at = self.now;
             }
         }
         if has_changed {
@@ -153,7 +150,7 @@ impl ChainLogs {
                 self.touch(id);
             }
             ControlFrame::Busy => {
-                self.outbox.handle_progress(self.now);
+                self.outbox.progress_at = self.now;
                 self.lanes[part.opposite()].is_busy = true;
             }
         }
@@ -161,18 +158,16 @@ impl ChainLogs {
 
     /// Notes that the addressee, on one side, has a chunk, and tells the other side.
     fn handle_receipt(&mut self, id: MessageLogId, position: LogOffset, part: Part) {
-        let is_linked = self.lanes[part.opposite()].mode.is_linked();
         let log = self.log(id);
+        let fits = position < log.end || log.receipts.range(log.end..).count() < RECEIPTS_AHEAD_MAX;
         let is_news = match log.chunk_at(position) {
             Some(chunk) => chunk.to.is_some() && !std::mem::replace(&mut chunk.is_received, true),
             // The chunk has passed through to a member that was catching up, or taken a shortcut.
             None => log.entry_at(position).is_none_or(|hole| hole.cause == HoleCause::Omitted),
         };
-        // The neighbour may have the chunk, although it has not said so yet.
-        let limit = if position < log.end { RECEIPTS_MAX } else { RECEIPTS_AHEAD_MAX };
-        let receipts = &mut log.cursors[part.opposite()].receipts;
-        if is_news && is_linked && receipts.len() < limit {
-            receipts.insert(position);
+        if is_news && fits && log.receipts.len() < RECEIPTS_MAX {
+            log.receipts.insert(position);
+            log.cursors[part.opposite()].receipts.insert(position);
         }
         if id == self.own {
             self.outcomes.handle_receipt(position);
@@ -194,51 +189,26 @@ impl ChainLogs {
             log.delivered = span.start;
         }
         if is_own || span.end <= log.end || (chunk.is_some() && span.start < log.end) {
-            return self.handle_duplicate(part, id, span.start, chunk.map(|it| it.is_received));
+            // The neighbour did not know that this node has it, and may lack its progress too.
+            let cursor = &mut log.cursors[part];
+            (cursor.reported, cursor.reported_doubt) = (LogProgress::default(), 0);
+            if chunk.is_some_and(|chunk| chunk.is_received) {
+                self.handle_receipt(id, span.start, part);
+            } else if log.chunk_at(span.start).is_some_and(|chunk| chunk.is_received) {
+                log.cursors[part].receipts.insert(span.start);
+            }
+            return self.touch(id);
         }
         (log.sender, log.arrived_on) = (sender, Some(part));
         let skipped = log.end..if chunk.is_some() { span.start } else { span.end };
         if !skipped.is_empty() {
             let date =
                 if cause == HoleCause::Omitted { date.min(LocalTime::BEFORE_START) } else { date };
-            self.append_received(id, StoredEntry { date, ..hole(skipped) });
+            self.append(id, StoredEntry { date, ..hole(skipped) });
         }
         if chunk.is_some() {
-            self.append_received(id, StoredEntry { chunk, proof, ..hole(span) });
+            self.append(id, StoredEntry { chunk, proof, ..hole(span) });
         }
-    }
-
-    /// Appends another sender's entry, and gives a receipt if it is for this process.
-    pub(super) fn append_received(&mut self, id: MessageLogId, mut entry: StoredEntry) {
-        let (own_id, log) = (self.id.filter(|_| self.is_receiving), self.log(id));
-        entry.is_owed = log.judge(&entry);
-        if let Some(chunk) = entry.chunk.as_mut().filter(|it| it.to.is_some() && it.to == own_id)
-            && entry.is_owed
-        {
-            chunk.is_received = true;
-            // After a repair or a shortcut, the sender may lie on either side.
-            log.cursors.iter_mut().for_each(|it| _ = it.receipts.insert(entry.span.start));
-        }
-        self.append(id, entry);
-    }
-
-    /// The neighbour did not know that this node has the entry, so it may lack its progress too.
-    fn handle_duplicate(
-        &mut self,
-        part: Part,
-        id: MessageLogId,
-        position: LogOffset,
-        is_received: Option<bool>,
-    ) {
-        let log = self.log(id);
-        let cursor = &mut log.cursors[part];
-        (cursor.reported, cursor.reported_doubt) = (LogProgress::default(), 0);
-        if is_received == Some(true) {
-            self.handle_receipt(id, position, part);
-        } else if log.chunk_at(position).is_some_and(|chunk| chunk.is_received) {
-            log.cursors[part].receipts.insert(position);
-        }
-        self.touch(id);
     }
 
     /// Returns the next control frame for a linked neighbour. `is_urgent` ignores the rate limit.
@@ -258,11 +228,7 @@ impl ChainLogs {
             };
             // Without an acknowledgement, which must not overtake the receipts that it covers.
             let log = self.log(id);
-            let received = log
-                .entries
-                .iter()
-                .filter(|entry| entry.chunk.as_ref().is_some_and(|chunk| chunk.is_received));
-            log.cursors[part].receipts.extend(received.map(|entry| entry.span.start));
+            log.cursors[part].receipts.extend(&log.receipts);
             let progress = LogProgress { have: log.end, ..LogProgress::default() };
             self.lanes[part].changed.insert(id);
             return Some(ControlFrame::Progress(id, progress));
@@ -293,11 +259,8 @@ impl ChainLogs {
             return Some(ControlFrame::Receipt(id, position));
         }
         if let Some(Wanted { span, since }) = cursor.fetch.as_mut().and_then(|it| it.request()) {
-            return Some(ControlFrame::Fetch {
-                log: id,
-                span,
-                age: self.lanes[part].age_of(since),
-            });
+            let age = self.lanes[part].age_of(since);
+            return Some(ControlFrame::Fetch { log: id, span, age });
         }
         let progress = LogProgress { acked, loss: log.loss.clone(), ..LogProgress::default() };
         let is_shared = log.cursors[part].sent > LogOffset::default() || log.is_alive(self.now);
@@ -319,7 +282,7 @@ impl ChainLogs {
     /// Tells the senders that a full queue is not a fault.
     pub(super) fn signal_busy_reader(&mut self) {
         for lane in self.lanes.iter_mut() {
-            lane.is_busy |= self.inbox.is_blocked() && lane.next_busy_at <= self.now;
+            lane.is_busy |= !self.inbox.blocked.is_empty() && lane.next_busy_at <= self.now;
         }
     }
 
@@ -352,7 +315,9 @@ impl ChainLogs {
             let to = entry.chunk.as_ref().and_then(|chunk| chunk.to);
             // A message for another node is accounted for by its receipt.
             let is_plain = entry.chunk.as_ref().is_none_or(|it| it.kind == MessageKind::Plain);
-            let is_wanted = entry.is_owed && is_plain && (to.is_none() || to == mode.neighbour());
+            // Members behind a gap may be older than this node.
+            let is_owed = entry.is_owed || !mode.has_neighbour();
+            let is_wanted = is_owed && is_plain && (to.is_none() || to == mode.neighbour());
             let chunk = entry.chunk.filter(|chunk| {
                 is_wanted && mode.has_neighbour() && chunk.length <= LINK_MESSAGE_BYTES_MAX
             });
@@ -370,7 +335,6 @@ impl ChainLogs {
                 self.outbox.handle_acked(entry.span.end, self.now);
             }
             self.handle_receipt(id, entry.span.start, part);
-            self.touch(id);
             if !chunk.is_received {
                 let broadcast = BroadcastId { origin: id.0, count: messages.end };
                 return Some((to.is_none().then_some(broadcast), chunk.bytes));

@@ -7,14 +7,14 @@ use std::{
 };
 
 use super::{
-    super::{clock::LocalTime, timing::TRANSFER_TIME_MAX, trust::BatchProof},
-    ChainLogs, PlantedFault,
-    log::{ENTRY_OVERHEAD_BYTES, Rotation, StoredEntry},
+    BatchProof, ChainLogs, LocalTime, PlantedFault,
+    log::{ENTRY_OVERHEAD_BYTES, Rotation, SenderLog, StoredEntry},
+    timing::TRANSFER_TIME_MAX,
 };
 use crate::{
     base::ids::{MemberId, Part},
     wire::{
-        direct::ENVELOPE_BYTES,
+        direct::LogLength,
         multicast::{MessageKind, MessageLogId},
     },
 };
@@ -47,7 +47,7 @@ pub(crate) struct LogMessage {
 }
 
 /// A log, and its length after a message.
-pub(crate) type LogPlace = (MessageLogId, u64);
+pub(crate) type LogPlace = (MessageLogId, LogLength);
 
 /// What a log has for this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +57,8 @@ pub(crate) enum Delivery {
     Gap {
         from: Option<MemberId>,
         messages: u64,
+        /// The log's length after its last hole, which may have been any message.
+        hole_end: LogLength,
     },
 }
 
@@ -73,9 +75,9 @@ struct PartialMessage {
 /// The state of delivery to the application.
 #[derive(Debug, Default)]
 pub(super) struct Inbox {
-    pending: Rotation,
+    pub(super) pending: Rotation,
     /// Logs whose next message waits for the reader.
-    blocked: BTreeSet<MessageLogId>,
+    pub(super) blocked: BTreeSet<MessageLogId>,
     partial: BTreeMap<MessageLogId, PartialMessage>,
     pub(super) partial_bytes: usize,
     /// Missed messages that have not been returned as a gap.
@@ -86,14 +88,6 @@ pub(super) struct Inbox {
 }
 
 impl Inbox {
-    pub(super) fn schedule(&mut self, id: MessageLogId) {
-        self.pending.logs.insert(id);
-    }
-
-    pub(super) fn is_blocked(&self) -> bool {
-        !self.blocked.is_empty()
-    }
-
     pub(super) fn push_loopback(&mut self, bytes: Vec<u8>) {
         self.loopback_bytes += bytes.len() + ENTRY_OVERHEAD_BYTES;
         self.loopback.push_back(bytes);
@@ -124,29 +118,31 @@ impl ChainLogs {
         }
         loop {
             if let Some((id, messages)) = self.inbox.gaps.pop_first() {
-                let log = self.log(id);
-                return Some((
-                    (id, log.missed_until),
-                    Delivery::Gap { from: log.sender, messages },
-                ));
+                let SenderLog { sender: from, missed_until, hole_end, .. } = *self.log(id);
+                let gap = Delivery::Gap { from, messages, hole_end: LogLength(hole_end) };
+                return Some(((id, LogLength(missed_until)), gap));
             }
             if reader != ReaderState::Full
                 && let Some(bytes) = self.inbox.pop_loopback()
             {
                 if reader == ReaderState::Ready {
                     let message = LogMessage { from: self.id, bytes, ..LogMessage::default() };
-                    return Some(((self.own, 0), Delivery::Message(message)));
+                    return Some(((self.own, LogLength::ZERO), Delivery::Message(message)));
                 }
-                *self.inbox.gaps.entry(self.own).or_default() += 1;
-                self.log(self.own).sender = self.id;
-                self.outcomes.tally.lost += 1;
+                self.miss_own();
                 continue;
             }
             let id = self.inbox.pending.next_turn()?;
             if let Some((count, message)) = self.deliver_next(id, reader) {
-                return Some(((id, count), Delivery::Message(message)));
+                return Some(((id, LogLength(count)), Delivery::Message(message)));
             }
         }
+    }
+
+    /// Reports that this node has missed a message to itself.
+    pub(crate) fn miss_own(&mut self) {
+        *self.inbox.gaps.entry(self.own).or_default() += 1;
+        self.outcomes.tally.lost += 1;
     }
 
     /// Passes a log's next entry, and returns the message that this completes.
@@ -174,7 +170,7 @@ impl ChainLogs {
             let log = self.log(id);
             (log.delivered_early, log.is_current) = (entry.span.end, true);
         } else {
-            self.log(id).delivered = entry.span.end;
+            self.log(id).deliver_until(entry.span.end, to.filter(|_| is_wanted));
         }
         if is_meant && entry.is_owed && !is_wanted && to.is_some() {
             self.log(id).add_missed(entry.messages());
@@ -199,15 +195,17 @@ impl ChainLogs {
             PartialMessage { number, chunks: Vec::new(), bytes: 0, proof, updated_at }
         });
         partial.proof = partial.proof.filter(|_| entry.proof.is_some());
+        if entry.chunk.is_none() {
+            self.log(id).hole_end = messages.end;
+        }
         let Some(chunk) = entry.chunk.filter(|chunk| {
             let span = start.span(chunk.length);
-            let is_ready = reader == ReaderState::Ready;
             let is_taken = match chunk.kind {
-                MessageKind::Plain => is_ready && chunk.length <= self.limits.message,
-                MessageKind::Sealed => {
-                    is_ready && chunk.length <= self.limits.message + ENVELOPE_BYTES
+                MessageKind::Plain => {
+                    reader == ReaderState::Ready && chunk.length <= self.limits.message
                 }
-                // It needs no room in the reader's queue.
+                // A barrier may wait for the number inside.
+                MessageKind::Sealed => true,
                 MessageKind::Barrier => is_last,
                 MessageKind::Signed => false,
             };
@@ -237,13 +235,13 @@ impl ChainLogs {
     }
 
     /// Takes back the message that was just returned with `count`, because the node cannot use it.
-    pub(crate) fn refuse(&mut self, id: MessageLogId, count: u64) {
+    pub(crate) fn refuse(&mut self, id: MessageLogId, LogLength(count): LogLength) {
         self.miss(id, count - 1..count, "it is unverified, or does not open");
         self.touch(id);
     }
 
     /// Tells only the sender that a message is lost, because the reader has been told already.
-    pub(crate) fn report_lost(&mut self, id: MessageLogId, count: u64) {
+    pub(crate) fn report_lost(&mut self, id: MessageLogId, LogLength(count): LogLength) {
         self.log(id).add_missed(count - 1..count);
         self.touch(id);
     }

@@ -3,11 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::{
-    super::{
-        clock::LocalTime,
-        timing::{REPAIR_TIME, TRANSIT_TIME},
-    },
+    LocalTime,
     log::{Rotation, SenderLog},
+    timing::TRANSIT_TIME,
 };
 use crate::{
     base::ids::{MemberId, Part},
@@ -59,8 +57,8 @@ pub(super) struct LaneState {
     /// When the mode began, and whether the neighbour has been told how old this node was then.
     pub(super) since: LocalTime,
     pub(super) has_sent_uptime: bool,
-    /// Since when this node had awaited the link. The neighbour cannot have seen it begin earlier.
-    pub(super) awaited_since: LocalTime,
+    /// When this node began to connect. The neighbour cannot have seen the link come up earlier.
+    pub(super) opened_at: LocalTime,
     /// The neighbour wants nothing that was sent before this. An older release wants all.
     pub(super) wants_since: Option<LocalTime>,
     /// The logs that remain of this node's summary, until it has been sent.
@@ -106,15 +104,6 @@ impl LaneState {
         self.next_batch_at.filter(|_| !self.changed.is_empty())
     }
 
-    /// Returns since when a link has been awaited. A side that breaks goes on waiting.
-    pub(super) fn awaits_since(&self, now: LocalTime) -> LocalTime {
-        match self.mode {
-            LaneMode::Waiting => self.since,
-            LaneMode::Broken => self.awaited_since,
-            LaneMode::Linked(_) | LaneMode::Bridged(_) | LaneMode::End => now,
-        }
-    }
-
     /// Returns how long before the link a time was.
     pub(super) fn age_of(&self, time: LocalTime) -> u64 {
         self.since.millis_since(time).min(AGE_MAX)
@@ -123,22 +112,6 @@ impl LaneState {
     /// Returns the earliest time that the neighbour can mean by an age. This only limits what it is
     /// sent: it decides by their dates which entries it is owed.
     pub(super) fn time_of(&self, age: u64) -> LocalTime {
-        let began =
-            self.awaited_since.clamp(self.since - REPAIR_TIME, self.since - TRANSIT_TIME / 2);
-        began.minus_millis(age)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_link_just_after_a_side_has_broken_was_awaited_all_the_time() {
-        let waiting = LaneState::default();
-        let since = LocalTime::START + 3 * REPAIR_TIME;
-        let awaited_since = waiting.awaits_since(since);
-        let broken = LaneState { mode: LaneMode::Broken, since, awaited_since, ..waiting };
-        assert_eq!(broken.awaits_since(since + TRANSIT_TIME), LocalTime::START);
+        self.opened_at.min(self.since - TRANSIT_TIME / 2).minus_millis(age)
     }
 }

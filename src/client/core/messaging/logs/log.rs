@@ -96,8 +96,8 @@ impl Fetch {
 pub(super) struct LaneCursor {
     /// The neighbour has, or has been sent, all entries before this.
     pub(super) sent: LogOffset,
-    /// Whether it lacks chunks that were not found, and when it last had more than it was sent.
-    pub(super) is_wanting: bool,
+    /// When to search again for chunks that it lacks, and when it last had more than it was sent.
+    pub(super) search_at: LocalTime,
     pub(super) caught_up_at: LocalTime,
     /// All nodes on this side have processed all entries before this.
     pub(super) acked: LogOffset,
@@ -137,6 +137,9 @@ pub(super) struct SenderLog {
     pub(super) signed_at: Option<u64>,
     /// Gap events have covered the messages below this number.
     pub(super) missed_until: u64,
+    pub(super) hole_end: u64,
+    /// The chunks that their addressees have, among the kept entries and holes.
+    pub(super) receipts: BTreeSet<LogOffset>,
     pub(super) cursors: Sides<LaneCursor>,
     pub(super) loss: LossReport,
     /// The lost messages below this number are only given up, and may still arrive.
@@ -167,6 +170,20 @@ impl SenderLog {
     /// Returns the position of the next entry for the application.
     pub(super) fn next_to_deliver(&self) -> LogOffset {
         self.delivered.max(self.delivered_early)
+    }
+
+    /// Passes the entries before a position, with a receipt for those that are for `reader`.
+    pub(super) fn deliver_until(&mut self, until: LogOffset, reader: Option<MemberId>) {
+        let passed = self.index_of(self.delivered)..self.index_of(until);
+        for entry in self.entries.range_mut(passed).filter(|it| it.is_owed && reader.is_some()) {
+            if let Some(chunk) = entry.chunk.as_mut().filter(|chunk| chunk.to == reader) {
+                chunk.is_received = true;
+                self.receipts.insert(entry.span.start);
+                // After a repair or a shortcut, the sender may lie on either side.
+                self.cursors.iter_mut().for_each(|it| _ = it.receipts.insert(entry.span.start));
+            }
+        }
+        self.delivered = until;
     }
 
     /// Returns the entry that covers a position. Evicted entries form a hole.
@@ -206,8 +223,8 @@ impl SenderLog {
         let Some(entry) = self.entries.pop_front() else { return 0 };
         self.stable_count -= 1;
         self.evicted = (entry.sent_at, entry.is_owed);
-        for cursor in self.cursors.iter_mut() {
-            cursor.receipts.remove(&entry.span.start);
+        for position in self.receipts.extract_if(..entry.span.end, |_| true) {
+            self.cursors.iter_mut().for_each(|cursor| _ = cursor.receipts.remove(&position));
         }
         if self.entries.len() < self.entries.capacity() / 4 {
             self.entries.shrink_to(self.entries.len() * 2);

@@ -42,11 +42,12 @@ pub(crate) use self::{
     lane::LaneMode,
     log::ENTRY_OVERHEAD_BYTES,
     outbox::WaitingMessage,
-    outcome::{LossTally, Unreached},
+    outcome::LossTally,
 };
 use super::{
     clock::LocalTime,
-    timing::{ACK_INTERVAL, TICK_INTERVAL},
+    timing::{self, ACK_INTERVAL, TICK_INTERVAL},
+    trust::BatchProof,
 };
 use crate::{
     base::{
@@ -55,6 +56,7 @@ use crate::{
     },
     wire::{
         certificate::MemberCertificate,
+        direct::LogLength,
         multicast::{LogOffset, MessageLogId},
     },
 };
@@ -115,7 +117,7 @@ pub(crate) enum PlantedFault {
 }
 
 /// One node's part in end-to-end delivery. [`Self::drive`] must precede each batch of calls.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct ChainLogs {
     pub(crate) limits: LogLimits,
     /// Whether the application takes messages. Otherwise the node is owed none.
@@ -141,24 +143,8 @@ pub(crate) struct ChainLogs {
 
 impl ChainLogs {
     pub(crate) fn new(own: MessageLogId) -> Self {
-        Self {
-            limits: LogLimits::default(),
-            is_receiving: true,
-            own,
-            id: None,
-            logs: BTreeMap::from([(own, SenderLog::default())]),
-            lanes: Sides::default(),
-            audience: Audience::default(),
-            outbox: OwnMessages::default(),
-            outcomes: Outcomes::default(),
-            inbox: Inbox::default(),
-            early: EarlyEntries::default(),
-            signed_until: LogOffset::default(),
-            retention: Retention::default(),
-            now: LocalTime::START,
-            resumed_at: LocalTime::START,
-            planted: None,
-        }
+        let logs = BTreeMap::from([(own, SenderLog::default())]);
+        Self { is_receiving: true, own, logs, ..Self::default() }
     }
 
     pub(crate) fn own_log(&self) -> MessageLogId {
@@ -181,14 +167,19 @@ impl ChainLogs {
         u32::try_from(self.now.millis_since(time)).unwrap_or(u32::MAX)
     }
 
-    /// Returns how many messages of a log this node has passed.
-    pub(crate) fn passed(&self, id: MessageLogId) -> u64 {
-        self.logs.get(&id).map_or(0, |log| log.next_to_deliver().message())
+    /// Returns how much of a log this node has passed.
+    pub(crate) fn passed(&self, id: MessageLogId) -> LogLength {
+        LogLength(self.logs.get(&id).map_or(0, |log| log.next_to_deliver().message()))
     }
 
     /// Returns when an entry of a log last arrived.
     pub(crate) fn appended_at(&self, id: MessageLogId) -> LocalTime {
         self.logs.get(&id).map_or(LocalTime::START, |log| log.active_at)
+    }
+
+    /// Returns the date of a log's newest entry.
+    pub(crate) fn newest_date(&self, id: MessageLogId) -> LocalTime {
+        self.logs.get(&id).and_then(|log| log.sent_at).unwrap_or(self.now)
     }
 
     /// Notes that a member has not left, and how long this node may go on believing that.
@@ -225,7 +216,7 @@ impl ChainLogs {
         if now >= std::mem::replace(&mut self.now, now) + 2 * TICK_INTERVAL {
             self.resumed_at = now;
             if self.is_ticking() {
-                self.outbox.handle_progress(now);
+                self.outbox.progress_at = now;
                 self.audience.handle_pause(now);
             }
         }

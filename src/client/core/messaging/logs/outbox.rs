@@ -6,17 +6,14 @@ use std::{
 };
 
 use super::{
-    super::{
-        clock::LocalTime,
-        timing::{ABSENCE_MAX, HISTORY_TIME, REPAIR_TIME, TRANSIT_TIME},
-        trust::Keyring,
-    },
-    ChainLogs,
+    super::trust::Keyring,
+    ChainLogs, LocalTime,
     exchange::ProvenEntry,
     lane::LaneMode,
     log::{ENTRY_OVERHEAD_BYTES, StoredEntry},
-    outcome::{LossTally, Unreached},
+    outcome::LossTally,
     owed::Claimants,
+    timing::{ABSENCE_MAX, HISTORY_TIME, REPAIR_TIME, TRANSIT_TIME},
 };
 use crate::{
     base::{
@@ -26,7 +23,9 @@ use crate::{
             RELIABLE_BYTES_MAX,
         },
     },
+    client::node_event::NodeEvent,
     wire::{
+        direct::LogLength,
         multicast::{LogOffset, MessageChunk, MessageKind, MessageLogId},
         signed::{BATCH_CHUNKS_MAX, chunk_digest},
     },
@@ -71,7 +70,7 @@ pub(super) struct OwnMessages {
     /// Bytes acknowledged since the last pause, by which the window has grown.
     growth: usize,
     /// When an acknowledgement last advanced, or the first unstable entry was appended.
-    progress_at: LocalTime,
+    pub(super) progress_at: LocalTime,
     /// The highest acknowledgement that a neighbour has sent, or what an older one was given.
     shared_until: LogOffset,
     /// Since when the node has had no neighbour, and expected none.
@@ -88,10 +87,6 @@ impl OwnMessages {
 
     pub(super) fn handle_acked(&mut self, acked: LogOffset, now: LocalTime) {
         (self.shared_until, self.progress_at) = (self.shared_until.max(acked), now);
-    }
-
-    pub(super) fn handle_progress(&mut self, now: LocalTime) {
-        self.progress_at = now;
     }
 
     fn pop(&mut self) {
@@ -119,7 +114,7 @@ impl ChainLogs {
             return self.inbox.push_loopback(message.bytes);
         }
         if message.is_auxiliary {
-            self.outcomes.mark_auxiliary(self.accepted());
+            self.outcomes.mark_auxiliary(self.accepted().0);
         }
         self.outbox.queued_bytes += message.cost();
         self.outbox.queue.push_back(message);
@@ -228,24 +223,21 @@ impl ChainLogs {
     }
 
     pub(super) fn note_large_message(&mut self, id: MessageLogId, entry: &StoredEntry) {
-        match entry
-            .chunk
-            .as_ref()
-            .filter(|chunk| chunk.length > self.limits.large_min && !entry.is_last())
-        {
-            Some(&MessageChunk { stamp, length, .. }) => {
+        match entry.chunk.as_ref().filter(|_| !entry.is_last()) {
+            Some(&MessageChunk { stamp, length, .. }) if length > self.limits.large_min => {
                 let expires_at = self.now + REPAIR_TIME;
                 self.outbox.clock = self.outbox.clock.max(stamp).min(u64::MAX >> 3);
                 self.outbox.large.insert(id, LargeMessage { stamp, length, expires_at });
             }
-            None => _ = self.outbox.large.remove(&id),
+            Some(_) | None => _ = self.outbox.large.remove(&id),
         }
     }
 
     /// Ends the wait of the oldest message for a neighbour. If it is owed, the history keeps it.
     fn retire_oldest(&mut self) {
-        let Some(since) = self.outbox.queue.front().map(|it| it.since) else { return };
-        if matches!(self.claimants(since), Claimants::Nobody | Claimants::Unknown) {
+        let Some(&WaitingMessage { since, kind, .. }) = self.outbox.queue.front() else { return };
+        let is_unclaimed = matches!(self.claimants(since), Claimants::Nobody | Claimants::Unknown);
+        if is_unclaimed && kind != MessageKind::Barrier {
             return self.drop_oldest();
         }
         let mut is_last = false;
@@ -259,28 +251,26 @@ impl ChainLogs {
         }
     }
 
-    /// Drops the oldest waiting message. A hole takes its place, so that a member that gets later
-    /// ones learns of it.
+    /// Drops the oldest waiting message. An empty envelope or a hole takes its place, so that an
+    /// addressee that gets later ones learns of it.
     fn drop_oldest(&mut self) {
-        let Some(sent_at) = self.outbox.queue.front().map(|message| message.since) else { return };
+        let Some(&WaitingMessage { to, since, .. }) = self.outbox.queue.front() else { return };
         let start = self.logs[&self.own].end;
-        let end = start.next_message();
+        let (end, kind) = (start.next_message(), MessageKind::Sealed);
+        let is_named = to.is_some() && self.id.is_none() && start.chunk() == 0;
+        let chunk = is_named.then(|| MessageChunk { to, kind, ..MessageChunk::default() });
         self.give_up(self.own, start);
         self.outbox.pop();
         self.outcomes.count_dropped(start.message(), self.has_two_ends());
         let log = self.log(self.own);
-        match log.entries.back_mut().filter(|last| last.chunk.is_none()) {
-            Some(hole) => {
-                (hole.span.end, hole.sent_at) = (end, sent_at.max(hole.sent_at));
-                hole.date = hole.sent_at;
-                (log.end, log.delivered, log.stable) = (end, end, end);
-                self.touch(self.own);
-            }
-            None => {
-                self.append_own(StoredEntry::hole(start..end, sent_at, true));
-                self.stabilise(self.own, end);
-            }
+        if let Some(hole) = log.entries.back_mut().filter(|it| it.chunk.is_none() && !is_named) {
+            let date = since.max(hole.sent_at);
+            (hole.span.end, hole.sent_at, hole.date) = (end, date, date);
+            (log.end, log.delivered, log.stable) = (end, end, end);
+            return self.touch(self.own);
         }
+        self.append_own(StoredEntry { chunk, ..StoredEntry::hole(start..end, since, true) });
+        self.stabilise(self.own, end);
     }
 
     /// Gives up messages that have waited too long for a neighbour or an acknowledgement.
@@ -330,26 +320,26 @@ impl ChainLogs {
     }
 
     /// Returns the number of messages accepted so far, which marks a flush.
-    pub(crate) fn accepted(&self) -> u64 {
-        self.logs[&self.own].end.message() + self.outbox.queue.len() as u64
+    pub(crate) fn accepted(&self) -> LogLength {
+        LogLength(self.logs[&self.own].end.message() + self.outbox.queue.len() as u64)
     }
 
     /// Returns the number of own messages that are stable.
-    pub(crate) fn stable_count(&self) -> u64 {
-        self.logs[&self.own].stable.message()
+    pub(crate) fn stable_count(&self) -> LogLength {
+        LogLength(self.logs[&self.own].stable.message())
     }
 
     /// Returns when the last of the first `count` messages was sent, as its addressees are told.
-    pub(crate) fn sent_at(&self, count: u64) -> LocalTime {
+    pub(crate) fn sent_at(&self, LogLength(count): LogLength) -> LocalTime {
         let entry = self.logs[&self.own].entry_at(LogOffset::of_message(count.saturating_sub(1)));
         entry.map_or(self.now, |entry| entry.sent_at)
     }
 
     /// Returns whether the fate of the first `count` messages is known.
-    pub(crate) fn try_flush(&mut self, count: u64) -> bool {
+    pub(crate) fn try_flush(&mut self, LogLength(count): LogLength) -> bool {
         let settled = if self.outbox.alone_since.is_some() { self.flush_alone(count) } else { 0 };
         self.outcomes.expire_questions(self.audience.is_known, self.now);
-        self.stable_count() + settled >= count
+        self.stable_count().0 + settled >= count
             && self.inbox.loopback_bytes == 0
             && !self.is_member_catching_up(count)
             && self.outcomes.try_settle(count)
@@ -396,11 +386,8 @@ impl ChainLogs {
     pub(crate) fn abandon(&mut self) {
         self.outcomes.tally.lost += std::iter::from_fn(|| self.inbox.pop_loopback()).count() as u64;
         while let Some(message) = self.outbox.queue.front() {
-            if self.claimants(message.since) == Claimants::Absent {
-                self.retire_oldest();
-            } else {
-                self.drop_oldest();
-            }
+            let is_kept = self.claimants(message.since) == Claimants::Absent;
+            if is_kept { self.retire_oldest() } else { self.drop_oldest() }
         }
         self.give_up(self.own, self.logs[&self.own].end);
         self.outcomes.expire_questions(self.audience.is_known, LocalTime::MAX);
@@ -418,7 +405,7 @@ impl ChainLogs {
     }
 
     /// Returns the next news of messages that have not met their addressee.
-    pub(crate) fn poll_unreached(&mut self) -> Option<Unreached> {
-        self.outcomes.poll_notice()
+    pub(crate) fn poll_unreached(&mut self) -> Option<NodeEvent> {
+        self.outcomes.notices.pop_front()
     }
 }

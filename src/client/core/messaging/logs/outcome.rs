@@ -6,11 +6,13 @@ use std::{
 };
 
 use super::{
-    super::{clock::LocalTime, timing::ANSWER_WAIT},
+    LocalTime,
     log::{SenderLog, StoredEntry},
+    timing::ANSWER_WAIT,
 };
 use crate::{
     base::ids::MemberId,
+    client::node_event::NodeEvent,
     wire::multicast::{LogOffset, add_run},
 };
 
@@ -60,15 +62,6 @@ impl LossTally {
     }
 }
 
-/// Messages for one member that have passed the whole chain without meeting it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Unreached {
-    pub(crate) to: MemberId,
-    pub(crate) messages: u64,
-    /// Otherwise they still arrive if the member returns in time.
-    pub(crate) is_final: bool,
-}
-
 /// The accounts of own messages.
 #[derive(Debug, Default)]
 pub(super) struct Outcomes {
@@ -79,7 +72,7 @@ pub(super) struct Outcomes {
     questions: VecDeque<(MemberId, LogOffset)>,
     /// Since when the service has owed an answer.
     waiting_since: LocalTime,
-    notices: VecDeque<Unreached>,
+    pub(super) notices: VecDeque<NodeEvent>,
     /// The numbers of the latest messages that are not the application's.
     auxiliary: BTreeSet<u64>,
     /// Messages that were given up, and have been neither confirmed nor reported since.
@@ -108,8 +101,10 @@ impl Outcomes {
         let end = log.loss.lost.end.min(log.end.message() + 1);
         let start = log.loss.lost.start.max(self.counted_lost).min(end);
         let doubt = log.doubt.clamp(start, end);
-        if start < doubt {
-            self.doubted = if self.has_doubt() { self.doubted.start } else { start }..doubt;
+        // A member that returns may doubt what all who were present have confirmed.
+        let first = start.max(log.stable.message());
+        if first < doubt {
+            self.doubted = if self.has_doubt() { self.doubted.start } else { first }..doubt;
         }
         self.doubted.start = self.doubted.start.max(confirmed);
         for run in [log.missed.start..log.missed.end.min(end), doubt..end] {
@@ -178,7 +173,7 @@ impl Outcomes {
         self.waiting_since = now;
         let messages = self.unmet.range(first..).filter(|it| it.1.0 == to).count() as u64;
         if messages > 0 && self.notices.len() < ADDRESSEES_MAX {
-            self.notices.push_back(Unreached { to, messages, is_final: left.is_some() });
+            self.notices.push_back(NodeEvent::Unreached { to, messages, is_final: left.is_some() });
         }
         let Some(expected_until) = left else { return };
         for (_, (_, date)) in self.unmet.extract_if(.., |_, it| it.0 == to) {
@@ -222,9 +217,5 @@ impl Outcomes {
         self.tally.not_confirmed += open;
         self.doubted.start = doubted.end;
         true
-    }
-
-    pub(super) fn poll_notice(&mut self) -> Option<Unreached> {
-        self.notices.pop_front()
     }
 }

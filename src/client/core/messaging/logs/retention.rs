@@ -4,10 +4,10 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use super::{
-    super::{clock::LocalTime, timing::HISTORY_TIME},
-    ChainLogs, PlantedFault,
+    ChainLogs, LocalTime, PlantedFault,
     lane::LaneMode,
     log::{SenderLog, StoredEntry},
+    timing::HISTORY_TIME,
 };
 use crate::{
     base::ids::Part,
@@ -51,9 +51,9 @@ impl ChainLogs {
 
     /// Appends an entry that starts at the end of its log.
     pub(super) fn append(&mut self, id: MessageLogId, mut entry: StoredEntry) {
-        let now = self.now;
         self.note_large_message(id, &entry);
-        let log = self.log(id);
+        let (now, is_own, log) = (self.now, id == self.own, self.log(id));
+        entry.is_owed = is_own || log.judge(&entry);
         if let Some(proof) = &entry.proof {
             let last = log.entries.back().and_then(|last| last.proof.as_ref());
             let is_shared = last.is_some_and(|last| Arc::ptr_eq(last, proof));
@@ -69,6 +69,7 @@ impl ChainLogs {
         }
         (log.end, log.sent_at, log.active_at) = (entry.span.end, Some(entry.sent_at), now);
         log.unstable_bytes += cost;
+        log.receipts.extend(entry.chunk.iter().find(|it| it.is_received).map(|_| entry.span.start));
         log.entries.push_back(entry);
         self.retention.unstable_bytes += cost;
         self.retention.active_logs += usize::from(was_idle);
@@ -111,7 +112,7 @@ impl ChainLogs {
         let stable =
             log.delivered.min(self.acked(log, Part::Tail).min(self.acked(log, Part::Head)));
         if log.delivered < log.end {
-            self.inbox.schedule(id);
+            self.inbox.pending.logs.insert(id);
         }
         for part in [Part::Tail, Part::Head] {
             self.lanes[part].schedule(id, log, part);
@@ -179,11 +180,8 @@ impl ChainLogs {
 
     fn forget_idlest_log(&mut self) {
         let others = self.logs.iter().filter(|(id, _)| **id != self.own);
-        let Some((&id, log)) =
-            others.min_by_key(|(_, log)| (!log.entries.is_empty(), log.active_at))
-        else {
-            return;
-        };
+        let idlest = others.min_by_key(|(_, log)| (!log.entries.is_empty(), log.active_at));
+        let Some((&id, log)) = idlest else { return };
         self.retention.forgotten_at = self.retention.forgotten_at.max(log.signed_at);
         if !log.entries.is_empty() {
             self.stabilise(id, log.end);

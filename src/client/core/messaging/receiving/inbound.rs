@@ -2,31 +2,19 @@
 //! has to wait holds its sender back.
 
 use super::{
-    super::{
-        carrier::{Carrier, InboundMessage, PeerState},
-        clock::LocalTime,
-        logs::ReaderState,
-        timing::{HISTORY_TIME, REFRESH_INTERVAL},
-    },
+    Carrier, InboundMessage, ReaderState,
     order::{ArrivedMessage, IncomingMessages},
+    timing::{HISTORY_TIME, REFRESH_INTERVAL},
 };
 use crate::{
     base::limits::RELIABLE_BYTES_MAX,
     client::core::channel::{FrameChannel, LinkId},
-    wire::direct::{DirectAck, DirectFrame},
+    wire::direct::DirectFrame,
 };
 
 /// Messages above the first size take turns, so that those in progress stay within the second.
 const LARGE_BYTES_MIN: usize = 256 * 1024;
 const LARGE_BYTES_MAX: usize = 2 * RELIABLE_BYTES_MAX;
-
-impl PeerState {
-    fn acknowledge(&mut self, lost: u64, now: LocalTime) {
-        let lost = lost + self.ack.map_or(0, |ack| ack.lost);
-        (self.ack, self.inbound.acked_at) =
-            (Some(DirectAck { next: self.inbound.next, lost }), now);
-    }
-}
 
 impl IncomingMessages {
     /// Reads a link, and settles its next message if that is complete and in order.
@@ -63,7 +51,7 @@ impl IncomingMessages {
             bytes.map(|bytes| ArrivedMessage { from, key, bytes, part, ..Default::default() });
         let is_delivered = self.settle_addressed(net, &sender, message.order, arrived);
         let peer = net.peers.get_mut(id)?;
-        peer.inbound.next = message.order.number + 1;
+        peer.inbound.next = message.order.number.next();
         peer.acknowledge((!is_delivered).into(), now);
         Some(())
     }
@@ -91,18 +79,12 @@ impl IncomingMessages {
             };
             match (start, slot.as_mut()) {
                 (Some((order, length)), _) => {
-                    let (received, is_kept) = (bytes.len(), length <= limit);
-                    let (bytes, has_turn) =
-                        (is_kept.then_some(bytes), length <= LARGE_BYTES_MIN || !is_kept);
-                    *slot = Some(InboundMessage {
-                        order,
-                        length,
-                        received,
-                        bytes,
-                        has_turn,
-                        begun_at: now,
-                        active_at: now,
-                    });
+                    let message =
+                        slot.insert(InboundMessage { order, length, ..Default::default() });
+                    (message.received, message.begun_at, message.active_at) =
+                        (bytes.len(), now, now);
+                    message.has_turn = length <= LARGE_BYTES_MIN || length > limit;
+                    message.bytes = (length <= limit).then_some(bytes);
                 }
                 (None, Some(message)) => {
                     (message.received, message.active_at) = (message.received + bytes.len(), now);

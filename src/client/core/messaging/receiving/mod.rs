@@ -13,7 +13,7 @@ use super::{
     clock::LocalTime,
     logs::{Delivery, LogMessage, LogPlace, PlantedFault, ReaderState},
     sending::OVERTAKING_BYTES_MAX,
-    timing::{ABSENCE_MAX, HISTORY_TIME, TRANSFER_TIME_MAX, TRANSIT_TIME},
+    timing::{self, ABSENCE_MAX, HISTORY_TIME, TRANSFER_TIME_MAX, TRANSIT_TIME},
     trust::{OpenedEnvelope, SealPurpose},
 };
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
     client::core::channel::FrameLinks,
     wire::{
         certificate::MemberCertificate,
-        direct::{MessageOrder, is_envelope_start, is_withdrawal, number_in_barrier},
+        direct::{LogLength, MessageOrder, is_envelope_start, is_withdrawal, number_in_barrier},
         multicast::{MessageKind, MessageLogId},
     },
 };
@@ -57,12 +57,15 @@ impl IncomingMessages {
                 }
             }
             match net.logs.poll_delivery(reader) {
+                Some((at, Delivery::Message(it))) if it.kind == MessageKind::Sealed => {
+                    self.handle_sealed(net, at, it, reader)
+                }
                 Some((at, Delivery::Message(message))) => self.handle_logged(net, at, message),
-                Some(((log, count), Delivery::Gap { from, messages })) => {
-                    // The gap may have held a barrier.
+                Some(((log, count), Delivery::Gap { from, messages, hole_end })) => {
+                    // The gap may have held a barrier, or the message that one waits for.
                     self.sender_order(net, log);
-                    let gap = ReaderEvent::Gap { from, messages };
-                    self.pass(log, count, Parked::Event(gap));
+                    self.release(log, hole_end);
+                    self.pass(log, count, Parked::Event(ReaderEvent::Gap { from, messages }));
                 }
                 None => {
                     let id = self.unread_links.pop_front()?;
@@ -75,16 +78,18 @@ impl IncomingMessages {
     }
 
     /// Notes that a log's first `count` messages have come hop by hop, or not at all.
-    pub(super) fn handle_hop_by_hop(&mut self, net: &mut Carrier, log: MessageLogId, count: u64) {
+    pub(super) fn handle_hop_by_hop(
+        &mut self,
+        net: &mut Carrier,
+        log: MessageLogId,
+        count: LogLength,
+    ) {
         let sender = self.sender_order(net, log);
         sender.bridged = sender.bridged.max(count);
     }
 
     fn handle_logged(&mut self, net: &mut Carrier, (log, count): LogPlace, mut it: LogMessage) {
         let proof = it.proof.take().filter(|proof| net.keyring.is_fresh(proof.batch.time));
-        if it.kind == MessageKind::Sealed {
-            return self.handle_sealed(net, (log, count), it, proof.is_some());
-        }
         let LogMessage { from, kind, bytes, is_broadcast, part, is_early, .. } = it;
         let own_key = (log == net.logs.own_log()).then(|| net.keyring.own_key());
         let key = own_key.or(proof.as_ref().map(|proof| proof.signer.keys.signing));
@@ -110,14 +115,21 @@ impl IncomingMessages {
             net.logs.report_lost(log, count);
         }
         if self.parked_bytes > PARKED_BYTES_MAX {
-            self.release(log, u64::MAX);
+            self.release(log, LogLength::MAX);
         }
     }
 
-    fn handle_sealed(&mut self, net: &mut Carrier, at: LogPlace, it: LogMessage, is_fresh: bool) {
+    fn handle_sealed(
+        &mut self,
+        net: &mut Carrier,
+        at: LogPlace,
+        it: LogMessage,
+        reader: ReaderState,
+    ) {
+        let is_fresh = it.proof.as_ref().is_some_and(|it| net.keyring.is_fresh(it.batch.time));
         let ((log, count), LogMessage { mut bytes, part, is_owed, .. }) = (at, it);
         if is_envelope_start(&bytes) {
-            self.sender_order(net, log).envelope = Some((count + 1, bytes));
+            self.sender_order(net, log).envelope = Some((LogLength(count.0 + 1), bytes));
             return;
         }
         let start = self.senders.get_mut(&log).and_then(|sender| sender.envelope.take());
@@ -128,19 +140,20 @@ impl IncomingMessages {
             net.keyring.open(SealPurpose::Reliable, bytes).filter(|it| it.sender.log == log);
         let Some(OpenedEnvelope { sender, header, bytes }) = opened else {
             return if is_owed {
+                self.release(log, count);
                 net.logs.refuse(log, count)
             };
         };
         if !is_owed {
             let state = self.sender_order(net, log);
-            state.next = state.next.max(header.order.number + 1);
-            return self.release(log, 0);
+            state.next = state.next.max(header.order.number.next());
+            return self.release(log, LogLength::ZERO);
         }
         // An envelope that has waited for a newcomer is older than its signature.
         let key = (is_fresh || net.keyring.is_fresh(header.time)).then_some(sender.keys.signing);
         let order = self.sender_order(net, log);
         order.signed_at = order.signed_at.max(Some(header.time));
-        let is_refused = key.is_none() && net.keyring.is_strict;
+        let is_refused = key.is_none() && net.keyring.is_strict || reader != ReaderState::Ready;
         let is_taken = !is_refused && bytes.len() <= net.logs.limits.message;
         let from = Some(sender.member);
         let message = ArrivedMessage { from, key, bytes, part, ..Default::default() };
@@ -173,13 +186,13 @@ impl IncomingMessages {
         } else if is_awaited {
             return false;
         }
-        tracing::debug!(%from, after, "the log before an addressed message has not arrived");
+        tracing::debug!(%from, ?after, "the log before an addressed message has not arrived");
         sender.overtaken = after;
         self.release(log, follows);
-        self.add_gap(log, Some(from), after - passed);
+        self.add_gap(log, Some(from), after.0 - passed.0);
         let sender = self.sender_order(net, log);
         if sender.next < number {
-            sender.lose(number - 1);
+            sender.lose_until(number);
         }
         true
     }
@@ -203,16 +216,16 @@ impl IncomingMessages {
         let message = message.filter(|_| is_receiving && !state.has_passed(order));
         let is_delivered = message.is_some();
         if let Some(message) = message {
-            state.next = order.number + 1;
+            state.next = order.number.next();
             self.emit(log, ReaderEvent::Message(message));
         } else {
             tracing::debug!(?from, ?order, "an addressed message is late, or is not taken");
-            state.lose(order.number);
+            state.lose_until(order.number.next());
             if is_receiving && !state.has_skipped(order) {
                 self.add_gap(log, from, 1);
             }
         }
-        self.release(log, 0);
+        self.release(log, LogLength::ZERO);
         is_delivered
     }
 
@@ -224,13 +237,13 @@ impl IncomingMessages {
                 && let Some(&(count, Parked::Barrier { since, ref signer, .. })) =
                     sender.parked.front()
             {
-                // The log may yet bring the message, unless that was in a gap.
-                let appended_at = if sender.has_gap { since } else { net.logs.appended_at(log) };
-                let heard_at =
-                    appended_at.clamp(since, since + TRANSFER_TIME_MAX).max(sender.heard_at);
-                let heard_at = heard_at.max(self.resumed_at);
+                // The log may yet bring the message.
+                let appended_at = net.logs.appended_at(log).clamp(since, since + TRANSFER_TIME_MAX);
+                let heard_at = appended_at.max(sender.heard_at).max(self.resumed_at);
+                // The sender may have fallen silent long before the barrier got here.
+                let is_absent = net.logs.newest_date(log).max(sender.heard_at) + ABSENCE_MAX <= now;
                 let signer = signer.clone().filter(|_| heard_at + TRANSIT_TIME <= now);
-                let has_ended = signer.is_some_and(|it| net.has_ended(&it));
+                let has_ended = signer.is_some_and(|it| is_absent || net.has_ended(&it));
                 if now < heard_at + ABSENCE_MAX && !(has_ended && net.logs.has_all_of(log)) {
                     break;
                 }
@@ -251,7 +264,7 @@ impl IncomingMessages {
             && !self.senders.contains_key(&log)
             && let Some((&idlest, _)) = self.senders.iter().min_by_key(|(_, it)| it.active_at)
         {
-            self.release(idlest, u64::MAX);
+            self.release(idlest, LogLength::MAX);
             self.gaps.remove(&idlest);
             let signed_at = self.senders.remove(&idlest).and_then(|sender| sender.signed_at);
             signed_at.into_iter().for_each(|time| net.keyring.forget_until(time, now));

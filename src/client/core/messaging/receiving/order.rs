@@ -18,7 +18,11 @@ use crate::{
         keys::MemberKey,
     },
     client::core::channel::LinkId,
-    wire::{certificate::MemberCertificate, direct::MessageOrder, multicast::MessageLogId},
+    wire::{
+        certificate::MemberCertificate,
+        direct::{LogLength, MessageNumber, MessageOrder},
+        multicast::MessageLogId,
+    },
 };
 
 /// A message for the application.
@@ -49,7 +53,7 @@ pub(crate) enum ReaderEvent {
 
 #[derive(Debug)]
 pub(super) enum Parked {
-    Barrier { number: u64, signer: Option<Arc<MemberCertificate>>, since: LocalTime },
+    Barrier { number: MessageNumber, signer: Option<Arc<MemberCertificate>>, since: LocalTime },
     Event(ReaderEvent),
 }
 
@@ -65,23 +69,21 @@ impl Parked {
 pub(super) struct SenderOrder {
     pub(super) member: Option<MemberId>,
     /// The addressed messages below this number are settled, and these were the last to be lost.
-    pub(super) next: u64,
-    pub(super) lost: Range<u64>,
+    pub(super) next: MessageNumber,
+    pub(super) lost: Range<MessageNumber>,
     /// The log's messages below this have been overtaken, and those below `unowed` predate this
     /// node.
-    pub(super) overtaken: u64,
-    pub(super) unowed: u64,
+    pub(super) overtaken: LogLength,
+    pub(super) unowed: LogLength,
     /// Those below this have come hop by hop, past an older node, or cannot come.
-    pub(super) bridged: u64,
+    pub(super) bridged: LogLength,
     /// Each with the number that follows it in the log.
-    pub(super) parked: VecDeque<(u64, Parked)>,
-    /// Whether the log has had a gap since the oldest barrier, which may have been its message.
-    pub(super) has_gap: bool,
+    pub(super) parked: VecDeque<(LogLength, Parked)>,
     /// The length of the log at the last broadcast, and at the last gap, that were passed on.
-    broadcast_at: u64,
-    gap_at: u64,
+    broadcast_at: LogLength,
+    gap_at: LogLength,
     /// The start of an envelope, and the number of the log's message that has the rest.
-    pub(super) envelope: Option<(u64, Vec<u8>)>,
+    pub(super) envelope: Option<(LogLength, Vec<u8>)>,
     pub(super) active_at: LocalTime,
     /// When a link last brought a piece of its messages.
     pub(super) heard_at: LocalTime,
@@ -107,18 +109,17 @@ pub(crate) struct IncomingMessages {
 
 impl IncomingMessages {
     /// Passes on what the log has brought.
-    fn emit_logged(&mut self, log: MessageLogId, count: u64, arrival: ReaderEvent) {
-        match (self.senders.get_mut(&log), &arrival) {
-            (Some(sender), ReaderEvent::Gap { .. }) => sender.gap_at = count,
-            (Some(sender), ReaderEvent::Message(it)) if it.is_broadcast => {
-                sender.broadcast_at = count
-            }
-            (Some(_) | None, _) => {}
-        }
+    fn emit_logged(&mut self, log: MessageLogId, count: LogLength, arrival: ReaderEvent) {
+        let sender = self.senders.entry(log).or_default();
         match arrival {
-            ReaderEvent::Gap { from, messages } => self.add_gap(log, from, messages),
-            ReaderEvent::Message(_) => self.emit(log, arrival),
+            ReaderEvent::Gap { from, messages } => {
+                sender.gap_at = count;
+                return self.add_gap(log, from, messages);
+            }
+            ReaderEvent::Message(ref it) if it.is_broadcast => sender.broadcast_at = count,
+            ReaderEvent::Message(_) => {}
         }
+        self.emit(log, arrival);
     }
 
     pub(super) fn emit(&mut self, log: MessageLogId, arrival: ReaderEvent) {
@@ -134,12 +135,11 @@ impl IncomingMessages {
     }
 
     /// Takes what the log has brought, and passes it on unless it is behind a barrier.
-    pub(super) fn pass(&mut self, log: MessageLogId, count: u64, item: Parked) {
+    pub(super) fn pass(&mut self, log: MessageLogId, count: LogLength, item: Parked) {
         let is_parking = self.parking.contains(&log);
         match (item, self.senders.get_mut(&log)) {
             (Parked::Event(arrival), _) if !is_parking => self.emit_logged(log, count, arrival),
             (item, Some(sender)) => {
-                sender.has_gap |= matches!(item, Parked::Event(ReaderEvent::Gap { .. }));
                 self.parked_bytes += item.cost();
                 sender.parked.push_back((count, item));
                 self.parking.insert(log);
@@ -149,14 +149,14 @@ impl IncomingMessages {
     }
 
     /// Gives up an addressed message that its sender has dropped, and the barriers that await it.
-    pub(super) fn withdraw(&mut self, log: MessageLogId, withdrawn: u64) {
+    pub(super) fn withdraw(&mut self, log: MessageLogId, withdrawn: MessageNumber) {
         let Some(sender) = self.senders.get(&log) else { return };
         let last = sender.parked.iter().rfind(
             |(_, item)| matches!(item, Parked::Barrier { number, .. } if *number <= withdrawn),
         );
-        self.release(log, last.map_or(0, |(count, _)| *count));
+        self.release(log, last.map_or(LogLength::ZERO, |(count, _)| *count));
         if let Some(sender) = self.senders.get_mut(&log).filter(|it| it.next <= withdrawn) {
-            sender.lose(withdrawn);
+            sender.lose_until(withdrawn.next());
             let from = sender.member;
             self.add_gap(log, from, 1);
         }
@@ -164,17 +164,17 @@ impl IncomingMessages {
 
     /// Passes on what is no longer behind a barrier. Those among the log's first `forced` messages
     /// give way.
-    pub(super) fn release(&mut self, log: MessageLogId, forced: u64) {
+    pub(super) fn release(&mut self, log: MessageLogId, forced: LogLength) {
         while let Some(sender) = self.senders.get_mut(&log).filter(|_| self.parking.contains(&log))
         {
             let next = sender.next;
-            let may_pass = |(count, item): &mut (u64, Parked)| {
+            let may_pass = |(count, item): &mut (LogLength, Parked)| {
                 *count <= forced
                     || !matches!(item, Parked::Barrier { number, .. } if next <= *number)
             };
             let Some((count, item)) = sender.parked.pop_front_if(may_pass) else { return };
             if sender.parked.is_empty() {
-                (sender.parked, sender.has_gap) = (VecDeque::new(), false);
+                sender.parked = VecDeque::new();
                 self.parking.remove(&log);
             }
             self.parked_bytes -= item.cost();
@@ -183,7 +183,7 @@ impl IncomingMessages {
                 Parked::Barrier { number, signer, .. } if next <= number => {
                     // A forged barrier must not settle messages that are yet to be sent.
                     if signer.is_some() {
-                        sender.lose(number);
+                        sender.lose_until(number.next());
                     }
                     let from = sender.member;
                     self.add_gap(log, from, 1);
@@ -213,13 +213,9 @@ impl SenderOrder {
         self.has_passed(order) && self.gap_at <= order.follows
     }
 
-    /// Gives up the addressed messages up to this one.
-    pub(super) fn lose(&mut self, number: u64) {
-        let start = if self.lost.end == self.next && !self.lost.is_empty() {
-            self.lost.start
-        } else {
-            self.next
-        };
-        (self.lost, self.next) = (start..number + 1, number + 1);
+    /// Gives up the addressed messages before this one.
+    pub(super) fn lose_until(&mut self, next: MessageNumber) {
+        let start = if self.lost.end == self.next { self.lost.start } else { self.next };
+        (self.lost, self.next) = (start..next, next);
     }
 }

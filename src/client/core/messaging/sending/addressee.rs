@@ -17,7 +17,10 @@ use crate::{
     base::ids::MemberId,
     client::core::channel::{FrameLinks, LinkId, OpenLink, OutStream},
     wire::{
-        direct::{DirectAck, DirectFrame, MessageOrder, encode_withdrawal, split_envelope},
+        direct::{
+            DirectAck, DirectFrame, LogLength, MessageNumber, MessageOrder, encode_withdrawal,
+            split_envelope,
+        },
         multicast::{CHUNK_BYTES, MessageKind},
     },
 };
@@ -32,9 +35,9 @@ const LOG_TARGET: &str = "emnetchain::client::core::delivery::addressee";
 #[derive(Debug)]
 pub(super) struct AddressedMessage {
     pub(super) message: WaitingMessage,
-    pub(super) number: u64,
+    pub(super) number: MessageNumber,
     /// The length of the log, and the size of all broadcasts, after the last one before it.
-    pub(super) follows: u64,
+    pub(super) follows: LogLength,
     pub(super) broadcast_bytes: u64,
 }
 
@@ -44,15 +47,15 @@ pub(super) struct AddresseeQueue {
     pub(super) messages: VecDeque<AddressedMessage>,
     pub(super) bytes: usize,
     /// The length of the log after the last message for this member.
-    pub(super) after: u64,
+    pub(super) after: LogLength,
     /// The last message that a barrier has named.
-    pub(super) named: Option<u64>,
+    pub(super) named: Option<MessageNumber>,
     /// Whether the messages may have to travel unsealed.
     pub(super) may_go_plain: bool,
     pub(super) wake_at: Option<LocalTime>,
     /// The link in use, which has had `sent` messages and `offset` bytes of the next.
     link: Option<OpenLink>,
-    sent: usize,
+    pub(super) sent: usize,
     offset: usize,
     progress_at: LocalTime,
     /// The serial of a link that has stalled.
@@ -62,11 +65,6 @@ pub(super) struct AddresseeQueue {
 }
 
 impl AddresseeQueue {
-    /// Returns how many of the messages the member may have got.
-    pub(super) fn in_flight(&self) -> usize {
-        self.sent
-    }
-
     fn order_of(&self, queued: &AddressedMessage, logs: &ChainLogs) -> MessageOrder {
         let after = queued.follows.max(self.after);
         let after_age = logs.age_of(logs.sent_at(after));
@@ -93,7 +91,7 @@ impl AddresseeQueue {
 }
 
 impl OutgoingMessages {
-    pub(in super::super) fn route_all(&mut self, net: &mut Carrier, links: &mut impl FrameLinks) {
+    pub(crate) fn route_all(&mut self, net: &mut Carrier, links: &mut impl FrameLinks) {
         for member in Vec::from_iter(self.active.iter().copied()) {
             self.route(net, member, links);
         }
@@ -161,7 +159,7 @@ impl OutgoingMessages {
         let order = queue.order_of(&queue.messages[0], &net.logs);
         let is_named = Some(order.number) <= queue.named;
         let Some(AddressedMessage { message, .. }) = self.take_oldest(member) else { return };
-
+        let notice = WaitingMessage { to: None, bytes: Vec::new(), is_auxiliary: true, ..message };
         if message.to == net.logs.id() {
             return net.logs.send(message);
         }
@@ -194,16 +192,10 @@ impl OutgoingMessages {
         };
         if is_withdrawn {
             let (kind, bytes) = (MessageKind::Barrier, encode_withdrawal(member, order.number));
-            net.logs.send(WaitingMessage {
-                kind,
-                is_auxiliary: true,
-                ..net.logs.accept(None, bytes)
-            });
+            net.logs.send(WaitingMessage { kind, bytes, ..notice });
         }
         let count = self.note_logged(net, order.number);
-        if let Some(queue) = self.addressees.get_mut(&member) {
-            queue.after = count;
-        }
+        self.addressees.entry(member).and_modify(|queue| queue.after = count);
     }
 
     fn take_oldest(&mut self, member: MemberId) -> Option<AddressedMessage> {
@@ -220,11 +212,7 @@ impl OutgoingMessages {
     }
 
     /// Hands each addressee's link as much as it takes.
-    pub(in super::super) fn send_addressed(
-        &mut self,
-        net: &mut Carrier,
-        links: &mut impl FrameLinks,
-    ) {
+    pub(crate) fn send_addressed(&mut self, net: &mut Carrier, links: &mut impl FrameLinks) {
         for member in &self.active {
             if let Some(queue) = self.addressees.get_mut(member)
                 && let Some(channel) = queue.link.and_then(|link| links.frames(link.id))
@@ -234,12 +222,7 @@ impl OutgoingMessages {
         }
     }
 
-    pub(in super::super) fn handle_ack(
-        &mut self,
-        net: &mut Carrier,
-        id: LinkId,
-        DirectAck { next, lost }: DirectAck,
-    ) {
+    pub(crate) fn handle_ack(&mut self, net: &mut Carrier, id: LinkId, ack: DirectAck) {
         let Some(peer) = net.peers.get(id) else { return };
         let (Some(member), serial, now) = (peer.member(), peer.link.serial, net.now()) else {
             return;
@@ -249,9 +232,10 @@ impl OutgoingMessages {
             return;
         }
         queue.progress_at = now;
-        let settled = queue.messages.range(..queue.sent).take_while(|it| it.number < next).count();
+        let settled =
+            queue.messages.range(..queue.sent).take_while(|it| it.number < ack.next).count();
         (0..settled).for_each(|_| _ = self.take_oldest(member));
-        let lost = lost.min(settled as u64);
+        let lost = ack.lost.min(settled as u64);
         net.logs.add_losses(LossTally { lost, ..LossTally::default() });
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     base::ids::MemberId,
     client::core::channel::FrameLinks,
     wire::{
-        direct::{BARRIER_ADDRESSEES_MAX, encode_barrier},
+        direct::{BARRIER_ADDRESSEES_MAX, LogLength, MessageNumber, encode_barrier},
         multicast::{ADDRESSEE_MAX, MessageKind},
     },
 };
@@ -42,18 +42,18 @@ pub(super) struct OutgoingMessages {
     waiting: VecDeque<WaitingMessage>,
     waiting_bytes: usize,
     /// The number of messages that have left `waiting`.
-    dispatched: u64,
+    dispatched: MessageNumber,
     addressees: BTreeMap<MemberId, AddresseeQueue>,
     /// The addressees that have messages, and the size of those.
     active: BTreeSet<MemberId>,
     addressed_bytes: usize,
     /// The length of the log after the last broadcast, and the size of all broadcasts so far.
-    broadcast_count: u64,
+    broadcast_count: LogLength,
     broadcast_bytes: u64,
     /// The length of the log after the last message for an addressee that was forgotten.
-    forgotten_after: u64,
+    forgotten_after: LogLength,
     /// The numbers of the latest messages in the log, and its length after each. Both rise.
-    logged: VecDeque<(u64, u64)>,
+    logged: VecDeque<(MessageNumber, LogLength)>,
 }
 
 impl OutgoingMessages {
@@ -67,8 +67,8 @@ impl OutgoingMessages {
 
     /// Returns how many of the first messages have all been settled on a link, or handed to the
     /// log.
-    pub(super) fn left_queues(&self) -> u64 {
-        self.oldest_messages().map(|it| it.number).fold(self.dispatched, u64::min)
+    pub(super) fn left_queues(&self) -> MessageNumber {
+        self.oldest_messages().map(|it| it.number).fold(self.dispatched, Ord::min)
     }
 
     fn has_room_for(&self, to: MemberId, bytes: usize) -> bool {
@@ -101,7 +101,7 @@ impl OutgoingMessages {
     }
 
     /// Returns the last unsettled message of each addressee, unless a barrier has named it.
-    fn name_unsettled(&mut self) -> Vec<(MemberId, u64)> {
+    fn name_unsettled(&mut self) -> Vec<(MemberId, MessageNumber)> {
         let named = self.active.iter().filter_map(|member| {
             let queue = self.addressees.get_mut(member)?;
             let last = queue.messages.back()?.number;
@@ -115,7 +115,7 @@ impl OutgoingMessages {
         let busy = self.addressees.iter().filter(|(_, queue)| !queue.messages.is_empty());
         assert!(busy.map(|(member, _)| member).eq(&self.active));
         assert_eq!(self.active_queues().map(|it| it.bytes).sum::<usize>(), self.addressed_bytes);
-        assert!(self.active_queues().all(|queue| queue.in_flight() <= queue.messages.len()));
+        assert!(self.active_queues().all(|queue| queue.sent <= queue.messages.len()));
     }
 
     /// Returns whether the application may send one more message.
@@ -150,7 +150,7 @@ impl OutgoingMessages {
                     self.route(net, to, links);
                 }
             }
-            self.dispatched += 1;
+            self.dispatched = self.dispatched.next();
         }
     }
 
@@ -182,7 +182,7 @@ impl OutgoingMessages {
     }
 
     /// Notes that a message has been passed to the log, and returns the length of that.
-    fn note_logged(&mut self, net: &Carrier, number: u64) -> u64 {
+    fn note_logged(&mut self, net: &Carrier, number: MessageNumber) -> LogLength {
         let (logged, count) = (&mut self.logged, net.logs.accepted());
         // A flush of a later message includes this one.
         while logged.pop_back_if(|(later, _)| *later > number).is_some() {}
@@ -191,6 +191,10 @@ impl OutgoingMessages {
             logged.pop_front();
         }
         count
+    }
+
+    pub(super) fn has_logged_for(&self, member: MemberId) -> bool {
+        self.addressees.get(&member).is_some_and(|queue| queue.after > LogLength::ZERO)
     }
 
     pub(super) fn is_dispatching(&self) -> bool {
@@ -203,15 +207,16 @@ impl OutgoingMessages {
 
     /// Returns the number of messages accepted so far, which marks a flush.
     pub(super) fn accepted(&self) -> u64 {
-        self.dispatched + self.waiting.len() as u64
+        self.dispatched.0 + self.waiting.len() as u64
     }
 
     /// Returns whether the fate of the first `count` messages is known.
     pub(super) fn try_flush(&mut self, net: &mut Carrier, count: u64) -> bool {
-        let logged = &self.logged;
+        let (logged, count) = (&self.logged, MessageNumber(count));
         let last = logged.partition_point(|(number, _)| *number < count).checked_sub(1);
         // If its messages are no longer listed, they are stable, and so is the first that is.
-        let stable = logged.front().map_or(0, |(_, end)| net.logs.stable_count().min(*end));
+        let stable =
+            logged.front().map_or(LogLength::ZERO, |(_, end)| net.logs.stable_count().min(*end));
         let end = last.map_or(stable, |last| logged[last].1);
         count <= self.left_queues() && net.logs.try_flush(end)
     }
@@ -225,11 +230,11 @@ impl OutgoingMessages {
     pub(super) fn abandon(&mut self, net: &mut Carrier) {
         let mut losses = LossTally::default();
         for (to, queue) in std::mem::take(&mut self.addressees) {
-            let in_flight = queue.in_flight();
+            let in_flight = queue.sent;
             (0..in_flight).for_each(|_| losses.add_unmet(to));
             losses.lost += (queue.messages.len() - in_flight) as u64;
         }
-        (self.dispatched, self.waiting_bytes) = (self.dispatched + self.waiting.len() as u64, 0);
+        (self.dispatched, self.waiting_bytes) = (MessageNumber(self.accepted()), 0);
         (self.active, self.addressed_bytes) = Default::default();
         for message in std::mem::take(&mut self.waiting) {
             match message.to {

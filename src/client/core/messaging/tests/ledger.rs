@@ -135,8 +135,8 @@ impl Ledger {
     /// Checks that a node is sent a chunk only if it is owed that, or has asked for it.
     pub(super) fn transmit(&mut self, node: usize, frame: &EntryFrame) {
         let age = u64::from(frame.age) / TICK.as_millis() as u64;
-        // Each link that a request crosses adds half a second, and a slow one five.
-        let margin = (self.nodes.len() as u64 + 9) * SECOND / 2;
+        // Each link that a request crosses adds half a second.
+        let margin = self.nodes.len() as u64 * SECOND / 2;
         // An addressed message keeps its date, although it may enter the log behind newer ones.
         let is_judged =
             !self.is_under_attack && frame.chunk.as_ref().is_some_and(|it| it.to.is_none());
@@ -211,12 +211,12 @@ impl Ledger {
     pub(super) fn observe(&mut self, node: usize, engine: &mut Courier) {
         let (record, usage) = (&mut self.nodes[node], engine.net.logs.usage());
         record.losses.add(engine.net.logs.take_losses());
-        let mark = (engine.sending.left_queues() as usize, engine.net.logs.accepted());
+        let mark = (engine.sending.left_queues().0 as usize, engine.net.logs.accepted().0);
         if record.settling.back().map_or(record.settled, |last| last.0) < mark.0 {
             record.settling.push_back(mark);
         }
         while let Some((count, _)) =
-            record.settling.pop_front_if(|(_, end)| *end <= engine.net.logs.stable_count())
+            record.settling.pop_front_if(|(_, end)| *end <= engine.net.logs.stable_count().0)
         {
             record.settled = count;
         }

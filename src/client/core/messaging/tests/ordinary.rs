@@ -1,7 +1,7 @@
 //! The commonest cases, each with the times of the guide.
 
 use super::{
-    super::logs::{LogLimits, LossTally, Unreached},
+    super::logs::{LogLimits, LossTally},
     expect_no_loss, linked_chain, quit_together,
     world::{Life, SECOND, SLOW_LINE, World},
 };
@@ -95,7 +95,8 @@ fn a_message_for_an_absent_member_is_unconfirmed_until_it_arrives() {
         let addressees = [(MemberId(1), 1)].into();
         let open = LossTally { not_confirmed: 1, addressees, ..LossTally::default() };
         assert_eq!(world.ledger.nodes[0].losses, open);
-        let notice = Unreached { to: MemberId(1), messages: 1, is_final: false };
+        let notice =
+            crate::client::NodeEvent::Unreached { to: MemberId(1), messages: 1, is_final: false };
         assert_eq!(world.nodes[0].engine.net.logs.poll_unreached(), Some(notice));
         // This one has arrived by the next flush.
         world.send(0, Some(1), 8);

@@ -356,6 +356,11 @@ impl World {
         if matches!(far.mode, LaneMode::Linked(_) | LaneMode::End) || far.update_at > self.tick {
             return;
         }
+        for (node, part) in [(node, part), (peer, part.opposite())] {
+            let (now, engine) = (self.now(node), &mut self.nodes[node].engine);
+            engine.set_time(now);
+            engine.net.logs.handle_link_opened(part);
+        }
         self.open([(node, part.into()), (peer, part.opposite().into())], false);
         self.set_mode(node, part, LaneMode::Linked(Some(MemberId(peer as u64))));
         self.set_mode(peer, part.opposite(), LaneMode::Linked(Some(MemberId(node as u64))));

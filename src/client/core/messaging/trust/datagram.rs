@@ -13,7 +13,9 @@ use super::{
 use crate::{
     base::ids::MemberId,
     wire::{
-        certificate::MemberCertificate, direct::MessageOrder, multicast::MessageLogId,
+        certificate::MemberCertificate,
+        direct::{MessageNumber, MessageOrder},
+        multicast::MessageLogId,
         routed::SignedDatagram,
     },
 };
@@ -116,7 +118,8 @@ impl Keyring {
         now: LocalTime,
     ) -> Option<Vec<u8>> {
         self.datagrams.sent += 1;
-        let order = MessageOrder { number: self.datagrams.sent, ..MessageOrder::default() };
+        let order =
+            MessageOrder { number: MessageNumber(self.datagrams.sent), ..MessageOrder::default() };
         self.seal(to, SealPurpose::Unreliable, order, bytes, now)
     }
 
@@ -128,7 +131,7 @@ impl Keyring {
     ) -> Option<OpenedEnvelope> {
         let opened = self.open(SealPurpose::Unreliable, envelope)?;
         let known = self.datagrams.senders.get(&opened.sender.log);
-        let number = opened.header.order.number;
+        let number = opened.header.order.number.0;
         known.is_none_or(|it| !it.is_replay(number)).then_some(())?;
         self.pass(&opened.sender, number, opened.header.time, now);
         Some(opened)

@@ -1,16 +1,12 @@
 //! Seals messages to their addressee. HPKE's authenticated mode gives each pair of processes a key,
 //! which is exported because HPKE's own contexts allow neither loss nor reordering.
 
-use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use curve25519_dalek::edwards::CompressedEdwardsY;
 use hpke::{
-    Deserializable as _, Kem, OpModeR, OpModeS, Serializable as _,
-    aead::ExportOnlyAead,
-    kdf::HkdfSha256,
-    kem::X25519HkdfSha256 as SealingKem,
-    rand_core::{TryCryptoRng, TryRng},
-    setup_receiver, setup_sender_with_rng,
+    Deserializable as _, Kem, OpModeR, OpModeS, Serializable as _, aead::ExportOnlyAead,
+    kdf::HkdfSha256, kem::X25519HkdfSha256 as SealingKem, setup_receiver, setup_sender_with_rng,
 };
 use ring::{
     aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey},
@@ -20,7 +16,7 @@ use ring::{
 use super::{super::clock::LocalTime, Keyring};
 use crate::{
     base::{ids::MemberId, keys::MemberKey},
-    client::core::random::RandomSource,
+    client::core::random::CoreRandom,
     wire::{
         certificate::{MemberCertificate, signing_context},
         direct::{
@@ -174,10 +170,8 @@ impl Keyring {
 
     /// Returns the scalar of the Ed25519 key (RFC 8032, 5.1.5), which X25519 clamps alike.
     fn private_key(&self) -> Option<<SealingKem as Kem>::PrivateKey> {
-        <SealingKem as Kem>::PrivateKey::from_bytes(
-            &digest(&SHA512, &self.keys.seed).as_ref()[..32],
-        )
-        .ok()
+        let hash = digest(&SHA512, &self.keys.seed);
+        <SealingKem as Kem>::PrivateKey::from_bytes(&hash.as_ref()[..32]).ok()
     }
 
     /// Binds a key to its chain, its sender's process and its addressee.
@@ -205,27 +199,3 @@ fn nonce(counter: u64) -> Nonce {
     bytes[4..].copy_from_slice(&counter.to_be_bytes());
     Nonce::assume_unique_for_key(bytes)
 }
-
-/// The core's generator, as HPKE takes it.
-struct CoreRandom<'a>(&'a RandomSource);
-
-impl TryRng for CoreRandom<'_> {
-    type Error = Infallible;
-
-    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
-        Ok(self.0() as u32)
-    }
-
-    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
-        Ok(self.0() as u64)
-    }
-
-    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
-        for chunk in bytes.chunks_mut(16) {
-            chunk.copy_from_slice(&self.0().to_be_bytes()[..chunk.len()]);
-        }
-        Ok(())
-    }
-}
-
-impl TryCryptoRng for CoreRandom<'_> {}

@@ -13,8 +13,8 @@ use crate::{
     fuzz::Target,
     wire::{
         direct::{
-            ControlStreamFrame, DirectAck, DirectFrame, MessageOrder, encode_barrier,
-            number_in_barrier,
+            ControlStreamFrame, DirectAck, DirectFrame, MessageNumber, MessageOrder,
+            encode_barrier, number_in_barrier,
         },
         frames::FrameDecoder,
         multicast::{EntryFrame, HoleCause, LogOffset, MessageChunk, MessageKind},
@@ -235,12 +235,16 @@ fn fuzz_direct_stream() {
     DirectFrame { start: Some((MessageOrder::default(), 40)), bytes: TEXT }.encode(&mut direct);
     DirectFrame { start: None, bytes: TEXT }.encode(&mut direct);
     ControlStreamFrame::Hello((**process("a", 1, 0).own().unwrap()).clone()).encode(&mut control);
-    ControlStreamFrame::Ack(DirectAck { next: 3, lost: 1 }).encode(&mut control);
+    ControlStreamFrame::Ack(DirectAck { next: MessageNumber(3), lost: 1 }).encode(&mut control);
     let parse = |direct: &[u8], control: &[u8]| {
         let control = frames(control, ControlStreamFrame::length_max, ControlStreamFrame::parse);
         (frames(direct, DirectFrame::length_max, DirectFrame::parse), control)
     };
-    let corpus = [direct, control, encode_barrier(&[(MemberId(1), 7), (MemberId(2), 9)])];
+    let corpus = [
+        direct,
+        control,
+        encode_barrier(&[(MemberId(1), MessageNumber(7)), (MemberId(2), MessageNumber(9))]),
+    ];
     Target::new("direct", 1 << 20).with(corpus).run(5000, |input, _| {
         let (found, mut direct, mut control) = (parse(input, input), Vec::new(), Vec::new());
         found.0.iter().for_each(|frame| frame.encode(&mut direct));

@@ -114,18 +114,14 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
                 let now = self.net.now();
                 let envelope = self.net.keyring.seal_datagram(to, bytes, now);
                 for bytes in &envelope.map(|it| self.state.cut(&it)).unwrap_or_default() {
-                    self.route_own(
-                        to,
-                        RoutedDatagram { kind: MessageKind::Sealed, bytes, ..plain },
-                    );
+                    let kind = MessageKind::Sealed;
+                    self.route_own(to, RoutedDatagram { kind, bytes, ..plain });
                 }
             }
             Keying::Unknown(_) if self.state.held.len() < HELD_MAX => {
                 self.state.held.push_back((to, bytes.to_vec(), since));
             }
-            Keying::Plain if !self.net.keyring.is_strict => {
-                return self.route_own(to, plain);
-            }
+            Keying::Plain if !self.net.keyring.is_strict => return self.route_own(to, plain),
             Keying::Plain | Keying::Gone | Keying::Unknown(_) => return,
         }
         self.links.want(to);

@@ -21,7 +21,7 @@ use crate::{
         node_event::NodeEvent,
     },
     wire::{
-        members::{PageEnd, PageMessage, PageRefusal, PageRequest},
+        members::{ListMessage, PageEnd, PageRefusal, PageRequest},
         room::StatePart,
     },
 };
@@ -162,19 +162,19 @@ impl MemberTracker {
         self.legacy_from = Some(now);
     }
 
-    pub(super) fn handle_message(&mut self, message: PageMessage<'_>, now: Instant) {
+    pub(super) fn handle_message(&mut self, message: ListMessage<'_>, now: Instant) {
         if !matches!(self.phase, ReadPhase::Reading | ReadPhase::Current) {
             return;
         }
         match message {
-            PageMessage::Member { node, rank, name, data, key, user, grants } => {
+            ListMessage::Member { node, rank, name, data, key, user, grants } => {
                 let (id, name, data) = (MemberId(node), plain(name), data.into());
                 self.list
                     .insert(rank, Member { id, name, data, key, user: user.map(plain), grants });
             }
-            PageMessage::Left { rank, why, .. } => self.list.remove(rank, why),
-            PageMessage::End(end) => return self.handle_end(end, now),
-            PageMessage::Refused(why) => return self.handle_refusal(why, now),
+            ListMessage::Left { rank, why, .. } => self.list.remove(rank, why),
+            ListMessage::End(end) => return self.handle_end(end, now),
+            ListMessage::Refused(why) => return self.handle_refusal(why, now),
         }
         // Within a pushed page, the list and the host may disagree.
         self.phase = ReadPhase::Reading;

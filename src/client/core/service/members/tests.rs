@@ -59,14 +59,14 @@ impl Reader {
         self.tracker.drive(ListAccess::Ready, self.now)
     }
 
-    fn receive(&mut self, message: PageMessage<'_>) {
+    fn receive(&mut self, message: ListMessage<'_>) {
         self.tracker.handle_message(message, self.now);
     }
 
     /// Receives these nodes with their ranks.
     fn page(&mut self, members: &[(u64, u64)], has_more: bool, host: (u64, u64)) {
         for &(node, rank) in members {
-            self.receive(PageMessage::Member {
+            self.receive(ListMessage::Member {
                 node,
                 rank,
                 name: "",
@@ -77,7 +77,7 @@ impl Reader {
             });
         }
         let next = self.tracker.list.cursor();
-        self.receive(PageMessage::End(PageEnd { next, has_more, host: Some(host) }));
+        self.receive(ListMessage::End(PageEnd { next, has_more, host: Some(host) }));
     }
 
     fn events(&mut self) -> Vec<NodeEvent> {
@@ -115,8 +115,8 @@ fn a_late_departure_is_implied_by_a_new_rank_and_awaited_for_a_host() {
     let (mut reader, why) = (Reader::of_three(), Some(DepartureReason::Left));
     reader.page(&[(3, 9)], false, (2, 2));
     assert_eq!(reader.events(), [left(3), joined(3)]);
-    reader.receive(PageMessage::Left { node: 1, rank: 1, why });
-    reader.receive(PageMessage::Left { node: 3, rank: 3, why: None });
+    reader.receive(ListMessage::Left { node: 1, rank: 1, why });
+    reader.receive(ListMessage::Left { node: 3, rank: 3, why: None });
     reader.page(&[], false, (2, 2));
     assert_eq!(reader.events(), [left(1), NodeEvent::Host(host(2, 2))]);
     let departures = [(3, None), (1, why)].map(|(id, why)| Departure { id: MemberId(id), why });
@@ -130,7 +130,7 @@ fn a_late_departure_is_implied_by_a_new_rank_and_awaited_for_a_host() {
 fn changes_that_a_slow_reader_has_not_seen_cancel_out() {
     let mut reader = Reader::of_three();
     for node in 4..1000 {
-        reader.receive(PageMessage::Left { node: node - 1, rank: node - 1, why: None });
+        reader.receive(ListMessage::Left { node: node - 1, rank: node - 1, why: None });
         reader.page(&[(node, node)], false, (1, 1));
     }
     assert_eq!(reader.events(), [left(3), joined(999)]);
@@ -140,7 +140,7 @@ fn changes_that_a_slow_reader_has_not_seen_cancel_out() {
 fn a_refusal_is_reported_once_and_the_subscription_is_tried_again() {
     let mut reader = Reader::of_three();
     for expected in [&[NodeEvent::WatchFailed(MembersError::Disabled)][..], &[]] {
-        reader.receive(PageMessage::Refused(PageRefusal::Off));
+        reader.receive(ListMessage::Refused(PageRefusal::Off));
         assert_eq!((reader.request(), &reader.events()[..]), (None, expected));
         reader.now = reader.tracker.deadlines()[0].unwrap();
         assert_eq!(reader.request().unwrap().from, 0);
@@ -148,7 +148,7 @@ fn a_refusal_is_reported_once_and_the_subscription_is_tried_again() {
     reader.page(&[(1, 1), (3, 3)], false, (1, 1));
     assert_eq!(reader.events(), [left(2), NodeEvent::Host(host(1, 1))]);
 
-    reader.receive(PageMessage::Refused(PageRefusal::Lagged));
+    reader.receive(ListMessage::Refused(PageRefusal::Lagged));
     reader.now += RETRY_DELAY;
     assert_eq!((reader.request().unwrap().from, reader.events()), (0, Vec::new()));
 

@@ -89,6 +89,8 @@ pub(super) struct Internet {
     streams: BTreeSet<(usize, Stream)>,
     /// When the last bytes of a connection arrive, which later ones cannot overtake.
     last_arrivals: BTreeMap<(usize, Stream, Way), Millis>,
+    /// When each connection is established.
+    dials: BTreeMap<(usize, Stream), Millis>,
     channels: BTreeMap<(usize, u64), RelayTransport>,
     service: Instance,
     relay: SimulatedRelay,
@@ -124,6 +126,7 @@ impl Internet {
             count: 0,
             streams: BTreeSet::new(),
             last_arrivals: BTreeMap::new(),
+            dials: BTreeMap::new(),
             channels: BTreeMap::new(),
             service: Instance::newest(),
             relay: SimulatedRelay::new(origin),
@@ -245,6 +248,8 @@ impl Internet {
         let line = self.line(record.lives[life].member);
         let is_lost =
             line.chance.percent(line.loss) || line.free_at / 1000 > record.now + QUEUE_MAX;
+        // A transfer that loses packets is as slow as one on a full line.
+        record.congestion.extend((is_lost && size > 1000).then_some(record.now..record.now));
         (!is_lost).then(|| time + self.queue(life, size, record))
     }
 
@@ -290,6 +295,7 @@ impl Internet {
             return None;
         }
         self.streams.insert((life, stream));
+        self.dials.insert((life, stream), now + time);
         self.last_arrivals.insert((life, stream, Way::Up), now + time + one_way);
         self.last_arrivals.insert((life, stream, Way::Down), now + time);
         Some(time)
@@ -303,9 +309,12 @@ impl Internet {
         record: &Record,
     ) {
         let (life, now) = (way.0, record.now);
-        let backoff = offline_until(life, record).map_or(0, |at| {
-            (((at - now).div_ceil(RETRANSMISSION) + 1).next_power_of_two() - 1) * RETRANSMISSION
-        });
+        // What is written during a dial leaves when that succeeds.
+        let dialled_at = self.dials.get(&(life, way.1)).copied();
+        let backoff =
+            offline_until(life, record).filter(|at| dialled_at < Some(*at)).map_or(0, |at| {
+                (((at - now).div_ceil(RETRANSMISSION) + 1).next_power_of_two() - 1) * RETRANSMISSION
+            });
         let at = now + wait + backoff + self.line(record.lives[life].member).one_way;
         let last = self.last_arrivals.entry(way).or_default();
         *last = at.max(*last);
@@ -314,6 +323,9 @@ impl Internet {
     }
 
     fn close(&mut self, life: usize, stream: Stream, record: &Record) {
+        if self.dials.get(&(life, stream)).is_some_and(|at| record.now < *at) {
+            self.streams.remove(&(life, stream));
+        }
         self.write((life, stream, Way::Up), Transit::Close(stream), 0, record);
     }
 }
@@ -322,6 +334,14 @@ impl Internet {
 impl Internet {
     fn is_up(&self, record: &Record) -> bool {
         self.service_at <= record.now
+    }
+
+    /// Extends the record's hold-downs up to a time, if one lasts.
+    pub(super) fn note_hold_down(&self, until: Millis, record: &mut Record) {
+        if self.service.has_hold_down() {
+            let earlier = record.hold_downs.pop_if(|it| it.end == record.now);
+            record.hold_downs.push(earlier.map_or(record.now, |it| it.start)..until);
+        }
     }
 
     pub(super) fn kill_service(&mut self, until: Millis, record: &Record) {

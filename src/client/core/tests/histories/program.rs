@@ -22,7 +22,7 @@ use crate::{
     client::{
         Congestion, DeliveryError, NodeEvent,
         core::{
-            CloseMode, Core, Input, LossTally, NodeKey, ReaderRoom, action::Action, keys::NodeKeys,
+            CloseMode, Core, Input, LossTally, NodeKey, ReaderSpace, action::Action, keys::NodeKeys,
         },
     },
 };
@@ -98,9 +98,9 @@ impl Program {
         let deaf_until = record.suffers(record.lives[self.life].member, &[Fault::Deaf]);
         self.full_since = deaf_until.and(self.full_since.or(Some(now)));
         let stall_at = self.full_since.map(|since| since + READER_TIMEOUT);
-        let room = stall_at.map_or(ReaderRoom::UNLIMITED, |at| {
+        let room = stall_at.map_or(ReaderSpace::UNLIMITED, |at| {
             let is_stalled = at <= now;
-            ReaderRoom {
+            ReaderSpace {
                 events: 0,
                 bytes: 0,
                 is_behind: !is_stalled,

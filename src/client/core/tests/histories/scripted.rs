@@ -12,7 +12,8 @@ fn check(members: &str, steps: &str) {
         members.chars().zip(0..).map(|(member, index)| format!("0.{index} {member} start;"));
     let script = Script::parse(&(String::from_iter(starts) + steps));
     for mode in Mode::ALL {
-        expect_kept(&Script { mode, ..script.clone() });
+        let record = expect_kept(&Script { mode, ..script.clone() });
+        assert!(record.hold_downs.is_empty() || steps.contains("slow"), "a hold-down in\n{record}");
     }
 }
 
@@ -123,4 +124,116 @@ fn a_member_catches_up_soon_after_a_suspend() {
 #[test]
 fn a_node_that_is_suspended_while_it_joins_reaches_newer_members() {
     check("a", "1 b start; 1.09 b suspend 15; 12 c start; 25 b send all 20");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_node_that_was_offline_for_long_returns_at_once() {
+    check("ab", "2 b cut 49");
+    check("ab", "2 b cut 43; 44 a send all 20");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_neighbour_that_dies_during_the_introduction_is_soon_bypassed() {
+    check("ab", "3 c no-udp; 3 c start; 3.6 b kill; 4 c send all 20");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_relayed_neighbour_that_freezes_is_soon_bypassed() {
+    check("a", "1 b no-udp; 1 b start; 2 c start; 5 b pause 19; 5 a send all 20");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_newcomer_soon_passes_a_frozen_and_a_crashed_member() {
+    check("abc", "3 c kill; 3.6 b pause 40; 4.5 d start; 5 d send all 20");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_member_that_restarts_twice_is_linked_at_once() {
+    check("abc", "2 c kill; 6 c start; 12 c kill; 16 c start");
+    check("abc", "2 a pause 9; 11.05 a kill; 15 a start");
+}
+
+#[test]
+#[ignore = "slow"]
+fn nobody_waits_for_a_member_that_returns_only_to_end() {
+    check("abc", "2 b cut 8; 2.1 b send all 20; 5 b detach; 13 a send all 20");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_message_leaves_the_idle_link_of_a_member_that_has_restarted() {
+    check("abc", "1 c send a 20; 6 b kill; 12.8 a kill; 15.85 a start; 16.25 c send a 20");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_member_that_returns_waits_no_longer_for_a_crashed_sender() {
+    check("abc", "6 c cut 15; 6.3 b send c 20; 6.3 b send all 20; 6.35 b kill");
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_barrier_outlasts_a_message_that_a_stalled_reader_has_missed() {
+    check("ab", "2 a cut 2.8; 2.5 a send b 20; 3.2 b deaf 8.1; 3.5 a send all 20");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_message_that_was_never_read_is_not_confirmed() {
+    check("abc", "2 c deaf 6; 2.5 a send c 20; 5 c leave");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_flush_waits_for_a_newcomer_that_vanishes() {
+    check("a", "22 b start; 22.2 b kill");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_node_that_leaves_while_it_joins_leaves_no_member_behind() {
+    check("a", "1 b start; 1.09 b leave; 1.4 a send b 20");
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_flush_waits_long_for_members_that_died_in_an_outage() {
+    check("abc", "2 * outage 5; 3 b kill; 3 c kill; 8 a send all 20; 8 a flush");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_flush_fails_if_the_chain_is_broken_behind_a_newcomer() {
+    check("ab", "7 a slow 10.4; 7.2 b cut 3; 7.7 b send all 20; 7.7 b flush; 8.05 c start");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_receipt_reaches_a_sender_that_returns_behind_a_newcomer() {
+    check("abc", "2 c send a 20; 4 c send a 20; 4.02 c cut 9; 12 d start; 24 c flush");
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_idle_link_is_quick_again_after_a_break() {
+    check("abc", "9.79 c send all 20; 9.83 c cut 18.69; 28.05 c send a 1500");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_dropped_message_is_a_gap_only_for_its_addressee() {
+    check("ab", "1 c cut 19; 2 c start; 2.3 c send a 20; 2.3 c flush");
+}
+
+#[test]
+fn no_flush_waits_for_a_member_that_froze_as_its_only_neighbour_crashed() {
+    let steps =
+        "0 a start; 0 b start; 5 a pause 30; 5 b kill; 12 c start; 13 c send all 20; 13 c flush";
+    let (done, _) = expect_kept(&Script::parse(steps)).lives[2].calls[0].result.unwrap();
+    assert!(done < 16_000, "{done}");
 }

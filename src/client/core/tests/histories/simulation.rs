@@ -79,7 +79,10 @@ impl Simulation {
         let awake = process.filter(|process| process.stopped_until <= now);
         match (act, awake) {
             (Act::Start, _) if life.is_none() => self.start(member),
-            (Act::Trip(time), _) => self.internet.line(member).one_way = time / 2,
+            (Act::Trip(time), _) => {
+                self.internet.line(member).one_way = time / 2;
+                self.record.slow_trip = self.record.slow_trip.max(time);
+            }
             (Act::Uplink(rate), _) => self.internet.line(member).kilobits = Some(rate),
             (Act::Loss(percent), _) => self.internet.line(member).loss = percent,
             (Act::NoUdp, _) => self.internet.line(member).has_udp = false,
@@ -160,8 +163,9 @@ impl Simulation {
             for life in 0..self.record.lives.len() {
                 next = next.min(self.take_turn(life));
             }
-            let next = next.min(self.internet.due_at()).max(now + 1);
-            self.record.now = next.next_multiple_of(TICK);
+            let next = next.min(self.internet.due_at()).max(now + 1).next_multiple_of(TICK);
+            self.internet.note_hold_down(next, &mut self.record);
+            self.record.now = next;
         }
     }
 
