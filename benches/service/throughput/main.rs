@@ -26,6 +26,8 @@ mod protocol;
 mod rates;
 #[path = "../../support/report.rs"]
 mod report;
+mod signalling;
+mod socket;
 mod tokens;
 
 use std::{io, path::PathBuf, process::ExitCode, time::Duration};
@@ -64,7 +66,7 @@ struct Options {
     /// count from when each was due, and `--clients` is the most under way at once.
     #[arg(long, value_name = "PER_SECOND")]
     rate: Option<f64>,
-    /// Measures links of Redis and etcd as well, where they are installed.
+    /// Adds Redis and etcd to `links`, and `peerjs` and `matchbox_server` to `pages`, if installed.
     #[arg(long)]
     peers: bool,
     /// How often null server and service take turns.
@@ -123,12 +125,16 @@ enum Job {
     NodesHs256,
     /// The same over TLS.
     NodesTls,
+    /// The same over WebSocket.
+    Pages,
     /// Pairs of orphans with a common id.
     Repairs,
     /// Nodes that stay connected.
     Sessions,
     /// The same over TLS.
     SessionsTls,
+    /// The same over WebSocket.
+    SessionsWeb,
 }
 
 impl Job {
@@ -190,12 +196,13 @@ fn measure(options: &Options) -> io::Result<bool> {
         Job::NodesTls,
         Job::NodesHs256,
         Job::NodesEddsa,
+        Job::Pages,
         Job::Repairs,
     ]);
     if !timed.is_empty() {
         bench.rates(&timed)?.print();
     }
-    let held = wanted(&[Job::Sessions, Job::SessionsTls, Job::Hold]);
+    let held = wanted(&[Job::Sessions, Job::SessionsTls, Job::SessionsWeb, Job::Hold]);
     if !held.is_empty() {
         bench.held(&held)?.print();
     }

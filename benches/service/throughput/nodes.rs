@@ -6,12 +6,7 @@ use std::{cell::RefCell, io, path::Path, rc::Rc, sync::Arc};
 
 use emnetchain::clock;
 use serde::Deserialize;
-use tokio::{
-    io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader},
-    net::TcpStream,
-    task::LocalSet,
-    try_join,
-};
+use tokio::{task::LocalSet, try_join};
 use tokio_rustls::{
     TlsConnector,
     rustls::{ClientConfig, RootCertStore, crypto::ring},
@@ -22,17 +17,19 @@ use super::{
     ledger::Wrong,
     load::{Doors, Outcome, Plan, Turn, each},
     protocol,
+    socket::LineSocket,
     tokens::{Signer, write_private},
 };
 
 /// The size of a description with a few candidates and a relay ticket.
-const SIGNAL_BYTES: usize = 300;
+pub(crate) const SIGNAL_BYTES: usize = 300;
 
 /// Where nodes connect, and how.
 #[derive(Clone)]
 pub(crate) struct Entrance {
     pub(crate) doors: Doors,
     pub(crate) tls: Option<TlsConnector>,
+    pub(crate) is_web: bool,
     pub(crate) signer: Option<Signer>,
 }
 
@@ -92,13 +89,9 @@ pub(crate) async fn rooms(
     LocalSet::new().run_until(running).await
 }
 
-trait Stream: AsyncRead + AsyncWrite + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
-
 /// A node's session.
 pub(crate) struct Node {
-    stream: BufReader<Box<dyn Stream>>,
+    socket: LineSocket,
     line: Vec<u8>,
     /// Its socket that faces the other node, and their link's number.
     part: String,
@@ -119,7 +112,7 @@ impl Node {
     /// Joins as one of the two nodes of a room, and sets the link up.
     async fn link(entrance: &Entrance, room: usize, side: usize) -> Result<Self, Wrong> {
         let (own, other) = (2 * room + side, 2 * room + 1 - side);
-        let mut node = Self::open(entrance, own).await.map_err(|_| Wrong::NoConnection)?;
+        let mut node = Self::open(entrance, own).await?;
         let legacy = protocol::connect(own);
         let sockets = legacy.trim_end_matches('}');
         let token = entrance.signer.as_ref().map(|it| it.token(&format!("room-{room}"), own));
@@ -130,7 +123,7 @@ impl Node {
         let (secret, chain) = (format!("{own:022}"), format!("room-{room}"));
         let identity = format!(r#""secret":"{secret}","chain":"{chain}","key":"{own:043}""#);
         let identify = TestKeys::new(own as u64, true).identify(&chain, &secret, 1);
-        node.send(&format!("{sockets},{version},{identity}}}\n{identify}{access}")).await?;
+        node.socket.send(&format!("{sockets},{version},{identity}}}\n{identify}{access}")).await?;
         let introduction = node.expect("CONNECT", &["HELLO", "WELCOME", "NONE"]).await?;
         if introduction.key.parse() != Ok(other) {
             return Err(Wrong::Unknown);
@@ -139,27 +132,24 @@ impl Node {
         let on_link = format!(r#""part":"{part}","link":{link}"#);
         for step in 0..2 {
             let data = |from: usize| format!("{step}{from:0SIGNAL_BYTES$}");
-            node.send(&format!(r#"{{"msg":"SIGNAL",{on_link},"data":"{}"}}"#, data(own))).await?;
+            node.socket
+                .send(&format!(r#"{{"msg":"SIGNAL",{on_link},"data":"{}"}}"#, data(own)))
+                .await?;
             let signal = node.expect("SIGNAL", &["NONE"]).await?;
             if (signal.part, signal.link, signal.data) != (&part, link, &data(other)) {
                 return Err(Wrong::Bytes);
             }
         }
-        node.send(&format!(r#"{{"msg":"PATH",{on_link},"relayed":false}}"#)).await?;
+        node.socket.send(&format!(r#"{{"msg":"PATH",{on_link},"relayed":false}}"#)).await?;
         Ok(Self { part, link, ..node })
     }
 
-    async fn open(entrance: &Entrance, number: usize) -> io::Result<Self> {
-        let tcp = TcpStream::connect(entrance.doors.at(number)).await?;
-        tcp.set_nodelay(true)?;
-        let stream: Box<dyn Stream> = match &entrance.tls {
-            Some(tls) => {
-                Box::new(tls.connect("localhost".try_into().map_err(io::Error::other)?, tcp).await?)
-            }
-            None => Box::new(tcp),
+    async fn open(entrance: &Entrance, number: usize) -> Result<Self, Wrong> {
+        let socket = match entrance.is_web {
+            true => LineSocket::open_web(entrance.doors.at(number), "").await?,
+            false => LineSocket::open(entrance.doors.at(number), entrance.tls.as_ref()).await?,
         };
-        let stream = BufReader::with_capacity(1024, stream);
-        Ok(Self { stream, line: Vec::new(), part: String::new(), link: 0 })
+        Ok(Self { socket, line: Vec::new(), part: String::new(), link: 0 })
     }
 
     /// Checks that the session is still served.
@@ -167,35 +157,23 @@ impl Node {
     /// # Errors
     /// If anything else than PONG arrives.
     pub(crate) async fn ping(&mut self) -> Result<(), Wrong> {
-        self.send(r#"{"msg":"PING"}"#).await?;
+        self.socket.send(r#"{"msg":"PING"}"#).await?;
         self.expect("PONG", &[]).await.map(drop)
     }
 
     async fn leave(mut self) -> Result<(), Wrong> {
-        self.send(r#"{"msg":"LEAVE"}"#).await?;
+        self.socket.send(r#"{"msg":"LEAVE"}"#).await?;
         self.expect("BYE", &["NONE"]).await?;
-        match self.stream.fill_buf().await {
-            Ok([]) => Ok(()),
-            Ok(_) => Err(Wrong::Bytes),
-            Err(_) => Err(Wrong::Reset),
+        match self.socket.read(&mut self.line).await {
+            Err(Wrong::ClosedEarly) => Ok(()),
+            other => other.and(Err(Wrong::Bytes)),
         }
-    }
-
-    async fn send(&mut self, message: &str) -> Result<(), Wrong> {
-        let line = [message, "\n"].concat();
-        self.stream.write_all(line.as_bytes()).await.map_err(|_| Wrong::NoConnection)?;
-        self.stream.flush().await.map_err(|_| Wrong::NoConnection)
     }
 
     /// Reads up to a message of the wanted kind. Only the `skipped` kinds may precede it.
     async fn expect(&mut self, wanted: &str, skipped: &[&str]) -> Result<Message<'_>, Wrong> {
         loop {
-            self.line.clear();
-            match self.stream.read_until(b'\n', &mut self.line).await {
-                Ok(0) => return Err(Wrong::ClosedEarly),
-                Ok(_) => {}
-                Err(_) => return Err(Wrong::Reset),
-            }
+            self.socket.read(&mut self.line).await?;
             let kind = self.line.split(|byte| *byte == b'"').nth(3).unwrap_or_default();
             if !skipped.iter().any(|it| it.as_bytes() == kind) {
                 let message = serde_json::from_slice(&self.line).ok();

@@ -40,11 +40,6 @@ impl Peer {
         }
     }
 
-    /// Returns whether the program is there.
-    pub(crate) fn is_installed(self) -> bool {
-        Command::new(self.program()).arg("--version").output().is_ok()
-    }
-
     /// Returns the command of each node, and where it answers.
     pub(crate) fn nodes(self, directory: &Path) -> io::Result<Vec<(Command, SocketAddr)>> {
         match self {
@@ -133,15 +128,24 @@ impl Peer {
                 }
             }
         };
-        let end = emnetchain::clock::now() + patience;
-        while !ask().unwrap_or(false) {
-            if emnetchain::clock::now() > end {
-                return Err(io::Error::other(format!("{} is not ready in time", self.program())));
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        Ok(())
+        wait_until(self.program(), patience, || ask().unwrap_or(false))
     }
+}
+
+/// Waits for a program that has just been started.
+pub(crate) fn wait_until(
+    program: &str,
+    patience: Duration,
+    is_ready: impl Fn() -> bool,
+) -> io::Result<()> {
+    let end = emnetchain::clock::now() + patience;
+    while !is_ready() {
+        if emnetchain::clock::now() > end {
+            return Err(io::Error::other(format!("{program} is not ready in time")));
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    Ok(())
 }
 
 /// Returns ports of this machine that were free a moment ago.

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     fs,
     io::{self, BufRead, BufReader},
-    net::SocketAddr,
+    net::{SocketAddr, TcpStream},
     path::{Path, PathBuf},
     process::{Child, ChildStdout, Command, Stdio},
     sync::mpsc,
@@ -19,7 +19,8 @@ use tempfile::TempDir;
 use super::{
     load::Doors,
     null::Defect,
-    peers::{Peer, free_ports},
+    peers::{Peer, free_ports, wait_until},
+    signalling::SignallingServer,
 };
 
 /// The argument that makes this program a null server.
@@ -48,7 +49,9 @@ pub(crate) enum Program {
     },
     /// Another store.
     Peer(Peer),
-    /// Three of them that are one cluster.
+    /// Another signalling server.
+    Signalling(SignallingServer),
+    /// Three instances that are one cluster.
     Cluster {
         /// The executable.
         path: PathBuf,
@@ -144,8 +147,8 @@ struct Instance {
 /// How a process is found.
 #[derive(Clone, Copy, Debug)]
 enum Found {
-    /// It was told its address.
-    At(Peer, SocketAddr),
+    /// It was told its address. A store listens before it is ready.
+    At(Option<Peer>, SocketAddr),
     /// It prints its addresses, and that of this server last.
     ByBanner(&'static str),
 }
@@ -174,7 +177,11 @@ impl Spawned {
         let addresses = match found {
             Found::At(peer, at) => {
                 thread::spawn(move || io::copy(&mut { stdout }, &mut io::sink()));
-                peer.wait_for(at, PEER_START_MAX).is_ok().then_some((at, at, None))
+                let ready = match peer {
+                    Some(peer) => peer.wait_for(at, PEER_START_MAX),
+                    None => wait_until("it", PEER_START_MAX, || TcpStream::connect(at).is_ok()),
+                };
+                ready.is_ok().then_some((at, at, None))
             }
             Found::ByBanner(last) => banner(stdout, last),
         };
@@ -253,8 +260,13 @@ fn commands(program: &Program, directory: &Path) -> io::Result<Vec<(Command, Pat
         }
         Program::Peer(peer) => {
             let nodes = (1..).zip(peer.nodes(directory)?);
-            let found = |(number, (command, at))| (command, log(number), Found::At(*peer, at));
+            let found =
+                |(number, (command, at))| (command, log(number), Found::At(Some(*peer), at));
             Ok(nodes.map(found).collect())
+        }
+        Program::Signalling(server) => {
+            let [at] = free_ports()?;
+            Ok(vec![(server.command(at), log(1), Found::At(None, at))])
         }
         Program::Service { path, arguments } => {
             let command = service(path, directory.join("data"), arguments);

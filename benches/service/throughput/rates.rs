@@ -1,7 +1,7 @@
 //! The jobs that measure a rate. All jobs and servers take turns within each round, so that every
 //! ratio compares figures of the same minute.
 
-use std::{io, path::Path, time::Duration};
+use std::{io, path::Path, process::Command, time::Duration};
 
 use super::{
     Bench, Job, check_files,
@@ -10,6 +10,7 @@ use super::{
     peers::Peer,
     process::{self, Program, Server},
     report::{Table, median, milliseconds, ratio, whole},
+    signalling::SignallingServer,
     tokens::Signer,
 };
 
@@ -42,7 +43,7 @@ impl Bench<'_> {
             "µs each",
             "wrong",
             "÷ null",
-            "÷ links",
+            "CPU ÷ peerjs",
             "÷ baseline",
             "÷ nodes",
         ]);
@@ -72,17 +73,21 @@ impl Bench<'_> {
         jobs.iter().flat_map(of_job).collect()
     }
 
-    /// Returns the other stores that can do a job, and says which are missing.
+    /// Returns the other programs that can do a job, and says which are missing.
     fn peers(&self, job: Job) -> Vec<(&'static str, Program)> {
-        let wanted = Peer::ALL.into_iter().filter(|_| self.options.peers && job == Job::Links);
-        let is_there = |peer: &Peer| {
-            let is_there = peer.is_installed();
+        let stores = Peer::ALL.map(|it| (Job::Links, (it.program(), Program::Peer(it))));
+        let servers =
+            SignallingServer::ALL.map(|it| (Job::Pages, (it.program(), Program::Signalling(it))));
+        let wanted =
+            stores.into_iter().chain(servers).filter(|it| self.options.peers && it.0 == job);
+        let is_there = |(name, _): &(&str, Program)| {
+            let is_there = Command::new(name).arg("--version").output().is_ok();
             if !is_there {
-                println!("{} is not installed, and is left out", peer.program());
+                println!("{name} is not installed, and is left out");
             }
             is_there
         };
-        wanted.filter(is_there).map(|peer| (peer.program(), Program::Peer(peer))).collect()
+        wanted.map(|it| it.1).filter(is_there).collect()
     }
 
     /// Measures a fresh server.
@@ -97,6 +102,8 @@ impl Bench<'_> {
                 let request = move |number| peer.request(number);
                 let read = move |answer: &[u8]| peer.read(answer);
                 load::swaps(&plan, &server.chain, request, read, &mut edge).await
+            } else if let Program::Signalling(other) = *program {
+                other.rooms(&plan, server.chain.at(0), &mut edge).await
             } else if job.is_of_nodes() {
                 nodes::rooms(&plan, &entrance, 0, None, &mut edge).await
             } else if job == Job::Links {
@@ -136,25 +143,30 @@ pub(super) fn start(
     }
     let server = Server::start(&program, directory)?;
     let doors = server.chain.clone();
-    Ok((server, Entrance { doors, tls, signer }))
+    let is_web = matches!(job, Job::Pages | Job::SessionsWeb);
+    Ok((server, Entrance { doors, tls, is_web, signer }))
 }
 
 impl Case {
     fn row(&self, clients: usize, all: &[Self]) -> Vec<String> {
         let instances = match self.program {
             Program::Cluster { .. } | Program::Peer(Peer::Etcd) => 3.0,
-            Program::Null(_) | Program::Peer(Peer::Redis) | Program::Service { .. } => 1.0,
+            Program::Null(_)
+            | Program::Peer(Peer::Redis)
+            | Program::Service { .. }
+            | Program::Signalling(_) => 1.0,
         };
         let middle = |of: &dyn Fn(&Figure) -> f64| median(self.figures.iter().map(of).collect());
-        let relative_to = |job: Job, name: &str| {
+        let rate = |it: &Figure| it.outcome.per_second;
+        let micros = |it: &Figure| it.server_percent * 1e4 / it.outcome.per_second;
+        let relative_to = |job: Job, name: &str, of: fn(&Figure) -> f64| {
             let is_other = (job, name) != (self.job, self.name);
             let Some(other) = all.iter().find(|it| is_other && (it.job, it.name) == (job, name))
             else {
                 return String::new();
             };
             let pairs = self.figures.iter().zip(&other.figures);
-            let by_round =
-                pairs.map(|(own, other)| own.outcome.per_second / other.outcome.per_second);
+            let by_round = pairs.map(|(own, other)| of(own) / of(other));
             ratio(&by_round.collect::<Vec<_>>())
         };
         let wrong: u64 = self.figures.iter().map(|figure| figure.outcome.wrongs.total()).sum();
@@ -162,17 +174,17 @@ impl Case {
             self.job.name(),
             self.name.to_owned(),
             clients.to_string(),
-            whole(middle(&|it| it.outcome.per_second)),
+            whole(middle(&rate)),
             milliseconds(middle(&|it| it.outcome.p50_ms)),
             milliseconds(middle(&|it| it.outcome.p99_ms)),
             whole(middle(&|it| it.load_percent)),
             whole(middle(&|it| it.server_percent)),
-            whole(middle(&|it| it.server_percent * 1e4 / it.outcome.per_second / instances)),
+            whole(middle(&micros) / instances),
             wrong.to_string(),
-            relative_to(self.job, "null"),
-            relative_to(Job::Links, self.name),
-            relative_to(self.job, &format!("baseline {}", self.name)),
-            relative_to(Job::Nodes, self.name),
+            relative_to(self.job, "null", rate),
+            relative_to(self.job, SignallingServer::PeerJs.program(), micros),
+            relative_to(self.job, &format!("baseline {}", self.name), rate),
+            relative_to(Job::Nodes, self.name, rate),
         ]
     }
 }

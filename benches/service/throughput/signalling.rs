@@ -1,0 +1,119 @@
+//! Other signalling servers at the work of `pages`: two peers meet, swap two signals each way and
+//! close. They store nothing, and neither check nor certify keys.
+
+use std::{net::SocketAddr, process::Command};
+
+use emnetchain::clock;
+use serde_json::{Value, json};
+use tokio::{task::LocalSet, try_join};
+
+use super::{
+    ledger::Wrong,
+    load::{Outcome, Plan, Turn, each},
+    nodes::SIGNAL_BYTES,
+    socket::LineSocket,
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SignallingServer {
+    Matchbox,
+    PeerJs,
+}
+
+impl SignallingServer {
+    pub(crate) const ALL: [Self; 2] = [Self::PeerJs, Self::Matchbox];
+
+    pub(crate) fn program(self) -> &'static str {
+        match self {
+            Self::Matchbox => "matchbox_server",
+            Self::PeerJs => "peerjs",
+        }
+    }
+
+    pub(crate) fn command(self, at: SocketAddr) -> Command {
+        let mut command = Command::new(self.program());
+        match self {
+            Self::Matchbox => command.arg(at.to_string()).env("RUST_LOG", "error"),
+            Self::PeerJs => command.args(["--host", "127.0.0.1", "--port", &at.port().to_string()]),
+        };
+        command
+    }
+
+    /// Runs rooms, as [`super::nodes::rooms`] does.
+    pub(crate) async fn rooms(
+        self,
+        plan: &Plan,
+        at: SocketAddr,
+        edge: &mut dyn FnMut(),
+    ) -> Outcome {
+        let plan = plan.in_pairs();
+        let running = each(&plan, edge, |room, Turn { place, due }, meter| async move {
+            let begun = due.unwrap_or_else(clock::now);
+            let ((mut one, first), (mut other, second)) =
+                try_join!(self.enter(at, room, 0), self.enter(at, room, 1))?;
+            try_join!(
+                self.swap(&mut one, &first, &second),
+                self.swap(&mut other, &second, &first)
+            )?;
+            let took = clock::now() - begun;
+            for mut socket in [one, other] {
+                socket.close();
+                // matchbox_server ends the connection without a close frame.
+                while socket.read(&mut Vec::new()).await.is_ok() {}
+                meter.borrow_mut().record(took);
+            }
+            Ok(place)
+        });
+        LocalSet::new().run_until(running).await
+    }
+
+    /// Returns a peer's connection and its id.
+    async fn enter(
+        self,
+        at: SocketAddr,
+        room: usize,
+        seat: u8,
+    ) -> Result<(LineSocket, String), Wrong> {
+        if self == Self::Matchbox {
+            let mut socket = LineSocket::open_web(at, &format!("room-{room}")).await?;
+            let id = next_field(&mut socket, "/IdAssigned").await?;
+            return Ok((socket, id));
+        }
+        let id = format!("p{room}-{seat}");
+        let mut socket =
+            LineSocket::open_web(at, &format!("peerjs?key=peerjs&id={id}&token=t")).await?;
+        let is_open = next_field(&mut socket, "/type").await? == "OPEN";
+        is_open.then_some((socket, id)).ok_or(Wrong::Bytes)
+    }
+
+    async fn swap(self, socket: &mut LineSocket, own: &str, other: &str) -> Result<(), Wrong> {
+        for step in 0..2 {
+            let data = |from: &str| format!("{step}{from:0>SIGNAL_BYTES$}");
+            let (signal, field) = match self {
+                Self::Matchbox => {
+                    (json!({"Signal": {"receiver": other, "data": data(own)}}), "/Signal/data")
+                }
+                Self::PeerJs => {
+                    (json!({"type": "OFFER", "dst": other, "payload": data(own)}), "/payload")
+                }
+            };
+            socket.send(&signal.to_string()).await?;
+            if next_field(socket, field).await? != data(other) {
+                return Err(Wrong::Bytes);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Reads up to a message that has text at this JSON pointer, and returns that.
+async fn next_field(socket: &mut LineSocket, pointer: &str) -> Result<String, Wrong> {
+    let mut line = Vec::new();
+    loop {
+        socket.read(&mut line).await?;
+        let message: Value = serde_json::from_slice(&line).map_err(|_| Wrong::Bytes)?;
+        if let Some(text) = message.pointer(pointer).and_then(Value::as_str) {
+            return Ok(text.to_owned());
+        }
+    }
+}

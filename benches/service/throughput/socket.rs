@@ -1,0 +1,121 @@
+//! A client's connection, which carries lines of JSON: over TCP, TLS or WebSocket.
+
+use std::{io, net::SocketAddr};
+
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader},
+    net::TcpStream,
+};
+use tokio_rustls::TlsConnector;
+use tungstenite::{
+    Bytes, Error, HandshakeError, Message, WebSocket, client::client_with_config,
+    protocol::WebSocketConfig,
+};
+
+use super::ledger::Wrong;
+
+const READ_BUFFER_BYTES: usize = 1024;
+
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
+
+/// A socket as tungstenite reads and writes it.
+pub(crate) struct NonBlocking(TcpStream);
+
+impl io::Read for NonBlocking {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.try_read(buffer)
+    }
+}
+
+impl io::Write for NonBlocking {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.try_write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+pub(crate) enum LineSocket {
+    Stream(BufReader<Box<dyn Stream>>),
+    /// With the rest of the last message, whose end also ends a line.
+    Web(Box<WebSocket<NonBlocking>>, Bytes),
+}
+
+async fn dial(at: SocketAddr) -> Result<TcpStream, Wrong> {
+    let tcp = TcpStream::connect(at).await;
+    tcp.and_then(|tcp| tcp.set_nodelay(true).map(|()| tcp)).map_err(|_| Wrong::NoConnection)
+}
+
+impl LineSocket {
+    pub(crate) async fn open(at: SocketAddr, tls: Option<&TlsConnector>) -> Result<Self, Wrong> {
+        let (tcp, name) = (dial(at).await?, "localhost".try_into().expect("it is a DNS name"));
+        let stream: Box<dyn Stream> = match tls {
+            Some(tls) => Box::new(tls.connect(name, tcp).await.map_err(|_| Wrong::NoConnection)?),
+            None => Box::new(tcp),
+        };
+        Ok(Self::Stream(BufReader::with_capacity(READ_BUFFER_BYTES, stream)))
+    }
+
+    pub(crate) async fn open_web(at: SocketAddr, path: &str) -> Result<Self, Wrong> {
+        let config = WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES);
+        let tcp = NonBlocking(dial(at).await?);
+        let mut step = client_with_config(format!("ws://{at}/{path}"), tcp, Some(config));
+        while let Err(HandshakeError::Interrupted(rest)) = step {
+            rest.get_ref().get_ref().0.readable().await.map_err(|_| Wrong::Reset)?;
+            step = rest.handshake();
+        }
+        Ok(Self::Web(Box::new(step.map_err(|_| Wrong::NoConnection)?.0), Bytes::new()))
+    }
+
+    pub(crate) async fn send(&mut self, message: &str) -> Result<(), Wrong> {
+        let line = [message, "\n"].concat();
+        let is_sent = match self {
+            Self::Stream(it) => it.write_all(line.as_bytes()).await.and(it.flush().await).is_ok(),
+            Self::Web(socket, _) => socket.send(Message::text(line)).is_ok(),
+        };
+        is_sent.then_some(()).ok_or(Wrong::NoConnection)
+    }
+
+    /// Replaces `line` with the next one.
+    pub(crate) async fn read(&mut self, line: &mut Vec<u8>) -> Result<(), Wrong> {
+        line.clear();
+        match self {
+            Self::Stream(it) => _ = it.read_until(b'\n', line).await.map_err(|_| Wrong::Reset)?,
+            Self::Web(socket, rest) => {
+                if rest.is_empty() {
+                    *rest = next_payload(socket).await?;
+                }
+                let end = rest.iter().position(|byte| *byte == b'\n');
+                line.extend_from_slice(&rest.split_to(end.map_or(rest.len(), |at| at + 1)));
+            }
+        }
+        if line.is_empty() { Err(Wrong::ClosedEarly) } else { Ok(()) }
+    }
+
+    /// Sends a WebSocket's close frame.
+    pub(crate) fn close(&mut self) {
+        if let Self::Web(socket, _) = self {
+            // A failure shows in the next read.
+            let _ = socket.close(None);
+        }
+    }
+}
+
+/// Returns nothing at the end of the connection.
+async fn next_payload(socket: &mut WebSocket<NonBlocking>) -> Result<Bytes, Wrong> {
+    loop {
+        match socket.read() {
+            Ok(message @ (Message::Text(_) | Message::Binary(_))) => return Ok(message.into_data()),
+            Ok(_) => {}
+            Err(Error::Io(error)) if error.kind() == io::ErrorKind::WouldBlock => {
+                socket.get_ref().0.readable().await.map_err(|_| Wrong::Reset)?;
+            }
+            Err(Error::ConnectionClosed) => return Ok(Bytes::new()),
+            Err(_) => return Err(Wrong::Reset),
+        }
+    }
+}
