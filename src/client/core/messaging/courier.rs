@@ -103,10 +103,10 @@ impl Courier {
 
     /// Returns when [`Self::drive`] is next due.
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
-        let is_waiting = self.sending.is_dispatching() || self.receiving.is_ordering(&self.net);
-        let tick = is_waiting.then(|| self.net.now() + RETRY_INTERVAL);
-        let times = [tick, self.wake_at, self.net.lookups.deadline()];
-        let times = times.into_iter().chain(self.sending.dispatch_deadlines());
+        let tick = self.net.now() + RETRY_INTERVAL;
+        let ordering = self.receiving.is_ordering(&self.net).then_some(tick);
+        let times = [ordering, self.wake_at, self.net.lookups.deadline()];
+        let times = times.into_iter().chain(self.sending.deadlines(tick));
         self.net.logs.deadlines().chain(times).map(|time| Some(self.clock.instant(time?)))
     }
 

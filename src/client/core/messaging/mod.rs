@@ -288,7 +288,7 @@ impl Messaging {
 
     /// Returns the losses of end-to-end messages since the last call.
     pub(super) fn take_losses(&mut self) -> LossTally {
-        self.courier.net.logs.take_losses()
+        std::mem::take(self.courier.net.logs.losses())
     }
 
     /// Reads what has arrived on all links, and delivers what is complete.

@@ -42,7 +42,6 @@ impl ChainLogs {
             proof_bytes: size_of_val(&proof.batch.digests[..]),
             ..StoredEntry::hole(frame.span.clone(), date, true)
         };
-
         // The age is not signed, so it must not make this node pass over the entry.
         let is_kept = date >= LocalTime::START
             && self.is_news(frame)

@@ -306,7 +306,6 @@ impl ChainLogs {
     pub(super) fn outbox_deadlines(&self) -> [Option<LocalTime>; 5] {
         let outbox = &self.outbox;
         let is_in_flight = self.logs[&self.own].unstable_bytes > 0;
-
         let mut lingers = outbox.queue.iter().map(|message| message.since + ALONE_LINGER);
         let oldest = outbox.alone_since.and(outbox.queue.front());
         let turns = outbox.large.values().map(|message| message.expires_at);
@@ -394,14 +393,9 @@ impl ChainLogs {
         self.outcomes.try_settle(u64::MAX);
     }
 
-    /// Counts own messages whose fate was decided outside the log.
-    pub(crate) fn add_losses(&mut self, losses: LossTally) {
-        self.outcomes.tally.add(losses);
-    }
-
-    /// Returns the losses since the last call.
-    pub(crate) fn take_losses(&mut self) -> LossTally {
-        std::mem::take(&mut self.outcomes.tally)
+    /// Returns the losses that no flush has taken, also those of messages outside the log.
+    pub(crate) fn losses(&mut self) -> &mut LossTally {
+        &mut self.outcomes.tally
     }
 
     /// Returns the next news of messages that have not met their addressee.

@@ -7,7 +7,7 @@ use super::{
     super::{
         carrier::{Carrier, Keying},
         clock::LocalTime,
-        logs::{ChainLogs, LossTally, WaitingMessage},
+        logs::{ChainLogs, WaitingMessage},
         timing::{ABSENCE_MAX, DETOUR_WAIT},
         trust::SealPurpose,
     },
@@ -170,7 +170,7 @@ impl OutgoingMessages {
                     target: LOG_TARGET,
                     %member, "dropped a message, because its addressee has no key"
                 );
-                net.logs.add_losses(LossTally { lost: 1, ..LossTally::default() });
+                net.logs.losses().lost += 1;
                 true
             }
             Keying::Plain => {
@@ -235,7 +235,6 @@ impl OutgoingMessages {
         let settled =
             queue.messages.range(..queue.sent).take_while(|it| it.number < ack.next).count();
         (0..settled).for_each(|_| _ = self.take_oldest(member));
-        let lost = ack.lost.min(settled as u64);
-        net.logs.add_losses(LossTally { lost, ..LossTally::default() });
+        net.logs.losses().lost += ack.lost.min(settled as u64);
     }
 }

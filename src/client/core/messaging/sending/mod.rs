@@ -9,7 +9,7 @@ use self::addressee::{AddressedMessage, AddresseeQueue};
 use super::{
     carrier::Carrier,
     clock::LocalTime,
-    logs::{LossTally, PlantedFault, WaitingMessage},
+    logs::{PlantedFault, WaitingMessage},
 };
 use crate::{
     base::ids::MemberId,
@@ -144,7 +144,6 @@ impl OutgoingMessages {
             self.waiting_bytes -= message.cost();
             match message.to {
                 None => self.broadcast(net, message),
-
                 Some(to) => {
                     self.queue(to, message);
                     self.route(net, to, links);
@@ -197,12 +196,9 @@ impl OutgoingMessages {
         self.addressees.get(&member).is_some_and(|queue| queue.after > LogLength::ZERO)
     }
 
-    pub(super) fn is_dispatching(&self) -> bool {
-        !self.active.is_empty()
-    }
-
-    pub(super) fn dispatch_deadlines(&self) -> impl Iterator<Item = Option<LocalTime>> {
-        self.active_queues().map(|queue| queue.wake_at)
+    /// Returns when the queues are next due, if no input comes before `tick`.
+    pub(super) fn deadlines(&self, tick: LocalTime) -> impl Iterator<Item = Option<LocalTime>> {
+        self.active_queues().flat_map(move |queue| [Some(tick), queue.wake_at])
     }
 
     /// Returns the number of messages accepted so far, which marks a flush.
@@ -228,21 +224,18 @@ impl OutgoingMessages {
 
     /// Gives up all that is unsettled, because the node has ended.
     pub(super) fn abandon(&mut self, net: &mut Carrier) {
-        let mut losses = LossTally::default();
         for (to, queue) in std::mem::take(&mut self.addressees) {
-            let in_flight = queue.sent;
-            (0..in_flight).for_each(|_| losses.add_unmet(to));
-            losses.lost += (queue.messages.len() - in_flight) as u64;
+            (0..queue.sent).for_each(|_| net.logs.losses().add_unmet(to));
+            net.logs.losses().lost += (queue.messages.len() - queue.sent) as u64;
         }
         (self.dispatched, self.waiting_bytes) = (MessageNumber(self.accepted()), 0);
         (self.active, self.addressed_bytes) = Default::default();
         for message in std::mem::take(&mut self.waiting) {
             match message.to {
                 None => net.logs.send(message),
-                Some(_) => losses.lost += 1,
+                Some(_) => net.logs.losses().lost += 1,
             }
         }
-        net.logs.add_losses(losses);
         net.logs.abandon();
     }
 }

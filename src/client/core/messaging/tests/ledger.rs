@@ -210,7 +210,7 @@ impl Ledger {
     /// Takes a node's losses, and checks its memory.
     pub(super) fn observe(&mut self, node: usize, engine: &mut Courier) {
         let (record, usage) = (&mut self.nodes[node], engine.net.logs.usage());
-        record.losses.add(engine.net.logs.take_losses());
+        record.losses.add(std::mem::take(engine.net.logs.losses()));
         let mark = (engine.sending.left_queues().0 as usize, engine.net.logs.accepted().0);
         if record.settling.back().map_or(record.settled, |last| last.0) < mark.0 {
             record.settling.push_back(mark);
