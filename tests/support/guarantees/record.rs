@@ -107,7 +107,7 @@ impl Life {
     }
 
     /// Returns when it has first read each message.
-    pub(super) fn arrivals(&self) -> BTreeMap<MessageId, Millis> {
+    pub(crate) fn arrivals(&self) -> BTreeMap<MessageId, Millis> {
         let arrival = |(at, seen): &(Millis, Seen)| {
             if let Seen::Message { id, .. } = seen { Some((*id, *at)) } else { None }
         };

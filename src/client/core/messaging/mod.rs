@@ -95,7 +95,7 @@ pub(super) struct Messaging {
     seen: Vec<BroadcastId>,
     /// This node's latest one.
     broadcast: BroadcastId,
-    /// Set once the node is closing: until when it waits for a newcomer, if it is alone.
+    /// Set once the node is closing: until when it waits for a newcomer.
     alone_by: Option<Instant>,
     now: Instant,
     events: VecDeque<MessagingEvent>,
@@ -356,7 +356,9 @@ impl Messaging {
     /// Returns whether the node is closing, and no message is worth waiting for any more.
     pub(super) fn try_drain(&mut self) -> bool {
         let Some(alone_by) = self.alone_by else { return false };
-        self.courier.sending.try_drain(&mut self.courier.net) && self.are_queues_drained(alone_by)
+        self.courier.sending.try_drain(&mut self.courier.net)
+            && self.are_queues_drained(alone_by)
+            && (alone_by <= self.now || !self.courier.net.logs.is_handing_over())
     }
 
     #[cfg(test)]

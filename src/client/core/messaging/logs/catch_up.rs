@@ -8,8 +8,8 @@ use std::{collections::VecDeque, ops::Range};
 use super::{
     ChainLogs,
     lane::LaneMode,
-    log::{Fetch, StoredEntry, Wanted},
-    timing::TRANSIT_TIME,
+    log::{Fetch, LaneCursor, StoredEntry, Wanted},
+    timing::{ABSENCE_MAX, REPAIR_TIME, TRANSIT_TIME},
 };
 use crate::{
     base::{ids::Part, limits::LINK_DELIVERY_TIMEOUT},
@@ -44,20 +44,35 @@ impl ChainLogs {
         wanted: Wanted,
     ) -> Option<StoredEntry> {
         let log = &self.logs[&id];
-        let cursor = &log.cursors[part];
-        let patient_until = cursor.caught_up_at.max(self.lanes[part].since) + LINK_DELIVERY_TIMEOUT;
+        let LaneCursor { search_at, served_until, .. } = log.cursors[part];
         let cause = || log.entry_at(wanted.span.start).map(|entry| entry.cause);
-        if cursor.search_at <= self.now || cause() != Some(HoleCause::Omitted) {
-            let entry = self.entry_for(part, id, wanted)?;
+        if search_at <= self.now || cause() != Some(HoleCause::Omitted) {
+            let (entry, since) = (self.entry_for(part, id, wanted)?, self.lanes[part].since);
+            // What is no longer owed is not worth the wait.
+            let owed_until = (entry.sent_at + ABSENCE_MAX + REPAIR_TIME)
+                .clamp(since + TRANSIT_TIME, since + LINK_DELIVERY_TIMEOUT);
             if entry.cause != HoleCause::NotFound {
                 return Some(entry);
-            } else if patient_until <= self.now {
+            } else if owed_until.max(served_until) <= self.now {
                 return Some(StoredEntry { cause: HoleCause::Evicted, ..entry });
             }
             self.log(id).cursors[part].search_at = self.now + TRANSIT_TIME;
         }
         self.lanes[part].retry_at.get_or_insert(self.now + TRANSIT_TIME);
         None
+    }
+
+    /// Returns whether a member that is joining or returning may need this node's history.
+    pub(crate) fn is_handing_over(&mut self) -> bool {
+        self.audience.is_needed = true;
+        let mut kept =
+            self.logs.values().filter(|it| it.entries.iter().any(|it| it.chunk.is_some()));
+        kept.any(|log| {
+            Part::BOTH.into_iter().any(|part| match self.lanes[part].mode {
+                LaneMode::Linked(_) => log.cursors[part].acked < log.stable,
+                mode => mode == LaneMode::Waiting,
+            })
+        })
     }
 
     pub(super) fn retry_catching_up(&mut self) {

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     base::{
         ids::{MemberId, Part, Sides},
-        limits::LINK_MESSAGE_BYTES_MAX,
+        limits::{LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX},
     },
     client::core::channel::LinkId,
     wire::{
@@ -114,10 +114,10 @@ impl ChainLogs {
                 if id == self.own && self.logs[&id].cursors[part].acked < acked {
                     self.outbox.handle_acked(acked, self.now);
                 }
-                let (now, log) = (self.now, self.log(id));
+                let (now, is_synced, log) = (self.now, self.lanes[part].is_synced, self.log(id));
                 let cursor = &mut log.cursors[part];
-                if cursor.sent < have {
-                    cursor.caught_up_at = now;
+                if cursor.sent < have && is_synced {
+                    cursor.served_until = now + LINK_DELIVERY_TIMEOUT;
                 }
                 (cursor.sent, cursor.acked) = (cursor.sent.max(have), acked);
                 add_run(&mut log.loss.lost, loss.lost);
@@ -358,7 +358,11 @@ impl ChainLogs {
     fn unsent_entry(&mut self, part: Part, id: MessageLogId) -> Option<StoredEntry> {
         let (log, lane, other) = (self.logs.get(&id)?, &self.lanes[part], part.opposite());
         let span = log.cursors[part].sent..log.end;
-        if span.is_empty() || (span.start == LogOffset::default() && !log.is_alive(self.now)) {
+        // A neighbour that has missed a whole log must learn that, unless it may have forgotten it.
+        let is_missed = self.logs.len() <= SUMMARY_LOGS_MAX
+            && lane.wants_since.is_some_and(|since| Some(since) <= log.sent_at);
+        let is_new = span.start == LogOffset::default();
+        if span.is_empty() || (is_new && !is_missed && !log.is_alive(self.now)) {
             return None;
         }
         if !lane.mode.is_linked() {

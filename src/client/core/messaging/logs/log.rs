@@ -96,9 +96,9 @@ impl Fetch {
 pub(super) struct LaneCursor {
     /// The neighbour has, or has been sent, all entries before this.
     pub(super) sent: LogOffset,
-    /// When to search again for chunks that it lacks, and when it last had more than it was sent.
+    /// When to search again for chunks that it lacks, and until when its other side may serve it.
     pub(super) search_at: LocalTime,
-    pub(super) caught_up_at: LocalTime,
+    pub(super) served_until: LocalTime,
     /// All nodes on this side have processed all entries before this.
     pub(super) acked: LogOffset,
     /// What the neighbour was last told, without `have`.

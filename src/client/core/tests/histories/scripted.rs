@@ -2,7 +2,11 @@
 
 use super::{
     expect_kept,
-    guarantees::script::{Mode, Script},
+    guarantees::{
+        Millis,
+        record::MessageId,
+        script::{Mode, Script},
+    },
 };
 
 /// Plays a script whose members have started in this order, within the first second.
@@ -15,6 +19,12 @@ fn check(members: &str, steps: &str) {
         let record = expect_kept(&Script { mode, ..script.clone() });
         assert!(record.hold_downs.is_empty() || steps.contains("slow"), "a hold-down in\n{record}");
     }
+}
+
+/// Plays a script, and returns when a process has read a message.
+#[track_caller]
+fn arrival(steps: &str, reader: usize, message: MessageId) -> Option<Millis> {
+    expect_kept(&Script::parse(steps)).lives[reader].arrivals().remove(&message)
 }
 
 #[test]
@@ -236,4 +246,27 @@ fn no_flush_waits_for_a_member_that_froze_as_its_only_neighbour_crashed() {
         "0 a start; 0 b start; 5 a pause 30; 5 b kill; 12 c start; 13 c send all 20; 13 c flush";
     let (done, _) = expect_kept(&Script::parse(steps)).lives[2].calls[0].result.unwrap();
     assert!(done < 16_000, "{done}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_member_that_has_missed_all_of_a_sender_is_told_at_once() {
+    check("ab", "3 b suspend 60; 4 a send all 20; 70 a send b 20; 70 a flush");
+    check("abc", "3 c suspend 60; 4 a send all 20; 70 a send c 20; 70 a flush");
+}
+
+#[test]
+fn members_that_leave_hand_a_newcomer_what_it_is_owed() {
+    for exits in ["3.05 a leave; 3.35 b leave", "3.05 a flush; 3.2 b leave; 3.3 a leave"] {
+        let steps = format!("0 a start; 0.1 b start; 3 c start; 3.05 a send all 20; {exits}");
+        assert!(arrival(&steps, 2, (0, 0)).is_some(), "{exits}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_member_that_returns_does_not_wait_for_what_it_is_no_longer_owed() {
+    let steps = "0 a start; 0.1 b start; 2 b cut 40; 3 a send all 20; 10 c start; \
+                 20 a send all 20; 21 a kill";
+    assert!(arrival(steps, 1, (0, 1)).is_some_and(|at| at < 47_000));
 }
