@@ -58,6 +58,7 @@ impl Scanner {
     }
 
     /// Takes the next byte.
+    #[inline]
     pub(super) fn step(&mut self, byte: u8) -> Step {
         let outermost = self.depth == 1;
         match (self.place, byte) {

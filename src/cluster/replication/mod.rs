@@ -1,6 +1,7 @@
 //! The write path: batching commands, routing them to the leader, and replicating entries to
 //! followers. Signals between neighbours bypass it.
 
+mod gather;
 pub(super) mod heartbeat;
 pub(crate) mod housekeeping;
 pub mod network;

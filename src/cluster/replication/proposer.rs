@@ -20,6 +20,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesOrdered};
 use tokio::{sync::mpsc, time::sleep};
 
+use super::gather::gather;
 use crate::{
     base::{
         clock,
@@ -47,6 +48,7 @@ fn patience(command: &Command) -> Duration {
         // It has no answer.
         20 * PACE
     } else if matches!(command, Command::Leave { .. }) {
+        // Under a light load, syncs of their own would make a node a quarter dearer.
         PACE
     } else {
         Duration::ZERO
@@ -175,10 +177,7 @@ impl<W: EntryWriter> Proposer<W> {
                     if received == batch.len() {
                         begun = clock::now();
                     }
-                    // The other sessions that are ready go first, or each would wake this task.
-                    tokio::task::yield_now().await;
-                    let pending = std::iter::from_fn(|| queue.try_recv().ok());
-                    batch.extend(pending.take(left - received));
+                    gather(queue, &mut batch, ENTRY_COMMANDS_MAX).await;
                     // The registry would attribute every session in the batch to this incarnation.
                     batch.retain(|queued| self.is_of_this_life(&queued.command));
                 }

@@ -14,7 +14,7 @@ use std::{
 use openraft::{Raft, async_runtime::WatchReceiver as _};
 use tokio::{sync::mpsc, time::timeout_at};
 
-use super::network::MemberNetwork;
+use super::{gather::gather, network::MemberNetwork};
 use crate::{
     base::{
         clock,
@@ -164,6 +164,7 @@ async fn forward(
 ) {
     let (states, mut batch) = (raft.server_metrics(), Vec::new());
     while queue.recv_many(&mut batch, BATCH_MAX).await > 0 {
+        gather(&mut queue, &mut batch, BATCH_MAX).await;
         let after = batch.iter().map(|queued| queued.after).max().unwrap_or_default();
         let (mut signals, mut member_signals) = (Vec::new(), Vec::new());
         for queued in batch.drain(..) {
