@@ -74,16 +74,16 @@ impl Audience {
 
     /// Returns the mode of each side.
     fn modes(&self, now: LocalTime) -> Sides<LaneMode> {
-        let is_end = |part| match self.links[part] {
-            LaneMode::End => true,
-            mode => !mode.has_neighbour() && self.is_present.is_some_and(|it| !it[part]),
+        let is_end = |part| {
+            self.links[part] == LaneMode::End
+                || !self.links[part].has_neighbour() && self.is_present.is_some_and(|it| !it[part])
         };
         // A member that was cut off is on neither side, and yet present.
         let trusts_ends =
             Part::BOTH.map(is_end) != [true; 2] || self.is_empty() || !self.has_answers();
-        Sides(Part::BOTH.map(|part| match self.links[part] {
-            _ if is_end(part) && trusts_ends => LaneMode::End,
-            mode if !is_end(part) && mode != LaneMode::Broken => mode,
+        Sides(Part::BOTH.map(|part| match is_end(part) {
+            true if trusts_ends => LaneMode::End,
+            false if self.links[part] != LaneMode::Broken => self.links[part],
             _ if now < self.whole_at[part] + LINK_DELIVERY_TIMEOUT => LaneMode::Waiting,
             _ => LaneMode::Broken,
         }))

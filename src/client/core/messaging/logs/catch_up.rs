@@ -70,7 +70,8 @@ impl ChainLogs {
         kept.any(|log| {
             Part::BOTH.into_iter().any(|part| match self.lanes[part].mode {
                 LaneMode::Linked(_) => log.cursors[part].acked < log.stable,
-                mode => mode == LaneMode::Waiting,
+                LaneMode::Waiting => true,
+                LaneMode::Bridged(_) | LaneMode::End | LaneMode::Broken => false,
             })
         })
     }
