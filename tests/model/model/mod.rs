@@ -355,11 +355,7 @@ impl Model {
             }
             Command::SetAbandonedRetention(ms) => self.abandoned_ms = Some(*ms),
             Command::DropChain(chain) => self.drop_chain(chain),
-            Command::EndHandshake(session) => {
-                if let Some(name) = self.listener(*session) {
-                    self.client_mut(name).keyed.as_mut().expect("it listens").resumed = None; // 29
-                }
-            }
+            Command::EndHandshake(session) => self.end_handshake(*session),
             Command::ReportPath(report) => self.report_path(*report),
             Command::Signal(signal) => self.signal(signal),
             Command::Count { .. }
@@ -375,6 +371,12 @@ impl Model {
             }
             #[cfg(feature = "rules-3")]
             Command::Mark(_) => {}
+        }
+    }
+
+    fn end_handshake(&mut self, session: SessionId) {
+        if let Some(name) = self.listener(session) {
+            self.client_mut(name).keyed.as_mut().expect("it listens").resumed = None; // 29
         }
     }
 
