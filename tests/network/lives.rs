@@ -67,7 +67,10 @@ fn check_delivery(receiver: &Life, lives: &[Life]) -> Vec<Duration> {
         let first = first.unwrap_or(due_from);
         let (got, due) = (first..first + heard.len(), due_from..due_until);
         let pair = format!("from {} to {}: {got:?} of {due:?}", sender.name, receiver.name);
-        assert!(got.start <= due.start && got.end >= due.end, "lines are lost {pair}");
+        if got.start > due.start || got.end < due.end {
+            let since = sender.sent[if got.start > due.start { due.start } else { got.end }].0;
+            panic!("lines are lost {pair}{}{}", story(sender, since), story(receiver, since));
+        }
         for ((heard_at, line), (sent_at, expected)) in heard.iter().zip(&sender.sent[first..]) {
             assert_eq!(line, expected, "{pair}");
             times.push(*heard_at - *sent_at);
@@ -75,4 +78,17 @@ fn check_delivery(receiver: &Life, lives: &[Life]) -> Vec<Duration> {
         assert!(got.end <= sender.sent.len(), "a line is repeated {pair}");
     }
     times
+}
+
+/// Tells what a node has reported beside messages, with times in seconds from a lost line.
+fn story(life: &Life, since: Instant) -> String {
+    let time = |at: Instant| (at - since).as_secs_f64() - (since - at).as_secs_f64();
+    let events = life.events.iter().filter(|(_, event)| event["event"] != "message");
+    let lines = events.map(|(at, event)| format!("\n{:.2} {event}", time(*at)));
+    format!(
+        "\n{}, which ended at {:?}:{}",
+        life.name,
+        life.ended_at.map(time),
+        String::from_iter(lines)
+    )
 }
