@@ -155,7 +155,7 @@ impl SignalRouter {
 }
 
 /// Sends the queued signals to one instance, in order. Those that arrive while a frame is being
-/// written share the next one.
+/// written, or that [`gather`] finds pending, share the next one.
 async fn forward(
     raft: Raft<TypeConfig, StateMachine>,
     network: MemberNetwork,
