@@ -143,8 +143,8 @@ impl Oracle<'_> {
             let asked_at = at + if is_heard { 0 } else { 20.max(self.record.slow_trip) };
             self.is_leaving(it, done) && asked_at <= self.lives[it].end.start
         };
-        self.is_not_received(id, done)
-            && (self.was_absent(id.0, at..at) || !self.addressees(id).any(was_there))
+        let cannot_ask = self.was_absent(id.0, at..at) || self.outages.touches(at..at);
+        self.is_not_received(id, done) && (cannot_ask || !self.addressees(id).any(was_there))
     }
 
     fn is_alone(&self, id: MessageId, done: Millis) -> bool {
