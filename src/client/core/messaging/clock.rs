@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use super::timing::SIGNED_TIME_MARGIN;
+use super::timing::{SIGNED_TIME_MARGIN, TRANSIT_TIME};
 use crate::base::clock::Instant;
 
 /// Milliseconds since this process started, suspends included.
@@ -68,19 +68,25 @@ pub(super) struct LinkClock {
     /// The peer had started by then, according to the reading that arrived at `read_at`.
     pub(super) started_by: LocalTime,
     read_at: LocalTime,
+    first_read_at: LocalTime,
 }
 
 impl LinkClock {
     /// Takes the peer's uptime, and returns the latest time at which it can have written that.
     pub(super) fn read(clock: &mut Option<Self>, uptime: u64, now: LocalTime) -> LocalTime {
-        let new = Self { started_by: now.minus_millis(uptime), read_at: now };
+        let new = Self { started_by: now.minus_millis(uptime), read_at: now, first_read_at: now };
         let best = clock.get_or_insert(new);
         let drift = now.millis_since(best.read_at) / 1000;
         let written_by = best.started_by + Duration::from_millis(uptime + drift);
         if now <= written_by {
-            *best = new;
+            *best = Self { first_read_at: best.first_read_at, ..new };
         }
         written_by.min(now)
+    }
+
+    /// Returns whether all of its readings may have waited in a socket until a pause ended.
+    pub(super) fn may_lag(self, resumed_at: LocalTime, now: LocalTime) -> bool {
+        resumed_at <= self.first_read_at && now < resumed_at + TRANSIT_TIME
     }
 }
 

@@ -359,7 +359,9 @@ impl IceLink {
             return LinkSilence::Brief;
         }
         let has_relay = self.paths.remote.is_some() && !self.paths.relays.routes.is_empty();
-        let round_trip = self.least_round_trip.unwrap_or_default();
+        // A pause during the handshake inflates every sample that a short-lived link has.
+        let by_service = self.paths.round_trips().to_peer(2, Duration::ZERO);
+        let round_trip = self.least_round_trip.unwrap_or_default().min(by_service);
         let stage = match self.path {
             Some(LinkPath::Direct) => LinkStage::Direct(round_trip),
             Some(LinkPath::Relayed) => LinkStage::Relayed(round_trip),

@@ -56,7 +56,9 @@ impl Carrier {
             frame.age = self.logs.age_of(signed.map_or(date, |signed| signed.min(date)));
             match (proof, served, id) {
                 (Some(proof), Some(mut served), _) => {
-                    let is_fresh = self.keyring.is_fresh(proof.batch.time);
+                    // The chain brings it too, with a date that is right.
+                    let is_fresh = self.keyring.is_fresh(proof.batch.time)
+                        && peer.clock.is_none_or(|it| !it.may_lag(self.logs.resumed_at(), now));
                     if is_fresh && is_urgent(&frame) && self.logs.handle_early(&frame, &proof) {
                         served.extend(peer.member().into_iter().chain([proof.signer.member]));
                         self.flood(&frame, &proof, served, false);

@@ -62,7 +62,8 @@ impl ChainLogs {
         None
     }
 
-    /// Returns whether a member that is joining or returning may need this node's history.
+    /// Returns whether a member that is joining or returning may need this node's history, and
+    /// keeps asking the service who is there.
     pub(crate) fn is_handing_over(&mut self) -> bool {
         self.audience.is_needed = true;
         let mut kept =
@@ -76,9 +77,10 @@ impl ChainLogs {
         })
     }
 
-    pub(super) fn retry_catching_up(&mut self) {
+    pub(super) fn retry_withheld(&mut self) {
         let now = self.now;
-        if self.lanes.iter_mut().any(|lane| lane.retry_at.take_if(|at| *at <= now).is_some()) {
+        let due = self.lanes.iter_mut().filter_map(|lane| lane.retry_at.take_if(|at| *at <= now));
+        if due.count() > 0 {
             self.touch_all();
         }
     }

@@ -6,7 +6,7 @@ use super::{
     BatchProof, ChainLogs, LocalTime, PlantedFault,
     lane::{LaneMode, LaneState},
     log::{LaneCursor, StoredEntry, Wanted},
-    timing::{ACK_INTERVAL, REFRESH_INTERVAL},
+    timing::{ACK_INTERVAL, DETOUR_WAIT, REFRESH_INTERVAL},
 };
 use crate::{
     base::{
@@ -370,11 +370,16 @@ impl ChainLogs {
         }
         let (acked, since) = (log.cursors[other].acked, lane.wants_since.unwrap_or(LocalTime::MIN));
         let entry = self.next_owed(part, id, Wanted { span, since })?;
-        // Once the addressee has it, this side needs no payload.
+        // Once the addressee has it, this side needs no payload. But its side is only a guess, and
+        // an absent member there must not hold the message up.
         let awaits_receipt = entry.toward == Some(other)
             && self.lanes[other].mode.is_linked()
+            && self.now < self.outbox.progress_at + DETOUR_WAIT
             && acked < entry.span.end
             && entry.chunk.as_ref().is_some_and(|chunk| !chunk.is_received);
+        if awaits_receipt {
+            self.lanes[part].retry_at.get_or_insert(self.outbox.progress_at + DETOUR_WAIT);
+        }
         (!awaits_receipt).then_some(entry)
     }
 }

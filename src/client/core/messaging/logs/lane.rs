@@ -68,7 +68,7 @@ pub(super) struct LaneState {
     pub(super) asked: Rotation,
     /// The size of the entries that were fetched from this side, and wait for the other.
     pub(super) fetched_bytes: usize,
-    /// When to look again at the logs that the neighbour should get from its other side.
+    /// When to look again at the entries that the neighbour is not being sent.
     pub(super) retry_at: Option<LocalTime>,
     /// Whether the neighbour is to be told of a busy reader, and the earliest time for that.
     pub(super) is_busy: bool,
@@ -100,8 +100,8 @@ impl LaneState {
         }
     }
 
-    pub(super) fn ack_deadline(&self) -> Option<LocalTime> {
-        self.next_batch_at.filter(|_| !self.changed.is_empty())
+    pub(super) fn deadlines(&self) -> [Option<LocalTime>; 2] {
+        [self.next_batch_at.filter(|_| !self.changed.is_empty()), self.retry_at]
     }
 
     /// Returns how long before the link a time was.

@@ -194,7 +194,7 @@ impl ChainLogs {
         self.set_time(now);
         self.set_links(modes);
         self.signal_busy_reader();
-        self.retry_catching_up();
+        self.retry_withheld();
         self.sweep_early();
         self.expire_own_messages();
         self.expire_partial_messages();
@@ -203,7 +203,7 @@ impl ChainLogs {
 
     /// Returns when [`Self::drive`] is next due.
     pub(crate) fn deadlines(&self) -> impl Iterator<Item = Option<LocalTime>> {
-        let lanes = [Part::Tail, Part::Head].map(|part| self.lanes[part].ack_deadline());
+        let lanes = self.lanes.iter().flat_map(LaneState::deadlines);
         let tick = self.is_ticking().then(|| self.now + TICK_INTERVAL);
         let loopback = (self.inbox.loopback_bytes > 0).then(|| self.now + ACK_INTERVAL);
         let times = [tick, loopback, self.outcomes.deadline(), self.early.sweep_at];

@@ -270,3 +270,31 @@ fn a_member_that_returns_does_not_wait_for_what_it_is_no_longer_owed() {
                  20 a send all 20; 21 a kill";
     assert!(arrival(steps, 1, (0, 1)).is_some_and(|at| at < 47_000));
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_pause_during_a_handshake_does_not_delay_the_repair_of_that_link() {
+    let steps = "mode chain-only; 0.07 b trip 0.15; 0.07 b start; 0.09 c start; 1.38 b pause 20.54; \
+                 16.21 d trip 0.15; 16.21 d start; 17.06 c pause 16.21; 17.96 d kill";
+    expect_kept(&Script::parse(steps));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_large_message_does_not_wait_for_an_absent_member_on_the_wrong_side() {
+    let steps = "mode strict; seed 10858; 0 a start; 0.18 b start; 0.38 c start; 0.76 d start; \
+                 1.12 e start; 1.13 e send a 20; 7.91 e suspend 2.55; 8.46 b suspend 2.48; \
+                 8.69 a kill; 8.92 d kill; 9.3 a start; 9.73 a pause 36.33; 9.87 d start; \
+                 10.89 d send e 5000";
+    expect_kept(&Script::parse(steps));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_shortcut_that_came_up_before_a_pause_makes_no_message_look_new() {
+    let steps = "mode strict; seed 11248; 0 a no-udp; 0 a start; 0.2 b start; 0.2 c trip 0.15; \
+                 0.2 c uplink 1000; 0.2 c start; 0.37 e uplink 1000; 0.37 e start; \
+                 1.79 b pause 4.73; 1.79 c pause 17.28; 13.55 e send all 20; 17.94 e send all 20; \
+                 18.95 f no-udp; 18.95 f start; 19.25 e send all 20";
+    expect_kept(&Script::parse(steps));
+}
