@@ -51,7 +51,7 @@ use super::{
 };
 use crate::{
     base::{
-        ids::{MemberId, Part, Sides},
+        ids::{MemberId, Sides},
         limits::RELIABLE_BYTES_MAX,
     },
     wire::{
