@@ -40,17 +40,14 @@ mod web;
 
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 
+use support::is_soak;
+
 /// Returns the program under test. `EMNETCHAIN_TEST_PROGRAM` may name another build of it, by an
 /// absolute path that ends in `EMNetChain`.
 fn program() -> &'static str {
     static GIVEN: LazyLock<Option<String>> =
         LazyLock::new(|| std::env::var("EMNETCHAIN_TEST_PROGRAM").ok());
     GIVEN.as_deref().unwrap_or(env!("CARGO_BIN_EXE_EMNetChain"))
-}
-
-/// Returns whether the long form was asked for. It expects an idle machine, and checks times too.
-fn is_soak() -> bool {
-    std::env::var_os("EMNETCHAIN_SOAK").is_some_and(|value| value == "1")
 }
 
 /// Runs one scenario at a time: they measure deadlines, and would starve each other.

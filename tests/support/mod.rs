@@ -63,6 +63,11 @@ pub const PATIENCE: Duration = Duration::from_secs(30);
 /// How long to listen before concluding that nothing is said.
 pub const SILENCE: Duration = Duration::from_millis(300);
 
+/// Returns whether the long form was asked for. It expects an idle machine, and checks times too.
+pub fn is_soak() -> bool {
+    std::env::var_os("EMNETCHAIN_SOAK").is_some_and(|value| value == "1")
+}
+
 /// An address that no process has, for an instance that keeps it over its restarts: out of the
 /// range from which the system gives ports to others.
 pub fn free_address() -> SocketAddr {

@@ -21,7 +21,9 @@ pub fn python() -> Command {
 pub fn wheel_python() -> &'static Path {
     static PYTHON: LazyLock<PathBuf> = LazyLock::new(|| {
         super::privileged::require(&["python3", "flock"]);
-        run_build(&Path::new(PAGES).join("native/build")).into()
+        // Ten debug builds starve each other, and BBR then takes seconds for a small backlog.
+        let mut build = Command::new(Path::new(PAGES).join("native/build"));
+        run_build_command(build.args(super::is_soak().then_some("release"))).into()
     });
     &PYTHON
 }
