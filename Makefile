@@ -7,14 +7,16 @@ EXAMPLE = deploy/emnetchain.example.toml
 WEB = proto-docs/clients/web
 SIM_SECONDS ?= 3600
 
-.PHONY: verify fmt clippy test test-all stages compat soak matrix links messages transfers browsers demo doc deny advisories fix bench performance instructions mutants run help
+.PHONY: verify fmt clippy test test-all stages compat dist soak together matrix links messages transfers browsers demo doc deny advisories fix bench performance instructions mutants run help
 
 help:
 	@echo 'make verify       format, lints, tests, documentation, dependencies; changes nothing'
 	@echo 'make test-all     every stage, also those that CI leaves out (root); STAGES="a b" to choose, WAIVE="c" to tolerate'
 	@echo 'make stages       the names of those stages'
 	@echo 'make compat       API, programs, rolling upgrade and data against the last release (root)'
+	@echo 'make dist         the program, the wheel and the npm package of a release, in target/artifacts'
 	@echo 'make soak         long runs of the test network (root) and the simulation; SIM_SECONDS=3600'
+	@echo 'make together     the longest of them alone: an hour of all clients and faults at once (root)'
 	@echo 'make matrix       which pairs of networks link, and how fast, as Markdown (root)'
 	@echo 'make links        the same, and the times of chains and of recovery (root)'
 	@echo 'make messages     five minutes of broadcasts under crashes, and their latency (root)'
@@ -50,6 +52,9 @@ stages:
 compat:
 	@tests/releases/run
 
+dist:
+	@.ci/dist
+
 # Runs the long form of network tests, which checks the promised times: the machine should be idle.
 define long_form
 	$(CARGO) build --locked --release
@@ -58,9 +63,12 @@ define long_form
 endef
 
 soak:
-	$(call long_form,--skip faults::)
+	$(call long_form,--skip faults:: --skip dist::)
 	EMNETCHAIN_SIM_SECONDS=$(SIM_SECONDS) $(CARGO) test --locked --profile sim --test sim seeds \
 		-- --include-ignored --nocapture
+
+together:
+	$(call long_form,soak::everything_together)
 
 matrix:
 	$(call long_form,links::matrix::all_pairs)

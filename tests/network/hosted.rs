@@ -63,6 +63,8 @@ pub(crate) struct Hosted {
     /// The page's commands for TLS.
     tls: String,
     dir: TempDir,
+    /// The program that the page's build stands for.
+    built: PathBuf,
     /// Arguments for each instance, beyond those of the page.
     flags: &'static [&'static str],
     _exclusive: Option<MutexGuard<'static, ()>>,
@@ -78,6 +80,16 @@ impl Hosted {
     pub(crate) fn with(
         round_trip_ms: u64,
         flags: &'static [&'static str],
+        exclusive: Option<MutexGuard<'static, ()>>,
+    ) -> Self {
+        Self::running(Path::new(program()), round_trip_ms, flags, exclusive)
+    }
+
+    /// As [`Self::with`], for another program than the one under test.
+    pub(crate) fn running(
+        built: &Path,
+        round_trip_ms: u64,
+        flags: &'static [&'static str],
         _exclusive: Option<MutexGuard<'static, ()>>,
     ) -> Self {
         require(&["curl", "systemd-sysusers"]);
@@ -85,14 +97,15 @@ impl Hosted {
         // The last block needs systemd itself, and is run by `recipes::systemd`.
         let [build, install, check, chat, tls, _] = blocks(&page, "shell");
         let (net, dir, instances) = (Net::new(), TempDir::new().unwrap(), BTreeMap::new());
-        let mut hosted = Self { instances, net, chat, install, tls, dir, flags, _exclusive };
+        let built = built.to_owned();
+        let mut hosted = Self { instances, net, chat, install, tls, dir, built, flags, _exclusive };
         for id in INSTANCES {
             hosted.add_host(id);
             hosted.net.delay(id, Duration::from_millis(round_trip_ms) / 4);
         }
         hosted.net.name(&INSTANCES);
         let checkout = format!("mkdir ../../src; cd ../../src; ln -s '{ROOT}/deploy'");
-        hosted.run(1, &format!("{checkout}; built='{}'\n{build}", program()));
+        hosted.run(1, &format!("{checkout}; built='{}'\n{build}", hosted.built.display()));
         INSTANCES.into_iter().for_each(|id| hosted.install(id, ""));
         INSTANCES.into_iter().for_each(|id| _ = hosted.run(id, &check).expect("leader"));
         hosted
@@ -110,7 +123,7 @@ impl Hosted {
     pub(crate) fn install(&mut self, id: u8, settings: &str) {
         let commands = on_host(&self.install, id).replace("\nEND", &format!("\n{settings}END"));
         // An earlier release, which `make performance` may measure, refuses this key.
-        let help = std::process::Command::new(program()).arg("--help").output().unwrap().stdout;
+        let help = std::process::Command::new(&self.built).arg("--help").output().unwrap().stdout;
         let commands = match String::from_utf8_lossy(&help).contains("--metrics-chain-names") {
             true => commands,
             false => commands.replace("metrics_chain_names", "#"),

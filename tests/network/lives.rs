@@ -69,7 +69,7 @@ fn check_delivery(receiver: &Life, lives: &[Life]) -> Vec<Duration> {
         let pair = format!("from {} to {}: {got:?} of {due:?}", sender.name, receiver.name);
         if got.start > due.start || got.end < due.end {
             let since = sender.sent[if got.start > due.start { due.start } else { got.end }].0;
-            panic!("lines are lost {pair}{}{}", story(sender, since), story(receiver, since));
+            panic!("lines are lost {pair}{}{}", sender.story(since), receiver.story(since));
         }
         for ((heard_at, line), (sent_at, expected)) in heard.iter().zip(&sender.sent[first..]) {
             assert_eq!(line, expected, "{pair}");
@@ -80,15 +80,13 @@ fn check_delivery(receiver: &Life, lives: &[Life]) -> Vec<Duration> {
     times
 }
 
-/// Tells what a node has reported beside messages, with times in seconds from a lost line.
-fn story(life: &Life, since: Instant) -> String {
-    let time = |at: Instant| (at - since).as_secs_f64() - (since - at).as_secs_f64();
-    let events = life.events.iter().filter(|(_, event)| event["event"] != "message");
-    let lines = events.map(|(at, event)| format!("\n{:.2} {event}", time(*at)));
-    format!(
-        "\n{}, which ended at {:?}:{}",
-        life.name,
-        life.ended_at.map(time),
-        String::from_iter(lines)
-    )
+impl Life {
+    /// Tells what it has reported beside messages within a minute of a time, in seconds from that.
+    pub(crate) fn story(&self, since: Instant) -> String {
+        let time = |at: Instant| (at - since).as_secs_f64() - (since - at).as_secs_f64();
+        let events = self.events.iter().filter(|it| time(it.0).abs() < 60.0);
+        let others = events.filter(|(_, event)| event["event"] != "message");
+        let lines = String::from_iter(others.map(|(at, it)| format!("\n{:.2} {it}", time(*at))));
+        format!("\n{}, which ended at {:?}:{lines}", self.name, self.ended_at.map(time))
+    }
 }

@@ -17,6 +17,7 @@ mod support;
 
 mod calibration;
 mod churn;
+mod dist;
 mod faults;
 mod fleet;
 mod frontend;
@@ -33,6 +34,7 @@ mod readme;
 mod recovery;
 mod regions;
 mod sealed;
+mod soak;
 mod terminal;
 mod timeline;
 mod uses;

@@ -14,7 +14,7 @@ mapfile -t PROGRAMS < <(
 # The `compat` stages run this one whole.
 COMPAT_PROGRAM=releases
 
-STAGES=(fmt python deny clippy doc web test slow ignored-lib)
+STAGES=(fmt python deny clippy doc web test slow dist ignored-lib)
 for program in "${PROGRAMS[@]}"; do
     [ "$program" != "$COMPAT_PROGRAM" ] || continue
     mapfile -t -O "${#STAGES[@]}" STAGES < <(ignored_stages "$program")
@@ -24,8 +24,8 @@ STAGES+=(compat-api compat-processes compat-earlier features firefox instruction
 # The stages that only `make test-all` runs. CI runs all others, new ones included.
 LONG_STAGES=(
     ignored-{lib,model,sim} 'ignored-cluster*' 'ignored-service*' 'ignored-system*'
-    ignored-network-{faults,frontend,histories,uses}
-    compat-earlier features firefox instructions packages platforms
+    ignored-network-{dist,faults,frontend,histories,soak,uses}
+    compat-earlier dist features firefox instructions packages platforms
 )
 # These compute so much that optimising our own code saves more time than it takes. That is another
 # build of the crate, so all of them are long stages.
@@ -181,6 +181,9 @@ stage_compat-api() { bounded tests/releases/run api programs; }
 stage_compat-processes() { bounded tests/releases/run processes; }
 
 stage_compat-earlier() { bounded tests/releases/run --earlier; }
+
+# `make dist`, whose files `ignored-network-dist` uses.
+stage_dist() { .ci/dist; }
 
 # Every way to install. It needs PyPI.
 stage_packages() { bounded tests/packages/run; }

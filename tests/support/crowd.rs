@@ -170,12 +170,25 @@ impl<'a> Crowd<'a> {
         chance: &mut Chance,
         drive: impl FnOnce(),
     ) -> (Member, Talk<'a>) {
+        self.resume_while(None, chance, drive)
+    }
+
+    /// As [`Self::work_while`], beginning with the tip that an earlier call has returned.
+    pub(crate) fn resume_while(
+        &self,
+        mut tip: Option<Member>,
+        chance: &mut Chance,
+        drive: impl FnOnce(),
+    ) -> (Member, Talk<'a>) {
+        self.stopping.store(false, Ordering::SeqCst);
         thread::scope(|scope| {
             // Held to the end, for a test that fails here must not wait for clients that wait.
             let _stopping = Stopping(self);
             self.active.store(WORKERS, Ordering::SeqCst);
             for mut chance in (0..WORKERS).map(|_| chance.fork()).collect::<Vec<_>>() {
+                let tip = tip.take();
                 scope.spawn(move || {
+                    tip.into_iter().for_each(|tip| self.await_neighbours(tip));
                     while !self.stopping.load(Ordering::SeqCst) {
                         self.act(&mut chance);
                     }
@@ -231,6 +244,10 @@ impl<'a> Crowd<'a> {
     pub(crate) fn join(&self) {
         let member = self.newcomer();
         self.history.announce(member);
+        self.await_neighbours(member);
+    }
+
+    fn await_neighbours(&self, member: Member) {
         let mut without_tail = 0;
         while self.try_join(member, &mut without_tail).is_err() {
             self.doubt(&member.head());

@@ -22,7 +22,7 @@ mod disk;
 mod fleet;
 mod kinds;
 mod members;
-mod name;
+pub(crate) mod name;
 mod runs;
 
 use crate::support::{cluster as replicas, crowd, history, mount, net, site, slow};

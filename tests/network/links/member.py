@@ -1,8 +1,10 @@
 """A node on the wheel that behaves like `EMNetChain node URL --json --stdin --members`."""
 
+import argparse
 import json
 import sys
 import threading
+from pathlib import Path
 
 import emnetchain
 
@@ -24,12 +26,21 @@ def send_lines(node, name):
         node.broadcast(f"{name}: {line.rstrip()}".encode())
 
 
-def main(url, name, *flags):
-    direct = "--no-direct-links" not in flags
-    with emnetchain.BlockingNode(url, name=name, watch_members=True, direct_links=direct) as node:
-        threading.Thread(target=send_lines, args=(node, name), daemon=True).start()
+def read_token(path):
+    return Path(path).read_text().strip()
+
+
+def main():
+    parser = argparse.ArgumentParser()
+    for name in ["url", "name", "--ca"]:
+        parser.add_argument(name)
+    parser.add_argument("--access-token-file", dest="access_token", type=read_token, default=argparse.SUPPRESS)
+    parser.add_argument("--no-direct-links", dest="direct_links", action="store_false")
+    options = vars(parser.parse_args())
+    with emnetchain.BlockingNode(options.pop("url"), watch_members=True, **options) as node:
+        threading.Thread(target=send_lines, args=(node, options["name"]), daemon=True).start()
         for event in node:
             print(json.dumps(describe(event)), flush=True)
 
 
-main(*sys.argv[1:])
+main()

@@ -159,8 +159,21 @@ impl Tab<'_> {
     /// Joins under a new name, and returns the id.
     #[track_caller]
     pub(crate) fn join(&mut self, url: impl Into<Value>) -> Value {
+        self.join_with(url, json!({}))
+    }
+
+    /// The same with further options.
+    #[track_caller]
+    pub(crate) fn join_with(&mut self, url: impl Into<Value>, mut options: Value) -> Value {
         self.name = crate::links::node::unique("page");
-        self.run(&format!("start({}, {{name: {:?}}})", url.into(), self.name))
+        options["name"] = json!(self.name);
+        self.run(&format!("start({}, {options})", url.into()))
+    }
+
+    /// Returns whether one of the browser's last lines is a matching event of its node.
+    pub(crate) fn has_among_last(&self, count: usize, matches: impl Fn(&Value) -> bool) -> bool {
+        let is_it = |(_, line): &(_, Value)| line["name"] == self.name && matches(line);
+        self.browser.look(|lines| lines.iter().rev().take(count).any(is_it))
     }
 
     /// Returns the events of the node with this name, and their times.

@@ -12,8 +12,7 @@ mod package;
 mod paths;
 pub(crate) mod project;
 pub(crate) mod released;
-mod soak;
-mod tutorial;
+pub(crate) mod tutorial;
 
 use tempfile::TempDir;
 

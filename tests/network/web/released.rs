@@ -41,11 +41,18 @@ fn site(release: &Path) -> TempDir {
 /// Returns the release's program, and its [`site`].
 pub(crate) fn build_release() -> (PathBuf, TempDir) {
     build_package();
+    (build_released_program(), site(&build_part("package").join("released/baseline")))
+}
+
+pub(crate) fn build_released_program() -> PathBuf {
+    build_part("baseline").join("target/debug/EMNetChain")
+}
+
+/// Builds a part of the release, and returns the directory of them all.
+fn build_part(part: &str) -> PathBuf {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases/run");
-    run_build_command(Command::new(script).args(["baseline", "package"]));
-    let commit = include_str!("../../releases/baseline").trim();
-    let work = Path::new(env!("CARGO_TARGET_TMPDIR")).join(commit);
-    (work.join("target/debug/EMNetChain"), site(&work.join("released/baseline")))
+    run_build_command(Command::new(script).arg(part));
+    Path::new(env!("CARGO_TARGET_TMPDIR")).join(include_str!("../../releases/baseline").trim())
 }
 
 #[test]

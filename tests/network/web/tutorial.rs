@@ -1,6 +1,6 @@
 //! The tutorial from top to bottom, with the commands and programs of its page.
 
-use std::{fs, os::unix::fs::symlink};
+use std::{fs, os::unix::fs::symlink, path::Path};
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -30,25 +30,31 @@ const SHOWN: &str = "document.querySelector('pre').textContent";
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang, python3, maturin"]
 fn the_tutorials_page_and_program_keep_talking_when_the_leader_is_killed() {
-    require(&["curl", "awk"]);
     build_package();
-    let tutorial = page("proto-docs/tutorial.md");
-    let [install, run, run_bot, serve, cluster, kill_leader, stop] = blocks(&tutorial, "shell");
-    let [[program], [html], [all_instances]] =
-        ["python", "html", "js"].map(|language| blocks::<1>(&tutorial, language));
-    let url = tutorial.split_once("Open <").unwrap().1.split_once('>').unwrap().0;
-
     let home = TempDir::new().unwrap();
     let dir = home.path().join("tutorial");
     fs::create_dir(&dir).unwrap();
     symlink(ROOT, home.path().join("EMNetChain")).unwrap();
     symlink(wheel_python().ancestors().nth(2).unwrap(), dir.join("venv")).unwrap();
-    fs::write(dir.join("bot.py"), program).unwrap();
-    fs::write(dir.join("index.html"), &html).unwrap();
     let mut net = Net::new();
     let host = net.add(1, Access::Home);
-    let open = |typed: &str| Terminal::shell(host, &dir, typed);
-    open(install.strip_prefix(BUILDS).expect("the test knows the builds")).succeed();
+    let [_, install, ..] = blocks::<8>(&page("proto-docs/tutorial.md"), "shell");
+    let rest = install.strip_prefix(BUILDS).expect("the test knows the builds");
+    Terminal::shell(host, &dir, rest).succeed();
+    follow_after_install(host, &dir);
+}
+
+/// Follows the page in a directory in which the clients are installed.
+pub(crate) fn follow_after_install(host: &Host, dir: &Path) {
+    require(&["curl", "awk"]);
+    let tutorial = page("proto-docs/tutorial.md");
+    let [_, _, run, run_bot, serve, cluster, kill_leader, stop] = blocks(&tutorial, "shell");
+    let [[program], [html], [all_instances]] =
+        ["python", "html", "js"].map(|language| blocks::<1>(&tutorial, language));
+    let url = tutorial.split_once("Open <").unwrap().1.split_once('>').unwrap().0;
+    fs::write(dir.join("bot.py"), program).unwrap();
+    fs::write(dir.join("index.html"), &html).unwrap();
+    let open = |typed: &str| Terminal::shell(host, dir, typed);
     let _site = open(&serve);
     eventually("the page is served", || (fetch(host, url) == html).then_some(()));
 

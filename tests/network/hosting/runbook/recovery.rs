@@ -25,6 +25,12 @@ impl Hosted {
         let said = restore(self);
         assert!(said.contains(&content), "{content} in {said}");
     }
+
+    /// Follows "The disk is full" for an instance that has exited, and returns the output.
+    pub(crate) fn recover_from_full_disk(&mut self, id: u8) -> String {
+        let [commands] = section("The disk is full");
+        self.follow(id, &commands)
+    }
 }
 
 /// Follows "Restore" with `chain.backup` on host 1, and returns what `restore` printed.
@@ -152,8 +158,7 @@ fn free_a_full_disk(hosted: &mut Hosted) {
         instance.wait_within(Duration::ZERO)
     });
     assert_eq!(status.code(), Some(74), "{}", instance.log());
-    let [commands] = section("The disk is full");
-    assert!(hosted.follow(3, &commands).contains("registry.bad-1"));
+    assert!(hosted.recover_from_full_disk(3).contains("registry.bad-1"));
     assert_same_links(hosted, 3);
 }
 

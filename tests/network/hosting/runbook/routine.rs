@@ -45,21 +45,35 @@ fn rotate_a_certificate(hosted: &mut Hosted) {
 }
 
 fn upgrade(hosted: &mut Hosted) {
-    let ([install, raise], [restart]) =
-        (section("Upgrade"), section("Restart one after the other"));
     let mut order = INSTANCES;
     let leader = status(hosted, 1)["leader"].clone();
     order.sort_by_key(|id| leader == *id);
     for id in order {
-        let said = hosted.follow(id, &install);
-        assert!(said.contains("5 clients") && said.contains("\nEMNetChain 0."), "{said}");
-        let said = hosted.follow(id, &restart);
-        assert!(said.contains(&format!("instance  {id} (")), "{said}");
+        let said = hosted.upgrade(id);
+        assert!(said.contains("5 clients"), "{said}");
         assert_same_links(hosted, id);
     }
-    let said = hosted.follow(1, &raise);
-    assert!(said.contains(&format!("versions up to {}", Rules::NEWEST.0)), "{said}");
-    assert_eq!(status(hosted, 1)["rules"], Rules::NEWEST.0);
+    hosted.raise_rules();
+}
+
+impl Hosted {
+    /// Follows "Upgrade" with the program in a host's home, and returns what its backup holds.
+    pub(crate) fn upgrade(&mut self, id: u8) -> String {
+        let ([install, _], [restart]) =
+            (section("Upgrade"), section("Restart one after the other"));
+        let [installed, restarted] = [install, restart].map(|commands| self.follow(id, &commands));
+        assert!(installed.contains("\nEMNetChain 0."), "{installed}");
+        assert!(restarted.contains(&format!("instance  {id} (")), "{restarted}");
+        installed
+    }
+
+    /// Follows the end of "Upgrade".
+    pub(crate) fn raise_rules(&mut self) {
+        let [_, raise] = section("Upgrade");
+        let said = self.follow(1, &raise);
+        assert!(said.contains(&format!("versions up to {}", Rules::NEWEST.0)), "{said}");
+        assert_eq!(status(self, 1)["rules"], Rules::NEWEST.0);
+    }
 }
 
 fn stop_and_start_all(hosted: &mut Hosted) {

@@ -1,0 +1,57 @@
+//! Watches memory, descriptors and disk for growth.
+
+use std::{collections::BTreeMap, fs};
+
+use crate::hosted::Hosted;
+
+/// What a peak may gain, in KiB or descriptors. The legacy clients' records and the watch's events
+/// are growth by design, and a purge of the log removes only whole segments.
+const MEMORY: u64 = 8 * 1024;
+const DESCRIPTORS: u64 = 8;
+const REGISTRY: u64 = 8 * 1024;
+const LOG: u64 = 64 * 1024;
+
+/// The allowance and the readings of each gauge.
+#[derive(Default)]
+pub(super) struct Gauges(BTreeMap<String, (u64, Vec<u64>)>);
+
+impl Gauges {
+    fn note(&mut self, name: String, allowance: u64, reading: u64) {
+        self.0.entry(name).or_insert((allowance, Vec::new())).1.push(reading);
+    }
+
+    pub(super) fn read_process(&mut self, name: &str, pid: u32) {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
+        self.note(format!("{name}: memory"), MEMORY, first_number(resident));
+        let open = fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count();
+        self.note(format!("{name}: descriptors"), DESCRIPTORS, open as u64);
+    }
+
+    pub(super) fn read_instance(&mut self, hosted: &Hosted, id: u8) {
+        self.read_process("an instance", hosted.at(id, |instance| instance.pid()));
+        let size = |arguments| {
+            let command = format!("cd /var/lib/emnetchain; du -sk {arguments}");
+            first_number(&hosted.net.host(id).shell(&command))
+        };
+        self.note("an instance: log".to_owned(), LOG, size("raft"));
+        self.note("an instance: other files".to_owned(), REGISTRY, size("--exclude raft ."));
+    }
+
+    /// Prints each gauge's peak in each third of the run. The first third warms up, and the last
+    /// must not exceed the second; a short run is all warm-up.
+    pub(super) fn check(&self, is_long: bool) {
+        let mut grown = Vec::new();
+        for (name, (allowance, readings)) in &self.0 {
+            let thirds = readings.chunks(readings.len().div_ceil(3));
+            let peaks = Vec::from_iter(thirds.map(|third| *third.iter().max().unwrap()));
+            eprintln!("{name}: {peaks:?}");
+            grown.extend((is_long && peaks[2] > peaks[1] + allowance).then_some(name));
+        }
+        assert!(grown.is_empty(), "these grow: {grown:?}");
+    }
+}
+
+fn first_number(text: &str) -> u64 {
+    text.split_whitespace().next().unwrap().parse().unwrap()
+}

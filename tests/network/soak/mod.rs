@@ -1,0 +1,246 @@
+//! Everything together: three instances with TLS and tokens, native nodes and pages behind NATs,
+//! legacy clients and a watcher. The cluster begins as the last release, is upgraded, suffers random
+//! faults together with the nodes, and is restored from a backup.
+//!
+//! `make together` runs the long form. `EMNETCHAIN_TEST_SEED` repeats the faults, but not the timing.
+
+mod gauges;
+mod room;
+mod service;
+mod watcher;
+
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+    time::{Duration, Instant},
+};
+
+use emnetchain::clock;
+
+use self::{
+    gauges::Gauges,
+    room::{MEMBERS, MemberFault, Room},
+    service::{ServiceFault, VETERAN},
+    watcher::Watcher,
+};
+use crate::{
+    faults::name::Name,
+    hosted::{Hosted, INSTANCES},
+    is_soak,
+    lives::check_lives,
+    support::{Chance, Member, crowd::Crowd, eventually, history::History, python::wheel_python},
+    web::browser::build_package,
+};
+
+/// How late in a round a fault begins, and how long it lasts. Even two in a row leave a member within
+/// the 30 s for which it is owed messages.
+const BEGIN_MS: [u64; 2] = [0, 3000];
+const LENGTH_MS: [u64; 2] = [300, 7000];
+
+/// The new answers that legacy clients get between two rounds.
+const LEGACY_ANSWERS: u64 = 10;
+
+/// How often each member broadcasts, and a legacy client asks for its neighbours again.
+const TICK: Duration = Duration::from_millis(500);
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Service(ServiceFault),
+    Member(usize, MemberFault),
+}
+
+struct Soak<'a> {
+    hosted: Hosted,
+    room: &'a Room<'a>,
+    crowd: &'a Crowd<'a>,
+    /// The legacy client that has yet to get a successor.
+    tip: Option<Member>,
+    /// The last release has no watch.
+    watcher: Option<Watcher>,
+    chance: Chance,
+    began: Instant,
+    counts: BTreeMap<String, usize>,
+}
+
+impl Soak<'_> {
+    fn run(&mut self, length: Duration, faults_min: usize) {
+        self.settle();
+        for id in INSTANCES {
+            self.set(Fault::Service(ServiceFault::Upgrade(id)), true);
+            self.set(Fault::Service(ServiceFault::Upgrade(id)), false);
+            self.settle();
+        }
+        self.hosted.raise_rules();
+        self.watcher = Some(Watcher::start(&mut self.hosted));
+        self.settle();
+
+        let mut gauges = Gauges::default();
+        while clock::now() < self.began + length || self.faults() < faults_min {
+            for fault in ServiceFault::one_of_each(&mut self.chance) {
+                self.round(fault);
+                gauges.read_instance(&self.hosted, VETERAN);
+                gauges.read_process("a node", self.room.veteran());
+            }
+        }
+
+        self.hosted.restore_from_backup();
+        self.count("Restore");
+        self.watcher.iter_mut().for_each(|it| it.excuse(self.room.names()));
+        self.settle();
+        self.round(ServiceFault::Kill(VETERAN));
+        self.expect_exact_members();
+        eprintln!("{} faults in {:.0?}: {:?}", self.faults(), self.elapsed(), self.counts);
+        gauges.check(is_soak());
+    }
+
+    /// Has one fault of the service meet two of members, and waits until all is well again.
+    fn round(&mut self, service: ServiceFault) {
+        let slots = self.chance.shuffled(&Vec::from_iter(0..MEMBERS.len()));
+        let members = [slots[0], slots[1]].map(|slot| (slot, Room::draw(slot, &mut self.chance)));
+        // With a member missing, a flush may rightly end in doubt. So one leaves first, in the calm.
+        if members.iter().any(|(_, fault)| *fault == MemberFault::Leave) {
+            self.expect_exact_members();
+        }
+        let victims = members.map(|(slot, _)| self.room.name(slot));
+        self.watcher.iter_mut().for_each(|it| it.excuse(victims.clone()));
+
+        let mut steps = Vec::new();
+        let mut service_end = 0;
+        let members = members.map(|(slot, fault)| Fault::Member(slot, fault));
+        for fault in [Fault::Service(service)].into_iter().chain(members) {
+            let [begin, length] = [BEGIN_MS, LENGTH_MS].map(|it| self.chance.between(it[0], it[1]));
+            let (begin, end) = match fault {
+                Fault::Service(_) => {
+                    service_end = begin + length + 1;
+                    (begin + 1, service_end)
+                }
+                Fault::Member(_, MemberFault::Leave) => (0, length),
+                // This thread waits for a page to join, so it could not repair the service.
+                Fault::Member(_, MemberFault::Reload | MemberFault::Close) => {
+                    (begin + 1, service_end.max(begin + length) + 1)
+                }
+                Fault::Member(..) => (begin + 1, begin + length),
+            };
+            steps.extend([(begin, fault, true), (end, fault, false)]);
+        }
+        steps.sort_by_key(|(at, ..)| *at);
+        let start = clock::now();
+        for (at, fault, is_on) in steps {
+            let due = start + Duration::from_millis(at);
+            thread::sleep(due.saturating_duration_since(clock::now()));
+            self.set(fault, is_on);
+        }
+        self.settle();
+    }
+
+    fn set(&mut self, fault: Fault, is_on: bool) {
+        eprintln!("{:.2?}: {fault:?} {}", self.elapsed(), if is_on { "begins" } else { "ends" });
+        match (fault, is_on) {
+            (Fault::Service(fault), true) => fault.begin(&mut self.hosted),
+            (Fault::Service(fault), false) => {
+                fault.end(&mut self.hosted);
+                self.count(&format!("{fault:?}"));
+            }
+            (Fault::Member(slot, fault), true) => self.room.begin(&self.hosted, slot, fault),
+            (Fault::Member(slot, fault), false) => {
+                self.room.end(&self.hosted, slot, fault);
+                self.count(&format!("Member{fault:?}"));
+            }
+        }
+    }
+
+    fn settle(&mut self) {
+        self.hosted.wait_ready();
+        self.room.wait_until_all_hear_all();
+        self.watcher.iter_mut().for_each(|it| it.expect_members(&self.room.names()));
+        // The oracle of legacy clients knows no gather window, so they join and repair in the calm.
+        let (crowd, enough) = (self.crowd, self.crowd.history.count() + LEGACY_ANSWERS);
+        let has_enough = || (crowd.history.count() >= enough).then_some(());
+        let (tip, _) = crowd.resume_while(self.tip, &mut self.chance.fork(), || {
+            eventually("legacy clients are answered", has_enough);
+        });
+        self.tip = Some(tip);
+    }
+
+    fn expect_exact_members(&mut self) {
+        self.watcher.iter_mut().for_each(|it| it.expect_only(&self.room.names()));
+    }
+
+    fn count(&mut self, fault: &str) {
+        *self.counts.entry(fault.split('(').next().unwrap().to_owned()).or_default() += 1;
+    }
+
+    fn faults(&self) -> usize {
+        self.counts.values().sum()
+    }
+
+    fn elapsed(&self) -> Duration {
+        clock::now() - self.began
+    }
+}
+
+/// Ends the background threads, also when the test fails.
+struct Stopping<'a>(&'a AtomicBool, &'a Crowd<'a>);
+
+impl Drop for Stopping<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::SeqCst);
+        if thread::panicking() {
+            self.1.door.abandon();
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, chromium, npm, clang, python3, maturin, the git history"]
+fn everything_together_loses_nothing_and_does_not_grow() {
+    build_package();
+    wheel_python();
+    let (seconds, faults_min) = if is_soak() { (3600, 500) } else { (0, 20) };
+    let (mut chance, (mut hosted, ca)) = (Chance::new(), service::start());
+    let browsers = Room::start_browsers(&mut hosted);
+    let room = Room::start(&hosted, &browsers, &ca);
+    let (name, history) = (Name::new(hosted.net.dns(), chance.fork()), History::default());
+    let (crowd, mut asking) = (Crowd::new(&name, &history), chance.fork());
+    let (began, counts) = (clock::now(), BTreeMap::new());
+    let mut soak = Soak {
+        hosted,
+        room: &room,
+        crowd: &crowd,
+        tip: None,
+        watcher: None,
+        chance,
+        began,
+        counts,
+    };
+
+    let is_over = AtomicBool::new(false);
+    let repeat = |work: &mut dyn FnMut()| {
+        while !is_over.load(Ordering::SeqCst) {
+            work();
+            thread::sleep(TICK);
+        }
+    };
+    thread::scope(|scope| {
+        let _stopping = Stopping(&is_over, &crowd);
+        scope.spawn(|| repeat(&mut || room.talk()));
+        scope.spawn(|| {
+            repeat(&mut || {
+                let member = history.take_any(&mut asking);
+                member.into_iter().for_each(|member| crowd.come_back(member));
+                history.release(member.as_slice());
+            });
+        });
+        soak.run(Duration::from_secs(seconds), faults_min);
+    });
+
+    room.wait_until_all_hear_all();
+    let settled = history.settled();
+    settled.iter().for_each(|member| crowd.come_back(*member));
+    history.assert_one_path(settled.len() + 1);
+    eprintln!("{} legacy clients, {} repairs", settled.len(), history.repairs());
+    let mut lives = room.end_all();
+    lives.extend(soak.watcher.take().map(Watcher::into_life));
+    check_lives(&lives, soak.elapsed().as_secs() as usize * MEMBERS.len());
+}

@@ -1,0 +1,135 @@
+//! The soak's cluster, and what happens to it.
+
+use std::{fs, path::PathBuf};
+
+use serde_json::{Value, json};
+
+use crate::{
+    exclusive,
+    hosted::{Hosted, INSTANCES},
+    program,
+    support::{
+        Chance,
+        backend::{call, keys_file},
+    },
+    web::released::build_released_program,
+};
+
+/// The instance that keeps its process from the upgrade to the restore, so that a leak would show.
+pub(super) const VETERAN: u8 = 1;
+
+const ROUND_TRIP_MS: u64 = 40;
+
+/// Gives the data a file system that can be filled, and adds tokens, pages and the watch.
+const SETUP: &str = r#"
+systemctl stop emnetchain
+cp -a /var/lib/emnetchain data
+mount -t tmpfs -o mode=755,size=1g tmpfs /var/lib
+cp -a data /var/lib/emnetchain
+install -m 640 -g emnetchain access.keys /etc/emnetchain/
+cat >> /etc/emnetchain/emnetchain.toml <<END
+access_keys_file = "/etc/emnetchain/access.keys"
+http_addr = "[::]:9180"
+web_urls = ["wss://host1.test:8081", "wss://host2.test:8081", "wss://host3.test:8081"]
+END
+systemctl start --no-block emnetchain
+"#;
+
+/// Starts the last release, and returns the certificate that clients must trust.
+pub(super) fn start() -> (Hosted, PathBuf) {
+    let released = build_released_program();
+    let mut hosted = Hosted::running(&released, ROUND_TRIP_MS, &[], Some(exclusive()));
+    let ca = hosted.enable_tls();
+    for id in INSTANCES {
+        keys_file(&hosted.home(id));
+        hosted.follow(id, SETUP);
+        hosted.net.host(id).nft("insert rule inet firewall in tcp dport 9180 accept");
+        hosted.wait_ready();
+    }
+    (hosted, ca)
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ServiceFault {
+    Upgrade(u8),
+    Kill(u8),
+    /// All but the veteran.
+    KillMajority,
+    Pause(u8),
+    /// Clients still reach it, but the other instances do not.
+    Partition(u8),
+    Unplug(u8),
+    FullDisk(u8),
+}
+
+fn others(id: u8) -> impl Iterator<Item = u8> {
+    INSTANCES.into_iter().filter(move |other| *other != id)
+}
+
+impl ServiceFault {
+    /// Returns the faults that may happen at any time, in a random order.
+    pub(super) fn one_of_each(chance: &mut Chance) -> Vec<Self> {
+        let mortal = Vec::from_iter(others(VETERAN));
+        let faults = [
+            Self::Kill(chance.pick(&mortal)),
+            Self::KillMajority,
+            Self::Pause(chance.pick(&INSTANCES)),
+            Self::Partition(chance.pick(&INSTANCES)),
+            Self::Unplug(chance.pick(&INSTANCES)),
+            Self::FullDisk(chance.pick(&mortal)),
+        ];
+        chance.shuffled(&faults)
+    }
+
+    pub(super) fn begin(self, hosted: &mut Hosted) {
+        match self {
+            Self::Upgrade(id) => {
+                fs::copy(program(), hosted.home(id).join("EMNetChain")).unwrap();
+                hosted.upgrade(id);
+            }
+            Self::Kill(id) => hosted.kill(id),
+            Self::KillMajority => others(VETERAN).for_each(|id| hosted.kill(id)),
+            Self::Pause(id) => hosted.signal(id, "STOP"),
+            Self::Partition(id) => {
+                let pairs = others(id).flat_map(|other| [(id, other), (other, id)]);
+                pairs.for_each(|(from, to)| hosted.net.cut(from, to));
+            }
+            Self::Unplug(id) => hosted.net.unplug(id),
+            Self::FullDisk(id) => {
+                let used = "$(df -k --output=used /var/lib | tail -n 1 | tr -d ' ')";
+                hosted.net.host(id).shell(&format!("mount -o remount,size={used}k /var/lib"));
+                write_ballast(hosted);
+            }
+        }
+    }
+
+    pub(super) fn end(self, hosted: &mut Hosted) {
+        match self {
+            Self::Upgrade(_) => {}
+            Self::Kill(id) => hosted.start(id),
+            Self::KillMajority => others(VETERAN).for_each(|id| hosted.start(id)),
+            Self::Pause(id) => hosted.signal(id, "CONT"),
+            Self::Partition(_) => INSTANCES.into_iter().for_each(|id| hosted.net.heal(id)),
+            Self::Unplug(id) => hosted.net.plug_in(id),
+            Self::FullDisk(id) => {
+                let mut instance = hosted.take(id);
+                assert_eq!(instance.wait().code(), Some(74), "{}", instance.log());
+                hosted.net.host(id).shell("mount -o remount,size=1g /var/lib");
+                hosted.recover_from_full_disk(id);
+            }
+        }
+    }
+}
+
+/// Writes more than the last block of a log has room for. That may end the leader, and so fail.
+fn write_ballast(hosted: &Hosted) {
+    hosted.at(VETERAN, |instance| {
+        let version = call(instance, "/state?chain=ballast", &Value::Null).1["version"].as_u64();
+        let data = "A".repeat(12_000);
+        call(
+            instance,
+            "/state",
+            &json!({"chain": "ballast", "version": version.unwrap_or(0), "data": data}),
+        );
+    });
+}

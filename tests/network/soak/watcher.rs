@@ -1,0 +1,102 @@
+//! A back end that watches the soak's room. It must come to list every member, and never hear that
+//! one has left which had no fault of its own.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::room::CHAIN;
+use crate::{
+    hosted::Hosted,
+    lives::Life,
+    program,
+    support::{
+        backend::sign,
+        eventually_eq,
+        net::{Access, SERVICE_NAME},
+        proofs::write_token,
+    },
+    terminal::Terminal,
+};
+
+/// The site of the back end.
+const SITE: u8 = 9;
+
+pub(super) struct Watcher {
+    terminal: Terminal,
+    bytes_read: usize,
+    /// The name of each member, by its id.
+    members: BTreeMap<String, String>,
+    /// The names of those that may be reported as gone.
+    excused: BTreeSet<String>,
+    hosts: Vec<(Instant, Value)>,
+    _files: TempDir,
+}
+
+impl Watcher {
+    pub(super) fn start(hosted: &mut Hosted) -> Self {
+        hosted.add_client(SITE, Access::Public);
+        let _files = TempDir::new().unwrap();
+        let exp = emnetchain::clock::unix_seconds() + 86_400;
+        let claims = serde_json::json!({"chain": CHAIN, "exp": exp, "emnet": {"manage": true}});
+        let token = _files.path().join("token");
+        write_token(&token, &sign(claims));
+        let mut command = hosted.net.host(SITE).command(program());
+        command.args(["chain", "watch", CHAIN, "--json", "--http-addr"]);
+        command.arg(format!("{SERVICE_NAME}:9180")).arg("--admin-token-file").arg(token);
+        let (members, excused, hosts) = Default::default();
+        Self { terminal: Terminal::start(command), bytes_read: 0, members, excused, hosts, _files }
+    }
+
+    pub(super) fn excuse(&mut self, names: impl IntoIterator<Item = String>) {
+        self.read();
+        self.excused.extend(names);
+    }
+
+    /// Waits until it lists these members, which then have no excuse any more.
+    pub(super) fn expect_members(&mut self, names: &BTreeSet<String>) {
+        eventually_eq("what the watcher lacks", || names - &self.read(), BTreeSet::new());
+        self.excused.retain(|name| !names.contains(name));
+    }
+
+    pub(super) fn expect_only(&mut self, names: &BTreeSet<String>) {
+        eventually_eq("the watcher's list", || self.read(), names.clone());
+    }
+
+    /// Handles the new events, and returns the names of the members.
+    fn read(&mut self) -> BTreeSet<String> {
+        for (at, line) in self.terminal.lines_after(&mut self.bytes_read) {
+            let Ok(event) = line.parse::<Value>() else { continue };
+            let text = |field: &str| event[field].as_str().unwrap().to_owned();
+            match &*text("event") {
+                "reset" => self.members.clear(),
+                "joined" => {
+                    assert!(event["user"].is_string(), "{event}");
+                    assert_eq!(self.members.insert(text("id"), text("name")), None, "{event}");
+                }
+                "left" => {
+                    let name = self.members.remove(&text("id")).expect("it was a member");
+                    assert!(self.excused.contains(&name), "a false alarm about {name}: {event}");
+                }
+                // A reset repeats the last one.
+                "host"
+                    if event["id"].is_string()
+                        && self.hosts.last().is_none_or(|it| it.1 != event) =>
+                {
+                    self.hosts.push((at, event));
+                }
+                _ => {}
+            }
+        }
+        self.members.values().cloned().collect()
+    }
+
+    /// Returns its hosts, which must be those of the members.
+    pub(super) fn into_life(self) -> Life {
+        Life { name: "watcher".to_owned(), events: self.hosts, sent: Vec::new(), ended_at: None }
+    }
+}
