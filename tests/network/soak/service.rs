@@ -20,6 +20,9 @@ pub(super) const VETERAN: u8 = 1;
 
 const ROUND_TRIP_MS: u64 = 40;
 
+/// Legacy clients ask about repairs of any age.
+const FLAGS: [&str; 2] = ["--retention", "24h"];
+
 /// Gives the data a file system that can be filled, and adds tokens, pages and the watch.
 const SETUP: &str = r#"
 systemctl stop emnetchain
@@ -38,7 +41,7 @@ systemctl start --no-block emnetchain
 /// Starts the last release, and returns the certificate that clients must trust.
 pub(super) fn start() -> (Hosted, PathBuf) {
     let released = build_released_program();
-    let mut hosted = Hosted::running(&released, ROUND_TRIP_MS, &[], Some(exclusive()));
+    let mut hosted = Hosted::running(&released, ROUND_TRIP_MS, &FLAGS, Some(exclusive()));
     let ca = hosted.enable_tls();
     for id in INSTANCES {
         keys_file(&hosted.home(id));
