@@ -1,8 +1,8 @@
 //! Everything together: three instances with TLS and tokens, native nodes and pages behind NATs,
-//! legacy clients and a watcher. The cluster begins as the last release, is upgraded, suffers random
-//! faults together with the nodes, and is restored from a backup.
+//! legacy clients and a watcher. The cluster begins as the last release, is upgraded, suffers
+//! random faults together with the nodes, and is restored from a backup.
 //!
-//! `make together` runs the long form. `EMNETCHAIN_TEST_SEED` repeats the faults, but not the timing.
+//! `make together` runs the long form. `EMNETCHAIN_TEST_SEED` repeats the faults, not the timing.
 
 mod gauges;
 mod room;
@@ -33,8 +33,8 @@ use crate::{
     web::browser::build_package,
 };
 
-/// How late in a round a fault begins, and how long it lasts. Even two in a row leave a member within
-/// the 30 s for which it is owed messages.
+/// How late in a round a fault begins, and how long it lasts. Even two in a row leave a member
+/// within the 30 s for which it is owed messages.
 const BEGIN_MS: [u64; 2] = [0, 3000];
 const LENGTH_MS: [u64; 2] = [300, 7000];
 
@@ -98,7 +98,7 @@ impl Soak<'_> {
     fn round(&mut self, service: ServiceFault) {
         let slots = self.chance.shuffled(&Vec::from_iter(0..MEMBERS.len()));
         let members = [slots[0], slots[1]].map(|slot| (slot, Room::draw(slot, &mut self.chance)));
-        // With a member missing, a flush may rightly end in doubt. So one leaves first, in the calm.
+        // With a member missing, a flush may rightly end in doubt. So one leaves in the calm.
         if members.iter().any(|(_, fault)| *fault == MemberFault::Leave) {
             self.expect_exact_members();
         }

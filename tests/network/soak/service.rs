@@ -1,6 +1,6 @@
 //! The soak's cluster, and what happens to it.
 
-use std::{fs, path::PathBuf};
+use std::{fs, path::PathBuf, time::Duration};
 
 use serde_json::{Value, json};
 
@@ -11,6 +11,7 @@ use crate::{
     support::{
         Chance,
         backend::{call, keys_file},
+        eventually,
     },
     web::released::build_released_program,
 };
@@ -101,7 +102,12 @@ impl ServiceFault {
             Self::FullDisk(id) => {
                 let used = "$(df -k --output=used /var/lib | tail -n 1 | tr -d ' ')";
                 hosted.net.host(id).shell(&format!("mount -o remount,size={used}k /var/lib"));
-                write_ballast(hosted);
+                let mut instance = hosted.take(id);
+                let status = eventually("it meets the full disk", || {
+                    (0..4).for_each(|_| write_ballast(hosted));
+                    instance.wait_within(Duration::ZERO)
+                });
+                assert_eq!(status.code(), Some(74), "{}", instance.log());
             }
         }
     }
@@ -115,8 +121,6 @@ impl ServiceFault {
             Self::Partition(_) => INSTANCES.into_iter().for_each(|id| hosted.net.heal(id)),
             Self::Unplug(id) => hosted.net.plug_in(id),
             Self::FullDisk(id) => {
-                let mut instance = hosted.take(id);
-                assert_eq!(instance.wait().code(), Some(74), "{}", instance.log());
                 hosted.net.host(id).shell("mount -o remount,size=1g /var/lib");
                 hosted.recover_from_full_disk(id);
             }
@@ -124,11 +128,11 @@ impl ServiceFault {
     }
 }
 
-/// Writes more than the last block of a log has room for. That may end the leader, and so fail.
+/// Uses up some of the room that a log has preallocated. It fails during an election.
 fn write_ballast(hosted: &Hosted) {
     hosted.at(VETERAN, |instance| {
         let version = call(instance, "/state?chain=ballast", &Value::Null).1["version"].as_u64();
-        let data = "A".repeat(12_000);
+        let data = "A".repeat(21_000);
         call(
             instance,
             "/state",

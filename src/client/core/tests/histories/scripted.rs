@@ -274,8 +274,9 @@ fn a_member_that_returns_does_not_wait_for_what_it_is_no_longer_owed() {
 #[test]
 #[ignore = "slow"]
 fn a_pause_during_a_handshake_does_not_delay_the_repair_of_that_link() {
-    let steps = "mode chain-only; 0.07 b trip 0.15; 0.07 b start; 0.09 c start; 1.38 b pause 20.54; \
-                 16.21 d trip 0.15; 16.21 d start; 17.06 c pause 16.21; 17.96 d kill";
+    let steps = "mode chain-only; 0.07 b trip 0.15; 0.07 b start; 0.09 c start; \
+                 1.38 b pause 20.54; 16.21 d trip 0.15; 16.21 d start; 17.06 c pause 16.21; \
+                 17.96 d kill";
     expect_kept(&Script::parse(steps));
 }
 
