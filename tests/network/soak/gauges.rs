@@ -1,8 +1,11 @@
 //! Watches memory, descriptors and disk for growth.
 
-use std::{collections::BTreeMap, fs};
+use std::collections::BTreeMap;
 
-use crate::hosted::Hosted;
+use crate::{
+    hosted::Hosted,
+    support::{descriptors, resident_kib},
+};
 
 /// What a peak may gain, in KiB or descriptors. The legacy clients' records and the watch's events
 /// are growth by design, and a purge of the log removes only whole segments.
@@ -21,18 +24,15 @@ impl Gauges {
     }
 
     pub(super) fn read_process(&mut self, name: &str, pid: u32) {
-        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-        let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-        self.note(format!("{name}: memory"), MEMORY, first_number(resident));
-        let open = fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count();
-        self.note(format!("{name}: descriptors"), DESCRIPTORS, open as u64);
+        self.note(format!("{name}: memory"), MEMORY, resident_kib(pid));
+        self.note(format!("{name}: descriptors"), DESCRIPTORS, descriptors(pid) as u64);
     }
 
     pub(super) fn read_instance(&mut self, hosted: &Hosted, id: u8) {
         self.read_process("an instance", hosted.at(id, |instance| instance.pid()));
         let size = |arguments| {
             let command = format!("cd /var/lib/emnetchain; du -sk {arguments}");
-            first_number(&hosted.net.host(id).shell(&command))
+            hosted.net.host(id).shell(&command).split_whitespace().next().unwrap().parse().unwrap()
         };
         self.note("an instance: log".to_owned(), LOG, size("raft"));
         self.note("an instance: other files".to_owned(), REGISTRY, size("--exclude raft ."));
@@ -50,8 +50,4 @@ impl Gauges {
         }
         assert!(grown.is_empty(), "these grow: {grown:?}");
     }
-}
-
-fn first_number(text: &str) -> u64 {
-    text.split_whitespace().next().unwrap().parse().unwrap()
 }

@@ -21,7 +21,7 @@ use emnetchain::clock;
 use self::{
     gauges::Gauges,
     room::{MEMBERS, MemberFault, Room},
-    service::{ServiceFault, VETERAN},
+    service::{LONG_LIVED, ServiceFault},
     watcher::Watcher,
 };
 use crate::{
@@ -79,8 +79,8 @@ impl Soak<'_> {
         while clock::now() < self.began + length || self.faults() < faults_min {
             for fault in ServiceFault::one_of_each(&mut self.chance) {
                 self.round(fault);
-                gauges.read_instance(&self.hosted, VETERAN);
-                gauges.read_process("a node", self.room.veteran());
+                gauges.read_instance(&self.hosted, LONG_LIVED);
+                gauges.read_process("a node", self.room.long_lived_pid());
             }
         }
 
@@ -88,7 +88,7 @@ impl Soak<'_> {
         self.count("Restore");
         self.watcher.iter_mut().for_each(|it| it.excuse(self.room.names()));
         self.settle();
-        self.round(ServiceFault::Kill(VETERAN));
+        self.round(ServiceFault::Kill(LONG_LIVED));
         self.expect_exact_members();
         eprintln!("{} faults in {:.0?}: {:?}", self.faults(), self.elapsed(), self.counts);
         gauges.check(is_soak());

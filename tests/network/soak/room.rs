@@ -103,8 +103,8 @@ impl Player<'_> {
 #[derive(Default)]
 struct State<'a> {
     players: [Option<Player<'a>>; MEMBERS.len()],
-    /// The tabs that were reloaded, and have yet to join again.
-    reloaded: [Option<Tab<'a>>; MEMBERS.len()],
+    /// The tabs that were reloaded and have yet to join again, with the ids that they must keep.
+    reloaded: [Option<(Tab<'a>, Value)>; MEMBERS.len()],
     ended: Vec<Life>,
 }
 
@@ -155,10 +155,11 @@ impl<'a> Room<'a> {
             Kind::Python => Program::Native(Node::start_python(host, &url, &flags)),
             Kind::Page => {
                 let open = || self.browsers[slot].as_ref().unwrap().open(&format!("{SITE}/test/"));
-                let reloaded = self.state().reloaded[slot].take();
+                let (reloaded, old_id) = self.state().reloaded[slot].take().unzip();
                 let mut tab = reloaded.unwrap_or_else(open);
                 let urls = INSTANCES.map(|id| format!("wss://host{id}.test:8081/{CHAIN}"));
-                tab.join_with(urls.to_vec(), json!({"accessToken": token}));
+                let id = tab.join_with(urls.to_vec(), json!({"accessToken": token}));
+                assert!(old_id.is_none_or(|old| old == id), "a reload has made it {id}");
                 Program::Page(tab)
             }
         };
@@ -182,17 +183,21 @@ impl<'a> Room<'a> {
             MemberFault::Kill | MemberFault::Leave | MemberFault::Reload | MemberFault::Close => {}
         }
         let (mut player, now) = (self.state().players[slot].take().unwrap(), clock::now());
+        let mut kept_id = None;
         match &mut player.program {
             Program::Native(node) if fault == MemberFault::Kill => node.terminal.signal("KILL"),
             Program::Native(node) => assert!(node.terminal.close().success(), "its flush fails"),
-            Program::Page(tab) if fault == MemberFault::Reload => _ = tab.ask("reload", ()),
+            Program::Page(tab) if fault == MemberFault::Reload => {
+                kept_id = Some(tab.run("node.id"));
+                tab.ask("reload", ());
+            }
             Program::Page(tab) => _ = tab.ask("close", ()),
         }
         let life = player.life(Some(now));
         let mut state = self.state();
         state.ended.push(life);
-        if let (Program::Page(tab), MemberFault::Reload) = (player.program, fault) {
-            state.reloaded[slot] = Some(tab);
+        if let (Program::Page(tab), Some(id)) = (player.program, kept_id) {
+            state.reloaded[slot] = Some((tab, id));
         }
     }
 
@@ -269,7 +274,7 @@ impl<'a> Room<'a> {
     }
 
     /// Returns the process that is never restarted.
-    pub(super) fn veteran(&self) -> u32 {
+    pub(super) fn long_lived_pid(&self) -> u32 {
         let state = self.state();
         let Some(Player { program: Program::Native(node), .. }) = &state.players[0] else {
             unreachable!("the first member is native, and runs")

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The instance that keeps its process from the upgrade to the restore, so that a leak would show.
-pub(super) const VETERAN: u8 = 1;
+pub(super) const LONG_LIVED: u8 = 1;
 
 const ROUND_TRIP_MS: u64 = 40;
 
@@ -57,7 +57,7 @@ pub(super) fn start() -> (Hosted, PathBuf) {
 pub(super) enum ServiceFault {
     Upgrade(u8),
     Kill(u8),
-    /// All but the veteran.
+    /// All but the long-lived one.
     KillMajority,
     Pause(u8),
     /// Clients still reach it, but the other instances do not.
@@ -73,7 +73,7 @@ fn others(id: u8) -> impl Iterator<Item = u8> {
 impl ServiceFault {
     /// Returns the faults that may happen at any time, in a random order.
     pub(super) fn one_of_each(chance: &mut Chance) -> Vec<Self> {
-        let mortal = Vec::from_iter(others(VETERAN));
+        let mortal = Vec::from_iter(others(LONG_LIVED));
         let faults = [
             Self::Kill(chance.pick(&mortal)),
             Self::KillMajority,
@@ -92,7 +92,7 @@ impl ServiceFault {
                 hosted.upgrade(id);
             }
             Self::Kill(id) => hosted.kill(id),
-            Self::KillMajority => others(VETERAN).for_each(|id| hosted.kill(id)),
+            Self::KillMajority => others(LONG_LIVED).for_each(|id| hosted.kill(id)),
             Self::Pause(id) => hosted.signal(id, "STOP"),
             Self::Partition(id) => {
                 let pairs = others(id).flat_map(|other| [(id, other), (other, id)]);
@@ -116,7 +116,7 @@ impl ServiceFault {
         match self {
             Self::Upgrade(_) => {}
             Self::Kill(id) => hosted.start(id),
-            Self::KillMajority => others(VETERAN).for_each(|id| hosted.start(id)),
+            Self::KillMajority => others(LONG_LIVED).for_each(|id| hosted.start(id)),
             Self::Pause(id) => hosted.signal(id, "CONT"),
             Self::Partition(_) => INSTANCES.into_iter().for_each(|id| hosted.net.heal(id)),
             Self::Unplug(id) => hosted.net.plug_in(id),
@@ -130,7 +130,7 @@ impl ServiceFault {
 
 /// Uses up some of the room that a log has preallocated. It fails during an election.
 fn write_ballast(hosted: &Hosted) {
-    hosted.at(VETERAN, |instance| {
+    hosted.at(LONG_LIVED, |instance| {
         let version = call(instance, "/state?chain=ballast", &Value::Null).1["version"].as_u64();
         let data = "A".repeat(21_000);
         call(
