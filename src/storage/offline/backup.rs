@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     platform,
-    registry::{Record, Registry, Rules, Totals},
+    registry::{Record, Registry, Rules},
     storage::{
         StorageError,
         contradictions::{contradiction, other_store},
@@ -42,7 +42,7 @@ pub struct Backup {
     pub applied: Option<u64>,
     /// The number of clients, including those that are cut off.
     pub clients: u64,
-    /// The number of links.
+    /// The number of links, including those between clients that are cut off.
     pub links: u64,
     /// The checksum over all of it.
     pub check: u32,
@@ -50,9 +50,21 @@ pub struct Backup {
 
 impl Backup {
     pub(in crate::storage) fn new(registry: &Registry, at: &SnapshotMeta, check: u32) -> Self {
-        let applied = at.last_log_id.map(|last| last.index);
-        let Totals { clients, links, .. } = registry.totals();
-        Self { applied, clients, links, check }
+        let mut backup = Self::empty(at, check);
+        registry.image().records.iter().for_each(|(_, record)| backup.count(record));
+        backup
+    }
+
+    fn empty(at: &SnapshotMeta, check: u32) -> Self {
+        Self { applied: at.last_log_id.map(|last| last.index), clients: 0, links: 0, check }
+    }
+
+    fn count(&mut self, record: &Record) {
+        if let Some(client) = record.client() {
+            self.clients += 1;
+            // A link belongs to the earlier of the two.
+            self.links += u64::from(client.head_side.is_linked());
+        }
     }
 
     /// Reads a whole file, checks its checksums, and counts what it holds, record by record: it may
@@ -62,18 +74,11 @@ impl Backup {
         if let Some(old) = legacy::load_backup(file)? {
             return Ok(Self::new(&old.registry, &old.at, old.check));
         }
-        let (mut clients, mut links) = (0, 0);
+        let mut counted = Self::empty(&SnapshotMeta::default(), 0);
         let Contents { header, check, .. } = snapshot::verify(file, |records| {
-            for (_, record) in records {
-                if let Record::Client(client) = record {
-                    clients += 1;
-                    // A link belongs to the earlier of the two.
-                    links += u64::from(client.head_side.is_linked());
-                }
-            }
+            records.iter().for_each(|(_, record)| counted.count(record));
         })?;
-        let applied = header.at.last_log_id.map(|last| last.index);
-        Ok(Self { applied, clients, links, check })
+        Ok(Self { applied: header.at.last_log_id.map(|last| last.index), check, ..counted })
     }
 }
 

@@ -58,6 +58,10 @@ fn expected() -> Registry {
 
 /// Returns a data directory with all entries in its log, of which the first `applied` were applied.
 async fn directory(applied: u64) -> TempDir {
+    directory_of(entry, applied).await
+}
+
+async fn directory_of(entry: fn(u64) -> Entry, applied: u64) -> TempDir {
     let temp = tempfile::tempdir().unwrap();
     let (sender, mut effects) = mpsc::channel(1000);
     let (faults, _) = fault::channel();
@@ -112,6 +116,39 @@ async fn entries_that_only_the_log_has_are_in_the_backup() {
         assert_eq!(restored.backup, backup);
         assert_founded(&new).await;
     }
+}
+
+#[tokio::test]
+async fn backup_and_restore_count_alike_if_linked_clients_are_cut_off() {
+    /// In the last two entries, the neighbours of clients 11 and 12 report them.
+    fn with_a_lost_pair(index: u64) -> Entry {
+        let mut entry = entry(index);
+        let port = match ENTRIES - index {
+            2 => 1000 + 2 * 10,
+            1 => 1000 + 2 * 13 + 1,
+            _ => return entry,
+        };
+        let EntryPayload::Normal(proposal) = &mut entry.payload else { unreachable!() };
+        let Command::Connect { session, source, .. } = proposal.commands[0] else { unreachable!() };
+        let id = RepairId(port.to_string().into());
+        let orphan = OrphanAddr(Socket::parse(&format!("10.0.0.1:{port}")).unwrap());
+        proposal.at = Timestamp(600_000);
+        proposal.commands = vec![Command::Reconnect { session, source, id, orphan }, Command::Tick];
+        entry
+    }
+
+    let (dir, room) = (directory_of(with_a_lost_pair, 0).await, tempfile::tempdir().unwrap());
+    let (file, new) = (room.path().join("it.backup"), room.path().join("new"));
+    let backup = storage::backup(dir.path(), &file).unwrap();
+    assert_eq!(storage::restore(&file, &new, NEW_NODE, member()).unwrap().backup, backup);
+
+    let mut registry = Registry::default();
+    for entry in (0..ENTRIES).map(with_a_lost_pair) {
+        let EntryPayload::Normal(proposal) = entry.payload else { continue };
+        registry.apply(&proposal);
+    }
+    let totals = registry.totals();
+    assert_eq!((totals.cut_off, totals.links + 1), (2, backup.links));
 }
 
 #[tokio::test]
