@@ -1,5 +1,5 @@
-//! Everything together: three instances with TLS and tokens, native nodes and pages behind NATs,
-//! legacy clients and a watcher. The cluster begins as the last release, is upgraded, suffers
+//! Everything together: three instances with TLS and tokens; legacy clients, native nodes and pages
+//! behind NATs; and a watcher. The cluster begins as the last release, is upgraded, suffers
 //! random faults together with the nodes, and is restored from a backup.
 //!
 //! `make together` runs the long form. `EMNETCHAIN_TEST_SEED` repeats the faults, not the timing.
@@ -29,7 +29,10 @@ use crate::{
     hosted::{Hosted, INSTANCES},
     is_soak,
     lives::check_lives,
-    support::{Chance, Member, crowd::Crowd, eventually, history::History, python::wheel_python},
+    support::{
+        Chance, Member, crowd::Crowd, eventually, history::History, net::Access,
+        python::wheel_python,
+    },
     web::browser::build_package,
 };
 
@@ -37,6 +40,9 @@ use crate::{
 /// within the 30 s for which it is owed messages.
 const BEGIN_MS: [u64; 2] = [0, 3000];
 const LENGTH_MS: [u64; 2] = [300, 7000];
+
+/// The site of all legacy clients.
+const LEGACY_SITE: u8 = 8;
 
 /// The new answers that legacy clients get between two rounds.
 const LEGACY_ANSWERS: u64 = 10;
@@ -157,8 +163,10 @@ impl Soak<'_> {
         // The oracle of legacy clients knows no gather window, so they join and repair in the calm.
         let (crowd, enough) = (self.crowd, self.crowd.history.count() + LEGACY_ANSWERS);
         let has_enough = || (crowd.history.count() >= enough).then_some(());
-        let (tip, _) = crowd.resume_while(self.tip, &mut self.chance.fork(), || {
-            eventually("legacy clients are answered", has_enough);
+        let (tip, _) = self.hosted.net.host(LEGACY_SITE).within(|| {
+            crowd.resume_while(self.tip, &mut self.chance.fork(), || {
+                eventually("legacy clients are answered", has_enough);
+            })
         });
         self.tip = Some(tip);
     }
@@ -199,6 +207,7 @@ fn everything_together_loses_nothing_and_does_not_grow() {
     wheel_python();
     let (seconds, faults_min) = if is_soak() { (3600, 500) } else { (0, 20) };
     let (mut chance, (mut hosted, ca)) = (Chance::new(), service::start());
+    hosted.add_client(LEGACY_SITE, Access::Home);
     let browsers = Room::start_browsers(&mut hosted);
     let room = Room::start(&hosted, &browsers, &ca);
     let (name, history) = (Name::new(hosted.net.dns(), chance.fork()), History::default());
@@ -225,11 +234,14 @@ fn everything_together_loses_nothing_and_does_not_grow() {
     thread::scope(|scope| {
         let _stopping = Stopping(&is_over, &crowd);
         scope.spawn(|| repeat(&mut || room.talk()));
-        scope.spawn(|| {
-            repeat(&mut || {
-                let member = history.take_any(&mut asking);
-                member.into_iter().for_each(|member| crowd.come_back(member));
-                history.release(member.as_slice());
+        // A thread stays in the network in which it began.
+        soak.hosted.net.host(LEGACY_SITE).within(|| {
+            scope.spawn(|| {
+                repeat(&mut || {
+                    let member = history.take_any(&mut asking);
+                    member.into_iter().for_each(|member| crowd.come_back(member));
+                    history.release(member.as_slice());
+                });
             });
         });
         soak.run(Duration::from_secs(seconds), faults_min);
@@ -237,7 +249,14 @@ fn everything_together_loses_nothing_and_does_not_grow() {
 
     room.wait_until_all_hear_all();
     let settled = history.settled();
-    settled.iter().for_each(|member| crowd.come_back(*member));
+    // In parallel, because there are thousands.
+    soak.hosted.net.host(LEGACY_SITE).within(|| {
+        thread::scope(|scope| {
+            for some in settled.chunks(settled.len().div_ceil(8)) {
+                scope.spawn(|| some.iter().for_each(|member| crowd.come_back(*member)));
+            }
+        });
+    });
     history.assert_one_path(settled.len() + 1);
     eprintln!("{} legacy clients, {} repairs", settled.len(), history.repairs());
     let mut lives = room.end_all();

@@ -33,6 +33,8 @@ pub(super) struct Watcher {
     members: BTreeMap<String, String>,
     /// The names of those that may be reported as gone.
     excused: BTreeSet<String>,
+    /// The names from before a reset, until the new list is complete.
+    forgotten: BTreeSet<String>,
     hosts: Vec<(Instant, Value)>,
     _files: TempDir,
 }
@@ -48,8 +50,9 @@ impl Watcher {
         let mut command = hosted.net.host(SITE).command(program());
         command.args(["chain", "watch", CHAIN, "--json", "--http-addr"]);
         command.arg(format!("{SERVICE_NAME}:9180")).arg("--admin-token-file").arg(token);
-        let (members, excused, hosts) = Default::default();
-        Self { terminal: Terminal::start(command), bytes_read: 0, members, excused, hosts, _files }
+        let (terminal, (members, excused, forgotten, hosts)) =
+            (Terminal::start(command), Default::default());
+        Self { terminal, bytes_read: 0, members, excused, forgotten, hosts, _files }
     }
 
     pub(super) fn excuse(&mut self, names: impl IntoIterator<Item = String>) {
@@ -73,7 +76,12 @@ impl Watcher {
             let Ok(event) = line.parse::<Value>() else { continue };
             let text = |field: &str| event[field].as_str().unwrap().to_owned();
             match &*text("event") {
-                "reset" => self.members.clear(),
+                "reset" => self.forgotten.extend(std::mem::take(&mut self.members).into_values()),
+                "listed" => {
+                    let listed = self.members.values().cloned().collect();
+                    let gone = &std::mem::take(&mut self.forgotten) - &listed;
+                    assert!(gone.is_subset(&self.excused), "a reset has lost some of {gone:?}");
+                }
                 "joined" => {
                     assert!(event["user"].is_string(), "{event}");
                     assert_eq!(self.members.insert(text("id"), text("name")), None, "{event}");
