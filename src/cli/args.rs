@@ -279,7 +279,7 @@ pub(super) enum ChainCommand {
     /// Remove a chain's token and size limit; its clients stay
     #[command(long_about = help::CHAIN_DELETE, args = flags::client())]
     Delete(ChainNameArgs),
-    /// Remove all clients from a chain; its join policy stays
+    /// Remove a chain's clients and state, and open it; its join policy and bans stay
     #[command(args = flags::client())]
     Drop(ChainNameArgs),
     /// Remove one member from a chain, and keep it out for a time

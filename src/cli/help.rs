@@ -98,7 +98,7 @@ Falls back to EMNETCHAIN_HTTP_ADDR, then to http_addr in the configuration file.
 [default: 127.0.0.1:9180]";
 
 pub(super) const ADMIN_TOKEN_FILE: &str = "\
-File with the admin token, which is sent as a bearer token over plain HTTP. If the
+File with the admin token, which is sent in the clear unless by https://. If the
 instance has a token, changes, backups and most requests from other machines need it.
 For the commands about a room and for the watch, that of `token --manage` will do.
 Falls back to EMNETCHAIN_ADMIN_TOKEN_FILE, then to the configuration file.";

@@ -83,7 +83,7 @@ pub enum NodeEvent {
     /// The host is known, or has changed. Its [`Self::Joined`] has come before; the first one
     /// follows the whole list.
     Host(Host),
-    /// A member's data or user has changed. Only with
+    /// A member's data, user or grants have changed. Only with
     /// [`watch_room`](super::ChainBuilder::watch_room); quick changes are merged.
     Updated(Member),
     /// The room's state is known, or has changed. Only with

@@ -19,7 +19,7 @@ pub(crate) const BATCH_CHUNKS_MAX: usize = 64;
 /// The most members that a frame on a shortcut names as served.
 pub(crate) const SERVED_MAX: usize = 16;
 
-/// The SHA-256 of a chunk.
+/// The BLAKE3 hash of a chunk.
 pub(crate) type ChunkDigest = [u8; 32];
 
 /// Returns the digest of all in a chunk that forwarders do not change.

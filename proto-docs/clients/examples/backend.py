@@ -1,4 +1,4 @@
-"""A game's back end. It needs ./access.keys, and `pip install PyJWT httpx httpx-sse`.
+"""A game's back end. It needs Python 3.10, ./access.keys and `pip install PyJWT httpx httpx-sse`.
 
 backend.py token GAME USER   prints a player's access token
 backend.py watch URL...      lists the open games, and stores their final states in ./results

@@ -96,7 +96,8 @@ impl Waiting<'_> {
 pub(super) fn removed_text(me: InstanceId, entry: u64, by: InstanceId) -> String {
     format!(
         "this instance was removed from the cluster by entry {entry}, according to instance {}; \
-         stop it: id {} is never used again, and a new instance needs an empty data directory",
+         stop it, unless `cluster replace` is to take it back: id {} is never used again, and a \
+         new instance needs an empty data directory",
         by.0, me.0
     )
 }

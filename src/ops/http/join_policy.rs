@@ -134,7 +134,7 @@ fn describe_drop(look: RegistryAndLog<'_>, chain: &ChainName) -> Result<String, 
     }
     let (name, has_policy) = (quoted(chain), look.registry.terms_of(chain).is_some());
     let clients = match look.registry.clients_of(chain) {
-        0 if look.registry.room(chain).is_some() => "the state".to_owned(),
+        0 if look.registry.room(chain).is_some() => "any state and closing".to_owned(),
         0 => return Err(JoinPolicyError::Empty(name)),
         1 => "1 client".to_owned(),
         count => format!("{count} clients"),

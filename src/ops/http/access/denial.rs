@@ -99,4 +99,4 @@ const WRONG_TOKEN: &str = "invalid admin token";
 
 /// The cause for [`Denial::NeedsToken`].
 const TOKEN_REQUIRED: &str =
-    "changes and backups require the admin token, even from the instance's own host";
+    "changes, backups and rooms require a token, even from the instance's own host";

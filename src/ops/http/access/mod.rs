@@ -222,7 +222,8 @@ pub(super) async fn authorise(
             return next.run(request).await;
         }
         Some(Ok(_)) => {
-            let why = "this token manages rooms: it is for /api/v1/watch and /api/v1/room only";
+            let why = "this needs the admin token; one that manages rooms is only for \
+                       /api/v1/watch and /api/v1/room, as `chain watch` and `chain ban` use them";
             return json::error_response(StatusCode::FORBIDDEN, why);
         }
         Some(Err(why)) if why.is_authentic() => {

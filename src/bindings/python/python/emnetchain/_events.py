@@ -175,7 +175,7 @@ class Host:
 
 @dataclass(frozen=True)
 class Updated:
-    """With `watch_room`: a member's data or user has changed. Quick changes are merged."""
+    """With `watch_room`: a member's data, user or grants have changed. Quick changes merge."""
 
     member: Member
 
