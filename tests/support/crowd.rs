@@ -84,7 +84,7 @@ impl<'a> Talk<'a> {
             let mut stream = TcpStream::connect_timeout(&address, connecting)?;
             stream.set_nodelay(true)?;
             stream.set_read_timeout(Some(waiting))?;
-            stream.write_all(request.as_bytes())?;
+            stream.write_all(door.to_wire(&request).as_bytes())?;
             Ok::<_, std::io::Error>(stream)
         };
         let stream = open().map_err(|error| door.lost(place, &format!("{request}: {error}")))?;
@@ -97,7 +97,8 @@ impl<'a> Talk<'a> {
             if let Some(end) = self.read.iter().position(|byte| *byte == b'}') {
                 let rest = self.read.split_off(end + 1);
                 let object = std::mem::replace(&mut self.read, rest);
-                return Ok(Some(String::from_utf8(object).expect("answers are text")));
+                let object = String::from_utf8(object).expect("answers are text");
+                return Ok(Some(self.door.to_oracle(&object)));
             }
             let mut buffer = [0; 512];
             match self.stream.read(&mut buffer) {

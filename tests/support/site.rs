@@ -30,6 +30,16 @@ pub(crate) trait Door: std::fmt::Debug + Sync {
     fn patience(&self) -> (Duration, Duration) {
         (PATIENCE, PATIENCE)
     }
+
+    /// A request with the addresses that the service must see.
+    fn to_wire(&self, request: &str) -> String {
+        request.to_owned()
+    }
+
+    /// Undoes [`Self::to_wire`] in an answer.
+    fn to_oracle(&self, answer: &str) -> String {
+        answer.to_owned()
+    }
 }
 
 /// A service that may be there.

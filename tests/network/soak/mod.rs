@@ -5,6 +5,7 @@
 //! `make together` runs the long form. `EMNETCHAIN_TEST_SEED` repeats the faults, not the timing.
 
 mod gauges;
+mod nat;
 mod room;
 mod service;
 mod watcher;
@@ -20,6 +21,7 @@ use emnetchain::clock;
 
 use self::{
     gauges::Gauges,
+    nat::BehindNat,
     room::{MEMBERS, MemberFault, Room},
     service::{LONG_LIVED, ServiceFault},
     watcher::Watcher,
@@ -211,7 +213,8 @@ fn everything_together_loses_nothing_and_does_not_grow() {
     let browsers = Room::start_browsers(&mut hosted);
     let room = Room::start(&hosted, &browsers, &ca);
     let (name, history) = (Name::new(hosted.net.dns(), chance.fork()), History::default());
-    let (crowd, mut asking) = (Crowd::new(&name, &history), chance.fork());
+    let door = BehindNat { name, public: hosted.net.ip(LEGACY_SITE) };
+    let (crowd, mut asking) = (Crowd::new(&door, &history), chance.fork());
     let (began, counts) = (clock::now(), BTreeMap::new());
     let mut soak = Soak {
         hosted,
