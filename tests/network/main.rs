@@ -33,6 +33,7 @@ mod manual;
 mod readme;
 mod recovery;
 mod regions;
+mod released;
 mod sealed;
 mod soak;
 mod terminal;

@@ -278,7 +278,7 @@ fn a_member_that_moves_is_reached() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_request_that_waited_at_a_paused_instance_ends_no_newer_link() {
     assert_plays(Play::LateRequest, 0..6);
 }
@@ -309,7 +309,7 @@ fn the_states_of_many_rooms_outlast_leaders_and_hosts() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_watcher_is_told_of_a_restore_and_rebuilds_the_new_registry() {
     assert_plays(Play::Restore, 0..1);
 }

@@ -19,13 +19,13 @@ for program in "${PROGRAMS[@]}"; do
     [ "$program" != "$COMPAT_PROGRAM" ] || continue
     mapfile -t -O "${#STAGES[@]}" STAGES < <(ignored_stages "$program")
 done
-STAGES+=(compat-api compat-processes compat-earlier features firefox instructions packages platforms)
+STAGES+=(compat-{api,programs,processes,earlier} features firefox instructions packages platforms)
 
 # The stages that only `make test-all` runs. CI runs all others, new ones included.
 LONG_STAGES=(
     ignored-{lib,model,sim} 'ignored-cluster*' 'ignored-service*' 'ignored-system*'
-    ignored-network-{dist,faults,frontend,histories,soak,uses}
-    compat-earlier dist features firefox instructions packages platforms
+    ignored-network ignored-network-{dist,faults,frontend,histories,recovery,released,soak,uses}
+    compat-{api,earlier} dist features firefox instructions packages platforms
 )
 # These compute so much that optimising our own code saves more time than it takes. That is another
 # build of the crate, so all of them are long stages.
@@ -175,8 +175,10 @@ stage_instructions() {
     make instructions
 }
 
-# `make compat`, whose pages run in `ignored-network-web`.
-stage_compat-api() { bounded tests/releases/run api programs; }
+# `make compat`, whose pages run in `ignored-network-released`.
+stage_compat-api() { bounded tests/releases/run api; }
+
+stage_compat-programs() { bounded tests/releases/run programs; }
 
 stage_compat-processes() { bounded tests/releases/run processes; }
 

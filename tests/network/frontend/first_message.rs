@@ -12,11 +12,11 @@ use crate::{
     hosted::Hosted,
     is_soak,
     links::node::Node,
+    released::build_release,
     support::net::{Access, Net},
     web::{
         browser::{Browser, SITE},
         new_urls,
-        released::build_release,
     },
 };
 

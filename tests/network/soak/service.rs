@@ -8,12 +8,12 @@ use crate::{
     exclusive,
     hosted::{Hosted, INSTANCES},
     program,
+    released::build_released_program,
     support::{
         Chance,
         backend::{call, keys_file},
         eventually,
     },
-    web::released::build_released_program,
 };
 
 /// The instance that keeps its process from the upgrade to the restore, so that a leak would show.

@@ -11,7 +11,6 @@ mod nodejs;
 mod package;
 mod paths;
 pub(crate) mod project;
-pub(crate) mod released;
 pub(crate) mod tutorial;
 
 use tempfile::TempDir;

@@ -503,7 +503,7 @@ fn no_message_is_given_up_while_a_repair_is_under_way() {
 
 /// Hellos are on the same way as the messages, and are lost with them.
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn a_neighbour_that_is_told_more_than_it_can_take_is_not_given_up() {
     for (service, seconds) in SERVICES.into_iter().zip([60, 60, 6]) {
         let mut world = five(service, 8, 0);

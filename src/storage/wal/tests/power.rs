@@ -65,7 +65,7 @@ async fn what_is_found_after_a_kill_survives_a_power_cut() {
 
 /// The power comes back, the log is repaired, and the power is cut again.
 #[tokio::test]
-#[ignore = "slow"]
+#[ignore = "long"]
 async fn a_second_power_cut_finds_everything_as_well() {
     let first = |index, size| Step::Append(vec![vec![entry(1, index, size)]]);
     let script =

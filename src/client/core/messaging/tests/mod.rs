@@ -161,7 +161,7 @@ fn a_sender_that_returns_behind_a_newcomer_learns_of_a_loss() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn planted_faults_are_found() {
     // The search begins at a seed that has found the fault, which saves time.
     for (fault, symptom, first) in [

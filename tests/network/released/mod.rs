@@ -9,7 +9,6 @@ use std::{
 
 use tempfile::TempDir;
 
-use super::browser::{Browser, PACKAGE, SITE, build_package};
 use crate::{
     manual::blocks,
     program,
@@ -18,6 +17,7 @@ use crate::{
         process::Process,
         python::run_build_command,
     },
+    web::browser::{Browser, PACKAGE, SITE, build_package},
 };
 
 /// Returns a site with the release's pages twice: in `old` on its package, and in `new` on today's.
