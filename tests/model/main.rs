@@ -79,6 +79,12 @@ fn the_ends_of_a_gap_are_linked_as_its_window_passes() {
     assert_agrees(243_245_716, DOUBTS);
 }
 
+/// In this sequence, a socket retries an old id, leaves its client, and retries it 6 s later.
+#[test]
+fn a_superseded_answer_expires() {
+    assert_agrees(1_032_330_299, RUNS);
+}
+
 #[test]
 #[ignore = "long"]
 fn mistakes_about_secrets_are_found() {

@@ -5,6 +5,9 @@ use emnetchain::ids::{Endpoint, RepairId, SessionId, Source};
 
 use super::{Fact, Key, Known, Request, Seen, Tell, Told, covers, told};
 
+/// How long a cached answer outlasts a superseded retry (rule 25).
+const SUPERSEDED_MS: u64 = 5_000;
+
 impl Told {
     /// A client that comes back is told the same again, tail first, and is no new client.
     pub(super) fn invariant_s8_i1_resume(
@@ -45,6 +48,7 @@ impl Told {
             && stranger
             && !self.new_policy
             && seen.now < at.plus_ms(seen.policy.retention_ms)
+            && self.superseded.get(key).is_none_or(|at| seen.now < at.plus_ms(SUPERSEDED_MS))
         {
             require(told(seen.applied, session) == [*partner], "I4: a retry is told the same")?;
         }

@@ -99,6 +99,8 @@ pub(crate) struct Told {
     all_touched: u64,
     /// What was told under an id, and when first, or earlier.
     answers: BTreeMap<(RepairId, Endpoint, Source), (Endpoint, Timestamp)>,
+    /// When the first superseded retry of such an answer came.
+    superseded: BTreeMap<(RepairId, Endpoint, Source), Timestamp>,
     new_policy: bool,
     /// The clients that this step may take out: what they are told first is over with it.
     gone: Vec<Known>,
@@ -171,7 +173,11 @@ impl Told {
         let mut applied = seen.applied.clone();
         applied.effects.retain(|effect| effect.session() != session);
         self.see(Seen { command: &Command::Tick, applied: &applied, ..seen })?;
-        let Command::Reconnect { source, orphan, .. } = seen.command else { return Ok(()) };
+        let Command::Reconnect { source, id, orphan, .. } = seen.command else { return Ok(()) };
+        let answered = (id.clone(), orphan.0.endpoint(), *source);
+        if self.answers.contains_key(&answered) {
+            self.superseded.entry(answered).or_insert(seen.now);
+        }
         let key = (orphan.0.endpoint(), *source, None);
         let known = self.facts.get(&key).filter(|fact| !fact.by_id && self.in_force(&key));
         match (known, &told(seen.applied, session)[..]) {
@@ -330,6 +336,7 @@ impl Told {
             self.answers.extend(answer.map(|answer| (key, answer)));
             return Vec::new(); // a retry
         }
+        self.superseded.remove(&key);
         let partners: Vec<Key> =
             self.facts.keys().filter(|key| Some(key.0) == lost).cloned().collect();
         self.touched.extend(partners.into_iter().chain([me]).map(|key| (key, self.clock)));
