@@ -38,16 +38,18 @@ impl Gauges {
         self.note("an instance: other files".to_owned(), REGISTRY, size("--exclude raft ."));
     }
 
-    /// Prints each gauge's peak in each third of the run. The first third warms up, and the last
-    /// must not exceed the second; a short run is all warm-up.
-    pub(super) fn check(&self, is_long: bool) {
+    /// Prints each gauge's peak in each third of the run. The first third warms up. Returns the
+    /// gauges whose last third exceeds the second.
+    pub(super) fn report(&self) -> Vec<String> {
         let mut grown = Vec::new();
         for (name, (allowance, readings)) in &self.0 {
             let thirds = readings.chunks(readings.len().div_ceil(3));
             let peaks = Vec::from_iter(thirds.map(|third| *third.iter().max().unwrap()));
             eprintln!("{name}: {peaks:?}");
-            grown.extend((is_long && peaks[2] > peaks[1] + allowance).then_some(name));
+            if matches!(peaks[..], [_, second, last] if last > second + allowance) {
+                grown.push(name.clone());
+            }
         }
-        assert!(grown.is_empty(), "these grow: {grown:?}");
+        grown
     }
 }

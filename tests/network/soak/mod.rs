@@ -72,7 +72,8 @@ struct Soak<'a> {
 }
 
 impl Soak<'_> {
-    fn run(&mut self, length: Duration, faults_min: usize) {
+    /// Returns the gauges that have grown.
+    fn run(&mut self, length: Duration, faults_min: usize) -> Vec<String> {
         self.settle();
         for id in INSTANCES {
             self.set(Fault::Service(ServiceFault::Upgrade(id)), true);
@@ -92,14 +93,18 @@ impl Soak<'_> {
             }
         }
 
+        let grown = gauges.report();
+
+        // All memberships begin anew.
+        self.watcher.iter_mut().for_each(|it| it.excuse(self.room.names()));
         self.hosted.restore_from_backup();
         self.count("Restore");
-        self.watcher.iter_mut().for_each(|it| it.excuse(self.room.names()));
+        self.watcher.iter_mut().for_each(Watcher::expect_restore);
         self.settle();
         self.round(ServiceFault::Kill(LONG_LIVED));
         self.expect_exact_members();
         eprintln!("{} faults in {:.0?}: {:?}", self.faults(), self.elapsed(), self.counts);
-        gauges.check(is_soak());
+        grown
     }
 
     /// Has one fault of the service meet two of members, and waits until all is well again.
@@ -234,7 +239,7 @@ fn everything_together_loses_nothing_and_does_not_grow() {
             thread::sleep(TICK);
         }
     };
-    thread::scope(|scope| {
+    let grown = thread::scope(|scope| {
         let _stopping = Stopping(&is_over, &crowd);
         scope.spawn(|| repeat(&mut || room.talk()));
         // A thread stays in the network in which it began.
@@ -247,7 +252,7 @@ fn everything_together_loses_nothing_and_does_not_grow() {
                 });
             });
         });
-        soak.run(Duration::from_secs(seconds), faults_min);
+        soak.run(Duration::from_secs(seconds), faults_min)
     });
 
     room.wait_until_all_hear_all();
@@ -265,4 +270,6 @@ fn everything_together_loses_nothing_and_does_not_grow() {
     let mut lives = room.end_all();
     lives.extend(soak.watcher.take().map(Watcher::into_life));
     check_lives(&lives, soak.elapsed().as_secs() as usize * MEMBERS.len());
+    // A short run is all warm-up.
+    assert!(!is_soak() || grown.is_empty(), "these grow: {grown:?}");
 }

@@ -16,7 +16,7 @@ use crate::{
     program,
     support::{
         backend::sign,
-        eventually_eq,
+        eventually, eventually_eq,
         net::{Access, SERVICE_NAME},
         proofs::write_token,
     },
@@ -35,6 +35,8 @@ pub(super) struct Watcher {
     excused: BTreeSet<String>,
     /// The names from before a reset, until the new list is complete.
     forgotten: BTreeSet<String>,
+    /// The reason of the latest reset.
+    reset: String,
     hosts: Vec<(Instant, Value)>,
     _files: TempDir,
 }
@@ -50,9 +52,9 @@ impl Watcher {
         let mut command = hosted.net.host(SITE).command(program());
         command.args(["chain", "watch", CHAIN, "--json", "--http-addr"]);
         command.arg(format!("{SERVICE_NAME}:9180")).arg("--admin-token-file").arg(token);
-        let (terminal, (members, excused, forgotten, hosts)) =
-            (Terminal::start(command), Default::default());
-        Self { terminal, bytes_read: 0, members, excused, forgotten, hosts, _files }
+        let terminal = Terminal::start(command);
+        let (members, excused, forgotten, reset, hosts) = Default::default();
+        Self { terminal, bytes_read: 0, members, excused, forgotten, reset, hosts, _files }
     }
 
     pub(super) fn excuse(&mut self, names: impl IntoIterator<Item = String>) {
@@ -66,6 +68,14 @@ impl Watcher {
         self.excused.retain(|name| !names.contains(name));
     }
 
+    /// Waits until it has heard of the restore. Its earlier list must not end an excuse.
+    pub(super) fn expect_restore(&mut self) {
+        eventually("the watcher hears of the restore", || {
+            self.read();
+            (self.reset == "restored").then_some(())
+        });
+    }
+
     pub(super) fn expect_only(&mut self, names: &BTreeSet<String>) {
         eventually_eq("the watcher's list", || self.read(), names.clone());
     }
@@ -76,7 +86,10 @@ impl Watcher {
             let Ok(event) = line.parse::<Value>() else { continue };
             let text = |field: &str| event[field].as_str().unwrap().to_owned();
             match &*text("event") {
-                "reset" => self.forgotten.extend(std::mem::take(&mut self.members).into_values()),
+                "reset" => {
+                    self.reset = text("why");
+                    self.forgotten.extend(std::mem::take(&mut self.members).into_values());
+                }
                 "listed" => {
                     let listed = self.members.values().cloned().collect();
                     let gone = &std::mem::take(&mut self.forgotten) - &listed;
