@@ -77,6 +77,28 @@ fn firefox_keeps_its_place_and_role_through_long_outages() {
 }
 
 #[test]
+#[ignore = "needs root, nft, dnsmasq, firefox, npm, clang"]
+fn firefox_returns_soon_although_many_sockets_have_broken() {
+    /// A page gives a handshake up after 8 s.
+    const HELD_BACK: Duration = Duration::from_secs(6);
+    let (mut service, [_, url]) = start();
+    let browser = Browser::of_kind("firefox", service.net.host(10), Path::new(PACKAGE));
+    let tab = browser.join(&*url);
+    // They stand for relayed links and other tabs.
+    let open = format!("new WebSocket(new URL('.', {url:?}))");
+    tab.run(&format!("others = Array.from({{ length: 15 }}, () => {open}), null"));
+    tab.expect("others.every((it) => it.readyState === WebSocket.OPEN)");
+    service.instance = None;
+    tab.expect("others.every((it) => it.readyState === WebSocket.CLOSED)");
+    service.start();
+    let started_at = clock::now();
+    tab.expect("node.setData('back').then(() => true, () => false)");
+    let time = clock::now() - started_at;
+    eprintln!("it is back in {time:.1?}");
+    assert!(time < HELD_BACK);
+}
+
+#[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
 fn a_page_links_with_thirty_relayed_members() {
     let (service, [native, url]) = start();

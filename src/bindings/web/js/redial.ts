@@ -1,27 +1,43 @@
-// Firefox holds a WebSocket back for up to a minute if earlier ones to its path have failed, which
-// would cost a member its place after an outage. An instance ignores the path, so a dial that would
-// be held back takes a new one. The others keep the URL, for a proxy that passes only that.
+// Firefox holds a WebSocket back for up to a minute if earlier ones to its path have failed, in any
+// tab, which would cost a member its place after an outage. An instance ignores the path, so a dial
+// that seems held back takes a new one. The URL itself comes first, for a proxy that passes only that.
 
-/** The upper bounds of Firefox's delay. */
-const FIRST_DELAY_MS = 400;
-const DELAY_FACTOR = 1.5;
 const DELAY_MAX_MS = 60_000;
 
-const penalties = new Map<string, { delay: number; until: number }>();
+/** After this time, a dial that may be held back is replaced. */
+export const HELD_AFTER_MS = 1000;
 
-/** Returns the URL to dial, and a function that takes the outcome of the handshake. */
-export function planDial(url: string): [string, (hasOpened: boolean) => void] {
-  const penalty = penalties.get(url);
-  if (penalty && performance.now() < penalty.until) {
-    return [url + Math.random().toString(36).slice(2), () => undefined];
+/** What is known of the dials of one URL. */
+export class Redial {
+  readonly #url: string;
+  #failedAt = -Infinity;
+  #takesAnyPath = false;
+
+  constructor(url: string) {
+    this.#url = url;
   }
-  // Its failure would delay the dials behind it.
-  if (penalty) penalty.until = Infinity;
-  const note = (hasOpened: boolean): void => {
-    const last = penalties.get(url)?.delay;
-    const delay = last ? Math.min(last * DELAY_FACTOR, DELAY_MAX_MS) : FIRST_DELAY_MS;
-    if (hasOpened || !navigator.userAgent.includes("Firefox/")) penalties.delete(url);
-    else penalties.set(url, { delay, until: performance.now() + delay });
-  };
-  return [url, note];
+
+  /** Returns the URL to dial first. */
+  first(): string {
+    return this.mayBeHeld(this.#url) && this.#takesAnyPath ? this.newPath() : this.#url;
+  }
+
+  newPath(): string {
+    return this.#url + Math.random().toString(36).slice(2);
+  }
+
+  mayBeHeld(target: string): boolean {
+    return target === this.#url && performance.now() < this.#failedAt + DELAY_MAX_MS;
+  }
+
+  noteOpened(target: string): void {
+    if (target !== this.#url) this.#takesAnyPath = true;
+  }
+
+  /** Takes a failed handshake, or an open socket that broke: Firefox counts both. */
+  noteFailed(target: string): void {
+    // A proxy's refusals of new paths must not deny a slow line its time for ever.
+    const counts = target === this.#url || this.#takesAnyPath;
+    if (counts && navigator.userAgent.includes("Firefox/")) this.#failedAt = performance.now();
+  }
 }

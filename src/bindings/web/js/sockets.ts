@@ -3,7 +3,7 @@
 import type { Engine } from "./engine/engine.js";
 import { describe } from "./error.js";
 import type { Bytes } from "./messages.js";
-import { planDial } from "./redial.js";
+import { HELD_AFTER_MS, Redial } from "./redial.js";
 
 /** Beyond these unsent bytes, packets are dropped, which QUIC sees as congestion. */
 const QUEUE_BYTES = 128 * 1024;
@@ -15,6 +15,7 @@ export class Sockets {
   readonly #sockets = new Map<number, WebSocket>();
   /** The hosts that a content security policy has blocked. */
   readonly #blocked = new Set<string>();
+  readonly #redials = new Map<string, Redial>();
   #early: WebSocket | undefined;
 
   /** Dials the only URL of a `join` already, so that the handshake runs while the engine starts. */
@@ -30,7 +31,12 @@ export class Sockets {
   }
 
   open(id: number, url: string, engine: Engine): void {
-    const [target, noteOutcome] = planDial(url);
+    const redial = this.#redials.get(url) ?? new Redial(url);
+    this.#redials.set(url, redial);
+    this.#openAt(id, redial.first(), redial, engine);
+  }
+
+  #openAt(id: number, target: string, redial: Redial, engine: Engine): void {
     let socket: WebSocket;
     try {
       socket = this.#dial(new URL(target));
@@ -40,26 +46,29 @@ export class Sockets {
       return;
     }
     const closed = (code: number, reason: string): void => {
+      socket.onerror = socket.onclose = null;
+      if (code === ABNORMAL_CLOSURE) redial.noteFailed(target);
       if (this.#sockets.delete(id)) engine.socketClosed(id, code, reason);
     };
     socket.binaryType = "arraybuffer";
-    const failed = (code: number, reason: string): void => {
-      socket.onerror = socket.onclose = null;
-      noteOutcome(code !== ABNORMAL_CLOSURE);
-      closed(code, reason);
-    };
     // Not every platform sends `close` after a failed handshake, and Firefox sends no `open` if the
     // service closes at once, as it does to refuse a page.
-    socket.onerror = () => failed(ABNORMAL_CLOSURE, "");
-    socket.onclose = ({ code, reason }) => failed(code, reason);
+    socket.onerror = () => closed(ABNORMAL_CLOSURE, "");
+    socket.onclose = ({ code, reason }) => closed(code, reason);
     socket.onopen = () => {
       socket.onerror = null;
-      socket.onclose = ({ code, reason }) => closed(code, reason);
-      noteOutcome(true);
+      redial.noteOpened(target);
       engine.socketOpened(id);
     };
     socket.onmessage = ({ data }: MessageEvent<ArrayBuffer>) => engine.socketReceived(id, new Uint8Array(data));
     this.#sockets.set(id, socket);
+    if (!redial.mayBeHeld(target)) return;
+    setTimeout(() => {
+      if (socket.readyState !== WebSocket.CONNECTING) return;
+      socket.onerror = socket.onclose = null;
+      socket.close();
+      this.#openAt(id, redial.newPath(), redial, engine);
+    }, HELD_AFTER_MS);
   }
 
   send(id: number, bytes: Bytes, isDroppable: boolean): void {
