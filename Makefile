@@ -83,7 +83,7 @@ transfers:
 	$(call long_form,uses::figures::)
 
 browsers:
-	$(call long_form,web:: frontend::)
+	$(call long_form,web:: frontend:: released::)
 
 # Known faults of dependencies; it fetches the list of them, so it is not part of verify.
 advisories:

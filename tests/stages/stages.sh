@@ -73,7 +73,11 @@ stage_doc() {
 stage_web() { proto-docs/clients/web/build check; }
 
 # The tests of pages, which otherwise run in Chromium.
-stage_firefox() { EMNETCHAIN_TEST_BROWSER=firefox run_ignored network-web; }
+stage_firefox() {
+    export EMNETCHAIN_TEST_BROWSER=firefox
+    run_ignored network-web
+    run_ignored network-released
+}
 
 # These predate the linters, and get functional changes only.
 UNLINTED_PYTHON=(
