@@ -20,6 +20,7 @@ mod lives;
 mod memory;
 mod mirror;
 mod model;
+mod restore;
 mod rooms;
 mod run;
 mod told;
@@ -69,6 +70,7 @@ properties! {
     survivors_become_one_path: 1_000, |seed| assert_heals(seed, LIFE);
     survivors_of_a_crowd_become_one_path: 1_000, |seed| assert_heals(seed, CROWD);
     survivors_of_anything_become_one_path: 1_000, |seed| assert_heals(seed, WILD);
+    restored_registries_run_on: 500, |seed| restore::assert_runs_on(seed, KEYS);
     a_chain_of_200_loses_a_third: 20, liveness::a_third_is_killed_at_once;
     honest_clients_live_together: 60, assert_plots_hold;
 }

@@ -60,10 +60,12 @@ pub(crate) async fn play(world: &mut World) {
     }
     let mut room = Room::default();
     join(1, &mut room, world).await;
+    join(3, &mut room, world).await;
     let backup = world.instances[&InstanceId(1)].disk().newest_snapshot();
-    // The watcher learns of a member that the backup lacks, and that does not return.
+    // The watcher learns of a member that the backup lacks. It does not return, nor does one that
+    // the backup has.
     join(2, &mut room, world).await;
-    room.nodes.pop();
+    room.nodes.truncate(1);
     world.ids().into_iter().for_each(|id| _ = world.crash(id));
     restore(&backup, world);
 

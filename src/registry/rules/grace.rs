@@ -66,9 +66,13 @@ impl Registry {
 
     /// Keeps the position and the membership of a member that is not running, at least until `end`.
     pub(in crate::registry) fn excuse(&mut self, client: Serial, end: Timestamp) {
-        if self.rules() < Rules::V6 || !self.is_member(client) || end <= self.now() {
-            return;
+        if self.rules() >= Rules::V6 && self.is_member(client) && self.now() < end {
+            self.extend_excuse(client, end);
         }
+    }
+
+    /// The client need not be a member: a restore ends memberships, and keeps excuses.
+    pub(in crate::registry) fn extend_excuse(&mut self, client: Serial, end: Timestamp) {
         self.edit_account(client, |account| {
             account.grace.excused_until = account.grace.excused_until.max(end);
             if let Some(membership) = &mut account.membership {

@@ -99,7 +99,7 @@ impl Registry {
                 .recovery_until
                 .filter(|end| self.rules() >= Rules::V8 && self.now() < *end)
             {
-                return self.excuse(client, end);
+                return self.extend_excuse(client, end);
             }
             self.end_excuse(client);
         } else {

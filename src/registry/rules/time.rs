@@ -10,11 +10,18 @@ use crate::{
     },
 };
 
+/// How often one deadline may be due in a row. A few stand for several things, such as a client's
+/// two requests. One that stays would stop every instance that applies the entry.
+const REPEATS_MAX: u32 = 100;
+
 impl Registry {
     /// Moves log time on and carries out every deadline that has passed, in their order.
     pub(in crate::registry) fn advance(&mut self, at: Timestamp) {
         let now = self.now().max(at);
-        while let Some((deadline, timer)) = self.next_due(now) {
+        let (mut last, mut repeats) = (None, 0);
+        while let Some(due @ (deadline, timer)) = self.next_due(now) {
+            repeats = if last.replace(due) == Some(due) { repeats + 1 } else { 0 };
+            debug_assert!(repeats < REPEATS_MAX, "a deadline that is carried out goes: {due:?}");
             self.image.meta.now = self.now().max(deadline);
             // What is free by now may be paired, before what else is due at the same time.
             let free = self.index.timers.at(deadline, Timer::Free(crate::registry::index::LOWEST));
