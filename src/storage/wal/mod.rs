@@ -146,7 +146,8 @@ pub(super) struct Sizes {
     pub(super) drain_bytes: usize,
     /// Entries kept in memory; also how many may wait for their sync.
     pub(super) tail_entries: usize,
-    /// Bytes of entries kept in memory; also how many may wait for their sync.
+    /// Bytes of entries kept in memory; also how many may wait for their sync. Seconds of a busy
+    /// cluster: a member that lags by more is served from the disk.
     pub(super) tail_bytes: usize,
     /// Bytes of a segment between two remembered frames: 16 KiB of memory for 64 MiB.
     pub(super) mark_bytes: u64,
@@ -163,9 +164,9 @@ impl Default for Sizes {
             ahead_bytes: 512 << 10,
             segments: 256,
             frame_bytes: 1 << 20,
-            drain_bytes: 16 << 20,
+            drain_bytes: 4 << 20,
             tail_entries: 64 << 10,
-            tail_bytes: 64 << 20,
+            tail_bytes: 8 << 20,
             mark_bytes: 64 << 10,
             entry_bytes: 16 << 20,
             read_bytes: 4 << 20,
