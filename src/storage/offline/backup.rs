@@ -48,23 +48,36 @@ pub struct Backup {
     pub check: u32,
 }
 
-impl Backup {
-    pub(in crate::storage) fn new(registry: &Registry, at: &SnapshotMeta, check: u32) -> Self {
-        let mut backup = Self::empty(at, check);
-        registry.image().records.iter().for_each(|(_, record)| backup.count(record));
-        backup
+/// The clients and links that are stored, also those that are cut off.
+#[derive(Clone, Copy, Default)]
+pub(super) struct RecordCount {
+    pub(super) clients: u64,
+    pub(super) links: u64,
+}
+
+impl RecordCount {
+    pub(super) fn of(registry: &Registry) -> Self {
+        let mut count = Self::default();
+        registry.image().records.iter().for_each(|(_, record)| count.add(record));
+        count
     }
 
-    fn empty(at: &SnapshotMeta, check: u32) -> Self {
-        Self { applied: at.last_log_id.map(|last| last.index), clients: 0, links: 0, check }
-    }
-
-    fn count(&mut self, record: &Record) {
+    fn add(&mut self, record: &Record) {
         if let Some(client) = record.client() {
             self.clients += 1;
             // A link belongs to the earlier of the two.
             self.links += u64::from(client.head_side.is_linked());
         }
+    }
+}
+
+impl Backup {
+    pub(in crate::storage) fn new(registry: &Registry, at: &SnapshotMeta, check: u32) -> Self {
+        Self::of(RecordCount::of(registry), at, check)
+    }
+
+    fn of(RecordCount { clients, links }: RecordCount, at: &SnapshotMeta, check: u32) -> Self {
+        Self { applied: at.last_log_id.map(|last| last.index), clients, links, check }
     }
 
     /// Reads a whole file, checks its checksums, and counts what it holds, record by record: it may
@@ -74,11 +87,11 @@ impl Backup {
         if let Some(old) = legacy::load_backup(file)? {
             return Ok(Self::new(&old.registry, &old.at, old.check));
         }
-        let mut counted = Self::empty(&SnapshotMeta::default(), 0);
+        let mut count = RecordCount::default();
         let Contents { header, check, .. } = snapshot::verify(file, |records| {
-            records.iter().for_each(|(_, record)| counted.count(record));
+            records.iter().for_each(|(_, record)| count.add(record));
         })?;
-        Ok(Self { applied: header.at.last_log_id.map(|last| last.index), check, ..counted })
+        Ok(Self::of(count, &header.at, check))
     }
 }
 

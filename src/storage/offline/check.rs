@@ -5,10 +5,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::scratch::ScratchDir;
+use super::{backup::RecordCount, scratch::ScratchDir};
 use crate::{
     base::ids::{ClusterId, StoreId},
-    registry::Totals,
     storage::{
         LogError, LogStore, LogSummary, StorageError,
         contradictions::{contradiction, older_vote, other_store},
@@ -241,7 +240,7 @@ fn check_legacy(mut old: OldDirectory) -> Result<CheckReport, StorageError> {
         Some(_) => "it is of a cluster: see `EMNetChain migrate --help`",
     };
     let (identity, log) = (old.identity, Ok(old.log.take()));
-    let Totals { clients, links, .. } = old.into_registry()?.totals();
+    let RecordCount { clients, links } = RecordCount::of(&old.into_registry()?);
     let migration = Some(format!("0.2.0, {clients} clients, {links} links; {next}"));
     let (image, refusal, log_store) = (Finding::Absent, None, None);
     Ok(CheckReport { identity, log, image, snapshot, refusal, log_store, migration })

@@ -48,6 +48,10 @@ pub(super) fn entry(index: u64) -> Entry {
 
 /// Returns the registry after all entries.
 fn expected() -> Registry {
+    registry_of(entry)
+}
+
+fn registry_of(entry: fn(u64) -> Entry) -> Registry {
     let mut registry = Registry::default();
     for index in 0..ENTRIES {
         let EntryPayload::Normal(proposal) = entry(index).payload else { continue };
@@ -142,12 +146,7 @@ async fn backup_and_restore_count_alike_if_linked_clients_are_cut_off() {
     let backup = storage::backup(dir.path(), &file).unwrap();
     assert_eq!(storage::restore(&file, &new, NEW_NODE, member()).unwrap().backup, backup);
 
-    let mut registry = Registry::default();
-    for entry in (0..ENTRIES).map(with_a_lost_pair) {
-        let EntryPayload::Normal(proposal) = entry.payload else { continue };
-        registry.apply(&proposal);
-    }
-    let totals = registry.totals();
+    let totals = registry_of(with_a_lost_pair).totals();
     assert_eq!((totals.cut_off, totals.links + 1), (2, backup.links));
 }
 
