@@ -21,6 +21,8 @@ def report_events(node: emnetchain.BlockingNode) -> None:
             report("message", id=event.sender, key=event.key, text=text, isBroadcast=everyone)
         elif isinstance(event, emnetchain.Gap):
             report("gap", id=event.sender)
+        elif isinstance(event, emnetchain.Joined):
+            report("joined", id=event.member.id, key=event.member.key)
         else:
             report(type(event).__name__.lower(), id=getattr(event, "id", None))
 

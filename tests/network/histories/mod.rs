@@ -228,8 +228,25 @@ impl Stage<'_> {
         events.iter().for_each(|(at, event)| self.note(life, self.time_of(*at), event));
     }
 
+    /// A node that leaves discards its events. If it joins only then, others must tell its id.
+    fn note_member(&mut self, id: Option<u64>, key: &Value, at: Millis) {
+        let lives = &mut self.record.lives;
+        let is_old = lives.iter().any(|life| life.id == id && life.exit == Some(Act::Leave));
+        if let Some(index) = self.players.iter().rposition(|player| player.key == *key)
+            && let life = &mut lives[index]
+            && life.id.is_none()
+            && life.end.start <= at
+            && !is_old
+        {
+            (life.id, life.joined_at) = (id, at);
+        }
+    }
+
     fn note(&mut self, index: usize, at: Millis, event: &Value) {
         let from = event["id"].as_str().and_then(|id| id.strip_prefix('n')?.parse().ok());
+        if event["event"] == "joined" {
+            return self.note_member(from, &event["key"], at);
+        }
         let message = event["text"].as_str().and_then(|text| self.record.identify(text.as_bytes()));
         let message = message.map_or(Seen::Garbage, |id| {
             let is_verified = event["key"] == self.players[id.0].key;

@@ -11,7 +11,10 @@ export async function start(url, mode) {
   report("started", { key: node.key });
   report("status", { id: node.id });
   void (async () => {
-    for await (const { type, id, from, key, text, isBroadcast } of node) report(type, { id: id ?? from, key, text, isBroadcast });
+    for await (const event of node) {
+      const { id, from, key, text, isBroadcast } = event.member ?? event;
+      report(event.type, { id: id ?? from, key, text, isBroadcast });
+    }
   })();
 }
 
