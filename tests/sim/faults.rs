@@ -143,6 +143,7 @@ impl World {
             self.plan(500, 5_000, Event::Heal(Fault::SlowDisk(id, dir)));
         }
         self.oracle.note(format!("the disk of {id:?}: {pace:?}"));
+        self.oracle.count(|figures| figures.disk_faults += 1);
     }
 
     /// A disk fails once, and its instance has to end.
@@ -151,12 +152,14 @@ impl World {
         if self.instances[&id].is_running() {
             self.instances[&id].disk().fail_soon();
             self.oracle.note(format!("the disk of {id:?} fails soon"));
+            self.oracle.count(|figures| figures.disk_faults += 1);
         }
     }
 
     fn cut(&mut self, mut ways: Vec<Way>, most_ms: u64) {
         ways.retain(|way| self.may_suffer(*way));
         self.oracle.note(format!("cut {ways:?}"));
+        self.oracle.count(|figures| figures.partitions += u64::from(!ways.is_empty()));
         ways.iter().for_each(|way| self.network.set_cut(*way, true));
         self.plan(200, most_ms, Event::Heal(Fault::Cut(ways)));
     }

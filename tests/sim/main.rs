@@ -182,11 +182,14 @@ fn run_seeds(first: u64, count: u64, budget: Duration) -> Vec<Figures> {
     });
     let sum = |of: fn(&Figures) -> u64| all.iter().map(of).sum::<u64>();
     eprintln!(
-        "{} seeds from {first}, {} virtual seconds, {} crashes, {} elections, {} snapshots, \
-         {} entries, {} links, {} messages",
+        "{} seeds from {first}, {} virtual seconds, {} crashes, {} pauses, {} partitions, \
+         {} disk faults, {} elections, {} snapshots, {} entries, {} links, {} messages",
         all.len(),
         sum(|f| f.virtual_ms) / 1000,
         sum(|f| f.crashes),
+        sum(|f| f.pauses),
+        sum(|f| f.partitions),
+        sum(|f| f.disk_faults),
         sum(|f| f.elections),
         sum(|f| f.snapshots),
         sum(|f| f.entries),

@@ -55,6 +55,9 @@ pub(crate) struct Figures {
     /// Changes of the members that were made.
     pub(crate) changes: u64,
     pub(crate) pauses: u64,
+    pub(crate) partitions: u64,
+    /// Disks that were slow, hung or failed.
+    pub(crate) disk_faults: u64,
     /// Looks at a connected majority that was well while something else was not.
     pub(crate) healthy_looks: u64,
     /// The longest wait of a client of such a majority, and its longest time without a leader.
