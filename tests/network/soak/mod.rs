@@ -195,14 +195,15 @@ impl Soak<'_> {
     }
 }
 
-/// Ends the background threads, also when the test fails.
-struct Stopping<'a>(&'a AtomicBool, &'a Crowd<'a>);
+/// Ends the background threads, also when the test fails. Then it tells what the members have seen.
+struct Stopping<'a>(&'a AtomicBool, &'a Crowd<'a>, &'a Room<'a>);
 
 impl Drop for Stopping<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::SeqCst);
         if thread::panicking() {
             self.1.door.abandon();
+            eprintln!("{}", self.2.story());
         }
     }
 }
@@ -240,7 +241,7 @@ fn everything_together_loses_nothing_and_does_not_grow() {
         }
     };
     let grown = thread::scope(|scope| {
-        let _stopping = Stopping(&is_over, &crowd);
+        let _stopping = Stopping(&is_over, &crowd, &room);
         scope.spawn(|| repeat(&mut || room.talk()));
         // A thread stays in the network in which it began.
         soak.hosted.net.host(LEGACY_SITE).within(|| {

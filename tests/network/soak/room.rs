@@ -255,11 +255,11 @@ impl<'a> Room<'a> {
             });
             missing.is_empty().then_some(())
         });
-        assert!(missing.is_empty(), "these members lack lines: {missing:?}{}", self.story());
+        assert!(missing.is_empty(), "these members lack lines: {missing:?}");
     }
 
     /// Tells what the members have lately reported beside messages.
-    fn story(&self) -> String {
+    pub(super) fn story(&self) -> String {
         let lives =
             Vec::from_iter(self.state().players.iter_mut().flatten().map(|it| it.life(None)));
         String::from_iter(lives.iter().map(|life| life.story(clock::now())))
