@@ -3,13 +3,12 @@
 
 use std::time::Duration;
 
-use openraft::async_runtime::WatchReceiver;
 use tokio::time::{sleep, timeout};
 
 use super::{Cluster, local_member};
 use crate::{
-    base::ids::InstanceId,
     cluster::{
+        membership::change::is_leaving,
         replication::{proposer::EntryWriter as _, writer::Leader},
         rpc::CallError,
     },
@@ -75,22 +74,13 @@ impl Cluster {
     async fn change_at_leader(&self, change: Change) -> Result<String, ChangeError> {
         let find = || self.router.find_leader(LEADER_TIMEOUT);
         let mut leader = find().await.ok_or(ChangeError::NoLeader)?;
-        if change == Change::Remove(leader.id) || self.is_leaving(leader.id) {
+        if change == Change::Remove(leader.id) || is_leaving(&self.raft, leader.id.0) {
             // A leader should belong to the cluster that it leads.
             let handed_over = self.change_at(&leader, Change::TransferLeader(None)).await;
             tracing::debug!(?handed_over, "transferred leadership before removing the leader");
             leader = find().await.ok_or(ChangeError::NoLeader)?;
         }
         self.change_at(&leader, change).await
-    }
-
-    /// Returns whether the next change will drop this voter, because its removal was interrupted
-    /// during joint consensus (section 4.3 of the Raft dissertation).
-    fn is_leaving(&self, id: InstanceId) -> bool {
-        let states = self.raft.metrics();
-        let membership = &states.borrow_watched().membership_config;
-        let [_, .., next] = &membership.membership().get_joint_config()[..] else { return false };
-        !next.contains(&id.0)
     }
 
     async fn change_at(&self, leader: &Leader, change: Change) -> Result<String, ChangeError> {

@@ -7,7 +7,7 @@ use super::*;
 use crate::{
     cluster::{
         membership::{
-            change::{Change, ChangeError},
+            change::{Change, ChangeError, apply},
             upgrade::Upgrades,
         },
         replication::proposer::{EntryWriter, WriteError, WrittenEntry},
@@ -176,14 +176,10 @@ async fn the_leadership_goes_to_one_that_is_there_and_has_caught_up() {
     expect(only, remove(only.id.0), false, &["is the only voter; promote another one first"]).await;
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_leader_whose_removal_was_broken_off_hands_over_before_the_next_change() {
-    runtime::follow_seed(17);
-    let wires = Wires::default();
-    let three = found(&wires, &[1, 2, 3]).await;
-    let leader = &three[lead(&three, 1).await];
+/// Leaves the cluster in joint consensus.
+async fn break_off_removal(leader: &Instance, id: u64) {
     let mut states = leader.raft.metrics();
-    let removing = leader.raft.change_membership(ChangeMembers::RemoveVoters([1].into()), false);
+    let removing = leader.raft.change_membership(ChangeMembers::RemoveVoters([id].into()), false);
     let half = async {
         let voters = |states: &RaftMetrics<TypeConfig>| {
             states.membership_config.membership().get_joint_config().len()
@@ -197,9 +193,34 @@ async fn a_leader_whose_removal_was_broken_off_hands_over_before_the_next_change
         () = half => {}
         done = removing => panic!("{done:?}"),
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_removal_was_broken_off_hands_over_before_the_next_change() {
+    runtime::follow_seed(17);
+    let wires = Wires::default();
+    let three = found(&wires, &[1, 2, 3]).await;
+    let leader = &three[lead(&three, 1).await];
+    break_off_removal(leader, 1).await;
+    // It is asked directly if the handover has failed, or if it was elected after that.
+    let refused = apply(&leader.raft, ChangeMembers::RemoveVoters([3].into())).await.unwrap_err();
+    assert_says(&refused.to_string(), &["the leader, instance 1, is being removed"]);
     expect(&three[1], add(4, "host-4:7000"), true, &["instance 4 at host-4:7000"]).await;
     assert_eq!(leader.why_ended(), None);
     assert_eq!(voters(&three[1]), [2, 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_voter_whose_removal_was_broken_off_is_not_given_the_leadership() {
+    runtime::follow_seed(17);
+    let wires = Wires::default();
+    let four = found(&wires, &[1, 2, 3, 4]).await;
+    let leader = &four[lead(&four, 1).await];
+    break_off_removal(leader, 2).await;
+    expect(leader, transfer(2), false, &["instance 2 is being removed"]).await;
+    expect(leader, remove(1), true, &["instance 1 is no longer a member"]).await;
+    until("it has applied that", || voters(&four[2]) == [3, 4]).await;
+    assert_eq!(four[1].why_ended(), None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -131,6 +131,11 @@ impl Leading<'_> {
         let (id, raft) = (to.0, self.raft);
         let me = raft.node_id();
         match find(raft, id) {
+            Some(true) if is_leaving(raft, id) => {
+                return Err(ChangeError::Refused(format!(
+                    "instance {id} is being removed, so it cannot lead"
+                )));
+            }
             Some(true) => {}
             Some(false) => {
                 return Err(ChangeError::Refused(format!(
@@ -272,6 +277,15 @@ fn find(raft: &Raft<TypeConfig, StateMachine>, id: u64) -> Option<bool> {
     Some(membership.voter_ids().any(|voter| voter == id))
 }
 
+/// Returns whether the next change will drop this voter, because its removal was interrupted
+/// during joint consensus (section 4.3 of the Raft dissertation).
+pub(in crate::cluster) fn is_leaving(raft: &Raft<TypeConfig, StateMachine>, id: u64) -> bool {
+    let states = raft.metrics();
+    let membership = &states.borrow_watched().membership_config;
+    let [_, .., next] = &membership.membership().get_joint_config()[..] else { return false };
+    !next.contains(&id)
+}
+
 fn not_a_member(raft: &Raft<TypeConfig, StateMachine>, id: u64) -> ChangeError {
     let members: Vec<String> = {
         let states = raft.metrics();
@@ -285,8 +299,15 @@ pub(in crate::cluster) async fn apply(
     raft: &Raft<TypeConfig, StateMachine>,
     change: ChangeMembers<u64, Member>,
 ) -> Result<(), ChangeError> {
-    let deadline = clock::now() + FIRST_CONTACT_TIMEOUT;
+    let (me, deadline) = (*raft.node_id(), clock::now() + FIRST_CONTACT_TIMEOUT);
+    let is_own_removal = matches!(&change, ChangeMembers::RemoveVoters(ids) if ids.contains(&me));
     loop {
+        // A change may take two entries, and openraft expects a member to write the second.
+        if find(raft, me).is_none() || is_leaving(raft, me) && !is_own_removal {
+            return Err(ChangeError::Refused(format!(
+                "the leader, instance {me}, is being removed; repeat this when another one leads"
+            )));
+        }
         return match raft.change_membership(change.clone(), false).await {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
