@@ -14,11 +14,12 @@ use std::{
 
 use super::{
     check::{self, Held, ImageCopy},
+    count::RecordCount,
     scratch::Scratch,
 };
 use crate::{
     platform,
-    registry::{Record, Registry, Rules},
+    registry::{Registry, Rules},
     storage::{
         StorageError,
         contradictions::{contradiction, other_store},
@@ -46,29 +47,6 @@ pub struct Backup {
     pub links: u64,
     /// The checksum over all of it.
     pub check: u32,
-}
-
-/// The clients and links that are stored, also those that are cut off.
-#[derive(Clone, Copy, Default)]
-pub(super) struct RecordCount {
-    pub(super) clients: u64,
-    pub(super) links: u64,
-}
-
-impl RecordCount {
-    pub(super) fn of(registry: &Registry) -> Self {
-        let mut count = Self::default();
-        registry.image().records.iter().for_each(|(_, record)| count.add(record));
-        count
-    }
-
-    fn add(&mut self, record: &Record) {
-        if let Some(client) = record.client() {
-            self.clients += 1;
-            // A link belongs to the earlier of the two.
-            self.links += u64::from(client.head_side.is_linked());
-        }
-    }
 }
 
 impl Backup {

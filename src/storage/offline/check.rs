@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{backup::RecordCount, scratch::ScratchDir};
+use super::{count::RecordCount, scratch::ScratchDir};
 use crate::{
     base::ids::{ClusterId, StoreId},
     storage::{

@@ -2,5 +2,6 @@
 
 pub(super) mod backup;
 pub(super) mod check;
+mod count;
 pub(super) mod restore;
 pub(super) mod scratch;
