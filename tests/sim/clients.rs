@@ -171,7 +171,8 @@ impl World {
         if self.lost_by_prober(number) {
             return;
         }
-        let Some(Connection { person, ask, visit, .. }) = self.connections.remove(&number) else {
+        let Some(Connection { person, ask, visit, seq, .. }) = self.connections.remove(&number)
+        else {
             return;
         };
         visit.close();
@@ -181,9 +182,9 @@ impl World {
         if ask == Ask::Connect && self.people[person].knows_both() {
             return self.finish(person, &ask);
         }
-        // The other connection may be a newer one, for which this one was closed.
+        // This one may have been closed for a newer one. An older one may have other sockets.
         let mut others = self.connections.values();
-        if !others.any(|other| other.person == person && other.ask == ask) {
+        if !others.any(|other| other.person == person && other.ask == ask && other.seq >= seq) {
             self.plan(20, 1_500, Event::Knock(person, ask));
         }
     }
