@@ -189,6 +189,9 @@ pub enum Command {
     /// The client of this session has read its WELCOME, so a close is no aborted handshake.
     #[serde(with = "crate::base::codec::Only::<8>")]
     EndHandshake(SessionId),
+    /// The leader gets no response from this instance, so probes may not reach its clients.
+    #[serde(with = "crate::base::codec::Only::<8>")]
+    Unresponsive(InstanceId),
     /// The made-up version 9 counts these.
     #[cfg(feature = "rules-3")]
     #[serde(with = "crate::base::codec::Only::<9>")]
@@ -258,8 +261,10 @@ impl Command {
         if matches!(self, Self::Mark(_)) {
             return Rules(9);
         }
-        let is_v8 = matches!(self, Self::EndHandshake(_) | Self::MarkPage(_) | Self::Order(_))
-            || matches!(self, Self::SignInChecked(it) if it.grants != Grants::default());
+        let is_v8 = matches!(
+            self,
+            Self::EndHandshake(_) | Self::MarkPage(_) | Self::Order(_) | Self::Unresponsive(_)
+        ) || matches!(self, Self::SignInChecked(it) if it.grants != Grants::default());
         if is_v8 {
             return Rules::V8;
         }
@@ -334,7 +339,8 @@ impl Command {
             | Self::SetPolicy(_)
             | Self::SetTerms(_)
             | Self::Start { .. }
-            | Self::Tick => None,
+            | Self::Tick
+            | Self::Unresponsive(_) => None,
             #[cfg(feature = "rules-3")]
             Self::Mark(_) => None,
         }

@@ -350,6 +350,7 @@ impl Registry {
                 self.order_results.push((order.id, result));
             }
             Command::EndHandshake(session) => self.end_handshake(*session),
+            Command::Unresponsive(instance) => self.excuse_probed_at(*instance),
             Command::MarkPage(session) => self.mark_page(*session),
             Command::Room(command) => self.execute_in_room(command),
             Command::Expel(order) => self.expel(order, None),

@@ -353,6 +353,8 @@ impl Generator {
             self.pending.push(Command::SetAbandonedRetention(ms));
         } else if extra.under(300) == 0 {
             self.pending.push(Command::DropChain(ChainName(extra.pick(&["", "blue"]).into())));
+        } else if self.weights.keys && !self.is_frozen && extra.percent(15) {
+            self.pending.push(Command::Unresponsive(InstanceId(1 + extra.under(2))));
         }
         if extra.percent(15) { command.delayed(extra.under(12_000)) } else { command }
     }

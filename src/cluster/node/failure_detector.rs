@@ -4,6 +4,9 @@
 //! next incarnation on its behalf. The pending requests of the clients that were connected there
 //! then wait for the resume grace period and no longer. If the instance is alive after all, it sees
 //! that its incarnation has ended and begins another.
+//!
+//! A probed member has less time than that to answer. So from [`FRESH`] on, the leader has the
+//! probed members of such an instance excused.
 
 use std::{
     collections::BTreeMap,
@@ -23,9 +26,12 @@ use crate::{
             proposer::{EntryWriter as _, WriteError},
             writer::LocalWriter,
         },
-        state::lease::{LOST_AFTER, silence_of},
+        state::{
+            lease::{FRESH, LOST_AFTER, silence_of},
+            ticker::Ticker,
+        },
     },
-    registry::Command,
+    registry::{Command, Rules},
     storage::{RegistryView, StateMachine, raft_types::TypeConfig},
     telemetry::metrics::Metrics,
 };
@@ -38,16 +44,57 @@ pub(super) struct FailureDetector<'a> {
     local: &'a LocalWriter,
     view: &'a RegistryView,
     metrics: &'a Metrics,
+    ticker: Ticker,
 }
 
 impl<'a> FailureDetector<'a> {
     pub(super) fn new(cluster: &'a Cluster) -> Self {
-        let Cluster { instance, raft, local, view, metrics, .. } = cluster;
-        Self { instance: *instance, raft, local, view, metrics }
+        let Cluster { instance, raft, local, view, metrics, ticker, .. } = cluster;
+        Self { instance: *instance, raft, local, view, metrics, ticker: *ticker }
     }
 
     /// Runs until Raft stops.
     pub(super) async fn run(self) -> Result<(), WriteError> {
+        // Without a quorum a write waits, and must not hold up the other kind.
+        tokio::select! {
+            biased;
+            stopped = self.end_lost_incarnations() => stopped,
+            stopped = self.excuse_unreached_members() => stopped,
+        }
+    }
+
+    async fn excuse_unreached_members(&self) -> Result<(), WriteError> {
+        loop {
+            self.ticker.next().await;
+            let commands = Vec::from_iter(self.unresponsive().map(Command::Unresponsive));
+            if !commands.is_empty()
+                && let Err(error @ WriteError::Stopped(_)) = self.local.write(None, commands).await
+            {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Returns the instances that this leader has not heard lately, and that have probed members.
+    fn unresponsive(&self) -> impl Iterator<Item = InstanceId> {
+        let states = self.raft.metrics();
+        let states = states.borrow_watched();
+        let members = states.membership_config.membership().nodes().map(|(id, _)| InstanceId(*id));
+        let is_unheard = |id: &InstanceId| {
+            states.state == ServerState::Leader
+                && *id != self.instance
+                && silence_of(&states, id.0).is_none_or(|silence| silence > FRESH)
+        };
+        Vec::from_iter(members.filter(is_unheard)).into_iter().filter(|id| {
+            self.view.read(|registry| {
+                registry.rules() >= Rules::V8
+                    && registry.instances_with_sessions().iter().any(|(it, _)| it == id)
+                    && registry.probed_at(*id).next().is_some()
+            })
+        })
+    }
+
+    async fn end_lost_incarnations(&self) -> Result<(), WriteError> {
         let mut window =
             ObservationWindow { term: 0, since: clock::now(), last_check: clock::now() };
         // Without a quorum, every check finds the same incarnations again.

@@ -1,7 +1,11 @@
 //! Which incarnations end, when and why; and deadlines.
 
 use super::*;
-use crate::cluster::membership::change::Change;
+use crate::{
+    base::ids::Part,
+    cluster::membership::change::Change,
+    registry::{Profile, SecretHash, Serial, SignIn},
+};
 
 /// Returns the life of an instance as the registry of another one has it.
 fn life(at: &Instance, of: u64) -> u64 {
@@ -55,6 +59,64 @@ async fn the_life_of_an_instance_that_is_lost_ends_if_its_clients_still_ask() {
     }
     until("it begins another life", || five[1].life() == 3).await;
     assert_eq!(five[1].was_over(), "the leader declared this instance lost");
+}
+
+/// A member of instance 1 reports one of instance 3, which never answers its probe. Instance 3 is
+/// paused for a time from then on. Returns for how many seconds the second stays a member.
+async fn membership_after_a_report(pause: f64) -> f64 {
+    runtime::follow_seed(35);
+    let wires = Wires::default();
+    let three = found(&wires, &[1, 2, 3]).await;
+    lead(&three, 1).await;
+    let mut sessions = Vec::new();
+    for id in [1, 3] {
+        let Command::Connect { session, source, head, tail, .. } = connect(id, 1) else { panic!() };
+        let request = SignIn {
+            session,
+            source,
+            chain: ChainName::default(),
+            token: None,
+            needs_terms: false,
+            head,
+            tail,
+            secret: SecretHash([id as u8; 32]),
+            seq: 1,
+            profile: Profile::default(),
+        };
+        let commands = vec![Command::SignIn(Box::new(request)), Command::AcceptProbes(session)];
+        three[0].write(commands).await;
+        sessions.push(session);
+    }
+    seconds(7.0).await; // the founding's recovery
+    let view = three[0].view();
+    let members = || view.read(|it| it.chain_members(&ChainName::default(), Serial(0)).count());
+    let (session, part) = (sessions[0], Part::Head);
+    let link = view.read(|it| it.account_at(session).unwrap().word(part).link);
+    assert_eq!(members(), 2);
+    three[2].process.pause();
+    three[0].write(vec![Command::Lose { session, part, link }]).await;
+    let reported = clock::now();
+    let resume = async {
+        seconds(pause).await;
+        three[2].process.resume();
+    };
+    tokio::join!(resume, until("it has timed out", || members() == 1));
+    (clock::now() - reported).as_secs_f64()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_probed_member_has_its_two_seconds_after_its_instance_responds_again() {
+    for pause in [0.0, 2.5] {
+        let lasted = membership_after_a_report(pause).await;
+        assert!((1.8..2.3).contains(&(lasted - pause)), "{lasted} s with a pause of {pause} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_probed_member_of_a_lost_instance_has_the_grace() {
+    let grace = Duration::from_millis(policy().grace_ms()).as_secs_f64();
+    let lasted = membership_after_a_report(4.0).await;
+    assert!(lasted >= 3.0 + grace, "{lasted} s");
 }
 
 /// It has not heard those that were away before, and they may be on their way to it.

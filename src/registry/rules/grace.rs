@@ -5,9 +5,9 @@
 //! both wait while the client is *excused*. The report itself stands, and the two are relinked as
 //! soon as the other one is back.
 
-use super::settle::ABSENT_WINDOW_DIVISOR;
+use super::{members::REPORTED_GRACE_MS, settle::ABSENT_WINDOW_DIVISOR};
 use crate::{
-    base::ids::{SessionId, Timestamp},
+    base::ids::{InstanceId, SessionId, Timestamp},
     registry::{Policy, Profile, Registry, Rules, Serial},
 };
 
@@ -86,6 +86,22 @@ impl Registry {
     pub(in crate::registry) fn excuse_probed(&mut self, client: Serial) {
         let end = self.now().plus_ms(self.policy().gather_ms / ABSENT_WINDOW_DIVISOR);
         self.excuse(client, self.image.meta.recovery_until.map_or(end, |until| until.max(end)));
+    }
+
+    /// Returns the members that have yet to answer a probe through this instance.
+    pub(crate) fn probed_at(&self, instance: InstanceId) -> impl Iterator<Item = Serial> {
+        self.index.accounts.probed().filter(move |client| {
+            self.is_member(*client)
+                && self.session_of(*client).is_some_and(|session| session.instance == instance)
+        })
+    }
+
+    /// Gives the members of an unresponsive instance their time to answer anew. It is shorter than
+    /// the time until the instance is presumed dead, so a recovery alone would come too late.
+    pub(in crate::registry) fn excuse_probed_at(&mut self, instance: InstanceId) {
+        for client in self.probed_at(instance).collect::<Vec<_>>() {
+            self.excuse(client, self.now().plus_ms(REPORTED_GRACE_MS));
+        }
     }
 
     /// Notes that a client has resumed on a new session. A restarted program has no earlier session

@@ -472,7 +472,7 @@ impl goldenscript::Runner for Script {
             }
             "restart" | "restore" | "new-leader" => self.disrupt(&line.name)?,
             "terms" | "drop-terms" => self.terms(&line.name, &mut args)?,
-            "drop-chain" | "issuer" | "keep-abandoned" | "raise" => {
+            "drop-chain" | "issuer" | "keep-abandoned" | "raise" | "unresponsive" => {
                 self.apply(operator_command(&line.name, args.next_pos().ok_or("operand?")?)?)
             }
             "set-data" | "set-state" | "remove" | "close" => self.in_room(&line.name, &mut args)?,
@@ -505,12 +505,14 @@ fn aged(request: Command, args: &mut ArgumentConsumer<'_>) -> Result<Command, Bo
     })
 }
 
-/// `drop-chain CHAIN`; `issuer NUMBER`; `keep-abandoned SECONDS`; `raise VERSION`.
+/// `drop-chain CHAIN`; `issuer NUMBER`; `keep-abandoned SECONDS`; `raise VERSION`;
+/// `unresponsive INSTANCE`.
 fn operator_command(name: &str, operand: &str) -> Result<Command, Box<dyn Error>> {
     Ok(match name {
         "issuer" => Command::SetIssuer(IssuerSeed([operand.parse()?; 32])),
         "drop-chain" => Command::DropChain(ChainName(operand.into())),
         "keep-abandoned" => Command::SetAbandonedRetention(operand.parse::<u64>()? * 1000),
+        "unresponsive" => Command::Unresponsive(InstanceId(operand.parse()?)),
         _ => Command::Raise { rules: Rules(operand.parse()?) },
     })
 }

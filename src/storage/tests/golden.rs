@@ -296,6 +296,7 @@ fn golden_bytes_of_version_8() {
     page.holds("sign-in-with-grants", &Command::SignInChecked(Box::new(request)));
     page.holds("end-handshake", &Command::EndHandshake(session()));
     page.holds("mark-page", &Command::MarkPage(session()));
+    page.holds("unresponsive", &Command::Unresponsive(InstanceId(3)));
     page.close();
 }
 

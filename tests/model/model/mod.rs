@@ -356,6 +356,7 @@ impl Model {
             Command::SetAbandonedRetention(ms) => self.abandoned_ms = Some(*ms),
             Command::DropChain(chain) => self.drop_chain(chain),
             Command::EndHandshake(session) => self.end_handshake(*session),
+            Command::Unresponsive(instance) => self.excuse_probed_at(*instance),
             Command::ReportPath(report) => self.report_path(*report),
             Command::Signal(signal) => self.signal(signal),
             Command::Count { .. }

@@ -1,7 +1,7 @@
 //! What rules version 6 adds: the grace (29), probes that spread (30) and the lost end (31).
 
 use emnetchain::{
-    ids::{Part, Timestamp},
+    ids::{InstanceId, Part, Timestamp},
     registry::{DepartureReason, ProbeState, Rules},
 };
 
@@ -52,6 +52,16 @@ impl Model {
     pub(super) fn excuse_probed(&mut self, name: Name) {
         self.excuse(name, self.now.plus_ms(self.policy.gather_ms / 5));
         self.excuse(name, self.recovery.unwrap_or_default());
+    }
+
+    /// The leader does not hear an instance (29).
+    pub(super) fn excuse_probed_at(&mut self, instance: InstanceId) {
+        for name in Vec::from_iter(self.clients.iter().map(|client| client.name)) {
+            let is_there = self.listens(name).is_some_and(|it| it.instance == instance);
+            if is_there && self.probe(name) == ProbeState::Pending {
+                self.excuse(name, self.now.plus_ms(2_000));
+            }
+        }
     }
 
     /// Begins a recovery.

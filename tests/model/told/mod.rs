@@ -229,6 +229,7 @@ impl Told {
             | Command::Raise { .. }
             | Command::EndHandshake(_)
             | Command::MarkPage(_)
+            | Command::Unresponsive(_)
             | Command::Tick => {}
             Command::SignInChecked(_) | Command::Expel(_) | Command::Order(_) => {
                 return Err("tokens and removals have a model of their own".to_owned());
