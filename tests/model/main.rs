@@ -81,6 +81,18 @@ fn the_ends_of_a_gap_are_linked_as_its_window_passes() {
     assert_agrees(243_245_716, DOUBTS);
 }
 
+/// In this sequence, a request expires in the millisecond in which a hold-down before it ends.
+#[test]
+fn the_end_of_a_hold_down_may_be_told_before_the_link() {
+    assert_agrees(390_467_556, OUTAGES);
+}
+
+/// In this sequence, a newcomer replaces the first client of a cut-off run, whose rest returns.
+#[test]
+fn a_run_returns_behind_a_newcomer_as_it_joins() {
+    assert_agrees(390_467_683, ICE);
+}
+
 /// In this sequence, a socket retries an old id, leaves its client, and retries it 6 s later.
 #[test]
 fn a_superseded_answer_expires() {

@@ -8,7 +8,7 @@ use std::{
 
 use emnetchain::{
     codec,
-    ids::{ChainName, Timestamp},
+    ids::{ChainName, Part, Timestamp},
     registry::{
         Applied, Command, Effect, IceEffect, Image, LinkedBy, MemberChange, Message, Meta, News,
         PartnerNews, PathReport, Proposal, Record, Registry, Serial, Table,
@@ -246,6 +246,9 @@ fn same_effects(ours: &[Effect], expected: &Brought) -> Result<(), String> {
     let sort = |effects: &[Effect]| {
         let mut effects = effects.to_vec();
         effects.sort_by_key(Effect::session); // keeps the order within a session
+        if expected.has_returned {
+            tails_first(&mut effects);
+        }
         for effect in &mut effects {
             if let Effect::Tell { message: Message::News(News::Partner(partner)), .. } = effect
                 && partner.by != LinkedBy::Join
@@ -256,11 +259,38 @@ fn same_effects(ours: &[Effect], expected: &Brought) -> Result<(), String> {
         effects
     };
     equal("the model's effects", &sort(ours), &sort(&expected.effects))?;
-    let place = |effect: &Effect| ours.iter().position(|other| other == effect);
+    let place = |effect: &Effect| ours.iter().position(|other| is_same_message(other, effect));
     let is_late = |(first, second): &&(Effect, Effect)| place(first) > place(second);
     match expected.pairs.iter().find(is_late) {
         Some((first, second)) => Err(format!("{first:?} must come before {second:?}")),
         None => Ok(()),
+    }
+}
+
+fn is_same_message(one: &Effect, other: &Effect) -> bool {
+    if let (Effect::Tell { message: a, .. }, Effect::Tell { message: b, .. }) = (one, other) {
+        return a == b && one.session() == other.session();
+    }
+    one == other
+}
+
+/// A newcomer's two links are results in different places, if a run returns behind it at once.
+fn tails_first(effects: &mut [Effect]) {
+    for at in 1..effects.len() {
+        if let [
+            Effect::Tell {
+                session, message: head @ Message::Link { part: Part::Head, .. }, ..
+            },
+            Effect::Tell {
+                session: other,
+                message: tail @ Message::Link { part: Part::Tail, .. },
+                ..
+            },
+        ] = &mut effects[at - 1..=at]
+            && session == other
+        {
+            std::mem::swap(head, tail);
+        }
     }
 }
 

@@ -324,47 +324,49 @@ impl Model {
     pub(super) fn say(&mut self) {
         let names: Vec<Name> = self.clients.iter().map(|client| client.name).collect();
         for (name, part) in names.iter().flat_map(|name| PARTS.map(|part| (*name, part))) {
-            let client = self.client(name).clone();
-            let Some(keyed) = &client.keyed else { continue };
-            let before = keyed.words[at(part)];
-            let partner = self.partner(name, part);
-            let word = match (&partner, keyed.session) {
-                (Some(_), _) => (client.links[at(part)], None),
-                (None, None) => continue,
-                (None, Some(_)) if keyed.probe == ProbeState::Pending => match before {
-                    (_, Some(_)) => before,
-                    (_, None) => (self.new_name(), Some(Lack::Lost)), // 23
-                },
-                (None, Some(_)) => match self.lack(name, part) {
-                    lack if before.1 == Some(lack) => before,
-                    lack => (self.new_name(), Some(lack)),
-                },
-            };
-            let its = self.client_mut(name).keyed.as_mut().expect("just seen");
-            its.words[at(part)] = word;
-            its.again &= part == Part::Tail;
-            let Some(session) = keyed.session.filter(|_| word != before || keyed.again) else {
-                continue;
-            };
-            let link = Serial(word.0);
-            let news = match (word.1, partner) {
-                (None, Some(ip)) => {
-                    let by =
-                        if client.repaired[at(part)] { LinkedBy::Repair } else { LinkedBy::Join };
-                    let other =
-                        self.partner_client(name, part).map(|(other, _)| self.client(other));
-                    let peer = other.and_then(|other| {
-                        let has_ice = self.has_ice(name) && self.has_ice(other.name); // 26
-                        let profile = other.keyed.as_ref()?.profile.clone();
-                        Some((Serial(other.name), Profile { has_ice, ..profile }))
-                    });
-                    News::Partner(Box::new(PartnerNews { part, ip, link, by, peer }))
-                }
-                (why, _) => News::Alone { part, link, why: why.expect("it has no partner") },
-            };
-            let then = if keyed.probe == ProbeState::Pending { Then::Confirm } else { Then::Stay };
-            self.tell(session, Message::News(news), then);
+            self.say_of(name, part);
         }
+    }
+
+    pub(super) fn say_of(&mut self, name: Name, part: Part) {
+        let client = self.client(name).clone();
+        let Some(keyed) = &client.keyed else { return };
+        let before = keyed.words[at(part)];
+        let partner = self.partner(name, part);
+        let word = match (&partner, keyed.session) {
+            (Some(_), _) => (client.links[at(part)], None),
+            (None, None) => return,
+            (None, Some(_)) if keyed.probe == ProbeState::Pending => match before {
+                (_, Some(_)) => before,
+                (_, None) => (self.new_name(), Some(Lack::Lost)), // 23
+            },
+            (None, Some(_)) => match self.lack(name, part) {
+                lack if before.1 == Some(lack) => before,
+                lack => (self.new_name(), Some(lack)),
+            },
+        };
+        let its = self.client_mut(name).keyed.as_mut().expect("just seen");
+        its.words[at(part)] = word;
+        its.again &= part == Part::Tail;
+        let Some(session) = keyed.session.filter(|_| word != before || keyed.again) else {
+            return;
+        };
+        let link = Serial(word.0);
+        let news = match (word.1, partner) {
+            (None, Some(ip)) => {
+                let by = if client.repaired[at(part)] { LinkedBy::Repair } else { LinkedBy::Join };
+                let other = self.partner_client(name, part).map(|(other, _)| self.client(other));
+                let peer = other.and_then(|other| {
+                    let has_ice = self.has_ice(name) && self.has_ice(other.name); // 26
+                    let profile = other.keyed.as_ref()?.profile.clone();
+                    Some((Serial(other.name), Profile { has_ice, ..profile }))
+                });
+                News::Partner(Box::new(PartnerNews { part, ip, link, by, peer }))
+            }
+            (why, _) => News::Alone { part, link, why: why.expect("it has no partner") },
+        };
+        let then = if keyed.probe == ProbeState::Pending { Then::Confirm } else { Then::Stay };
+        self.tell(session, Message::News(news), then);
     }
 
     fn tell_news(&mut self, session: SessionId, news: News) {

@@ -156,6 +156,7 @@ pub(crate) struct Model {
     departures: Vec<(Name, DepartureReason)>,
     /// The end of the latest recovery (29).
     recovery: Option<Timestamp>,
+    has_returned: bool,
     effects: Vec<Effect>,
     ice_effects: Vec<IceEffect>,
     /// A mistake, for a test of the sequences.
@@ -174,6 +175,8 @@ pub(crate) struct Brought {
     pub(crate) pairs: Vec<(Effect, Effect)>,
     /// The clients whose memberships have ended, and why (28).
     pub(crate) departures: Vec<(Name, DepartureReason)>,
+    /// Whether a run has returned (10).
+    pub(crate) has_returned: bool,
 }
 
 const PARTS: [Part; 2] = [Part::Tail, Part::Head];
@@ -198,7 +201,9 @@ impl Model {
         let pairs = std::mem::take(&mut self.pairs).into_iter();
         let pairs = pairs.map(|(a, b)| (effects[a].clone(), effects[b].clone())).collect();
         let departures = std::mem::take(&mut self.departures);
-        Brought { effects, ice_effects: std::mem::take(&mut self.ice_effects), pairs, departures }
+        let ice_effects = std::mem::take(&mut self.ice_effects);
+        let has_returned = std::mem::take(&mut self.has_returned);
+        Brought { effects, ice_effects, pairs, departures, has_returned }
     }
 
     /// A model with a mistake.
@@ -228,7 +233,9 @@ impl Model {
         let at = at.max(self.now);
         while let Some((due_at, due)) = self.next_due().filter(|(due_at, _)| *due_at <= at) {
             self.now = self.now.max(due_at);
+            let released = self.released_before(due);
             self.expire(due);
+            released.into_iter().for_each(|name| self.say_released(name));
             self.settle();
             self.update_members();
         }

@@ -65,6 +65,32 @@ impl Model {
         facing.is_some_and(|gap| self.engage(gap.head.name, gap.tail.name)) // 5
     }
 
+    /// The client whose tail is the last waiting socket before the client of an expiring ask.
+    pub(super) fn released_before(&self, due: Due) -> Option<Name> {
+        let Due::Ask((false, owner, _), _) = due else { return None };
+        let earlier = std::iter::successors(Some(owner), |it| self.neighbour(*it, Part::Tail));
+        let asks = |name, part| self.ask_of(name, part).is_some();
+        let last = earlier.skip(1).find(|it| asks(*it, Part::Head) || asks(*it, Part::Tail))?;
+        (!asks(last, Part::Head)).then_some(last)
+    }
+
+    /// Tells a client that the hold-down at its tail is over, before the two are linked (21).
+    pub(super) fn say_released(&mut self, name: Name) {
+        let client = self.clients.iter().find(|it| it.name == name);
+        let is_released = |gap: &Gap| {
+            gap.ends.1 == name
+                && gap.between.is_empty()
+                && self.is_undecided(gap)
+                && self.doubted_until(gap).is_none()
+        };
+        if client.is_some_and(|it| {
+            it.partners[at(Part::Head)] != Partner::None
+                && self.gaps(&it.chain).iter().any(is_released)
+        }) {
+            self.say_of(name, Part::Tail);
+        }
+    }
+
     fn end_first_tail(&mut self, chain: &ChainName) -> bool {
         let first = self.path(chain).first().and_then(|first| self.ask_of(*first, Part::Tail));
         let ends = first.filter(|ask| ask.id.is_none() && self.has_no_offer(ask)).cloned();
@@ -246,6 +272,7 @@ impl Model {
 
     /// Moves clients of a run that is cut off behind the tip.
     fn bring_back(&mut self, chain: &ChainName, clients: Vec<Name>) -> bool {
+        self.has_returned = true;
         self.take_from_run(&clients);
         self.client_mut(clients[0]).counts_as_first = false; // 12
         self.append(chain, clients);
