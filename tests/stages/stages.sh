@@ -27,9 +27,9 @@ LONG_STAGES=(
     ignored-network ignored-network-{dist,faults,frontend,histories,recovery,released,soak,uses}
     compat-{api,earlier} dist features firefox instructions packages platforms
 )
-# These compute so much that optimising our own code saves more time than it takes. That is another
-# build of the crate, so all of them are long stages.
-OPTIMISED_STAGES=(ignored-{model,sim} ignored-network-{faults,uses})
+# These compute so much that optimising our own code saves more time than it takes, or have more
+# nodes than two cores can run unoptimised. That is another build, so all of them are long stages.
+OPTIMISED_STAGES=(ignored-{model,sim} ignored-network-{faults,frontend,uses})
 
 # The first random case of the ignored tests, unless EMNETCHAIN_TEST_SEED names one.
 default_seed=$((RANDOM << 15 | RANDOM))
