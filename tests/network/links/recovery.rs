@@ -23,13 +23,13 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// How often a pair is started until it uses the chosen instance.
 const ATTEMPTS_MAX: usize = 5;
 
-/// Returns the instance that both nodes send their messages to, if there is one.
-fn relay_of(hosted: &Hosted, pair: &mut Pair) -> Option<u8> {
+/// Returns the instance that each node sends its messages to, if there is one. Each selects its own
+/// path, so they may differ once their sessions are at different instances.
+fn relays_of(hosted: &Hosted, pair: &mut Pair) -> [Option<u8>; 2] {
     let captures = pair.sites.numbers.map(|site| hosted.net.capture(site));
     let (text, lines) = ("x".repeat(1000), 5);
     (0..lines).for_each(|_| _ = converse(&mut pair.nodes, &text));
-    let carries = |id: &u8| captures.iter().all(|it| it.bytes_to(*id) >= lines * text.len());
-    INSTANCES.into_iter().find(carries)
+    captures.map(|it| INSTANCES.into_iter().find(|id| it.bytes_to(*id) >= lines * text.len()))
 }
 
 /// Three instances with TLS, and sites that need a relay: over UDP, TCP, both families and TLS.
@@ -59,7 +59,7 @@ impl Relays {
                     if has_tls { &[&secure, "--ca", &self.authority] } else { &[&plain] };
                 let mut pair = Pair::start(&self.hosted, sites, arguments);
                 pair.expect_best_route();
-                (relay_of(&self.hosted, &mut pair) == Some(id)).then_some(pair)
+                (relays_of(&self.hosted, &mut pair) == [Some(id); 2]).then_some(pair)
             };
             let pair = (0..ATTEMPTS_MAX).find_map(attempt);
             pair.unwrap_or_else(|| panic!("instance {id} does not relay for {:?}", sites.kinds))
@@ -84,7 +84,8 @@ impl Relays {
         let times = concurrently(&mut pairs, Duration::ZERO, |pair| {
             eventually("the link has moved", || {
                 let time = clock::now() - drained;
-                relay_of(&self.hosted, pair).filter(|relay| *relay != id).map(|_| time)
+                let relays = relays_of(&self.hosted, pair);
+                relays.iter().all(|it| it.is_some_and(|relay| relay != id)).then_some(time)
             })
         });
         self.hosted.kill(id);
