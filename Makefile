@@ -25,7 +25,7 @@ help:
 	@echo 'make advisories   known faults of dependencies; needs the network'
 	@echo 'make fix          format, apply the lints, write the example configuration'
 	@echo 'make bench        all benchmarks'
-	@echo 'make performance  the figures of proto-docs/performance.md (root); BASELINE=DIR/EMNetChain to compare'
+	@echo 'make performance  the figures of proto-docs/performance.md (root); BASELINE=PROGRAM to compare'
 	@echo 'make instructions what each step of a request costs the processor, beside the last release'
 	@echo 'make mutants      mistakes that tests must find: a fifth of them; PIECE=0/8 for a part of that'
 	@echo 'make run          one instance; ADDRS="-dis-addr A -chain-addr B" to choose where'

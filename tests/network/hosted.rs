@@ -32,7 +32,11 @@ const CLIENT_DELAY: Duration = Duration::from_millis(10);
 /// Stand-ins for the commands that need another machine or an init system. The harness does what
 /// `systemctl` is asked to.
 const STAND_INS: &str = r#"
-cargo() { [ "$*" = "build --release" ]; mkdir -p target/release; ln -s "$built" target/release/; }
+cargo() {
+    [ "$*" = "build --release" ]
+    mkdir -p target/release
+    ln -s "$built" target/release/EMNetChain
+}
 scp() { local to=${!#}; to=${to#root@}; cp "${@:1:$#-1}" "../${to%:}/home/"; }
 systemctl() { echo "systemctl $*"; }
 "#;
