@@ -87,6 +87,8 @@ impl<'a> FailureDetector<'a> {
         };
         Vec::from_iter(members.filter(is_unheard)).into_iter().filter(|id| {
             self.view.read(|registry| {
+                // An instance that is down stays unheard, but soon has no sessions. Checking that
+                // spares every tick a scan of all probed members.
                 registry.rules() >= Rules::V8
                     && registry.instances_with_sessions().iter().any(|(it, _)| it == id)
                     && registry.probed_at(*id).next().is_some()

@@ -96,8 +96,8 @@ impl Registry {
         })
     }
 
-    /// Gives the members of an unresponsive instance their time to answer anew. It is shorter than
-    /// the time until the instance is presumed dead, so a recovery alone would come too late.
+    /// Gives the members of an unresponsive instance their time to answer anew. A probe expires
+    /// before the instance is presumed dead, so the recovery that begins then would come too late.
     pub(in crate::registry) fn excuse_probed_at(&mut self, instance: InstanceId) {
         for client in self.probed_at(instance).collect::<Vec<_>>() {
             self.excuse(client, self.now().plus_ms(REPORTED_GRACE_MS));
