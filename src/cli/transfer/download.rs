@@ -10,8 +10,9 @@ use super::{
 };
 use crate::platform::{disk, files::write_all_at, sync::sync_data};
 
-/// Blocks between two syncs. One sync at the end could outlast the sender's timeout.
-const SYNC_BLOCKS: u64 = 1024;
+/// Blocks between two syncs. One sync at the end could outlast the sender's timeout. The event
+/// queue and the senders' window hold as many, so a disk that is as fast as the line stalls nobody.
+const SYNC_BLOCKS: u64 = 256;
 
 pub(super) struct Download {
     content: FileContent,

@@ -42,6 +42,10 @@ use crate::{
 /// The interval of offers and reports.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
+/// What waits in memory while the command waits for its disk. The default is sized for messages
+/// that are much larger than a block.
+const EVENT_QUEUE_BYTES: usize = 8 << 20;
+
 /// Returns a timer that skips missed ticks. Silence is counted in its ticks, so a process that was
 /// suspended does not take its peers for dead.
 fn heartbeats() -> Interval {

@@ -11,7 +11,7 @@ use std::{
 use ring::digest::{SHA256, digest};
 
 use super::{
-    heartbeats,
+    EVENT_QUEUE_BYTES, heartbeats,
     inbox::InboxDir,
     incoming::{IncomingTransfer, Reception},
     message::{ReceiverState, TransferHeader, TransferMessage, TransferOffer},
@@ -47,7 +47,7 @@ pub(in crate::cli) fn run(args: &ReceiveArgs) -> Result<Exit, Failure> {
     let reception = Reception { inbox, screen: TransferScreen::default(), size_max: args.max_size };
     joining::run_node(
         &args.transfer.join,
-        |builder| builder,
+        |builder| builder.event_queue_bytes(EVENT_QUEUE_BYTES),
         async |node, name| {
             let place = describe_place(&args.dir);
             let reporter = TransferReporter { node: node.sender(), name: shown(&name), place };

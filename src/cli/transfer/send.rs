@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use super::{
-    HEARTBEAT,
+    EVENT_QUEUE_BYTES, HEARTBEAT,
     gather::gather,
     heartbeats,
     message::{TransferHeader, TransferMessage},
@@ -45,7 +45,10 @@ pub(in crate::cli) fn run(args: &SendArgs) -> Result<Exit, Failure> {
         .map_err(|error| Failure::internal(format!("cannot generate random bytes: {error}")))?;
     joining::run_node(
         &args.transfer.join,
-        |builder| args.secret_file.iter().fold(builder, ChainBuilder::secret_file),
+        |builder| {
+            let builder = builder.event_queue_bytes(EVENT_QUEUE_BYTES);
+            args.secret_file.iter().fold(builder, ChainBuilder::secret_file)
+        },
         async |node, name| {
             let sender = FileSender {
                 args,

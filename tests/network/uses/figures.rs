@@ -1,7 +1,7 @@
 //! The time and the memory of file transfers. `make transfers` runs the long form, with a release
 //! build; the short form checks a chain of nine with a small file.
 
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path, thread, time::Duration};
 
 use emnetchain::clock;
 
@@ -9,7 +9,11 @@ use super::{
     Lab,
     transfer::{MB, Receiver, patiently},
 };
-use crate::{exclusive, is_soak, terminal::Terminal};
+use crate::{
+    exclusive, is_soak,
+    support::slow::{FOR_EVER, Syncs, make_library},
+    terminal::Terminal,
+};
 
 const RECEIVERS: usize = 8;
 
@@ -84,4 +88,30 @@ fn eight_receivers_against_one() {
     eprintln!("{RECEIVERS} receivers take {ratio:.2} times as long as one");
     assert!(ratio <= TIME_RATIO_MAX, "{all:?} against {one:?}");
     measure(&lab, &file, RECEIVERS, Some(RECEIVERS / 2));
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn a_stalled_disk_holds_up_the_sender_instead_of_filling_the_memory() {
+    /// The event queue, the window and the history have 8 MiB each. Allocations are rounded up, and
+    /// freed pages are returned late.
+    const GROWTH_MAX: u64 = 55 * MB;
+
+    let (_exclusive, lab) = (exclusive(), Lab::new(2));
+    let syncs = Syncs::new(&make_library(lab.dir.path()), lab.dir.path());
+    syncs.take(FOR_EVER);
+    let receiver = lab.wrapped_receiver("files", 1, &syncs.wrapper());
+    let (file, idle) = (lab.random_file(128 * MB), peak_memory(&receiver.terminal).unwrap());
+    let mut sender = lab.sender("files", &file, 1, "5min");
+    let progress = || (receiver.bytes(), peak_memory(&receiver.terminal).unwrap());
+    let (_, peak) = patiently("neither the file nor the memory grows", || {
+        let before = progress();
+        thread::sleep(Duration::from_secs(2));
+        (before.0 > 0 && progress() == before).then_some(before)
+    });
+    eprintln!("a stalled disk: a receiver grows from {} MB to {} MB", idle / MB, peak / MB);
+    assert!(!receiver.has_file() && peak - idle < GROWTH_MAX, "{idle} to {peak}");
+    syncs.take(Duration::ZERO);
+    assert!(patiently("the sender exits", || sender.exit_status()).success());
+    receiver.assert_has_only(&file);
 }

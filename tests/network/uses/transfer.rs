@@ -79,8 +79,19 @@ impl Lab {
     }
 
     fn receiver(&self, chain: &str, host: usize) -> Receiver {
+        self.wrapped_receiver(chain, host, &[])
+    }
+
+    /// Starts a receiver through a command that ends by executing it.
+    pub(super) fn wrapped_receiver(
+        &self,
+        chain: &str,
+        host: usize,
+        wrapper: &[String],
+    ) -> Receiver {
         let dir = self.dir.path().join(format!("{chain}-{host}"));
-        let mut command = self.net.host(self.sites[host]).command(program());
+        let mut command = self.net.host(self.sites[host]).command("env");
+        command.args(wrapper).arg(program());
         command.args(["receive", &self.url(chain), "--timeout", "5min"]).arg(&dir);
         let terminal = Terminal::start(command);
         terminal.expect("waiting for files");
