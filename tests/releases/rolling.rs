@@ -101,7 +101,7 @@ pub(crate) fn upgrade_under_load(old: Version) {
     );
     let certifies = old.rules() >= 7;
     assert!(cluster.ids().all(|id| issuer_at(&cluster, id).is_string() == certifies));
-    if has_rooms {
+    if old.rules() == 7 {
         rooms::assert_grants_wait(cluster.at(3));
     }
     eventually("the rules are raised", || {

@@ -28,7 +28,7 @@ pub(crate) fn play(released: &Service) -> String {
     ada.id
 }
 
-/// Under the released rules, nothing new is ignored in silence.
+/// Under rules version 7, grants and orders are refused instead of being ignored.
 pub(crate) fn assert_grants_wait(current: &Service) {
     assert_eq!(join(current, 904, "bob", &json!({"moderate": false})).unwrap_err(), "NOT_READY");
     assert_eq!(call(current, "/open", &json!({"chain": "game"})).0, 501);

@@ -25,7 +25,7 @@ STAGES+=(compat-{api,programs,processes,earlier} features firefox instructions p
 LONG_STAGES=(
     ignored-{lib,model,sim} 'ignored-cluster*' 'ignored-service*' 'ignored-system*'
     ignored-network ignored-network-{dist,faults,frontend,histories,recovery,released,soak,uses}
-    compat-{api,earlier} dist features firefox instructions packages platforms
+    compat-earlier dist features firefox instructions packages platforms
 )
 # These compute so much that optimising our own code saves more time than it takes, or have more
 # nodes than two cores can run unoptimised. That is another build, so all of them are long stages.
@@ -180,7 +180,11 @@ stage_instructions() {
 }
 
 # `make compat`, whose pages run in `ignored-network-released`.
-stage_compat-api() { bounded tests/releases/run api; }
+stage_compat-api() {
+    # Installed here because it compiles for minutes, and CI runs this stage in the background.
+    .ci/install cargo-semver-checks
+    bounded tests/releases/run api
+}
 
 stage_compat-programs() { bounded tests/releases/run programs; }
 
