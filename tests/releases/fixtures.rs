@@ -38,8 +38,8 @@ fn restored_clients(version: Version, backup: &Path) -> f64 {
 #[test]
 #[ignore = "needs the released binary: make compat"]
 fn the_backups_of_all_releases_are_served() {
-    for backup in
-        ["v0.2.0", "rules-2", "3048b80", "10899cb2"].map(|it| fixture(it).join("chain.backup"))
+    for backup in ["v0.2.0", "rules-2", "3048b80", "10899cb2", "3bbe2eea"]
+        .map(|it| fixture(it).join("chain.backup"))
     {
         let clients = restored_clients(Current, &backup);
         assert!(clients > 0.0, "{backup:?}");
@@ -56,7 +56,7 @@ fn copy_of(release: &str) -> TempDir {
 
 #[test]
 fn the_released_data_directories_open_whole() {
-    for release in ["rules-2", "3048b80", "10899cb2"] {
+    for release in ["rules-2", "3048b80", "10899cb2", "3bbe2eea"] {
         let dir = copy_of(release);
         let (data, backup) = (dir.path().join("data"), dir.path().join("backup"));
         succeed(Current.command().args(["check", "--data-dir"]).arg(&data));
