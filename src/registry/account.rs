@@ -237,6 +237,12 @@ pub(super) struct Accounts {
     connected: BTreeMap<ChainName, u64>,
     /// Clients with an outstanding probe.
     probed: BTreeSet<Serial>,
+    /// The number of sessions, of the instances that have any.
+    session_counts: BTreeMap<InstanceId, u64>,
+    /// The number of members without a session.
+    awaited: u64,
+    /// The members that have neither a session nor an excuse.
+    awaited_without_excuse: BTreeSet<Serial>,
     /// Sockets that changed, and may need a pending request.
     dirty: BTreeSet<(Serial, Part)>,
     /// Sockets whose state or reason for being unlinked has changed since the last update.
@@ -251,7 +257,7 @@ impl Accounts {
         let has_session = |account: &&Account| account.session.is_some();
         match (old.filter(has_session), new.filter(has_session)) {
             (None, Some(account)) => *self.connected.entry(account.chain.clone()).or_default() += 1,
-            (Some(account), None) => self.count_out(&account.chain),
+            (Some(account), None) => count_out(&mut self.connected, &account.chain),
             (Some(_), Some(_)) | (None, None) => {}
         }
         // Most changes touch no key.
@@ -268,8 +274,25 @@ impl Accounts {
         }
         let [was, is] = [old, new].map(|it| it.and_then(|it| Some((it.session?, it.client))));
         if was != is {
-            was.inspect(|(session, _)| _ = self.by_session.remove(session));
-            is.inspect(|(session, client)| _ = self.by_session.insert(*session, *client));
+            if let Some((session, _)) = was {
+                self.by_session.remove(&session);
+                count_out(&mut self.session_counts, &session.instance);
+            }
+            if let Some((session, client)) = is {
+                self.by_session.insert(session, client);
+                *self.session_counts.entry(session.instance).or_default() += 1;
+            }
+        }
+        let is_awaited = |it: &&Account| it.membership.is_some() && it.session.is_none();
+        if let Some(account) = old.filter(is_awaited) {
+            self.awaited -= 1;
+            self.awaited_without_excuse.remove(&account.client);
+        }
+        if let Some(account) = new.filter(is_awaited) {
+            self.awaited += 1;
+            if account.grace.until().is_none() {
+                self.awaited_without_excuse.insert(account.client);
+            }
         }
         let probed = |it: &Account| (it.probe == ProbeState::Pending).then_some(it.client);
         let [was, is] = [old, new].map(|account| account.and_then(probed));
@@ -282,13 +305,16 @@ impl Accounts {
         }
     }
 
-    fn count_out(&mut self, chain: &ChainName) {
-        if let Some(count) = self.connected.get_mut(chain) {
-            *count -= 1;
-            if *count == 0 {
-                self.connected.remove(chain);
-            }
-        }
+    pub(super) fn session_count(&self, instance: InstanceId) -> u64 {
+        self.session_counts.get(&instance).copied().unwrap_or_default()
+    }
+
+    pub(super) fn awaited(&self) -> u64 {
+        self.awaited
+    }
+
+    pub(super) fn awaited_without_excuse(&self) -> impl Iterator<Item = Serial> {
+        self.awaited_without_excuse.iter().copied()
     }
 
     /// Returns how many clients of a chain have a session.
@@ -359,6 +385,16 @@ impl Accounts {
         let first = |incarnation| SessionId { instance, incarnation, connection: 0 };
         let sessions = self.by_session.range(first(Incarnation(0))..first(life.next()));
         sessions.map(|(session, client)| (*session, *client))
+    }
+}
+
+/// Lowers a count, and removes it at zero.
+fn count_out<K: Ord>(counts: &mut BTreeMap<K, u64>, key: &K) {
+    if let Some(count) = counts.get_mut(key) {
+        *count -= 1;
+        if *count == 0 {
+            counts.remove(key);
+        }
     }
 }
 

@@ -192,9 +192,12 @@ pub enum Command {
     /// The leader gets no response from this instance, so probes may not reach its clients.
     #[serde(with = "crate::base::codec::Only::<8>")]
     Unresponsive(InstanceId),
-    /// The made-up version 9 counts these.
-    #[cfg(feature = "rules-3")]
+    /// Clients connect to this instance faster than it can complete their handshakes.
     #[serde(with = "crate::base::codec::Only::<9>")]
+    Behind(InstanceId),
+    /// The made-up version 10 counts these.
+    #[cfg(feature = "rules-3")]
+    #[serde(with = "crate::base::codec::Only::<10>")]
     Mark(super::Mark),
 }
 
@@ -259,7 +262,10 @@ impl Command {
     pub fn rules(&self) -> Rules {
         #[cfg(feature = "rules-3")]
         if matches!(self, Self::Mark(_)) {
-            return Rules(9);
+            return Rules(10);
+        }
+        if matches!(self, Self::Behind(_)) {
+            return Rules::V9;
         }
         let is_v8 = matches!(
             self,
@@ -328,7 +334,8 @@ impl Command {
             Self::Signal(signal) => Some(signal.session),
             Self::ReportPath(report) => Some(report.session),
             Self::Late(request) => request.command().session(),
-            Self::DropChain(_)
+            Self::Behind(_)
+            | Self::DropChain(_)
             | Self::DropTerms { .. }
             | Self::Expel(_)
             | Self::Order(_)

@@ -61,7 +61,7 @@ pub(crate) mod rules;
 #[cfg(feature = "rules-3")]
 mod test_version;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use account::{
     Account, BoundKeys, ChainMembership, Grace, LastSent, ProbeState, Profile, ProgramRun,
@@ -89,7 +89,7 @@ pub(crate) use query::presence::Company;
 pub use query::window::{CutOff, Window, WindowEntry};
 pub use record::{
     Answer, Caller, Client, ConnectionState, Cut, Image, Instance, Meta, Parting, Past, Peer,
-    PendingRef, PendingRequest, Record, Request, Section, Side,
+    PendingRef, PendingRequest, Record, RecoveryProgress, Request, Section, Side,
 };
 pub(crate) use room::RoomChange;
 pub use room::{
@@ -351,6 +351,7 @@ impl Registry {
             }
             Command::EndHandshake(session) => self.end_handshake(*session),
             Command::Unresponsive(instance) => self.excuse_probed_at(*instance),
+            Command::Behind(_) => self.extend_recovery(),
             Command::MarkPage(session) => self.mark_page(*session),
             Command::Room(command) => self.execute_in_room(command),
             Command::Expel(order) => self.expel(order, None),

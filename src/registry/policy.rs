@@ -87,6 +87,8 @@ impl Rules {
     pub const V7: Self = Self(7);
     /// Brings grants and the orders of a back end, and keeps members that never had a partner.
     pub const V8: Self = Self(8);
+    /// Extends a recovery while the service is behind.
+    pub const V9: Self = Self(9);
     /// The newest version that this binary can apply.
     pub const NEWEST: Self = Self(codec::NEWEST);
 }

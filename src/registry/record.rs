@@ -211,9 +211,9 @@ pub struct Peer {
     pub address: String,
     /// When it is forgotten.
     pub until: Timestamp,
-    /// The rules by which it was made, from the made-up version 9 on.
+    /// The rules by which it was made, from the made-up version 10 on.
     #[cfg(feature = "rules-3")]
-    #[serde(with = "codec::Since::<9>")]
+    #[serde(with = "codec::Since::<10>")]
     pub made_by: Option<Rules>,
 }
 
@@ -267,10 +267,22 @@ pub struct Meta {
     /// The key for certificates; `None` until it is drawn.
     #[serde(with = "codec::Since::<7>")]
     pub issuer: Option<IssuerSeed>,
-    /// Counters of the made-up version 9.
-    #[cfg(feature = "rules-3")]
+    /// The progress of the latest recovery.
     #[serde(with = "codec::Since::<9>")]
+    pub recovery: Option<RecoveryProgress>,
+    /// Counters of the made-up version 10.
+    #[cfg(feature = "rules-3")]
+    #[serde(with = "codec::Since::<10>")]
     pub marks: super::Marks,
+}
+
+/// What decides whether a recovery is extended (rule 39).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RecoveryProgress {
+    pub(crate) began: Timestamp,
+    /// The members that have returned since the recovery began or was last extended.
+    pub(crate) returned: u64,
 }
 
 /// The record of an instance.

@@ -311,7 +311,8 @@ impl Generator {
             self.is_raised = true;
             let released = if self.is_frozen { Rules::V4 } else { Rules::V5 };
             let newest = if self.weights.outages { Rules::V6 } else { released };
-            let keyed = if self.is_frozen { Rules::V7 } else { Rules::V8 };
+            let latest = if self.left.is_multiple_of(4) { Rules::V8 } else { Rules::V9 };
+            let keyed = if self.is_frozen { Rules::V7 } else { latest };
             let newest = if self.weights.keys { keyed } else { newest };
             let rules = if self.weights.ice { newest } else { Rules::V3 };
             self.pending.push(Command::Raise { rules });
@@ -355,6 +356,8 @@ impl Generator {
             self.pending.push(Command::DropChain(ChainName(extra.pick(&["", "blue"]).into())));
         } else if self.weights.keys && !self.is_frozen && extra.percent(15) {
             self.pending.push(Command::Unresponsive(InstanceId(1 + extra.under(2))));
+        } else if self.weights.keys && !self.is_frozen && extra.percent(25) {
+            self.pending.push(Command::Behind(InstanceId(1)));
         }
         if extra.percent(15) { command.delayed(extra.under(12_000)) } else { command }
     }

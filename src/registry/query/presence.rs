@@ -78,13 +78,14 @@ impl Registry {
         others.filter_map(|other| Some(self.membership_end(other, self.client(other)?))).max()
     }
 
-    /// Estimates when a membership ended, from the deadlines of rules 28 and 29. The time itself is
-    /// not stored. A report is better evidence than the end of the session, which may come a minute
-    /// later.
+    /// Estimates when a membership ended, from the deadlines of rules 28, 29 and 39. The time
+    /// itself is not stored. A report is better evidence than the end of the session, which may
+    /// come a minute later.
     fn membership_end(&self, serial: Serial, client: &Client) -> Timestamp {
         let recovery_end = self.image.meta.recovery_until.unwrap_or_default();
-        let reaches_recovery =
-            |time: Timestamp| time.plus_ms(self.policy().grace_ms()) >= recovery_end;
+        let extension_ms = self.recovery_extension_ms();
+        let recovery_ms = self.policy().grace_ms().saturating_add(extension_ms);
+        let reaches_recovery = |time: Timestamp| time.plus_ms(recovery_ms) >= recovery_end;
         let is_detached = !self.lives(client.session);
         let end = match self.last_report_of(serial, client) {
             Some(reported) => reported.plus_ms(REPORTED_GRACE_MS),
@@ -94,7 +95,7 @@ impl Registry {
             None => client.refreshed.plus_ms(DISCONNECTED_GRACE_MS),
         };
         let is_probed = self.account_of(serial).is_some_and(|it| it.probe == ProbeState::Pending);
-        let was_excused = (is_detached || is_probed) && reaches_recovery(end);
+        let was_excused = (is_detached || is_probed || extension_ms > 0) && reaches_recovery(end);
         if was_excused { end.max(recovery_end) } else { end }
     }
 

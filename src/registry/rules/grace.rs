@@ -8,7 +8,7 @@
 use super::{members::REPORTED_GRACE_MS, settle::ABSENT_WINDOW_DIVISOR};
 use crate::{
     base::ids::{InstanceId, SessionId, Timestamp},
-    registry::{Policy, Profile, Registry, Rules, Serial},
+    registry::{Policy, Profile, RecoveryProgress, Registry, Rules, Serial},
 };
 
 /// A session that closes this soon after it resumed was given up before WELCOME arrived.
@@ -46,6 +46,9 @@ impl Registry {
         }
         let end = self.grace_end();
         self.image.meta.recovery_until = Some(end);
+        if self.rules() >= Rules::V9 {
+            self.image.meta.recovery = Some(RecoveryProgress { began: self.now(), returned: 0 });
+        }
         for client in self.index.accounts.probed().collect::<Vec<_>>() {
             self.excuse(client, end);
         }

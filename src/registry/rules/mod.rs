@@ -14,6 +14,7 @@ pub(super) mod members;
 mod order;
 pub(super) mod pending;
 pub(super) mod probe;
+mod recovery;
 mod removal;
 pub(super) mod repair;
 mod room;

@@ -216,6 +216,7 @@ impl Registry {
             (account.session, account.seq) = (Some(session), request.seq);
         });
         if before != Some(session) {
+            self.count_return(client);
             self.begin_handshake(client, &profile, &request.profile);
         }
         self.resume_membership(client, &profile, &request.profile);

@@ -8,6 +8,7 @@
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test registry` writes the outputs again; read the difference.
 
+pub(crate) mod recovery;
 mod room;
 
 use std::{collections::BTreeMap, error::Error, fmt::Write};
@@ -554,6 +555,7 @@ fn run_scripts(folder: &str, rules: Rules) -> usize {
 #[test]
 fn scripts() {
     // One after the other, because an update rewrites the files.
+    assert!(run_scripts(".", Rules::V9) > 80);
     assert!(run_scripts(".", Rules::V8) > 80);
     assert!(run_scripts(".", Rules::V7) > 80);
     assert!(run_scripts(".", Rules::V6) > 80);

@@ -243,6 +243,17 @@ fn golden_bytes_of_version_3() {
 }
 
 #[test]
+fn golden_bytes_of_version_9() {
+    use crate::registry::{Meta, RecoveryProgress};
+
+    let mut page = crate::base::codec::golden::Page::open("../rules-9/storage.txt");
+    page.holds("behind", &Command::Behind(InstanceId(3)));
+    let recovery = Some(RecoveryProgress { began: Timestamp(4000), returned: 300 });
+    page.holds("meta", &Meta { rules: Rules::V9, recovery, ..Meta::default() });
+    page.close();
+}
+
+#[test]
 fn golden_bytes_of_version_8() {
     use crate::registry::{
         Attributes, Ban, BanTarget, CheckedSignIn, Grants, OrderAction, ProgramRun, Removal,

@@ -208,6 +208,9 @@ impl Model {
             (ask.session, ask.until, ask.half_closed) = (session, until, false);
         }
         let sockets = [request.tail.0.clone(), request.head.0.clone()];
+        if self.listens(name) != Some(session) {
+            self.note_return(name);
+        }
         let is_v6 = self.is_v6();
         let client = self.client_mut(name);
         client.refreshed = now;

@@ -10,6 +10,7 @@ mod version3;
 mod version4;
 mod version5;
 mod version6;
+mod version9;
 mod view;
 
 pub(crate) use planted::Planted;
@@ -156,6 +157,9 @@ pub(crate) struct Model {
     departures: Vec<(Name, DepartureReason)>,
     /// The end of the latest recovery (29).
     recovery: Option<Timestamp>,
+    /// Its beginning, and the returns that have not extended it yet (39).
+    failed_at: Option<Timestamp>,
+    returns: u64,
     has_returned: bool,
     effects: Vec<Effect>,
     ice_effects: Vec<IceEffect>,
@@ -363,6 +367,7 @@ impl Model {
             Command::SetAbandonedRetention(ms) => self.abandoned_ms = Some(*ms),
             Command::DropChain(chain) => self.drop_chain(chain),
             Command::EndHandshake(session) => self.end_handshake(*session),
+            Command::Behind(_) => self.extend_recovery(),
             Command::Unresponsive(instance) => self.excuse_probed_at(*instance),
             Command::ReportPath(report) => self.report_path(*report),
             Command::Signal(signal) => self.signal(signal),

@@ -67,6 +67,8 @@ impl Model {
     /// Begins a recovery.
     pub(super) fn recover(&mut self) {
         self.recovery = self.is_v6().then(|| self.grace_end());
+        self.failed_at = (self.rules >= Rules::V9).then_some(self.now);
+        self.returns = 0;
         for name in Vec::from_iter(self.clients.iter().map(|client| client.name)) {
             if self.probe(name) == ProbeState::Pending {
                 self.excuse(name, self.grace_end());

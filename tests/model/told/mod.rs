@@ -229,6 +229,7 @@ impl Told {
             | Command::Raise { .. }
             | Command::EndHandshake(_)
             | Command::MarkPage(_)
+            | Command::Behind(_)
             | Command::Unresponsive(_)
             | Command::Tick => {}
             Command::SignInChecked(_) | Command::Expel(_) | Command::Order(_) => {

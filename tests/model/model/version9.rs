@@ -1,0 +1,31 @@
+//! What rules version 9 adds: the extended recovery (39).
+
+use super::{Model, Name};
+
+impl Model {
+    /// A client is about to resume on another session.
+    pub(super) fn note_return(&mut self, name: Name) {
+        if self.is_member(name) && Some(self.client(name).refreshed) <= self.failed_at {
+            self.returns += 1;
+        }
+    }
+
+    /// An instance is behind.
+    pub(super) fn extend_recovery(&mut self) {
+        let (Some(failed_at), Some(old_end)) = (self.failed_at, self.recovery) else { return };
+        if self.now >= old_end && self.now.ms_since(failed_at) >= 30_000 {
+            return;
+        }
+        let from = old_end.max(self.now);
+        let limits =
+            [from.plus_ms(100 * self.returns), self.grace_end(), failed_at.plus_ms(300_000)];
+        let Some(end) = limits.into_iter().min().filter(|end| *end > from) else { return };
+        self.recovery = Some(end);
+        self.returns = 0;
+        for (name, _) in self.members.clone() {
+            if self.listens(name).is_none() && !self.is_excused(name) {
+                self.excuse(name, end);
+            }
+        }
+    }
+}
