@@ -22,6 +22,9 @@ use crate::base::ids::Part;
 /// Asks a client to show that it is running.
 pub(crate) const PROBE: &[u8] = b"{\"msg\":\"PROBE\"}\n";
 
+/// Tells a client that its WELCOME is delayed, and that the instance is making progress.
+pub(crate) const WAIT: &[u8] = b"{\"msg\":\"WAIT\"}\n";
+
 /// The error code for the clients of a chain that an operator has dropped.
 pub(crate) const CHAIN_DROPPED: &str = "CHAIN_DROPPED";
 

@@ -42,6 +42,8 @@ pub(crate) struct ProofSubject<'a> {
 pub(crate) struct Identify {
     pub(crate) keys: PublicKeys,
     pub(crate) has_direct_links: bool,
+    /// Whether the client wants WAIT while its WELCOME is delayed.
+    pub(crate) wants_progress: bool,
     proof: Signature,
 }
 
@@ -53,7 +55,7 @@ impl Identify {
         subject: ProofSubject<'_>,
         sign: impl FnOnce(&[u8]) -> Signature,
     ) -> Self {
-        let unsigned = Self { keys, has_direct_links, proof: [0; 64] };
+        let unsigned = Self { keys, has_direct_links, wants_progress: true, proof: [0; 64] };
         Self { proof: sign(&unsigned.signed_bytes(subject)), ..unsigned }
     }
 
@@ -76,12 +78,14 @@ impl Identify {
             nonce: String,
             direct: bool,
             proof: String,
+            wait: bool,
         }
         to_line(&IdentifyFields {
             signing: self.keys.signing.to_string(),
             nonce: base64(&self.keys.nonce.to_be_bytes()),
             direct: self.has_direct_links,
             proof: base64(&self.proof),
+            wait: self.wants_progress,
         })
     }
 
@@ -94,7 +98,8 @@ impl Identify {
         let nonce = u64::from_be_bytes(field(object, "nonce")?);
         let direct = object.truth("direct").ok_or_else(|| bad("direct", "must be a boolean"))?;
         let keys = PublicKeys { signing, nonce };
-        Ok(Self { keys, has_direct_links: direct, proof: field(object, "proof")? })
+        let wants_progress = object.truth("wait").unwrap_or_default();
+        Ok(Self { keys, has_direct_links: direct, wants_progress, proof: field(object, "proof")? })
     }
 
     /// Returns whether its sender holds the signing key.

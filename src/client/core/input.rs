@@ -44,6 +44,8 @@ pub(crate) enum Input<'a> {
         alternatives: Alternatives,
         handshake: Duration,
     },
+    /// The TLS handshake of a connection is complete.
+    Secured(ConnectionId),
     /// The result of `Action::Rebind`.
     Rebound { socket: SocketId, port: u16 },
     /// A message, or a decoding error, arrived on a connection.

@@ -153,6 +153,7 @@ impl Core {
             Input::Connected { connection, at, alternatives, handshake } => {
                 service.handle_connected(connection, at, alternatives, handshake);
             }
+            Input::Secured(connection) => service.handle_secured(connection),
             Input::Received { connection, decoded } => {
                 if let Some(message) = service.handle_received(connection, decoded.as_ref().ok()) {
                     self.route_link_message(message);

@@ -119,6 +119,7 @@ pub(super) async fn run_connection(
                 None => _ = exchange(stream, connection, request, requests, &reports).await,
                 Some(tls) => match tls.connect(stream, &host).await {
                     Ok(stream) => {
+                        let _ = reports.send(Input::Secured(connection)).await;
                         _ = exchange(stream, connection, request, requests, &reports).await
                     }
                     Err(error) => {

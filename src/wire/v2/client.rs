@@ -257,6 +257,8 @@ pub(crate) enum ServerUpdate<'a> {
     Move { servers: &'a [String], within: f64 },
     /// A neighbour has reported this node, which gets no new link until it responds.
     Probe,
+    /// WELCOME is delayed, but the instance is making progress.
+    Wait,
     /// The reply to RELAY: an offer, or the reason for a refusal.
     Relay { part: Part, link: u64, offer: Result<OfferedRelay<'a>, RelayRefusal<'a>> },
     /// The neighbour's description of its end of a link.
@@ -310,6 +312,7 @@ impl<'a> ServerUpdate<'a> {
                 Self::Link { part: part?, link: link?, peer: None, beyond }
             }
             "PROBE" => Self::Probe,
+            "WAIT" => Self::Wait,
             "RELAY" => Self::Relay { part: part?, link: link?, offer: OfferedRelay::parse(object) },
             "SIGNAL" => Self::Signal { part: part?, link: link?, data: object.text("data")? },
             "SUSPECT" => Self::Suspect { part: part?, link: link? },

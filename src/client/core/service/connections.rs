@@ -73,6 +73,13 @@ impl ServiceClient {
         }
     }
 
+    /// Notes that the instance has completed its part of the TLS handshake.
+    pub(crate) fn handle_secured(&mut self, connection: ConnectionId) {
+        if self.connector.connection() == Some(connection) {
+            self.handle_progress();
+        }
+    }
+
     /// Dispatches a message by the connection that it arrived on. `None` stands for bytes that are
     /// no message. Returns the message if it is for a link.
     pub(crate) fn handle_received<'a>(

@@ -29,15 +29,42 @@ const BAD_ADDRESS_BACKOFF: Duration = Duration::from_secs(1);
 /// How often a node that has been in its chain tries an access token that was refused.
 const ACCESS_BACKOFF: Duration = Duration::from_secs(10);
 
+/// Signs of progress count only for this long, so that a faulty instance cannot hold a node for
+/// ever.
+const PATIENCE_MAX: Duration = Duration::from_secs(10);
+
 impl ServiceClient {
     pub(super) fn start_handshake(&mut self, at: SocketAddr, alternatives: Alternatives) {
         self.failover.connected(at, alternatives);
         if self.url.scheme == Scheme::Legacy {
             return self.set_trouble(None);
         }
+        self.await_hello();
+    }
+
+    fn await_hello(&mut self) {
         let timeout = self.failover.hello_timeout(self.may_be_legacy());
         let hello_by = self.now + self.session.round_trip.timeout(timeout);
         self.session.phase = SessionPhase::AwaitingHello { hello_by };
+    }
+
+    /// Restarts the timeout of the handshake, because the instance has shown that it is only slow.
+    /// Giving up now would waste its work, and make the node queue again elsewhere. An instance
+    /// that is frozen or has no quorum shows no progress, so it is passed as quickly as ever.
+    pub(super) fn handle_progress(&mut self) {
+        let Some(connected_at) = self.connector.connected_at() else { return };
+        if self.now >= connected_at + PATIENCE_MAX {
+            return;
+        }
+        match &mut self.session.phase {
+            SessionPhase::AwaitingHello { .. } => self.await_hello(),
+            SessionPhase::AwaitingWelcome { welcome_by } => {
+                *welcome_by = self.now + self.failover.welcome_timeout();
+            }
+            SessionPhase::Established
+            | SessionPhase::Idle
+            | SessionPhase::PresumedLegacy { .. } => {}
+        }
     }
 
     fn may_be_legacy(&self) -> bool {

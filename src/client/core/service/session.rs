@@ -77,7 +77,7 @@ pub(super) struct ClientSession {
     ping_at: Instant,
     /// The deadline for any message after a PING.
     pong_by: Option<Instant>,
-    /// When to move to another instance, because this one is shutting down.
+    /// When to move to another instance, because this one has sent MOVE.
     move_at: Option<Instant>,
     /// When to move unless PONG arrives, because the instance may have failed silently.
     doubted_until: Option<Instant>,
@@ -263,11 +263,12 @@ impl ServiceClient {
             ServerUpdate::Hello { .. } => {}
             ServerUpdate::Move { servers, within } => {
                 self.learn_servers(parse_advertised(servers));
-                debug!(within, "the instance is shutting down");
+                debug!(within, "asked to move to another instance");
                 let within = Duration::from_secs_f64(within);
                 self.session.move_at = Some(now + within.mul_f64(self.jitter()));
             }
             ServerUpdate::Probe => self.session.ping_at = now,
+            ServerUpdate::Wait => self.handle_progress(),
             ServerUpdate::Error { code, field, text, retry_after } => {
                 let [code, field, text] = [code, field, text].map(plain);
                 self.handle_error(

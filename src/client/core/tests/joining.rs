@@ -146,6 +146,28 @@ fn frozen_partitioned_and_unready_instances_are_skipped() {
 }
 
 #[test]
+fn a_slow_instance_is_kept_while_it_makes_progress() {
+    let mut node = Newcomer::new();
+    node.accept(1, Alternatives::Untried, &[]);
+    node.wait(350);
+    node.input(Input::Secured(node.connections[0].0));
+    assert_eq!(node.wait(350), 1);
+    node.reply(HELLO);
+    for _ in 0..4 {
+        assert_eq!(node.wait(900), 1);
+        node.reply(r#"{"msg":"WAIT"}"#);
+    }
+    assert_eq!((node.wait(999), node.wait(1)), (1, 2), "it freezes, and is left as soon as ever");
+
+    node.accept(2, Alternatives::Untried, &[HELLO]);
+    let waits = (0..100).take_while(|_| {
+        node.reply(r#"{"msg":"WAIT"}"#);
+        node.wait(500) == 2
+    });
+    assert!(waits.count() < 25, "patience has a limit");
+}
+
+#[test]
 fn a_socket_whose_public_port_is_taken_is_replaced() {
     let mut node = Newcomer::new();
     let taken = r#"{"msg":"ERROR","code":"ADDRESS_TAKEN","field":"head","retry":true,"after":10}"#;
