@@ -281,9 +281,10 @@ settings! {
         /// connects from. `any`: any address, which lets a client direct its neighbours' traffic at
         /// a third party. `auto`: `any` for loopback and private clients, `source-ip` for the rest.
         @live address_policy: AddressPolicy = Default("auto");
-        /// Maximum client connections, over all listeners. At the limit, the address (or /48) with
-        /// the most connections loses its oldest idle one. Only a new request can displace a
-        /// pending one.
+        /// Maximum client connections, over all listeners. An eighth of them, but at most
+        /// silent_connections_max, is reserved for handshakes. So 875 members fit into 1,000, and
+        /// 95,904 into 100,000. Further nodes are sent to another instance; they displace only the
+        /// sessions of an address (or /48) that has more than its fair share.
         /// `auto` is the smallest of 100,000, four fifths of the open-file limit, and what remains
         /// of that limit after storage, raft and HTTP (at most 264), less two for each client
         /// listener beyond four.
@@ -291,7 +292,8 @@ settings! {
         /// Maximum client connections from one public address (IPv6: one /64). A /48 may have
         /// sixteen times as many, up to a quarter of connections_max. Applies while more than half
         /// of connections_max are open. At the limit, each new connection evicts the oldest idle
-        /// one of that address. Only a new request can displace a pending one.
+        /// one of that address, and new nodes beyond seven eighths of the limit are sent to another
+        /// instance. A member that reconnects is exempt.
         @live connections_per_address_max: usize = Default("256"), 1..=10_000_000;
         /// Maximum idle connections, that is, those without a pending request. At the limit, the
         /// address (or /48) with the most of them loses its oldest one.

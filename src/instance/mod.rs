@@ -5,6 +5,7 @@
 //! failure, and never continues as a partial service.
 
 mod advertise;
+mod balance;
 mod dispatcher;
 mod exit;
 mod listeners;

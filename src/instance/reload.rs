@@ -148,6 +148,7 @@ impl Reload {
         metrics.access_checksum.set(self.rooms.borrow().access_checksum().into());
         let options = self.options.borrow();
         metrics.connections_max.set(i64::try_from(options.connections_max).unwrap_or(i64::MAX));
+        metrics.sessions_max.set(i64::try_from(options.sessions_max()).unwrap_or(i64::MAX));
         let dates = options.tls.as_ref().and_then(|tls| tls.dates());
         metrics.client_certificate.set(dates.map_or(0, |dates| dates.until));
     }

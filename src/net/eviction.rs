@@ -1,4 +1,4 @@
-//! Chooses the connection to evict: the oldest of the source or IPv6 /48 that holds the most. A
+//! Chooses the connection to evict, from the source or IPv6 /48 that holds the most. A
 //! source that opens too many connections therefore loses its own. All connection limits use this.
 
 use std::{
@@ -31,9 +31,14 @@ impl Weight {
     /// Returns the rank of a key, or `None` if it has no members.
     fn of(key: QuotaKey, arrivals: &BTreeSet<Arrival>) -> Option<Self> {
         let members = arrivals.len();
-        let places = if key.is_local() { members / LOCAL_PLACES } else { members };
+        let places = load_of(key, members) / LOCAL_PLACES;
         Some(Self { places, members, oldest: Reverse(*arrivals.first()?) })
     }
+}
+
+/// Weighs a number of members, so that local and public keys can be compared.
+pub(crate) fn load_of(key: QuotaKey, members: usize) -> usize {
+    if key.is_local() { members } else { members * LOCAL_PLACES }
 }
 
 /// Members ordered by age and grouped by source and /48.
@@ -97,6 +102,16 @@ impl<T> EvictionQueue<T> {
     /// Returns the oldest member of a key.
     pub(crate) fn oldest(&self, key: QuotaKey) -> Option<Arrival> {
         self.by_key.get(&key)?.first().copied()
+    }
+
+    /// Returns the newest member of a key.
+    pub(crate) fn newest(&self, key: QuotaKey) -> Option<Arrival> {
+        self.by_key.get(&key)?.last().copied()
+    }
+
+    /// Returns the keys, beginning with the key that has the most members.
+    pub(crate) fn largest_first(&self) -> impl Iterator<Item = QuotaKey> {
+        self.by_weight.iter().rev().map(|(_, key)| *key)
     }
 
     /// Returns the oldest member of the key that has the most.

@@ -36,7 +36,7 @@ pub(super) fn refresh_with(
     names_chains: bool,
 ) {
     // One read, so that all gauges describe the same log entry.
-    let (totals, census, policy, abandoned, (rooms, room_bytes), replaced) =
+    let (totals, census, policy, abandoned, (rooms, room_bytes), replaced, awaited) =
         cluster.view().read(|registry| {
             let census = registry.census(if names_chains { CHAIN_LABELS_MAX } else { 0 });
             (
@@ -46,6 +46,7 @@ pub(super) fn refresh_with(
                 registry.abandoned_clients(),
                 registry.room_totals(),
                 registry.replaced_nodes(),
+                registry.awaited_members(),
             )
         });
     metrics.clients.set(signed(totals.clients));
@@ -55,6 +56,7 @@ pub(super) fn refresh_with(
     metrics.broken_links.set(signed(totals.broken_links));
     metrics.cut_off.set(signed(totals.cut_off));
     metrics.abandoned.set(signed(abandoned));
+    metrics.members_awaited.set(signed(awaited));
     metrics.rooms.set(signed(rooms));
     metrics.replaced_nodes.set(signed(replaced));
     metrics.room_bytes.set(signed(room_bytes));

@@ -42,6 +42,18 @@ pub(crate) fn time_since_last_data(socket: &Socket) -> Duration {
     }
 }
 
+/// Returns whether the peer's FIN or reset has arrived, even behind unread bytes. False on systems
+/// other than Linux, and if the kernel does not say.
+pub(crate) fn is_closed_by_peer(socket: &Socket) -> bool {
+    #[cfg(target_os = "linux")]
+    return linux::is_closed_by_peer(socket);
+    #[cfg(not(target_os = "linux"))]
+    {
+        let _ = socket;
+        false
+    }
+}
+
 /// Whether a batch of datagrams that is not full has emptied the socket; elsewhere a batch is one
 /// datagram, however many wait.
 pub(crate) const SHORT_BATCH_EMPTIES: bool = cfg!(target_os = "linux");
@@ -332,6 +344,16 @@ mod linux {
     }
 
     pub(super) fn time_since_last_data(socket: &Socket) -> std::time::Duration {
+        std::time::Duration::from_millis(tcp_info(socket).tcpi_last_data_recv.into())
+    }
+
+    pub(super) fn is_closed_by_peer(socket: &Socket) -> bool {
+        const TCP_CLOSE: u8 = 7;
+        const TCP_CLOSE_WAIT: u8 = 8;
+        matches!(tcp_info(socket).tcpi_state, TCP_CLOSE | TCP_CLOSE_WAIT)
+    }
+
+    fn tcp_info(socket: &Socket) -> libc::tcp_info {
         // SAFETY: the struct has only integers, for which zero is valid.
         let mut info: libc::tcp_info = unsafe { mem::zeroed() };
         let (value, mut length) = ((&raw mut info).cast(), size_of_val(&info) as libc::socklen_t);
@@ -339,7 +361,7 @@ mod linux {
         // SAFETY: the descriptor is open for as long as `socket` is borrowed, and the call writes
         // at most `length` bytes to `info`. If it fails, the zeros stay.
         unsafe { libc::getsockopt(descriptor, level, libc::TCP_INFO, value, &raw mut length) };
-        std::time::Duration::from_millis(info.tcpi_last_data_recv.into())
+        info
     }
 }
 

@@ -14,6 +14,7 @@ use tokio::{
 
 use super::{
     Protocol, Rejection,
+    admission::Applicant,
     connection::SessionCommand,
     counters::SessionProtocol,
     encode,
@@ -47,7 +48,7 @@ impl Session {
                     return;
                 }
             };
-            if !self.permit.mark_pending() {
+            if !self.permit.take_slot(Applicant::Request) {
                 break;
             }
             deadline = server.options.borrow().idle_deadline;

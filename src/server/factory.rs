@@ -12,6 +12,7 @@ use super::{
     admission::Admission,
     connection::Connection,
     counters::SessionCounters,
+    handshakes::HandshakePacer,
     lookup_limit::LookupLimiter,
     members::MemberLists,
     relay::RelayService,
@@ -45,7 +46,9 @@ impl SessionFactory {
         metrics: Metrics,
         phase: watch::Receiver<Phase>,
     ) -> Self {
-        let admission = Arc::new(Admission::new(options.clone(), metrics.clone()));
+        let handshakes = Arc::new(HandshakePacer::new(commands.downgrade(), metrics.clone()));
+        let admission =
+            Arc::new(Admission::new(options.clone(), metrics.clone(), Arc::clone(&handshakes)));
         let counters = SessionCounters::new(&metrics);
         let lookups = Arc::new(LookupLimiter::new(metrics.clone()));
         let chain = ChainName::default();
@@ -56,6 +59,7 @@ impl SessionFactory {
             metrics,
             counters,
             lookups,
+            handshakes,
             phase,
             chain,
             directory,
@@ -128,9 +132,17 @@ impl SessionFactory {
         let span =
             tracing::debug_span!("request", id = %registration.session(), server = name, %peer);
         let _counted = GaugeGuard::raise(metrics.connections.with_label_values(&[name]));
-        let run =
-            Session { server, protocol, connection, registration, permit, labels: None, _counted }
-                .run(unpolled);
+        let run = Session {
+            server,
+            protocol,
+            connection,
+            registration,
+            permit,
+            labels: None,
+            handshake_steps: 0.into(),
+            _counted,
+        }
+        .run(unpolled);
         // A span that is not recorded would take 40 bytes of each session.
         match span.is_none() {
             true => run.left_future(),

@@ -6,6 +6,8 @@
 //! - [`Servers`] binds every listener before any of them serves, and then runs them.
 //! - `listener` accepts connections, `factory` creates their sessions, and `admission` enforces the
 //!   connection limits.
+//! - `handshakes` and `pacing` slow down new connections under overload, and `recovery` reports
+//!   that overload to the registry.
 //! - `session` drives one connection; `reader`, `connection`, `stream` and `tls` do its IO.
 //! - `upgrade` switches a browser's connection to the WebSocket of `web`.
 //! - `requests` turns messages into commands. `v2` and `emnet` are the protocols that exchange
@@ -28,14 +30,17 @@ mod connection;
 mod counters;
 mod emnet;
 mod factory;
+mod handshakes;
 mod listener;
 mod lookup_limit;
 mod members;
 mod notice;
 mod options;
 mod outbox;
+mod pacing;
 mod proxy;
 mod reader;
+mod recovery;
 mod reflector;
 mod relay;
 mod requests;
@@ -313,17 +318,11 @@ impl Servers {
         let limit = SharedRateLimit::new(&self.options);
         let runtime = self.relay.as_ref().map_or_else(Handle::current, |it| it.runtime().clone());
         if let Some(relay) = self.relay.clone() {
-            let mut phase = phase.clone();
             let members = self.members.clone();
             let maintain = async move {
-                let replica = members.as_deref().map(MemberLists::replica);
-                tokio::select! {
-                    () = relay.maintain(replica) => {}
-                    () = reached(&mut phase, Phase::Stopping) => {}
-                }
-                Ok(())
+                relay.maintain(members.as_deref().map(MemberLists::replica)).await;
             };
-            tasks.spawn_on(maintain, &runtime);
+            tasks.spawn_on(until_stopping(maintain, phase.clone()), &runtime);
         }
         for datagrams in self.reflectors {
             let (options, limit) = (self.options.clone(), limit.clone());
@@ -341,12 +340,27 @@ impl Servers {
         .with_members(self.members, self.rooms)
         .with_web(self.web)
         .with_signals(self.signals);
+        let (server, admission) = (Arc::clone(&factory.server), Arc::clone(&factory.admission));
+        let following = recovery::follow_recoveries(outbox.instance(), server, admission);
+        tasks.spawn(until_stopping(following, phase.clone()));
         for (protocol, listener, chain) in self.acceptors {
             let factory = factory.for_chain(chain, self.directory.subscribe(), self.relay.clone());
             tasks.spawn(Acceptor { listener, protocol, factory, phase: phase.clone() }.run());
         }
         tasks
     }
+}
+
+/// Runs a background task of the servers until the instance stops.
+async fn until_stopping(
+    task: impl Future<Output = ()>,
+    mut phase: watch::Receiver<Phase>,
+) -> Result<(), ServerError> {
+    tokio::select! {
+        () = task => {}
+        () = reached(&mut phase, Phase::Stopping) => {}
+    }
+    Ok(())
 }
 
 /// The protocol of a TCP listener.
@@ -394,10 +408,12 @@ pub(crate) fn encode(message: &Message) -> Vec<u8> {
 /// Why a connection or a request was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rejection {
-    /// Evicted with a request pending, by the limit of its source, its /48 or the instance.
+    /// Evicted from its slot, by the limit of its source, its /48 or the instance.
     Displaced,
     /// Too many bytes that are not a request, before or after one.
     Flood,
+    /// Turned away because the instance, or the quota of its source or /48, has no free slot.
+    Full,
     /// A message that is not a request for this server.
     Ignored(Ignored),
     /// A legacy request to an instance that has not been able to start serving.
@@ -427,6 +443,7 @@ impl Rejection {
         match self {
             Self::Displaced => "displaced",
             Self::Flood => "flood",
+            Self::Full => "full",
             Self::Ignored(ignored) => ignored.reason(),
             Self::NotReady => "not_ready",
             Self::Origin => "origin",

@@ -11,7 +11,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex, MutexGuard,
-        atomic::{AtomicBool, AtomicU32, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
 };
 
@@ -54,6 +54,8 @@ pub struct Outbox {
     /// The rules version in force, or an older one.
     rules: AtomicU32,
     certifier: Certifier,
+    /// The sessions that are yet to be asked to move to another instance.
+    moves_allowed: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -91,7 +93,18 @@ impl Outbox {
             availability_changed,
             rules,
             certifier: Certifier::new(),
+            moves_allowed: AtomicU64::new(0),
         }
+    }
+
+    pub(super) fn instance(&self) -> InstanceId {
+        self.instance
+    }
+
+    /// Has up to `count` sessions ask their clients to move to another instance. Returns how much
+    /// of the previous count was not used.
+    pub(crate) fn allow_moves(&self, count: u64) -> u64 {
+        self.moves_allowed.swap(count, Ordering::Relaxed)
     }
 
     /// Records the rules in force. Sessions propose no command of newer ones, which the leader
@@ -321,6 +334,12 @@ impl Registration {
 
     pub(super) fn certifier(&self) -> &Certifier {
         &self.outbox.certifier
+    }
+
+    /// Uses one of the moves of [`Outbox::allow_moves`], if any is left.
+    pub(super) fn take_move(&self) -> bool {
+        let allowed = &self.outbox.moves_allowed;
+        allowed.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1)).is_ok()
     }
 
     pub(super) fn rules(&self) -> Rules {

@@ -13,7 +13,7 @@ use std::{
     future::poll_fn,
     io,
     ops::ControlFlow,
-    sync::Arc,
+    sync::{Arc, atomic::AtomicU8},
     task::{Context, Poll, ready},
     time::{Duration, Instant},
 };
@@ -30,9 +30,10 @@ use tokio::{
 
 use super::{
     LiveOptions, Phase, Protocol, Rejection, SignalForwarder,
-    admission::{Permit, UnpolledGuard},
+    admission::{Applicant, Permit, UnpolledGuard},
     connection::{Connection, SessionCommand},
     counters::{SessionCounters, SessionLabels, SessionProtocol},
+    handshakes::HandshakePacer,
     lookup_limit::LookupLimiter,
     members::MemberLists,
     outbox::Registration,
@@ -46,12 +47,12 @@ use super::{
 use crate::{
     base::{
         clock,
-        ids::{ChainName, SessionId},
+        ids::{ChainName, SessionId, Timestamp},
         limits::{DISCARDED_BYTES_MAX, JUNK_BYTES_MAX},
     },
     net::directory::Directory,
     registry::{
-        AfterSend, Command, Refusal, Rules,
+        AfterSend, Command, Refusal, Registry, Rules,
         queue::{Claim, Queued},
     },
     relay::framing::opens_turn,
@@ -71,6 +72,7 @@ pub(super) struct ServerContext {
     pub(super) metrics: Metrics,
     pub(super) counters: SessionCounters,
     pub(super) lookups: Arc<LookupLimiter>,
+    pub(super) handshakes: Arc<HandshakePacer>,
     pub(super) phase: watch::Receiver<Phase>,
     /// The chain of the clients that name none.
     pub(super) chain: ChainName,
@@ -80,6 +82,19 @@ pub(super) struct ServerContext {
     pub(super) signals: Option<Arc<dyn SignalForwarder>>,
     pub(super) rooms: Arc<RoomService>,
     pub(super) web: watch::Receiver<WebOptions>,
+}
+
+impl ServerContext {
+    /// Reads this instance's replica and its log time. Raft cannot apply entries meanwhile.
+    pub(super) fn read_replica<T>(
+        &self,
+        mut look: impl FnMut(&Registry, Timestamp) -> Option<T>,
+    ) -> Option<T> {
+        let mut found = None;
+        let replica = self.members.as_ref()?.replica();
+        replica.read_registry(&mut |registry, now| found = look(registry, now));
+        found
+    }
 }
 
 /// One client connection, with its outbox registration and its admission permit.
@@ -92,6 +107,8 @@ pub(super) struct Session {
     pub(super) permit: Permit,
     /// Its metric labels, from its first request on.
     pub(super) labels: Option<SessionLabels>,
+    /// The steps that its handshake has taken. Only its own task changes this.
+    pub(super) handshake_steps: AtomicU8,
     pub(super) _counted: GaugeGuard,
 }
 
@@ -210,14 +227,19 @@ impl Session {
         };
         let command = match request {
             Some(ClientRequest::Command(command)) => command,
-            Some(ClientRequest::V2(first)) => return SessionStage::V2(Box::new((first, reader))),
+            Some(ClientRequest::V2(first)) => {
+                if !self.may_begin_v2(&mut reader).await {
+                    return SessionStage::Closed;
+                }
+                return SessionStage::V2(Box::new((first, reader)));
+            }
             // Only EMNet answers on the spot.
             Some(ClientRequest::Answer(_)) | None => return SessionStage::Closed,
         };
         self.count_as(SessionProtocol::Legacy);
         let claim = Claim::default();
         let queued = claim.on(command).arrived_at(self.arrival());
-        match self.permit.mark_pending() && self.submit(queued).await {
+        match self.permit.take_slot(Applicant::Request) && self.submit(queued).await {
             true => SessionStage::Waiting { _claim: claim, input: InputState::On { discarded: 0 } },
             false => SessionStage::Closed,
         }
@@ -282,6 +304,9 @@ impl Session {
                     return None;
                 }
                 readable(self.connection.stream()).await.ok()?;
+                if !self.may_read().await {
+                    return None;
+                }
                 match receive(&self.connection, |bytes| reader.push(bytes)) {
                     Ok(Read::Bytes(count)) => junk_bytes += count,
                     Ok(Read::Nothing) => {}
@@ -289,6 +314,8 @@ impl Session {
                     Err(error) => {
                         if error.kind() == io::ErrorKind::InvalidData {
                             self.reject(Rejection::Tls);
+                        } else if error.kind() == io::ErrorKind::ConnectionAborted {
+                            self.count_shed("gone");
                         }
                         return None;
                     }

@@ -12,7 +12,9 @@ use futures_util::future::BoxFuture;
 use socket2::SockRef;
 use tokio::{io::Interest, net::TcpStream};
 
-use crate::platform::sockets::{enlarge_buffers, send_held, time_since_last_data, unacknowledged};
+use crate::platform::sockets::{
+    enlarge_buffers, is_closed_by_peer, send_held, time_since_last_data, unacknowledged,
+};
 
 /// The kernel buffers of a connection that carries relayed traffic (Linux doubles them).
 const BULK_BUFFER_BYTES: usize = 128 * 1024;
@@ -64,6 +66,12 @@ pub trait ClientStream: fmt::Debug + Send + Sync + 'static {
 
     /// Waits until the connection is broken.
     fn broken(&self) -> BoxFuture<'_, ()>;
+
+    /// Returns whether the client's FIN or reset is known to have arrived, even behind unread
+    /// bytes.
+    fn is_closed_by_peer(&self) -> bool {
+        false
+    }
 
     /// Sends the FIN.
     ///
@@ -129,6 +137,10 @@ impl ClientStream for TcpStream {
 
     fn broken(&self) -> BoxFuture<'_, ()> {
         Box::pin(async { drop(self.ready(Interest::ERROR).await) })
+    }
+
+    fn is_closed_by_peer(&self) -> bool {
+        is_closed_by_peer(&SockRef::from(self))
     }
 
     fn finish(&self) -> io::Result<()> {

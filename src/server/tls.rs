@@ -100,6 +100,8 @@ pub(super) struct MaybeTls {
 #[derive(Debug)]
 struct TlsState {
     connection: ServerConnection,
+    /// The bytes by which TLS was detected, until the next read processes them.
+    first: Vec<u8>,
     /// Decrypted bytes that have not been read.
     unread: usize,
     /// Whether `close_notify` has arrived. Like a FIN, it keeps the stream readable.
@@ -120,6 +122,11 @@ impl io::Read for TcpIo<'_> {
 impl io::Write for TcpIo<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.try_write(bytes)
+    }
+
+    /// The records of a handshake then share a system call and a packet.
+    fn write_vectored(&mut self, records: &[io::IoSlice<'_>]) -> io::Result<usize> {
+        self.0.try_write_vectored(records)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -156,7 +163,8 @@ impl MaybeTls {
         if header < count { Ok(count - header) } else { self.tcp.try_read(buffer) }
     }
 
-    /// Reads the first bytes and detects TLS.
+    /// Reads the first bytes and detects TLS. The handshake is left to the next read, so that the
+    /// session can wait for its turn before that work.
     fn begin(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.read_past_proxy_header(buffer)?;
         if buffer[..count].first() != Some(&HANDSHAKE) {
@@ -165,20 +173,25 @@ impl MaybeTls {
         }
         let connection =
             ServerConnection::new(Arc::clone(&self.tls.config)).map_err(io::Error::other)?;
-        let mut secure =
-            TlsState { connection, unread: 0, peer_has_closed: false, is_ending: false };
-        let mut first = &buffer[..count];
-        while !first.is_empty() {
-            secure.take(&mut first, &self.tcp)?;
-        }
+        let first = buffer[..count].to_vec();
+        let secure =
+            TlsState { connection, first, unread: 0, peer_has_closed: false, is_ending: false };
         let _ = self.secure.set(Some(Box::new(Mutex::new(secure))));
-        self.try_read(buffer)
+        Err(io::ErrorKind::WouldBlock.into())
     }
 }
 
 impl TlsState {
     /// Reads decrypted bytes, fetching more from the socket if there are none.
     fn read(&mut self, buffer: &mut [u8], tcp: &TcpStream) -> io::Result<usize> {
+        let mut first = &std::mem::take(&mut self.first)[..];
+        // A client that has closed cannot finish the handshake, so the signature would be wasted.
+        if !first.is_empty() && tcp.is_closed_by_peer() {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        while !first.is_empty() {
+            self.take(&mut first, tcp)?;
+        }
         loop {
             match self.connection.reader().read(buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -270,7 +283,7 @@ impl ClientStream for MaybeTls {
 
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let Some(mut secure) = self.secure() {
-            if secure.unread > 0 || secure.peer_has_closed {
+            if secure.unread > 0 || !secure.first.is_empty() || secure.peer_has_closed {
                 return Poll::Ready(Ok(()));
             }
             // Flush a buffered handshake response, which no other task would send.
@@ -310,6 +323,10 @@ impl ClientStream for MaybeTls {
 
     fn enlarge_buffers(&self) {
         self.tcp.enlarge_buffers();
+    }
+
+    fn is_closed_by_peer(&self) -> bool {
+        self.tcp.is_closed_by_peer()
     }
 
     fn time_since_last_data(&self) -> std::time::Duration {

@@ -6,7 +6,8 @@ use std::{net::SocketAddr, pin::pin, sync::Arc};
 use tokio::{select, sync::oneshot, task::JoinSet, time::sleep};
 
 use super::{
-    Phase, Rejection, connection::SessionCommand, listener::reached, relay::pump, session::Session,
+    Phase, Rejection, admission::Applicant, connection::SessionCommand, listener::reached,
+    relay::pump, session::Session,
 };
 
 impl Session {
@@ -28,10 +29,10 @@ impl Session {
                     Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                     Ok(()) | Err(_) => break,
                 },
-                // An allocation counts as a pending request, so idle connections cannot evict it.
+                // An allocation takes a slot, so idle connections cannot evict it.
                 report = &mut allocated, if is_silent => {
                     is_silent = false;
-                    if report.is_ok() && !self.permit.mark_pending() {
+                    if report.is_ok() && !self.permit.take_slot(Applicant::Member) {
                         break;
                     }
                 }

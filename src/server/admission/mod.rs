@@ -1,17 +1,17 @@
 //! Admission control: limits on client connections in total, per source address and per IPv6 /48.
-//! At a limit, an older connection is evicted rather than the new one refused.
 //!
-//! The limits per source and per /48 apply only while more than half of all slots are in use,
-//! because thousands of clients may share the address of a carrier-grade NAT. A source that is
-//! already above its limit by then gains no further slots.
+//! The limits per source and per /48 apply only while more than half of all connections are in use,
+//! because thousands of clients may share the address of a carrier-grade NAT.
 //!
-//! - A connection is *silent* while it has no pending request. A silent connection never evicts a
-//!   pending one. If its source or /48 is at its limit, it evicts the oldest silent connection
-//!   there; at the total limit, the oldest silent one of the source or /48 that has the most.
-//! - Pending requests may fill seven eighths of each limit, so a new connection always has time to
-//!   send one. Beyond that, a new request evicts the oldest of its own source or /48, or, at the
-//!   total limit, of the one that has the most. The evicted request ends as on a disconnect, and
-//!   its client may retry.
+//! - A connection is *silent* while it has neither a session nor a pending request. A new
+//!   connection is always accepted, as a silent one. If its source or /48 is at its limit, it
+//!   evicts the oldest silent connection there; at the total limit, the oldest silent connection of
+//!   the source or /48 that has the most.
+//! - Sessions and pending requests need a *slot*, by the rules of [`slots`]. Seven eighths of each
+//!   limit are slots, so a new connection always has time to send its request, and to read where
+//!   else it can go.
+
+mod slots;
 
 use std::{
     net::IpAddr,
@@ -20,9 +20,12 @@ use std::{
 
 use tokio::sync::{self, Notify};
 
+pub(super) use self::slots::Applicant;
+use self::slots::{OccupiedSlot, SlotTable, Vacancy};
 use super::{
-    LiveOptions, Rejection,
+    LiveOptions, Rejection, ServerOptions,
     connection::{Connection, SessionCommand},
+    handshakes::HandshakePacer,
 };
 use crate::{
     base::{
@@ -38,6 +41,7 @@ use crate::{
 pub(super) struct Admission {
     options: LiveOptions,
     metrics: Metrics,
+    handshakes: Arc<HandshakePacer>,
     state: Mutex<State>,
     /// Notified whenever another connection may be admissible.
     capacity_freed: Notify,
@@ -48,20 +52,26 @@ pub(super) struct Admission {
 #[derive(Debug, Default)]
 struct State {
     silent: EvictionQueue<Arc<Connection>>,
-    pending: EvictionQueue<Arc<Connection>>,
+    slots: SlotTable<Arc<Connection>>,
     /// Evicted connections, which hold a descriptor until their tasks have run.
     closing: usize,
     /// Connections whose sessions have not been polled yet.
     unpolled: usize,
+    /// Whether members are returning after an outage.
+    awaits_members: bool,
 }
 
 impl State {
     fn total(&self) -> usize {
-        self.silent.len() + self.pending.len()
+        self.silent.len() + self.slots.len()
+    }
+
+    fn export(&self, metrics: &Metrics) {
+        metrics.sessions_admitted.set(self.slots.len() as i64);
     }
 
     fn total_of(&self, key: QuotaKey) -> usize {
-        self.silent.len_of(key) + self.pending.len_of(key)
+        self.silent.len_of(key) + self.slots.len_of(key)
     }
 }
 
@@ -81,22 +91,38 @@ impl Caps {
         }
     }
 
-    /// Returns how many of `cap` connections may have a pending request.
-    fn pending(&self, cap: usize) -> usize {
-        (cap - cap.div_ceil(SILENT_SHARE).min(self.silent)).max(1)
+    /// Returns how many of `cap` connections may have a slot.
+    fn slots(&self, cap: usize) -> usize {
+        slots_among(cap, self.silent)
     }
 
-    /// Returns how many of `cap` slots are reserved for silent connections.
+    /// Returns how many of `cap` connections are reserved for silent ones.
     fn silent_of(&self, cap: usize) -> usize {
-        cap.saturating_sub(self.pending(cap))
+        cap.saturating_sub(self.slots(cap))
+    }
+}
+
+fn slots_among(connections: usize, silent_max: usize) -> usize {
+    (connections - connections.div_ceil(SILENT_SHARE).min(silent_max)).max(1)
+}
+
+impl ServerOptions {
+    /// Returns how many sessions and pending requests fit into an instance.
+    pub(crate) fn sessions_max(&self) -> usize {
+        slots_among(self.connections_max, self.silent_max)
     }
 }
 
 impl Admission {
-    pub(super) fn new(options: LiveOptions, metrics: Metrics) -> Self {
+    pub(super) fn new(
+        options: LiveOptions,
+        metrics: Metrics,
+        handshakes: Arc<HandshakePacer>,
+    ) -> Self {
         Self {
             options,
             metrics,
+            handshakes,
             state: Mutex::default(),
             capacity_freed: Notify::new(),
             accept_lock: sync::Mutex::new(()),
@@ -122,21 +148,46 @@ impl Admission {
     /// Evicted connections keep their descriptors until then, and a burst of new ones must not
     /// exceed the descriptor budget. An unpolled connection may have sent its request long ago: if
     /// it is only waiting for a busy CPU, it must not be evicted as silent.
+    ///
+    /// The same holds for a handshake that waits for its step, so a short burst stays in the
+    /// kernel's backlog and loses nothing. But that backlog is first in, first out. Once the
+    /// instance is behind, connections are accepted at once, and the pacer chooses among them.
     pub(super) async fn wait_for_capacity(&self) -> sync::MutexGuard<'_, ()> {
         let guard = self.accept_lock.lock().await;
         loop {
             let capacity_freed = self.capacity_freed.notified();
+            let next_round = self.handshakes.next_round();
             {
                 let state = self.state();
-                // More unpolled connections than silent slots would evict each other.
+                // More unpolled connections than the limits allow would evict each other.
                 let caps = self.caps(&state, false);
                 let share = caps.silent_of(caps.all.min(caps.source).min(caps.network));
-                if state.closing < CLOSING_MAX && state.unpolled < share.clamp(1, UNSEEN_MAX) {
+                let mut unread = state.unpolled;
+                if self.handshakes.is_behind() {
+                    // The other half is for the handshakes that have begun, and wait for their
+                    // clients. New connections would otherwise evict them within a round trip.
+                    let silent_room = caps.silent.min(caps.all.saturating_sub(state.slots.len()));
+                    self.handshakes.shed_beyond(silent_room / 2);
+                } else {
+                    unread += self.handshakes.waiting();
+                }
+                if state.closing < CLOSING_MAX && unread < share.clamp(1, UNSEEN_MAX) {
                     return guard;
                 }
             }
-            capacity_freed.await;
+            tokio::select! {
+                biased;
+                () = capacity_freed => {}
+                () = next_round => {}
+            }
         }
+    }
+
+    /// Records whether members are returning after an outage. The limit per source then spares
+    /// silent connections: the members behind a large NAT all return at once, and would evict each
+    /// other before any of them has shown that it is a member.
+    pub(super) fn set_awaits_members(&self, awaits_members: bool) {
+        self.state().awaits_members = awaits_members;
     }
 
     /// Returns the bounds for a local source, or for a public one.
@@ -159,14 +210,14 @@ impl Admission {
         connection: &Arc<Connection>,
     ) -> Arrival {
         let caps = self.caps(state, source.is_local());
-        // A source that exceeds its limit with pending requests alone keeps its silent slots.
+        // A source that exceeds its limit with slots alone keeps its share of silent connections.
         // Otherwise its new connections would evict each other before sending anything.
         let is_full = |key: &QuotaKey| {
             let cap = caps.of(*key);
             let share = caps.silent_of(cap);
             state.total_of(*key) >= cap && state.silent.len_of(*key) >= share
         };
-        let full = source.holders().find(is_full);
+        let full = source.holders().find(is_full).filter(|_| !state.awaits_members);
         let oldest = full.and_then(|key| state.silent.oldest(key));
         self.evict_silent(state, oldest);
         while state.total() >= caps.all && self.evict_one(state) {}
@@ -174,32 +225,12 @@ impl Admission {
         state.silent.enter(source, Arc::clone(connection))
     }
 
-    /// Adds a connection as the newest one with a pending request, evicting others as needed.
-    fn enter_pending(
-        &self,
-        state: &mut State,
-        source: Source,
-        connection: Arc<Connection>,
-    ) -> Arrival {
-        let caps = self.caps(state, source.is_local());
-        let is_full = |key: &QuotaKey| state.pending.len_of(*key) >= caps.pending(caps.of(*key));
-        if let Some(key) = source.holders().find(is_full) {
-            let oldest = state.pending.oldest(key);
-            self.evict_pending(state, oldest);
-        }
-        while state.pending.len() >= caps.pending(caps.all) {
-            let oldest = state.pending.oldest_of_largest();
-            self.evict_pending(state, oldest);
-        }
-        state.pending.enter(source, connection)
-    }
-
     /// Evicts the oldest silent connection of the source or /48 that has the most or, if none is
-    /// silent, a pending one by the same rule. Returns false if there are no connections.
+    /// silent, a connection with a slot. Returns false if there are no connections.
     fn evict_one(&self, state: &mut State) -> bool {
-        let (silent, pending) =
-            (state.silent.oldest_of_largest(), state.pending.oldest_of_largest());
-        self.evict_silent(state, silent) || self.evict_pending(state, pending)
+        let silent = state.silent.oldest_of_largest();
+        self.evict_silent(state, silent)
+            || state.slots.first_to_go().is_some_and(|slot| self.displace(state, slot))
     }
 
     fn evict_silent(&self, state: &mut State, arrival: Option<Arrival>) -> bool {
@@ -207,8 +238,9 @@ impl Admission {
         self.evict(state, left, Rejection::Silent)
     }
 
-    fn evict_pending(&self, state: &mut State, arrival: Option<Arrival>) -> bool {
-        let left = arrival.and_then(|arrival| state.pending.leave(arrival));
+    fn displace(&self, state: &mut State, slot: OccupiedSlot) -> bool {
+        let left = state.slots.leave(slot);
+        state.export(&self.metrics);
         self.evict(state, left, Rejection::Displaced)
     }
 
@@ -241,7 +273,7 @@ impl Drop for UnpolledGuard {
     }
 }
 
-/// A connection's slot, released on drop.
+/// A connection's place under the limits, released on drop.
 #[derive(Debug)]
 pub(super) struct Permit {
     admission: Arc<Admission>,
@@ -253,23 +285,27 @@ pub(super) struct Permit {
 enum QueuePosition {
     /// In the queue of silent connections.
     Silent(Arrival),
-    /// In the queue of connections with a pending request.
-    Pending(Arrival),
+    /// In the table of slots.
+    Slot(OccupiedSlot),
 }
 
 impl QueuePosition {
     fn is_in(self, state: &State) -> bool {
         match self {
             Self::Silent(arrival) => state.silent.has(arrival),
-            Self::Pending(arrival) => state.pending.has(arrival),
+            Self::Slot(slot) => state.slots.has(slot),
         }
     }
 
-    /// Releases the slot, unless the connection was evicted.
-    fn leave(self, state: &mut State) -> Option<Arc<Connection>> {
+    /// Gives up the position, unless the connection was evicted.
+    fn leave(self, state: &mut State, metrics: &Metrics) -> Option<Arc<Connection>> {
         let left = match self {
             Self::Silent(arrival) => state.silent.leave(arrival),
-            Self::Pending(arrival) => state.pending.leave(arrival),
+            Self::Slot(slot) => {
+                let left = state.slots.leave(slot);
+                state.export(metrics);
+                left
+            }
         };
         left.map(|(_, connection)| connection)
     }
@@ -287,23 +323,36 @@ impl Permit {
         self.mark_silent();
     }
 
-    /// Records that a request is pending. Returns false if the connection was evicted.
-    pub(super) fn mark_pending(&mut self) -> bool {
-        let mut state = self.admission.state();
-        if let QueuePosition::Silent(_) = self.position {
-            let Some(connection) = self.position.leave(&mut state) else { return false };
-            let arrival =
-                self.admission.enter_pending(&mut state, Source::of(self.from), connection);
-            self.position = QueuePosition::Pending(arrival);
-            return true;
+    /// Takes a slot, unless the connection has one. Returns false if the connection was evicted, or
+    /// is turned away and stays silent.
+    pub(super) fn take_slot(&mut self, applicant: Applicant) -> bool {
+        let Self { admission, from, position } = self;
+        let mut state = admission.state();
+        if !position.is_in(&state) {
+            return false;
         }
-        self.position.is_in(&state)
+        let QueuePosition::Silent(arrival) = *position else { return true };
+        let (source, connection) = state.silent.leave(arrival).expect("it is in that queue");
+        debug_assert_eq!(source, Source::of(*from));
+        let caps = admission.caps(&state, source.is_local());
+        match state.slots.vacancy(source, applicant, &caps) {
+            Vacancy::Free => {}
+            Vacancy::InPlaceOf(slot) => _ = admission.displace(&mut state, slot),
+            Vacancy::None => {
+                Rejection::Full.count(&admission.metrics);
+                *position = QueuePosition::Silent(state.silent.enter(source, connection));
+                return false;
+            }
+        }
+        *position = QueuePosition::Slot(state.slots.enter(source, applicant, connection));
+        state.export(&admission.metrics);
+        true
     }
 
     /// Records that the request has finished, making this the newest silent connection.
     pub(super) fn mark_silent(&mut self) {
         let mut state = self.admission.state();
-        if let Some(connection) = self.position.leave(&mut state) {
+        if let Some(connection) = self.position.leave(&mut state, &self.admission.metrics) {
             let source = Source::of(self.from);
             self.position =
                 QueuePosition::Silent(self.admission.enter_silent(&mut state, source, &connection));
@@ -319,7 +368,7 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         let mut state = self.admission.state();
-        if self.position.leave(&mut state).is_none() {
+        if self.position.leave(&mut state, &self.admission.metrics).is_none() {
             state.closing -= 1;
             // A session drops its connection before its permit, so the descriptor is free by now.
             self.admission.capacity_freed.notify_waiters();

@@ -4,7 +4,9 @@
 #![expect(clippy::wildcard_enum_match_arm, reason = "what was not expected is a panic")]
 
 mod counters;
+mod large_recovery;
 mod limits;
+mod overload;
 mod processes;
 mod protocol_2;
 mod reflection;
@@ -54,6 +56,11 @@ struct Bench {
 impl Bench {
     fn start(options: ServerOptions) -> Self {
         Self::start_with(options, |_| {})
+    }
+
+    fn with_replica(registry: crate::registry::Registry) -> Self {
+        let lists = MemberLists::new(Box::new(registry), watch::channel(true).1, Metrics::new());
+        Self::start_with(ServerOptions::default(), |it| it.offer_members(Arc::new(lists)))
     }
 
     fn start_with(options: ServerOptions, prepare: impl FnOnce(&mut Servers)) -> Self {

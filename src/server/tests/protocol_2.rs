@@ -251,7 +251,7 @@ async fn a_deaf_instance_sends_its_clients_elsewhere_and_a_crowded_one_says_so()
     assert_eq!(v2_client.hear().await["msg"], "PONG");
     let _newcomer = bench.chain().await;
     let error = v2_client.hear().await;
-    assert_eq!((&error["code"], &error["after"]), (&"TOO_MANY".into(), &60.into()));
+    assert_eq!((&error["code"], &error["after"]), (&"NOT_READY".into(), &1.into()));
     assert_eq!(rest(&mut v2_client.0).await, b"");
 }
 
@@ -300,7 +300,7 @@ async fn an_oversized_first_message_gets_too_large_only_in_protocol_2() {
     assert_eq!(rest(&mut legacy).await, HEAD);
 }
 
-async fn welcomed(bench: &mut Bench) -> (V2Client, SessionId) {
+pub(super) async fn welcomed(bench: &mut Bench) -> (V2Client, SessionId) {
     let (mut client, session) = signed_in(bench).await;
     let (node, chain) = (Serial(1), ChainName::default());
     let message = Message::News(Notification::Welcome { node, chain, is_resumed: false });
@@ -342,9 +342,7 @@ async fn the_time_to_return_is_the_configured_grace() {
     let policy = Policy { resume_grace_ms: 200, gather_ms: 500, ..Policy::default() };
     let commands = vec![Command::SetPolicy(policy)];
     registry.apply(&Proposal { at: Timestamp(0), batch: None, commands });
-    let lists = MemberLists::new(Box::new(registry), watch::channel(true).1, Metrics::new());
-    let offer = |servers: &mut Servers| servers.offer_members(Arc::new(lists));
-    let mut bench = Bench::start_with(ServerOptions::default(), offer);
+    let mut bench = Bench::with_replica(registry);
     let (mut client, session) = welcomed(&mut bench).await;
     bench.outbox.set_deaf(true);
     client.say(r#"{"msg":"PRESENCE"}"#).await;

@@ -43,6 +43,9 @@ impl Session {
         self.count_identify("proven");
         held.keys =
             Some(BoundKeys { keys: identify.keys, has_direct_links: identify.has_direct_links });
+        if identify.wants_progress && !state.is_welcomed {
+            state.progress = Some(Box::new(self.next_progress_check()));
+        }
         self.release_if_complete(state).await
     }
 
@@ -63,6 +66,7 @@ impl Session {
         };
         let HeldConnect { request, capabilities, keys, token, .. } = *held;
         let rules = self.registration.rules();
+        let applicant = self.applicant(&request);
         let command = match (self.check_access(&request, token), keys) {
             (Err(why), _) => {
                 // It would wait for a new token, and never learn that it is out.
@@ -94,7 +98,7 @@ impl Session {
             (Ok(_), None) => Command::SignIn(Box::new(request)),
         };
         let is_page = self.connection.web().is_websocket() && rules >= Rules::V8;
-        match self.submit_connect(command, capabilities, state).await {
+        match self.submit_connect(command, applicant, capabilities, state).await {
             Next::Continue if is_page => {
                 self.submit_with_timeout(Command::MarkPage(self.session()).into()).await
             }

@@ -57,7 +57,20 @@ pub(crate) fn released(why: CloseReason) -> ErrorReply {
     }
 }
 
-pub(super) fn evicted() -> ErrorReply {
+/// NOT_READY is the only code at which clients of every release try the next instance at once.
+pub(super) fn full() -> ErrorReply {
+    let text = "this instance is full, or has too many clients from this address; try another \
+                instance, or this one later";
+    error_reply(Code::NotReady, None, text)
+}
+
+pub(super) fn displaced() -> ErrorReply {
+    let text = "this instance is full, and this address has more than its share of the sessions; \
+                try another instance";
+    error_reply(Code::NotReady, None, text)
+}
+
+fn evicted() -> ErrorReply {
     let text = "this client made room for another one: there are too many here; connect again";
     error_reply(Code::TooMany, None, text)
 }

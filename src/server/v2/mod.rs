@@ -12,9 +12,11 @@ mod messages;
 mod outage;
 mod presence;
 mod probe;
+mod progress;
 mod relay;
 mod room;
 mod signals;
+mod slot;
 mod state;
 
 use std::{future::poll_fn, time::Duration};
@@ -30,11 +32,12 @@ pub(crate) use messages::{refused, released};
 #[cfg(test)]
 pub(crate) use presence::presence_at;
 
-use messages::{error_reply, evicted, new_id, not_ready};
+use messages::{displaced, error_reply, full, new_id, not_ready};
 use state::V2Session;
 
 use super::{
     Phase, Protocol, Rejection,
+    admission::Applicant,
     connection::SessionCommand,
     counters::{SessionProtocol, count_error},
     reader::{Read, readable, receive},
@@ -227,7 +230,7 @@ impl Session {
             V2Event::Command(command) => Box::pin(self.handle_v2_command(command, state)).await,
             V2Event::Drained => {
                 state.is_moved = true;
-                Box::pin(self.send_move()).await
+                Box::pin(self.send_move(MOVE_WITHIN)).await
             }
             V2Event::Members => Box::pin(self.push_members(state)).await,
             V2Event::Readable => {
@@ -255,7 +258,8 @@ impl Session {
             {
                 Box::pin(self.reject_incomplete_connect()).await
             }
-            V2Event::PhaseChanged | V2Event::Timeout => Next::Continue,
+            V2Event::Timeout => Box::pin(self.report_progress(state)).await,
+            V2Event::PhaseChanged => Next::Continue,
         };
         self.handle_buffered(next, state).await
     }
@@ -267,6 +271,7 @@ impl Session {
                 state.connects.pop_front();
                 state.connects.shrink_to_fit();
                 state.is_welcomed = true;
+                state.progress = None;
                 self.handle_command(command).await
             }
             // The outbox has counted the rejection.
@@ -288,7 +293,8 @@ impl Session {
             SessionCommand::Release(why) => self.reject_with(released(why)).await,
             // The error is sent only if the socket accepts it without blocking.
             SessionCommand::Evict => {
-                let error = evicted();
+                state.is_sent_away = true;
+                let error = displaced();
                 count_error(&self.server.metrics, error.code);
                 self.connection.send_local(&ServerMessage::from(&error).encode());
                 let _ = self.connection.finish();
@@ -351,7 +357,7 @@ impl Session {
             && !matches!(request, Ok(V2Request::Member(_)))
         {
             state.is_sent_away = true;
-            if !matches!(self.send_move().await, Next::Continue) {
+            if !matches!(self.send_move(MOVE_WITHIN).await, Next::Continue) {
                 return Next::Lost;
             }
         }
@@ -414,10 +420,11 @@ impl Session {
     }
 
     async fn handle_ping(&self, state: &mut V2Session) -> Next {
-        let next = self.send_message(&ServerMessage::Pong).await;
-        let (Next::Continue, Some(answer)) = (&next, state.prober.handle_ping(self.session()))
-        else {
-            return next;
+        if !matches!(self.send_message(&ServerMessage::Pong).await, Next::Continue) {
+            return Next::Lost;
+        }
+        let Some(answer) = state.prober.handle_ping(self.session()) else {
+            return self.move_if_unbalanced(state).await;
         };
         self.server.metrics.v2_probes_answered.inc();
         self.submit_with_timeout(state.after_connect(answer)).await
@@ -459,11 +466,12 @@ impl Session {
     async fn submit_connect(
         &mut self,
         command: Command,
+        applicant: Applicant,
         capabilities: Capabilities,
         state: &mut V2Session,
     ) -> Next {
-        if !self.permit.mark_pending() {
-            return Next::Lost;
+        if !self.permit.take_slot(applicant) {
+            return self.send_error(full()).await;
         }
         let claim = Claim::default();
         state.prober.handle_connect(capabilities);
@@ -493,10 +501,7 @@ impl Session {
 
     /// Looks at this instance's replica. Entries wait meanwhile.
     fn read_replica<T>(&self, mut look: impl FnMut(&Registry) -> Option<T>) -> Option<T> {
-        let mut found = None;
-        let replica = self.server.members.as_ref()?.replica();
-        replica.read_registry(&mut |registry, _| found = look(registry));
-        found
+        self.server.read_replica(|registry, _| look(registry))
     }
 
     async fn send_hello(&self, capabilities: Option<Capabilities>) -> bool {
@@ -508,10 +513,10 @@ impl Session {
     }
 
     /// Sends the client to another instance.
-    async fn send_move(&self) -> Next {
+    async fn send_move(&self, within: Duration) -> Next {
         self.server.metrics.v2_moves.inc();
         let (servers, _) = &self.advertised();
-        self.send_message(&ServerMessage::Move { servers, within: MOVE_WITHIN.as_secs() }).await
+        self.send_message(&ServerMessage::Move { servers, within: within.as_secs() }).await
     }
 
     /// Returns the chain servers and the STUN servers for this client; configured ones win.

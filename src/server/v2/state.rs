@@ -45,8 +45,13 @@ pub(super) struct V2Session {
     pub(super) has_read_welcome: bool,
     /// Whether the client was sent MOVE because the instance is draining.
     pub(super) is_moved: bool,
-    /// Whether it was sent MOVE because the instance had no quorum.
+    /// Whether it was sent MOVE because the instance had no quorum, or has lost its slot.
     pub(super) is_sent_away: bool,
+    /// Whether it was sent MOVE because other instances have fewer sessions.
+    pub(super) is_rebalanced: bool,
+    /// The PINGs since WELCOME, up to 255.
+    pub(super) pings: u8,
+    pub(super) progress: Option<Box<ProgressCheck>>,
     /// The capabilities that HELLO has confirmed.
     pub(super) confirmed: Capabilities,
     pub(super) held: Option<Box<HeldConnect>>,
@@ -61,6 +66,13 @@ pub(super) struct RoomIntake {
     pub(super) messages: TokenBucket,
     /// The request whose last part has yet to come: its bytes so far, or why it is refused.
     pub(super) draft: Option<(u64, Result<Vec<u8>, RoomError>)>,
+}
+
+/// The next check for progress, of a session whose client has asked for WAIT.
+pub(super) struct ProgressCheck {
+    pub(super) due: Instant,
+    /// The instance's committed proposals at the previous check.
+    pub(super) commits: u64,
 }
 
 /// A CONNECT that waits for its IDENTIFY or its ACCESS.
@@ -96,6 +108,9 @@ impl V2Session {
             has_read_welcome: false,
             is_moved: false,
             is_sent_away: false,
+            is_rebalanced: false,
+            pings: 0,
+            progress: None,
             confirmed,
             held: None,
             member_limits: None,
@@ -168,7 +183,8 @@ impl V2Session {
         let now = clock::now();
         let pause = self.messages.wait(message_rate(), now);
         let resume = (!pause.is_zero()).then(|| now + pause);
-        [self.connect_deadline(), self.held.as_ref().map(|held| held.deadline), resume]
+        let progress = self.progress.as_ref().map(|check| check.due);
+        [self.connect_deadline(), progress, self.held.as_ref().map(|held| held.deadline), resume]
             .into_iter()
             .flatten()
             .fold(self.silent_at(ping), Instant::min)

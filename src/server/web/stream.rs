@@ -358,6 +358,10 @@ impl ClientStream for MaybeWebSocket {
         self.inner.enlarge_buffers();
     }
 
+    fn is_closed_by_peer(&self) -> bool {
+        self.inner.is_closed_by_peer()
+    }
+
     fn time_since_last_data(&self) -> Duration {
         self.inner.time_since_last_data()
     }

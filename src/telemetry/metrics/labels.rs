@@ -20,6 +20,7 @@ pub(crate) const REJECTION_REASONS: &[&str] = &[
     "chain_full",
     "displaced",
     "flood",
+    "full",
     "head_is_tail",
     "http",
     "id_too_long",
@@ -139,6 +140,7 @@ impl Metrics {
             (&self.accept_pauses, &["chain", "emnet", "http", "repair"]),
             (&self.udp_answered, &["stun", "text"]),
             (&self.half_closed, &["chain", "repair"]),
+            (&self.handshakes_shed, &["gone", "overload"]),
             (&self.rejected, REJECTION_REASONS),
             (&self.udp_dropped, UDP_DROP_REASONS),
             (

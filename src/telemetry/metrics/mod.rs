@@ -112,6 +112,12 @@ metrics! {
     /// Protocol 2 clients with neither a session nor a live neighbour. They expire after
     /// `abandoned_retention`, and are evicted first.
     abandoned: IntGauge = "emnetchain_abandoned_clients";
+    /// Members that have no session and may still resume. After an outage, the recovery is complete
+    /// when this is back near zero.
+    members_awaited: IntGauge = "emnetchain_members_awaited";
+    /// Requests of this instance to extend a recovery, because it was behind with handshakes while
+    /// members were returning. It makes up to two a second.
+    recovery_extensions: IntCounter = "emnetchain_recovery_extensions_total";
     /// Chains that have a state or recent removals, or are closed.
     rooms: IntGauge = "emnetchain_rooms";
     /// What those rooms count against their limit of 256 MiB.
@@ -175,6 +181,19 @@ metrics! {
     connections: IntGaugeVec = "emnetchain_connections" ["listener"];
     /// The `connections_max` of this instance: the limit for all listeners together, except http.
     connections_max: IntGauge = "emnetchain_connections_max";
+    /// The sessions that fit into this instance: `connections_max`, less the connections that are
+    /// reserved for handshakes. Further clients are sent to another instance.
+    sessions_max: IntGauge = "emnetchain_sessions_max";
+    /// Connections that count against `emnetchain_sessions_max`: the sessions of nodes, relay
+    /// connections over TCP, and pending legacy and EMNet requests.
+    sessions_admitted: IntGauge = "emnetchain_sessions_admitted";
+    /// Sessions that were asked to move because other instances have fewer.
+    sessions_rebalanced: IntCounter = "emnetchain_sessions_rebalanced_total";
+    /// New connections whose handshakes are waiting for CPU time.
+    handshakes_waiting: IntGauge = "emnetchain_handshakes_waiting";
+    /// New connections that were closed without completing their handshakes, by reason: gone (the
+    /// client had given up), overload (too many handshakes were waiting). Their clients retry.
+    handshakes_shed: IntCounterVec = "emnetchain_handshakes_shed_total" ["reason"];
     /// Connections accepted, by listener.
     accepted: IntCounterVec = "emnetchain_accepted_total" ["listener"];
     /// Open client connections that have sent a request, by protocol (2, legacy, emnet) and TLS
@@ -253,10 +272,11 @@ metrics! {
     /// Signals of members that wait for recipients with a full socket. Beyond 16 MiB, only one
     /// waits for each recipient.
     member_signal_backlog: IntGauge = "emnetchain_member_signal_backlog_bytes";
-    /// Sessions that ended because this instance had no quorum. Their clients count as connected
-    /// until the grace has passed after the outage.
+    /// Sessions that ended because this instance had no quorum or needed their slots. Their clients
+    /// count as connected until they have had the grace to resume.
     v2_disconnects_deferred: IntCounter = "emnetchain_v2_disconnects_deferred_total";
-    /// MOVE messages sent: this instance is draining or cannot reach a leader.
+    /// MOVE messages sent: this instance is draining, cannot reach a leader, or has more sessions
+    /// than the other instances.
     v2_moves: IntCounter = "emnetchain_v2_moves_total";
     /// Protocol 2 ERROR messages sent, by their code, such as `BAD_ADDRESS`.
     v2_errors: IntCounterVec = "emnetchain_v2_errors_total" ["code"];

@@ -1,0 +1,269 @@
+//! Paces handshakes, so that a rush of clients slows an instance down without collapsing it.
+//!
+//! A *handshake* is everything that a connection sends up to its first request: TLS, the WebSocket
+//! upgrade and the request itself. It proceeds in *steps*, each of which reads and handles the
+//! bytes that have arrived. A step can cost milliseconds, and shares its thread with Raft and the
+//! established sessions. Thousands of steps in the runtime's queue would delay heartbeats until the
+//! cluster elects another leader.
+//!
+//! So steps are admitted in *rounds*. Each round admits a few steps, and then yields until the
+//! runtime has polled the sockets and run the other tasks that are ready. The size of a round
+//! follows the duration of the previous round, so no rate has to be configured: handshakes get the
+//! CPU time that all other work leaves over. A handshake asks for a step only when it has bytes to
+//! read, so a stalled client holds up nobody.
+
+pub(super) mod queue;
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard},
+    time::{Duration, Instant},
+};
+
+use tokio::{
+    sync::{Notify, futures::Notified, mpsc, oneshot},
+    task::yield_now,
+    time::sleep,
+};
+
+use self::queue::HandshakeQueue;
+use crate::{
+    base::{clock, ids::Source, limits::ENTRY_COMMANDS_MAX, mutex, runtime},
+    registry::queue::Queued,
+    telemetry::metrics::Metrics,
+};
+
+/// A round that takes longer halves the size of the next round. A commit passes through a dozen
+/// tasks, each of which may have to wait for a round.
+const ROUND_TARGET: Duration = Duration::from_millis(2);
+
+/// The steps of a round. The minimum keeps busy sessions from starving handshakes. The maximum is
+/// no more than the listeners accept in a round, so that a backlog builds up in our queue, which is
+/// fair, and not in the kernel's.
+const ROUND_STEPS_MIN: usize = 2;
+const ROUND_STEPS_MAX: usize = 16;
+
+/// The steps that an idle instance admits without waiting for a round.
+const ROUND_STEPS_INITIAL: usize = 8;
+
+/// The rounds without any step that end a busy period. A connection takes up to three rounds from
+/// the kernel's backlog to its first step.
+const IDLE_ROUNDS: u32 = 4;
+
+/// The steps after the first that count as part of a begun handshake; TLS with WebSocket needs
+/// four. A client that sends its bytes in more pieces competes like a new connection for each.
+const FOLLOWING_STEPS_MAX: u8 = 6;
+
+/// The instance is *behind* once it has been busy with handshakes for this long. Clients begin to
+/// give up after 400 ms.
+pub(super) const BEHIND_AFTER: Duration = Duration::from_millis(300);
+
+/// The most that a single round counts towards [`BEHIND_AFTER`], so that a pause of the whole
+/// process does not look like an overload.
+const ROUND_COUNTED_MAX: Duration = Duration::from_millis(20);
+
+/// With more commands waiting for the proposer, commits are the bottleneck, and further clients
+/// would time out between HELLO and WELCOME. Rounds then pause for [`COMMIT_BACKLOG_PAUSE`]. They
+/// do not stop, because an instance without a quorum must still redirect clients and serve TURN.
+const COMMIT_BACKLOG_MAX: usize = 4 * ENTRY_COMMANDS_MAX;
+const COMMIT_BACKLOG_PAUSE: Duration = Duration::from_millis(10);
+
+/// Admits the handshake steps of all listeners of an instance.
+#[derive(Debug)]
+pub(super) struct HandshakePacer {
+    state: Mutex<PacerState>,
+    round_begun: Notify,
+    /// Weak, so that the proposer can end when the sessions have.
+    commands: mpsc::WeakSender<Queued>,
+    metrics: Metrics,
+}
+
+#[derive(Debug)]
+struct PacerState {
+    /// The steps that the current round still admits. It is 0 while any handshake waits.
+    free_steps: usize,
+    /// While this is set, a task runs [`HandshakePacer::run_rounds`].
+    busy: Option<BusyPeriod>,
+    /// Whether the instance has been behind since [`HandshakePacer::take_was_behind`].
+    was_behind: bool,
+}
+
+#[derive(Debug)]
+struct BusyPeriod {
+    began: Instant,
+    /// The sum of its rounds, each limited to [`ROUND_COUNTED_MAX`].
+    length: Duration,
+    round_steps: usize,
+    idle_rounds: u32,
+    /// Sending admits a step, and dropping the sender sheds the handshake.
+    queue: HandshakeQueue<oneshot::Sender<()>>,
+}
+
+impl HandshakePacer {
+    pub(super) fn new(commands: mpsc::WeakSender<Queued>, metrics: Metrics) -> Self {
+        let state = PacerState { free_steps: ROUND_STEPS_INITIAL, busy: None, was_behind: false };
+        Self { state: Mutex::new(state), round_begun: Notify::new(), commands, metrics }
+    }
+
+    /// Waits until a handshake may take its next step. Returns false if it was shed instead.
+    pub(super) async fn admit_step(self: &Arc<Self>, source: Source, steps_taken: u8) -> bool {
+        let admitted = {
+            let mut state = self.state();
+            if state.free_steps > 0 {
+                state.free_steps -= 1;
+                return true;
+            }
+            let now = clock::now();
+            let busy = state.busy.get_or_insert_with(|| {
+                runtime::spawn(Arc::clone(self).run_rounds());
+                BusyPeriod {
+                    began: now,
+                    length: Duration::ZERO,
+                    round_steps: ROUND_STEPS_INITIAL,
+                    idle_rounds: 0,
+                    queue: HandshakeQueue::default(),
+                }
+            });
+            let (admit, admitted) = oneshot::channel();
+            match steps_taken {
+                1..=FOLLOWING_STEPS_MAX => busy.queue.push_begun(admit),
+                _ => busy.queue.push_new(source, now - busy.began, admit),
+            }
+            admitted
+        };
+        admitted.await.is_ok()
+    }
+
+    /// Runs for one busy period.
+    async fn run_rounds(self: Arc<Self>) {
+        loop {
+            let began = clock::now();
+            match self.commit_backlog() > COMMIT_BACKLOG_MAX {
+                true => sleep(COMMIT_BACKLOG_PAUSE).await,
+                false => yield_now().await,
+            }
+            if !self.begin_round(clock::now() - began) {
+                return;
+            }
+            self.round_begun.notify_waiters();
+        }
+    }
+
+    fn commit_backlog(&self) -> usize {
+        self.commands.upgrade().map_or(0, |queue| queue.max_capacity() - queue.capacity())
+    }
+
+    /// Admits the steps of the next round. Returns false if the busy period has ended instead.
+    fn begin_round(&self, last_round: Duration) -> bool {
+        let state = &mut *self.state();
+        let busy = state.busy.as_mut().expect("only this function ends a busy period");
+        let was_idle = state.free_steps == busy.round_steps;
+        busy.idle_rounds = if was_idle { busy.idle_rounds + 1 } else { 0 };
+        if busy.idle_rounds == IDLE_ROUNDS {
+            state.busy = None;
+            state.free_steps = ROUND_STEPS_INITIAL;
+            return false;
+        }
+        busy.length += last_round.min(ROUND_COUNTED_MAX);
+        state.was_behind |= busy.length >= BEHIND_AFTER;
+        let steps =
+            if last_round > ROUND_TARGET { busy.round_steps / 2 } else { busy.round_steps + 1 };
+        busy.round_steps = steps.clamp(ROUND_STEPS_MIN, ROUND_STEPS_MAX);
+        state.free_steps = busy.round_steps;
+        while state.free_steps > 0
+            && let Some(admit) = busy.queue.pop_first()
+        {
+            // Sending fails if the connection was evicted or has timed out meanwhile.
+            if admit.send(()).is_ok() {
+                state.free_steps -= 1;
+            }
+        }
+        self.metrics.handshakes_waiting.set(busy.queue.len() as i64);
+        true
+    }
+
+    /// Closes the handshakes that would be served last, until at most `limit` are waiting.
+    pub(super) fn shed_beyond(&self, limit: usize) {
+        let Some(busy) = &mut self.state().busy else { return };
+        while busy.queue.len() > limit {
+            drop(busy.queue.pop_last());
+        }
+    }
+
+    /// Returns the number of handshakes that wait for a step.
+    pub(super) fn waiting(&self) -> usize {
+        self.state().busy.as_ref().map_or(0, |busy| busy.queue.len())
+    }
+
+    /// Returns whether handshakes arrive faster than the instance completes them.
+    pub(super) fn is_behind(&self) -> bool {
+        self.state().busy.as_ref().is_some_and(|busy| busy.length >= BEHIND_AFTER)
+    }
+
+    /// Returns whether the instance has been behind at any time since the last call.
+    pub(super) fn take_was_behind(&self) -> bool {
+        std::mem::take(&mut self.state().was_behind)
+    }
+
+    /// Completes when the next round begins.
+    pub(super) fn next_round(&self) -> Notified<'_> {
+        self.round_begun.notified()
+    }
+
+    fn state(&self) -> MutexGuard<'_, PacerState> {
+        mutex::lock(&self.state)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use tokio::{task::JoinSet, time::advance};
+
+    use super::*;
+
+    /// Starts 1,000 handshakes at once. Returns their pacer, their tasks and their steps so far.
+    fn rush() -> (Arc<HandshakePacer>, JoinSet<bool>, Arc<AtomicUsize>) {
+        let pacer = Arc::new(HandshakePacer::new(mpsc::channel(1).0.downgrade(), Metrics::new()));
+        let steps = Arc::new(AtomicUsize::new(0));
+        let handshakes = JoinSet::from_iter((0..1000).map(|_| {
+            let (pacer, steps) = (Arc::clone(&pacer), Arc::clone(&steps));
+            async move {
+                let is_admitted = pacer.admit_step(Source::of([192, 0, 2, 1].into()), 0).await;
+                steps.fetch_add(is_admitted.into(), Ordering::Relaxed);
+                is_admitted
+            }
+        }));
+        (pacer, handshakes, steps)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn other_tasks_run_between_rounds_and_a_short_burst_is_no_overload() {
+        let (pacer, _handshakes, steps) = rush();
+        let other_task = tokio::spawn(async move {
+            let mut seen = 0;
+            while seen < 1000 {
+                yield_now().await;
+                let before = std::mem::replace(&mut seen, steps.load(Ordering::Relaxed));
+                assert!(seen - before <= 2 * ROUND_STEPS_MAX, "{before} to {seen}");
+            }
+        });
+        other_task.await.unwrap();
+        assert!(!pacer.take_was_behind());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_rounds_are_an_overload_in_which_the_excess_is_shed() {
+        let (pacer, handshakes, steps) = rush();
+        while !pacer.is_behind() {
+            assert!(steps.load(Ordering::Relaxed) < 200, "slow rounds become small");
+            advance(Duration::from_millis(10)).await;
+        }
+        let excess = pacer.waiting() - 100;
+        pacer.shed_beyond(100);
+        let outcomes = handshakes.join_all().await;
+        assert_eq!(outcomes.iter().filter(|is_admitted| !**is_admitted).count(), excess);
+        sleep(Duration::from_secs(1)).await;
+        assert!(!pacer.is_behind() && pacer.take_was_behind() && !pacer.take_was_behind());
+    }
+}

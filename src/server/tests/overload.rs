@@ -1,0 +1,125 @@
+//! What clients see of an instance that is full, slow, or fuller than the other instances.
+
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
+
+use super::{
+    protocol_2::{SIGN_IN, V2Client, welcomed},
+    *,
+};
+use crate::{
+    base::{
+        ids::Timestamp,
+        keys::{MemberKey, PublicKeys},
+    },
+    registry::{IssuerSeed, Proposal, Registry, Rules},
+    wire::identity::{Identify, ProofSubject},
+};
+
+const PING: &str = r#"{"msg":"PING"}"#;
+
+/// Returns the messages that precede the answer to a PING.
+async fn messages_before_pong(client: &mut V2Client) -> Vec<serde_json::Value> {
+    client.say(PING).await;
+    let mut messages = Vec::new();
+    loop {
+        match client.hear().await["msg"].take() {
+            message if message == "PONG" => return messages,
+            message => messages.push(message),
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_full_instance_sends_the_newcomer_on_and_keeps_its_sessions() {
+    let mut bench = Bench::start(ServerOptions { connections_max: 3, ..ServerOptions::default() });
+    let members = [welcomed(&mut bench).await, welcomed(&mut bench).await];
+    let error = V2Client::start(&bench, SIGN_IN).await.hear().await;
+    assert_eq!((&error["code"], &error["retry"]), (&"NOT_READY".into(), &true.into()));
+    assert_eq!((bench.rejected("full"), bench.metrics.sessions_admitted.get()), (1, 2));
+    assert!(bench.commands.is_empty(), "the newcomer has cost no log entry");
+    for (mut member, _) in members {
+        assert!(messages_before_pong(&mut member).await.is_empty());
+    }
+}
+
+#[tokio::test]
+async fn a_settled_session_is_asked_to_move_once() {
+    let mut bench = Bench::start(ServerOptions::default());
+    let (mut client, _) = welcomed(&mut bench).await;
+    bench.outbox.allow_moves(5);
+    for expected in [&[][..], &[], &["MOVE"], &[]] {
+        assert_eq!(messages_before_pong(&mut client).await, expected);
+    }
+    assert_eq!(bench.outbox.allow_moves(0), 4);
+}
+
+#[tokio::test]
+async fn wait_is_sent_only_while_commits_make_progress() {
+    let mut registry = Registry::default();
+    let issuer = Command::SetIssuer(IssuerSeed::new([1; 32]));
+    let commands = vec![Command::Raise { rules: Rules::NEWEST }, issuer];
+    registry.apply(&Proposal { at: Timestamp(0), batch: None, commands });
+    let mut bench = Bench::with_replica(registry);
+    bench.outbox.set_rules(Rules::NEWEST);
+    let pair = Ed25519KeyPair::from_seed_unchecked(&[2; 32]).unwrap();
+    let signing = MemberKey(pair.public_key().as_ref().try_into().unwrap());
+    let subject = ProofSubject { chain: "", secret: "0123456789012345678901", seq: 7 };
+    let sign = |bytes: &[u8]| pair.sign(bytes).as_ref().try_into().unwrap();
+    let identify = Identify::new(PublicKeys { signing, nonce: 1 }, true, subject, sign).encode();
+    let request = SIGN_IN.replace('}', r#","caps":["ice","id"]}"#) + &identify;
+    let mut released = V2Client::start(&bench, &request.replace(r#","wait":true"#, "")).await;
+    let mut client = V2Client::start(&bench, &request).await;
+    for _ in 0..2 {
+        assert!(matches!(bench.command().await, Command::SignInWithKeys(_)));
+    }
+    bench.metrics.raft_proposals_committed.inc();
+    assert_eq!(client.hear().await["msg"], "WAIT");
+    // No further commit follows, so the next message is the timeout after five seconds.
+    assert_eq!(client.hear().await["code"], "NOT_READY");
+    assert_eq!(released.hear().await["code"], "NOT_READY");
+}
+
+/// Connects without letting the servers run, as if the connection had waited in the backlog.
+fn send_and_close(bench: &Bench, bytes: &[u8]) {
+    let mut client = std::net::TcpStream::connect(bench.addresses.chains[0].0).unwrap();
+    io::Write::write_all(&mut client, bytes).unwrap();
+}
+
+fn shed_as_gone(bench: &Bench) -> u64 {
+    bench.metrics.handshakes_shed.with_label_values(&["gone"]).get()
+}
+
+#[tokio::test]
+async fn a_tls_client_that_has_gone_gets_no_handshake_and_a_stalled_one_holds_up_nobody() {
+    let (bench, connector) = secure::start(ServerOptions::default());
+    let mut stalled = Vec::new();
+    for _ in 0..100 {
+        let mut client = bench.chain().await;
+        client.write_all(&[22, 3, 1]).await.unwrap();
+        stalled.push(client);
+    }
+    // Had these bytes reached the TLS library, it would have rejected them.
+    send_and_close(&bench, &[22; 64]);
+    let _served = secure::secure(&connector, bench.chain().await).await;
+    eventually("it is shed", || shed_as_gone(&bench) == 1).await;
+    assert_eq!(bench.rejected("tls"), 0);
+}
+
+#[tokio::test]
+async fn an_instance_that_is_behind_drops_abandoned_connects_but_no_leave() {
+    let mut bench = Bench::start(ServerOptions::default());
+    for _ in 0..60 {
+        send_and_close(&bench, SIGN_IN.as_bytes());
+        send_and_close(&bench, [SIGN_IN, r#"{"msg":"LEAVE"}"#].concat().as_bytes());
+    }
+    let _busy_thread = JoinSet::from_iter([async {
+        loop {
+            std::thread::sleep(Duration::from_millis(20));
+            tokio::task::yield_now().await;
+        }
+    }]);
+    for _ in 0..60 {
+        while !matches!(bench.command().await, Command::Leave { .. }) {}
+    }
+    assert!(shed_as_gone(&bench) > 0);
+}

@@ -1,0 +1,50 @@
+//! Gets a session its slot at this instance, and asks it to move when another has more room.
+
+use std::time::Duration;
+
+use super::state::V2Session;
+use crate::{
+    registry::SignIn,
+    server::{
+        admission::Applicant,
+        session::{Next, Session},
+    },
+};
+
+/// The PINGs before a session may be moved. A client pings as soon as it has resumed, and must not
+/// be sent on again at once.
+const SETTLED_AFTER_PINGS: u8 = 2;
+
+impl Session {
+    /// Returns how admission control is to treat a CONNECT, by this instance's replica.
+    pub(super) fn applicant(&self, request: &SignIn) -> Applicant {
+        // The awaited members spread over all instances but, at worst, the one that has failed.
+        let survivors = self.server.directory.borrow().others.len().max(1);
+        let applicant = self.server.read_replica(|registry, now| {
+            let Some(client) = registry.returning_client(&request.secret) else {
+                let awaited =
+                    if registry.is_recovering(now) { registry.awaited_members() } else { 0 };
+                return Some(Applicant::Newcomer { reserved: awaited as usize / survivors });
+            };
+            let previous = registry.account_of(client)?.session;
+            let is_here = previous.is_some_and(|it| it.instance == request.session.instance);
+            Some(if is_here { Applicant::Successor } else { Applicant::Member })
+        });
+        applicant.unwrap_or(Applicant::Newcomer { reserved: 0 })
+    }
+
+    /// Sends MOVE if this instance is to give up sessions. It is called at a PING, which shows that
+    /// the client is running, and spreads the moves over time without waking any session.
+    pub(super) async fn move_if_unbalanced(&self, state: &mut V2Session) -> Next {
+        if !state.is_welcomed || state.is_rebalanced {
+            return Next::Continue;
+        }
+        state.pings = state.pings.saturating_add(1);
+        if state.pings < SETTLED_AFTER_PINGS || !self.registration.take_move() {
+            return Next::Continue;
+        }
+        state.is_rebalanced = true;
+        self.server.metrics.sessions_rebalanced.inc();
+        self.send_move(Duration::ZERO).await
+    }
+}
