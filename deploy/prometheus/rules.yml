@@ -323,14 +323,27 @@ groups:
           runbook: deploy/RUNBOOK.md#a-bound-is-near
 
       - alert: EMNetChainConnectionsNearBound
+        # Instances before 0.5.0 do not export how many sessions fit.
         expr: |
           sum by (job, instance) (emnetchain_connections{listener!="http"})
-          / max by (job, instance) (emnetchain_connections_max > 0) > 0.8
+          / max by (job, instance) (emnetchain_sessions_max > 0 or emnetchain_connections_max > 0) > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of connections_max is in use"
+          summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of the sessions that fit are in use"
           runbook: deploy/RUNBOOK.md#a-bound-is-near
+
+      - alert: EMNetChainNoRoomForFailover
+        # The divisor is the room that is left without the largest instance. It is 0 for a single
+        # instance, which has no failover.
+        expr: |
+          sum by (job) (emnetchain_sessions_admitted)
+          / (sum by (job) (emnetchain_sessions_max) - max by (job) (emnetchain_sessions_max) > 0) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: after the loss of an instance, the others would be {{ $value | humanizePercentage }} full"
+          runbook: deploy/RUNBOOK.md#no-room-for-a-failover
 
       - alert: EMNetChainRelayNearBound
         # Both bounds are 0 at an instance without the built-in relay.

@@ -563,8 +563,45 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: a, severity: warning}
             exp_annotations:
-              summary: "a: 85% of connections_max is in use"
+              summary: "a: 85% of the sessions that fit are in use"
               runbook: deploy/RUNBOOK.md#a-bound-is-near
+
+  - name: the bound of an instance is the number of sessions that fit
+    interval: 1m
+    input_series:
+      - {series: 'emnetchain_connections{job="emnetchain",instance="a",listener="chain"}', values: '735x10'}
+      - {series: 'emnetchain_connections_max{job="emnetchain",instance="a"}', values: '1000x10'}
+      - {series: 'emnetchain_sessions_max{job="emnetchain",instance="a"}', values: '875x10'}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: EMNetChainConnectionsNearBound
+        exp_alerts:
+          - exp_labels: {job: emnetchain, instance: a, severity: warning}
+            exp_annotations:
+              summary: "a: 84% of the sessions that fit are in use"
+              runbook: deploy/RUNBOOK.md#a-bound-is-near
+
+  - name: three instances alert above two thirds of their sessions, and a single instance never does
+    interval: 1m
+    input_series:
+      - {series: 'emnetchain_sessions_admitted{job="emnetchain",instance="a"}', values: '700x14 580x10'}
+      - {series: 'emnetchain_sessions_max{job="emnetchain",instance="a"}', values: '875x25'}
+      - {series: 'emnetchain_sessions_admitted{job="emnetchain",instance="b"}', values: '700x14 580x10'}
+      - {series: 'emnetchain_sessions_max{job="emnetchain",instance="b"}', values: '875x25'}
+      - {series: 'emnetchain_sessions_admitted{job="emnetchain",instance="c"}', values: '700x14 580x10'}
+      - {series: 'emnetchain_sessions_max{job="emnetchain",instance="c"}', values: '875x25'}
+      - {series: 'emnetchain_sessions_admitted{job="single",instance="d"}', values: '700x14 580x10'}
+      - {series: 'emnetchain_sessions_max{job="single",instance="d"}', values: '875x25'}
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: EMNetChainNoRoomForFailover
+        exp_alerts:
+          - exp_labels: {job: emnetchain, severity: warning}
+            exp_annotations:
+              summary: "emnetchain: after the loss of an instance, the others would be 120% full"
+              runbook: deploy/RUNBOOK.md#no-room-for-a-failover
+      - eval_time: 17m
+        alertname: EMNetChainNoRoomForFailover
 
   - name: a relay alerts before either bound and clears, unless it is off
     interval: 1m
