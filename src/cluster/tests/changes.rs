@@ -176,6 +176,26 @@ async fn the_leadership_goes_to_one_that_is_there_and_has_caught_up() {
     expect(only, remove(only.id.0), false, &["is the only voter; promote another one first"]).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_commits_an_entry_before_it_changes_the_membership() {
+    runtime::follow_seed(18);
+    let wires = Wires::default();
+    let three = found(&wires, &[1, 2, 3]).await;
+    lead(&three, 1).await;
+    seconds(2.0).await;
+    // The next leader gets a lease from its heartbeats, but cannot commit its first entry.
+    wires.0.lock().unwrap().blocks_entries = true;
+    let leader = &three[lead(&three, 2).await];
+    let membership = || *leader.raft.metrics().borrow_watched().membership_config.log_id();
+    let before = membership();
+    let unblock = async {
+        seconds(2.0).await;
+        assert_eq!(membership(), before, "a membership entry was appended too early");
+        wires.0.lock().unwrap().blocks_entries = false;
+    };
+    tokio::join!(expect(leader, remove(3), true, &["instance 3 is no longer a member"]), unblock);
+}
+
 /// Leaves the cluster in joint consensus.
 async fn break_off_removal(leader: &Instance, id: u64) {
     let mut states = leader.raft.metrics();

@@ -134,6 +134,8 @@ struct Wired {
     cut: BTreeSet<Way>,
     /// Ways on which the far end does not believe the name of the near one.
     distrusted: BTreeSet<Way>,
+    /// Whether new connections for entries fail, while votes and heartbeats get through.
+    blocks_entries: bool,
     /// A connection breaks when its sender is dropped.
     open: Vec<(Way, oneshot::Sender<()>)>,
     /// The round trip to each instance that is far from the others.
@@ -196,7 +198,7 @@ impl Transport for Wire {
         &self,
         target: InstanceId,
         member: &Member,
-        _: Lane,
+        lane: Lane,
     ) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let (wires, from, address) = (self.0.clone(), self.1, member.raft_addr.clone());
         Box::pin(async move {
@@ -205,7 +207,7 @@ impl Transport for Wire {
                 sleep(round_trip).await; // TCP
             }
             let (listening, is_cut) = wires.find(from, &address);
-            if is_cut {
+            if is_cut || (lane == Lane::Append && wires.0.lock().unwrap().blocks_entries) {
                 seconds(0.4).await;
                 return Err(io::Error::new(io::ErrorKind::TimedOut, "no connection in time"));
             }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use openraft::{
-    ChangeMembers, Raft,
+    ChangeMembers, Precondition, Raft, ServerState,
     async_runtime::WatchReceiver,
     errors::{ChangeMembershipError, ClientWriteError, ForwardReason, RaftError},
 };
@@ -27,7 +27,7 @@ use crate::{
     },
     storage::{
         RegistryView, StateMachine,
-        raft_types::{Member, TypeConfig},
+        raft_types::{LeaderId, Member, TypeConfig},
     },
 };
 
@@ -295,6 +295,28 @@ fn not_a_member(raft: &Raft<TypeConfig, StateMachine>, id: u64) -> ChangeError {
     ChangeError::Refused(format!("{id} is not a member; members are {}", members.join(", ")))
 }
 
+fn leader_replaced() -> ChangeError {
+    ChangeError::Unknown("the leader was replaced meanwhile".to_owned())
+}
+
+/// Returns this leader's id once it has committed an entry of its own, and `None` until then.
+///
+/// A membership change must wait for that, and the pinned openraft does not. An earlier leader may
+/// have left a different, uncommitted membership on other instances. Until this leader commits an
+/// entry, those instances can still win an election, with a quorum that need not overlap the
+/// quorum of the new membership.
+fn established_leader(
+    raft: &Raft<TypeConfig, StateMachine>,
+) -> Result<Option<LeaderId>, ChangeError> {
+    let states = raft.metrics();
+    let now = states.borrow_watched();
+    if now.state != ServerState::Leader {
+        return Err(leader_replaced());
+    }
+    let author = now.local_committed.map(|id| *id.committed_leader_id());
+    Ok(author.filter(|author| *author == now.vote.leader_id))
+}
+
 pub(in crate::cluster) async fn apply(
     raft: &Raft<TypeConfig, StateMachine>,
     change: ChangeMembers<u64, Member>,
@@ -308,7 +330,13 @@ pub(in crate::cluster) async fn apply(
                 "the leader, instance {me}, is being removed; repeat this when another one leads"
             )));
         }
-        return match raft.change_membership(change.clone(), false).await {
+        let Some(committed_leader_id) = established_leader(raft)? else {
+            sleep(PAUSE).await;
+            continue;
+        };
+        // The check above is void if this instance is elected again before it appends an entry.
+        let same_leader = [Precondition::CommittedLeaderId { committed_leader_id }];
+        return match raft.change_membership_if(change.clone(), false, same_leader).await {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
                 ChangeMembershipError::InProgress(_)
@@ -328,7 +356,7 @@ pub(in crate::cluster) async fn apply(
                 continue;
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                Err(ChangeError::Unknown("the leader was replaced meanwhile".to_owned()))
+                Err(leader_replaced())
             }
             Err(error) => Err(ChangeError::Unknown(error.to_string())),
         };
