@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use super::{
     ServeError, Service, failed,
     request_loop::{IN_FLIGHT_MAX, RequestHandler},
+    without_later_commit,
 };
 use crate::{
     cluster::{
@@ -75,7 +76,7 @@ impl RequestHandler for Appends<'_> {
         // The channel has room for every request in flight. It closes only when raft stops, which
         // the next response reports.
         self.taken.push_back((id, rpc.vote));
-        let _ = self.session.requests.try_send(rpc);
+        let _ = self.session.requests.try_send(without_later_commit(rpc));
         Ok(())
     }
 

@@ -10,7 +10,9 @@ use openraft::{
 };
 use tokio::time::timeout;
 
-use super::{ServeError, Service, ServiceOptions, failed, request_loop::RequestHandler};
+use super::{
+    ServeError, Service, ServiceOptions, failed, request_loop::RequestHandler, without_later_commit,
+};
 use crate::{
     base::ids::InstanceId,
     cluster::{
@@ -84,6 +86,7 @@ impl Service {
             return Response::Contradicted(fault.to_string());
         }
         self.observe_leader(&rpc);
+        let rpc = without_later_commit(rpc);
         self.0.raft.append_entries(rpc).await.map_or_else(failed, Response::AppendEntries)
     }
 

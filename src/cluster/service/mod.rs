@@ -240,6 +240,19 @@ impl Drop for ConnectionGauge {
     }
 }
 
+/// Removes a commit index that belongs to a later leader than the request's vote.
+///
+/// The pinned openraft can send such a request if the sender is elected again while a replication
+/// task of its earlier term still runs. A follower in that earlier term would then apply all the
+/// entries that it has from that term, including those that were overwritten since.
+fn without_later_commit(
+    mut rpc: AppendEntriesRequest<TypeConfig>,
+) -> AppendEntriesRequest<TypeConfig> {
+    let sender = rpc.vote.leader_id;
+    rpc.leader_commit = rpc.leader_commit.filter(|id| *id.committed_leader_id() <= sender);
+    rpc
+}
+
 fn failed(why: impl ToString) -> Response {
     Response::Failed(why.to_string())
 }

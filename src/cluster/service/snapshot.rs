@@ -3,7 +3,10 @@
 
 use std::{io, time::Duration};
 
-use openraft::{Raft, RaftMetrics, storage::Snapshot, vote::RaftLeaderId as _};
+use openraft::{
+    Raft, RaftMetrics, errors::RaftError, raft::AppendEntriesRequest, storage::Snapshot,
+    vote::RaftLeaderId as _,
+};
 use tokio::{
     io::{AsyncRead, AsyncWriteExt as _},
     time::timeout,
@@ -19,7 +22,7 @@ use crate::{
     storage::{
         SnapshotDraft, SnapshotInbox, StateMachine, StorageError,
         fault::FaultReporter,
-        raft_types::{TypeConfig, Vote},
+        raft_types::{LogId, TypeConfig, Vote},
     },
 };
 
@@ -116,6 +119,20 @@ async fn catch_up(raft: &Raft<TypeConfig, StateMachine>) {
     }
 }
 
+/// Gives raft a heartbeat from the snapshot's sender that reports the snapshot's last entry as
+/// committed. That is true of every snapshot, and raft commits only the entries that it has matched
+/// with this sender. The pinned openraft responds once everything in the log is synced.
+async fn commit_and_sync(
+    raft: &Raft<TypeConfig, StateMachine>,
+    vote: Vote,
+    last: Option<LogId>,
+) -> Result<(), RaftError<TypeConfig>> {
+    let heartbeat =
+        AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: last };
+    // A rejection means that the sender was replaced; its snapshot or its next request finds out.
+    raft.append_entries(heartbeat).await.map(drop)
+}
+
 async fn install(
     raft: Raft<TypeConfig, StateMachine>,
     faults: FaultReporter,
@@ -136,7 +153,18 @@ async fn install(
         return Response::Failed("the snapshot is of a later term than its sender".to_owned());
     }
     catch_up(&raft).await;
-    match raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await {
+    let last = meta.last_log_id;
+    let installing = async {
+        // openraft mishandles a snapshot that covers uncommitted entries of the same leader, and
+        // `catch_up` may have timed out. If the log reaches `last`, raft now skips the snapshot.
+        commit_and_sync(&raft, vote, last).await?;
+        let response = raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await?;
+        // openraft acknowledges a skipped snapshot at once, even if entries that arrived since the
+        // first sync are only in memory. The leader takes the response to mean that they are
+        // durable.
+        commit_and_sync(&raft, vote, last).await.map(|()| response)
+    };
+    match installing.await {
         Ok(response) => Response::Snapshot(response),
         Err(error) => Response::Failed(error.to_string()),
     }

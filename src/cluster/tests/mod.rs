@@ -7,6 +7,7 @@ mod changes;
 mod consistency;
 mod diagnosis;
 mod elections;
+mod follower_guards;
 mod handshake;
 mod hangups;
 mod incarnations;
