@@ -289,7 +289,14 @@ impl RaftLogReader<TypeConfig> for LogReader {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        self.read(start, end, self.sizes.read_bytes).await
+        let mut entries = self.read(start, end, self.sizes.read_bytes).await?;
+        // openraft may purge while a replication task that it has closed still reads. That task
+        // would send the remaining entries as if they began at `start`, and the follower would
+        // exit over the gap. For an empty result it sends a heartbeat instead.
+        if entries.first().is_some_and(|first| first.log_id.index != start) {
+            entries.clear();
+        }
+        Ok(entries)
     }
 
     /// In steps, so that catching up after a start does not hold the whole log in memory.
