@@ -24,6 +24,10 @@ use crate::platform;
 /// Connections that the kernel completes before they are accepted.
 const BACKLOG: i32 = 4096;
 
+/// The backlog of an overloaded listener. Even a slow instance accepts this many connections before
+/// their clients time out.
+pub(crate) const SHORT_BACKLOG: i32 = 32;
+
 /// The size of one receive buffer, which holds a datagram or several coalesced ones from one
 /// sender. Untouched pages cost no memory.
 const BUFFER_BYTES: usize = 1 << 16;
@@ -50,6 +54,13 @@ pub fn listen(
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
     TcpListener::from_std(socket.into())
+}
+
+/// Shortens a listener's backlog, or restores it. The kernel drops the connection attempts beyond
+/// the backlog at almost no cost, and their clients retransmit them or try another instance.
+pub(crate) fn set_short_backlog(listener: &TcpListener, is_short: bool) {
+    // On a system that cannot change it, connections only wait longer.
+    let _ = SockRef::from(listener).listen(if is_short { SHORT_BACKLOG } else { BACKLOG });
 }
 
 fn open(address: SocketAddr, kind: Type, protocol: Protocol) -> io::Result<Socket> {

@@ -87,7 +87,13 @@ impl Acceptor {
         let drained = reached(&mut phase, Phase::Drained);
         pin!(drained);
         let mut backoff = AcceptBackoff::default();
+        let mut was_crowded = false;
         loop {
+            let is_crowded = self.factory.server.handshakes.is_crowded();
+            if is_crowded != was_crowded {
+                listen::set_short_backlog(&self.listener, is_crowded);
+                was_crowded = is_crowded;
+            }
             let next = self.next();
             pin!(next);
             let accepted = loop {

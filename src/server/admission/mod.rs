@@ -151,7 +151,8 @@ impl Admission {
     ///
     /// The same holds for a handshake that waits for its step, so a short burst stays in the
     /// kernel's backlog and loses nothing. But that backlog is first in, first out. Once the
-    /// instance is behind, connections are accepted at once, and the pacer chooses among them.
+    /// instance is behind, connections are accepted while the pacer's queue has room, and the pacer
+    /// chooses among them.
     pub(super) async fn wait_for_capacity(&self) -> sync::MutexGuard<'_, ()> {
         let guard = self.accept_lock.lock().await;
         loop {
@@ -163,15 +164,16 @@ impl Admission {
                 let caps = self.caps(&state, false);
                 let share = caps.silent_of(caps.all.min(caps.source).min(caps.network));
                 let mut unread = state.unpolled;
+                let mut has_room = state.closing < CLOSING_MAX;
                 if self.handshakes.is_behind() {
                     // The other half is for the handshakes that have begun, and wait for their
                     // clients. New connections would otherwise evict them within a round trip.
                     let silent_room = caps.silent.min(caps.all.saturating_sub(state.slots.len()));
-                    self.handshakes.shed_beyond(silent_room / 2);
+                    has_room &= self.handshakes.make_room((silent_room / 2).max(1));
                 } else {
                     unread += self.handshakes.waiting();
                 }
-                if state.closing < CLOSING_MAX && unread < share.clamp(1, UNSEEN_MAX) {
+                if has_room && unread < share.clamp(1, UNSEEN_MAX) {
                     return guard;
                 }
             }

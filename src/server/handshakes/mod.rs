@@ -94,6 +94,8 @@ struct BusyPeriod {
     length: Duration,
     round_steps: usize,
     idle_rounds: u32,
+    /// Whether the queue has been full since it was last empty.
+    was_full: bool,
     /// Sending admits a step, and dropping the sender sheds the handshake.
     queue: HandshakeQueue<oneshot::Sender<()>>,
 }
@@ -120,6 +122,7 @@ impl HandshakePacer {
                     length: Duration::ZERO,
                     round_steps: ROUND_STEPS_INITIAL,
                     idle_rounds: 0,
+                    was_full: false,
                     queue: HandshakeQueue::default(),
                 }
             });
@@ -177,16 +180,29 @@ impl HandshakePacer {
                 state.free_steps -= 1;
             }
         }
+        busy.was_full &= busy.queue.len() > 0;
         self.metrics.handshakes_waiting.set(busy.queue.len() as i64);
         true
     }
 
-    /// Closes the handshakes that would be served last, until at most `limit` are waiting.
-    pub(super) fn shed_beyond(&self, limit: usize) {
-        let Some(busy) = &mut self.state().busy else { return };
-        while busy.queue.len() > limit {
-            drop(busy.queue.pop_last());
+    /// Closes the excess handshakes of flooding sources until fewer than `limit` handshakes are
+    /// waiting. Returns false if the queue stays full, because no source has more than its share.
+    /// Exchanging one such client for another would gain nothing, and cost both a connection.
+    pub(super) fn make_room(&self, limit: usize) -> bool {
+        let Some(busy) = &mut self.state().busy else { return true };
+        while busy.queue.len() >= limit {
+            if busy.queue.pop_excess().is_none() {
+                busy.was_full = true;
+                return false;
+            }
         }
+        true
+    }
+
+    /// Returns whether the listeners are to leave the excess of a crowd to the kernel. That would
+    /// be wrong in a flood, because the kernel drops connections regardless of their sources.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.state().busy.as_ref().is_some_and(|busy| busy.was_full && !busy.queue.has_excess())
     }
 
     /// Returns the number of handshakes that wait for a step.
@@ -222,14 +238,16 @@ mod tests {
 
     use super::*;
 
-    /// Starts 1,000 handshakes at once. Returns their pacer, their tasks and their steps so far.
-    fn rush() -> (Arc<HandshakePacer>, JoinSet<bool>, Arc<AtomicUsize>) {
+    /// Starts 1,000 handshakes at once, from this many sources. Returns their pacer, their tasks
+    /// and their steps so far.
+    fn rush(sources: u32) -> (Arc<HandshakePacer>, JoinSet<bool>, Arc<AtomicUsize>) {
         let pacer = Arc::new(HandshakePacer::new(mpsc::channel(1).0.downgrade(), Metrics::new()));
         let steps = Arc::new(AtomicUsize::new(0));
-        let handshakes = JoinSet::from_iter((0..1000).map(|_| {
+        let handshakes = JoinSet::from_iter((0..1000).map(|number| {
+            let source = Source::of((0xc612_0000 + number % sources).to_be_bytes().into());
             let (pacer, steps) = (Arc::clone(&pacer), Arc::clone(&steps));
             async move {
-                let is_admitted = pacer.admit_step(Source::of([192, 0, 2, 1].into()), 0).await;
+                let is_admitted = pacer.admit_step(source, 0).await;
                 steps.fetch_add(is_admitted.into(), Ordering::Relaxed);
                 is_admitted
             }
@@ -239,7 +257,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn other_tasks_run_between_rounds_and_a_short_burst_is_no_overload() {
-        let (pacer, _handshakes, steps) = rush();
+        let (pacer, _handshakes, steps) = rush(1);
         let other_task = tokio::spawn(async move {
             let mut seen = 0;
             while seen < 1000 {
@@ -254,16 +272,27 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_rounds_are_an_overload_in_which_the_excess_is_shed() {
-        let (pacer, handshakes, steps) = rush();
+        let (pacer, handshakes, steps) = rush(1);
         while !pacer.is_behind() {
             assert!(steps.load(Ordering::Relaxed) < 200, "slow rounds become small");
             advance(Duration::from_millis(10)).await;
         }
         let excess = pacer.waiting() - 100;
-        pacer.shed_beyond(100);
+        assert!(pacer.make_room(101) && !pacer.is_crowded());
         let outcomes = handshakes.join_all().await;
         assert_eq!(outcomes.iter().filter(|is_admitted| !**is_admitted).count(), excess);
         sleep(Duration::from_secs(1)).await;
         assert!(!pacer.is_behind() && pacer.take_was_behind() && !pacer.take_was_behind());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_crowd_that_fills_the_queue_is_held_back_and_not_shed() {
+        let (pacer, handshakes, _) = rush(1000);
+        while pacer.waiting() < 200 {
+            yield_now().await;
+        }
+        assert!(!pacer.make_room(100) && pacer.is_crowded());
+        assert!(handshakes.join_all().await.into_iter().all(|is_admitted| is_admitted));
+        assert!(pacer.make_room(100) && !pacer.is_crowded());
     }
 }

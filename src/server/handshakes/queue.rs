@@ -83,8 +83,17 @@ impl<T> HandshakeQueue<T> {
         self.waiting.pop_first().map(|(_, handshake)| handshake)
     }
 
-    /// Removes the handshake that would be served last.
-    pub(in crate::server) fn pop_last(&mut self) -> Option<T> {
+    /// Returns whether any handshake is *excess*: not the first of its source in its period.
+    pub(super) fn has_excess(&self) -> bool {
+        let last = self.waiting.last_key_value().map(|((priority, _), _)| *priority);
+        matches!(last, Some(HandshakePriority::New { rank_in_source: 1.., .. }))
+    }
+
+    /// Removes the excess handshake that would be served last.
+    pub(super) fn pop_excess(&mut self) -> Option<T> {
+        if !self.has_excess() {
+            return None;
+        }
         self.waiting.pop_last().map(|(_, handshake)| handshake)
     }
 }
@@ -112,6 +121,7 @@ mod tests {
         let [a, b, c, d] = ["203.0.113.1", "203.0.113.2", "203.0.113.3", "203.0.113.4"];
         let mut queue = queue(&[(a, 0), (b, 50), (c, 500), (d, 550)]);
         queue.push_begun(4);
+        assert_eq!(queue.pop_excess(), None);
         assert_eq!(served(queue), [4, 2, 3, 0, 1]);
     }
 
@@ -121,7 +131,7 @@ mod tests {
         for [a, b, c] in [["203.0.113.66"; 3], site] {
             let [early, late] = [("198.51.100.1", 0), ("198.51.100.2", 530)];
             let mut queue = queue(&[early, (a, 500), (b, 510), (c, 520), late]);
-            assert_eq!(queue.pop_last(), Some(3));
+            assert_eq!(queue.pop_excess(), Some(3));
             assert_eq!(served(queue), [1, 4, 0, 2]);
         }
     }

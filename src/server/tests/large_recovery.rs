@@ -2,7 +2,8 @@
 //!
 //! The handshake queue and the registry are the real code, and the clients have the timers of the
 //! client libraries. The instance's thread is a clock that advances by a measured cost for each
-//! connection and for each resume. The network has no delay, and commits take no time.
+//! connection and for each resume. The network has no delay, commits take no time, and a dropped
+//! connection attempt is not retransmitted.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -17,6 +18,7 @@ use crate::{
         clock::{self, Instant},
         ids::{InstanceId, Source},
     },
+    net::listen::SHORT_BACKLOG,
     registry::{Command, Rules, tests::recovery::RestartedCrowd},
     server::{
         handshakes::{BEHIND_AFTER, queue::HandshakeQueue},
@@ -31,10 +33,10 @@ const KERNEL_BACKLOG: usize = 4096;
 const WAITING_MAX: usize = 2048;
 
 /// The connections that the listener accepts in a round of the smallest size, which is one resume.
-const ACCEPTS_PER_RESUME: usize = 16;
+const ACCEPTS_PER_RESUME: usize = 32;
 
 /// The CPU time to accept a connection and close it unserved.
-const CONNECTION_COST: Duration = Duration::from_micros(30);
+const CONNECTION_COST: Duration = Duration::from_micros(80);
 
 #[derive(Default)]
 struct SimulatedClient {
@@ -54,6 +56,7 @@ struct SimulatedClients {
     /// The end of a backoff, or the timeout of the connection with this number.
     timers: BTreeSet<(Instant, usize, Option<u64>)>,
     backlog: VecDeque<(usize, u64)>,
+    backlog_max: usize,
     dials: u64,
     rng: SmallRng,
 }
@@ -66,6 +69,7 @@ impl SimulatedClients {
             clients: (0..count).map(|_| SimulatedClient::default()).collect(),
             timers: (0..count).map(|client| (dial_at(client), client, None)).collect(),
             backlog: VecDeque::new(),
+            backlog_max: KERNEL_BACKLOG,
             dials: 0,
             rng: SmallRng::seed_from_u64(1),
         }
@@ -102,7 +106,7 @@ impl SimulatedClients {
                 continue;
             }
             self.timers.insert((at + timeout, number, Some(self.dials)));
-            if self.backlog.len() < KERNEL_BACKLOG {
+            if self.backlog.len() < self.backlog_max {
                 self.backlog.push_back((number, self.dials));
             }
         }
@@ -119,14 +123,14 @@ fn recover(mut crowd: RestartedCrowd, members: usize, resume_cost: Duration) -> 
     let mut awaited = members;
     while awaited > 0 {
         clients.run_timers(restarted_at + elapsed, true);
-        for _ in 0..ACCEPTS_PER_RESUME {
+        for _ in 0..ACCEPTS_PER_RESUME.min(WAITING_MAX - queue.len()) {
             let Some(connection) = clients.backlog.pop_front() else { break };
             let address = Ipv4Addr::from_bits(0x0b00_0000 + connection.0 as u32);
             queue.push_new(Source::of(address.into()), elapsed, connection);
             elapsed += CONNECTION_COST;
         }
-        while queue.len() > WAITING_MAX {
-            clients.close(queue.pop_last().unwrap(), restarted_at + elapsed);
+        if queue.len() == WAITING_MAX {
+            clients.backlog_max = SHORT_BACKLOG as usize;
         }
         match queue.pop_first() {
             Some(connection) if clients.is_waiting(connection) => {
@@ -139,6 +143,7 @@ fn recover(mut crowd: RestartedCrowd, members: usize, resume_cost: Duration) -> 
             None => {
                 elapsed = clients.timers.first().unwrap().0 - restarted_at;
                 idle_at = elapsed;
+                clients.backlog_max = KERNEL_BACKLOG;
             }
         }
         if elapsed >= idle_at + BEHIND_AFTER && elapsed >= reported_at + REPORT_INTERVAL {

@@ -192,7 +192,8 @@ metrics! {
     /// New connections whose handshakes are waiting for CPU time.
     handshakes_waiting: IntGauge = "emnetchain_handshakes_waiting";
     /// New connections that were closed without completing their handshakes, by reason: gone (the
-    /// client had given up), overload (too many handshakes were waiting). Their clients retry.
+    /// client had given up), overload (the queue was full, and their source had more than its
+    /// share). Their clients retry.
     handshakes_shed: IntCounterVec = "emnetchain_handshakes_shed_total" ["reason"];
     /// Connections accepted, by listener.
     accepted: IntCounterVec = "emnetchain_accepted_total" ["listener"];
