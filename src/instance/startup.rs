@@ -62,6 +62,7 @@ impl Instance {
         let mut background = JoinSet::new();
         let members =
             Arc::new(MemberLists::new(Box::new(view.clone()), live.member_list, metrics.clone()));
+        background.spawn(Arc::clone(&members).run());
         listeners.servers.offer_members(Arc::clone(&members));
         listeners.servers.configure_rooms(live.rooms.clone());
         listeners.servers.configure_web(live.web);

@@ -1,5 +1,5 @@
 //! The write side of a client connection and the command queue of its session, shared by the
-//! dispatcher and the session's task.
+//! dispatcher, the task that pushes its member list, and the session's task.
 //!
 //! The dispatcher writes answers directly to the socket, so bytes leave in the order of effects,
 //! even across connections. Only buffered bytes and follow-up actions are left to the task, which
@@ -60,6 +60,8 @@ struct State {
     unsent: Vec<u8>,
     /// The oldest first; there are never more than a few.
     commands: Vec<SessionCommand>,
+    /// Whether the session's last message was written or buffered.
+    is_closing: bool,
     /// Whether the FIN was sent.
     is_finished: bool,
     /// The session's task, while it waits for a command.
@@ -150,6 +152,21 @@ impl Connection {
         // The signals that wait would follow the FIN.
         state.signals = None;
         matches!(state.write(&self.stream, message, true), Outcome::Written | Outcome::Buffered)
+    }
+
+    /// Writes part of a member list without waking the session's task, and discards it if it would
+    /// follow the last message. Returns false if the task must flush it, and `None` if the write
+    /// failed or the buffer is full.
+    pub(super) fn send_chunk(&self, chunk: &[u8]) -> Option<bool> {
+        let mut state = self.state();
+        if state.is_closing {
+            return Some(true);
+        }
+        match state.write(&self.stream, chunk, false) {
+            Outcome::Written => Some(true),
+            Outcome::Buffered => Some(false),
+            Outcome::Failed | Outcome::Overflowed => None,
+        }
     }
 
     fn write(&self, message: &[u8], next: SessionCommand) -> Result<(), Overflow> {
@@ -334,6 +351,7 @@ impl State {
         if self.counted_bytes() + message.len() > UNSENT_BYTES_MAX {
             return Outcome::Overflowed;
         }
+        self.is_closing |= is_last;
         let mut rest = message;
         if self.unsent.is_empty() {
             let written = match is_last {
@@ -376,7 +394,7 @@ impl State {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -388,7 +406,7 @@ mod tests {
 
     /// A socket that accepts a limited number of bytes.
     #[derive(Clone, Debug, Default)]
-    struct FakeSocket {
+    pub(in crate::server) struct FakeSocket {
         room: Arc<Mutex<usize>>,
         taken: Arc<Mutex<Vec<u8>>>,
         fins: Arc<Mutex<usize>>,
@@ -396,15 +414,15 @@ mod tests {
     }
 
     impl FakeSocket {
-        fn connection(&self) -> Connection {
+        pub(in crate::server) fn connection(&self) -> Connection {
             Connection::new(Box::new(self.clone()))
         }
 
-        fn set_capacity(&self, bytes: usize) {
+        pub(in crate::server) fn set_capacity(&self, bytes: usize) {
             *self.room.lock().unwrap() = bytes;
         }
 
-        fn taken(&self) -> String {
+        pub(in crate::server) fn taken(&self) -> String {
             String::from_utf8(std::mem::take(&mut self.taken.lock().unwrap())).unwrap()
         }
     }

@@ -225,7 +225,15 @@ impl<'a> ListMessage<'a> {
     }
 }
 
+#[cfg(test)]
+thread_local! {
+    /// The messages that this thread has encoded, for tests that count work.
+    pub(crate) static LINES_ENCODED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 pub(super) fn to_line(message: &impl Serialize) -> String {
+    #[cfg(test)]
+    LINES_ENCODED.set(LINES_ENCODED.get() + 1);
     serde_json::to_string(message).expect("strings and numbers encode") + "\n"
 }
 

@@ -1,61 +1,72 @@
-//! Sends pages of the member list, on request and to subscribers.
+//! Answers requests for the member list, and finishes the pushed pages that need the session.
+
+use std::sync::Arc;
 
 use super::state::V2Session;
 use crate::{
     server::{
-        members::{MemberLists, PageProgress},
+        members::{PageRecipient, PageStop, SessionPage, Subscription},
         session::{Next, Session},
     },
     wire::members::{ListMessage, PageRefusal, PageRequest},
 };
 
 impl Session {
+    /// Answers a request, and starts, continues or ends the session's subscription.
     pub(super) async fn answer_members(&self, request: PageRequest, state: &mut V2Session) -> Next {
-        let Some(lists) = &self.server.members else {
-            return self.refuse_page(PageRefusal::Off, state).await;
+        // The request may have crossed a pushed page, and pages must not interleave.
+        if !matches!(self.finish_push(state).await, Next::Continue) {
+            return Next::Lost;
+        }
+        let previous = state.subscription.take().filter(|_| request.watch && request.from > 0);
+        let subscription = match self.subscription_for(request, previous) {
+            Ok(subscription) => subscription,
+            Err(why) => return self.refuse_page(why, state).await,
         };
-        let page = match self.registration.is_unavailable() {
-            true => Err(PageRefusal::Unavailable),
-            false => lists.begin_page(self.session(), request, &mut state.subscription),
-        };
-        match page {
-            Ok(page) => self.send_page(lists, page, "answered", state).await,
+        match self.finish_page(subscription.answer(request).await).await {
+            Ok(next) => {
+                state.subscription = request.watch.then_some(subscription);
+                next
+            }
             Err(why) => self.refuse_page(why, state).await,
         }
     }
 
-    pub(super) async fn push_members(&self, state: &mut V2Session) -> Next {
-        let (Some(lists), Some(subscription)) = (&self.server.members, &mut state.subscription)
-        else {
+    pub(super) async fn finish_push(&self, state: &mut V2Session) -> Next {
+        let Some(page) = state.subscription.as_ref().and_then(|it| it.take_stopped_push()) else {
             return Next::Continue;
         };
-        let page = subscription.begin_push();
-        self.send_page(lists, page, "pushed", state).await
+        match self.finish_page(page).await {
+            Ok(next) => next,
+            Err(why) => self.refuse_page(why, state).await,
+        }
     }
 
-    async fn send_page(
+    fn subscription_for(
         &self,
-        lists: &MemberLists,
-        mut page: PageProgress,
-        outcome: &'static str,
-        state: &mut V2Session,
-    ) -> Next {
-        page.is_state_off = self.server.rooms.options().is_state_off;
-        while !page.is_complete {
-            let subscription = state.subscription.as_deref_mut();
-            let chunk = match lists.next_chunk(self.session(), &mut page, subscription) {
-                Ok(chunk) if chunk.is_empty() => break,
-                Ok(chunk) => chunk,
-                Err(why) => return self.refuse_page(why, state).await,
-            };
-            if page.is_complete {
-                self.server.metrics.member_pages.with_label_values(&[outcome]).inc();
-            }
-            if !matches!(self.send(&chunk).await, Next::Continue) {
-                return Next::Lost;
-            }
+        request: PageRequest,
+        previous: Option<Box<Subscription>>,
+    ) -> Result<Box<Subscription>, PageRefusal> {
+        let lists = self.server.members.as_ref().ok_or(PageRefusal::Off)?;
+        if self.registration.is_unavailable() {
+            return Err(PageRefusal::Unavailable);
         }
-        Next::Continue
+        if let Some(previous) = previous {
+            return Ok(previous);
+        }
+        let (connection, rooms) = (Arc::clone(&self.connection), Arc::clone(&self.server.rooms));
+        lists.subscribe(PageRecipient { session: self.session(), connection, rooms }, request)
+    }
+
+    async fn finish_page(&self, mut page: SessionPage<'_>) -> Result<Next, PageRefusal> {
+        while page.written == Err(PageStop::Blocked) && self.flushed().await {
+            page.write();
+        }
+        match page.written {
+            Ok(()) => Ok(Next::Continue),
+            Err(PageStop::Blocked | PageStop::Broken) => Ok(Next::Lost),
+            Err(PageStop::Refused(why)) => Err(why),
+        }
     }
 
     async fn refuse_page(&self, why: PageRefusal, state: &mut V2Session) -> Next {

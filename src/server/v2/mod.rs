@@ -93,7 +93,7 @@ enum V2Event {
     Broken,
     /// The instance is draining.
     Drained,
-    /// The member list that the client watches may have changed.
+    /// A pushed page of the member list is left for the session to finish.
     Members,
     /// The instance's phase has changed, which may mean that it is draining.
     PhaseChanged,
@@ -208,7 +208,7 @@ impl Session {
         }
         // Boxed, so that other sessions do not pay for its state.
         let members =
-            OptionFuture::from(state.subscription.as_mut().map(|it| Box::pin(it.changed())));
+            OptionFuture::from(state.subscription.as_ref().map(|it| Box::pin(it.allow_pushes())));
         select! {
             biased;
             command = self.connection.next_command() => V2Event::Command(command),
@@ -232,7 +232,7 @@ impl Session {
                 state.is_moved = true;
                 Box::pin(self.send_move(MOVE_WITHIN)).await
             }
-            V2Event::Members => Box::pin(self.push_members(state)).await,
+            V2Event::Members => Box::pin(self.finish_push(state)).await,
             V2Event::Readable => {
                 match receive(&self.connection, |bytes| state.reader.push(bytes)) {
                     Ok(Read::Bytes(count)) => {

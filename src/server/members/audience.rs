@@ -1,0 +1,168 @@
+//! The readers of one chain's list at this instance, and the task that pushes changes to them.
+//!
+//! Locks are taken in this order: a reader, the line cache, and then any one of the others.
+
+use std::{
+    collections::BTreeMap,
+    ops::Bound,
+    sync::{Arc, Mutex, Weak},
+    task::Waker,
+    time::{Duration, Instant},
+};
+
+use tokio::{
+    sync::{Notify, Semaphore},
+    task::yield_now,
+    time::{sleep, timeout_at},
+};
+
+use super::{
+    feed::ListFeed,
+    lines::LineCache,
+    page::{ListCursor, PageProgress, PageSource, PageStop},
+};
+use crate::base::{clock, ids::SessionId, limits::MEMBER_PUSH_INTERVAL, mutex};
+
+/// A chain yields to all other tasks after this many pushed writes, or answered pages. That is a
+/// few milliseconds of work at most.
+pub(super) const FAN_OUT_BATCH: usize = 64;
+
+/// The pause after a round of pushes, for each full batch of subscribers. It is about the time that
+/// their writes take, so that a chain which changes constantly leaves half of its thread free.
+const PAUSE_PER_BATCH: Duration = Duration::from_millis(1);
+
+/// The sessions that read one chain's list.
+#[derive(Debug, Default)]
+pub(super) struct ListAudience {
+    pub(super) feed: Mutex<ListFeed>,
+    pub(super) readers: Mutex<BTreeMap<SessionId, Arc<Mutex<ListReader>>>>,
+    activity: Mutex<Weak<ListActivity>>,
+    fan_out: Mutex<FanOut>,
+    round_requested: Notify,
+}
+
+/// What the pages in progress share. It is freed with the last of them, so an idle chain has none.
+#[derive(Debug)]
+pub(super) struct ListActivity {
+    pub(super) lines: Mutex<LineCache>,
+    /// Limits how many sessions of the chain are runnable with a page to write.
+    pub(super) turns: Semaphore,
+}
+
+/// The state of the task that runs [`ListAudience::push_changes`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum FanOut {
+    #[default]
+    Stopped,
+    Running,
+    /// Running, with another round to do.
+    Requested,
+}
+
+/// A reader, shared by its session's task and the chain's fan-out task.
+#[derive(Debug)]
+pub(super) struct ListReader {
+    pub(super) cursor: ListCursor,
+    /// The session's task while it waits for events. Pages are pushed only then, so that none is
+    /// written into an answer or behind the session's last message.
+    pub(super) idle_task: Option<Waker>,
+    /// A pushed page that the session has to finish, because only it can wait for its socket or
+    /// end its subscription.
+    pub(super) stopped_push: Option<Box<(PageProgress, PageStop)>>,
+    next_push_at: Instant,
+}
+
+impl ListReader {
+    pub(super) fn new(cursor: ListCursor) -> Self {
+        Self { cursor, idle_task: None, stopped_push: None, next_push_at: clock::now() }
+    }
+}
+
+impl ListAudience {
+    /// Returns the state that pages share, for one more page or round of pushes.
+    pub(super) fn activity(&self) -> Arc<ListActivity> {
+        let mut shared = mutex::lock(&self.activity);
+        let activity = shared.upgrade().unwrap_or_else(|| {
+            Arc::new(ListActivity { lines: Mutex::default(), turns: Semaphore::new(FAN_OUT_BATCH) })
+        });
+        *shared = Arc::downgrade(&activity);
+        drop(shared);
+        let readers = mutex::lock(&self.readers).len();
+        mutex::lock(&activity.lines).trim(readers);
+        activity
+    }
+
+    /// Requests a round of pushes. Returns true if the caller must start [`Self::push_changes`].
+    pub(super) fn request_round(&self) -> bool {
+        let previous = std::mem::replace(&mut *mutex::lock(&self.fan_out), FanOut::Requested);
+        if previous == FanOut::Running {
+            self.round_requested.notify_one();
+        }
+        previous == FanOut::Stopped
+    }
+
+    /// Pushes pages until all idle subscribers are up to date. A busy one requests another round
+    /// when it becomes idle.
+    pub(super) async fn push_changes(&self, source: &PageSource) {
+        // Keeps the cache from one round to the next.
+        let _activity = self.activity();
+        loop {
+            *mutex::lock(&self.fan_out) = FanOut::Running;
+            let next_due = self.push_round(source).await;
+            let batches = mutex::lock(&self.readers).len() / FAN_OUT_BATCH;
+            if batches > 0 {
+                sleep(PAUSE_PER_BATCH * u32::try_from(batches).unwrap_or(u32::MAX)).await;
+            }
+            match next_due {
+                Some(due) => drop(timeout_at(due.into(), self.round_requested.notified()).await),
+                None if self.try_stop() => return,
+                None => yield_now().await,
+            }
+        }
+    }
+
+    fn try_stop(&self) -> bool {
+        let mut fan_out = mutex::lock(&self.fan_out);
+        if *fan_out == FanOut::Running {
+            *fan_out = FanOut::Stopped;
+        }
+        *fan_out == FanOut::Stopped
+    }
+
+    /// Pushes a page to each subscriber that is due. Returns when the first of the others is.
+    async fn push_round(&self, source: &PageSource) -> Option<Instant> {
+        let activity = self.activity();
+        let (mut after, mut next_due, mut writes) = (Bound::Unbounded, None, 0);
+        loop {
+            if writes >= FAN_OUT_BATCH {
+                writes = 0;
+                yield_now().await;
+            }
+            let Some((session, reader)) = self.next_reader(after) else { return next_due };
+            after = Bound::Excluded(session);
+            let mut reader = mutex::lock(&reader);
+            if reader.idle_task.is_none() || !reader.cursor.needs_push(&mutex::lock(&self.feed)) {
+                continue;
+            }
+            let now = clock::now();
+            if now < reader.next_push_at {
+                next_due = next_due.into_iter().chain([reader.next_push_at]).min();
+                continue;
+            }
+            reader.next_push_at = now + MEMBER_PUSH_INTERVAL;
+            let mut page = reader.cursor.begin_push();
+            let written = reader.cursor.write(&mut page, source, &self.feed, &activity.lines);
+            writes += page.writes().max(1);
+            if let Err(stop) = written {
+                reader.stopped_push = Some(Box::new((page, stop)));
+                reader.idle_task.take().into_iter().for_each(Waker::wake);
+            }
+        }
+    }
+
+    fn next_reader(&self, after: Bound<SessionId>) -> Option<(SessionId, Arc<Mutex<ListReader>>)> {
+        let readers = mutex::lock(&self.readers);
+        let (session, reader) = readers.range((after, Bound::Unbounded)).next()?;
+        Some((*session, Arc::clone(reader)))
+    }
+}

@@ -1,0 +1,391 @@
+//! Reads a page of a member list from the replica, and writes it to a connection in chunks.
+
+use std::{
+    collections::BTreeSet,
+    fmt::Debug,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use prometheus::IntCounter;
+use tokio::sync::watch;
+
+use super::{
+    feed::ListFeed,
+    lines::{LineCache, LineKey, PagedState, PagedVersion, parts_of, version_of},
+};
+use crate::{
+    base::{
+        clock,
+        ids::{ChainName, SessionId, Timestamp},
+        limits::{MEMBER_PAGE_BYTES_MAX, MEMBER_SHORT_PAGE_MAX, UNSENT_BYTES_MAX},
+        mutex,
+        room::RoomError,
+    },
+    net::ratelimit::TokenBucket,
+    registry::{Account, Registry, Rules, Serial},
+    server::{connection::Connection, rooms::RoomService},
+    telemetry::metrics::Metrics,
+    wire::members::{ListMessage, PageEnd, PageRefusal, PageRequest},
+};
+
+/// The interval between an instance's long pages, and their burst. Entries wait while a page is
+/// read, so all readers together get only a small share of the time.
+const LONG_PAGE_RATE: (Duration, u32) = (Duration::from_millis(10), 50);
+
+/// A page is read and written in chunks that take no further message beyond this size. So a client
+/// that does not read holds little memory, and half of its send buffer stays free for link updates.
+const CHUNK_BYTES: usize = UNSENT_BYTES_MAX / 4;
+
+/// This instance's replica of the registry.
+pub(crate) trait RegistryReader: Debug + Send + Sync {
+    /// Calls `look` once, with the current log time. No entry is applied meanwhile.
+    fn read_registry(&self, look: &mut dyn FnMut(&Registry, Timestamp));
+}
+
+/// What the pages of all chains are read from.
+#[derive(Debug)]
+pub(super) struct PageSource {
+    pub(super) replica: Box<dyn RegistryReader>,
+    pub(super) is_enabled: watch::Receiver<bool>,
+    long_pages: Mutex<TokenBucket>,
+    answered: IntCounter,
+    pushed: IntCounter,
+    shortened: IntCounter,
+}
+
+/// The session that pages are written to.
+#[derive(Debug)]
+pub(in crate::server) struct PageRecipient {
+    pub(in crate::server) session: SessionId,
+    pub(in crate::server) connection: Arc<Connection>,
+    pub(in crate::server) rooms: Arc<RoomService>,
+}
+
+/// Why a page was not written to its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::server) enum PageStop {
+    /// The socket is full. Flush the connection, and continue.
+    Blocked,
+    /// A write failed, or the client leaves too much unread.
+    Broken,
+    Refused(PageRefusal),
+}
+
+/// What a session has been sent of its chain's list.
+#[derive(Debug)]
+pub(super) struct ListCursor {
+    recipient: PageRecipient,
+    /// The client that asked. A session may go on to represent another one.
+    client: Serial,
+    request: PageRequest,
+    /// The generation of the feed when it was last read.
+    generation: u64,
+    /// How many of the feed's items are dealt with.
+    position: u64,
+    /// The end of the last page.
+    end: PageEnd,
+    /// The version of the state that was sent last.
+    version: Option<PagedVersion>,
+}
+
+/// A page that is being sent.
+#[derive(Debug)]
+pub(super) struct PageProgress {
+    /// Its end, if it ended here.
+    end: PageEnd,
+    request: PageRequest,
+    is_pushed: bool,
+    listed: usize,
+    bytes: usize,
+    /// The ranks whose members are to be sent again.
+    updated: BTreeSet<Serial>,
+    is_state_off: bool,
+    /// The state that is to follow the members, and how many of its parts are sent.
+    state: Option<(PagedState, usize)>,
+    is_listed: bool,
+    is_complete: bool,
+}
+
+/// The result of one read of the registry: enough members to fill a chunk, or all that are left.
+struct ChunkContent {
+    updated: Vec<LineKey>,
+    unlisted: Vec<LineKey>,
+    /// Read together with the host, so that a new host has all that earlier ones wrote.
+    state: Option<PagedState>,
+}
+
+impl PageSource {
+    pub(super) fn new(
+        replica: Box<dyn RegistryReader>,
+        is_enabled: watch::Receiver<bool>,
+        metrics: &Metrics,
+    ) -> Self {
+        let long_pages = Mutex::new(TokenBucket::new(clock::now()));
+        let [answered, pushed, shortened] = ["answered", "pushed", "shortened"]
+            .map(|outcome| metrics.member_pages.with_label_values(&[outcome]));
+        Self { replica, is_enabled, long_pages, answered, pushed, shortened }
+    }
+
+    /// Calls `look` with the session's account, which names the only chain that it may read.
+    pub(super) fn read_as<T>(
+        &self,
+        session: SessionId,
+        mut look: impl FnMut(&Registry, &Account) -> Result<T, PageRefusal>,
+    ) -> Result<T, PageRefusal> {
+        if !*self.is_enabled.borrow() {
+            return Err(PageRefusal::Off);
+        }
+        let mut result = Err(PageRefusal::Unavailable);
+        self.replica.read_registry(&mut |registry, _| {
+            result = match registry.account_at(session) {
+                _ if registry.rules() < Rules::V5 => Err(PageRefusal::OldRules),
+                Some(account) => look(registry, account),
+                None => Err(PageRefusal::NotJoined),
+            };
+        });
+        result
+    }
+
+    fn admit_long_page(&self) -> bool {
+        let is_admitted = mutex::lock(&self.long_pages).take(LONG_PAGE_RATE, clock::now());
+        if !is_admitted {
+            self.shortened.inc();
+        }
+        is_admitted
+    }
+}
+
+impl ListCursor {
+    pub(super) fn new(
+        recipient: PageRecipient,
+        client: Serial,
+        request: PageRequest,
+        feed: &ListFeed,
+    ) -> Self {
+        let (generation, position) = (feed.generation, feed.count);
+        let end = PageEnd { next: 0, has_more: true, host: None };
+        Self { recipient, client, request, generation, position, end, version: None }
+    }
+
+    /// Returns whether there may be changes to push. While there are more pages, the client asks
+    /// for each, so that a long list does not queue up in front of its other messages.
+    pub(super) fn needs_push(&self, feed: &ListFeed) -> bool {
+        !self.end.has_more && self.generation != feed.generation
+    }
+
+    /// Begins the answer to a request.
+    pub(super) fn begin_answer(&mut self, request: PageRequest) -> PageProgress {
+        self.request = request;
+        self.begin_page(request.from, false)
+    }
+
+    /// Begins a page with the changes since the last one. It has no bytes if there are none.
+    pub(super) fn begin_push(&self) -> PageProgress {
+        self.begin_page(self.end.next, true)
+    }
+
+    fn begin_page(&self, from: u64, is_pushed: bool) -> PageProgress {
+        PageProgress {
+            end: PageEnd { next: from, has_more: true, host: None },
+            request: self.request,
+            is_pushed,
+            listed: 0,
+            bytes: 0,
+            updated: BTreeSet::new(),
+            is_state_off: self.request.state && self.recipient.rooms.options().is_state_off,
+            state: None,
+            is_listed: false,
+            is_complete: false,
+        }
+    }
+
+    /// Writes as much of a page as the socket accepts without blocking.
+    pub(super) fn write(
+        &mut self,
+        page: &mut PageProgress,
+        source: &PageSource,
+        feed: &Mutex<ListFeed>,
+        lines: &Mutex<LineCache>,
+    ) -> Result<(), PageStop> {
+        while !page.is_complete {
+            let chunk = self.next_chunk(page, source, feed, &mut mutex::lock(lines));
+            let chunk = chunk.map_err(PageStop::Refused)?;
+            if chunk.is_empty() {
+                break;
+            }
+            if page.is_complete {
+                (if page.is_pushed { &source.pushed } else { &source.answered }).inc();
+            }
+            if !self.recipient.connection.send_chunk(&chunk).ok_or(PageStop::Broken)? {
+                return Err(PageStop::Blocked);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the next messages of a page. Departures come before the members behind the cursor:
+    /// in this order none is missed, because the feed is never ahead of the registry.
+    fn next_chunk(
+        &mut self,
+        page: &mut PageProgress,
+        source: &PageSource,
+        feed: &Mutex<ListFeed>,
+        lines: &mut LineCache,
+    ) -> Result<Vec<u8>, PageRefusal> {
+        let mut chunk = Vec::with_capacity(2 * CHUNK_BYTES);
+        if !page.is_listed {
+            if self.request.watch {
+                self.append_departures(page, &mutex::lock(feed), lines, &mut chunk)?;
+            }
+            let content = source.read_as(self.recipient.session, |registry, account| {
+                if account.client != self.client {
+                    return Err(PageRefusal::NotJoined);
+                }
+                Ok(page.read_content(registry, &account.chain, lines, chunk.len()))
+            })?;
+            page.append_members(&content, source, lines, &mut chunk);
+            if let Some(state) = content.state.filter(|_| page.is_listed) {
+                let version = version_of(&state);
+                page.state = (self.version.replace(version) != Some(version)).then_some((state, 0));
+            }
+        }
+        page.append_state(lines, &mut chunk);
+        page.bytes += chunk.len();
+        page.is_complete = page.is_listed && page.state.is_none();
+        if page.is_complete {
+            if !page.is_pushed || page.bytes > 0 || page.end != self.end {
+                chunk.extend_from_slice(lines.end(page.end));
+            }
+            self.end = page.end;
+        }
+        Ok(chunk)
+    }
+
+    /// Appends the new departures of members that were sent, until the chunk is full, and notes
+    /// their updates.
+    fn append_departures(
+        &mut self,
+        page: &mut PageProgress,
+        feed: &ListFeed,
+        lines: &mut LineCache,
+        chunk: &mut Vec<u8>,
+    ) -> Result<(), PageRefusal> {
+        self.generation = feed.generation;
+        for &(rank, end) in feed.since(self.position).ok_or(PageRefusal::Lagged)? {
+            if chunk.len() >= CHUNK_BYTES {
+                break;
+            }
+            match end {
+                // A request may have crossed a pushed page, which has listed more.
+                _ if rank.0 >= page.end.next.max(self.end.next) => {}
+                Some((client, why)) => {
+                    let left = ListMessage::Left { node: client.0, rank: rank.0, why: Some(why) };
+                    chunk.extend_from_slice(lines.departure(self.position, left));
+                }
+                None => page.updated.extend(page.request.current.then_some(rank)),
+            }
+            self.position += 1;
+        }
+        Ok(())
+    }
+}
+
+impl PageProgress {
+    /// Returns about how many socket writes the page has taken so far.
+    pub(super) fn writes(&self) -> usize {
+        self.bytes.div_ceil(CHUNK_BYTES)
+    }
+
+    /// Returns whether the page has been more work than the list of a small room.
+    pub(super) fn is_large(&self) -> bool {
+        self.listed >= MEMBER_SHORT_PAGE_MAX || self.writes() > 1
+    }
+
+    /// Reads what may fit into a chunk that has `bytes` already. It encodes nothing, because raft
+    /// cannot apply entries meanwhile.
+    fn read_content(
+        &mut self,
+        registry: &Registry,
+        chain: &ChainName,
+        lines: &mut LineCache,
+        mut bytes: usize,
+    ) -> ChunkContent {
+        self.end.host = registry.host_of(chain).map(|(client, epoch)| (client.0, epoch));
+        let mut select = |member: (Serial, &Account)| {
+            (bytes < CHUNK_BYTES).then(|| {
+                let (key, length) = lines.refresh(registry, member, self.request.current);
+                bytes += length;
+                key
+            })
+        };
+        self.updated.retain(|rank| registry.member_at(*rank).is_some());
+        let updated = self.updated.iter().filter_map(|it| Some((*it, registry.member_at(*it)?)));
+        let updated = updated.map_while(&mut select).collect();
+        // One beyond the limit shows whether there are more.
+        let wanted = self.request.limit - self.listed + 1;
+        let unlisted = registry.chain_members(chain, Serial(self.end.next)).take(wanted);
+        let unlisted = unlisted.map_while(select).collect();
+        let state = self.request.state.then(|| self.read_state(registry, chain));
+        ChunkContent { updated, unlisted, state }
+    }
+
+    fn read_state(&self, registry: &Registry, chain: &ChainName) -> PagedState {
+        if self.is_state_off {
+            return Err(RoomError::Disabled);
+        }
+        if registry.rules() < Rules::V7 {
+            return Err(RoomError::Unsupported);
+        }
+        let state = registry.room(chain).map(|room| (room.state.version, room.state.data.clone()));
+        Ok(state.unwrap_or_default())
+    }
+
+    /// Appends members until the chunk is full or the page has all of its own.
+    fn append_members(
+        &mut self,
+        content: &ChunkContent,
+        source: &PageSource,
+        lines: &mut LineCache,
+        chunk: &mut Vec<u8>,
+    ) {
+        for &key in &content.updated {
+            if chunk.len() >= CHUNK_BYTES {
+                break;
+            }
+            chunk.extend_from_slice(lines.member(key));
+            self.updated.remove(&key.rank);
+        }
+        let mut unlisted = content.unlisted.iter();
+        self.end.has_more = loop {
+            if self.bytes + chunk.len() >= MEMBER_PAGE_BYTES_MAX && self.updated.is_empty() {
+                break true;
+            }
+            if chunk.len() >= CHUNK_BYTES {
+                return;
+            }
+            let Some(&key) = unlisted.next() else { break false };
+            if self.listed == self.request.limit
+                || (self.listed == MEMBER_SHORT_PAGE_MAX && !source.admit_long_page())
+            {
+                break true;
+            }
+            chunk.extend_from_slice(lines.member(key));
+            (self.end.next, self.listed) = (key.rank.0 + 1, self.listed + 1);
+        };
+        self.is_listed = true;
+    }
+
+    /// Appends the next part of the state, if the chunk has room.
+    fn append_state(&mut self, lines: &mut LineCache, chunk: &mut Vec<u8>) {
+        let Some((state, sent)) = self.state.as_mut().filter(|_| chunk.len() < CHUNK_BYTES / 2)
+        else {
+            return;
+        };
+        chunk.extend_from_slice(lines.state_part(state, *sent));
+        *sent += 1;
+        if *sent == parts_of(state) {
+            self.state = None;
+        }
+    }
+}
