@@ -132,7 +132,9 @@ impl ListAudience {
     /// Pushes a page to each subscriber that is due. Returns when the first of the others is.
     async fn push_round(&self, source: &PageSource) -> Option<Instant> {
         let activity = self.activity();
-        let (mut after, mut next_due, mut writes) = (Bound::Unbounded, None, 0);
+        let subscribers = mutex::lock(&self.readers).len();
+        let mut next_due = mutex::lock(&self.feed).release_arrivals(subscribers, clock::now());
+        let (mut after, mut writes) = (Bound::Unbounded, 0);
         loop {
             if writes >= FAN_OUT_BATCH {
                 writes = 0;

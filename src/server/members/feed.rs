@@ -3,29 +3,44 @@
 //! Only departures and updates need a record. Arrivals have the highest ranks, so a cursor finds
 //! them in the registry, and a room's state has its version.
 
-use std::collections::VecDeque;
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
 
 use crate::{
-    base::{departure::DepartureReason, limits::MEMBER_DEPARTURES_MAX},
+    base::{
+        departure::DepartureReason,
+        limits::{MEMBER_DEPARTURES_MAX, MEMBER_PUSH_INTERVAL},
+    },
     registry::Serial,
 };
+
+/// The least time between two pushes of arrivals, for each subscriber and at most. Most of a push's
+/// cost is one system call per subscriber, which only combining changes can save. Other changes are
+/// not delayed: a departure may change the host, and the feed keeps only a few items.
+const ARRIVAL_INTERVAL: (Duration, Duration) = (Duration::from_millis(1), Duration::from_secs(1));
 
 /// A rank, with its client and the reason if its membership has ended.
 pub(super) type FeedItem = (Serial, Option<(Serial, DepartureReason)>);
 
 #[derive(Debug, Default)]
 pub(super) struct ListFeed {
-    /// Rises with every change, even one without an item.
+    /// Rises with every change that is due to be pushed, even one without an item.
     pub(super) generation: u64,
     /// The number of all items, including those that are no longer kept.
     pub(super) count: u64,
     /// The oldest first.
     kept: VecDeque<FeedItem>,
+    /// Whether members have arrived since the generation last rose.
+    has_arrivals: bool,
+    arrivals_due_at: Option<Instant>,
 }
 
 impl ListFeed {
     pub(super) fn record(&mut self, item: Option<FeedItem>) {
         self.generation += 1;
+        self.has_arrivals = false;
         if let Some(item) = item {
             if self.kept.len() == MEMBER_DEPARTURES_MAX {
                 self.kept.pop_front();
@@ -33,6 +48,26 @@ impl ListFeed {
             self.kept.push_back(item);
             self.count += 1;
         }
+    }
+
+    pub(super) fn record_arrival(&mut self) {
+        self.has_arrivals = true;
+    }
+
+    /// Raises the generation if arrivals are due. If they have to wait, returns until when.
+    pub(super) fn release_arrivals(&mut self, subscribers: usize, now: Instant) -> Option<Instant> {
+        if !self.has_arrivals {
+            return None;
+        }
+        if self.arrivals_due_at.is_some_and(|due| now < due) {
+            return self.arrivals_due_at;
+        }
+        let (each, longest) = ARRIVAL_INTERVAL;
+        let interval = longest.min(each * u32::try_from(subscribers).unwrap_or(u32::MAX));
+        // In a small room, each subscriber's own interval is the only limit.
+        self.arrivals_due_at = (interval > MEMBER_PUSH_INTERVAL).then(|| now + interval);
+        self.record(None);
+        None
     }
 
     /// Returns the items after the first `position`, unless some of them are no longer kept.

@@ -138,14 +138,19 @@ impl MemberLists {
 
     /// Records the changes of an entry, to be pushed to the subscribers of their chains.
     pub(crate) fn publish(&self, members: &[MemberChange], rooms: &[RoomChange]) {
-        let members = members
-            .iter()
-            .map(|it| (&it.chain, it.why.map(|why| (it.rank, Some((it.client, why))))));
-        let rooms = rooms.iter().map(|it| (&it.chain, it.rank.map(|rank| (rank, None))));
-        for (chain, item) in members.chain(rooms) {
-            if let Some(audience) = mutex::lock(&self.audiences).get(chain) {
-                self.record(audience, item);
+        let audiences = mutex::lock(&self.audiences);
+        for change in members {
+            let Some(audience) = audiences.get(&change.chain) else { continue };
+            if let Some(why) = change.why {
+                self.record(audience, Some((change.rank, Some((change.client, why)))));
+            } else {
+                mutex::lock(&audience.feed).record_arrival();
+                self.request_round(audience);
             }
+        }
+        for change in rooms {
+            let Some(audience) = audiences.get(&change.chain) else { continue };
+            self.record(audience, change.rank.map(|rank| (rank, None)));
         }
     }
 

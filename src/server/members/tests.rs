@@ -299,6 +299,28 @@ async fn the_first_change_is_pushed_at_once_and_the_next_ones_together() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_large_room_combines_arrivals_for_longer_but_delays_no_departure() {
+    let room = TestRoom::new(LARGE);
+    let readers = room.idle_subscribers(LARGE).await;
+    let lines_after = async |milliseconds| {
+        sleep(Duration::from_millis(milliseconds)).await;
+        readers[1].socket.taken().lines().count()
+    };
+    room.join(LARGE);
+    assert_eq!(lines_after(1).await, 2);
+    // With 256 subscribers, the next arrivals are due after 256 ms.
+    for number in [LARGE + 1, LARGE + 2] {
+        room.join(number);
+        assert_eq!(lines_after(120).await, 0);
+    }
+    assert_eq!(lines_after(20).await, 3);
+    room.join(LARGE + 3);
+    assert_eq!(lines_after(120).await, 0);
+    room.apply(Command::Leave { session: session(0) });
+    assert_eq!(lines_after(1).await, 3, "the arrival goes with the departure");
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_page_follows_the_last_message_of_a_session() {
     let room = TestRoom::new(1);
     let reader = room.idle_subscribers(1).await.remove(0);
