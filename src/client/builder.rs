@@ -256,7 +256,12 @@ impl ChainBuilder {
         Ok((driver, NodeSender { hop_by_hop, reliable, unreliable, queries, status }, Some(close)))
     }
 
-    fn settings(self, url: &ServiceUrl, identity: NodeIdentity, ports: [u16; 2]) -> NodeSettings {
+    pub(super) fn settings(
+        self,
+        url: &ServiceUrl,
+        identity: NodeIdentity,
+        ports: [u16; 2],
+    ) -> NodeSettings {
         let join = JoinSettings {
             url: url.clone(),
             credentials: Credentials { access_token: self.access_token.0, ..identity.credentials },
@@ -280,7 +285,7 @@ impl ChainBuilder {
 }
 
 /// The caller must have checked that the system's generator works.
-fn system_random() -> u128 {
+pub(super) fn system_random() -> u128 {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).expect("getrandom has already succeeded once");
     u128::from_be_bytes(bytes)

@@ -125,6 +125,9 @@ pub use crate::base::{
 };
 
 #[cfg(feature = "server")]
+#[doc(hidden)]
+pub use self::io::linkless;
+#[cfg(feature = "server")]
 pub(crate) use self::io::tls::TlsClient;
 use crate::base::limits::LINK_MESSAGE_BYTES_MAX;
 

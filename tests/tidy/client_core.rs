@@ -7,8 +7,9 @@ const CORE: &str = "client::core";
 /// The parts, each with its modules.
 const PARTS: [&[&str]; 3] = [&["service"], &["link"], &["messaging"]];
 
-/// The modules that serve only `Core`, and may name a part. All others are shared by the parts.
-const ROUTER: [&str; 2] = ["input", "shutdown"];
+/// The modules that serve only `Core` or take its place, and may name a part. All others are shared
+/// by the parts.
+const ROUTER: [&str; 3] = ["input", "linkless", "shutdown"];
 
 /// Returns the module directly below the core that a path leads into.
 fn child(path: &str) -> Option<&str> {

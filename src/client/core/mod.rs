@@ -19,6 +19,8 @@ mod channel;
 mod input;
 pub(super) mod keys;
 pub(super) mod link;
+#[cfg(feature = "server")]
+pub(super) mod linkless;
 pub(super) mod messaging;
 pub(super) mod network;
 mod queue;

@@ -63,14 +63,14 @@ pub(super) struct Destination {
 }
 
 /// An established TCP connection.
-struct Dialled {
-    stream: TcpStream,
-    at: SocketAddr,
+pub(super) struct Dialled {
+    pub(super) stream: TcpStream,
+    pub(super) at: SocketAddr,
     /// The name that the instance's certificate must match.
-    host: String,
-    alternatives: Alternatives,
+    pub(super) host: String,
+    pub(super) alternatives: Alternatives,
     /// How long it took to open, which is a round trip.
-    handshake: Duration,
+    pub(super) handshake: Duration,
     /// Whether the addresses of the node's own family have all failed.
     is_fallback: bool,
 }
@@ -137,7 +137,7 @@ pub(super) async fn run_connection(
 
 impl Destination {
     /// Connects to any instance, through the proxy if need be.
-    async fn connect(&self) -> io::Result<Dialled> {
+    pub(super) async fn connect(&self) -> io::Result<Dialled> {
         let Some(proxy) = &self.proxy else { return self.connect_directly().await };
         let direct = async { Ok((self.connect_directly().await?, false)) };
         let tunnelled = async { Ok((self.connect_through(proxy).await?, true)) };
@@ -255,7 +255,7 @@ impl Destination {
 }
 
 /// Writes requests and decodes replies until the stream ends or sends too much junk.
-async fn exchange(
+pub(super) async fn exchange(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     connection: ConnectionId,
     request: String,

@@ -5,6 +5,9 @@ mod dial;
 mod identity;
 mod interfaces;
 mod key_file;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub mod linkless;
 pub(super) mod proxy;
 pub(super) mod relay;
 pub(super) mod resolver;

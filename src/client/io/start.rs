@@ -122,7 +122,7 @@ impl ChainBuilder {
         Ok((sender, close))
     }
 
-    fn tls(&self, scheme: Scheme) -> Result<Option<TlsClient>, JoinFailed> {
+    pub(super) fn tls(&self, scheme: Scheme) -> Result<Option<TlsClient>, JoinFailed> {
         match (scheme, &self.options.ca) {
             (Scheme::Secure, ca) => Ok(Some(TlsClient::new(ca.as_deref())?)),
             (Scheme::Legacy | Scheme::Plain, None) => Ok(None),

@@ -41,7 +41,7 @@ const OPEN_NAT_TTL: u32 = 3;
 
 /// Requests queued per connection. Further ones are dropped; the missing reply then times the
 /// connection out. It holds a whole burst of requests about members, and the others behind it.
-const REQUESTS_MAX: usize = 1024;
+pub(super) const REQUESTS_MAX: usize = 1024;
 
 /// The state and sockets of a running node.
 pub(super) struct NodeTask {
