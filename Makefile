@@ -63,7 +63,7 @@ define long_form
 endef
 
 soak:
-	$(call long_form,--skip faults:: --skip dist::)
+	$(call long_form,--skip crowds:: --skip faults:: --skip dist::)
 	EMNETCHAIN_SIM_SECONDS=$(SIM_SECONDS) $(CARGO) test --locked --profile sim --test sim seeds \
 		-- --include-ignored --nocapture
 

@@ -17,6 +17,7 @@ mod support;
 
 mod calibration;
 mod churn;
+mod crowds;
 mod dist;
 mod faults;
 mod fleet;

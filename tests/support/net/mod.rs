@@ -213,6 +213,28 @@ impl Net {
         ));
     }
 
+    /// Makes the TCP connections of an [`Access::Public`] site come from all over `10.site.0.0/16`,
+    /// so that one process looks like thousands of hosts. The address is a hash of the source port,
+    /// which needs no connection tracking.
+    pub fn spread_sources(&self, site: u8) {
+        let (own, first) = (ipv4(site, 2), Ipv4Addr::new(10, site, 0, 0));
+        self.core.shell(&format!("ip route add {first}/16 via {own}"));
+        self.host(site).shell("echo 1024 65535 > /proc/sys/net/ipv4/ip_local_port_range");
+        self.host(site).nft(&format!(
+            "table ip spread {{
+                chain post {{
+                    type filter hook postrouting priority 0
+                    oifname wan ip saddr set jhash tcp sport mod 65536 seed 1 offset {}
+                }}
+                chain pre {{
+                    type filter hook prerouting priority raw
+                    ip daddr {first}/16 ip daddr set {own}
+                }}
+            }}",
+            first.to_bits()
+        ));
+    }
+
     /// Makes a site's routers forget their mappings and connections, as a reboot does.
     pub fn flush_nat(&self, site: u8) {
         self.sites[&site].iter().rev().skip(1).for_each(access::flush_router);

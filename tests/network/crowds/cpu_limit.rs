@@ -1,0 +1,57 @@
+//! Holds a process to a share of one core by stopping and continuing it. Unlike a cgroup quota,
+//! this works in any container, and changes nothing on the machine.
+
+use std::{
+    sync::mpsc::{self, RecvTimeoutError},
+    thread::{self, JoinHandle},
+    time::Duration,
+};
+
+use emnetchain::clock;
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::support::cpu_time;
+
+/// The resolution of the CPU time in `/proc`.
+const TICK: Duration = Duration::from_millis(10);
+
+/// An idle process saves up the CPU time of at most this period, which is a cgroup's default.
+const PERIOD: Duration = Duration::from_millis(100);
+
+/// The limit ends when this is dropped, which must be before the process is waited for.
+pub(super) struct CpuLimit {
+    stop: mpsc::Sender<()>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl CpuLimit {
+    pub(super) fn start(process: u32, share: f64) -> Self {
+        let pid = Pid::from_raw(process.try_into().unwrap()).unwrap();
+        let (stop, stopped) = mpsc::channel();
+        let thread = thread::spawn(move || {
+            let mut allowed = cpu_time(process);
+            let mut checked_at = clock::now();
+            let mut is_stopped = false;
+            while stopped.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
+                let (now, used) = (clock::now(), cpu_time(process));
+                allowed += (now - checked_at).mul_f64(share);
+                allowed = allowed.min(used + PERIOD.mul_f64(share));
+                checked_at = now;
+                if is_stopped != (used > allowed) {
+                    is_stopped = !is_stopped;
+                    let signal = if is_stopped { Signal::STOP } else { Signal::CONT };
+                    kill_process(pid, signal).unwrap();
+                }
+            }
+            kill_process(pid, Signal::CONT).unwrap();
+        });
+        Self { stop, thread: Some(thread) }
+    }
+}
+
+impl Drop for CpuLimit {
+    fn drop(&mut self) {
+        let _ = self.stop.send(());
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
