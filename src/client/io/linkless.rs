@@ -8,8 +8,8 @@ use std::{collections::BTreeMap, io, net::IpAddr, pin::Pin, sync::Arc};
 
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    sync::{Semaphore, mpsc, oneshot},
-    task::JoinSet,
+    sync::{Mutex, Semaphore, mpsc, oneshot},
+    task::{JoinSet, yield_now},
     time::{Instant, sleep_until},
 };
 
@@ -63,6 +63,9 @@ pub enum LinklessEvent {
 pub struct LinklessNodes {
     resolver: Resolver,
     dial_permits: Arc<Semaphore>,
+    /// Lets one node dial in each round of the scheduler. Real nodes have a machine each, but here
+    /// thousands of new handshakes would freeze the nodes whose timeouts are already running.
+    dial_turn: Arc<Mutex<()>>,
     upgrade: Option<StreamUpgrade>,
 }
 
@@ -78,7 +81,7 @@ impl LinklessNodes {
     /// A connection holds one of `dial_permits` until it ends or its node is ready. The caller can
     /// pace the nodes with them, because no timeout runs while a node waits for a permit.
     pub fn new(dial_permits: Arc<Semaphore>, upgrade: Option<StreamUpgrade>) -> Self {
-        Self { resolver: Resolver::default(), dial_permits, upgrade }
+        Self { resolver: Resolver::default(), dial_permits, dial_turn: Arc::default(), upgrade }
     }
 
     /// Runs a node that announces the address `local`, until the service refuses it.
@@ -166,10 +169,14 @@ impl LinklessNodes {
         let (requests, queue) = mpsc::channel(REQUESTS_MAX);
         let (permit, returned) = oneshot::channel();
         let (permits, upgrade) = (Arc::clone(&self.dial_permits), self.upgrade);
+        let dial_turn = Arc::clone(&self.dial_turn);
         let mut task = JoinSet::new();
         task.spawn(async move {
             let held = permits.acquire_owned().await;
             tokio::spawn(async move { drop((returned.await, held)) });
+            let turn = dial_turn.lock().await;
+            yield_now().await;
+            drop(turn);
             let Some(upgrade) = upgrade else {
                 let dial = PendingDial::start(to);
                 return dial::run_connection(dial, connection, request, queue, reports).await;
