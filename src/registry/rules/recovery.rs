@@ -50,6 +50,16 @@ impl Registry {
         }
     }
 
+    /// Excuses a member whose session ends during an extended recovery. It may have given up on a
+    /// slow instance, and has to get through the same rush as the members that are still awaited.
+    pub(in crate::registry) fn excuse_in_extended_recovery(&mut self, client: Serial) {
+        if let Some(end) = self.image.meta.recovery_until
+            && self.recovery_extension_ms() > 0
+        {
+            self.excuse(client, end);
+        }
+    }
+
     /// Returns the end that a report at `now` would give the recovery, if that is an extension.
     pub(crate) fn extended_recovery_end(&self, now: Timestamp) -> Option<Timestamp> {
         let recovery = self.image.meta.recovery.filter(|_| self.is_recovering(now))?;

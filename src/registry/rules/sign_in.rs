@@ -283,6 +283,7 @@ impl Registry {
     pub(in crate::registry) fn hang_up(&mut self, session: SessionId) {
         let Some(client) = self.index.accounts.at(session) else { return };
         self.excuse_aborted_handshake(client);
+        self.excuse_in_extended_recovery(client);
         self.end_session(client, session);
         self.limit_membership(client, DISCONNECTED_GRACE_MS);
         for part in PARTS {

@@ -105,13 +105,15 @@ fn a_rush_that_begins_after_the_grace_extends_the_recovery() {
 fn a_member_that_loses_its_new_session_in_the_rush_is_awaited_again() {
     let mut crowd = RestartedCrowd::new(101, Rules::V9);
     let session = crowd.sign_in(1000, 0);
+    let later = crowd.sign_in(1000, 1);
     crowd.apply(5000, Command::Disconnect { session });
-    for member in 1..101 {
+    for member in 2..101 {
         crowd.sign_in(6000, member);
     }
     crowd.apply(6000, Command::Behind(InstanceId(1)));
-    assert_eq!(crowd.registry.session_count(InstanceId(1)), 100);
-    for (at_ms, departures) in [(17_999, 0), (18_000, 1)] {
+    crowd.apply(7000, Command::Disconnect { session: later });
+    assert_eq!(crowd.registry.session_count(InstanceId(1)), 99);
+    for (at_ms, departures) in [(17_999, 0), (18_000, 2)] {
         crowd.apply(at_ms, Command::Tick);
         assert_eq!(crowd.departures, departures);
     }

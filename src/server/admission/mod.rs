@@ -230,6 +230,7 @@ impl Admission {
     /// Evicts the oldest silent connection of the source or /48 that has the most or, if none is
     /// silent, a connection with a slot. Returns false if there are no connections.
     fn evict_one(&self, state: &mut State) -> bool {
+        self.handshakes.note_eviction();
         let silent = state.silent.oldest_of_largest();
         self.evict_silent(state, silent)
             || state.slots.first_to_go().is_some_and(|slot| self.displace(state, slot))

@@ -215,6 +215,12 @@ impl HandshakePacer {
         self.state().busy.as_ref().is_some_and(|busy| busy.length >= BEHIND_AFTER)
     }
 
+    /// Records that a new connection has evicted another, because there was no room for both
+    /// handshakes. That delays a returning member just as a lack of CPU time does.
+    pub(super) fn note_eviction(&self) {
+        self.state().was_behind = true;
+    }
+
     /// Returns whether the instance has been behind at any time since the last call.
     pub(super) fn take_was_behind(&self) -> bool {
         std::mem::take(&mut self.state().was_behind)

@@ -291,6 +291,7 @@ impl Model {
         if !is_suspect || resumed.is_some_and(|at| now.ms_since(at) < HANDSHAKE_MS) {
             self.excuse(name, self.grace_end()); // 29
         }
+        self.excuse_if_extended(name); // 39
         self.limit_member(name, if is_suspect { DISCONNECTED_MS } else { FAILOVER_MS }); // 28
         for part in PARTS.into_iter().filter(|_| is_suspect) {
             if let Some((other, part)) = self.partner_client(name, part)

@@ -10,6 +10,14 @@ impl Model {
         }
     }
 
+    /// A client's session has disconnected.
+    pub(super) fn excuse_if_extended(&mut self, name: Name) {
+        let (Some(failed_at), Some(end)) = (self.failed_at, self.recovery) else { return };
+        if end.ms_since(failed_at) > self.grace_end().ms_since(self.now) {
+            self.excuse(name, end);
+        }
+    }
+
     /// An instance is behind.
     pub(super) fn extend_recovery(&mut self) {
         let (Some(failed_at), Some(old_end)) = (self.failed_at, self.recovery) else { return };
