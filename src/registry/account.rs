@@ -242,7 +242,7 @@ pub(super) struct Accounts {
     /// The number of members without a session.
     awaited: u64,
     /// The members that have neither a session nor an excuse.
-    awaited_without_excuse: BTreeSet<Serial>,
+    awaited_without_excuse: SortedSet<Serial>,
     /// Sockets that changed, and may need a pending request.
     dirty: BTreeSet<(Serial, Part)>,
     /// Sockets whose state or reason for being unlinked has changed since the last update.
@@ -286,7 +286,7 @@ impl Accounts {
         let is_awaited = |it: &&Account| it.membership.is_some() && it.session.is_none();
         if let Some(account) = old.filter(is_awaited) {
             self.awaited -= 1;
-            self.awaited_without_excuse.remove(&account.client);
+            self.awaited_without_excuse.remove(account.client);
         }
         if let Some(account) = new.filter(is_awaited) {
             self.awaited += 1;

@@ -358,12 +358,7 @@ impl Model {
             Command::DropTerms { chain } => drop(self.terms.remove(chain)),
             Command::Raise { rules } => self.rules = self.rules.max(*rules),
             Command::Late(late) => self.late(late),
-            Command::AcceptProbes(session) => {
-                let listener = self.listener(*session);
-                listener.map(|name| {
-                    self.advance_probe(name, ProbeState::Unsupported, ProbeState::Idle)
-                });
-            }
+            Command::AcceptProbes(session) => self.accept_probes(*session),
             Command::SetAbandonedRetention(ms) => self.abandoned_ms = Some(*ms),
             Command::DropChain(chain) => self.drop_chain(chain),
             Command::EndHandshake(session) => self.end_handshake(*session),
@@ -384,6 +379,12 @@ impl Model {
             }
             #[cfg(feature = "rules-3")]
             Command::Mark(_) => {}
+        }
+    }
+
+    fn accept_probes(&mut self, session: SessionId) {
+        if let Some(name) = self.listener(session) {
+            self.advance_probe(name, ProbeState::Unsupported, ProbeState::Idle);
         }
     }
 
