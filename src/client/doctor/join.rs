@@ -158,7 +158,10 @@ fn explain_refusal(instance: &GreetedInstance, chain: &TrialChain, error: &StepE
         (Some(Code::TooMany), _) => {
             "the service, or this address's share of it, is full: raise its limits, or try later"
         }
-        (Some(Code::NotReady), _) => QUORUM_ADVICE,
+        (Some(Code::NotReady), _) => {
+            let advice = format!("{QUORUM_ADVICE}. If it is full, raise its connection limits");
+            return topic.fail(error, &advice);
+        }
         _ if matches!(error, StepError::Silent { .. }) => QUORUM_ADVICE,
         _ => "read the instance's log, and that of any load balancer or proxy in front of it",
     };

@@ -23,9 +23,9 @@ pub(super) fn config(
 ) -> Result<Config, ClusterError> {
     Config {
         cluster_name: "emnetchain".to_owned(),
-        // Heartbeats do not wait for a disk, so the lease may be shorter than a sync on a busy one.
-        // openraft's election timer is off and `election` decides when to campaign; to openraft the
-        // two timeouts only mean how long a vote may take and how long a lease holds.
+        // A heartbeat renews the lease as it arrives, so the lease may be shorter than a sync on a
+        // busy disk. openraft's election timer is off and `election` decides when to campaign; to
+        // openraft the two timeouts only mean how long a vote may take and how long a lease holds.
         heartbeat_interval: ms(LOOK_EVERY),
         enable_elect: false,
         // The tick would wake this instance fifty times a second; `heartbeats` replaces it.

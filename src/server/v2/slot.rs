@@ -40,7 +40,11 @@ impl Session {
             return Next::Continue;
         }
         state.pings = state.pings.saturating_add(1);
-        if state.pings < SETTLED_AFTER_PINGS || !self.registration.take_move() {
+        // The other instances are probably behind too, and a move costs a handshake.
+        if state.pings < SETTLED_AFTER_PINGS
+            || self.server.handshakes.is_behind()
+            || !self.registration.take_move()
+        {
             return Next::Continue;
         }
         state.is_rebalanced = true;
