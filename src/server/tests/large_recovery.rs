@@ -1,9 +1,9 @@
 //! Simulates the restart of one instance with more members than a test machine has descriptors for.
 //!
 //! The handshake queue and the registry are the real code, and the clients have the timers of the
-//! client libraries. The instance's thread is a clock that advances by a measured cost for each
-//! connection and for each resume. The network has no delay, commits take no time, and a dropped
-//! connection attempt is not retransmitted.
+//! client libraries. The instance is a clock that advances by a measured cost for each connection
+//! and each resume, spread evenly over the cores that the pings leave free. The network has no
+//! delay, commits take no time, and a dropped connection attempt is not retransmitted.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -37,6 +37,9 @@ const ACCEPTS_PER_RESUME: usize = 32;
 
 /// The CPU time to accept a connection and close it unserved.
 const CONNECTION_COST: Duration = Duration::from_micros(80);
+
+/// The share of a core that the pings of one watching member take.
+const PING_CORES: f64 = 0.134 / 13_900.0;
 
 #[derive(Default)]
 struct SimulatedClient {
@@ -114,7 +117,12 @@ impl SimulatedClients {
 }
 
 /// Returns the time from the restart until all members are back, and the number of departures.
-fn recover(mut crowd: RestartedCrowd, members: usize, resume_cost: Duration) -> (Duration, usize) {
+fn recover(
+    mut crowd: RestartedCrowd,
+    members: usize,
+    resume_cost: Duration,
+    cores: f64,
+) -> (Duration, usize) {
     let restarted_at = clock::now() + DOWNTIME;
     let mut clients = SimulatedClients::new(members, restarted_at - DOWNTIME);
     clients.run_timers(restarted_at, false);
@@ -123,18 +131,19 @@ fn recover(mut crowd: RestartedCrowd, members: usize, resume_cost: Duration) -> 
     let mut awaited = members;
     while awaited > 0 {
         clients.run_timers(restarted_at + elapsed, true);
+        let free_cores = cores - PING_CORES * (members - awaited) as f64;
         for _ in 0..ACCEPTS_PER_RESUME.min(WAITING_MAX - queue.len()) {
             let Some(connection) = clients.backlog.pop_front() else { break };
             let address = Ipv4Addr::from_bits(0x0b00_0000 + connection.0 as u32);
             queue.push_new(Source::of(address.into()), elapsed, connection);
-            elapsed += CONNECTION_COST;
+            elapsed += CONNECTION_COST.div_f64(free_cores);
         }
         if queue.len() == WAITING_MAX {
             clients.backlog_max = SHORT_BACKLOG as usize;
         }
         match queue.pop_first() {
             Some(connection) if clients.is_waiting(connection) => {
-                elapsed += resume_cost - CONNECTION_COST;
+                elapsed += (resume_cost - CONNECTION_COST).div_f64(free_cores);
                 crowd.sign_in(elapsed.as_millis() as u64, connection.0 as u32);
                 clients.clients[connection.0].waiting = None;
                 awaited -= 1;
@@ -157,22 +166,20 @@ fn recover(mut crowd: RestartedCrowd, members: usize, resume_cost: Duration) -> 
 #[test]
 fn a_slow_instance_keeps_its_members_only_if_the_recovery_is_extended() {
     let departures =
-        |rules| recover(RestartedCrowd::new(800, rules), 800, Duration::from_millis(50)).1;
+        |rules| recover(RestartedCrowd::new(800, rules), 800, Duration::from_millis(50), 1.0).1;
     assert!(departures(Rules::V8) > 100);
     assert_eq!(departures(Rules::V9), 0);
 }
 
-/// The costs are those of a paced resume in `proto-docs/performance.md`, unless
-/// `EMNETCHAIN_TEST_RESUME_MICROS` lists others, separated by commas.
+/// The costs are those of a paced resume in `proto-docs/performance.md`. The instance serves on
+/// two cores, because the pings of so many members fill one.
 #[test]
 #[ignore = "long"]
 #[expect(clippy::print_stdout, reason = "the manual quotes these times")]
 fn a_hundred_thousand_members_return() {
-    let costs = std::env::var("EMNETCHAIN_TEST_RESUME_MICROS");
     let crowd = RestartedCrowd::new(100_000, Rules::NEWEST);
-    for micros in costs.as_deref().unwrap_or("400,600,1350").split(',') {
-        let cost = Duration::from_micros(micros.parse().unwrap());
-        let (time, departures) = recover(crowd.clone(), 100_000, cost);
+    for cost in [440, 940, 1800].map(Duration::from_micros) {
+        let (time, departures) = recover(crowd.clone(), 100_000, cost, 2.0);
         println!("at {cost:?} for a resume, all are back after {time:.0?} (simulated)");
         assert_eq!(departures, 0);
     }
