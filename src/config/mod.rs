@@ -283,11 +283,11 @@ settings! {
         @live address_policy: AddressPolicy = Default("auto");
         /// Maximum client connections, over all listeners. An eighth of them, but at most
         /// silent_connections_max, is reserved for handshakes. So 875 members fit into 1,000, and
-        /// 95,904 into 100,000. Further nodes are sent to another instance; they displace only the
-        /// sessions of an address (or /48) that has more than its fair share.
-        /// `auto` is the smallest of 100,000, four fifths of the open-file limit, and what remains
-        /// of that limit after storage, raft and HTTP (at most 264), less two for each client
-        /// listener beyond four.
+        /// 95,904 into 100,000, less their relay connections over TCP. Further nodes are sent to
+        /// another instance; they displace only the sessions of an address (or /48) that has more
+        /// than its fair share. `auto` is the smallest of 100,000, four fifths of the open-file
+        /// limit, and what remains of that limit after storage, raft and HTTP (at most 264), less
+        /// two for each client listener beyond four.
         @live connections_max: Option<usize> = Default("auto");
         /// Maximum client connections from one public address (IPv6: one /64). A /48 may have
         /// sixteen times as many, up to a quarter of connections_max. Applies while more than half

@@ -17,11 +17,13 @@ use crate::{
     base::ids::{Incarnation, InstanceId},
     cluster::{Cluster, state::lease::LOST_AFTER},
     server::Outbox,
+    telemetry::metrics::Metrics,
 };
 
 const TICK: Duration = Duration::from_secs(1);
 
 /// An instance may exceed the mean by a twentieth, and always by 32 sessions, which cost nothing.
+/// On a small instance, a twentieth of its capacity replaces the 32, or it could stay full.
 const TOLERANCE_DIVISOR: u64 = 20;
 const TOLERANCE_MIN: u64 = 32;
 
@@ -43,14 +45,15 @@ const PAUSE_TICKS: [u64; 2] = [30, 3600];
 type TargetId = (InstanceId, Incarnation);
 
 /// Runs as long as the instance does.
-pub(super) async fn run(cluster: Cluster, outbox: Arc<Outbox>) -> String {
+pub(super) async fn run(cluster: Cluster, outbox: Arc<Outbox>, metrics: Metrics) -> String {
     let mut balancer = Balancer::default();
     let mut allowed = 0;
     loop {
         sleep(TICK).await;
         let moved = allowed - outbox.allow_moves(0);
+        let capacity = metrics.sessions_max.get().unsigned_abs();
         allowed = match session_counts(&cluster) {
-            Some((own, others)) => balancer.tick(own, &others, moved),
+            Some((own, others)) => balancer.tick(own, capacity, &others, moved),
             None => 0,
         };
         outbox.allow_moves(allowed);
@@ -99,7 +102,13 @@ struct TargetPause {
 
 impl Balancer {
     /// Takes the current counts and the moves of the last tick. Returns the moves for the next.
-    fn tick(&mut self, own: u64, others: &BTreeMap<TargetId, u64>, moved: u64) -> u64 {
+    fn tick(
+        &mut self,
+        own: u64,
+        capacity: u64,
+        others: &BTreeMap<TargetId, u64>,
+        moved: u64,
+    ) -> u64 {
         self.ticks += 1;
         self.paused.retain(|id, _| others.contains_key(id));
         self.judge_trial(others, moved);
@@ -107,7 +116,8 @@ impl Balancer {
         let mut targets = others.clone();
         targets.retain(|id, _| self.paused.get(id).is_none_or(|pause| pause.until <= self.ticks));
         let mean = (own + targets.values().sum::<u64>()) / (1 + targets.len() as u64);
-        let excess = own.saturating_sub(mean + (mean / TOLERANCE_DIVISOR).max(TOLERANCE_MIN));
+        let least = (capacity / TOLERANCE_DIVISOR).clamp(2, TOLERANCE_MIN);
+        let excess = own.saturating_sub(mean + (mean / TOLERANCE_DIVISOR).max(least));
         if excess == 0 {
             self.trial = None;
             return 0;
@@ -155,7 +165,7 @@ mod tests {
                 let targets = Vec::from_iter(others.clone().filter(|other| *other < reachable));
                 let counts =
                     others.map(|it| ((InstanceId(it as u64), Incarnation(1)), sessions[it]));
-                *moved = balancer.tick(sessions[own], &counts.collect(), *moved);
+                *moved = balancer.tick(sessions[own], 95_904, &counts.collect(), *moved);
                 assert!(*moved <= sessions[own].div_ceil(100), "moves are gradual");
                 total += *moved;
                 for _ in (0..*moved).filter(|_| !targets.is_empty()) {
@@ -188,6 +198,12 @@ mod tests {
     fn a_single_instance_and_a_handful_of_clients_are_left_alone() {
         assert_eq!(simulate(&mut [10_000], 1, 60), 0);
         assert_eq!(simulate(&mut [48, 0, 0], 3, 60), 0);
+    }
+
+    #[test]
+    fn a_small_instance_does_not_stay_full_beside_an_empty_one() {
+        let others = [(2, 22), (3, 0)].map(|(id, count)| ((InstanceId(id), Incarnation(1)), count));
+        assert_eq!(Balancer::default().tick(28, 28, &others.into(), 0), 1);
     }
 
     #[test]

@@ -115,7 +115,7 @@ impl Instance {
         let sources = sources.with_rooms(cluster.view().clone(), live.rooms);
         tasks::serve_http(&mut background, http, sources);
         background.spawn(tasks::shed_clients(readiness.clone(), Arc::clone(&outbox)));
-        background.spawn(balance::run(cluster.clone(), Arc::clone(&outbox)));
+        background.spawn(balance::run(cluster.clone(), Arc::clone(&outbox), metrics.clone()));
         let (commands, queue) = mpsc::channel(PROPOSER_QUEUE_MAX);
         let servers = servers.serve(commands, &outbox, &metrics, &watch_phase);
         background.spawn(reload::replicate_policy(cluster.clone(), bootstrap.clone(), live.policy));

@@ -32,7 +32,7 @@ impl Session {
                 // An allocation takes a slot, so idle connections cannot evict it.
                 report = &mut allocated, if is_silent => {
                     is_silent = false;
-                    if report.is_ok() && !self.permit.take_slot(Applicant::Member) {
+                    if report.is_ok() && !self.permit.take_slot(Applicant::Resident) {
                         break;
                     }
                 }

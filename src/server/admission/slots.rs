@@ -18,7 +18,7 @@ use crate::{
 
 /// A source with up to this many slots is never above its fair share, so that a household or an
 /// office keeps its sessions on an instance that is full of single users. On a very small instance,
-/// the bound is the number of slots divided by this.
+/// the bound is half of the slots.
 const FAIR_SHARE_MIN: usize = 16;
 
 /// What a connection needs a slot for.
@@ -29,11 +29,13 @@ pub(in crate::server) enum Applicant {
     /// The session of a client that is not a member. It must leave `reserved` slots free for the
     /// members that are returning after an outage.
     Newcomer { reserved: usize },
-    /// The session or the relay connection of a member. The quota of its source does not apply: the
+    /// The session of a member. The quota of its source does not apply: the
     /// member was admitted before, perhaps when slots were not scarce.
     Member,
-    /// The session of a member whose previous session is at this instance, and is about to end.
-    Successor,
+    /// Another connection of a member that has its session here: to the relay, or for a session
+    /// that replaces that one. Sending it on would not help, because a node uses the relay of its
+    /// own instance. So it may borrow three quarters of the connections reserved for handshakes.
+    Resident,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -100,8 +102,7 @@ impl<T> SlotTable<T> {
             Applicant::Request => (true, slots),
             Applicant::Newcomer { reserved } => (true, slots.saturating_sub(reserved)),
             Applicant::Member => (false, slots),
-            // Until its previous session has ended, it borrows from the silent connections.
-            Applicant::Successor => (false, slots + caps.silent_of(caps.all) / 2),
+            Applicant::Resident => (false, slots + caps.silent_of(caps.all) * 3 / 4),
         };
         let is_exhausted = |key: &QuotaKey| self.len_of(*key) >= caps.slots(caps.of(*key));
         let quota = source.holders().find(|key| has_quota && is_exhausted(key));
@@ -141,7 +142,7 @@ impl<T> SlotTable<T> {
             QuotaKey::Source(source) => quota == source.site().map(QuotaKey::Network),
             QuotaKey::Network(_) => false,
         };
-        let share = FAIR_SHARE_MIN.min(slots / FAIR_SHARE_MIN);
+        let share = FAIR_SHARE_MIN.min(slots / 2);
         let largest = [&self.requests, &self.sessions].into_iter().filter_map(|queue| {
             queue.largest_first().take_while(|key| self.len_of(*key) > share).find(is_rival)
         });
@@ -206,8 +207,8 @@ mod tests {
         for applicant in [NEWCOMER, Applicant::Member, Applicant::Request] {
             assert_eq!(apply(&mut table, "192.0.2.2", applicant), None);
         }
-        let successors = (0..200).map_while(|_| apply(&mut table, SCHOOL, Applicant::Successor));
-        assert_eq!(successors.count(), 62, "half of the silent connections' share");
+        let residents = (0..200).map_while(|_| apply(&mut table, SCHOOL, Applicant::Resident));
+        assert_eq!(residents.count(), 93, "three quarters of the reserve");
     }
 
     #[test]

@@ -15,6 +15,10 @@ use crate::{
 /// be sent on again at once.
 const SETTLED_AFTER_PINGS: u8 = 2;
 
+/// A member needs its session and, if it is a page or cannot use UDP, a relay connection for each
+/// of its links. Reserving too much only makes newcomers wait for more of the recovery.
+const SLOTS_PER_AWAITED_MEMBER: usize = 4;
+
 impl Session {
     /// Returns how admission control is to treat a CONNECT, by this instance's replica.
     pub(super) fn applicant(&self, request: &SignIn) -> Applicant {
@@ -24,11 +28,12 @@ impl Session {
             let Some(client) = registry.returning_client(&request.secret) else {
                 let awaited =
                     if registry.is_recovering(now) { registry.awaited_members() } else { 0 };
-                return Some(Applicant::Newcomer { reserved: awaited as usize / survivors });
+                let reserved = SLOTS_PER_AWAITED_MEMBER * awaited as usize / survivors;
+                return Some(Applicant::Newcomer { reserved });
             };
             let previous = registry.account_of(client)?.session;
             let is_here = previous.is_some_and(|it| it.instance == request.session.instance);
-            Some(if is_here { Applicant::Successor } else { Applicant::Member })
+            Some(if is_here { Applicant::Resident } else { Applicant::Member })
         });
         applicant.unwrap_or(Applicant::Newcomer { reserved: 0 })
     }

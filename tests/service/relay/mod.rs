@@ -102,6 +102,25 @@ fn any_two_transports_are_linked_on_the_ports_that_are_open_already() {
     eventually("closing frees", || (allocations(&service) == [4.0, 0.0, 0.0]).then_some(()));
 }
 
+/// A node uses the relay of its own instance, so a relay connection cannot be sent elsewhere.
+#[test]
+fn a_full_instance_still_relays_over_tcp_for_its_members() {
+    let (service, _dir) = start(&["--connections-max", "32"]);
+    let mut asker = Asker::join(&service);
+    let _others = Vec::from_iter((1..28).map(|number| {
+        let connect = json!({
+            "msg": "CONNECT", "v": 2, "seq": 1, "chain": "full", "secret": format!("{number:022}"),
+            "head": format!("127.0.1.{number}:1"), "tail": format!("127.0.1.{number}:2"),
+        });
+        Client::say(service.chain(), format!("{connect}\n"))
+    }));
+    service.expect_metric("emnetchain_sessions_max", 28.0);
+    service.expect_metric("emnetchain_sessions_admitted", 28.0);
+    let wires = [(); 2].map(|()| Wire::tcp(service.chain()));
+    exchange(&mut link(wires, signers(&asker.ask())));
+    assert_eq!(service.metric("emnetchain_rejected_total{reason=\"displaced\"}"), 0.0);
+}
+
 #[test]
 #[ignore = "needs aioice"]
 fn aioice_links_over_udp_and_tcp() {
