@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     CheckedSignIn, Expulsion, Grants, IdentifiedSignIn, IssuerSeed, JoinPolicy, LinkSignal,
-    PathReport, Policy, RoomAction, RoomCommand, RoomOrder, Rules, Serial, SignIn,
+    PathReport, Policy, RoomAction, RoomCommand, RoomOrder, Rules, SecretHash, Serial, SignIn,
 };
 use crate::base::ids::{
     ChainName, HeadAddr, HistoryId, Incarnation, InstanceId, OrphanAddr, Part, PeerId, RepairId,
@@ -195,6 +195,9 @@ pub enum Command {
     /// Clients connect to this instance faster than it can complete their handshakes.
     #[serde(with = "crate::base::codec::Only::<9>")]
     Behind(InstanceId),
+    /// A full instance has turned away the CONNECT of the member with this secret.
+    #[serde(with = "crate::base::codec::Only::<9>")]
+    TurnedAway(Box<SecretHash>),
     /// The made-up version 10 counts these.
     #[cfg(feature = "rules-3")]
     #[serde(with = "crate::base::codec::Only::<10>")]
@@ -264,7 +267,7 @@ impl Command {
         if matches!(self, Self::Mark(_)) {
             return Rules(10);
         }
-        if matches!(self, Self::Behind(_)) {
+        if matches!(self, Self::Behind(_) | Self::TurnedAway(_)) {
             return Rules::V9;
         }
         let is_v8 = matches!(
@@ -347,6 +350,7 @@ impl Command {
             | Self::SetTerms(_)
             | Self::Start { .. }
             | Self::Tick
+            | Self::TurnedAway(_)
             | Self::Unresponsive(_) => None,
             #[cfg(feature = "rules-3")]
             Self::Mark(_) => None,

@@ -352,6 +352,7 @@ impl Registry {
             Command::EndHandshake(session) => self.end_handshake(*session),
             Command::Unresponsive(instance) => self.excuse_probed_at(*instance),
             Command::Behind(_) => self.extend_recovery(),
+            Command::TurnedAway(secret) => self.excuse_turned_away(secret),
             Command::MarkPage(session) => self.mark_page(*session),
             Command::Room(command) => self.execute_in_room(command),
             Command::Expel(order) => self.expel(order, None),

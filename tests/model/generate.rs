@@ -344,6 +344,9 @@ impl Generator {
     fn extend(&mut self, command: Command) -> Command {
         let extra = &mut self.extra;
         if let Command::SignIn(request) = &command {
+            if self.weights.keys && !self.is_frozen && extra.percent(10) {
+                return Command::TurnedAway(Box::new(request.secret));
+            }
             self.pending
                 .extend(extra.percent(70).then_some(Command::AcceptProbes(request.session)));
             if self.weights.keys && !self.is_frozen && extra.percent(50) {

@@ -60,6 +60,27 @@ impl Registry {
         }
     }
 
+    /// Gives a member another grace, because a full instance has turned it away. The member is
+    /// alive, but may back off for ten seconds before it tries an instance that has room.
+    pub(in crate::registry) fn excuse_turned_away(&mut self, secret: &SecretHash) {
+        if let Some((client, end)) = self.excuse_if_turned_away(secret, self.now()) {
+            self.excuse(client, end);
+        }
+    }
+
+    /// Returns the awaited member with this secret, and the end of the excuse that it would get.
+    pub(crate) fn excuse_if_turned_away(
+        &self,
+        secret: &SecretHash,
+        now: Timestamp,
+    ) -> Option<(Serial, Timestamp)> {
+        let client = self.index.accounts.with(secret)?;
+        let latest = self.image.meta.recovery?.began.plus_ms(RECOVERY_MAX_MS);
+        let end = now.plus_ms(self.policy().grace_ms()).min(latest);
+        let is_awaited = self.is_member(client) && self.session_of(client).is_none();
+        (is_awaited && now < end).then_some((client, end))
+    }
+
     /// Returns the end that a report at `now` would give the recovery, if that is an extension.
     pub(crate) fn extended_recovery_end(&self, now: Timestamp) -> Option<Timestamp> {
         let recovery = self.image.meta.recovery.filter(|_| self.is_recovering(now))?;

@@ -118,3 +118,17 @@ fn a_member_that_loses_its_new_session_in_the_rush_is_awaited_again() {
         assert_eq!(crowd.departures, departures);
     }
 }
+
+#[test]
+fn a_member_that_a_full_instance_turns_away_is_awaited_for_up_to_five_minutes() {
+    for (last_try, end) in [(20, 32), (290, 300)] {
+        let mut crowd = RestartedCrowd::new(2, Rules::V9);
+        for second in (10..=last_try).step_by(10) {
+            crowd.apply(second * 1000, Command::TurnedAway(Box::new(hash("0"))));
+        }
+        crowd.apply(end * 1000 - 1, Command::Tick);
+        assert_eq!(crowd.departures, 1, "the other member never tried");
+        crowd.apply(end * 1000, Command::Tick);
+        assert_eq!(crowd.departures, 2);
+    }
+}

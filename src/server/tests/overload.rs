@@ -43,6 +43,22 @@ async fn a_full_instance_sends_the_newcomer_on_and_keeps_its_sessions() {
 }
 
 #[tokio::test]
+async fn the_registry_hears_of_an_awaited_member_that_is_turned_away() {
+    let mut earlier = Bench::start(ServerOptions::default());
+    let _member = V2Client::start(&earlier, SIGN_IN).await;
+    let start = |life| Command::Start { instance: InstanceId(1), incarnation: Incarnation(life) };
+    let raise = Command::Raise { rules: Rules::NEWEST };
+    let commands = vec![raise, start(2), earlier.command().await, start(3)];
+    let mut registry = Registry::default();
+    registry.apply(&Proposal { at: Timestamp(0), batch: None, commands });
+    let mut bench = Bench::with_replica(registry);
+    bench.options.send_modify(|options| options.connections_max = 2);
+    let _occupant = bench.waiting().await;
+    assert_eq!(V2Client::start(&bench, SIGN_IN).await.hear().await["code"], "NOT_READY");
+    assert!(matches!(bench.command().await, Command::TurnedAway(_)));
+}
+
+#[tokio::test]
 async fn a_settled_session_is_asked_to_move_once() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut client, _) = welcomed(&mut bench).await;

@@ -66,7 +66,7 @@ impl Session {
         };
         let HeldConnect { request, capabilities, keys, token, .. } = *held;
         let rules = self.registration.rules();
-        let applicant = self.applicant(&request);
+        let (applicant, secret) = (self.applicant(&request), request.secret);
         let command = match (self.check_access(&request, token), keys) {
             (Err(why), _) => {
                 // It would wait for a new token, and never learn that it is out.
@@ -97,8 +97,11 @@ impl Session {
             }
             (Ok(_), None) => Command::SignIn(Box::new(request)),
         };
+        if !self.permit.take_slot(applicant) {
+            return self.turn_away(secret).await;
+        }
         let is_page = self.connection.web().is_websocket() && rules >= Rules::V8;
-        match self.submit_connect(command, applicant, capabilities, state).await {
+        match self.submit_connect(command, capabilities, state).await {
             Next::Continue if is_page => {
                 self.submit_with_timeout(Command::MarkPage(self.session()).into()).await
             }

@@ -32,12 +32,11 @@ pub(crate) use messages::{refused, released};
 #[cfg(test)]
 pub(crate) use presence::presence_at;
 
-use messages::{displaced, error_reply, full, new_id, not_ready};
+use messages::{displaced, error_reply, new_id, not_ready};
 use state::V2Session;
 
 use super::{
     Phase, Protocol, Rejection,
-    admission::Applicant,
     connection::SessionCommand,
     counters::{SessionProtocol, count_error},
     reader::{Read, readable, receive},
@@ -466,13 +465,9 @@ impl Session {
     async fn submit_connect(
         &mut self,
         command: Command,
-        applicant: Applicant,
         capabilities: Capabilities,
         state: &mut V2Session,
     ) -> Next {
-        if !self.permit.take_slot(applicant) {
-            return self.send_error(full()).await;
-        }
         let claim = Claim::default();
         state.prober.handle_connect(capabilities);
         state.is_known = true;

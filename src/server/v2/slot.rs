@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::state::V2Session;
+use super::{messages::full, state::V2Session};
 use crate::{
-    registry::SignIn,
+    registry::{Command, SecretHash, SignIn},
     server::{
         admission::Applicant,
         session::{Next, Session},
@@ -20,6 +20,16 @@ const SETTLED_AFTER_PINGS: u8 = 2;
 const SLOTS_PER_AWAITED_MEMBER: usize = 4;
 
 impl Session {
+    /// Sends the client to another instance, and has the registry wait for it if it is a member.
+    pub(super) async fn turn_away(&self, secret: SecretHash) -> Next {
+        let next = self.send_error(full()).await;
+        // Always `None` before rules version 9, whose leader would refuse the command.
+        if self.server.read_replica(|it, now| it.excuse_if_turned_away(&secret, now)).is_some() {
+            self.submit(Command::TurnedAway(Box::new(secret)).into()).await;
+        }
+        next
+    }
+
     /// Returns how admission control is to treat a CONNECT, by this instance's replica.
     pub(super) fn applicant(&self, request: &SignIn) -> Applicant {
         // The awaited members spread over all instances but, at worst, the one that has failed.

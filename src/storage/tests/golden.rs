@@ -248,6 +248,7 @@ fn golden_bytes_of_version_9() {
 
     let mut page = crate::base::codec::golden::Page::open("../rules-9/storage.txt");
     page.holds("behind", &Command::Behind(InstanceId(3)));
+    page.holds("turned-away", &Command::TurnedAway(Box::new(SecretHash([7; 32]))));
     let recovery = Some(RecoveryProgress { began: Timestamp(4000), returned: 300 });
     page.holds("meta", &Meta { rules: Rules::V9, recovery, ..Meta::default() });
     page.close();

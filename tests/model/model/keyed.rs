@@ -17,7 +17,7 @@ use super::{
 /// What only such a client has.
 #[derive(Clone, Debug)]
 pub(super) struct Keyed {
-    secret: SecretHash,
+    pub(super) secret: SecretHash,
     seq: u64,
     pub(super) session: Option<SessionId>,
     pub(super) probe: ProbeState,

@@ -363,6 +363,7 @@ impl Model {
             Command::DropChain(chain) => self.drop_chain(chain),
             Command::EndHandshake(session) => self.end_handshake(*session),
             Command::Behind(_) => self.extend_recovery(),
+            Command::TurnedAway(secret) => self.turned_away(secret),
             Command::Unresponsive(instance) => self.excuse_probed_at(*instance),
             Command::ReportPath(report) => self.report_path(*report),
             Command::Signal(signal) => self.signal(signal),

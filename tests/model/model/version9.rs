@@ -1,5 +1,7 @@
 //! What rules version 9 adds: the extended recovery (39).
 
+use emnetchain::registry::SecretHash;
+
 use super::{Model, Name};
 
 impl Model {
@@ -15,6 +17,16 @@ impl Model {
         let (Some(failed_at), Some(end)) = (self.failed_at, self.recovery) else { return };
         if end.ms_since(failed_at) > self.grace_end().ms_since(self.now) {
             self.excuse(name, end);
+        }
+    }
+
+    pub(super) fn turned_away(&mut self, secret: &SecretHash) {
+        let Some(failed_at) = self.failed_at else { return };
+        for (name, _) in self.members.clone() {
+            let keyed = self.client(name).keyed.as_ref().expect("it is a member");
+            if keyed.secret == *secret && keyed.session.is_none() {
+                self.excuse(name, self.grace_end().min(failed_at.plus_ms(300_000)));
+            }
         }
     }
 

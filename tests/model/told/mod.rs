@@ -230,6 +230,7 @@ impl Told {
             | Command::EndHandshake(_)
             | Command::MarkPage(_)
             | Command::Behind(_)
+            | Command::TurnedAway(_)
             | Command::Unresponsive(_)
             | Command::Tick => {}
             Command::SignInChecked(_) | Command::Expel(_) | Command::Order(_) => {
