@@ -1,7 +1,7 @@
 //! A crowd of members in one process, on the client's real session code and without links.
 //! `tests/network/crowds` starts it; `benches/README.md` describes the scenarios.
 //!
-//! Each line of the input is an [`Order`] in JSON, and is answered by a line with the counters. The
+//! Each line of the input is an `Order` in JSON, and is answered by a line with the counters. The
 //! process ends with its input.
 
 mod counters;

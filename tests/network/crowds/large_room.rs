@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{exclusive, is_soak, program};
 
-/// Long enough for each join to be announced by itself, and not in a batch with the next.
+/// Longer than the interval between pushes in a small room. A large room combines such joins.
 const JOIN_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns the instance's CPU time per join, less what the room's pings cost meanwhile.
