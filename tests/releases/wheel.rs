@@ -22,9 +22,9 @@ fn the_released_examples_talk_with_a_released_node() {
         let ada = Process::start("ada", Released.command().args(arguments));
         ada.expect("knows this node");
         let program = example(file, &[&[&url[..]], more].concat());
-        // The others say that by themselves, and read no input.
+        // The others greet by themselves, and read no input.
         program.type_line("hello, all");
-        ada.expect("hello, all");
+        ada.expect(if file == "greet.py" { "hello, you" } else { "hello, all" });
         ada.type_line("welcome");
         program.expect("ada: welcome");
     }

@@ -81,7 +81,7 @@ fn released_pages_run_on_both_packages_and_share_a_room_through_either_service()
         }
 
         let example = browser.open(&format!("{SITE}/new/"));
-        tabs[0].hear("hello, all");
+        tabs[0].hear("hello, you");
         example.expect_log(&tabs[0].say());
         let demo = browser.open(&format!("{SITE}/new/demo/?name=cy"));
         demo.expect("document.querySelector('#members li') !== null");
