@@ -17,7 +17,7 @@ use crate::base::ids::Source;
 impl Session {
     /// Waits until the bytes that have arrived may be read. Returns false if the connection is
     /// shed.
-    pub(super) async fn may_read(&self) -> bool {
+    pub(super) async fn wait_for_turn_to_read(&self) -> bool {
         let is_handshake = self.labels.is_none() && self.connection.stream().is_tls();
         !is_handshake || self.take_step().await
     }

@@ -304,7 +304,7 @@ impl Session {
                     return None;
                 }
                 readable(self.connection.stream()).await.ok()?;
-                if !self.may_read().await {
+                if !self.wait_for_turn_to_read().await {
                     return None;
                 }
                 match receive(&self.connection, |bytes| reader.push(bytes)) {

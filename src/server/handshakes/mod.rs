@@ -10,7 +10,8 @@
 //! runtime has polled the sockets and run the other tasks that are ready. The size of a round
 //! follows the duration of the previous round, so no rate has to be configured: handshakes get the
 //! CPU time that all other work leaves over. A handshake asks for a step only when it has bytes to
-//! read, so a stalled client holds up nobody.
+//! read, so a stalled client holds up nobody. Without TLS, only the request itself is a step;
+//! [`super::pacing`] has the points at which a session waits.
 
 pub(super) mod queue;
 

@@ -10,14 +10,10 @@ use crate::{
 
 impl Session {
     pub(super) async fn answer_presence(&self, request: PresenceRequest) -> Next {
-        let mut answer = Err(PresenceRefusal);
-        if let Some(lists) = &self.server.members
-            && !self.registration.is_unavailable()
-        {
-            lists.replica().read_registry(&mut |registry, now| {
-                answer = presence_at(registry, self.session(), request, now);
-            });
-        }
+        let answer = self.server.read_replica(|registry, now| {
+            presence_at(registry, self.session(), request, now).ok()
+        });
+        let answer = answer.filter(|_| !self.registration.is_unavailable()).ok_or(PresenceRefusal);
         let outcome = if answer.is_ok() { "answered" } else { "unavailable" };
         self.server.metrics.presence_requests.with_label_values(&[outcome]).inc();
         self.send(&PresenceReply::encode(answer)).await
