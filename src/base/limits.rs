@@ -186,7 +186,8 @@ pub(crate) const REPLACED_PER_USER_MAX: usize = 16;
 #[cfg(feature = "server")]
 pub(crate) const REPLACED_RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// The removals that a room remembers. Their ids fit into half of a send buffer.
+/// The removals that a room remembers. A client that connects is sent their ids, and the ids of as
+/// many replaced nodes: about 5 kB in all.
 #[cfg(feature = "server")]
 pub(crate) const REMOVALS_MAX: usize = 128;
 

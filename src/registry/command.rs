@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     CheckedSignIn, Expulsion, Grants, IdentifiedSignIn, IssuerSeed, JoinPolicy, LinkSignal,
-    PathReport, Policy, RoomAction, RoomCommand, RoomOrder, Rules, SecretHash, Serial, SignIn,
+    OrderAction, PathReport, Policy, RoomAction, RoomCommand, RoomOrder, Rules, SecretHash, Serial,
+    SignIn,
 };
 use crate::base::ids::{
     ChainName, HeadAddr, HistoryId, Incarnation, InstanceId, OrphanAddr, Part, PeerId, RepairId,
@@ -198,9 +199,9 @@ pub enum Command {
     /// A full instance has turned away the CONNECT of the member with this secret.
     #[serde(with = "crate::base::codec::Only::<9>")]
     TurnedAway(Box<SecretHash>),
-    /// The made-up version 10 counts these.
+    /// The made-up version 11 counts these.
     #[cfg(feature = "rules-3")]
-    #[serde(with = "crate::base::codec::Only::<10>")]
+    #[serde(with = "crate::base::codec::Only::<11>")]
     Mark(super::Mark),
 }
 
@@ -265,7 +266,7 @@ impl Command {
     pub fn rules(&self) -> Rules {
         #[cfg(feature = "rules-3")]
         if matches!(self, Self::Mark(_)) {
-            return Rules(10);
+            return Rules(11);
         }
         if matches!(self, Self::Behind(_) | Self::TurnedAway(_)) {
             return Rules::V9;
@@ -306,12 +307,18 @@ impl Command {
 
     /// Returns how many of an entry's [`crate::base::limits::ENTRY_COMMANDS_MAX`] it counts as.
     pub(crate) fn weight(&self) -> usize {
-        if let Self::Room(command) = self
+        let state_bytes = if let Self::Room(command) = self
             && let RoomAction::SetState { data, .. } = &command.action
         {
-            return 1 + data.0.len() / 1536;
-        }
-        1
+            data.0.len()
+        } else if let Self::Order(order) = self
+            && let OrderAction::SetState { data, .. } = &order.action
+        {
+            data.0.len()
+        } else {
+            0
+        };
+        1 + state_bytes / 1536
     }
 
     /// Returns the session that it comes from, if it comes from one.

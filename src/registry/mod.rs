@@ -35,8 +35,8 @@
 //! # Cost
 //!
 //! Every command is amortised O(log n) in the number of clients. Removing a run of silent clients,
-//! or detaching the requests of a dead instance, touches each of them once. Removing a member by
-//! order tells every client of its chain.
+//! or detaching the requests of a dead instance, touches each of them once. Removing or replacing a
+//! member tells every client of its chain.
 
 mod account;
 mod census;
@@ -56,6 +56,7 @@ pub(crate) mod query;
 #[cfg(feature = "server")]
 pub mod queue;
 mod record;
+mod restore;
 mod room;
 pub(crate) mod rules;
 #[cfg(feature = "rules-3")]
@@ -93,8 +94,8 @@ pub use record::{
 };
 pub(crate) use room::RoomChange;
 pub use room::{
-    Attributes, Ban, CheckedSignIn, Removal, ReplacedNode, Room, RoomCommand, RoomNotice,
-    StoredState, TokenAccess,
+    Attributes, Ban, ChangeReceipt, CheckedSignIn, Removal, ReplacedNode, Room, RoomCommand,
+    RoomNotice, StoredState, TokenAccess,
 };
 #[cfg(feature = "rules-3")]
 pub use test_version::{Mark, Marks};
@@ -114,9 +115,6 @@ use crate::base::ids::{HistoryId, Incarnation, InstanceId, SessionId, Socket, St
 use index::Index;
 use index::removal_order::ChangedRecords;
 use index::sockets::Sockets;
-
-/// The gap in the serials behind a backup that is restored: years of a busy cluster.
-const SERIALS_SKIPPED: u64 = 1 << 40;
 
 /// All chains, repairs and EMNet entries.
 #[derive(Clone, Debug, Default)]
@@ -378,20 +376,6 @@ impl Registry {
             if !members.contains_key(instance) {
                 known.removed_by.get_or_insert(entry);
             }
-        }
-    }
-
-    /// Leaves the history: what comes next is another one, with other stores. The numbers of the
-    /// instances stay known, so that none of them is used again; the one that goes on is named by
-    /// the next [`Self::members_changed`].
-    pub fn leave_history(&mut self) {
-        self.end_all_memberships();
-        // Protocol 2 clients may have seen higher numbers since the backup, and would discard lower
-        // ones as stale.
-        self.image.meta.next_serial.0 += SERIALS_SKIPPED;
-        self.image.meta.history = None;
-        for known in self.image.meta.instances.values_mut() {
-            known.store = None;
         }
     }
 

@@ -1,4 +1,4 @@
-//! The records, commands and effects of rooms and access tokens (rules versions 7 and 8).
+//! The records, commands and effects of rooms and access tokens (since rules version 7).
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -67,6 +67,9 @@ pub struct ReplacedNode {
     pub run: ProgramRun,
     /// When it is forgotten.
     pub until: Timestamp,
+    /// The client that it was. Nodes that connect are told to refuse that client's messages.
+    #[serde(with = "codec::Since::<10>")]
+    pub client: Option<Serial>,
 }
 
 /// The document of a room.
@@ -181,11 +184,34 @@ pub struct Attributes {
     /// Whether it has come over a WebSocket.
     #[serde(with = "codec::Since::<8>")]
     pub is_page: bool,
+    /// Its last successful change of the room.
+    #[serde(with = "codec::Since::<10>")]
+    pub receipt: Option<Box<ChangeReceipt>>,
+}
+
+/// The record of a room request that has succeeded, from which a retry is answered.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ChangeReceipt {
+    /// The request's id.
+    pub request: u64,
+    /// The CRC-32 of the encoded action. A different change that reuses the id is not a retry.
+    pub checksum: u32,
+    /// The result: the version of the state that it wrote, or 0 for another change.
+    pub version: u64,
 }
 
 impl Attributes {
     pub(crate) fn blank(client: Serial, chain: ChainName) -> Self {
-        Self { client, chain, user: None, data: None, grants: Grants::default(), is_page: false }
+        Self {
+            client,
+            chain,
+            user: None,
+            data: None,
+            grants: Grants::default(),
+            is_page: false,
+            receipt: None,
+        }
     }
 }
 

@@ -22,6 +22,7 @@ pub(in crate::registry) struct RoomIndex {
     /// The records of replaced nodes, the oldest first.
     pub(in crate::registry) replaced: BTreeSet<Serial>,
     replaced_by_user: ByUser,
+    replaced_by_chain: BTreeSet<(ChainName, Serial)>,
     pub(in crate::registry) replaced_runs: BTreeSet<(SecretHash, ProgramRun)>,
 }
 
@@ -93,16 +94,27 @@ impl RoomIndex {
         serials_of(&self.replaced_by_user, chain, user)
     }
 
+    /// Returns the records of a chain's replaced nodes, the oldest first.
+    pub(in crate::registry) fn replaced_in(
+        &self,
+        chain: &ChainName,
+    ) -> impl DoubleEndedIterator<Item = Serial> + use<'_> {
+        let key = |serial| (chain.clone(), Serial(serial));
+        self.replaced_by_chain.range(key(0)..key(u64::MAX)).map(|(_, serial)| *serial)
+    }
+
     pub(super) fn change_replaced(&mut self, serial: Serial, node: &ReplacedNode, is_there: bool) {
         let (user, run) =
             ((node.chain.clone(), Arc::clone(&node.user), serial), (node.secret, node.run));
         if is_there {
             self.replaced.insert(serial);
             self.replaced_by_user.insert(user);
+            self.replaced_by_chain.insert((node.chain.clone(), serial));
             self.replaced_runs.insert(run);
         } else {
             self.replaced.remove(&serial);
             self.replaced_by_user.remove(&user);
+            self.replaced_by_chain.remove(&(node.chain.clone(), serial));
             self.replaced_runs.remove(&run);
         }
     }

@@ -53,6 +53,10 @@ impl Registry {
         target: &BanTarget,
     ) -> Option<(BanTarget, Option<SecretHash>)> {
         let BanTarget::Client(client) = *target else { return Some((target.clone(), None)) };
+        // Otherwise a user could evade a ban of its id by starting a newer node just before.
+        if let Some(node) = self.recently_replaced(chain).find(|it| it.client == Some(client)) {
+            return Some((BanTarget::User(node.user.clone()), None));
+        }
         let present = self.account_of(client).filter(|it| it.chain == *chain);
         let (user, secret) = present.map(|it| (self.user_of(client), it.secret)).or_else(|| {
             let room = self.room(chain)?;

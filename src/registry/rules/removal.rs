@@ -2,13 +2,11 @@
 
 use crate::{
     base::{
-        ids::{ChainName, SessionId, Source},
+        ids::{ChainName, Source},
         limits::REMOVALS_MAX,
         room::{Expulsion, RoomError},
     },
-    registry::{
-        Cause, DepartureReason, ProgramRun, Registry, Removal, RoomNotice, Rules, Serial, SignIn,
-    },
+    registry::{ProgramRun, Registry, Removal, RoomNotice, Rules, Serial, SignIn},
 };
 
 impl Registry {
@@ -47,44 +45,45 @@ impl Registry {
             .as_ref()
             .map_or(vec![target], |user| self.index.rooms.clients_of(&chain, user).collect());
         clients.retain(|client| Some(*client) != by);
+        self.dismiss(&chain, clients, |registry, client| {
+            registry.remember_removal(client, order, by)
+        });
+    }
+
+    /// Stores a client's removal in its room, and returns the notice for the client.
+    fn remember_removal(
+        &mut self,
+        client: Serial,
+        order: &Expulsion,
+        by: Option<Serial>,
+    ) -> Option<RoomNotice> {
+        let account = self.account_of(client)?;
+        let source = self.client(by.unwrap_or(client))?.source;
+        let (chain, run) = (account.chain.clone(), account.run());
+        let may_miss_it = run != ProgramRun::UNKNOWN || account.session.is_none();
         let banned_until = self.now().plus_ms(order.ban_ms);
-        let until = banned_until.max(self.now().plus_ms(self.policy().retention_ms));
-        for &client in &clients {
-            let Some(account) = self.account_of(client) else { continue };
-            let Some(source) = self.client(by.unwrap_or(client)).map(|it| it.source) else {
-                continue;
-            };
-            let (session, run) = (account.session, account.run());
-            let may_miss_it = run != ProgramRun::UNKNOWN || session.is_none();
-            let removal = Removal {
-                client,
-                secret: account.secret,
-                user: user.clone(),
-                reason: order.reason.clone(),
-                is_by_operator: by.is_none(),
-                banned_until,
-                until,
-                is_by_moderator: by.is_some_and(|by| self.grants_of(by).is_moderator()),
-                run: (self.rules() >= Rules::V8 && may_miss_it).then_some(run),
-            };
-            let notice = self.expulsion_notice(&removal);
-            self.edit_room(&chain, source, |room| {
-                if room.removals.len() >= REMOVALS_MAX {
-                    // A host must not push out an operator's ban with removals of its own.
-                    let rank = |it: &Removal| (it.is_by_operator, it.is_by_moderator, it.until);
-                    let first = (0..room.removals.len()).min_by_key(|at| rank(&room.removals[*at]));
-                    room.removals.remove(first.unwrap_or_default());
-                }
-                room.removals.push(removal);
-            });
-            self.take_out(client, Cause::Forgotten, DepartureReason::Removed, None);
-            session.into_iter().for_each(|session| self.notify(session, notice.clone()));
-        }
-        clients.truncate(REMOVALS_MAX);
-        let others = self.chain(&chain).into_iter().flat_map(|known| known.clients.iter());
-        for session in Vec::from_iter(others.filter_map(|client| self.session_of(client))) {
-            self.notify(session, RoomNotice::Removed(clients.clone()));
-        }
+        let removal = Removal {
+            client,
+            secret: account.secret,
+            user: self.user_of(client).cloned(),
+            reason: order.reason.clone(),
+            is_by_operator: by.is_none(),
+            banned_until,
+            until: banned_until.max(self.now().plus_ms(self.policy().retention_ms)),
+            is_by_moderator: by.is_some_and(|by| self.grants_of(by).is_moderator()),
+            run: (self.rules() >= Rules::V8 && may_miss_it).then_some(run),
+        };
+        let notice = self.expulsion_notice(&removal);
+        self.edit_room(&chain, source, |room| {
+            if room.removals.len() >= REMOVALS_MAX {
+                // A host must not push out an operator's ban with removals of its own.
+                let rank = |it: &Removal| (it.is_by_operator, it.is_by_moderator, it.until);
+                let first = (0..room.removals.len()).min_by_key(|at| rank(&room.removals[*at]));
+                room.removals.remove(first.unwrap_or_default());
+            }
+            room.removals.push(removal);
+        });
+        Some(notice)
     }
 
     pub(super) fn expulsion_notice(&self, removal: &Removal) -> RoomNotice {
@@ -104,12 +103,5 @@ impl Registry {
         {
             self.edit_room(&request.chain, request.source, |room| room.removals[at].run = None);
         }
-    }
-
-    /// Tells a client that has connected of the removals that it may have missed.
-    pub(super) fn list_removals(&mut self, session: SessionId, chain: &ChainName) {
-        let Some(room) = self.room(chain).filter(|room| !room.removals.is_empty()) else { return };
-        let clients = room.removals.iter().map(|removal| removal.client).collect();
-        self.notify(session, RoomNotice::Removed(clients));
     }
 }

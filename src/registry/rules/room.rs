@@ -38,6 +38,9 @@ impl Registry {
         let Some(account) = self.account_at(*session) else { return };
         let (client, chain) = (account.client, account.chain.clone());
         let Some(source) = self.client(client).map(|it| it.source) else { return };
+        if let Some(version) = self.earlier_result(client, command) {
+            return self.notify(*session, RoomNotice::Done { id: *id, result: Ok(version) });
+        }
         let epoch = self.host_of(&chain).filter(|(host, _)| *host == client).map(|it| it.1);
         let moderate = self.grants_of(client).moderate;
         let is_held = self.room(&chain).is_some_and(|room| room.is_held);
@@ -47,7 +50,7 @@ impl Registry {
                 self.edit_attributes(client, |it| it.data = Some(data.clone()));
                 Ok(0)
             }
-            // A retry, whose answer was lost. The writer may have been deposed since.
+            // The retry of the latest write needs no receipt. Rules before version 10 keep none.
             RoomAction::SetState { data, .. }
                 if state.is_some_and(|state| state.request == *id && state.data == *data) =>
             {
@@ -80,6 +83,9 @@ impl Registry {
                 self.set_closed(&chain, source, *is_closed).map(|()| 0)
             }
         };
+        if let Ok(version) = result {
+            self.keep_receipt(client, command, version);
+        }
         self.notify(*session, RoomNotice::Done { id: *id, result });
     }
 

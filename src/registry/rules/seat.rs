@@ -5,11 +5,9 @@ use std::sync::Arc;
 use crate::{
     base::{
         ids::ChainName,
-        limits::{REPLACED_MAX, REPLACED_PER_USER_MAX, REPLACED_RETENTION_MS},
+        limits::{REMOVALS_MAX, REPLACED_MAX, REPLACED_PER_USER_MAX, REPLACED_RETENTION_MS},
     },
-    registry::{
-        Cause, DepartureReason, Grants, Record, Registry, ReplacedNode, RoomNotice, Serial,
-    },
+    registry::{Grants, Record, Registry, ReplacedNode, RoomNotice, Rules, Serial},
 };
 
 impl Registry {
@@ -36,17 +34,28 @@ impl Registry {
         if grants.exclusive || is_taken { others.collect() } else { Vec::new() }
     }
 
-    pub(super) fn replace_rival(&mut self, client: Serial) {
-        let Some((account, user)) = self.account_of(client).zip(self.user_of(client)) else {
-            return;
-        };
-        let session = account.session;
+    /// Returns the replaced nodes of a chain that clients are told of, the newest first.
+    pub(super) fn recently_replaced(
+        &self,
+        chain: &ChainName,
+    ) -> impl Iterator<Item = &ReplacedNode> + use<'_> {
+        self.index.rooms.replaced_in(chain).rev().take(REMOVALS_MAX).filter_map(|serial| {
+            let record = self.image.records.get(serial)?;
+            if let Record::Replaced(node) = record { Some(&**node) } else { None }
+        })
+    }
+
+    /// Stores a client's replacement, and returns the notice for the client. The record is separate
+    /// from the room's removals, so a user who reconnects again and again pushes out no ban.
+    pub(super) fn remember_replacement(&mut self, client: Serial) -> Option<RoomNotice> {
+        let (account, user) = self.account_of(client).zip(self.user_of(client))?;
         let node = ReplacedNode {
             chain: account.chain.clone(),
             user: Arc::clone(user),
             secret: account.secret,
             run: account.run(),
             until: self.now().plus_ms(REPLACED_RETENTION_MS),
+            client: (self.rules() >= Rules::V10).then_some(client),
         };
         let rooms = &self.index.rooms;
         let own = Vec::from_iter(rooms.replaced_of(&node.chain, &node.user));
@@ -57,7 +66,6 @@ impl Registry {
             self.remove(oldest);
         }
         self.insert(Record::Replaced(Box::new(node)));
-        self.take_out(client, Cause::Forgotten, DepartureReason::Removed, None);
-        session.into_iter().for_each(|session| self.notify(session, RoomNotice::Replaced));
+        Some(RoomNotice::Replaced)
     }
 }

@@ -110,7 +110,7 @@ impl Registry {
                 self.admit_client(*source, *session, chain);
             }
         }
-        rivals.into_iter().for_each(|rival| self.replace_rival(rival));
+        self.dismiss(chain, rivals, Self::remember_replacement);
         for holder in history {
             self.forget_client(holder, Cause::Replaced, Some(*session));
         }
@@ -124,7 +124,7 @@ impl Registry {
             }
             None => self.join_with(request, keys, user),
         }
-        self.list_removals(*session, chain);
+        self.list_dismissals(*session, chain);
     }
 
     /// Returns whether a client yields its sockets to another owner at the same address, as when a

@@ -555,6 +555,7 @@ fn run_scripts(folder: &str, rules: Rules) -> usize {
 #[test]
 fn scripts() {
     // One after the other, because an update rewrites the files.
+    assert!(run_scripts(".", Rules::V10) > 80);
     assert!(run_scripts(".", Rules::V9) > 80);
     assert!(run_scripts(".", Rules::V8) > 80);
     assert!(run_scripts(".", Rules::V7) > 80);
@@ -570,6 +571,7 @@ fn scripts() {
     assert!(run_scripts("rules-6", Rules::V5) > 8);
     assert!(run_scripts("rules-7", Rules::V6) > 5);
     assert!(run_scripts("rules-8", Rules::V7) > 5);
+    assert!(run_scripts("rules-10", Rules::V10) > 1);
 }
 
 fn with_keys(request: SignIn, number: u8, has_direct_links: bool) -> Command {

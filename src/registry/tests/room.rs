@@ -164,11 +164,15 @@ fn a_room_remembers_its_longest_bans() {
 fn an_entry_of_states_stays_below_256_kib() {
     for size in [0, 1535, 1536, 3071, ROOM_STATE_BYTES_MAX] {
         let data = StateBytes(vec![0; size].into());
+        let order = OrderAction::SetState { version: u64::MAX, data: data.clone() };
+        let order = RoomOrder::new(ChainName("x".repeat(64).into()), u64::MAX, order);
         let action = RoomAction::SetState { epoch: u64::MAX, version: u64::MAX, data };
         let session = numbered_sign_in(1).session().unwrap();
-        let command = Command::Room(Box::new(RoomCommand::new(session, u64::MAX, action)));
-        let entry = vec![command.clone(); ENTRY_COMMANDS_MAX / command.weight()];
-        assert!(crate::base::codec::encode(&entry).len() < 256 * 1024, "{size}");
+        let request = RoomCommand::new(session, u64::MAX, action);
+        for command in [Command::Room(Box::new(request)), Command::Order(Box::new(order))] {
+            let entry = vec![command.clone(); ENTRY_COMMANDS_MAX / command.weight()];
+            assert!(crate::base::codec::encode(&entry).len() < 256 * 1024, "{size}");
+        }
     }
 }
 

@@ -19,6 +19,7 @@ use openraft::{type_config::alias::CommittedLeaderIdOf, vote::RaftLeaderId as _}
 use super::backup::Backup;
 use crate::{
     base::{
+        clock,
         ids::{ClusterId, HistoryId, InstanceId, StoreId},
         runtime,
     },
@@ -73,7 +74,7 @@ pub fn restore(
     let LoadedSnapshot { mut registry, at, check } = read(&RealDisk, from)?;
     let backup = Backup::new(&registry, &at, check);
     end_sessions(&mut registry);
-    registry.leave_history();
+    registry.leave_history_at(clock::unix_milliseconds());
     let random = || runtime::random().map_err(files::failed("generate an id for", data_dir));
     let (cluster, history) = (ClusterId(random()?), HistoryId(random()?));
     let identity = Identity { cluster, seal: cluster, node, initialised: true, store: None };

@@ -243,6 +243,26 @@ fn golden_bytes_of_version_3() {
 }
 
 #[test]
+fn golden_bytes_of_version_10() {
+    use crate::registry::{Attributes, ChangeReceipt, ProgramRun, ReplacedNode};
+
+    let mut page = crate::base::codec::golden::Page::open("../rules-10/storage.txt");
+    let receipt = Some(Box::new(ChangeReceipt { request: 4711, checksum: 1 << 31, version: 299 }));
+    let attributes = Attributes { receipt, ..Attributes::blank(Serial(12), terms().chain) };
+    page.holds("record-attributes", &(Serial(301), Record::Attributes(Box::new(attributes))));
+    let node = ReplacedNode {
+        chain: terms().chain,
+        user: "ada".into(),
+        secret: sign_in().secret,
+        run: ProgramRun(300),
+        until: Timestamp(600_000),
+        client: Some(Serial(12)),
+    };
+    page.holds("record-replaced", &(Serial(302), Record::Replaced(Box::new(node))));
+    page.close();
+}
+
+#[test]
 fn golden_bytes_of_version_9() {
     use crate::registry::{Meta, RecoveryProgress};
 
@@ -292,7 +312,14 @@ fn golden_bytes_of_version_8() {
     let attributes =
         Attributes { grants, is_page: true, ..Attributes::blank(client, chain.clone()) };
     page.holds("record-attributes", &(Serial(301), Record::Attributes(Box::new(attributes))));
-    let node = ReplacedNode { chain: chain.clone(), user: Arc::clone(&user), secret, run, until };
+    let node = ReplacedNode {
+        chain: chain.clone(),
+        user: Arc::clone(&user),
+        secret,
+        run,
+        until,
+        client: None,
+    };
     page.holds("record-replaced", &(Serial(302), Record::Replaced(Box::new(node))));
     let target = BanTarget::User(Arc::clone(&user));
     for (name, action) in [
