@@ -64,6 +64,7 @@ properties! {
     clients_with_keys_beside_others: 500, |seed| assert_agrees(seed, KEYS);
     rooms_with_tokens_removals_and_state: 1_000, |seed| rooms::assert_agrees(seed, Rules::V7);
     rooms_with_grants_and_a_back_end: 1_000, |seed| rooms::assert_agrees(seed, Rules::V8);
+    rooms_with_retries_and_replacements: 1_000, |seed| rooms::assert_agrees(seed, Rules::V10);
     runs_that_are_cut_off_and_return: 1_500, |seed| assert_agrees(seed, RUNS);
     neighbours_that_doubt_each_other: 1_500, |seed| assert_agrees(seed, DOUBTS);
     survivors_of_many_runs_become_one_path: 1_000, |seed| assert_heals(seed, RUNS);

@@ -1,5 +1,5 @@
-//! A second implementation of rules 33 to 38, for one chain. It takes the member list from the
-//! registry, which the other properties check, and predicts all that the room adds.
+//! A second implementation of rules 33 to 38 and 40, for one chain. It takes the member list from
+//! the registry, which the other properties check, and predicts all that the room adds.
 
 #![allow(
     clippy::unwrap_used,
@@ -56,6 +56,10 @@ struct World {
     runs: [u32; 7],
     /// The secrets whose present run is refused, as what, and until when.
     dismissed: BTreeMap<u8, (&'static str, u64)>,
+    /// By client, its last successful change of the room, and the result.
+    receipts: BTreeMap<u64, (RoomCommand, u64)>,
+    /// The user and the id of each replaced client, the oldest first.
+    replaced: Vec<(Option<u8>, u64)>,
     is_held: bool,
     mirror: Mirror,
     state: (u64, Vec<u8>),
@@ -75,6 +79,10 @@ impl World {
 
     fn is_v8(&self) -> bool {
         self.registry.rules() >= Rules::V8
+    }
+
+    fn is_v10(&self) -> bool {
+        self.registry.rules() >= Rules::V10
     }
 
     /// Returns the secrets of those whose seat a client takes.
@@ -249,10 +257,20 @@ impl World {
         let Ok(id) = id else { return };
         self.is_closed &= stays_closed || self.clients.contains_key(&secret) || !rivals.is_empty();
         for rival in rivals {
-            let session = self.clients.remove(&rival).unwrap().session;
+            let Client { id, session, .. } = self.clients.remove(&rival).unwrap();
+            self.replaced.push((user, id));
+            let witnesses =
+                self.clients.iter().filter(|(of, it)| **of != secret && it.user != user);
+            for witness in witnesses.filter_map(|(_, it)| it.session) {
+                assert!(is_shut_out_at(witness, id, &outcome));
+            }
             let notice = session.map(|it| IceEffect::Room(it, RoomNotice::Replaced));
             assert!(notice.is_none_or(|it| outcome.ice_effects.contains(&it)));
             self.dismissed.insert(rival, ("replaced", u64::MAX));
+        }
+        for user in (0..3).filter(|_| self.is_v10()) {
+            let mut newest = self.replaced.iter().rev().filter(|it| it.0 == Some(user)).take(16);
+            assert!(newest.all(|(_, id)| is_shut_out_at(session, *id, &outcome)));
         }
         let new = Client { id, session: None, user, data: None, grants };
         let client = self.clients.entry(secret).or_insert(new);
@@ -270,14 +288,31 @@ impl World {
         action: RoomAction,
     ) -> (Result<u64, RoomError>, ApplyOutcome) {
         self.counter += 1;
-        let outcome =
-            self.apply(Command::Room(Box::new(RoomCommand::new(session, self.counter, action))));
+        let command = RoomCommand::new(session, self.counter, action);
+        let outcome = self.apply(Command::Room(Box::new(command.clone())));
         match outcome.ice_effects.last() {
             Some(IceEffect::Room(to, RoomNotice::Done { result, .. })) if *to == session => {
+                if let Ok(version) = result
+                    && !matches!(command.action, RoomAction::SetData(_))
+                {
+                    let asker = self.clients.values().find(|it| it.session == Some(session));
+                    self.receipts.insert(asker.unwrap().id, (command, *version));
+                }
                 (*result, outcome)
             }
             other => panic!("{other:?}"),
         }
+    }
+
+    /// Whatever has happened since, a retry gets the first result and changes nothing.
+    fn retry(&mut self, client: u64, session: SessionId) {
+        let Some((mut command, version)) = self.receipts.get(&client).cloned() else { return };
+        command.session = session;
+        let done = RoomNotice::Done { id: command.id, result: Ok(version) };
+        let before = self.registry.clone();
+        let outcome = self.apply(Command::Room(Box::new(command)));
+        assert_eq!(outcome.ice_effects, [IceEffect::Room(session, done)]);
+        assert_eq!(self.registry, before);
     }
 
     fn write(&mut self, session: SessionId, own_epoch: Option<u64>, random: &mut Chance) {
@@ -373,6 +408,7 @@ impl World {
             }
             6 | 7 => self.remove(secret, session, epoch.is_some(), random),
             8 => self.pass(random.pick(&[1_000, 6_000, 25_000])),
+            9 if self.is_v10() => self.retry(id, session),
             _ => self.write(session, epoch, random),
         }
     }
@@ -423,6 +459,13 @@ impl World {
         }
         self.registry.check().unwrap();
     }
+}
+
+fn is_shut_out_at(session: SessionId, id: u64, outcome: &ApplyOutcome) -> bool {
+    outcome.ice_effects.iter().any(|effect| {
+        matches!(effect, IceEffect::Room(to, RoomNotice::Removed(ids))
+            if *to == session && ids.contains(&Serial(id)))
+    })
 }
 
 fn is_expulsion(notice: &RoomNotice) -> bool {
