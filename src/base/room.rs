@@ -134,11 +134,11 @@ pub enum RoomError {
     /// The service could not be reached for 15 seconds.
     #[error("the service could not be reached in time")]
     Unavailable,
-    /// The request was sent, and its answer lost.
+    /// The outcome is unknown: the change may have taken effect, or may still do so.
     #[error("the service has not confirmed the change, which may have taken effect")]
     Unconfirmed,
-    /// The node has stopped.
-    #[error("the node has ended")]
+    /// The node has stopped. The outcome of a change that was under way is unknown.
+    #[error("the node has ended; a change that was under way may have taken effect")]
     Ended,
     /// A grant or the back end overrules the host.
     #[error(

@@ -13,8 +13,8 @@ use super::{
     room::{RoomRequest, parse_access},
     v2::{
         ACCESS_CAPABILITY, ClientMessage, Connect, ErrorReply, ICE_CAPABILITY, IDENTITY_CAPABILITY,
-        MEMBERS_CAPABILITY, PRESENCE_CAPABILITY, PROBE_CAPABILITY, ROOM_CAPABILITY, Secret,
-        ServerMessage, bad, client::strings, link_end, signal_data,
+        MEMBERS_CAPABILITY, PRESENCE_CAPABILITY, PROBE_CAPABILITY, RECEIPTS_CAPABILITY,
+        ROOM_CAPABILITY, Secret, ServerMessage, bad, client::strings, link_end, signal_data,
     },
 };
 use crate::base::ids::Part;
@@ -128,6 +128,7 @@ pub(crate) struct Capabilities {
     pub(crate) identity: bool,
     pub(crate) room: bool,
     pub(crate) access: bool,
+    pub(crate) receipts: bool,
 }
 
 impl Capabilities {
@@ -144,6 +145,7 @@ impl Capabilities {
             identity: has(IDENTITY_CAPABILITY),
             room: has(ROOM_CAPABILITY) || has(IDENTITY_CAPABILITY),
             access: has(ACCESS_CAPABILITY),
+            receipts: has(RECEIPTS_CAPABILITY) || has(IDENTITY_CAPABILITY),
         })
     }
 
@@ -163,6 +165,7 @@ impl Capabilities {
             self.identity.then_some(IDENTITY_CAPABILITY),
             self.room.then_some(ROOM_CAPABILITY),
             self.access.then_some(ACCESS_CAPABILITY),
+            self.receipts.then_some(RECEIPTS_CAPABILITY),
         ];
         line(&Hello { hello, caps: caps.into_iter().flatten().collect() })
     }

@@ -39,8 +39,8 @@ impl NodeSender {
     /// node keeps its membership and its links.
     ///
     /// # Errors
-    /// If the data is too large, or the service too old or out of reach. In the last case, the node
-    /// sets the data when it is back.
+    /// If the data is too large, or the service too old or out of reach. In the last case the
+    /// error is [`RoomError::Unconfirmed`], and the node sets the data when it is back.
     pub async fn set_data(&self, data: impl Into<String>) -> Result<(), RoomError> {
         self.change(RoomAction::SetData(data.into())).await.map(drop)
     }

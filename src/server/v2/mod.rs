@@ -491,7 +491,8 @@ impl Session {
         let announced = Capabilities::announced_in(first)?;
         let ice = announced.ice && self.registration.rules() >= Rules::V4;
         let identity = ice && announced.identity && self.read_replica(Registry::issuer).is_some();
-        Some(Capabilities { ice, identity, ..announced })
+        let receipts = announced.receipts && self.registration.rules() >= Rules::V10;
+        Some(Capabilities { ice, identity, receipts, ..announced })
     }
 
     /// Looks at this instance's replica. Entries wait meanwhile.

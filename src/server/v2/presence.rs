@@ -10,9 +10,9 @@ use crate::{
 
 impl Session {
     pub(super) async fn answer_presence(&self, request: PresenceRequest) -> Next {
-        let answer = self.server.read_replica(|registry, now| {
-            presence_at(registry, self.session(), request, now).ok()
-        });
+        let answer = self
+            .server
+            .read_replica(|registry, now| presence_at(registry, self.session(), request, now).ok());
         let answer = answer.filter(|_| !self.registration.is_unavailable()).ok_or(PresenceRefusal);
         let outcome = if answer.is_ok() { "answered" } else { "unavailable" };
         self.server.metrics.presence_requests.with_label_values(&[outcome]).inc();

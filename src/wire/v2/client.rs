@@ -14,7 +14,7 @@ use serde_json::ser::Formatter;
 
 use super::{
     ACCESS_CAPABILITY, Code, ICE_CAPABILITY, IDENTITY_CAPABILITY, MEMBERS_CAPABILITY,
-    PRESENCE_CAPABILITY, PROBE_CAPABILITY, ROOM_CAPABILITY, VERSION,
+    PRESENCE_CAPABILITY, PROBE_CAPABILITY, RECEIPTS_CAPABILITY, ROOM_CAPABILITY, VERSION,
 };
 use crate::{
     base::ids::Part,
@@ -250,6 +250,7 @@ pub(crate) enum ServerUpdate<'a> {
         has_presence: bool,
         has_identity: bool,
         has_room: bool,
+        has_receipts: bool,
     },
     /// CONNECT or NONE: the current neighbour of a side, if it has one.
     Link { part: Part, link: u64, peer: Option<IntroducedPeer<'a>>, beyond: Beyond },
@@ -298,6 +299,7 @@ impl<'a> ServerUpdate<'a> {
                 has_presence: confirms(PRESENCE_CAPABILITY),
                 has_identity: confirms(IDENTITY_CAPABILITY),
                 has_room: confirms(ROOM_CAPABILITY),
+                has_receipts: confirms(RECEIPTS_CAPABILITY),
             },
             "MOVE" => Self::Move {
                 servers: strings(object, "servers"),
@@ -457,6 +459,7 @@ mod tests {
                     has_presence: false,
                     has_identity: false,
                     has_room: false,
+                    has_receipts: false,
                 },
             ),
             (

@@ -115,10 +115,7 @@ async fn changes_made_while_the_service_is_down_arrive_and_the_host_stays() {
     stage.start_again();
     let (data, state) = changes.await.unwrap();
     // A slow restart may outlast the calls. The data is set all the same.
-    assert!(
-        matches!(data, Ok(()) | Err(RoomError::Unavailable | RoomError::Unconfirmed)),
-        "{data:?}"
-    );
+    assert!(matches!(data, Ok(()) | Err(RoomError::Unconfirmed)), "{data:?}");
     find(&mut other, |event| {
         assert!(!matches!(event, NodeEvent::Left(_) | NodeEvent::Down { .. }), "{event:?}");
         matches!(event, NodeEvent::Updated(it) | NodeEvent::Joined(it) if it.data == "ready")

@@ -209,12 +209,13 @@ impl ServiceClient {
                 has_presence,
                 has_identity,
                 has_room,
+                has_receipts,
                 ..
             }) if self.url.scheme != Scheme::Legacy => {
                 let interval = Duration::from_secs_f64(ping).max(PING_INTERVAL_MIN);
                 self.session.ping_interval = self.members.ping_interval(interval);
                 self.members.handle_hello(has_members);
-                self.resume_room(has_room);
+                self.resume_room(has_room, has_receipts);
                 self.session.has_presence = has_presence;
                 self.identify_after_hello(has_identity);
                 self.handle_hello(parse_advertised(servers), parse_advertised(reflectors));
@@ -318,6 +319,9 @@ impl ServiceClient {
         let has_presence = self.session.has_presence;
         self.emit(ServiceEvent::Welcomed { id: id.parse().ok(), has_presence, certified });
         let is_new = self.id.as_deref() != Some(id);
+        if is_new {
+            self.room.handle_new_id();
+        }
         for side in self.sides.iter_mut() {
             side.awaits_update = true;
             // A service that assigned a new id has its own link numbers.

@@ -1,5 +1,8 @@
-//! Sends the application's changes of the room, one at a time, and repeats one whose answer was
-//! lost with its connection (`proto-docs/protocol/rooms.md`).
+//! Sends the application's changes of the room, one at a time, and repeats a request whose answer
+//! was lost with its connection (`proto-docs/protocol/rooms.md`).
+//!
+//! Every error but [`RoomError::Unconfirmed`] promises that the change has not taken effect and
+//! never will. So each call tracks what an earlier attempt may have done.
 
 #[cfg(test)]
 mod tests;
@@ -26,24 +29,66 @@ const CALLS_MAX: usize = 64;
 /// Below the service's burst, because the network may compress the messages.
 const BURST: u32 = ROOM_MESSAGE_RATE.1 / 4 * 3;
 
+/// Whether a request was sent on a connection that ended before the answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum LostAttempt {
+    None,
+    /// If the attempt has succeeded, the service has a receipt, and the retry succeeds too.
+    Traceable,
+    /// The attempt may have succeeded even if the service refuses the retry.
+    Untraceable,
+}
+
 #[derive(Debug)]
 struct RoomCall {
     id: RoomCallId,
     action: RoomAction,
     deadline: Instant,
-    /// Whether the current connection has had it, and whether an earlier one has.
+    /// Whether it was sent on the current connection.
     is_sent: bool,
-    was_sent: bool,
+    lost: LostAttempt,
+}
+
+impl RoomCall {
+    /// Returns the error for the application when the service has refused the latest attempt.
+    fn error_after_refusal(&self, why: RoomError) -> RoomError {
+        // An instance gives these reasons by itself, before the registry looks for a receipt.
+        let has_skipped_receipt =
+            matches!(why, RoomError::Busy | RoomError::Disabled | RoomError::Unsupported);
+        match self.lost {
+            LostAttempt::None => why,
+            LostAttempt::Traceable if !has_skipped_receipt => why,
+            LostAttempt::Traceable | LostAttempt::Untraceable => RoomError::Unconfirmed,
+        }
+    }
+
+    /// Returns the error for the application when the call ends without an answer.
+    fn error_without_answer(&self, is_unsupported: bool) -> RoomError {
+        if self.is_sent || self.lost != LostAttempt::None {
+            RoomError::Unconfirmed
+        } else if is_unsupported {
+            RoomError::Unsupported
+        } else if matches!(self.action, RoomAction::SetData(_)) {
+            // The node sets the data when the service is back, so the call may still take effect.
+            RoomError::Unconfirmed
+        } else {
+            RoomError::Unavailable
+        }
+    }
 }
 
 /// The changes that have no answer yet.
 #[derive(Debug)]
 pub(super) struct RoomCalls {
-    /// Whether the last HELLO has confirmed the capability.
+    /// Whether the last HELLO has confirmed the capability `room`.
     is_supported: bool,
+    /// Whether it has confirmed the capability `receipts`.
+    has_receipts: bool,
     queue: VecDeque<RoomCall>,
-    /// The data that the application has set last.
+    /// The data of the application's last call that has succeeded, or may have.
     data: Option<String>,
+    /// The id for the request that sets [`Self::data`], until this connection has set it.
+    data_request: Option<RoomCallId>,
     /// When a whole burst of messages is available again.
     rested_at: Instant,
     answers: Vec<(RoomCallId, Result<u64, RoomError>)>,
@@ -51,8 +96,15 @@ pub(super) struct RoomCalls {
 
 impl RoomCalls {
     pub(super) fn new(now: Instant) -> Self {
-        let (queue, answers) = (VecDeque::new(), Vec::new());
-        Self { is_supported: false, queue, data: None, rested_at: now, answers }
+        Self {
+            is_supported: false,
+            has_receipts: false,
+            queue: VecDeque::new(),
+            data: None,
+            data_request: None,
+            rested_at: now,
+            answers: Vec::new(),
+        }
     }
 
     fn push(&mut self, id: RoomCallId, action: RoomAction, now: Instant) {
@@ -60,36 +112,66 @@ impl RoomCalls {
         if let Some(why) = action.check_limits().err().or(is_full.then_some(RoomError::Busy)) {
             return self.answers.push((id, Err(why)));
         }
-        if let RoomAction::SetData(data) = &action {
-            self.data = Some(data.clone());
-        }
-        let deadline = now + QUERY_TIMEOUT;
-        self.queue.push_back(RoomCall { id, action, deadline, is_sent: false, was_sent: false });
+        let (deadline, lost) = (now + QUERY_TIMEOUT, LostAttempt::None);
+        self.queue.push_back(RoomCall { id, action, deadline, is_sent: false, lost });
+    }
+
+    fn is_data_queued(&self) -> bool {
+        self.queue.iter().any(|call| matches!(call.action, RoomAction::SetData(_)))
     }
 
     /// A new connection has begun. The service may have missed the data, or forgotten the node, so
-    /// that is set again under `id`.
-    fn handle_hello(&mut self, is_supported: bool, id: RoomCallId, now: Instant) {
-        self.is_supported = is_supported;
-        for call in &mut self.queue {
-            call.was_sent |= std::mem::take(&mut call.is_sent);
+    /// the data is set again under an id from `new_id`.
+    fn handle_hello(
+        &mut self,
+        is_supported: bool,
+        has_receipts: bool,
+        new_id: impl FnOnce() -> RoomCallId,
+    ) {
+        if let Some(call) = self.queue.front_mut().filter(|call| call.is_sent) {
+            let lost =
+                if self.has_receipts { LostAttempt::Traceable } else { LostAttempt::Untraceable };
+            call.is_sent = false;
+            call.lost = call.lost.max(lost);
         }
-        let is_queued = self.queue.iter().any(|it| matches!(it.action, RoomAction::SetData(_)));
-        if let Some(data) = self.data.clone().filter(|_| !is_queued) {
-            self.push(id, RoomAction::SetData(data), now);
+        self.is_supported = is_supported;
+        self.has_receipts = has_receipts;
+        self.data_request = (self.data.is_some() || self.is_data_queued()).then(new_id);
+    }
+
+    /// The service has given this node a new id, so it has forgotten the node's receipt.
+    pub(super) fn handle_new_id(&mut self) {
+        if let Some(call) = self.queue.front_mut().filter(|call| call.lost != LostAttempt::None) {
+            call.lost = LostAttempt::Untraceable;
         }
     }
 
     /// Takes an answer, and returns the state if this node has written one.
-    fn handle_done(&mut self, id: u64, result: Result<u64, RoomError>) -> Option<RoomState> {
+    fn handle_done(
+        &mut self,
+        id: u64,
+        result: Result<u64, RoomError>,
+        now: Instant,
+    ) -> Option<RoomState> {
         let call = self.queue.pop_front_if(|call| call.id.0 == id)?;
-        // Within one epoch only this node writes, so a conflict proves that no attempt succeeded.
-        let is_in_doubt = |why| call.was_sent && why != RoomError::Conflict;
-        let result =
-            result.map_err(|why| if is_in_doubt(why) { RoomError::Unconfirmed } else { why });
-        self.answers.push((call.id, result));
+        // The timeout is for a service that does not answer. Sixty-four large writes take 50 s at
+        // the allowed rate, and none of them should end as unconfirmed for that.
+        for waiting in &mut self.queue {
+            waiting.deadline = now + QUERY_TIMEOUT;
+        }
+        self.finish(&call, result.map_err(|why| call.error_after_refusal(why)));
         let RoomAction::SetState { data, .. } = call.action else { return None };
         Some(RoomState { version: result.ok()?, data: data.0 })
+    }
+
+    fn finish(&mut self, call: &RoomCall, result: Result<u64, RoomError>) {
+        if let RoomAction::SetData(data) = &call.action
+            && matches!(result, Ok(_) | Err(RoomError::Unconfirmed))
+        {
+            self.data = Some(data.clone());
+            self.data_request.take_if(|_| result.is_ok());
+        }
+        self.answers.push((call.id, result));
     }
 
     /// Ends the calls that cannot succeed, and returns the request that is due.
@@ -101,14 +183,19 @@ impl RoomCalls {
     ) -> Option<String> {
         let is_unsupported = is_legacy || is_established && !self.is_supported;
         while let Some(call) = self.queue.pop_front_if(|it| is_unsupported || it.deadline <= now) {
-            let why = match (call.is_sent || call.was_sent, is_unsupported) {
-                (true, _) => RoomError::Unconfirmed,
-                (false, true) => RoomError::Unsupported,
-                (false, false) => RoomError::Unavailable,
-            };
-            self.answers.push((call.id, Err(why)));
+            self.finish(&call, Err(call.error_without_answer(is_unsupported)));
         }
-        if !is_established || self.due_at()? > now {
+        if !is_established || is_unsupported {
+            return None;
+        }
+        // The old data must not be queued behind newer data, which it would overwrite.
+        let may_set_data = !self.is_data_queued() && self.queue.len() < CALLS_MAX;
+        if let Some(id) = self.data_request.take_if(|_| may_set_data)
+            && let Some(data) = self.data.clone()
+        {
+            self.push(id, RoomAction::SetData(data), now);
+        }
+        if self.due_at()? > now {
             return None;
         }
         let call = self.queue.front_mut()?;
@@ -137,23 +224,21 @@ fn messages_of(action: &RoomAction) -> u32 {
     }
 }
 
+/// Cuts a random number to the 53 bits that are exact in JSON.
+fn call_id(random: u128) -> RoomCallId {
+    RoomCallId(random as u64 >> 11)
+}
+
 impl ServiceClient {
     /// Starts a change, which [`Action::AnswerCall`] ends.
     pub(crate) fn change_room(&mut self, action: RoomAction) -> RoomCallId {
-        let id = self.new_call_id();
+        let id = call_id((self.rng)());
         self.room.push(id, action, self.now);
         id
     }
 
-    /// JSON numbers are exact up to 53 bits.
-    fn new_call_id(&self) -> RoomCallId {
-        RoomCallId((self.rng)() as u64 >> 11)
-    }
-
-    pub(super) fn resume_room(&mut self, is_supported: bool) {
-        // Most nodes have no data to set again, and need no id.
-        let id = if self.room.data.is_some() { self.new_call_id() } else { RoomCallId(0) };
-        self.room.handle_hello(is_supported, id, self.now);
+    pub(super) fn resume_room(&mut self, is_supported: bool, has_receipts: bool) {
+        self.room.handle_hello(is_supported, has_receipts, || call_id((self.rng)()));
         self.members.has_room = is_supported;
     }
 
@@ -171,7 +256,7 @@ impl ServiceClient {
     pub(super) fn handle_room_update(&mut self, update: RoomUpdate) {
         match update {
             RoomUpdate::Done { id, result } => {
-                let written = self.room.handle_done(id, result);
+                let written = self.room.handle_done(id, result, self.now);
                 written.into_iter().for_each(|state| self.members.handle_own_write(state));
             }
             RoomUpdate::Removed(members) => {

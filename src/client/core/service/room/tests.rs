@@ -11,46 +11,56 @@ fn write(bytes: usize) -> RoomAction {
 
 fn connected(now: Instant) -> RoomCalls {
     let mut calls = RoomCalls::new(now);
-    calls.handle_hello(true, RoomCallId(0), now);
+    calls.handle_hello(true, true, || RoomCallId(0));
     calls
 }
 
 #[test]
-fn a_request_is_repeated_on_a_new_connection_and_a_refusal_then_proves_little() {
-    for (answer, expected) in [
-        (Ok(9), Ok(9)),
-        (Err(RoomError::Conflict), Err(RoomError::Conflict)),
-        (Err(RoomError::NotHost), Err(RoomError::Unconfirmed)),
+fn the_refusal_of_a_retry_is_definite_only_if_the_service_has_looked_for_a_receipt() {
+    use RoomError::{Busy, Conflict, NotHost, Unconfirmed};
+    for (had_receipts, is_forgotten, answer, expected) in [
+        (false, false, Ok(9), Ok(9)),
+        (false, false, Err(Conflict), Err(Unconfirmed)),
+        (false, false, Err(NotHost), Err(Unconfirmed)),
+        (true, false, Err(Conflict), Err(Conflict)),
+        (true, false, Err(NotHost), Err(NotHost)),
+        (true, false, Err(Busy), Err(Unconfirmed)),
+        (true, true, Err(NotHost), Err(Unconfirmed)),
     ] {
         let now = clock::now();
-        let mut calls = connected(now);
+        let mut calls = RoomCalls::new(now);
+        calls.handle_hello(true, had_receipts, || RoomCallId(0));
         calls.push(RoomCallId(1), write(3), now);
         calls.push(RoomCallId(2), RoomAction::SetClosed(true), now);
         let first = calls.poll_request(true, false, now).unwrap();
         assert_eq!(calls.poll_request(true, false, now), None, "one at a time");
-        calls.handle_hello(true, RoomCallId(0), now);
+        calls.handle_hello(true, true, || RoomCallId(0));
         assert_eq!(calls.poll_request(false, false, now), None);
+        if is_forgotten {
+            calls.handle_new_id();
+        }
         assert_eq!(calls.poll_request(true, false, now), Some(first));
-        assert_eq!(calls.handle_done(1, answer).is_some(), answer.is_ok());
+        assert_eq!(calls.handle_done(1, answer, now).is_some(), answer.is_ok());
         assert!(calls.poll_request(true, false, now).unwrap().contains("CLOSE"));
-        calls.handle_done(2, Err(RoomError::NotHost));
-        let next = (RoomCallId(2), Err(RoomError::NotHost));
+        calls.handle_done(2, Err(NotHost), now);
+        let next = (RoomCallId(2), Err(NotHost));
         assert_eq!(calls.answers, [(RoomCallId(1), expected), next]);
     }
 }
 
 #[test]
-fn a_timeout_says_whether_the_request_has_left_and_data_is_set_later_all_the_same() {
+fn a_timeout_says_whether_the_change_may_take_effect_and_data_is_set_later_all_the_same() {
     let now = clock::now();
     let mut calls = connected(now);
     calls.push(RoomCallId(1), write(3), now);
     calls.push(RoomCallId(2), RoomAction::SetData("ready".into()), now);
+    calls.push(RoomCallId(4), write(3), now);
     calls.poll_request(true, false, now).unwrap();
     let later = now + QUERY_TIMEOUT;
     assert_eq!(calls.poll_request(false, false, later), None);
     let reasons = Vec::from_iter(calls.answers.iter().map(|(_, result)| result.unwrap_err()));
-    assert_eq!(reasons, [RoomError::Unconfirmed, RoomError::Unavailable]);
-    calls.handle_hello(true, RoomCallId(3), later);
+    assert_eq!(reasons, [RoomError::Unconfirmed, RoomError::Unconfirmed, RoomError::Unavailable]);
+    calls.handle_hello(true, true, || RoomCallId(3));
     assert!(calls.poll_request(true, false, later).unwrap().contains(r#""data":"ready""#));
 }
 
@@ -74,9 +84,35 @@ fn the_largest_writes_stay_within_the_rate_of_the_service() {
         calls.push(RoomCallId(id), write(ROOM_STATE_BYTES_MAX), now);
         now = now.max(calls.due_at().unwrap());
         assert_eq!(calls.poll_request(true, false, now).unwrap().lines().count(), 8);
-        calls.handle_done(id, Ok(id));
+        calls.handle_done(id, Ok(id), now);
         let allowed = ROOM_MESSAGE_RATE.1 + (now - start).as_millis() as u32 / 100;
         assert!(8 * id as u32 <= allowed, "write {id}");
     }
     assert!(now - start < Duration::from_secs(16));
+}
+
+#[test]
+fn refused_data_is_never_set_later() {
+    let now = clock::now();
+    let mut calls = connected(now);
+    for (id, data, answer) in [(1, "accepted", Ok(0)), (2, "refused", Err(RoomError::Busy))] {
+        calls.push(RoomCallId(id), RoomAction::SetData(data.into()), now);
+        calls.poll_request(true, false, now).unwrap();
+        calls.handle_done(id, answer, now);
+    }
+    calls.handle_hello(true, true, || RoomCallId(3));
+    assert!(calls.poll_request(true, false, now).unwrap().contains("accepted"));
+}
+
+#[test]
+fn no_call_of_a_long_queue_times_out_while_the_service_answers() {
+    let mut now = clock::now();
+    let (mut calls, ids) = (connected(now), 0..CALLS_MAX as u64);
+    ids.clone().for_each(|id| calls.push(RoomCallId(id), write(ROOM_STATE_BYTES_MAX), now));
+    for id in ids {
+        now = now.max(calls.due_at().unwrap());
+        calls.poll_request(true, false, now).unwrap();
+        calls.handle_done(id, Ok(id), now);
+    }
+    assert_eq!(calls.answers.iter().filter(|(_, result)| result.is_ok()).count(), CALLS_MAX);
 }
