@@ -23,6 +23,9 @@ const CLOSING_DIVISOR: u32 = 4;
 /// without a gap. The allocations of crashed clients would keep it waiting for minutes.
 const RELAY_HANDOVER: Duration = Duration::from_secs(2);
 
+/// How long the HTTP server may take to answer its changes, once the proposer has committed them.
+const HTTP_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
 impl Instance {
     /// Drains, then stops in order: new clients, leadership, sessions, commands, and finally Raft.
     pub(super) async fn stop(mut self, within: Duration) -> Exit {
@@ -45,6 +48,7 @@ impl Instance {
         let closing = async {
             while self.servers.join_next().await.is_some() {}
             while self.main_loop.join_next().await.is_some() {}
+            let _ = timeout(HTTP_ANSWER_TIMEOUT, http_changes_answered(&self.metrics)).await;
             if !alone && has_served {
                 self.cluster.end_incarnation().await;
             }
@@ -89,6 +93,13 @@ impl Instance {
 /// Waits until the relay has no allocation.
 async fn allocations_ended(metrics: &Metrics) {
     while allocation_count(metrics) > 0 {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Waits until the HTTP server has answered every change that it has begun.
+async fn http_changes_answered(metrics: &Metrics) {
+    while metrics.http_changes_pending.get() > 0 {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

@@ -89,16 +89,6 @@ impl<T> EvictionQueue<T> {
         Some((source, member))
     }
 
-    /// Removes the members for which `stays` is false.
-    pub(crate) fn retain(&mut self, stays: impl Fn(&T) -> bool) {
-        let all = self.members.iter();
-        let going: Vec<_> =
-            all.filter(|(_, (_, member))| !stays(member)).map(|(it, _)| Arrival(it)).collect();
-        for arrival in going {
-            self.leave(arrival);
-        }
-    }
-
     /// Returns the oldest member of a key.
     pub(crate) fn oldest(&self, key: QuotaKey) -> Option<Arrival> {
         self.by_key.get(&key)?.first().copied()

@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use super::{
     Backend, BackupFile, NoBackup,
@@ -18,7 +18,7 @@ use crate::{
         Cluster,
         membership::change::{Change, ChangeError},
     },
-    registry::{Command, Registry, RegistryAndLog},
+    registry::{Command, Registry, RegistryAndLog, queue::Queued},
     server::Phase,
     storage::{DigestPoint, ImageProgress},
     telemetry::metrics::Metrics,
@@ -40,6 +40,8 @@ pub struct Running {
     /// Whether metrics may show the names of chains.
     chain_names: watch::Receiver<bool>,
     link_health: Arc<Mutex<LinkHealth>>,
+    /// The proposer's queue. It is weak, because a shutdown waits until all senders are dropped.
+    commands: Option<mpsc::WeakSender<Queued>>,
 }
 
 impl Backend for Running {
@@ -72,7 +74,10 @@ impl Backend for Running {
     }
 
     fn order(&self, command: Command) -> BoxFuture<'_, Result<(), ChangeError>> {
-        self.cluster.execute(command).boxed()
+        match &self.commands {
+            Some(queue) => self.cluster.submit(queue, command).boxed(),
+            None => self.cluster.execute(command).boxed(),
+        }
     }
 
     fn drain(&self) -> BoxFuture<'_, String> {
@@ -99,7 +104,13 @@ impl Running {
             phase: phase.clone(),
             chain_names: watch::channel(true).1,
             link_health: Arc::default(),
+            commands: None,
         }
+    }
+
+    /// Sends commands through the instance's proposer, so that they outlast a change of leader.
+    pub(crate) fn with_proposer(self, commands: &mpsc::Sender<Queued>) -> Self {
+        Self { commands: Some(commands.downgrade()), ..self }
     }
 
     /// Lets metrics show the names of chains only while this is true.

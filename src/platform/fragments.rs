@@ -36,9 +36,12 @@ const OPTIONS: &[(c_int, c_int, c_int)] = &[
 const OPTIONS: &[(c_int, c_int, c_int)] = &[(0, 14, 0), (41, 14, 0)];
 
 #[cfg(unix)]
-pub(super) fn set_option(socket: &UdpSocket, level: c_int, option: c_int, value: c_int) {
-    use std::os::fd::AsRawFd as _;
-
+pub(super) fn set_option(
+    socket: &impl std::os::fd::AsRawFd,
+    level: c_int,
+    option: c_int,
+    value: c_int,
+) {
     let length = size_of_val(&value) as libc::socklen_t;
     // SAFETY: the descriptor is open for as long as `socket` is borrowed, and the call reads one
     // int, whose size is told.

@@ -9,7 +9,7 @@ use std::{
 
 use quinn_udp::UdpSocketState;
 use socket2::{Socket, TcpKeepalive};
-use tokio::net::UdpSocket;
+use tokio::net::{TcpListener, UdpSocket};
 
 /// Unanswered keepalive probes after which a connection is broken.
 const KEEPALIVE_PROBES: u32 = 3;
@@ -86,6 +86,28 @@ pub(crate) fn enlarge_buffers(socket: &Socket, bytes: usize) {
     let _ = socket.set_recv_buffer_size(bytes);
     #[cfg(target_os = "linux")]
     linux::raise_window_clamp(socket, bytes);
+}
+
+/// Has the kernel hold back each new connection until its first bytes arrive, for about `timeout`
+/// at most (`TCP_DEFER_ACCEPT`). Systems other than Linux hand it over at once.
+pub(crate) fn defer_accept(listener: &TcpListener, timeout: Duration) {
+    #[cfg(target_os = "linux")]
+    {
+        let seconds = libc::c_int::try_from(timeout.as_secs()).unwrap_or(libc::c_int::MAX);
+        super::fragments::set_option(listener, libc::IPPROTO_TCP, libc::TCP_DEFER_ACCEPT, seconds);
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = (listener, timeout);
+}
+
+/// Limits the bytes that wait unsent in the kernel (`TCP_NOTSENT_LOWAT`), so that a blocked write
+/// resumes soon after the peer has read. Linux otherwise buffers megabytes, and waits until a third
+/// of them are gone. Bytes in flight do not count, so the throughput is unchanged.
+pub(crate) fn limit_unsent(socket: &Socket, bytes: u32) {
+    #[cfg(target_os = "linux")]
+    let _ = socket.set_tcp_notsent_lowat(bytes);
+    #[cfg(not(target_os = "linux"))]
+    let _ = (socket, bytes);
 }
 
 /// Enables TCP keepalive: three probes at `interval`, after `idle`. Windows before 10 sends ten.

@@ -3,6 +3,8 @@
 //! another instance has given the client meanwhile.
 
 use std::{
+    fmt::Debug,
+    panic::RefUnwindSafe,
     sync::{Arc, Weak},
     time::{Duration, Instant},
 };
@@ -24,6 +26,16 @@ pub struct Queued {
     _before: Option<Arc<()>>,
     /// When the request reached this host, if the registry is to know its age.
     arrived: Option<Instant>,
+    observer: Option<Arc<dyn CommandObserver>>,
+}
+
+/// Is told of a command's way into the log.
+pub(crate) trait CommandObserver: Debug + RefUnwindSafe + Send + Sync {
+    /// The command is about to go to a leader. Returns false to leave it out.
+    fn begin_attempt(&self) -> bool;
+
+    /// The command's batch is committed, at this index of the log or before.
+    fn handle_commit(&self, index: u64);
 }
 
 /// The handle of a session while its client waits for the result of a request. Dropping it takes
@@ -34,17 +46,21 @@ pub struct Claim(Arc<()>);
 impl Claim {
     /// Returns a request for the queue that counts until this is dropped.
     pub fn on(&self, command: Command) -> Queued {
-        Queued { command, claim: Some(Arc::downgrade(&self.0)), _before: None, arrived: None }
+        Queued { claim: Some(Arc::downgrade(&self.0)), ..command.into() }
     }
 
     /// Returns a request that counts even when the client goes, as does from then on the one that
     /// this is for: it means nothing without it.
     pub fn behind(&self, command: Command) -> Queued {
-        Queued { command, claim: None, _before: Some(Arc::clone(&self.0)), arrived: None }
+        Queued { _before: Some(Arc::clone(&self.0)), ..command.into() }
     }
 }
 
 impl Queued {
+    pub(crate) fn observed(command: Command, observer: Arc<dyn CommandObserver>) -> Self {
+        Self { observer: Some(observer), ..command.into() }
+    }
+
     /// Records when the request reached this host. Needs rules version 3.
     pub(crate) fn arrived_at(self, arrived: Option<Instant>) -> Self {
         Self { arrived, ..self }
@@ -59,6 +75,18 @@ impl Queued {
         }
     }
 
+    /// Records that the command goes to a leader now. Returns false if it was taken back.
+    pub(crate) fn begin_attempt(&self) -> bool {
+        self.is_wanted() && self.observer.as_ref().is_none_or(|observer| observer.begin_attempt())
+    }
+
+    /// Records that the command's batch is committed at `index`.
+    pub(crate) fn mark_committed(&self, index: u64) {
+        if let Some(observer) = &self.observer {
+            observer.handle_commit(index);
+        }
+    }
+
     /// Returns whether the command still counts.
     pub fn is_wanted(&self) -> bool {
         self.claim.as_ref().is_none_or(|claim| claim.strong_count() > 0)
@@ -68,6 +96,6 @@ impl Queued {
 /// A command that counts even when the client goes.
 impl From<Command> for Queued {
     fn from(command: Command) -> Self {
-        Self { command, claim: None, _before: None, arrived: None }
+        Self { command, claim: None, _before: None, arrived: None, observer: None }
     }
 }

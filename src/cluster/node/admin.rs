@@ -3,16 +3,19 @@
 
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
 
 use super::{Cluster, local_member};
 use crate::{
     cluster::{
         membership::change::is_leaving,
-        replication::{proposer::EntryWriter as _, writer::Leader},
+        replication::{proposer::EntryWriter as _, tracker::CommandTracker, writer::Leader},
         rpc::CallError,
     },
-    registry::Command,
+    registry::{Command, Registry, queue::Queued},
 };
 
 // Paths of version 0.2.0.
@@ -26,6 +29,10 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How often to check for a leader that can commit.
 const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+fn unknown(why: impl ToString) -> ChangeError {
+    ChangeError::Unknown(why.to_string())
+}
 
 impl Cluster {
     /// Makes a change, forwarding it to the leader if necessary. Returns a sentence that describes
@@ -44,17 +51,60 @@ impl Cluster {
         })
     }
 
-    /// Commits an operator's command, and waits until it is applied here.
+    /// Commits an operator's command, and waits until it is applied here. It makes one attempt and
+    /// needs no proposer, so any change of leader leaves the outcome unknown.
     ///
     /// # Errors
     /// If there is no quorum, or the outcome is unknown.
     pub async fn execute(&self, command: Command) -> Result<(), ChangeError> {
         self.wait_for_quorum().await?;
-        let unknown = |error: &dyn std::error::Error| ChangeError::Unknown(error.to_string());
-        let written = self.router.write(None, vec![command]).await.map_err(|it| unknown(&it))?;
-        match timeout(FORWARD_TIMEOUT, self.wait_applied(written.index)).await {
-            Ok(applied) => applied.map_err(|error| unknown(&error)),
-            Err(late) => Err(unknown(&late)),
+        let written = self.router.write(None, vec![command]).await.map_err(unknown)?;
+        self.confirm_applied(written.index).await
+    }
+
+    /// Like [`Self::execute`], but through the proposer that reads `queue`. The proposer retries
+    /// the command at the next leader, and the registry applies it once. So the outcome is unknown
+    /// only if this instance loses the quorum after it has sent the command.
+    pub(crate) async fn submit(
+        &self,
+        queue: &mpsc::WeakSender<Queued>,
+        command: Command,
+    ) -> Result<(), ChangeError> {
+        // The leader refuses a command of newer rules, and the proposer would retry it for ever.
+        let needed = command.rules();
+        if needed > self.view.read(Registry::rules) {
+            return Err(ChangeError::Refused(format!("this needs rules version {}", needed.0)));
+        }
+        self.wait_for_quorum().await?;
+        let (queued, mut tracker) = CommandTracker::of(command);
+        let committing = async {
+            queue.upgrade()?.send(queued).await.ok()?;
+            tracker.committed().await
+        };
+        let outcome = tokio::select! {
+            biased;
+            index = committing => index.ok_or_else(|| "this instance is not serving".to_owned()),
+            why = self.quorum_lost() => Err(why),
+            () = sleep(FORWARD_TIMEOUT) => Err("the cluster has taken too long".to_owned()),
+        };
+        match (outcome, tracker.cancel()) {
+            (Ok(index), _) => self.confirm_applied(index).await,
+            (Err(why), true) => Err(ChangeError::NoMajority(why)),
+            (Err(why), false) => Err(ChangeError::Unknown(why)),
+        }
+    }
+
+    async fn confirm_applied(&self, index: u64) -> Result<(), ChangeError> {
+        timeout(FORWARD_TIMEOUT, self.wait_applied(index)).await.map_err(unknown)?.map_err(unknown)
+    }
+
+    /// Waits until the quorum has been missing for longer than an election, and returns the reason.
+    async fn quorum_lost(&self) -> String {
+        loop {
+            sleep(QUORUM_POLL_INTERVAL).await;
+            if let Err(ChangeError::NoMajority(why)) = self.wait_for_quorum().await {
+                return why;
+            }
         }
     }
 
@@ -99,7 +149,10 @@ impl Cluster {
                 }
                 Ok(done)
             }
-            Err(CallError::Failed(why)) => Err(ChangeError::Refused(why)),
+            Err(CallError::Failed(why)) => Err(ChangeError::from_leader(why)),
+            Err(error @ (CallError::Unreachable(_) | CallError::Unsendable(_))) => {
+                Err(ChangeError::NoMajority(format!("leader {}: {error}", leader.id.0)))
+            }
             Err(error) => Err(ChangeError::Unknown(format!("leader {}: {error}", leader.id.0))),
         }
     }

@@ -8,4 +8,5 @@ pub mod network;
 pub(super) mod pipeline;
 pub mod proposer;
 pub(crate) mod signals;
+pub(super) mod tracker;
 pub mod writer;

@@ -1,5 +1,5 @@
-//! Batches the commands of this instance's clients into raft entries, with ordered, exactly-once
-//! retries.
+//! Batches the commands of this instance's clients and of its HTTP API into raft entries, with
+//! ordered, exactly-once retries.
 //!
 //! Commands accumulate while earlier batches are in flight. They are proposed as one entry when all
 //! earlier batches are applied, or 5 ms after the previous one. So a lone join is proposed at
@@ -217,7 +217,7 @@ impl<W: EntryWriter> Proposer<W> {
             async move {
                 // Until then, clients may hang up.
                 writer.led().await;
-                let wanted = queued.iter().filter(|queued| queued.is_wanted());
+                let wanted = queued.iter().filter(|queued| queued.begin_attempt());
                 let now = clock::now();
                 let commands: Vec<Command> = wanted.map(|queued| queued.to_proposed(now)).collect();
                 let left_out = queued.len() - commands.len();
@@ -235,23 +235,24 @@ impl<W: EntryWriter> Proposer<W> {
         outcome: Result<WrittenEntry, WriteError>,
         left_out: usize,
     ) -> Result<(), ProposerError> {
-        let reason = match outcome.map(|written| written.verdict) {
-            Ok(verdict @ (Verdict::Applied | Verdict::Duplicate)) => {
+        let reason = match outcome.map(|written| (written.verdict, written.index)) {
+            Ok((verdict @ (Verdict::Applied | Verdict::Duplicate), index)) => {
                 if verdict == Verdict::Duplicate {
                     self.metrics.raft_duplicates.inc();
                 } else {
                     self.metrics.requests_taken_back.inc_by(left_out as u64);
                 }
                 self.metrics.raft_proposals_committed.inc();
-                if let Some((.., beat)) = self.unacknowledged.pop_front() {
+                if let Some((_, commands, beat)) = self.unacknowledged.pop_front() {
+                    commands.iter().for_each(|queued| queued.mark_committed(index));
                     self.pulse.took(beat.elapsed());
                 }
                 self.failures = 0;
                 return Ok(());
             }
-            Ok(Verdict::Stale) => return Err(ProposerError::Over),
+            Ok((Verdict::Stale, _)) => return Err(ProposerError::Over),
             Err(error @ WriteError::Stopped(_)) => return Err(error.into()),
-            Ok(Verdict::Early) => "a batch before it is missing".to_owned(),
+            Ok((Verdict::Early, _)) => "a batch before it is missing".to_owned(),
             Err(WriteError::Again(reason)) => reason,
         };
         self.retry(&reason).await;

@@ -12,6 +12,7 @@ mod handshake;
 mod hangups;
 mod incarnations;
 mod latency;
+mod outcomes;
 mod regions;
 mod snapshots;
 

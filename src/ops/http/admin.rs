@@ -97,8 +97,19 @@ async fn change(sources: &HttpSources, change: Change) -> Response {
     outcome.map_or_else(|error| error_response(status_of(&error), error), done)
 }
 
+/// Returns the status and the message for a command that was not confirmed.
+pub(super) fn command_failure(error: &ChangeError) -> (StatusCode, String) {
+    // The error's own advice is for a change of the cluster's members.
+    let message = if let ChangeError::Unknown(why) = error {
+        format!("the outcome is unknown, and the change may still take effect: {why}")
+    } else {
+        error.to_string()
+    };
+    (status_of(error), message)
+}
+
 /// Returns the HTTP status for a failed change.
-pub(super) fn status_of(error: &ChangeError) -> StatusCode {
+fn status_of(error: &ChangeError) -> StatusCode {
     match error {
         ChangeError::Refused(_) => StatusCode::CONFLICT,
         ChangeError::NoLeader | ChangeError::NoMajority(_) => StatusCode::SERVICE_UNAVAILABLE,

@@ -5,7 +5,7 @@ use axum::{extract::State, http::StatusCode, response::Response};
 
 use super::{
     HttpSources,
-    admin::{status_of, with_change_errors},
+    admin::{command_failure, with_change_errors},
     chains::quoted,
     json::{JsonBody, done, error_response},
     route::ApiRoute,
@@ -205,7 +205,10 @@ impl JoinPolicyError {
 async fn submit(sources: &HttpSources, command: Command, then: String) -> Response {
     let outcome = sources.backend.order(command).await;
     tracing::info!(done = then, ?outcome, "chain change requested");
-    outcome.map_or_else(|error| error_response(status_of(&error), error), |()| done(then))
+    match outcome.map_err(|error| command_failure(&error)) {
+        Ok(()) => done(then),
+        Err((status, why)) => error_response(status, why),
+    }
 }
 
 impl JoinPolicyRequest {

@@ -3,20 +3,17 @@
 //! Each submodule contributes its routes to `route_table`, from which both the router and the
 //! OpenAPI description are built. [`access`] authorises every request.
 //!
-//! No client can block the server for long. Request headers have a timeout, a connection has a
-//! maximum lifetime, and at the connection limit the oldest connection of the source (or IPv6 /48)
-//! with the most is evicted. A legitimate client sends its request at once and is served within
-//! milliseconds, so under a flood the oldest connection is an idle one. The exception is a backup,
-//! which may take any time, but only one runs at once. Streams of the watch have their own limit.
+//! `connections` limits the connections and their lifetime, without cutting off a request.
 
 pub mod access;
 pub mod admin;
 pub mod backup;
 
+mod activity;
 mod chains;
 mod client;
 mod compat;
-mod deadline;
+mod connections;
 mod errors;
 mod explain;
 mod join_policy;
@@ -39,22 +36,16 @@ use std::{
 };
 
 use axum::{
-    Extension, Json, Router,
+    Json, Router,
     extract::{RawQuery, State},
     http::{HeaderValue, StatusCode, header},
     middleware,
     response::{IntoResponse, Response},
 };
-use hyper::server::conn::http1;
-use hyper_util::{
-    rt::{TokioIo, TokioTimer},
-    service::TowerToHyperService,
-};
 use tokio::{
-    net::{TcpListener, TcpStream},
-    select,
+    net::TcpListener,
     sync::{Semaphore, watch},
-    task::{AbortHandle, JoinSet, spawn_blocking, yield_now},
+    task::{spawn_blocking, yield_now},
     time,
 };
 use tracing::warn;
@@ -65,16 +56,16 @@ use utoipa::{
 
 pub use self::compat::*;
 use self::{
-    deadline::ConnectionDeadline,
+    connections::Connections,
     route::{ApiRoute, router_of},
 };
 use super::{Backend, Readiness, api::Status};
 use crate::{
-    base::ids::Source,
-    net::{eviction::EvictionQueue, fd_budget::FdBudget, listen},
+    net::{fd_budget::FdBudget, listen},
+    platform::sockets,
     server::RoomOptions,
     storage::RegistryView,
-    telemetry::metrics::{GaugeGuard, Metrics},
+    telemetry::metrics::Metrics,
 };
 
 /// The default address of the admin HTTP server.
@@ -96,9 +87,10 @@ pub enum HttpAddr {
 pub struct HttpOptions {
     /// Timeout for a request's headers, and for the next request on a keep-alive connection.
     pub request_deadline: Duration,
-    /// Maximum lifetime of a connection, even an active one. A backup download extends it.
+    /// The age from which a connection is closed after its next response. It is also the time that
+    /// a client has to send a request's body, or to read a response.
     pub connection_life_max: Duration,
-    /// Maximum number of connections; a further one evicts the oldest of the busiest source. The
+    /// Maximum number of connections; a further one evicts an idle connection, or waits. The
     /// default is 128, or an eighth of the file descriptor limit if that is less.
     pub connections_max: usize,
     /// The routes that need no authentication.
@@ -116,8 +108,8 @@ impl Default for HttpOptions {
     }
 }
 
-/// Maximum size of the request line and headers; hyper requires at least 8 KiB.
-const HEAD_BYTES_MAX: usize = 16 * 1024;
+/// How long the kernel holds back a new connection that has sent nothing.
+const ACCEPT_DEFERRAL: Duration = Duration::from_secs(3);
 
 /// Delay after a failed accept, as when the system is out of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -198,6 +190,9 @@ impl HttpServer {
             HttpAddr::Auto => bind_default()?,
             HttpAddr::Off => return Ok(None),
         };
+        // A pool may open hundreds of connections before it writes to any of them. Accepted at
+        // once, they would look idle, and evict each other.
+        sockets::defer_accept(&listener, ACCEPT_DEFERRAL);
         let address = listener.local_addr()?;
         Ok(Some(Self { listener, address, options }))
     }
@@ -213,8 +208,8 @@ impl HttpServer {
         let accepted = metrics.accepted.with_label_values(&["http"]);
         let pauses = metrics.accept_pauses.with_label_values(&["http"]);
         let router = router(sources, self.options.open);
-        let mut connections = Connections::default();
-        let (mut is_pausing, spare) = (false, FdBudget::spare());
+        let mut connections = Connections::new(self.options, metrics);
+        let mut is_pausing = false;
         loop {
             let (stream, peer) = match self.listener.accept().await {
                 Ok(accepted) => accepted,
@@ -230,18 +225,8 @@ impl HttpServer {
             };
             is_pausing = false;
             accepted.inc();
-            let streams = usize::try_from(metrics.watch_streams.get()).unwrap_or_default();
-            connections
-                .evict_if_full(self.options.connections_max.saturating_add(streams.min(spare)));
-            let counted = GaugeGuard::raise(metrics.connections.with_label_values(&["http"]));
-            let remote = Extension(access::RemoteIp(peer.ip()));
-            let deadline = ConnectionDeadline::new(self.options.connection_life_max);
-            let router = router.clone().layer(remote).layer(Extension(deadline.clone()));
-            let serving = serve_connection(stream, router, deadline.clone(), self.options);
-            connections.add(deadline, peer.ip(), async move {
-                serving.await;
-                drop(counted);
-            });
+            connections.make_room().await;
+            connections.serve(stream, peer.ip(), router.clone());
             // Let the new connection run, and perhaps finish, before accepting the next.
             yield_now().await;
         }
@@ -257,68 +242,6 @@ fn bind_default() -> io::Result<TcpListener> {
             Ok(listener)
         }
         result => result,
-    }
-}
-
-/// The open connections.
-#[derive(Default)]
-struct Connections {
-    tasks: JoinSet<()>,
-    /// The candidates for eviction.
-    evictable: EvictionQueue<OpenConnection>,
-}
-
-struct OpenConnection {
-    task: AbortHandle,
-    deadline: ConnectionDeadline,
-}
-
-impl Connections {
-    /// At the limit, evicts the oldest connection of the source or /48 that has the most. A flood
-    /// therefore evicts its own connections, and sources with only one or two, such as a supervisor
-    /// or Prometheus, are still served.
-    fn evict_if_full(&mut self, connections_max: usize) {
-        while self.tasks.try_join_next().is_some() {}
-        // A backup download or a stream is exempt, and its connection closes soon afterwards.
-        self.evictable.retain(|open| !open.task.is_finished() && !open.deadline.is_pinned());
-        if self.tasks.len() < connections_max {
-            return;
-        }
-        let oldest = self.evictable.oldest_of_largest();
-        if let Some((_, open)) = oldest.and_then(|arrival| self.evictable.leave(arrival)) {
-            open.task.abort();
-        }
-    }
-
-    fn add(
-        &mut self,
-        deadline: ConnectionDeadline,
-        from: IpAddr,
-        serving: impl Future<Output = ()> + Send + 'static,
-    ) {
-        let task = self.tasks.spawn(serving);
-        self.evictable.enter(Source::of(from), OpenConnection { task, deadline });
-    }
-}
-
-/// Serves one connection until it closes or its deadline passes.
-async fn serve_connection(
-    stream: TcpStream,
-    router: Router,
-    deadline: ConnectionDeadline,
-    options: HttpOptions,
-) {
-    // An event must not wait for the acknowledgement of the one before.
-    drop(stream.set_nodelay(true));
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(options.request_deadline)
-        .max_buf_size(HEAD_BYTES_MAX)
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
-    // Disconnects and timeouts are routine, so they are not logged.
-    select! {
-        ended = connection => drop(ended),
-        () = deadline.expired() => {}
     }
 }
 
@@ -376,8 +299,13 @@ fn router(sources: HttpSources, open: access::Open) -> Router {
     };
     router_of(route_table())
         .fallback(not_found)
+        .layer(middleware::from_fn_with_state(
+            sources.metrics.http_changes_pending.clone(),
+            activity::track,
+        ))
         .layer(middleware::from_fn_with_state(control, access::authorise))
         .layer(middleware::map_response(errors::to_json))
+        .layer(middleware::from_fn(activity::close_when_due))
         .with_state(sources)
 }
 

@@ -13,7 +13,7 @@ use utoipa::IntoParams;
 use super::{
     HttpSources,
     access::RoomManager,
-    admin::status_of,
+    admin::command_failure,
     chains::{ApiError, bad_request, limit, quoted},
     json::{JsonBody, error_response},
     no_store,
@@ -88,7 +88,7 @@ pub(super) fn routes() -> Vec<ApiRoute> {
 pub(super) fn with_room_errors(route: ApiRoute) -> ApiRoute {
     route
         .error(501, "The cluster's rules are too old, or the operator has switched this off.")
-        .error(503, "This instance cannot serve the request now; try another.")
+        .error(503, "This instance cannot serve the request now; nothing changed. Try another.")
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -331,7 +331,7 @@ impl HttpSources {
         let (view, id) =
             (self.replica_at(Rules::V8)?, runtime::random().map_err(unavailable)? as u64);
         let command = Command::Order(Box::new(RoomOrder::new(chain.clone(), id, action)));
-        self.backend.order(command).await.map_err(|it| (status_of(&it), it.to_string()))?;
+        self.backend.order(command).await.map_err(|error| command_failure(&error))?;
         // A snapshot may have taken the place of its entry.
         let result = view.order_result(id).ok_or_else(|| refusal(RoomError::Unconfirmed))?;
         let outcome = result.map_or_else(RoomError::as_str, |_| "done");

@@ -7,7 +7,10 @@
 use std::{
     convert::Infallible,
     fmt::Write as _,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -31,8 +34,8 @@ use utoipa::IntoParams;
 use super::{
     HttpSources,
     access::RoomManager,
+    activity::{ConnectionActivity, StreamDeadline},
     chains::{ApiError, bad_request},
-    deadline::{ConnectionDeadline, PinGuard},
     json::error_response,
     no_store,
     room::{id_of, unavailable, with_room_errors},
@@ -53,15 +56,29 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a reader may take no chunk.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The time that a reader gets for each event of a list, on top of [`STALL_TIMEOUT`].
+///
+/// The buffers of sockets and proxies hold thousands of events, and TCP shows no progress until the
+/// reader has emptied much of them. A reader that stores each member in a database therefore looks
+/// stalled. Dropped in a list, it has no id to resume from, and would start again for ever.
+const TIME_PER_LISTED_EVENT: Duration = Duration::from_millis(50);
+
+/// The most time that a reader can save up in this way.
+const LIST_ALLOWANCE_MAX: Duration = Duration::from_secs(300);
+
 /// The least time between two writes of changes, so that a busy stream costs few system calls.
 const WRITE_INTERVAL: Duration = Duration::from_millis(3);
 
 /// The events of a list in one chunk.
 const CHUNK_EVENTS: usize = 128;
 
-/// How many lists may keep a copy of a large registry, for how long, and how long another waits.
+/// How many lists may keep a copy of a large registry.
 const COSTLY_LISTS_MAX: usize = 4;
-const LIST_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The time after which such a list must yield its turn, if another watcher needs it.
+const LIST_TURN: Duration = Duration::from_secs(300);
+
+/// How long a watcher waits for a turn.
 const LIST_WAIT: Duration = Duration::from_secs(3);
 
 pub(super) fn routes() -> Vec<ApiRoute> {
@@ -82,6 +99,8 @@ pub(super) fn routes() -> Vec<ApiRoute> {
 pub(super) struct WatchLimits {
     streams: Arc<Semaphore>,
     costly_lists: Arc<Semaphore>,
+    /// Whether the last watcher that needed a turn for a costly list was refused.
+    is_turn_wanted: Arc<AtomicBool>,
 }
 
 impl WatchLimits {
@@ -90,7 +109,7 @@ impl WatchLimits {
         let streams = FdBudget::spare().max(FdBudget::of_this_process().operators / 2);
         let [streams, costly_lists] =
             [streams, COSTLY_LISTS_MAX].map(|n| Arc::new(Semaphore::new(n)));
-        Self { streams, costly_lists }
+        Self { streams, costly_lists, is_turn_wanted: Arc::default() }
     }
 }
 
@@ -104,23 +123,19 @@ struct WatchQuery {
 async fn watch(
     State(sources): State<HttpSources>,
     Extension(manager): Extension<RoomManager>,
-    Extension(deadline): Extension<ConnectionDeadline>,
+    Extension(activity): Extension<ConnectionActivity>,
     Query(query): Query<WatchQuery>,
     headers: HeaderMap,
 ) -> Response {
-    let stream = match WatchStream::open(sources, manager, &deadline, query, &headers).await {
+    let stream = match WatchStream::open(sources, manager, &activity, query, &headers).await {
         Ok(stream) => stream,
         Err((status, why)) => return error_response(status, why),
     };
     let chunks = unfold(stream, |mut stream| async {
         Some((Ok::<_, Infallible>(stream.next_chunk().await?), stream))
     });
-    let headers = [
-        ("content-type", "text/event-stream; charset=utf-8"),
-        ("x-accel-buffering", "no"),
-        // It has left the queue of those that can be evicted.
-        ("connection", "close"),
-    ];
+    let headers =
+        [("content-type", "text/event-stream; charset=utf-8"), ("x-accel-buffering", "no")];
     no_store((headers, Body::from_stream(chunks)))
 }
 
@@ -129,18 +144,27 @@ struct OpenList {
     /// Until the `reset` is sent.
     cause: Option<ResetCause>,
     events: Box<dyn Iterator<Item = FeedEvent> + Send>,
-    deadline: Instant,
-    _turn: Option<OwnedSemaphorePermit>,
+    began: Instant,
+    turn: Option<OwnedSemaphorePermit>,
 }
 
 impl OpenList {
     async fn of(list: PendingList, limits: &WatchLimits) -> Option<Self> {
-        let turn = timeout(LIST_WAIT, Arc::clone(&limits.costly_lists).acquire_owned());
-        let _turn = if list.is_costly() { Some(turn.await.ok()?.ok()?) } else { None };
-        let (cause, deadline) = (Some(list.cause), clock::now() + LIST_TIMEOUT);
-        spawn_blocking(move || Self { cause, events: list.into_events(), deadline, _turn })
-            .await
-            .ok()
+        let mut turn = None;
+        if list.is_costly() {
+            let waited = timeout(LIST_WAIT, Arc::clone(&limits.costly_lists).acquire_owned()).await;
+            limits.is_turn_wanted.store(waited.is_err(), Ordering::Relaxed);
+            turn = Some(waited.ok()?.ok()?);
+        }
+        let (cause, began) = (Some(list.cause), clock::now());
+        spawn_blocking(move || Self { cause, events: list.into_events(), began, turn }).await.ok()
+    }
+
+    /// Returns whether this list is to end for another watcher. One list ends for each refusal.
+    fn must_yield(&self, limits: &WatchLimits) -> bool {
+        self.turn.is_some()
+            && clock::now() >= self.began + LIST_TURN
+            && limits.is_turn_wanted.swap(false, Ordering::Relaxed)
     }
 }
 
@@ -149,10 +173,13 @@ struct WatchStream {
     manager: RoomManager,
     reader: FeedReader,
     list: Option<OpenList>,
-    /// When the last chunk left, and when the credential was last checked.
+    /// When the last chunk left.
     written_at: Option<Instant>,
-    checked_at: Instant,
-    pin: PinGuard,
+    /// The Unix second in which the credential was last checked. Tokens expire on whole seconds.
+    checked_in: u64,
+    /// When a slow reader will have read the events of the list that were sent so far.
+    list_read_by: Instant,
+    deadline: StreamDeadline,
     _counted: (OwnedSemaphorePermit, GaugeGuard),
 }
 
@@ -160,7 +187,7 @@ impl WatchStream {
     async fn open(
         sources: HttpSources,
         manager: RoomManager,
-        deadline: &ConnectionDeadline,
+        activity: &ConnectionActivity,
         query: WatchQuery,
         headers: &HeaderMap,
     ) -> Result<Self, ApiError> {
@@ -187,9 +214,17 @@ impl WatchStream {
         };
         count(outcome);
         let _counted = (permit, GaugeGuard::raise(sources.metrics.watch_streams.clone()));
-        let (checked_at, pin) = (clock::now(), deadline.pin());
-        pin.renew_for(STALL_TIMEOUT);
-        Ok(Self { sources, manager, reader, list, written_at: None, checked_at, pin, _counted })
+        Ok(Self {
+            sources,
+            manager,
+            reader,
+            list,
+            written_at: None,
+            checked_in: 0,
+            list_read_by: clock::now(),
+            deadline: activity.begin_stream(STALL_TIMEOUT),
+            _counted,
+        })
     }
 
     /// Returns `None` if the stream is to end.
@@ -203,7 +238,9 @@ impl WatchStream {
                 None => self.write_changes(&mut chunk)?,
             }
         }
-        self.written_at = Some(clock::now());
+        let now = clock::now();
+        self.written_at = Some(now);
+        self.deadline.renew_for(self.list_read_by.saturating_duration_since(now) + STALL_TIMEOUT);
         Some(chunk)
     }
 
@@ -223,9 +260,9 @@ impl WatchStream {
     }
 
     fn check(&mut self) -> Option<()> {
-        if clock::now() >= self.checked_at + HEARTBEAT_INTERVAL {
-            self.checked_at = clock::now();
-            self.pin.renew_for(STALL_TIMEOUT);
+        let second = clock::unix_seconds();
+        if second != self.checked_in {
+            self.checked_in = second;
             let HttpSources { token, rooms, .. } = &self.sources;
             self.manager.is_valid(&token.borrow(), &rooms.borrow()).then_some(())?;
         }
@@ -233,14 +270,18 @@ impl WatchStream {
     }
 
     fn write_list(&mut self, chunk: &mut String) -> Option<()> {
-        let list = self.list.as_mut().filter(|list| clock::now() < list.deadline)?;
+        let list = self.list.as_mut().filter(|list| !list.must_yield(&self.sources.watches))?;
         if let Some(cause) = list.cause.take() {
             // The reader forgets its id with all else, or it could resume with half a list.
             chunk.push_str("id:\n");
             write_event(chunk, None, &WatchEvent::Reset { why: cause.as_str().into() });
         }
-        let events = list.events.by_ref().take(CHUNK_EVENTS);
-        events.for_each(|event| write_event(chunk, None, &WatchEvent::of(&event)));
+        let now = clock::now();
+        for event in list.events.by_ref().take(CHUNK_EVENTS) {
+            write_event(chunk, None, &WatchEvent::of(&event));
+            let read_by = self.list_read_by.max(now) + TIME_PER_LISTED_EVENT;
+            self.list_read_by = read_by.min(now + LIST_ALLOWANCE_MAX);
+        }
         if chunk.is_empty() {
             self.list = None;
             write_event(chunk, Some(self.reader.at()), &WatchEvent::Listed);

@@ -254,6 +254,10 @@ metrics! {
     /// Requests for the watch, by outcome: resumed; reset as new, expired or restored; or refused
     /// as full.
     watch_requests: IntCounterVec = "emnetchain_watch_requests_total" ["outcome"];
+    /// Changes that the HTTP API has received and not answered yet.
+    http_changes_pending: IntGauge = "emnetchain_http_changes_pending";
+    /// Idle connections to the HTTP port that were closed to make room for a new connection.
+    http_evictions: IntCounter = "emnetchain_http_evictions_total";
     /// Replaced nodes of exclusive users that are remembered, of at most 100,000.
     replaced_nodes: IntGauge = "emnetchain_replaced_nodes";
     /// Requests about other members (KEYS, PEERS, and SIGNAL and RELAY for a member), by outcome:

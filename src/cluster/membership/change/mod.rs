@@ -67,8 +67,22 @@ pub enum ChangeError {
     #[error("{0}")]
     Refused(String),
     /// It may have been made or not.
-    #[error("{0}; see `EMNetChain cluster members`, and repeat it if necessary")]
+    #[error("{0}{UNKNOWN_ADVICE}")]
     Unknown(String),
+}
+
+/// The end of the text of [`ChangeError::Unknown`]. It is part of the cluster RPC, and must not
+/// change: leaders of every release report a failed change as text alone.
+const UNKNOWN_ADVICE: &str = "; see `EMNetChain cluster members`, and repeat it if necessary";
+
+impl ChangeError {
+    /// Returns the error that a leader has sent as `text` for a forwarded change.
+    pub(in crate::cluster) fn from_leader(text: String) -> Self {
+        match text.strip_suffix(UNKNOWN_ADVICE) {
+            Some(why) => Self::Unknown(why.to_owned()),
+            None => Self::Refused(text),
+        }
+    }
 }
 
 /// The tools for a change where the leader is.
@@ -122,7 +136,8 @@ impl Leading<'_> {
                 || "there is no leader at the moment".to_owned(),
                 |leader| format!("instance {leader} leads"),
             );
-            ChangeError::Refused(format!("instance {to} did not take the leadership; {leads}"))
+            // The target was told to campaign, and may still win.
+            ChangeError::Unknown(format!("instance {to} has not taken the leadership; {leads}"))
         })
     }
 

@@ -32,7 +32,7 @@ use tokio::{
 pub use self::compat::*;
 use super::{
     HttpSources,
-    deadline::{ConnectionDeadline, PinGuard},
+    activity::{ConnectionActivity, StreamDeadline},
     json::{JsonBody, done, error_response},
     no_store,
     route::ApiRoute,
@@ -98,15 +98,14 @@ async fn head() -> Response {
 
 async fn download(
     State(sources): State<HttpSources>,
-    Extension(deadline): Extension<ConnectionDeadline>,
+    Extension(activity): Extension<ConnectionActivity>,
 ) -> Response {
     let Backups { permit, last } = sources.backups.clone();
     let Ok(permit) = permit.try_acquire_owned() else {
         let why = "another backup is in progress on this instance; retry when it has finished";
         return error_response(StatusCode::SERVICE_UNAVAILABLE, why);
     };
-    let deadline = deadline.pin();
-    deadline.renew_for(PREPARATION_TIMEOUT);
+    let deadline = activity.begin_stream(PREPARATION_TIMEOUT);
     let made = i64::try_from(clock::unix_seconds()).unwrap_or(i64::MAX);
     let backup = match sources.backend.backup().await {
         Ok(backup) => backup,
@@ -120,8 +119,6 @@ async fn download(
     let headers = [
         (header::CONTENT_TYPE, BYTES.to_owned()),
         (header::CONTENT_LENGTH, bytes.to_string()),
-        // Close, so that the next backup does not wait for a keep-alive connection.
-        (header::CONNECTION, "close".to_owned()),
         (ENTRY, entry.to_string()),
         (RECORDS, records.to_string()),
     ];
@@ -139,7 +136,7 @@ async fn download(
 
 /// What a download holds until it ends.
 struct BackupTransfer {
-    deadline: PinGuard,
+    deadline: StreamDeadline,
     _permit: OwnedSemaphorePermit,
     made: i64,
     last: Arc<AtomicI64>,

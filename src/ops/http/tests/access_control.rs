@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use super::*;
 use crate::base::{
     clock,
-    ids::QuotaKey,
     limits::{LOCAL_RATE_FACTOR, TOKEN_GUESS_INTERVAL, TOKEN_GUESSES_BURST},
 };
 
@@ -224,6 +223,7 @@ async fn a_probe_gets_through_while_readers_take_all_places() {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
     let mut probe = socket.connect(bench.address).await.unwrap();
+    probe.write_all(b"GET ").await.unwrap();
     let mut readers = Vec::new();
     for _ in 0..100 {
         let mut reader = bench.connect().await;
@@ -237,31 +237,29 @@ async fn a_probe_gets_through_while_readers_take_all_places() {
         }
     });
     waited.await.expect("all are accepted");
-    let request = b"GET /readyz HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
+    let request = b"/readyz HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
     probe.write_all(request).await.unwrap();
-    assert_eq!(code(&rest(&mut probe).await), "503", "a leader is not there yet");
+    assert!(rest(&mut probe).await.ends_with("no leader\n"));
 }
 
 /// Proves that a reader that is slow to ask is answered while one site floods the listener.
 #[tokio::test]
 async fn one_ipv6_site_takes_no_place_of_another_reader() {
-    let mut connections = Connections::default();
-    let mut come = async |from: String| {
-        let from: IpAddr = from.parse().unwrap();
-        connections.evict_if_full(8);
-        connections.add(
-            ConnectionDeadline::new(Duration::from_secs(3600)),
-            from,
-            std::future::pending(),
-        );
-        time::sleep(Duration::from_millis(1)).await;
-        let others = QuotaKey::Source(Source::of("2001:db8:9::1".parse().unwrap()));
-        connections.evictable.oldest(others).is_some()
-    };
-    assert!(come("2001:db8:9::1".to_owned()).await);
-    for number in 0..50 {
-        assert!(come(format!("2001:db8:7:{number:x}::1")).await, "after {number} others");
+    let options = HttpOptions { connections_max: 8, ..HttpOptions::default() };
+    let metrics = Metrics::new();
+    let mut connections = Connections::new(options, metrics.clone());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let flood = (0..50).map(|number| format!("2001:db8:7:{number:x}::1"));
+    let mut clients = Vec::new();
+    for from in ["2001:db8:9::1".to_owned()].into_iter().chain(flood) {
+        clients.push(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
+        connections.make_room().await;
+        connections.serve(listener.accept().await.unwrap().0, from.parse().unwrap(), Router::new());
+        yield_now().await;
     }
+    assert_eq!(metrics.http_evictions.get(), 51 - 8);
+    clients[0].write_all(b"GET / HTTP/1.1\r\nconnection: close\r\n\r\n").await.unwrap();
+    assert_eq!(code(&rest(&mut clients[0]).await), "404");
 }
 
 /// Proves that what is open to all readers is as the setting says.

@@ -54,7 +54,7 @@ fn http() {
     let (sources, _readiness, _secret) = sources(Metrics::new(), Arc::clone(&fake) as _);
     let router = router(sources, access::Open::default());
     let (life, routes) =
-        (ConnectionDeadline::new(Duration::from_secs(3600)), TowerToHyperService::new(router));
+        (ConnectionActivity::new(Duration::from_secs(3600)), TowerToHyperService::new(router));
     let target = Target::new("http", 512 * 1024).inputs_below(2048);
     target.run(2000, |input, chance| {
         // Enough callers that none of them uses up its guesses of the token.

@@ -7,9 +7,15 @@ mod fake;
 mod fuzz;
 mod views;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use hyper::server::conn::http1;
+use hyper_util::{rt::TokioIo, service::TowerToHyperService};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    task::JoinSet,
+};
 
-use super::{access::AdminToken, *};
+use super::{access::AdminToken, activity::ConnectionActivity, connections::HEAD_BYTES_MAX, *};
 use fake::Fake;
 
 /// A server on a free port, and what makes it ready.
@@ -279,10 +285,13 @@ async fn the_oldest_connection_gives_way() {
     let bench = Bench::start(options);
     let mut idle = Vec::new();
     for _ in 0..10 {
-        idle.push(bench.connect().await);
+        let mut stream = bench.connect().await;
+        stream.write_all(b"GET /").await.unwrap();
+        idle.push(stream);
     }
     assert!(bench.ask("GET /livez").await.starts_with("HTTP/1.1 200 "));
-    assert_eq!(rest(&mut idle[0]).await, "");
+    let answer = rest(&mut idle[0]).await;
+    assert!(answer.starts_with("HTTP/1.1 503 ") && error(&answer).contains("nothing changed"));
     let open = bench.metrics.connections.with_label_values(&["http"]);
     for _ in 0..1000 {
         if open.get() <= 3 {
