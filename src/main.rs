@@ -1,6 +1,6 @@
 //! The `EMNetChain` binary: parses the command line, starts logging and runs one instance.
 
-use std::{io, process::ExitCode, sync::mpsc, thread, time::Duration};
+use std::{env, io, process::ExitCode, sync::mpsc, thread, time::Duration};
 
 use emnetchain::{
     cli::{self, Task},
@@ -21,6 +21,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// How long a failed instance may take to drop its resources; one of its threads may be stuck.
 const DROP_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The environment variable by which programs on tokio are given their number of threads.
+const WORKER_THREADS: &str = "TOKIO_WORKER_THREADS";
+const WORKER_THREADS_MAX: usize = 1024;
+
 fn main() -> ExitCode {
     let exit = match cli::start() {
         Task::Nothing(exit) => exit,
@@ -34,7 +38,14 @@ fn main() -> ExitCode {
 
 /// Runs an instance until it exits. A panic becomes an internal error.
 fn serve(config: Config, sources: Sources) -> Exit {
-    let runtime = match ServingRuntime::start() {
+    let Some(threads) = worker_threads() else {
+        console::complain(&format!(
+            "{WORKER_THREADS} must be a whole number from 1 to {WORKER_THREADS_MAX}; unset it to \
+             use half of the processors"
+        ));
+        return Exit::Usage;
+    };
+    let runtime = match ServingRuntime::start(threads) {
         Ok(runtime) => runtime,
         Err(error) => {
             console::complain(&format!("cannot start the async runtime: {error}"));
@@ -62,6 +73,14 @@ fn serve(config: Config, sources: Sources) -> Exit {
     exit
 }
 
+/// Returns the number of threads that serve, or `None` if the environment names an invalid number.
+fn worker_threads() -> Option<usize> {
+    let Some(text) = env::var_os(WORKER_THREADS).filter(|text| !text.is_empty()) else {
+        return Some(serving_threads());
+    };
+    text.to_str()?.trim().parse().ok().filter(|count| (1..=WORKER_THREADS_MAX).contains(count))
+}
+
 /// A runtime that runs and ends on other threads, so that a stuck task cannot delay the exit.
 struct ServingRuntime {
     handle: Handle,
@@ -70,10 +89,9 @@ struct ServingRuntime {
 }
 
 impl ServingRuntime {
-    fn start() -> io::Result<Self> {
+    fn start(threads: usize) -> io::Result<Self> {
         // A lone worker of the work-stealing scheduler runs each task as soon as it is woken. The
         // other scheduler runs them in order, so that more messages share a write.
-        let threads = serving_threads();
         let mut builder =
             if threads == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
         let runtime = builder.worker_threads(threads).enable_all().build()?;

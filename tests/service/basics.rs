@@ -359,3 +359,21 @@ fn the_metrics_of_the_process_agree_with_the_kernel() {
         ratios.iter().all(|ratio| (0.85..1.15).contains(ratio)).then_some(())
     });
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn the_environment_selects_the_number_of_serving_threads() {
+    let dir = TempDir::new().unwrap();
+    let start = |threads| {
+        let mut command = crate::support::command(&[], dir.path(), &[]);
+        command.env("TOKIO_WORKER_THREADS", threads);
+        Service::try_start_as(command, dir.path(), Vec::new())
+    };
+    for invalid in ["0", "many", "100000"] {
+        let (status, log) = start(invalid).unwrap_err();
+        assert!(status.code() == Some(2) && log.contains("TOKIO_WORKER_THREADS must be"), "{log}");
+    }
+    let service = start("100").unwrap();
+    chain(&service, &five());
+    assert!(fs::read_dir(format!("/proc/{}/task", service.pid())).unwrap().count() > 100);
+}

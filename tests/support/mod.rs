@@ -147,6 +147,11 @@ impl Service {
         data_dir: &Path,
         arguments: Vec<String>,
     ) -> Result<Self, (ExitStatus, String)> {
+        // The stage `multi-thread` selects the scheduler of every instance.
+        let threads = "TOKIO_WORKER_THREADS";
+        if command.get_envs().all(|(name, _)| name != threads) {
+            command.envs(std::env::var_os(threads).map(|count| (threads, count)));
+        }
         let mut child = command
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
