@@ -64,6 +64,9 @@ endef
 
 soak:
 	$(call long_form,--skip crowds:: --skip faults:: --skip dist::)
+	tests/releases/run baseline
+	EMNETCHAIN_SOAK=1 $(CARGO) test --locked --test releases --test protocol -- --ignored --nocapture \
+		--test-threads 1 counter:: backend::load::
 	EMNETCHAIN_SIM_SECONDS=$(SIM_SECONDS) $(CARGO) test --locked --profile sim --test sim seeds \
 		-- --include-ignored --nocapture
 

@@ -8,6 +8,7 @@
 mod support;
 
 mod chat;
+mod counter;
 mod earlier;
 mod fixtures;
 mod legacy;

@@ -1,7 +1,7 @@
 //! An application's back end and its players, written from `proto-docs/rooms.md` alone.
 
 use std::{
-    io::{BufRead as _, BufReader, Read as _, Write as _},
+    io::{self, BufRead as _, BufReader, Read as _, Write as _},
     net::{SocketAddr, TcpStream},
     path::Path,
 };
@@ -47,7 +47,7 @@ fn dial(address: SocketAddr, text: &str) -> BufReader<TcpStream> {
 fn read_line(reader: &mut BufReader<TcpStream>) -> Option<String> {
     let mut line = String::new();
     let error = reader.read_line(&mut line).err().map(|error| error.kind());
-    assert_ne!(error, Some(std::io::ErrorKind::WouldBlock), "nothing has come");
+    assert_ne!(error, Some(io::ErrorKind::WouldBlock), "nothing has come");
     line.ends_with('\n').then(|| line.trim_end().to_owned())
 }
 
@@ -83,7 +83,7 @@ impl Reply {
 
     /// Reads to the end, or to a reset.
     pub fn discard(mut self) {
-        drop(std::io::copy(&mut self.body, &mut std::io::sink()));
+        drop(io::copy(&mut self.body, &mut io::sink()));
     }
 
     /// Returns the id, if any, and the data of the next event; `None` once the stream has ended.
@@ -120,6 +120,54 @@ pub fn watch(service: &Service, chain: &str, last_id: &str) -> Reply {
 pub fn call(service: &Service, path: &str, body: &Value) -> (u16, Value) {
     let request = format!("{} /api/v1/room{path}", if body.is_null() { "GET" } else { "POST" });
     Reply::to(service.address("HTTP"), &request, &manage("*"), "", body).json()
+}
+
+/// A keep-alive connection of a back end's pool. A lost connection is an error, and no panic.
+#[derive(Debug)]
+pub struct HttpConnection {
+    stream: BufReader<TcpStream>,
+    /// Whether the last response had `Connection: close`.
+    pub is_closing: bool,
+}
+
+impl HttpConnection {
+    pub fn open(at: SocketAddr) -> io::Result<Self> {
+        let stream = TcpStream::connect(at)?;
+        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_nodelay(true)?;
+        Ok(Self { stream: BufReader::new(stream), is_closing: false })
+    }
+
+    /// Sends the headers and the body in separate writes, as most libraries do.
+    pub fn send(&mut self, request: &str, token: &str, body: &Value) -> io::Result<()> {
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let bearer = if token.is_empty() { "x-none:" } else { "authorization: Bearer" };
+        let head = format!(
+            "{request} HTTP/1.1\r\nhost: localhost\r\n{bearer} {token}\r\n\
+             content-type: application/json\r\ncontent-length: {}\r\n\r\n",
+            body.len()
+        );
+        [head, body].iter().try_for_each(|text| self.stream.get_mut().write_all(text.as_bytes()))
+    }
+
+    pub fn receive(&mut self) -> io::Result<(u16, Value)> {
+        let mut head = Vec::new();
+        while head.last().is_none_or(|line: &String| !line.is_empty()) {
+            head.push(read_line(&mut self.stream).ok_or(io::ErrorKind::UnexpectedEof)?);
+        }
+        self.is_closing = head.iter().any(|line| line == "connection: close");
+        let length = head.iter().find_map(|line| line.strip_prefix("content-length: "));
+        let mut body = vec![0; length.unwrap().parse().unwrap()];
+        self.stream.read_exact(&mut body)?;
+        Ok((head[0][9..12].parse().unwrap(), serde_json::from_slice(&body).unwrap()))
+    }
+
+    /// As [`call`].
+    pub fn call(&mut self, path: &str, body: &Value) -> io::Result<(u16, Value)> {
+        let method = if body.is_null() { "GET" } else { "POST" };
+        self.send(&format!("{method} /api/v1/room{path}"), &manage("*"), body)?;
+        self.receive()
+    }
 }
 
 /// A client of protocol 2 with an access token. Its number stands for its secret and sockets.

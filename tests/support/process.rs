@@ -4,6 +4,7 @@ use std::{
     fs::{self, File},
     io::Write as _,
     ops::{Deref, DerefMut},
+    path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     thread,
 };
@@ -94,6 +95,10 @@ impl Process {
         eventually(&format!("{} prints {text:?} {count} times", self.name), has_printed);
     }
 
+    pub fn signal(&self, name: &str) {
+        signal(&self.child, name);
+    }
+
     pub fn terminate(&self) {
         signal(&self.child, "TERM");
     }
@@ -120,4 +125,12 @@ impl Drop for Process {
             eprintln!("--- {}\n{}", self.name, self.output());
         }
     }
+}
+
+/// Builds an example, which `cargo test --test NAME` leaves out, and returns its path.
+pub fn build_example(name: &str) -> PathBuf {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["build", "--locked", "--quiet", "--profile=test", "--example", name]);
+    super::python::run_build_command(cargo.current_dir(env!("CARGO_MANIFEST_DIR")));
+    Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("debug/examples").join(name)
 }

@@ -6,7 +6,7 @@ use std::{
     io::{BufRead as _, BufReader, Write as _},
     net::Ipv4Addr,
     path::{Path, PathBuf},
-    process::{ChildStdout, Command, Stdio},
+    process::{ChildStdout, Stdio},
     sync::LazyLock,
     thread,
     time::Duration,
@@ -18,9 +18,11 @@ use serde_json::{Value, json};
 use super::instances::{Instances, Setup};
 use crate::{
     is_soak,
-    manual::ROOT,
     support::{
-        backend::sign, cpu_time, net::Access, process::ChildGuard, python::run_build_command,
+        backend::sign,
+        cpu_time,
+        net::Access,
+        process::{ChildGuard, build_example},
     },
 };
 
@@ -34,17 +36,10 @@ const DESCRIPTORS_MAX: usize = 19_000;
 /// Member `n` announces this address plus `n`. Nothing is sent to these addresses.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 200, 0, 1);
 
-/// Returns the crowd's program, which `EMNETCHAIN_TEST_CROWD` may name. Otherwise it is built,
-/// because `cargo test --test network` leaves examples out.
+/// Returns the crowd's program, which `EMNETCHAIN_TEST_CROWD` may name.
 pub(super) fn crowd_program() -> &'static Path {
     static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
-        if let Some(path) = env::var_os("EMNETCHAIN_TEST_CROWD") {
-            return path.into();
-        }
-        let mut cargo = Command::new(env!("CARGO"));
-        cargo.args(["build", "--locked", "--quiet", "--profile=test", "--example=crowd"]);
-        run_build_command(cargo.current_dir(ROOT));
-        Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("debug/examples/crowd")
+        env::var_os("EMNETCHAIN_TEST_CROWD").map_or_else(|| build_example("crowd"), PathBuf::from)
     });
     &PROGRAM
 }

@@ -2,6 +2,9 @@
 
 mod credentials;
 mod hopping;
+#[cfg(target_os = "linux")]
+mod load;
+mod outcomes;
 mod recipes;
 mod routes;
 mod stream;

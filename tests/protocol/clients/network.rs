@@ -1,12 +1,22 @@
 //! The Rust client between hosts: address families, DNS outages, NATs and hanging instances.
 
-use std::net::TcpListener;
+use std::{net::TcpListener, time::Duration};
+
+use emnetchain::client::{self, BlockingNode, MemberPath, NodeEvent};
+use serde_json::json;
 
 use super::*;
-use crate::support::net::{Access, Net, SERVICE_NAME};
+use crate::support::{
+    backend::{keys_file, sign},
+    net::{Access, Net, SERVICE_NAME},
+};
 
 /// Starts a network whose name leads to one instance at site 1. Its STUN port is only in HELLO.
 fn hosted(dir: &Path) -> (Net, Service) {
+    hosted_with(dir, &[])
+}
+
+fn hosted_with(dir: &Path, more: &[&str]) -> (Net, Service) {
     let mut net = Net::new();
     let wrapper = net.add(1, Access::Server).wrapper();
     net.name(&[1]);
@@ -14,7 +24,12 @@ fn hosted(dir: &Path) -> (Net, Service) {
     let flags = ["--udp-addr", "[::]:5000", "--client-reflectors", "172.16.0.1:5000"];
     let addresses = ["[::]:8081", "[::]:8080", "127.0.0.1:0"];
     let service = net.host(1).within(|| {
-        Service::try_start_at(addresses, &wrapper, dir, flags.map(str::to_owned).to_vec())
+        Service::try_start_at(
+            addresses,
+            &wrapper,
+            dir,
+            flags.iter().chain(more).map(|flag| (*flag).to_owned()).collect(),
+        )
     });
     (net, service.unwrap())
 }
@@ -90,4 +105,38 @@ fn a_loopback_node_links_within_its_host_and_beyond() {
     let remote = node(&net, 2, SERVICE_NAME);
     by_loopback.hears("head linked");
     remote.hears("tail linked");
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn a_replaced_node_that_has_lost_the_service_is_no_longer_heard() {
+    let dir = TempDir::new().unwrap();
+    let keys = ["--access-keys-file", &keys_file(dir.path())];
+    let (mut net, _service) = hosted_with(&dir.path().join("data"), &keys);
+    (2..=5).for_each(|site| _ = net.add(site, Access::Home));
+    let join = |site, user| {
+        let token = sign(json!({"chain": "default", "sub": user, "emnet": {"exclusive": true}}));
+        let builder = client::Node::builder(&net.ip(1).to_string()).access_token(token);
+        let node = net.host(site).within(|| builder.join_blocking()).unwrap();
+        let id = eventually("it has joined", || node.id());
+        (node, id)
+    };
+    // With a member between them, their link is not the chain's, so no repair closes it.
+    let [(mut host, to), _between, (older, _)] =
+        [(2, "host"), (3, "bob"), (4, "ada")].map(|(site, user)| join(site, user));
+    let mut is_heard = |sender: &BlockingNode, text: &str| {
+        // A node without any link may refuse the message, which is then not heard either.
+        let _ = sender.sender().send_unreliable_to(to, text);
+        let mut events = std::iter::from_fn(|| host.next_timeout(Duration::from_millis(100)));
+        events.any(|it| matches!(it, NodeEvent::Message { bytes, .. } if bytes == text.as_bytes()))
+    };
+    eventually("they have a direct link", || {
+        let is_direct = older.sender().path_to(to) == MemberPath::Direct;
+        (is_heard(&older, "before") && is_direct).then_some(())
+    });
+    block(&net, 4, &format!("ip daddr {}", net.ip(1)));
+    block(&net, 1, &format!("ip daddr {}", net.ip(4)));
+    let (newer, _) = join(5, "ada");
+    eventually("the newer node is heard", || is_heard(&newer, "newer").then_some(()));
+    assert_eq!((0..20).filter(|_| is_heard(&older, "after")).count(), 0);
 }

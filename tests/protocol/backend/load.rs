@@ -1,0 +1,112 @@
+//! No request and no reader is cut off because the HTTP port is busy (`deploy/http.md`, "Limits").
+
+use std::{thread, time::Duration};
+
+use emnetchain::clock;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use super::*;
+use crate::support::{
+    backend::HttpConnection,
+    slow::{Syncs, make_library},
+};
+
+/// Starts an instance whose commits take 0.3 s.
+fn start_slow() -> (Service, TempDir) {
+    let dir = TempDir::new().unwrap();
+    let syncs = Syncs::new(&make_library(dir.path()), dir.path());
+    let wrapper = syncs.wrapper();
+    let wrapper = Vec::from_iter(wrapper.iter().map(String::as_str));
+    let flags = vec!["--access-keys-file".to_owned(), keys_file(dir.path())];
+    let service = Service::try_start_through(&wrapper, &dir.path().join("data"), flags).unwrap();
+    service.wait_ready();
+    syncs.take(Duration::from_millis(300));
+    (service, dir)
+}
+
+/// Opens all connections first, as an asynchronous pool does, and then closes a room on each.
+fn send_at_once(service: &Service, count: usize) -> Vec<HttpConnection> {
+    let open = |_| HttpConnection::open(service.address("HTTP")).unwrap();
+    let (mut pool, token) = (Vec::from_iter((0..count).map(open)), manage("*"));
+    for (number, connection) in pool.iter_mut().enumerate() {
+        let body = json!({"chain": format!("room{number}")});
+        connection.send("POST /api/v1/room/close", &token, &body).unwrap();
+    }
+    pool
+}
+
+#[test]
+fn more_requests_than_connections_wait_for_their_turn() {
+    let (service, _dir) = start_slow();
+    let mut pool = send_at_once(&service, 300);
+    assert_eq!(service.get("/livez").0, 200);
+    let statuses = pool.iter_mut().filter_map(|connection| connection.receive().ok());
+    assert_eq!(statuses.filter(|(status, _)| *status == 200).count(), 300);
+    service.expect_metric("emnetchain_rooms", 300.0);
+}
+
+#[test]
+fn an_orderly_stop_answers_the_changes_that_are_under_way() {
+    let (mut service, _dir) = start_slow();
+    let mut pool = send_at_once(&service, 20);
+    // Connections are accepted in order, so the instance has all twenty.
+    assert_eq!(service.get("/livez").0, 200);
+    assert!(service.stop().success());
+    let statuses = Vec::from_iter(pool.iter_mut().map(|it| it.receive().unwrap().0));
+    assert!(statuses.iter().all(|status| [200, 503].contains(status)), "{statuses:?}");
+    let done = statuses.iter().filter(|status| **status == 200).count();
+    service.start_again().expect_metric("emnetchain_rooms", done as f64);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_busy_connection_is_closed_after_an_answer_that_says_so() {
+    let (service, _dir) = start_slow();
+    let began = clock::now();
+    let mut connection = HttpConnection::open(service.address("HTTP")).unwrap();
+    while !connection.is_closing {
+        assert!(clock::now() - began < Duration::from_secs(120), "it has a lifetime");
+        assert_eq!(connection.call("/close", &json!({"chain": "blue"})).unwrap().0, 200);
+    }
+    assert!(clock::now() - began >= Duration::from_secs(60));
+    assert!(connection.receive().is_err());
+}
+
+#[test]
+#[ignore = "long"]
+fn a_slow_reader_gets_a_list_of_14000_members_and_a_stalled_reader_is_dropped() {
+    const MEMBERS: u32 = 14_000;
+    const THREADS: u32 = 20;
+    let (service, _dir) = start(&[]);
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+    let join_share = |first| {
+        let numbers = (first..=MEMBERS).step_by(THREADS as usize);
+        // With these names, the list is longer than the buffers of a connection.
+        let player = |number| {
+            let (chain, user) = (format!("{:064}", number / 4), format!("{number:0128}"));
+            eventually("it joins", || join(&service, number, &chain, &user).ok())
+        };
+        Vec::from_iter(numbers.map(player))
+    };
+    let _players = thread::scope(|scope| {
+        let threads = Vec::from_iter((1..=THREADS).map(|n| scope.spawn(move || join_share(n))));
+        Vec::from_iter(threads.into_iter().map(|thread| thread.join().unwrap()))
+    });
+    let [mut slow, _stalled] = [(); 2].map(|()| watch(&service, "*", ""));
+    let mut listed = 0;
+    for count in 0.. {
+        let (_, event) = slow.event().expect("the list is complete");
+        if event["event"] == "listed" {
+            break;
+        }
+        listed += u32::from(event["event"] == "joined");
+        // The short form is slow for 70 s, which is more than twice the timeout.
+        if count < 3500 || crate::support::is_soak() {
+            thread::sleep(Duration::from_millis(20));
+        }
+    }
+    assert_eq!(listed, MEMBERS);
+    drop(slow);
+    service.expect_metric("emnetchain_watch_streams", 0.0);
+}
