@@ -76,7 +76,8 @@ fn a_busy_connection_is_closed_after_an_answer_that_says_so() {
 #[ignore = "long"]
 fn a_slow_reader_gets_a_list_of_14000_members_and_a_stalled_reader_is_dropped() {
     const MEMBERS: u32 = 14_000;
-    const THREADS: u32 = 20;
+    // A busy instance serves the newest handshake first, so more threads could starve each other.
+    const THREADS: u32 = 4;
     let (service, _dir) = start(&[]);
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
@@ -87,7 +88,18 @@ fn a_slow_reader_gets_a_list_of_14000_members_and_a_stalled_reader_is_dropped() 
             let (chain, user) = (format!("{:064}", number / 4), format!("{number:0128}"));
             eventually("it joins", || join(&service, number, &chain, &user).ok())
         };
-        Vec::from_iter(numbers.map(player))
+        let (mut players, mut pinged_at) = (Vec::<Player>::new(), clock::now());
+        for number in numbers {
+            players.push(player(number));
+            // On a slow machine, the first sessions would time out before the last have begun.
+            if clock::now() - pinged_at > Duration::from_secs(25) {
+                pinged_at = clock::now();
+                for player in &mut players {
+                    player.exchange(&json!({"msg": "PING"}), "PONG").unwrap();
+                }
+            }
+        }
+        players
     };
     let _players = thread::scope(|scope| {
         let threads = Vec::from_iter((1..=THREADS).map(|n| scope.spawn(move || join_share(n))));
