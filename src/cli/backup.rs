@@ -20,14 +20,14 @@ pub(super) fn run(file: &Path, sources: &Sources) -> Result<(), Failure> {
 }
 
 fn download(file: &Path, sources: &Sources) -> Result<String, Failure> {
-    let client = AdminClient::new(sources)?;
+    let instance = AdminClient::new(sources)?.choose()?;
     let mut draft = BackupDraft::create(file)?;
-    client.download("/api/v1/backup", PREPARATION_TIMEOUT, stopped(), |chunk| {
+    instance.download("/api/v1/backup", PREPARATION_TIMEOUT, stopped(), |chunk| {
         Ok(draft.write(chunk)?)
     })?;
     let backup = draft.finish()?;
     // The file is complete even if this confirmation is lost.
-    if let Err(why) = client.post("/api/v1/backup/kept", &Nothing {}) {
+    if let Err(why) = AdminClient::Only(instance).post("/api/v1/backup/kept", &Nothing {}) {
         complain(&format!("the last-backup metric was not updated: {why}"));
     }
     Ok(format!("{}: {backup}\n", file.display()))

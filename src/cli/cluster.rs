@@ -8,7 +8,8 @@ use serde::Serialize;
 use super::{
     admin_client::AdminClient,
     args::ClusterCommand,
-    failure::Failure,
+    endpoint::Endpoint,
+    failure::{Failure, confirm},
     replace,
     table::{OrDash as _, table},
 };
@@ -17,7 +18,7 @@ use crate::{
     cluster::{membership::change::START_EMPTY, state::lease::LOST_AFTER, tcp::certs::make_certs},
     config::{InitialCluster, Sources},
     ops::api::{AnyMember, NewMember, Nothing, OneMember, Status},
-    platform::console::try_say,
+    platform::console::{complain, try_say},
     storage::ClusterId,
 };
 
@@ -41,11 +42,13 @@ pub(super) fn run(command: ClusterCommand, sources: &Sources) -> Result<(), Fail
         ClusterCommand::TransferLeader { id } => {
             change(&client()?, "transfer-leader", &AnyMember { id })?;
         }
-        ClusterCommand::Drain => change(&client()?, "drain", &Nothing {})?,
+        ClusterCommand::Drain => {
+            change(&AdminClient::Only(Endpoint::single(sources)?), "drain", &Nothing {})?;
+        }
         ClusterCommand::Upgrade => change(&client()?, "upgrade", &Nothing {})?,
         ClusterCommand::Certs { dir } => {
             let dir = dir.to_str().map_or(dir.as_path(), |text| Path::new(text.trim()));
-            try_say(&certs(dir, sources)?)?;
+            confirm(&certs(dir, sources)?)?;
         }
     }
     Ok(())
@@ -54,16 +57,23 @@ pub(super) fn run(command: ClusterCommand, sources: &Sources) -> Result<(), Fail
 /// Requests a change and prints the outcome.
 fn change(client: &AdminClient, action: &str, body: &impl Serialize) -> Result<(), Failure> {
     let outcome = client.post(&format!("/api/v1/cluster/{action}"), body)?;
-    Ok(try_say(&format!("{outcome}\n"))?)
+    confirm(&format!("{outcome}\n"))
 }
 
 fn add(client: &AdminClient, id: InstanceId, address: &str) -> Result<(), Failure> {
     let member = NewMember { id, address: address.to_owned() };
     let outcome = client.post("/api/v1/cluster/add", &member)?;
-    try_say(&format!("{outcome}\n"))?;
+    confirm(&format!("{outcome}\n"))?;
     // A member that only moved keeps its data and its flags.
     if outcome.contains(START_EMPTY) {
-        try_say(&join_flags(&client.status()?.0, id, address))?;
+        match client.status() {
+            Ok((status, _)) => confirm(&join_flags(&status, id, address))?,
+            // The change is made, so this must not fail the command.
+            Err(why) => complain(&format!(
+                "the member was added, but its flags cannot be shown: {why}; `EMNetChain cluster \
+                 status` has the cluster's id and members"
+            )),
+        }
     }
     Ok(())
 }

@@ -5,9 +5,17 @@ use std::fmt::Display;
 use crate::{
     client::JoinFailed,
     config::{ConfigErrors, ValueError},
-    platform::console::{Exit, OutputError, complain},
+    platform::console::{Exit, OutputError, complain, try_say},
     storage::StorageError,
 };
+
+/// Marks the message of a change that may have been made. The manual promises it to scripts.
+const IN_DOUBT: &str = "the outcome is unknown";
+
+/// Prints the result of a change. If that fails, the error must not pass for a refusal.
+pub(super) fn confirm(text: &str) -> Result<(), Failure> {
+    try_say(text).map_err(|OutputError| Failure::disk("the change was made nevertheless"))
+}
 
 /// A failed command.
 #[derive(Debug)]
@@ -41,6 +49,33 @@ impl Failure {
     /// Nobody reads the output any more, as after `| head`.
     pub(super) fn unread() -> Self {
         Self { message: String::new(), exit: Exit::Clean }
+    }
+
+    /// Combines the failures of several addresses, with a line for each distinct message.
+    pub(super) fn combined(failures: &[Self]) -> Self {
+        let mut lines = Vec::new();
+        for failure in failures {
+            if !lines.contains(&failure.message.as_str()) {
+                lines.push(&failure.message);
+            }
+        }
+        let exit = failures.last().map_or(Exit::Unavailable, |failure| failure.exit);
+        Self { message: lines.join("\n"), exit }
+    }
+
+    /// Says that the change may have been made despite this failure, unless the instance has.
+    pub(super) fn in_doubt(self) -> Self {
+        if self.is_in_doubt() {
+            return self;
+        }
+        Self {
+            message: format!("{}; {IN_DOUBT}: check before you repeat the command", self.message),
+            ..self
+        }
+    }
+
+    pub(super) fn is_in_doubt(&self) -> bool {
+        self.message.contains(IN_DOUBT)
     }
 
     /// Appends the consequence of the failure to the message.

@@ -85,7 +85,8 @@ const EXAMPLES: &str = "  \
 const EXIT_CODES: &str = "   \
    0  success, or stopped on request
    2  invalid command line or configuration
-  69  the instance is unreachable or refused the command, or a transfer failed
+  69  the instance is unreachable or refused the command, or a transfer failed;
+      the message says so if the outcome of a change is unknown or incomplete
   70  internal error
   71  an address or port is not available yet; retry
   74  the disk failed or is full, or the output cannot be written
@@ -93,6 +94,8 @@ const EXIT_CODES: &str = "   \
 
 pub(super) const HTTP_ADDR: &str = "\
 HTTP address of the instance to contact. A wildcard address means this machine.
+With several addresses, separated by commas or behind one name, the command uses an
+instance that responds. `health` and `cluster drain` take the address of one instance.
 Write https://HOST:PORT for a proxy with TLS; SSL_CERT_FILE can name its CA.
 Falls back to EMNETCHAIN_HTTP_ADDR, then to http_addr in the configuration file.
 [default: 127.0.0.1:9180]";

@@ -6,11 +6,11 @@ use std::path::Path;
 use super::{
     admin_client::AdminClient,
     args::{ChainNameArgs, JoinPolicyArgs, RemovalArgs},
-    failure::Failure,
+    failure::{Failure, confirm},
 };
 use crate::{
     ops::api::{JoinPolicyRequest, OneChain, RemovalRequest, Window},
-    platform::{console::try_say, secrets::read_token},
+    platform::secrets::read_token,
 };
 
 /// Posts a join policy to the route of `chain create` or `chain change`.
@@ -30,10 +30,10 @@ pub(super) fn set(client: &AdminClient, route: &str, args: JoinPolicyArgs) -> Re
     };
     let request = JoinPolicyRequest { name, token, max, legacy, require_encryption, strict };
     let outcome = client.post(route, &request)?;
-    try_say(&format!("{outcome}\n"))?;
+    confirm(&format!("{outcome}\n"))?;
     // The change is made, so a failure to count the clients must not fail the command.
     let clients = count_clients(client, &request.name).unwrap_or_default();
-    warnings(&request, clients).try_for_each(|line| try_say(&format!("WARNING: {line}\n")))?;
+    warnings(&request, clients).try_for_each(|line| confirm(&format!("WARNING: {line}\n")))?;
     Ok(())
 }
 
@@ -77,7 +77,7 @@ pub(super) fn remove(
     args: ChainNameArgs,
 ) -> Result<(), Failure> {
     let outcome = client.post(route, &OneChain { name: args.name })?;
-    Ok(try_say(&format!("{outcome}\n"))?)
+    confirm(&format!("{outcome}\n"))
 }
 
 pub(super) fn remove_member(client: &AdminClient, args: RemovalArgs) -> Result<(), Failure> {
@@ -88,7 +88,7 @@ pub(super) fn remove_member(client: &AdminClient, args: RemovalArgs) -> Result<(
         ban_seconds: args.ban.as_secs(),
     };
     let outcome = client.post("/api/v1/chain/remove", &request)?;
-    Ok(try_say(&format!("{outcome}\n"))?)
+    confirm(&format!("{outcome}\n"))
 }
 
 /// Reads the file of `--token-file`.

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::failure::Failure;
+use super::failure::{Failure, confirm};
 use crate::{config::Sources, platform::console::try_say, storage};
 
 /// Writes the state that the migrated cluster starts from to a new file.
@@ -17,5 +17,5 @@ pub(super) fn import(file: &Path, sources: &Sources) -> Result<(), Failure> {
     let dir: PathBuf = sources.read_key("data_dir")?;
     let storage::Identity { cluster, node, .. } =
         storage::import_legacy(&storage::RealDisk, file, &dir)?;
-    Ok(try_say(&format!("{}: migrated, cluster {cluster}, node {}\n", dir.display(), node.0))?)
+    confirm(&format!("{}: migrated, cluster {cluster}, node {}\n", dir.display(), node.0))
 }

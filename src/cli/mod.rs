@@ -11,6 +11,7 @@ mod backup;
 mod cluster;
 mod compat;
 mod doctor;
+mod endpoint;
 mod failure;
 mod flags;
 mod help;
@@ -41,6 +42,7 @@ pub use self::compat::{Exit, announce, complain};
 use self::{
     admin_client::AdminClient,
     args::{ChainCommand, Cli, CliCommand, ConfigCommand, MigrateCommand},
+    endpoint::Endpoint,
     failure::Failure,
 };
 use crate::{
@@ -139,7 +141,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<Task, Failure> {
         }
         CliCommand::Cluster(command) => cluster::run(command, &sources)?,
         CliCommand::Health => {
-            AdminClient::new(&sources)?.check_ready()?;
+            Endpoint::single(&sources)?.check_ready()?;
             try_say("ready\n")?;
         }
         CliCommand::Migrate(MigrateCommand::Export { file, directories }) => {
@@ -178,9 +180,10 @@ fn sources(command: &CliCommand, matches: &ArgMatches) -> Result<Sources, Failur
     let from_environment = std::env::var_os("EMNETCHAIN_CONFIG").filter(|path| !path.is_empty());
     let file = flags::collect(matches, &mut sources)?.or_else(|| from_environment.clone());
     // EMNETCHAIN_CONFIG may be set system-wide to a file that only the server can read. A command
-    // that has been given the instance's address can do without it.
-    let is_optional =
-        command.uses_admin_api() && file == from_environment && sources.gives(key("http_addr"));
+    // that has been given the instance's address, or its own keys, can do without it.
+    let has_enough = (command.uses_admin_api() && sources.gives(key("http_addr")))
+        || (matches!(command, CliCommand::Token(_)) && sources.gives(key("access_keys_file")));
+    let is_optional = has_enough && file == from_environment;
     if let Some(file) = file.filter(|file| !is_optional || std::fs::File::open(file).is_ok()) {
         sources.give_file(file.into());
     }

@@ -6,7 +6,11 @@
 
 use std::{thread::sleep, time::Duration};
 
-use super::{admin_client::AdminClient, args::ReplaceArgs, failure::Failure};
+use super::{
+    admin_client::AdminClient,
+    args::ReplaceArgs,
+    failure::{Failure, confirm},
+};
 use crate::{
     base::{clock, ids::InstanceId},
     cluster::{membership::change::START_EMPTY, state::lease::LOST_AFTER},
@@ -22,6 +26,9 @@ const UNREACHABLE: &str = "is now looked for at";
 
 /// Part of the leader's refusal of `add` when the id has been used before.
 const USED: &str = "was a member before";
+
+/// Ends every error after the first step, because the earlier steps stay in force.
+const INCOMPLETE: &str = "the replacement is incomplete: repeat the command to continue";
 
 /// Replaces a member, or continues an interrupted replacement.
 pub(super) fn run(args: ReplaceArgs, sources: &Sources) -> Result<(), Failure> {
@@ -120,14 +127,15 @@ fn add_learner(
                     "waiting for {}={address}; start it with an empty data directory and its old \
                      configuration, unless a supervisor does\n",
                     id.0
-                ))?;
+                ))
+                .map_err(|_| Failure::disk(INCOMPLETE))?;
                 return Ok(id);
             }
             Err(refusal) if refusal.to_string().contains(USED) => {}
-            Err(failure) => return Err(failure.with_outcome("repeat the command to continue")),
+            Err(failure) => return Err(failure.with_outcome(INCOMPLETE)),
         }
     }
-    Err(no_id_left())
+    Err(no_id_left().with_outcome("the replacement is incomplete: the old member is removed"))
 }
 
 fn no_id_left() -> Failure {
@@ -136,17 +144,25 @@ fn no_id_left() -> Failure {
     )
 }
 
-/// Promotes the learner as soon as it has caught up, across elections and restarts.
+/// Promotes the learner as soon as it has caught up, across elections and restarts. Repeating this
+/// change is safe: promoting a voter changes nothing, and a removed id is never used again.
 fn promote(client: &AdminClient, id: InstanceId, timeout: Duration) -> Result<(), Failure> {
     let start = clock::now();
+    let mut was_in_doubt = false;
     loop {
-        match client.post("/api/v1/cluster/promote", &OneMember { id }) {
-            Ok(done) => return Ok(try_say(&format!("{done}\n"))?),
-            Err(_) if clock::now() - start < timeout => sleep(RETRY_INTERVAL),
-            Err(failure) => {
-                return Err(failure.with_outcome("timed out: repeat the command to continue"));
+        let mut failure = match client.post("/api/v1/cluster/promote", &OneMember { id }) {
+            Ok(done) => return confirm(&format!("{done}\n")),
+            Err(failure) => failure,
+        };
+        if clock::now() - start >= timeout {
+            // The refusal of the last attempt says nothing about an earlier attempt.
+            if was_in_doubt {
+                failure = failure.in_doubt();
             }
+            return Err(failure.with_outcome("timed out").with_outcome(INCOMPLETE));
         }
+        was_in_doubt |= failure.is_in_doubt();
+        sleep(RETRY_INTERVAL);
     }
 }
 

@@ -13,7 +13,7 @@ use serde_json::json;
 use super::{
     admin_client::AdminClient,
     args::{BanTargetArgs, RoomReadArgs, RoomSubcommand},
-    failure::Failure,
+    failure::{Failure, confirm},
     table::{OrDash as _, table},
 };
 use crate::{
@@ -28,8 +28,8 @@ use crate::{
 
 pub(super) fn run(command: RoomSubcommand, client: &AdminClient) -> Result<(), Failure> {
     let text = match command {
-        RoomSubcommand::Members(args) => members(client, &args)?,
-        RoomSubcommand::Bans(args) => bans(client, &args)?,
+        RoomSubcommand::Members(args) => return Ok(try_say(&members(client, &args)?)?),
+        RoomSubcommand::Bans(args) => return Ok(try_say(&bans(client, &args)?)?),
         RoomSubcommand::State(args) => return print_state(client, &args),
         RoomSubcommand::SetState { chain, file, if_version } => {
             let unreadable = |error| Failure::disk(format!("{}: {error}", file.display()));
@@ -47,7 +47,7 @@ pub(super) fn run(command: RoomSubcommand, client: &AdminClient) -> Result<(), F
         }
         RoomSubcommand::Unban(target) => order(client, "unban", &UnbanRequest::from(target))?,
     };
-    Ok(try_say(&text)?)
+    confirm(&text)
 }
 
 impl From<BanTargetArgs> for UnbanRequest {

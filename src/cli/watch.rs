@@ -2,11 +2,7 @@
 
 use std::{thread::sleep, time::Duration};
 
-use super::{
-    admin_client::{AdminClient, StreamEnd},
-    args::WatchArgs,
-    failure::Failure,
-};
+use super::{admin_client::AdminClient, args::WatchArgs, endpoint::StreamEnd, failure::Failure};
 use crate::{
     base::sanitise::{escape_controls, plain},
     config::Sources,
@@ -25,7 +21,7 @@ pub(super) fn run(args: &WatchArgs, sources: &Sources) -> Result<(), Failure> {
     let (mut last_id, mut has_begun) = (String::new(), false);
     loop {
         // Anew in each round, because names may have moved, and a token may have been renewed.
-        let mut clients = AdminClient::of_each_instance(sources)?.into_iter().peekable();
+        let mut clients = AdminClient::new(sources)?.endpoints().into_iter().peekable();
         while let Some(client) = clients.next() {
             let (mut unread, mut has_read) = (Vec::new(), false);
             let end = client.follow(&format!("/api/v1/watch{query}"), &last_id.clone(), |bytes| {

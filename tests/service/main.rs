@@ -16,6 +16,7 @@ mod durability;
 mod operator;
 #[cfg(feature = "otlp")]
 mod otlp;
+mod outcomes;
 mod presence;
 mod recovery;
 mod relay;
