@@ -85,6 +85,7 @@ pub(super) fn import() -> Vec<Arg> {
 pub(super) fn token() -> Vec<Arg> {
     vec![
         described("access_keys_file", "Keys; the first secret or private key signs"),
+        described("access_audience", "Audience to name in the claim `aud`"),
         config_file(),
     ]
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::{args::TokenArgs, failure::Failure};
 use crate::{
     base::room::Grants,
-    config::Sources,
+    config::{Sources, TokenAudience},
     ops::token::{TokenHolder, issue},
     platform::console::try_say,
 };
@@ -16,7 +16,8 @@ pub(super) fn run(args: TokenArgs, sources: &Sources) -> Result<(), Failure> {
     let (size, grants) = (args.size, Grants::new(args.moderate, args.exclusive));
     let holder =
         args.user.map_or(TokenHolder::BackEnd, |name| TokenHolder::User { name, size, grants });
-    let token = issue(&file, &args.name, holder, args.valid_for);
+    let TokenAudience(audience) = sources.read_key("access_audience")?;
+    let token = issue(&file, &args.name, holder, audience.as_deref(), args.valid_for);
     let token = token.map_err(|error| Failure::usage(error.to_string()))?;
     Ok(try_say(&format!("{token}\n"))?)
 }

@@ -35,7 +35,7 @@ pub use error::{ConfigError, ConfigErrors, ValueError, near};
 pub use origin::Origin;
 pub(crate) use raw::key;
 pub(crate) use relay::changed_relay_keys;
-pub(crate) use rooms::changed_room_keys;
+pub(crate) use rooms::{TokenAudience, changed_room_keys};
 pub(crate) use sources::Automatic;
 pub use sources::Sources;
 pub(crate) use spelling::switch;
@@ -144,6 +144,7 @@ macro_rules! settings {
                 rooms::KEYS_FILE,
                 rooms::TOKENS,
                 rooms::AUDIENCE,
+                rooms::AUDIENCE_REQUIRED,
                 rooms::STATE,
                 web::ORIGINS,
                 web::URLS,

@@ -157,9 +157,11 @@ impl RawConfig {
                 let why = read_token(path).err();
                 self.errors.extend(why.map(|it| ConfigError::BadValue { place, why: it.into() }));
             } else if name == "access_keys_file" {
-                let why =
-                    crate::server::AccessKeys::read(path).err().map(|it| it.to_string().into());
-                self.errors.extend(why.map(|why| ConfigError::BadValue { place, why }));
+                let why = match crate::server::AccessKeys::read(path) {
+                    Ok(keys) => keys.flaw().map(|flaw| format!("{}, {flaw}", path.display())),
+                    Err(error) => Some(error.to_string()),
+                };
+                self.errors.extend(why.map(|why| ConfigError::BadValue { place, why: why.into() }));
             } else if let Err(source) = fs::read(path) {
                 self.errors.push(ConfigError::NoFile { place, path: path.to_owned(), source });
             }

@@ -3,7 +3,7 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use super::{ConfigError, Key, Preset, Setting, raw::RawConfig, value::choose};
+use super::{ConfigError, Key, Preset, Setting, ValueError, raw::RawConfig, value::choose};
 use crate::server::{AccessKeys, KeyFileError, RoomOptions};
 
 pub(super) const KEYS_FILE: Key = Key {
@@ -38,6 +38,15 @@ pub(super) const AUDIENCE: Key = Key {
     ..KEYS_FILE
 };
 
+pub(super) const AUDIENCE_REQUIRED: Key = Key {
+    name: "access_audience_required",
+    help: "Whether an access token without the claim `aud` is refused. Switch it on once your\n\
+           back end names access_audience in every token.\n",
+    placeholder: "on|off",
+    preset: Preset::Default("off"),
+    ..KEYS_FILE
+};
+
 pub(super) const STATE: Key = Key {
     name: "room_state",
     help: "Whether the host of a chain may store a document of up to 16 KiB for its members.\n\
@@ -47,11 +56,23 @@ pub(super) const STATE: Key = Key {
     ..KEYS_FILE
 };
 
+/// The value of `access_audience`.
+pub(crate) struct TokenAudience(pub(crate) Option<Arc<str>>);
+
+impl Setting for TokenAudience {
+    const PLACEHOLDER: &'static str = AUDIENCE.placeholder;
+
+    fn parse(text: &str) -> Result<Self, ValueError> {
+        Ok(Self((!matches!(text, "" | "none")).then(|| text.into())))
+    }
+}
+
 /// The values of these keys, before the file is read.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RoomSettings {
     keys_file: Option<PathBuf>,
     audience: Option<Arc<str>>,
+    requires_audience: bool,
     requires_token: bool,
     is_state_off: bool,
 }
@@ -60,8 +81,9 @@ impl RoomSettings {
     /// Parses the keys, and records the errors in `raw`.
     pub(super) fn read(raw: &mut RawConfig) -> Option<Self> {
         let keys_file = raw.read(KEYS_FILE.name, Option::<PathBuf>::parse);
-        let audience =
-            raw.read(AUDIENCE.name, |text| Ok((!matches!(text, "" | "none")).then(|| text.into())));
+        let audience = raw.read(AUDIENCE.name, TokenAudience::parse).map(|it| it.0);
+        let requires_audience =
+            raw.read(AUDIENCE_REQUIRED.name, |text| choose(text, &[("on", true), ("off", false)]));
         let requires_token =
             raw.read(TOKENS.name, |text| choose(text, &[("optional", false), ("required", true)]));
         let is_state_off =
@@ -70,9 +92,14 @@ impl RoomSettings {
             let why = "it is missing, though access_tokens is `required`".into();
             raw.errors.push(ConfigError::BadValue { place: raw.origin(KEYS_FILE.name), why });
         }
+        if requires_audience == Some(true) && audience == Some(None) {
+            let why = "it is missing, though access_audience_required is `on`".into();
+            raw.errors.push(ConfigError::BadValue { place: raw.origin(AUDIENCE.name), why });
+        }
         Some(Self {
             keys_file: keys_file?,
             audience: audience?,
+            requires_audience: requires_audience?,
             requires_token: requires_token?,
             is_state_off: is_state_off?,
         })
@@ -80,9 +107,9 @@ impl RoomSettings {
 
     /// Returns the options, with the keys from their file.
     pub(crate) fn load(self) -> Result<RoomOptions, KeyFileError> {
-        let Self { keys_file, audience, requires_token, is_state_off } = self;
+        let Self { keys_file, audience, requires_audience, requires_token, is_state_off } = self;
         let keys = keys_file.as_deref().map(AccessKeys::read).transpose()?.unwrap_or_default();
-        Ok(RoomOptions { keys, audience, requires_token, is_state_off })
+        Ok(RoomOptions { keys, audience, requires_audience, requires_token, is_state_off })
     }
 }
 
@@ -91,6 +118,7 @@ pub(crate) fn changed_room_keys(old: &RoomOptions, new: &RoomOptions) -> Vec<&'s
     let keys = [
         (KEYS_FILE, old.keys == new.keys),
         (AUDIENCE, old.audience == new.audience),
+        (AUDIENCE_REQUIRED, old.requires_audience == new.requires_audience),
         (TOKENS, old.requires_token == new.requires_token),
         (STATE, old.is_state_off == new.is_state_off),
     ];

@@ -99,7 +99,7 @@ impl Reload {
         let member_list = watch::Sender::new(sources.member_list());
         let chain_names = watch::Sender::new(sources.metrics_chain_names());
         let relay = watch::Sender::new(sources.relay().load().map_err(ReloadError::RelaySecret)?);
-        let rooms = watch::Sender::new(sources.rooms().load()?);
+        let rooms = watch::Sender::new(load_rooms(&sources)?);
         let web = watch::Sender::new(sources.web());
         let live = LiveSettings {
             options: live_options,
@@ -202,7 +202,7 @@ impl Reload {
             None => {}
         }
         let relay = self.sources.relay().load().map_err(ReloadError::RelaySecret)?;
-        let rooms = self.sources.rooms().load()?;
+        let rooms = load_rooms(&self.sources)?;
         let mut changes = self.config.adopt(new);
         changes.adopted.extend(changed_relay_keys(&self.relay.borrow(), &relay));
         changes.adopted.extend(changed_room_keys(&self.rooms.borrow(), &rooms));
@@ -243,6 +243,14 @@ impl Reload {
         self.token.send_replace(token);
         Ok(changes)
     }
+}
+
+fn load_rooms(sources: &Sources) -> Result<RoomOptions, KeyFileError> {
+    let rooms = sources.rooms().load()?;
+    if let Some(flaw) = rooms.keys.flaw() {
+        tracing::warn!("--access-keys-file, {flaw}");
+    }
+    Ok(rooms)
 }
 
 fn log_if_out_of_date(tls: &ClientTls) {

@@ -38,11 +38,15 @@ pub(crate) fn issue(
     keys_file: &Path,
     chain: &str,
     holder: TokenHolder,
+    audience: Option<&str>,
     valid_for: Duration,
 ) -> Result<String, IssueError> {
     let keys = AccessKeys::read(keys_file).map_err(IssueError::Keys)?;
     let now = clock::unix_seconds();
     let mut claims = json!({"chain": chain, "exp": now.saturating_add(valid_for.as_secs())});
+    if let Some(audience) = audience {
+        claims["aud"] = audience.into();
+    }
     match holder {
         TokenHolder::BackEnd => claims["emnet"]["manage"] = Value::Bool(true),
         TokenHolder::User { name, .. } if !is_user(&name) => return Err(IssueError::BadUser),
@@ -57,6 +61,7 @@ pub(crate) fn issue(
         }
     }
     let claims = AccessClaims(claims);
-    claims.check(None, now).map_err(IssueError::Validity)?;
+    // At time 0, because `--valid-for 0s` makes a token that has expired already.
+    claims.check(audience, 0).map_err(IssueError::Validity)?;
     keys.sign(&claims).ok_or_else(|| IssueError::NoSigningKey(keys_file.to_owned()))
 }

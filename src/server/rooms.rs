@@ -14,6 +14,7 @@ use crate::{
 pub(crate) struct RoomOptions {
     pub(crate) keys: AccessKeys,
     pub(crate) audience: Option<Arc<str>>,
+    pub(crate) requires_audience: bool,
     pub(crate) requires_token: bool,
     pub(crate) is_state_off: bool,
 }
@@ -21,13 +22,16 @@ pub(crate) struct RoomOptions {
 impl RoomOptions {
     /// Returns the claims of a token that is valid here and now.
     pub(crate) fn verify(&self, token: &str) -> Result<AccessClaims, AccessRefusal> {
-        self.keys.verify(token, self.audience.as_deref())
+        let claims = self.keys.verify(token, self.audience.as_deref())?;
+        if self.requires_audience { claims.require_audience() } else { Ok(claims) }
     }
 
     /// Returns a number that is equal at instances which admit the same clients.
     pub(crate) fn access_checksum(&self) -> u16 {
         let audience = self.audience.as_deref().unwrap_or_default();
-        self.keys.checksum(&format!("{} {audience}\n", self.requires_token))
+        // Empty by default, so that the checksum equals that of 0.4.0 during a rolling upgrade.
+        let required = if self.requires_audience { "required\n" } else { "" };
+        self.keys.checksum(&format!("{} {audience}\n{required}", self.requires_token))
     }
 }
 

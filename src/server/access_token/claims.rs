@@ -9,10 +9,10 @@ use crate::{
 };
 
 /// How far the clock of a back end may be ahead, in seconds.
-const CLOCK_SKEW: u64 = 60;
+const CLOCK_SKEW: f64 = 60.0;
 
 /// In seconds this is 31,000 years away; in milliseconds it has passed in 2001.
-const TIME_MAX: u64 = 1_000_000_000_000;
+const TIME_MAX: f64 = 1e12;
 
 /// A claim that is null counts as absent.
 #[derive(Debug)]
@@ -32,9 +32,11 @@ fn optional<T>(
 }
 
 impl AccessClaims {
-    /// Checks the claims that every token has, at a Unix time.
-    pub(crate) fn check(&self, audience: Option<&str>, now: u64) -> Result<(), AccessRefusal> {
-        if self.time("exp")?.ok_or(BadClaim::Time("exp"))? < now {
+    /// Checks the claims that every token has, at a Unix time in milliseconds.
+    pub(crate) fn check(&self, audience: Option<&str>, now_ms: u64) -> Result<(), AccessRefusal> {
+        let now = now_ms as f64 / 1000.0;
+        // RFC 7519, 4.1.4: a token is valid only before `exp`, which may have a fraction.
+        if self.time("exp")?.ok_or(BadClaim::Time("exp"))? <= now {
             return Err(AccessRefusal::Expired);
         }
         if self.time("nbf")? > Some(now + CLOCK_SKEW) {
@@ -52,8 +54,13 @@ impl AccessClaims {
         Ok(())
     }
 
-    fn time(&self, name: &'static str) -> Result<Option<u64>, BadClaim> {
-        let seconds = |it: &Value| Some(it.as_f64().filter(|it| *it >= 0.0)?.round() as u64);
+    /// Refuses a token without `aud`, which may be meant for another service (RFC 8725, 3.9).
+    pub(in crate::server) fn require_audience(self) -> Result<Self, AccessRefusal> {
+        if self.0["aud"].is_null() { Err(BadClaim::NoAudience.into()) } else { Ok(self) }
+    }
+
+    fn time(&self, name: &'static str) -> Result<Option<f64>, BadClaim> {
+        let seconds = |it: &Value| it.as_f64().filter(|it| *it >= 0.0);
         let time = optional(&self.0[name], seconds, BadClaim::Time(name))?;
         if time >= Some(TIME_MAX) { Err(BadClaim::Unit(name)) } else { Ok(time) }
     }

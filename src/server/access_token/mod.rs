@@ -29,6 +29,13 @@ impl AccessKeys {
         Ok(Self(key_file::read(path)?.into()))
     }
 
+    /// Describes the first secret that was not text in its file. An instance still starts with such
+    /// a file, because `EMNetChain token` reads it in the same way and its tokens have always worked.
+    pub(crate) fn flaw(&self) -> Option<String> {
+        let index = self.0.iter().position(key_file::is_garbled)?;
+        Some(format!("key {}: {}", index + 1, key_file::NOT_TEXT))
+    }
+
     /// Returns the claims of a token that is valid now.
     pub(super) fn verify(
         &self,
@@ -42,7 +49,7 @@ impl AccessKeys {
         let payload = token.open(&self.0).ok_or(AccessRefusal::Signature)?;
         let claims = serde_json::from_slice(&payload).map_err(|_| AccessRefusal::Malformed)?;
         let claims = AccessClaims(claims);
-        claims.check(audience, clock::unix_seconds())?;
+        claims.check(audience, clock::unix_milliseconds())?;
         Ok(claims)
     }
 

@@ -34,8 +34,10 @@ pub(crate) enum BadClaim {
     Unit(&'static str),
     #[error("size must be a whole number from 1 on, without quotes")]
     Size,
-    #[error("aud must be absent, or name this service's --access-audience")]
+    #[error("aud does not name this service's --access-audience")]
     Audience,
+    #[error("aud is missing, and must name this service's --access-audience")]
+    NoAudience,
     #[error("emnet must be an object with no keys but moderate, exclusive and manage")]
     Grants,
     #[error("emnet.{0} must be true or false")]

@@ -5,6 +5,7 @@ mod hopping;
 mod recipes;
 mod routes;
 mod stream;
+mod tokens;
 #[path = "../../service/relay/messages.rs"]
 mod turn;
 

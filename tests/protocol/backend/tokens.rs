@@ -1,0 +1,98 @@
+//! A token's audience and expiry, the time at which grants change, and key files that are not text.
+
+use std::fs;
+
+use emnetchain::clock;
+
+use super::*;
+use crate::support::Finish as _;
+
+fn status_with(service: &Service, token: &str) -> u16 {
+    Reply::to(service.address("HTTP"), "GET /api/v1/room?chain=blue", token, "", &Value::Null)
+        .status
+}
+
+/// Returns the exit code and the errors of `config check`.
+fn check_config(flags: &[&str]) -> (Option<i32>, String) {
+    let line = "config check --chain-addr 127.0.0.1:8081 --dis-addr 127.0.0.1:8080";
+    let output = program().args(line.split(' ')).args(flags).env_clear().finish();
+    (output.status.code(), String::from_utf8(output.stderr).unwrap())
+}
+
+#[test]
+fn a_token_without_an_audience_is_refused_only_where_it_is_required() {
+    for required in [&[][..], &["--access-audience-required", "on"]] {
+        let (service, dir) = start(&[&["--access-audience", "games"], required].concat());
+        let cases = [
+            (json!(null), required.is_empty()),
+            (json!("games"), true),
+            (json!(["mail", "games"]), true),
+            (json!("mail"), false),
+            (json!([]), false),
+        ];
+        for (number, (aud, is_valid)) in (1..).zip(cases) {
+            let claims = json!({"chain": "blue", "sub": "ada", "aud": aud});
+            assert_eq!(Player::join(service.chain(), number, claims).is_ok(), is_valid, "{aud}");
+            let token = sign(json!({"chain": "*", "emnet": {"manage": true}, "aud": aud}));
+            assert_eq!(status_with(&service, &token), if is_valid { 200 } else { 403 }, "{aud}");
+        }
+        for (flags, is_valid) in
+            [(&["--access-audience", "games"][..], true), (&[], required.is_empty())]
+        {
+            let mut issue = program();
+            issue.args(["token", "*", "--manage", "--access-keys-file", &keys_file(dir.path())]);
+            let output = issue.args(flags).env("EMNETCHAIN_CONFIG", "/unreadable").finish();
+            let token = String::from_utf8(output.stdout).unwrap();
+            assert_eq!(status_with(&service, token.trim()) == 200, is_valid, "{flags:?}");
+        }
+    }
+    let (code, said) = check_config(&["--access-audience-required", "on"]);
+    assert!(code == Some(2) && said.contains("it is missing"), "{said}");
+}
+
+#[test]
+fn a_token_is_refused_from_the_instant_of_its_expiry() {
+    let (service, _dir) = start(&[]);
+    for exp in [json!(clock::unix_seconds()), json!(clock::unix_milliseconds() as f64 / 1000.0)] {
+        let token = sign(json!({"chain": "*", "emnet": {"manage": true}, "exp": exp}));
+        assert_eq!(status_with(&service, &token), 403);
+        let claims = json!({"chain": "blue", "sub": "ada", "exp": exp});
+        assert_eq!(Player::join(service.chain(), 1, claims).unwrap_err(), "TOKEN_EXPIRED");
+    }
+}
+
+#[test]
+fn grants_change_when_a_member_reconnects_with_a_valid_token() {
+    let (service, _dir) = start(&[]);
+    let later = clock::unix_seconds() + 3600;
+    for (moderate, exp, expected) in [(true, later, true), (false, 1, true), (false, later, false)]
+    {
+        let claims =
+            json!({"chain": "blue", "sub": "ada", "exp": exp, "emnet": {"moderate": moderate}});
+        let _ada = Player::join(service.chain(), 1, claims).unwrap();
+        let room = call(&service, "?chain=blue", &Value::Null).1;
+        assert_eq!(room["members"][0]["grants"]["moderate"], expected, "{room}");
+    }
+}
+
+#[test]
+fn a_secret_that_is_not_text_is_named_by_the_check_and_the_log() {
+    const CAUSE: &str = "not UTF-8 text";
+    let (service, dir) = start(&[]);
+    let file = keys_file(dir.path());
+    let check = |bytes: &[u8]| {
+        fs::write(&file, bytes).unwrap();
+        check_config(&["--access-keys-file", &file])
+    };
+    let with_latin1_comment = [b"# f\xfcr Ada\n", "ä".repeat(32).as_bytes()].concat();
+    assert_eq!(check(&with_latin1_comment), (Some(0), String::new()));
+    let raw = Vec::from_iter(0x80..0xa0);
+    for bytes in [&b"\x80\x81\n\x82"[..], b"a secret in Latin-1, long enough: \xe4", &raw] {
+        let (code, said) = check(bytes);
+        assert!(code == Some(2) && said.contains(CAUSE), "{bytes:?}: {code:?} {said}");
+    }
+    assert!(!service.log().contains(CAUSE));
+    service.signal("HUP");
+    service.expect_log(CAUSE);
+    service.kill_and_restart().expect_log(CAUSE);
+}
