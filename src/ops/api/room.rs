@@ -122,46 +122,40 @@ pub(crate) struct UnbanRequest {
 }
 
 /// The data of one event of the watch.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "event", rename_all = "lowercase")]
 pub(crate) enum WatchEvent {
-    Reset {
-        why: String,
-    },
+    /// Forget everything: the present follows as events without ids. `why` is `new`, `expired` or
+    /// `restored`.
+    Reset { why: String },
+    /// The present is complete, and changes follow.
     Listed,
+    /// Nothing has happened for two seconds.
     Heartbeat,
+    /// A node has become a member.
     Joined {
         chain: String,
         #[serde(flatten)]
         member: RoomMember,
     },
+    /// A member's data, user, grants or key have changed.
     Updated {
         chain: String,
         #[serde(flatten)]
         member: RoomMember,
     },
-    Left {
-        chain: String,
-        id: String,
-        why: String,
-    },
-    Host {
-        chain: String,
-        id: Option<String>,
-        epoch: Option<u64>,
-    },
-    State {
-        chain: String,
-        version: u64,
-    },
-    Closed {
-        chain: String,
-    },
-    Opened {
-        chain: String,
-    },
+    /// A membership has ended. `why` is `left`, `silent`, `removed` or `restarted`.
+    Left { chain: String, id: String, why: String },
+    /// The chain has a new host. `id` and `epoch` are null once no member is left.
+    Host { chain: String, id: Option<String>, epoch: Option<u64> },
+    /// The room's state has a new version, which is 0 if the state was deleted.
+    State { chain: String, version: u64 },
+    /// The room refuses newcomers.
+    Closed { chain: String },
+    /// The room admits newcomers again.
+    Opened { chain: String },
     /// One of a later version.
-    #[serde(other)]
+    #[serde(other, skip_serializing)]
     Unknown,
 }
 

@@ -10,11 +10,15 @@ use axum::{
     http::{Method, header},
     response::Response,
 };
-use utoipa::openapi::{
-    Components, HttpMethod, InfoBuilder, License, Object, ObjectBuilder, OpenApi, Paths, RefOr,
-    Schema, Type,
-    security::{
-        ApiKey, ApiKeyValue, HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme,
+use utoipa::{
+    PartialSchema as _, ToSchema,
+    openapi::{
+        Components, HttpMethod, InfoBuilder, License, Object, ObjectBuilder, OpenApi, Paths, RefOr,
+        Required, Schema, Type,
+        path::{ParameterBuilder, ParameterIn},
+        security::{
+            ApiKey, ApiKeyValue, HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme,
+        },
     },
 };
 
@@ -96,6 +100,28 @@ fn components() -> Components {
 fn message(key: &str, description: &str) -> RefOr<Schema> {
     let text = ObjectBuilder::new().schema_type(Type::String).description(Some(description));
     ObjectBuilder::new().property(key, text).required(key).into()
+}
+
+/// Describes a resumable stream of Server-Sent Events whose data is an `E`. OpenAPI 3.1 has no
+/// keyword for the items of a stream, so the response's description names their schema.
+pub(super) fn with_events<E: ToSchema>(mut route: ApiRoute) -> ApiRoute {
+    route.schemas.push((E::name().into_owned(), E::schema()));
+    E::schemas(&mut route.schemas);
+    let last_id = ParameterBuilder::new()
+        .name("Last-Event-ID")
+        .parameter_in(ParameterIn::Header)
+        .required(Required::False)
+        .schema(Some(String::schema()))
+        .description(Some(
+            "The `id` of the last event that was handled. An empty value counts as absent, and a \
+             malformed value gets 400.",
+        ));
+    let description = format!(
+        "Server-Sent Events. The `data` of each is JSON of the schema `{}`, and its `event` \
+         repeats the key of that name. Ignore events that you do not know.",
+        E::name()
+    );
+    route.parameter(last_id.build()).text(200, "text/event-stream", &description)
 }
 
 /// Adds the credentials that access control accepts for a route, and the responses it may send.

@@ -72,8 +72,8 @@ pub(super) fn routes() -> Vec<ApiRoute> {
              or if it cannot, the stream begins with `reset`, the present, and `listed`. \
              proto-docs/rooms.md describes the events.",
         )
-        .query::<WatchQuery>()
-        .text(200, "text/event-stream", "Server-Sent Events, each with a JSON object.");
+        .query::<WatchQuery>();
+    let route = super::openapi::with_events::<WatchEvent>(route);
     vec![with_room_errors(route)]
 }
 

@@ -1,6 +1,7 @@
 //! An application's back end, as `proto-docs/rooms.md` describes it.
 
 mod credentials;
+mod description;
 mod hopping;
 mod recipes;
 mod routes;
