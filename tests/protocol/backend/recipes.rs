@@ -1,82 +1,135 @@
-//! The example back end and the command line, behind the proxy of the hosting guide.
+//! What the example back end stores and prints. `tests/network/hosting/backend` runs it through
+//! outages, behind the proxy of the hosting guide.
 
-use std::{fs, net::TcpStream, path::Path, process::Command};
+use std::{fs, process::Command};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 
 use super::*;
 use crate::support::{
-    Finish as _, cluster::Cluster, free_address, privileged::require, process::Process,
-    proofs::write_token, python::PAGES,
+    Finish as _, eventually_eq, privileged::require, process::Process, python::PAGES,
 };
 
-/// Returns nginx and its URL. Its certificate is `cert.pem`.
-fn proxy(cluster: &Cluster, dir: &Path) -> (Process, String) {
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    fs::write(dir.join("cert.pem"), made.cert.pem()).unwrap();
-    fs::write(dir.join("key.pem"), made.signing_key.serialize_pem()).unwrap();
-    let guide = include_str!("../../../deploy/HOSTING.md");
-    let recipe = guide.split("```nginx\n").nth(1).unwrap().split("```").next().unwrap();
-    // One nginx stands for those of the three hosts, and its round robin for that of DNS.
-    let (address, folder) = (free_address(), dir.display());
-    let recipe = recipe
-        .replace("listen 9443", &format!("listen {address}"))
-        .replace("127.0.0.1:9180", "instances")
-        .replace("/etc/nginx/emnetchain", &folder.to_string());
-    let servers =
-        [1, 2, 3].map(|id| format!("server {};", cluster.at(id).address("HTTP"))).concat();
-    let text = format!(
-        "daemon off; master_process off; pid {folder}/pid; error_log stderr; events {{}}\n\
-         http {{ access_log off; upstream instances {{ {servers} }} {recipe} }}"
-    );
-    fs::write(dir.join("nginx.conf"), text).unwrap();
-    let nginx = Process::spawn(Command::new("nginx").arg("-c").arg(dir.join("nginx.conf")));
-    eventually("nginx listens", || TcpStream::connect(address).ok());
-    (nginx, format!("https://{address}"))
+const RUNNING: &str = r#"{"scores": {"ada": 1}, "is_over": false}"#;
+const OVER: &str = r#"{"scores": {"ada": 9}, "is_over": true}"#;
+
+fn example(dir: &TempDir, words: &[&str]) -> Command {
+    require(&["python3-backend"]);
+    let mut command = Command::new("python3-backend");
+    command.arg(format!("{PAGES}/examples/backend.py")).args(words).current_dir(dir);
+    command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
+    command
+}
+
+fn start_watching(service: &Service, dir: &TempDir) -> Process {
+    let url = format!("http://{}", service.address("HTTP"));
+    let backend = Process::spawn(&mut example(dir, &["watch", &url]));
+    backend.expect("games");
+    backend
+}
+
+fn write_state(service: &Service, game: &str, text: &str) {
+    let version = call(service, &format!("/state?chain={game}"), &Value::Null).1["version"].take();
+    let write = json!({"chain": game, "version": version, "data": BASE64_STANDARD.encode(text)});
+    assert_eq!(call(service, "/state", &write).0, 200);
+}
+
+fn results(dir: &TempDir) -> Vec<String> {
+    let files = fs::read_dir(dir.path().join("results")).into_iter().flatten();
+    files.map(|file| fs::read_to_string(file.unwrap().path()).unwrap()).collect()
+}
+
+/// Waits until the example has handled every earlier event.
+fn catch_up(service: &Service, backend: &Process) {
+    let _player = join(service, 9999, "marker", "latecomer").unwrap();
+    backend.expect("latecomer");
 }
 
 #[test]
-#[ignore = "needs root, nginx, python3-backend"]
-fn the_example_stores_a_result_over_tls_while_its_instance_dies() {
-    require(&["nginx", "python3-backend"]);
-    let temporary = TempDir::new().unwrap();
-    let dir = temporary.path();
-    let mut cluster = Cluster::start(&["--access-keys-file", &keys_file(dir)]);
-    let (_nginx, url) = proxy(&cluster, dir);
-    let there = |mut command: Command, words: &[&str]| {
-        command.args(words).current_dir(dir).env_clear().env("SSL_CERT_FILE", "cert.pem");
-        command.env("PATH", std::env::var_os("PATH").unwrap());
-        command
-    };
-    let script = format!("{PAGES}/examples/backend.py");
-    let example =
-        |words: &[&str]| there(Command::new("python3-backend"), &[&[&*script], words].concat());
-    let backend = Process::spawn(&mut example(&["watch", &url]));
-    backend.expect("open games: {}");
-    let token = example(&["token", "blue", "ada"]).finish().stdout;
-    write_token(&dir.join("ada.jwt"), str::from_utf8(&token).unwrap().trim());
-    let watched =
-        cluster.ids().find(|id| cluster.at(*id).metric("emnetchain_watch_streams") > 0.0).unwrap();
-    let other = watched % 3 + 1;
-    let blue = format!("emnet://{}/blue", cluster.at(other).chain());
-    let node =
-        Process::spawn(&mut there(program(), &["node", &blue, "--access-token-file", "ada.jwt"]));
-    backend.expect("open games: {'blue': ['ada']}");
+#[ignore = "needs python3-backend"]
+fn a_game_is_not_stored_while_its_lone_player_is_away() {
+    let (service, dir) = start(&[]);
+    let backend = start_watching(&service, &dir);
+    let ada = join(&service, 1, "blue", "ada").unwrap();
+    write_state(&service, "blue", RUNNING);
+    drop(ada);
+    let host = || call(&service, "?chain=blue", &Value::Null).1["host"].take();
+    eventually("the room is empty", || host().is_null().then_some(()));
+    for (game, nonsense) in [("a", "text"), ("b", "[]"), ("c", "{}"), ("d", &"[".repeat(16_000))] {
+        write_state(&service, game, nonsense);
+    }
+    catch_up(&service, &backend);
+    assert_eq!(results(&dir).len(), 0);
 
-    write_token(&dir.join("manage.jwt"), &manage("*"));
-    fs::write(dir.join("state"), "ada won").unwrap();
-    let remote = |words: &[&str]| {
-        let flags = ["--http-addr", &url, "--admin-token-file", "manage.jwt"];
-        there(program(), &[words, &flags].concat())
-    };
-    let watcher = Process::spawn(&mut remote(&["chain", "watch"]));
-    watcher.expect("changes follow");
-    assert!(remote(&["chain", "set-state", "blue", "state"]).finish().status.success());
-    assert!(!remote(&["health"]).finish().status.success(), "the proxy passes nothing else");
-    cluster.kill(watched);
-    cluster.wait_ready();
-    node.terminate();
-    watcher.expect("blue: no member is left");
-    eventually("the result is stored", || {
-        let file = fs::read_dir(dir.join("results")).ok()?.next()?.ok()?;
-        (fs::read(file.path()).ok()? == b"ada won").then_some(())
+    let ada = join(&service, 1, "blue", "ada").unwrap();
+    write_state(&service, "blue", OVER);
+    ada.leave().unwrap();
+    eventually_eq("the result is stored", || results(&dir), [OVER]);
+}
+
+#[test]
+#[ignore = "needs python3-backend"]
+fn a_rematch_in_the_same_chain_replaces_no_result_and_gets_no_token() {
+    let (service, dir) = start(&[]);
+    let backend = start_watching(&service, &dir);
+    let ada = join(&service, 1, "blue", "ada").unwrap();
+    let mut bob = join(&service, 2, "blue", "bob").unwrap();
+    write_state(&service, "blue", OVER);
+    ada.leave().unwrap();
+    eventually("the result is stored while a player stays for a rematch", || {
+        bob.exchange(&json!({"msg": "PING"}), "PONG").unwrap();
+        std::thread::sleep(std::time::Duration::from_millis(250));
+        (results(&dir) == [OVER]).then_some(())
     });
+    write_state(&service, "blue", RUNNING);
+    bob.leave().unwrap();
+    catch_up(&service, &backend);
+    assert_eq!(results(&dir), [OVER]);
+    let refusal = example(&dir, &["token", "blue", "ada"]).finish();
+    assert!(!refusal.status.success() && refusal.stdout.is_empty());
+}
+
+#[test]
+#[ignore = "needs python3-backend"]
+fn a_game_and_its_rematch_are_both_stored_by_a_back_end_that_was_down() {
+    let (service, dir) = start(&[]);
+    for number in [1, 2] {
+        let game = String::from_utf8(example(&dir, &["new"]).finish().stdout).unwrap();
+        let ada = join(&service, number, game.trim(), "ada").unwrap();
+        write_state(&service, game.trim(), OVER);
+        ada.leave().unwrap();
+    }
+    let _backend = start_watching(&service, &dir);
+    eventually_eq("both results are stored", || results(&dir), [OVER; 2]);
+}
+
+#[test]
+#[ignore = "needs python3-backend"]
+fn the_example_signs_with_the_first_secret_of_any_key_file() {
+    let (service, dir) = start(&[]);
+    let file = keys_file(dir.path());
+    let secret = fs::read_to_string(&file).unwrap();
+    let public = include_str!("../../fixtures/tokens/rsa.pem");
+    let text =
+        format!("\u{feff}# rotated every month by the operator\r\n\r\n{public}\n  {secret}\r\n");
+    let utf16 = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [text.into_bytes(), utf16] {
+        fs::write(&file, bytes).unwrap();
+        start_watching(&service, &dir);
+    }
+}
+
+#[test]
+#[ignore = "needs python3-backend"]
+fn a_join_prints_one_short_line_among_a_thousand_games() {
+    let (service, dir) = start(&[]);
+    let backend = start_watching(&service, &dir);
+    let _players = Vec::from_iter(
+        (1..=1000).map(|number| join(&service, number, &format!("game{number}"), "ada").unwrap()),
+    );
+    catch_up(&service, &backend);
+    let output = backend.output();
+    let longest = output.lines().map(str::len).max().unwrap();
+    assert!(longest < 80, "a line of {longest} bytes");
+    assert_eq!(output.matches("['ada']").count(), 1000);
 }
