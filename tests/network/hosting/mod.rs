@@ -1,5 +1,6 @@
 //! The procedures of the runbook and the recipes of the hosting guide, on that guide's cluster.
 
+mod backend;
 mod clouds;
 mod runbook;
 
