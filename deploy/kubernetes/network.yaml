@@ -1,5 +1,5 @@
-# Clients reach their listeners, instances each other, and Prometheus (a namespace with this label)
-# the operators' HTTP, where every pod could otherwise read all figures.
+# Anybody reaches the listeners for clients, and the instances reach each other. The HTTP port shows
+# its metrics without a token, so only Prometheus's namespace and labelled back ends reach it.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -22,5 +22,7 @@ spec:
     - from:
         - namespaceSelector:
             matchLabels: {kubernetes.io/metadata.name: monitoring}
+        - podSelector:
+            matchLabels: {emnetchain-backend: "true"}
       ports:
         - {port: http, protocol: TCP}

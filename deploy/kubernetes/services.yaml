@@ -28,3 +28,15 @@ spec:
     - {name: chain, port: 8081, targetPort: chain}
     - {name: repair, port: 8080, targetPort: repair}
     - {name: udp, port: 3478, targetPort: udp, protocol: UDP}
+---
+# How back ends find a ready instance. This is plain HTTP, so it stays inside the cluster.
+apiVersion: v1
+kind: Service
+metadata:
+  name: emnetchain-http
+  labels: {app.kubernetes.io/name: emnetchain}
+spec:
+  ipFamilyPolicy: PreferDualStack
+  selector: {app.kubernetes.io/name: emnetchain}
+  ports:
+    - {name: http, port: 9180, targetPort: http}

@@ -94,7 +94,7 @@ spec:
             failureThreshold: 2
           resources:
             requests: {cpu: 250m, memory: 256Mi}
-            limits: {memory: 3Gi}
+            limits: {memory: 4Gi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

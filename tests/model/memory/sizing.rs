@@ -39,7 +39,8 @@ fn the_bounds_of_each_manifest_fit_its_memory_limit() {
         let manifest = read(name);
         let (limit, unit) = number_after(&manifest, marker);
         assert!(unit.starts_with(gibibytes), "{name}: the limit is in another unit");
-        let mut needed = with_copies("fixed") + with_copies("rooms");
+        let mut needed = with_copies("fixed") + with_copies("rooms") + with_copies("watch history");
+        needed += documented::<u64>("watch streams", 4) * with_copies("watch streams");
         for key in BOUNDS {
             let (bound, _) = number_after(&manifest, &format!("EMNETCHAIN_{}", key.to_uppercase()));
             assert_eq!(bound, documented::<u64>(key, 4), "{name} and the README differ on {key}");

@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use serde_json::Value;
 
 use super::{
-    files::{items, text},
+    files::{deploy, items, text, yaml, yaml_documents},
     kubectl::Operator,
     process::{PROGRAM, Process, shell},
     replace::voters,
@@ -120,4 +120,29 @@ fn a_lost_quorum_is_restored_from_the_surviving_volume() {
     lose_volume(&mut operator, 3);
     operator.follow("Restore");
     expect_ids(&mut operator, &[1, 1_000_002, 1_000_003]);
+}
+
+#[test]
+#[ignore = "needs python3"]
+fn the_manifests_lead_a_labelled_back_end_to_the_http_port() {
+    let page = fs::read_to_string(deploy("kubernetes/README.md")).unwrap();
+    let pod = yaml(&deploy("kubernetes/statefulset.yaml"))["spec"]["template"].take();
+    let mut ports = items(&pod["spec"]["containers"][0]["ports"]);
+    let http = &ports.find(|port| port["containerPort"] == 9180).unwrap()["name"];
+
+    let services = yaml_documents(&deploy("kubernetes/services.yaml"));
+    let service = services.iter().find(|it| it["spec"]["ports"][0]["targetPort"] == *http);
+    let service = service.expect("a Service leads to the HTTP port");
+    let (name, spec) = (text(&service["metadata"]["name"]), &service["spec"]);
+    assert!(page.contains(&format!("`http://{name}:{}`", spec["ports"][0]["port"])));
+    assert_eq!(spec["selector"], pod["metadata"]["labels"]);
+    assert!(spec["type"].is_null(), "plain HTTP stays inside the cluster");
+
+    let policy = yaml(&deploy("kubernetes/network.yaml"));
+    let rule =
+        items(&policy["spec"]["ingress"]).find(|it| it["ports"][0]["port"] == *http).unwrap();
+    let labels = items(&rule["from"]).find_map(|it| it["podSelector"]["matchLabels"].as_object());
+    for (label, value) in labels.expect("the policy admits back ends") {
+        assert!(page.contains(&format!("`{label}: {value}`")), "{label}");
+    }
 }
