@@ -1,6 +1,7 @@
 //! An application's back end, as `proto-docs/rooms.md` describes it.
 
 mod credentials;
+mod description;
 mod hopping;
 #[cfg(target_os = "linux")]
 mod load;
@@ -8,6 +9,7 @@ mod outcomes;
 mod recipes;
 mod routes;
 mod stream;
+mod tokens;
 #[path = "../../service/relay/messages.rs"]
 mod turn;
 
