@@ -21,6 +21,7 @@ use super::{
         events::{EventQueue, EventSink, QUEUE_BYTES, ReaderSignals},
         intake::CommandIntake,
         members::MemberQueries,
+        trouble::TroubleWarning,
     },
     node::SEND_BUDGET_BYTES,
     options::{NodeIdentity, trim},
@@ -45,6 +46,7 @@ pub(super) type CloseHandle = Option<oneshot::Sender<(CloseMode, Duration)>>;
 #[must_use = "a builder does nothing until `join` is awaited"]
 pub struct ChainBuilder {
     pub(super) url: String,
+    pub(super) room: Option<String>,
     pub(super) options: NodeOptions,
     transport: TransportOptions,
     excluded: Vec<IpNetwork>,
@@ -63,6 +65,7 @@ impl Node {
     pub fn builder(url: &str) -> ChainBuilder {
         ChainBuilder {
             url: url.to_owned(),
+            room: None,
             options: NodeOptions::default(),
             transport: TransportOptions::default(),
             excluded: Vec::new(),
@@ -86,6 +89,14 @@ impl ChainBuilder {
     /// Sets the name, data, token, certificate authority and secret file at once.
     pub fn options(self, options: NodeOptions) -> Self {
         Self { options, ..self }
+    }
+
+    /// Names the chain to join, in place of the URL. Use it for a name that comes from a user: the
+    /// join fails unless it has 1 to 64 ASCII letters, digits, `-`, `.` and `_`, whereas in a URL an
+    /// empty name selects the default chain, and a `?` begins the options. The join also fails if
+    /// the URL names a chain too.
+    pub fn room(self, room: impl Into<String>) -> Self {
+        Self { room: Some(room.into()), ..self }
     }
 
     /// Sets [`NodeOptions::name`].
@@ -251,6 +262,7 @@ impl ChainBuilder {
             suspends,
             shared: Arc::clone(&shared),
             is_reader_full: false,
+            trouble_warning: TroubleWarning::Healthy,
         };
         let hop_by_hop = ChainSender { commands, shared };
         Ok((driver, NodeSender { hop_by_hop, reliable, unreliable, queries, status }, Some(close)))

@@ -74,7 +74,8 @@
 //!
 //! # Logs
 //!
-//! The node logs through [`tracing`], under the target `emnetchain::client`. `info` has links that
+//! The node logs through [`tracing`], under the target `emnetchain::client`. `warn` has a refusal,
+//! and trouble with the service that has lasted for five seconds. `info` adds links that
 //! come up or end, and why checks, a relay or a handshake failed; `debug` adds each attempt.
 //! Install any subscriber to see them, such as `tracing_subscriber::fmt::init()`.
 //!
@@ -135,7 +136,7 @@ use crate::base::limits::LINK_MESSAGE_BYTES_MAX;
 /// and reports the cause in [`Status::trouble`].
 #[derive(Debug, thiserror::Error)]
 pub enum JoinFailed {
-    /// The URL is invalid.
+    /// The URL or the [room](ChainBuilder::room) is invalid.
     #[error(transparent)]
     Url(#[from] UrlError),
     /// The host does not exist. A temporary DNS failure is retried instead, and so is any if

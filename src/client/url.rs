@@ -64,11 +64,9 @@ pub struct HostPort {
     pub port: u16,
 }
 
-/// An invalid service URL. The message includes a valid example.
+/// An invalid service URL or room name. The message includes a valid example.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{text:?} {fault}; write it like emnet://chain.example or emnet://127.0.0.1:8081?dis=:8080"
-)]
+#[error("{text:?} {fault}; write it like {}", fault.example())]
 pub struct UrlError {
     text: String,
     fault: UrlErrorKind,
@@ -98,6 +96,22 @@ pub(super) enum UrlErrorKind {
     UserInfo,
     #[error("has a fragment, which is not used: a chain is named by /NAME")]
     Fragment,
+    #[error("is not a room's name (1 to {CHAIN_NAME_BYTES_MAX} letters, digits, `-`, `.` and `_`)")]
+    RoomName,
+    #[error("names a chain, and so does the option `room`")]
+    TwoRooms,
+    #[error("asks for the legacy protocol, which lacks the option `room`")]
+    LegacyRoom,
+}
+
+impl UrlErrorKind {
+    fn example(self) -> &'static str {
+        if self == Self::RoomName {
+            "ada.notes"
+        } else {
+            "emnet://chain.example or emnet://127.0.0.1:8081?dis=:8080"
+        }
+    }
 }
 
 impl FromStr for ServiceUrl {
@@ -109,6 +123,24 @@ impl FromStr for ServiceUrl {
 }
 
 impl ServiceUrl {
+    /// Parses a URL, and applies the option [`room`](super::ChainBuilder::room) if it is given.
+    ///
+    /// # Errors
+    /// If the URL or the room's name is invalid, or both name a chain.
+    pub fn with_room(url: &str, room: Option<&str>) -> Result<Self, UrlError> {
+        let service: Self = url.parse()?;
+        let Some(room) = room else { return Ok(service) };
+        if room.is_empty() || !is_chain_name(room) {
+            Err(UrlError { text: room.to_owned(), fault: UrlErrorKind::RoomName })
+        } else if !service.name.is_empty() {
+            Err(UrlError { text: redact(url), fault: UrlErrorKind::TwoRooms })
+        } else if service.scheme == Scheme::Legacy {
+            Err(UrlError { text: redact(url), fault: UrlErrorKind::LegacyRoom })
+        } else {
+            Ok(Self { name: room.to_owned(), ..service })
+        }
+    }
+
     fn parse(url: &str) -> Result<Self, UrlErrorKind> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("emnet", url));
         // Empty user info and an empty fragment carry no information.
@@ -128,8 +160,7 @@ impl ServiceUrl {
         };
         let (address, options) = rest.split_once('?').unwrap_or((rest, ""));
         let (address, name) = address.split_once('/').unwrap_or((address, ""));
-        let is_named = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
-        if !name.chars().all(is_named) || name.len() > CHAIN_NAME_BYTES_MAX {
+        if !is_chain_name(name) {
             return Err(UrlErrorKind::ChainName);
         }
         if scheme == Scheme::Legacy && !name.is_empty() {
@@ -155,6 +186,11 @@ impl ServiceUrl {
             .map(|(at, port)| at.unwrap_or_else(|| HostPort { host: chain.host.clone(), port }));
         Ok(Self { chain, dis, udp, name: name.to_owned(), scheme })
     }
+}
+
+fn is_chain_name(name: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+    name.chars().all(is_allowed) && name.len() <= CHAIN_NAME_BYTES_MAX
 }
 
 /// Removes the parts of a URL in which people put tokens, because errors end up in logs.

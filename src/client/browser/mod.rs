@@ -54,8 +54,8 @@ pub struct PageNode<Task> {
 }
 
 impl ChainBuilder {
-    /// Joins by any of the `urls` in place of the builder's. `identity` must be random: its first
-    /// 16 bytes are the node's secret, and the others make its key.
+    /// Joins by any of the `urls` in place of the builder's URL and room. `identity` must be
+    /// random: its first 16 bytes are the node's secret, and the others make its key.
     ///
     /// # Errors
     /// If the URLs or the options are invalid.

@@ -5,6 +5,7 @@ pub(super) mod commands;
 pub(super) mod events;
 pub(super) mod intake;
 pub(super) mod members;
+pub(super) mod trouble;
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -15,6 +16,7 @@ use tokio::sync::{oneshot, watch};
 
 use self::{
     commands::NodeShared, events::EventQueue, intake::CommandIntake, members::MemberQueries,
+    trouble::TroubleWarning,
 };
 use super::{
     core::{CloseMode, Core, CoreOutput, Input, action::Action},
@@ -45,6 +47,7 @@ pub(super) struct NodeDriver {
     pub(super) shared: Arc<NodeShared>,
     /// Whether delivery waits for the application to read.
     pub(super) is_reader_full: bool,
+    pub(super) trouble_warning: TroubleWarning,
 }
 
 impl NodeDriver {
@@ -94,6 +97,7 @@ impl NodeDriver {
         }
         // Publish the status first: an application may send as soon as it sees `Event::Up`.
         let (status, links) = (self.core.status(), self.core.links());
+        self.trouble_warning.update(status.trouble.as_deref(), now);
         self.status.send_if_modified(|old| std::mem::replace(old, status.clone()) != status);
         self.links.send_if_modified(|old| std::mem::replace(old, links) != links);
         self.shared.departures.record(self.core.take_departures());
@@ -110,8 +114,9 @@ impl NodeDriver {
 
     /// Returns when [`Self::drive`] is next due.
     pub(super) fn poll_timeout(&self) -> Instant {
-        let deadline = self.core.poll_timeout();
-        self.events.poll_timeout().map_or(deadline, |at| at.min(deadline))
+        let timers =
+            self.events.poll_timeout().into_iter().chain(self.trouble_warning.poll_timeout());
+        timers.fold(self.core.poll_timeout(), Instant::min)
     }
 
     /// Counts what a closed node has not delivered, and waits for the `last_writes`, because the

@@ -94,7 +94,7 @@ impl LinklessNodes {
         local: IpAddr,
         mut report: impl FnMut(LinklessEvent),
     ) -> Result<(), JoinFailed> {
-        let url: ServiceUrl = builder.url.parse()?;
+        let url = ServiceUrl::with_room(&builder.url, builder.room.as_deref())?;
         // Not shared, or the nodes would resume each other's TLS sessions.
         let tls = builder.tls(url.scheme)?;
         let identity = builder.options.identity(&url.name)?;

@@ -104,7 +104,7 @@ impl ChainBuilder {
         sink: Box<dyn EventSink>,
         reader: Arc<ReaderSignals>,
     ) -> Result<(NodeSender, CloseHandle), JoinFailed> {
-        let service: Arc<ServiceUrl> = Arc::new(self.url.parse()?);
+        let service = Arc::new(ServiceUrl::with_room(&self.url, self.room.as_deref())?);
         let identity = self.options.identity(&service.name)?;
         let tls = self.tls(service.scheme)?;
         let resolver = Resolver::default();

@@ -1,4 +1,4 @@
-//! `--log-level` shows why a link failed.
+//! `--log-level` shows why a link failed, or why a node cannot join.
 
 use std::{
     fs::{self, File},
@@ -41,4 +41,23 @@ fn the_log_tells_a_failed_link_from_a_working_one_and_has_no_secret() {
     logged(&["INFO", "the link is up", "bob", "direct, encrypted"]);
     let secret = fs::read_to_string(secret).unwrap();
     assert!(!fs::read_to_string(&log).unwrap().contains(secret.trim()));
+}
+
+#[test]
+fn lasting_trouble_with_the_service_is_a_warning() {
+    // Bound but not listening, so that connections are refused and no other test takes the port.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let dir = TempDir::new().unwrap();
+    let log = dir.path().join("log");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
+    command.args(["node", &closed.local_addr().unwrap().to_string(), "--log-level", "warn"]);
+    command.stderr(File::create(&log).unwrap());
+    let started = emnetchain::clock::now();
+    let _node = Node::start(command);
+    eventually("the node warns", || {
+        let text = fs::read_to_string(&log).unwrap();
+        text.lines().any(|line| line.contains("WARN") && line.contains("refused")).then_some(())
+    });
+    assert!((emnetchain::clock::now() - started).as_secs() >= 5);
 }
