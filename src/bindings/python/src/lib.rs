@@ -3,6 +3,10 @@
 //! Each node runs on a thread of its own ([`engine`]), which never calls Python. So it needs no
 //! GIL, and cannot disturb the interpreter's shutdown. A call that has to wait is a future that the
 //! calling Python thread polls ([`operation`]); the engine only wakes that thread ([`wakeup`]).
+//!
+//! `_gate.py` wraps every method, so that the interpreter's shutdown ends no thread inside this
+//! module. Export only classes with plain or static methods and positional arguments: the gate does
+//! not cover constructors, properties, special methods or free functions.
 
 mod arguments;
 mod chain;

@@ -18,6 +18,7 @@ Each node runs on a thread of its own that needs no GIL, so its links stay up wh
 Messages are signed, and addressed ones are private, except with older nodes: see `strict`.
 """
 
+from . import _gate  # noqa: F401 (it must be the first to import the native module)
 from ._chain import Chain, join
 from ._errors import DeliveryError, MembersError, NoNeighbour, RoomError, Undelivered
 from ._events import (
