@@ -54,3 +54,15 @@ fn a_host_runs_its_room() {
 fn the_example_ledger_is_safe_under_random_schedules() {
     run("test_ledger");
 }
+
+#[test]
+#[ignore = "needs python3, maturin"]
+fn programs_exit_cleanly_with_threads_and_tasks_inside_calls() {
+    run("test_exit");
+}
+
+#[test]
+#[ignore = "needs python3, maturin"]
+fn refusals_and_lasting_trouble_are_logged() {
+    run("test_warnings");
+}

@@ -195,6 +195,19 @@ class Options(WheelCase):
             self.assertRaises(ValueError, join, f"{url}/{'x' * 65}")
             join(f"emnet+seed://{url}", name="あ" * 11)  # which sends no name
 
+    async def test_the_room_option_is_checked_and_names_the_same_chain_as_a_url(self):
+        url = await self.service()
+        named = url.replace("?", "/ada.notes?")
+        for join in (Node, BlockingNode):
+            for room in ("ada/notes", "", "a?udp=:9", "a#", "a ", "ü", "x" * 65):
+                self.assertRaisesRegex(ValueError, "not a room's name", join, url, room=room)
+            self.assertRaisesRegex(ValueError, "so does the option", join, named, room="notes")
+        counts = []
+        for address, room in ((url, "ada.notes"), (url, "bob.notes"), (named, None)):
+            node = await self.node(address, room=room)
+            counts.append(len(await bounded(node.members())))
+        self.assertEqual(counts, [1, 1, 2])
+
     async def test_the_service_accepts_options_at_their_limits(self):
         name, data, secret = "あ" * 10 + "\0\n", "x" * 256, self.directory / "secret"
         secret.write_text(f"\ufeff{'-_aZ' * 16}\r\n", "utf-8")

@@ -22,13 +22,17 @@ pub(crate) struct Options {
     /// False for the legacy protocol, which has none of the options.
     are_sent: bool,
     excluded: Vec<IpNetwork>,
+    room: Option<String>,
 }
 
 #[pymethods]
 impl Options {
-    #[new]
-    #[pyo3(signature = (url, name, data, token, secret_file, ca, exclude_networks = Vec::new()))]
-    fn new(
+    #[staticmethod]
+    #[pyo3(signature = (
+        url, name, data, token, secret_file, ca, exclude_networks = Vec::new(), room = None
+    ))]
+    #[expect(clippy::too_many_arguments, reason = "they are the keyword arguments of `Node`")]
+    fn parse(
         url: String,
         name: String,
         data: String,
@@ -36,8 +40,9 @@ impl Options {
         secret_file: Option<PathBuf>,
         ca: Option<PathBuf>,
         exclude_networks: Vec<String>,
+        room: Option<String>,
     ) -> PyResult<Self> {
-        let service = url.parse::<ServiceUrl>();
+        let service = ServiceUrl::with_room(&url, room.as_deref());
         let service = service.map_err(|error| PyValueError::new_err(error.to_string()))?;
         let are_sent = service.scheme != Scheme::Legacy;
         if are_sent {
@@ -52,13 +57,14 @@ impl Options {
         let excluded = excluded.collect::<Result<_, _>>();
         let excluded = excluded.map_err(|error| PyValueError::new_err(error.to_string()))?;
         let node = NodeOptions { name, data, token, ca, secret_file };
-        Ok(Self { url, node, are_sent, excluded })
+        Ok(Self { url, node, are_sent, excluded, room })
     }
 }
 
 impl Options {
     pub(crate) fn builder(&self) -> ChainBuilder {
         let builder = Chain::builder(&self.url).options(self.node.clone());
+        let builder = self.room.iter().fold(builder, ChainBuilder::room);
         self.excluded.iter().copied().fold(builder, ChainBuilder::exclude_network)
     }
 

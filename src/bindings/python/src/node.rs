@@ -250,6 +250,16 @@ impl NodeHandle {
         Ok(self.shared()?.sender.rejected())
     }
 
+    fn has_ended(&self) -> PyResult<bool> {
+        Ok(self.shared()?.sender.has_ended())
+    }
+
+    /// Returns why the service has refused the node, if it has. Call it only once the node has
+    /// ended or is closing, because it empties the queue whose size slows the senders.
+    fn refusal(&self) -> PyResult<Option<String>> {
+        Ok(lock(&self.shared()?.reader).find_refusal().map(|refusal| refusal.to_string()))
+    }
+
     fn status(&self) -> PyResult<Converted<Status>> {
         Ok(Converted(self.shared()?.sender.status()))
     }
@@ -371,9 +381,7 @@ impl SharedNode {
     /// completes whatever becomes of the caller.
     async fn close_on_request(&self, mut requests: watch::Receiver<Option<CloseRequest>>) {
         let request = requests.wait_for(Option::is_some).await.ok().and_then(|request| *request);
-        let Reader { node, waker, .. } = std::mem::take(&mut *lock(&self.reader));
-        waker.into_iter().for_each(Waker::wake);
-        let Some(mut node) = node else { return };
+        let Some(mut node) = lock(&self.reader).take_node() else { return };
 
         let mut flush = pin!(self.sender.flush());
         let linger = loop {
@@ -384,11 +392,13 @@ impl SharedNode {
                 }
                 true = is_hurried(&mut requests) => break HURRIED_LINGER,
                 // Two nodes that leave together would otherwise wait for each other to read.
-                Some(_) = node.next() => {}
+                Some(event) = node.next() => lock(&self.reader).note(&event),
             }
         };
         node.close(request.map_or(self.abandon_mode, |request| request.mode), linger);
-        while node.next().await.is_some() {}
+        while let Some(event) = node.next().await {
+            lock(&self.reader).note(&event);
+        }
     }
 }
 
@@ -397,6 +407,13 @@ async fn is_hurried(requests: &mut watch::Receiver<Option<CloseRequest>>) -> boo
 }
 
 impl Reader {
+    /// Ends the program's reading, and discards its unread events. A refusal stays known.
+    fn take_node(&mut self) -> Option<Node> {
+        self.unread = VecDeque::new();
+        self.waker.take().into_iter().for_each(Waker::wake);
+        self.node.take()
+    }
+
     fn try_next(&mut self) -> Option<NodeEvent> {
         let event = self.unread.pop_front().or_else(|| self.node.as_mut()?.try_next());
         event.inspect(|event| self.note(event))

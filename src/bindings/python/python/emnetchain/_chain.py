@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from time import monotonic
 
 from ._events import Event, Peer
-from ._exit import OPEN
+from ._exit import note_closed, note_opened
 from ._native import ChainHandle, Options
 from ._waiting import TimeSlice, complete
 
@@ -39,7 +39,7 @@ class Chain:
         ca: str | os.PathLike[str] | None = None,
     ) -> None:
         name, data, token = ((card or {}).get(key) or "" for key in ("name", "data", "token"))
-        self._options = Options(url, name, data, token, secret_file, ca)
+        self._options = Options.parse(url, name, data, token, secret_file, ca)
         self._handle: ChainHandle | None = None
         self._slice = TimeSlice()
 
@@ -47,7 +47,7 @@ class Chain:
         if self._handle is not None:
             raise RuntimeError("a node joins only once")
         self._handle = await complete(ChainHandle.join(self._options))
-        OPEN.add(self._handle)
+        note_opened(self._handle)
         return self
 
     async def __aexit__(self, *error: object) -> None:
@@ -121,4 +121,4 @@ class Chain:
         if self._handle:
             self._handle.close(detach)
             await complete(self._handle.closed())
-            OPEN.discard(self._handle)
+            note_closed(self._handle)

@@ -3,26 +3,39 @@
 from __future__ import annotations
 
 import atexit
-import logging
 import time
 import weakref
 
 from ._errors import Undelivered
+from ._monitor import LOG, Monitor
 from ._native import ChainHandle, NodeHandle
 from ._waiting import block_on
-
-LOG = logging.getLogger("emnetchain")
 
 #: A hurried node flushes for two seconds, and waits one for the service.
 _EXIT_TIMEOUT = 4.0
 
-#: The nodes whose end nobody has waited for. One that is garbage ends by itself.
-OPEN: weakref.WeakSet[ChainHandle | NodeHandle] = weakref.WeakSet()
+#: The nodes whose end nobody has waited for. A node that is garbage ends by itself.
+#: A `WeakKeyDictionary` would run its Python callback inside a handle's native destructor, which
+#: `_gate` cannot cover.
+_OPEN: dict[weakref.ref[ChainHandle | NodeHandle], Monitor | None] = {}
+
+
+def note_opened(handle: ChainHandle | NodeHandle, monitor: Monitor | None = None) -> None:
+    for reference in _OPEN.copy():
+        if reference() is None:
+            _OPEN.pop(reference, None)
+    _OPEN[weakref.ref(handle)] = monitor
+
+
+def note_closed(handle: ChainHandle | NodeHandle) -> None:
+    if monitor := _OPEN.pop(weakref.ref(handle), None):
+        monitor.stop()
 
 
 @atexit.register
 def _close_all() -> None:
-    handles = [handle for handle in OPEN if not handle.is_inherited()]
+    alive = (reference() for reference in _OPEN.copy())
+    handles = [handle for handle in alive if handle and not handle.is_inherited()]
     deadline = time.monotonic() + _EXIT_TIMEOUT
     for handle in handles:
         handle.abandon()
@@ -35,3 +48,4 @@ def _close_all() -> None:
             LOG.warning("emnetchain: at exit: messages may be lost; leaving %s", error)
         except KeyboardInterrupt:
             return
+        note_closed(handle)

@@ -11,7 +11,8 @@ from typing import Union
 
 from ._errors import DeliveryError
 from ._events import Host, Link, Member, NodeEvent, Peer, State, Status
-from ._exit import LOG, OPEN
+from ._exit import note_closed, note_opened
+from ._monitor import LOG, Monitor
 from ._native import NodeHandle, Operation, Options
 from ._waiting import TimeSlice, block_on, complete
 
@@ -25,6 +26,7 @@ class _NodeBase:
         self,
         url: str,
         *,
+        room: str | None = None,
         name: str = "",
         data: str = "",
         token: str = "",
@@ -45,6 +47,8 @@ class _NodeBase:
         """Describe a node. It joins the chain as its newest member when `with` is entered.
 
         `url` is `emnet://HOST[:PORT][/CHAIN]`, or `emnets://` for TLS to the service.
+        `room` names the chain in place of the URL: 1 to 64 ASCII letters, digits, `-`, `.` and `_`.
+        Use it for a name that comes from a user, because any other text raises `ValueError`.
         `name` (32 bytes of UTF-8) and `data` (256) are shown to other members.
         `token` (128 bytes) admits the node to a private chain.
         `ca` is a PEM file of CAs for `emnets://`, in place of the system's.
@@ -65,7 +69,9 @@ class _NodeBase:
             raise ValueError(f"unreliable_rate is in bits per second, not {unreliable_rate}")
         if event_queue_bytes is not None and not 0 <= event_queue_bytes <= sys.maxsize:
             raise ValueError(f"event_queue_bytes is a size, not {event_queue_bytes}")
-        self._options = Options(url, name, data, token, secret_file, ca, exclude_networks)
+        self._options = Options.parse(
+            url, name, data, token, secret_file, ca, exclude_networks, room
+        )
         self._settings = bool(require_encryption), int(unreliable_rate), bool(watch_members)
         queue_bytes = None if event_queue_bytes is None else int(event_queue_bytes)
         self._delivery = bool(watch_delivery), bool(receive), queue_bytes
@@ -126,13 +132,13 @@ class _NodeBase:
         try:
             yield handle.closed()
         except DeliveryError:
-            OPEN.discard(handle)
+            note_closed(handle)
             raise
         except BaseException:
             # The caller was interrupted. The engine goes on leaving, and the exit waits for it.
             handle.abandon()
             raise
-        OPEN.discard(handle)
+        note_closed(handle)
 
     @contextlib.contextmanager
     def _exiting(self, error: object) -> Iterator[Operation[object]]:
@@ -163,7 +169,7 @@ class Node(_NodeBase):
 
     async def __aenter__(self) -> Node:  # noqa: PYI034 (Python 3.9 lacks Self)
         self._handle = await complete(self._join())
-        OPEN.add(self._handle)
+        note_opened(self._handle, Monitor(self._handle))
         return self
 
     async def __aexit__(self, kind: object, *_: object) -> None:
@@ -292,7 +298,7 @@ class BlockingNode(_NodeBase):
 
     def __enter__(self) -> BlockingNode:  # noqa: PYI034 (Python 3.9 lacks Self)
         self._handle = block_on(self._join())
-        OPEN.add(self._handle)
+        note_opened(self._handle, Monitor(self._handle))
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:

@@ -1,0 +1,65 @@
+"""Logs a node's refusal and its lasting trouble, for programs that ignore those events."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import threading
+import time
+import weakref
+
+from ._native import NodeHandle
+
+LOG = logging.getLogger("emnetchain")
+
+#: Shorter trouble, such as a failover, is routine. The Rust and JavaScript clients wait as long.
+_LASTING_SECONDS = 5.0
+
+_CHECK_INTERVAL = 0.5
+
+#: A log handler may block the monitor, or even wait for the thread that is closing the node.
+_STOP_TIMEOUT = 1.0
+
+
+class Monitor:
+    """Watches one node, without keeping it alive.
+
+    It needs a thread, because the engine never calls Python and the program may make no call.
+    """
+
+    def __init__(self, handle: NodeHandle) -> None:
+        self._handle = weakref.ref(handle)
+        self._stopped = threading.Event()
+        self._has_logged_refusal = False
+        self._thread = threading.Thread(target=self._run, name="emnetchain-monitor", daemon=True)
+        # Python 3.12 starts no thread in an exit handler. A node still works there.
+        with contextlib.suppress(RuntimeError):
+            self._thread.start()
+
+    def stop(self) -> None:
+        """End the thread, and log a refusal that it has not seen yet."""
+        self._stopped.set()
+        if self._thread.is_alive() and self._thread is not threading.current_thread():
+            self._thread.join(_STOP_TIMEOUT)
+        self._log_refusal()
+
+    def _run(self) -> None:
+        healthy_at, has_warned = time.monotonic(), False
+        while not self._stopped.wait(_CHECK_INTERVAL):
+            handle = self._handle()
+            if handle is None or handle.has_ended():
+                self._log_refusal()
+                return
+            trouble = handle.status().trouble
+            del handle
+            if trouble is None:
+                healthy_at, has_warned = time.monotonic(), False
+            elif not has_warned and time.monotonic() - healthy_at >= _LASTING_SECONDS:
+                has_warned = True
+                LOG.warning("emnetchain: still retrying: %s", trouble)
+
+    def _log_refusal(self) -> None:
+        handle = self._handle()
+        if handle and (refusal := handle.refusal()) and not self._has_logged_refusal:
+            self._has_logged_refusal = True
+            LOG.warning("emnetchain: the service has refused this node: %s", refusal)
