@@ -4,6 +4,7 @@
 mod first_message;
 mod networks;
 mod tools;
+mod types;
 
 use std::time::Duration;
 

@@ -157,6 +157,49 @@ export async function blobsAndJsonArriveInOrder(url) {
   await ada.leave();
 }
 
+export async function theRoomOptionIsCheckedAndNamesTheChain(url) {
+  const { origin, host } = new URL(url);
+  for (const room of ["ada/notes", "", "a?b", "a#", "a\n", "ü", "x".repeat(65)]) {
+    same([room, await failure(() => join(origin, { room }))], [room, "invalid"]);
+  }
+  same(await failure(() => join(`${origin}/ada`, { room: "notes" })), "invalid");
+  const nodes = [];
+  for (const [address, room, members] of [
+    [origin, "ada.notes", 1],
+    [origin, "bob.notes", 1],
+    [`${origin}/proxy/ada.notes`, undefined, 2],
+    [`${origin}/proxy/`, "bob.notes", 2],
+    [`emnet://${host}?udp=:3478`, "bob.notes", 3],
+  ]) {
+    nodes.push(await join(address, { room }));
+    same([address, nodes.at(-1).members.size], [address, members]);
+  }
+  await Promise.all(nodes.map((node) => node.leave()));
+}
+
+export async function aRefusalAndLastingTroubleAreLogged(url) {
+  const [warnings, warn, abort] = [[], console.warn, new AbortController()];
+  const logged = async (pattern) => {
+    for (const end = Date.now() + 20_000; warnings.length === 0 && Date.now() < end; ) await sleep(10);
+    same(warnings.splice(0).map((text) => pattern.test(text) || text), [true]);
+  };
+  console.warn = (text) => warnings.push(text);
+  try {
+    const [ada, bob] = await pair(url);
+    await ada.removeMember(bob.id, { reason: "idle" });
+    await logged(/idle.*removed/);
+    await ada.leave();
+    const startedAt = Date.now();
+    const joining = failure(() => join("ws://127.0.0.1:8099", { signal: abort.signal }));
+    await logged(/still retrying.*8099/);
+    abort.abort();
+    same([Date.now() - startedAt >= 5000, await joining, warnings], [true, "AbortError", []]);
+  } finally {
+    abort.abort();
+    console.warn = warn;
+  }
+}
+
 export async function badInputGetsAClearError(url) {
   for (const [code, action] of [
     ["invalid", () => join("ftp://127.0.0.1")],

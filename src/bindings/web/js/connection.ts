@@ -1,8 +1,8 @@
 // The page's connection to its worker: calls and their answers, and the worker's end.
 
 import { EMNetChainError, type ErrorFields } from "./error.js";
-import type { Bytes, Call, Outcome, ToPage, ToWorker } from "./messages.js";
-import { read } from "./payload.js";
+import type { Call, Outcome, ToPage, ToWorker } from "./messages.js";
+import { type Bytes, read } from "./payload.js";
 import { Pipes } from "./pipes.js";
 import type { EngineThread } from "./platform.js";
 

@@ -1,6 +1,7 @@
 // The events of a node, and the values in them. ../src/events.rs makes their fields.
 
 import type { EMNetChainError } from "./error.js";
+import type { Bytes } from "./payload.js";
 
 /** A node that the service counts as present in the chain. */
 export interface Member {
@@ -23,7 +24,7 @@ export interface Host {
 }
 
 export interface Payload {
-  readonly bytes: Uint8Array<ArrayBuffer>;
+  readonly bytes: Bytes;
   /** The bytes as UTF-8. */
   readonly text: string;
   /** The value of that text; `undefined` if it is not JSON. */

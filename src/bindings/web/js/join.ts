@@ -10,11 +10,17 @@ import type { EngineCode, JoinRequest } from "./messages.js";
 import { type CallOptions, Node } from "./node.js";
 import type { EngineThread } from "./platform.js";
 import { unlessAborted } from "./waiting.js";
+import { Warnings } from "./warnings.js";
 
 /** It outlasts the failover from a frozen instance, and an election. */
 const JOIN_TIMEOUT_MS = 15_000;
 
 export interface JoinOptions extends CallOptions {
+  /**
+   * Names the chain in place of the URL, which must then have no path or end in a slash. Use it for
+   * a name that comes from a user: it must be 1 to 64 ASCII letters, digits, `-`, `.` and `_`.
+   */
+  room?: string;
   /** A display name of at most 32 bytes. */
   name?: string;
   /** Up to 256 bytes that all members see. */
@@ -34,6 +40,7 @@ export interface JoinOptions extends CallOptions {
 }
 
 const OPTION_TYPES: Record<string, string | undefined> = {
+  room: "string",
   name: "string",
   data: "string",
   token: "string",
@@ -62,6 +69,24 @@ function resolve(url: string | URL): string {
   return (isPath ? new URL(text, location.href).href : text).replace(/^http(s?):/, "ws$1:");
 }
 
+/**
+ * Returns the URL that names `room`, so that a tab has the same identity whichever way names it.
+ * The engine takes only the last segment for the name, and so could not notice a slash in it.
+ */
+function withRoom(url: string, room: string | undefined): string {
+  if (room === undefined) return url;
+  if (!/^[\w.-]{1,64}$/.test(room)) {
+    const message = `${JSON.stringify(room)} is not a room's name (1 to 64 letters, digits, "-", "." and "_"); write it like ada.notes`;
+    throw new EMNetChainError({ code: "invalid", message });
+  }
+  const [, service = "", path = "/", query = ""] = /^((?:[\w+]+:\/\/)?[^/?#]*)(\/[^?#]*)?(.*)$/s.exec(url) ?? [];
+  if (!path.endsWith("/")) {
+    const message = "the URL names a chain, and so does the option room; if its path is that of a proxy, end it with a slash";
+    throw new EMNetChainError({ code: "invalid", message });
+  }
+  return service + path + room + query;
+}
+
 function unavailable(urls: string[], trouble = "the service does not answer"): ErrorFields {
   const obstacle = platform.obstacle?.(urls);
   return { code: "unavailable", message: obstacle ? `${obstacle}. If it has both: ${trouble}` : trouble };
@@ -81,7 +106,9 @@ function enter(
       isJoining = false;
       limit.removeEventListener("abort", giveUp);
     };
+    const warnings = new Warnings();
     const observe = (event: NodeEvent): void => {
+      warnings.observe(event, isJoining);
       if (!isJoining) return;
       if (event.type === "close") {
         finish();
@@ -110,7 +137,7 @@ export async function join(
 ): Promise<Node> {
   signal?.throwIfAborted();
   checkOptions(options);
-  const urls = [url].flat().map(resolve);
+  const urls = [url].flat().map((it) => withRoom(resolve(it), options.room));
   const store = platform.identityStore(`emnetchain ${[...urls].sort().join(" ")}`, options.identityFile);
   const timeout = new AbortController();
   const limit = signal ?? timeout.signal;

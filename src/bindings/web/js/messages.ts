@@ -1,8 +1,7 @@
 // What the page and its worker tell each other.
 
 import type { ErrorFields } from "./error.js";
-
-export type Bytes = Uint8Array<ArrayBuffer>;
+import type { Bytes } from "./payload.js";
 
 export type EngineCode = WebAssembly.Module | ArrayBuffer;
 

@@ -15,6 +15,9 @@ export interface CallOptions {
   signal?: AbortSignal;
 }
 
+/** The names of these types are global only with the DOM library, which a Node.js project lacks. */
+type ListenerOptions<Method extends "addEventListener" | "removeEventListener"> = Parameters<EventTarget[Method]>[2];
+
 /** The service's last word, which becomes the error of `close`. */
 interface Refusal {
   type: "refused";
@@ -196,7 +199,7 @@ export class Node extends EventTarget {
   override addEventListener<Type extends keyof NodeEventMap>(
     type: Type,
     listener: (event: NodeEventMap[Type]) => unknown,
-    options?: AddEventListenerOptions | boolean,
+    options?: ListenerOptions<"addEventListener">,
   ): void;
   override addEventListener(...parameters: Parameters<EventTarget["addEventListener"]>): void;
   override addEventListener(...parameters: Parameters<EventTarget["addEventListener"]>): void {
@@ -207,7 +210,7 @@ export class Node extends EventTarget {
   override removeEventListener<Type extends keyof NodeEventMap>(
     type: Type,
     listener: (event: NodeEventMap[Type]) => unknown,
-    options?: EventListenerOptions | boolean,
+    options?: ListenerOptions<"removeEventListener">,
   ): void;
   override removeEventListener(...parameters: Parameters<EventTarget["removeEventListener"]>): void;
   override removeEventListener(...parameters: Parameters<EventTarget["removeEventListener"]>): void {

@@ -1,7 +1,9 @@
 // What a page sends and receives, to and from bytes.
 
 import { describe, EMNetChainError } from "./error.js";
-import type { Bytes } from "./messages.js";
+
+/** `Uint8Array<ArrayBuffer>`, written so that TypeScript before 5.7 reads it as `Uint8Array`. */
+export type Bytes = ReturnType<Uint8Array["slice"]>;
 
 /** A string is sent as UTF-8, and `{ json: value }` as the UTF-8 of that value's JSON. */
 export type Data = string | ArrayBuffer | ArrayBufferView | Blob | { readonly json: unknown };

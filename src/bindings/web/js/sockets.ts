@@ -2,7 +2,7 @@
 
 import type { Engine } from "./engine/engine.js";
 import { describe } from "./error.js";
-import type { Bytes } from "./messages.js";
+import type { Bytes } from "./payload.js";
 import { HELD_AFTER_MS, Redial } from "./redial.js";
 
 /** Beyond these unsent bytes, packets are dropped, which QUIC sees as congestion. */

@@ -3,7 +3,8 @@
 
 import { Engine, initSync } from "./engine/engine.js";
 import { describe } from "./error.js";
-import type { Bytes, JoinRequest, ToPage, ToWorker } from "./messages.js";
+import type { JoinRequest, ToPage, ToWorker } from "./messages.js";
+import type { Bytes } from "./payload.js";
 import { Sockets } from "./sockets.js";
 
 /** Beyond these unsent bytes, packets are dropped, which QUIC sees as congestion. */

@@ -1,0 +1,33 @@
+//! The package's type declarations, in projects that check their libraries.
+
+use crate::web::project::Project;
+
+/// The expected errors show that no type has decayed to `any`.
+const PROGRAM: &str = r#"import { join } from "emnetchain";
+const node = await join("ws://127.0.0.1:8081", { signal: AbortSignal.timeout(1) });
+node.addEventListener("message", ({ bytes }) => new Blob([bytes]), { once: true });
+node.removeEventListener("left", ({ id }) => id, { capture: false });
+const buffer: ArrayBuffer = node.state.bytes.buffer;
+for await (const event of node) if (event.type === "message") await node.broadcast(event.bytes);
+// @ts-expect-error
+const text: string = node.state.bytes;
+// @ts-expect-error
+node.addEventListener("left", () => undefined, "once");"#;
+
+#[test]
+#[ignore = "needs npm and its registry, clang"]
+fn typescript_5_6_and_later_accept_them_with_and_without_the_dom() {
+    // Without a compiler of its own, a project uses the package's.
+    for compiler in ["typescript@5.6.3", ""] {
+        let project = Project::new(&format!("@types/node@22.20.8 {compiler}"));
+        project.write("main.ts", PROGRAM);
+        for platform in [
+            r#""module": "nodenext", "lib": ["es2022"], "types": ["node"]"#,
+            r#""module": "preserve", "lib": ["es2022", "dom"], "types": []"#,
+        ] {
+            let options = format!(r#"{{"strict": true, "target": "es2022", {platform}}}"#);
+            project.write("tsconfig.json", &format!(r#"{{"compilerOptions": {options}}}"#));
+            project.run("tsc --noEmit");
+        }
+    }
+}
