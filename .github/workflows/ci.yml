@@ -66,5 +66,9 @@ jobs:
         with:
           node-version: 22
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
+      - uses: mamba-org/setup-micromamba@v3 # for the oldest and the newest Python
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: .ci/install
       - run: make ${{ matrix.target }}

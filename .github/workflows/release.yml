@@ -44,7 +44,7 @@ jobs:
       - if: matrix.parts == 'npm'
         run: rustup target add wasm32-unknown-unknown && sudo apt-get update && sudo apt-get install -y clang llvm
       - run: .ci/dist ${{ matrix.parts }}
-      - uses: actions/upload-artifact@v5
+      - uses: actions/upload-artifact@v7
         with:
           name: part-${{ strategy.job-index }}
           path: |
@@ -55,12 +55,12 @@ jobs:
     needs: build
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/download-artifact@v6
+      - uses: actions/download-artifact@v8
         with:
           pattern: part-*
           merge-multiple: true
       - run: files=(*) && sha256sum "${files[@]}" >SHA256SUMS
-      - uses: actions/upload-artifact@v5
+      - uses: actions/upload-artifact@v7
         with:
           name: release
           path: .

@@ -17,6 +17,10 @@ RUN if [ "$PROFILE" = dev ]; then built=target/debug; else built="target/$PROFIL
 # The libraries that it loads, and the public CAs for `node emnets://`.
 RUN ldd /image/usr/bin/EMNetChain | grep -o '/[^ ]*' | xargs -I {} cp -L --parents {} /image
 RUN cp -L --parents /etc/ssl/certs/ca-certificates.crt /image
+# The licences of all that the image holds.
+RUN install -D -m 644 -t /image/usr/share/doc/emnetchain LICENSE LICENSE-THIRD-PARTY
+RUN cp -RL --parents /usr/share/common-licenses /usr/share/doc/ca-certificates/copyright \
+    /usr/share/doc/libc6/copyright /usr/share/doc/libgcc-s1/copyright /image
 
 FROM scratch
 COPY --from=build --chown=65532:65532 /image/ /

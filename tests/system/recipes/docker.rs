@@ -37,6 +37,9 @@ fn the_image_builds_serves_checks_and_backs_up() {
     assert!(run("check").contains("raft log: whole"));
     assert!(run("backup /data/chain.backup --data-dir /data/emnetchain").contains("3 clients"));
 
+    for file in ["emnetchain/LICENSE-THIRD-PARTY", "libc6/copyright"] {
+        assert!(container.path(&format!("/usr/share/doc/{file}")).is_file(), "{file}");
+    }
     let authorities = fs::read_to_string(container.path("/etc/ssl/certs/ca-certificates.crt"));
     assert!(authorities.unwrap().contains("BEGIN CERTIFICATE"));
     let manifest = yaml(&deploy("kubernetes/statefulset.yaml"));
