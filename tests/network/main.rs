@@ -41,6 +41,7 @@ mod terminal;
 mod timeline;
 mod uses;
 mod web;
+mod webkit;
 
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 

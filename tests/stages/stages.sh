@@ -19,13 +19,13 @@ for program in "${PROGRAMS[@]}"; do
     [ "$program" != "$COMPAT_PROGRAM" ] || continue
     mapfile -t -O "${#STAGES[@]}" STAGES < <(ignored_stages "$program")
 done
-STAGES+=(compat-{api,programs,processes,earlier} features firefox instructions packages platforms)
+STAGES+=(compat-{api,programs,processes,earlier} features firefox instructions notices packages platforms)
 
 # The stages that only `make test-all` runs. CI runs all others, new ones included.
 LONG_STAGES=(
     ignored-{lib,model,sim} 'ignored-cluster*' 'ignored-service*' 'ignored-system*'
-    ignored-network ignored-network-{dist,faults,frontend,histories,recovery,released,soak,uses}
-    compat-earlier dist features firefox instructions packages platforms
+    ignored-network ignored-network-{dist,faults,frontend,histories,recovery,released,soak,uses,webkit}
+    compat-earlier dist features firefox instructions notices packages platforms
 )
 # These compute so much that optimising our own code saves more time than it takes, or have more
 # nodes than two cores can run unoptimised. That is another build, so all of them are long stages.
@@ -194,6 +194,9 @@ stage_compat-earlier() { bounded tests/releases/run --earlier; }
 
 # `make dist`, whose files `ignored-network-dist` uses.
 stage_dist() { .ci/dist; }
+
+# The licence notices that those files ship must be up to date.
+stage_notices() { .ci/notices.py | diff LICENSE-THIRD-PARTY -; }
 
 # Every way to install. It needs PyPI.
 stage_packages() { bounded tests/packages/run; }

@@ -54,8 +54,13 @@ pub fn run_build_command(build: &mut Command) -> String {
 /// Runs a `unittest` program, and fails unless all of its tests have run and passed.
 #[track_caller]
 pub fn assert_unittest_passes(command: &mut Command) {
-    let output =
-        command.env("EMNETCHAIN_BINARY", env!("CARGO_BIN_EXE_EMNetChain")).output().unwrap();
+    assert_unittest_passes_with(Path::new(env!("CARGO_BIN_EXE_EMNetChain")), command);
+}
+
+/// As [`assert_unittest_passes`], with another build of the service.
+#[track_caller]
+pub fn assert_unittest_passes_with(program: &Path, command: &mut Command) {
+    let output = command.env("EMNETCHAIN_BINARY", program).output().unwrap();
     let report = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{report}");
     // Skips and expected failures turn the verdict into "OK (skipped=1)".

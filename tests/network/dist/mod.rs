@@ -1,17 +1,27 @@
-//! The files of `make dist`, used as the tutorial says: outside the checkout, and without Rust.
+//! The files of `make dist`, as users get them. The tutorial runs outside the checkout, and without
+//! Rust.
 
-use std::{fs, path::Path};
+mod clients;
+mod contents;
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+    sync::LazyLock,
+};
 
 use tempfile::TempDir;
 
 use crate::{
+    exclusive,
     manual::{ROOT, blocks, page},
     support::{
         net::{Access, Net},
-        python::run_build,
+        python::{run_build, run_build_command},
     },
     terminal::Terminal,
-    web::{browser::build_package, tutorial::follow_after_install},
+    web::tutorial::follow_after_install,
 };
 
 /// Gives the host a directory for programs, in which Rust's fail.
@@ -21,13 +31,31 @@ ln -s /bin/false /usr/local/bin/cargo
 ln -s /bin/false /usr/local/bin/rustc
 ";
 
+/// Returns the files, which are built on first use. That also installs the browser's driver.
+fn artifacts() -> impl Iterator<Item = PathBuf> {
+    static BUILT: LazyLock<String> = LazyLock::new(|| run_build(&Path::new(ROOT).join(".ci/dist")));
+    fs::read_dir(&*BUILT).unwrap().map(|file| file.unwrap().path())
+}
+
+fn artifact(ending: &str) -> PathBuf {
+    artifacts().find(|file| file.to_str().unwrap().ends_with(ending)).expect(ending)
+}
+
+/// Unpacks the archive or the npm package, without its top directory.
+fn unpack(ending: &str) -> TempDir {
+    let (dir, mut tar) = (TempDir::new().unwrap(), Command::new("tar"));
+    tar.args(["--strip-components=1", "-xzf"]).arg(artifact(ending)).current_dir(&dir);
+    run_build_command(&mut tar);
+    dir
+}
+
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang, python3, maturin, cargo-zigbuild"]
 fn the_files_of_a_release_run_the_tutorial() {
-    build_package(); // for the browser's driver
-    let (artifacts, dir) = (run_build(&Path::new(ROOT).join(".ci/dist")), TempDir::new().unwrap());
-    for file in fs::read_dir(artifacts).unwrap().map(Result::unwrap) {
-        fs::copy(file.path(), dir.path().join(file.file_name())).unwrap();
+    let _alone = exclusive();
+    let dir = TempDir::new().unwrap();
+    for file in artifacts() {
+        fs::copy(&file, dir.path().join(file.file_name().unwrap())).unwrap();
     }
     let mut net = Net::new();
     let host = net.add(1, Access::Home);

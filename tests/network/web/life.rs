@@ -21,7 +21,11 @@ const URL: &str = "ws://127.0.0.1:8081";
 fn the_interface_does_what_its_manual_says() {
     build_package();
     let desk = Desk::new("");
-    let browser = Browser::start(desk.net.host(1));
+    run_cases_in_page(&Browser::start(desk.net.host(1)));
+}
+
+/// Runs `test/cases.js` against the service on the browser's host.
+pub(crate) fn run_cases_in_page(browser: &Browser) {
     let tab = browser.open(&format!("{SITE}/test/"));
     let cases: Vec<String> = serde_json::from_value(tab.run("Object.keys(cases)")).unwrap();
     assert!(!cases.is_empty());

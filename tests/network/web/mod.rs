@@ -5,13 +5,15 @@ pub(crate) mod browser;
 mod figures;
 mod hosting;
 mod identity;
-mod life;
+pub(crate) mod life;
 mod loading;
-mod nodejs;
+pub(crate) mod nodejs;
 mod package;
 mod paths;
 pub(crate) mod project;
 pub(crate) mod tutorial;
+
+use std::path::Path;
 
 use tempfile::TempDir;
 
@@ -37,8 +39,13 @@ pub(crate) struct Desk {
 
 impl Desk {
     pub(crate) fn new(flags: &str) -> Self {
+        Self::with_program(Path::new(crate::program()), flags)
+    }
+
+    pub(crate) fn with_program(program: &Path, flags: &str) -> Self {
         let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
         let [run, ..] = quick_start();
+        let run = run.replacen("EMNetChain", &format!("'{}'", program.display()), 1);
         let command = format!("{} {flags}", run.trim_end());
         let service = Terminal::shell(net.add(1, Access::Home), dir.path(), &command);
         service.expect("HTTP Server listening");

@@ -9,7 +9,7 @@ use super::{
     browser::{Browser, PACKAGE},
     project::Project,
 };
-use crate::links::node::Node;
+use crate::{links::node::Node, support::net::Host};
 
 const BOT: &str = r#"import { join } from "emnetchain";
 const node = await join("ws://127.0.0.1:8081", { identityFile: "bot.id" });
@@ -49,6 +49,11 @@ fn a_bot_keeps_its_identity_in_a_file_and_ends_by_itself() {
 #[ignore = "needs root, nft, dnsmasq, npm, clang"]
 fn the_interface_is_that_of_a_page() {
     let (project, desk) = (Project::new(""), Desk::new(""));
+    run_cases_in_nodejs(&project, desk.net.host(1));
+}
+
+/// Runs `test/cases.js` with the project's package, against the service on the host.
+pub(crate) fn run_cases_in_nodejs(project: &Project, host: &Host) {
     let cases = fs::read_to_string(format!("{PACKAGE}/test/cases.js")).unwrap();
     project.write("cases.js", &cases.replace("../dist/index.js", "emnetchain"));
     let run = "for (const [name, run] of Object.entries(await import('./cases.js'))) {
@@ -56,7 +61,7 @@ fn the_interface_is_that_of_a_page() {
         console.log('passed', name);
     }";
     project.write("run.js", run);
-    let process = project.start(desk.net.host(1), "node run.js");
+    let process = project.start(host, "node run.js");
     for count in 1..=cases.matches("export async function").count() {
         process.expect_times("passed", count);
     }

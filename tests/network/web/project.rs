@@ -38,10 +38,15 @@ impl Project {
     /// It must come before the test network if it has `tools`, which are from the registry.
     pub(crate) fn new(tools: &str) -> Self {
         build_package();
+        Self::with_package(Path::new(PACKAGE), tools)
+    }
+
+    /// `package` is the package's directory, or a packed file.
+    pub(crate) fn with_package(package: &Path, tools: &str) -> Self {
         let project = Self(TempDir::new().unwrap());
         let install = "npm install --prefer-offline --ignore-scripts --no-audit --no-fund";
         project.write("package.json", r#"{"type": "module"}"#);
-        project.run(&format!("npm pack '{PACKAGE}'; {install} ./*.tgz {tools}"));
+        project.run(&format!("npm pack '{}'; {install} ./*.tgz {tools}", package.display()));
         let [hook] = blocks(&page("proto-docs/clients/web/README.md"), "jsx");
         project.write("app/hook.js", &hook);
         project.write("app/page.js", COMPONENT);

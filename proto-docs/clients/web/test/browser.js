@@ -1,4 +1,4 @@
-// A real browser for the tests in tests/network/web: `node browser.js chromium|firefox DIRECTORY`.
+// A real browser for the tests in tests/network/web: `node browser.js chromium|firefox|webkit DIRECTORY`.
 //
 // It serves the directory on port 8000. Each line of input is a command, {id, tab, op, argument},
 // and is answered by {id, value} or {id, error}. What a page logs as JSON is printed with its tab.
@@ -12,6 +12,8 @@ import { createInterface } from "node:readline";
 import { gzipSync } from "node:zlib";
 
 import puppeteer from "puppeteer-core";
+
+import { launchWebKit } from "./webkit.js";
 
 const TYPES = { ".html": "text/html", ".js": "text/javascript", ".css": "text/css", ".wasm": "application/wasm" };
 
@@ -37,7 +39,7 @@ createServer(async (request, response) => {
 }).listen(8000);
 
 const find = (names) => execSync(names.map((name) => `command -v ${name}`).join(" || "), { encoding: "utf8" }).trim();
-const browser = await puppeteer.launch({
+const browser = kind === "webkit" ? await launchWebKit() : await puppeteer.launch({
   protocolTimeout: 120_000,
   timeout: 120_000,
   acceptInsecureCerts: true,
