@@ -96,13 +96,13 @@ fn a_planted_violation_of_each_rule_is_found() {
 fn the_states_of_messaging_have_methods_only_in_their_own_modules() {
     let all = sources(false);
     for (state, module) in [
-        ("Carrier", "carrier"),
+        ("MessageTransport", "transport"),
         ("ChainLogs", "logs"),
-        ("Courier", "courier"),
+        ("ReliableDelivery", "reliable"),
         ("IncomingMessages", "receiving"),
         ("Keyring", "trust"),
         ("OutgoingMessages", "sending"),
-        ("PeerState", "carrier"),
+        ("PeerState", "transport"),
     ] {
         let found = all.iter().filter(|it| it.code.contains(&format!("impl {state} {{")));
         let (paths, home) =

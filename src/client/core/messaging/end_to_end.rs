@@ -2,10 +2,10 @@
 
 use super::{
     Messaging,
-    courier::Courier,
     hop_by_hop::is_new,
-    logs::LaneMode,
+    logs::SideMode,
     receiving::{ArrivedMessage, ReaderEvent},
+    reliable::ReliableDelivery,
     side::{NodeSide, SideLink},
     unreliable::UnreliableTurn,
 };
@@ -28,9 +28,9 @@ use crate::{
 impl Messaging {
     /// Delivers the messages that are complete and in order.
     pub(super) fn deliver_arrivals(&mut self, links: &mut impl LinkChannels) {
-        self.courier.receiving.begin_arrivals(&mut self.courier.net, self.reader.state());
-        while let Courier { receiving, net, .. } = &mut self.courier
-            && let Some(arrival) = receiving.poll_arrival(net, self.reader.state(), links)
+        self.reliable.receiving.begin_arrivals(&mut self.reliable.transport, self.reader.state());
+        while let ReliableDelivery { receiving, transport, .. } = &mut self.reliable
+            && let Some(arrival) = receiving.poll_arrival(transport, self.reader.state(), links)
         {
             match self.unless_overtaken(arrival) {
                 Some(ReaderEvent::Message(message)) => {
@@ -50,7 +50,8 @@ impl Messaging {
     /// Other messages that it has overtaken cannot be delivered in order any more.
     fn unless_overtaken(&mut self, arrival: ReaderEvent) -> Option<ReaderEvent> {
         let ReaderEvent::Message(message) = &arrival else { return Some(arrival) };
-        let Some((log, count)) = message.place.filter(|_| !self.courier.net.keyring.is_strict)
+        let Some((log, count)) =
+            message.place.filter(|_| !self.reliable.transport.keyring.is_strict)
         else {
             return Some(arrival);
         };
@@ -67,9 +68,9 @@ impl Messaging {
 
     /// Tells end-to-end delivery the time, and the state of both sides.
     pub(super) fn drive_multicast(&mut self) {
-        let logs = &self.courier.net.logs;
-        let modes = Part::BOTH.map(|it| lane_mode(&self.sides[it], logs.may_end_at(it), self.now));
-        self.courier.drive(Sides(modes), self.now);
+        let logs = &self.reliable.transport.logs;
+        let modes = Part::BOTH.map(|it| side_mode(&self.sides[it], logs.may_end_at(it), self.now));
+        self.reliable.drive(Sides(modes), self.now);
     }
 
     /// Hands the links as many entries and acknowledgements as they take.
@@ -77,21 +78,23 @@ impl Messaging {
         let (now, is_closing) = (self.now, self.alone_by.is_some());
         // Bridging acknowledges, which may open the window again.
         loop {
-            self.courier.admit(links);
-            let stable = self.courier.net.logs.stable_count();
+            self.reliable.admit(links);
+            let stable = self.reliable.transport.logs.stable_count();
             Part::BOTH.into_iter().for_each(|part| self.bridge(part, now));
-            if stable == self.courier.net.logs.stable_count() {
+            if stable == self.reliable.transport.logs.stable_count() {
                 break;
             }
         }
-        self.courier.send(links, is_closing);
+        self.reliable.send(links, is_closing);
     }
 
     /// Feeds a side that has an older neighbour, or none in reach.
     fn bridge(&mut self, part: Part, now: Instant) {
-        while matches!(self.courier.net.logs.mode(part), LaneMode::Bridged(_) | LaneMode::Broken)
-            && self.sides[part].has_capacity(now)
-            && let Some((broadcast, bytes)) = self.courier.net.logs.poll_bridged(part)
+        while matches!(
+            self.reliable.transport.logs.mode(part),
+            SideMode::Bridged(_) | SideMode::Broken
+        ) && self.sides[part].has_capacity(now)
+            && let Some((broadcast, bytes)) = self.reliable.transport.logs.poll_bridged(part)
         {
             self.sides[part].enqueue(ReliableMessage { broadcast, bytes }, None, now);
         }
@@ -103,8 +106,9 @@ impl Messaging {
         links: &mut L,
         work: impl FnOnce(&mut UnreliableTurn<'_, L>) -> T,
     ) -> Option<T> {
-        let (state, net, now) = (&mut self.unreliable, &mut self.courier.net, self.now);
-        let mut turn = UnreliableTurn { state, net, links, now, arrived: Vec::new() };
+        let (state, transport, now) =
+            (&mut self.unreliable, &mut self.reliable.transport, self.now);
+        let mut turn = UnreliableTurn { state, transport, links, now, arrived: Vec::new() };
         let is_taken = !self.reader.is_behind && !self.reader.is_backlogged;
         let result = is_taken.then_some(work(&mut turn))?;
         if !self.reader.is_stalled {
@@ -120,12 +124,12 @@ impl Messaging {
     }
 }
 
-fn lane_mode(side: &NodeSide, may_end: bool, now: Instant) -> LaneMode {
+fn side_mode(side: &NodeSide, may_end: bool, now: Instant) -> SideMode {
     match side.link {
-        SideLink::Up { is_encrypted: true } => LaneMode::Linked(side.neighbour_id),
-        SideLink::Up { is_encrypted: false } => LaneMode::Bridged(side.neighbour_id),
-        _ if side.awaits_neighbour(now) => LaneMode::Waiting,
-        _ if side.beyond == Beyond::End || side.may_be_end() && may_end => LaneMode::End,
-        SideLink::Missing | SideLink::Connecting => LaneMode::Broken,
+        SideLink::Up { is_encrypted: true } => SideMode::Linked(side.neighbour_id),
+        SideLink::Up { is_encrypted: false } => SideMode::Bridged(side.neighbour_id),
+        _ if side.awaits_neighbour(now) => SideMode::Waiting,
+        _ if side.beyond == Beyond::End || side.may_be_end() && may_end => SideMode::End,
+        SideLink::Missing | SideLink::Connecting => SideMode::Broken,
     }
 }

@@ -55,10 +55,10 @@ impl Messaging {
     /// Delivers, forwards and acknowledges received messages as far as the queues allow.
     pub(super) fn accept_messages(&mut self, part: Part, links: &mut impl LinkChannels) {
         let (now, forwards) = (self.now, self.forwards_from(part));
-        let own_origins = [self.broadcast.origin, self.courier.net.logs.own_log().0];
+        let own_origins = [self.broadcast.origin, self.reliable.transport.logs.own_log().0];
         // The datagram protocol's small window cannot overrun a reader in one burst.
         let SideLink::Up { is_encrypted: is_paced } = self.sides[part].link else { return };
-        let (is_strict, mut has_accepted) = (self.courier.net.keyring.is_strict, false);
+        let (is_strict, mut has_accepted) = (self.reliable.transport.keyring.is_strict, false);
         // Accept a broadcast only if it can be forwarded. A slow link thus applies backpressure
         // upstream instead of losing messages.
         while !self.reader.is_behind
@@ -86,13 +86,17 @@ impl Messaging {
 
     fn deliver_broadcast(&mut self, id: BroadcastId, bytes: Vec<u8>, part: Part) {
         let log = MessageLogId(id.origin);
-        if self.courier.net.logs.handle_hop_by_hop(log, id.count) {
+        if self.reliable.transport.logs.handle_hop_by_hop(log, id.count) {
             return;
         }
-        if self.courier.net.keyring.is_strict {
+        if self.reliable.transport.keyring.is_strict {
             return self.deliver(REFUSED);
         }
-        self.courier.receiving.handle_hop_by_hop(&mut self.courier.net, log, LogLength(id.count));
+        self.reliable.receiving.handle_hop_by_hop(
+            &mut self.reliable.transport,
+            log,
+            LogLength(id.count),
+        );
         let (is_broadcast, part) = (true, Some(part));
         self.deliver(NodeEvent::Message { from: None, key: None, bytes, is_broadcast, part });
     }
@@ -136,7 +140,7 @@ impl Messaging {
     /// Counts all that is still queued when the node has ended.
     pub(crate) fn abandon_queues(&mut self) {
         let now = self.now;
-        self.courier.sending.abandon(&mut self.courier.net);
+        self.reliable.sending.abandon(&mut self.reliable.transport);
         for side in self.sides.iter_mut() {
             let end = side.outgoing.end();
             let was_flushing = side.is_flushing(end, now);

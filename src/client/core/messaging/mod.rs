@@ -1,27 +1,27 @@
 //! The application's messages. [`Messaging`] queues, forwards, acknowledges and delivers them, over
 //! whatever offers [`LinkChannels`].
 //!
-//! - `sending`, `receiving`: the two halves of a `Node`'s reliable delivery. `courier` runs them,
+//! - `sending`, `receiving`: the two halves of a `Node`'s reliable delivery. `reliable` runs them,
 //!   and `end_to_end` connects that to the links. `proto-docs/protocol/delivery.md` has the rules.
-//! - `carrier`: what they share, with `logs`, which keep the guarantees, and `trust`.
+//! - `transport`: what they share, with `logs`, which keep the guarantees, and `trust`.
 //! - `clock`, `timing`: dates, and all waiting times.
 //! - `hop_by_hop`: the reliable delivery of a `Chain`, and to older neighbours.
 //! - `unreliable`: messages without acknowledgement.
 //! - `side`: what is known of each neighbour. `reader`: how much the application takes.
 
-mod carrier;
 mod clock;
-mod courier;
 mod end_to_end;
 mod hop_by_hop;
 mod logs;
 mod reader;
 mod receiving;
+mod reliable;
 mod sending;
 mod side;
 #[cfg(test)]
 mod tests;
 mod timing;
+mod transport;
 mod trust;
 mod unreliable;
 
@@ -31,12 +31,12 @@ use std::{
     time::Duration,
 };
 
+pub(crate) use self::{hop_by_hop::FlushMark, logs::LossTally, reader::ReaderSpace};
 use self::{
-    courier::Courier,
+    reliable::ReliableDelivery,
     side::{NodeSide, SideLink},
     unreliable::UnreliableState,
 };
-pub(crate) use self::{hop_by_hop::FlushMark, logs::LossTally, reader::ReaderSpace};
 use super::{
     channel::LinkChannels,
     keys::{Certified, KeyAnswer, NodeKeys},
@@ -87,7 +87,7 @@ pub(crate) struct DeliveryOptions {
 pub(super) struct Messaging {
     options: DeliveryOptions,
     sides: Sides<NodeSide>,
-    courier: Courier,
+    reliable: ReliableDelivery,
     unreliable: UnreliableState,
     /// What may be delivered before the caller raises it.
     reader: ReaderSpace,
@@ -109,13 +109,13 @@ impl Messaging {
         rng: RandomSource,
     ) -> Self {
         let origin = rng() as u64;
-        let mut courier = Courier::new(keys, options.is_strict, rng, now);
-        courier.net.logs.limits.message = options.message_bytes_max;
-        courier.net.logs.is_receiving = options.is_receiving;
+        let mut reliable = ReliableDelivery::new(keys, options.is_strict, rng, now);
+        reliable.transport.logs.limits.message = options.message_bytes_max;
+        reliable.transport.logs.is_receiving = options.is_receiving;
         Self {
             options,
             sides: Sides([NodeSide::new(now), NodeSide::new(now)]),
-            courier,
+            reliable,
             unreliable: UnreliableState::default(),
             reader: ReaderSpace::UNLIMITED,
             seen: Vec::new(),
@@ -137,7 +137,7 @@ impl Messaging {
 
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
         let sides = self.sides.iter().flat_map(NodeSide::deadlines);
-        sides.chain(self.courier.deadlines()).chain([self.alone_by])
+        sides.chain(self.reliable.deadlines()).chain([self.alone_by])
     }
 
     /// Begins a session with the service, which has assigned an id.
@@ -148,55 +148,55 @@ impl Messaging {
         certified: Option<Certified>,
     ) {
         self.drive_multicast();
-        self.courier.handle_welcome(id, has_presence, certified);
+        self.reliable.handle_welcome(id, has_presence, certified);
     }
 
     /// Returns the members whose keys are needed.
     pub(super) fn poll_key_request(&mut self) -> Option<Vec<MemberId>> {
-        self.courier.net.poll_key_request()
+        self.reliable.transport.poll_key_request()
     }
 
     pub(super) fn handle_key(&mut self, member: MemberId, answer: KeyAnswer) {
-        self.courier.net.handle_key(member, answer);
+        self.reliable.transport.handle_key(member, answer);
     }
 
     /// Delivers nothing more from a member that was removed.
     pub(super) fn shut_out(&mut self, member: MemberId) {
-        self.courier.net.keyring.mark_removed(member);
+        self.reliable.transport.keyring.mark_removed(member);
     }
 
     /// Returns the members that have a link of their own, if that has changed.
     pub(super) fn take_member_paths(&mut self) -> Option<BTreeMap<MemberId, MemberPath>> {
-        self.courier.net.peers.take_paths()
+        self.reliable.transport.peers.take_paths()
     }
 
     /// Returns the number of frames that were dropped for a wrong signature or seal.
     pub(super) fn rejected(&self) -> u64 {
-        self.courier.net.keyring.rejected()
+        self.reliable.transport.keyring.rejected()
     }
 
     pub(super) fn has_question(&self) -> bool {
-        self.courier.net.logs.has_question()
+        self.reliable.transport.logs.has_question()
     }
 
     /// Returns a question about who is present, if delivery depends on one.
     pub(super) fn poll_question(&mut self) -> Option<PresenceRequest> {
-        self.courier.net.logs.poll_question()
+        self.reliable.transport.logs.poll_question()
     }
 
     pub(super) fn handle_answer(&mut self, reply: Option<PresenceReply>) {
         self.drive_multicast();
-        self.courier.net.logs.handle_answer(reply);
+        self.reliable.transport.logs.handle_answer(reply);
     }
 
     /// Ages all messages by a time in which the system was suspended.
     pub(super) fn handle_suspend(&mut self, time: Duration) {
-        self.courier.handle_suspend(time);
+        self.reliable.handle_suspend(time);
     }
 
     /// Records what the service knows about the chain beyond a side.
     pub(super) fn set_beyond(&mut self, part: Part, beyond: Beyond) {
-        self.courier.net.logs.handle_link_update();
+        self.reliable.transport.logs.handle_link_update();
         let side = &mut self.sides[part];
         side.beyond = beyond;
         if beyond == Beyond::End {
@@ -210,8 +210,8 @@ impl Messaging {
     }
 
     pub(super) fn handle_link_opened(&mut self, part: Part) {
-        self.courier.set_time(self.now);
-        self.courier.net.logs.handle_link_opened(part);
+        self.reliable.set_time(self.now);
+        self.reliable.transport.logs.handle_link_opened(part);
         self.sides[part].link = SideLink::Connecting;
     }
 
@@ -257,8 +257,8 @@ impl Messaging {
         bytes: Vec<u8>,
         links: &mut impl LinkChannels,
     ) {
-        self.courier.set_time(self.now);
-        self.courier.sending.accept(&mut self.courier.net, to, bytes, links);
+        self.reliable.set_time(self.now);
+        self.reliable.sending.accept(&mut self.reliable.transport, to, bytes, links);
     }
 
     pub(super) fn send_unreliable(
@@ -267,28 +267,28 @@ impl Messaging {
         bytes: &[u8],
         links: &mut impl LinkChannels,
     ) {
-        self.courier.set_time(self.now);
+        self.reliable.set_time(self.now);
         self.unreliably(links, |turn| turn.send(to, bytes));
     }
 
     /// Returns whether the application may send one more message end to end.
     pub(super) fn has_multicast_capacity(&self) -> bool {
-        self.courier.sending.has_capacity()
+        self.reliable.sending.has_capacity()
     }
 
     /// Returns the number of end-to-end messages accepted so far, which marks a flush.
     pub(super) fn multicast_mark(&self) -> u64 {
-        self.courier.sending.accepted()
+        self.reliable.sending.accepted()
     }
 
     /// Returns whether the fate of the end-to-end messages before a mark is known.
     pub(super) fn try_flush_multicast(&mut self, mark: u64) -> bool {
-        self.courier.sending.try_flush(&mut self.courier.net, mark)
+        self.reliable.sending.try_flush(&mut self.reliable.transport, mark)
     }
 
     /// Returns the losses of end-to-end messages since the last call.
     pub(super) fn take_losses(&mut self) -> LossTally {
-        std::mem::take(self.courier.net.logs.losses())
+        std::mem::take(self.reliable.transport.logs.losses())
     }
 
     /// Reads what has arrived on all links, and delivers what is complete.
@@ -298,8 +298,13 @@ impl Messaging {
         }
         // A link that has just come up must have its lane before its first frame is read.
         self.drive_multicast();
-        self.courier.receive(links);
-        self.courier.net.peers.ids().into_iter().for_each(|id| self.receive_unreliable(id, links));
+        self.reliable.receive(links);
+        self.reliable
+            .transport
+            .peers
+            .ids()
+            .into_iter()
+            .for_each(|id| self.receive_unreliable(id, links));
         self.deliver_arrivals(links);
         Part::BOTH.into_iter().for_each(|part| self.accept_messages(part, links));
     }
@@ -338,9 +343,9 @@ impl Messaging {
             side.outgoing.expire(self.now);
         }
         self.drive_multicast();
-        self.courier.settle(links);
+        self.reliable.settle(links);
         self.report_dropped();
-        while let Some(event) = self.courier.net.logs.poll_unreached() {
+        while let Some(event) = self.reliable.transport.logs.poll_unreached() {
             tracing::debug!(?event, "messages have not met their addressee");
             if self.options.is_watching {
                 self.deliver(event);
@@ -356,18 +361,18 @@ impl Messaging {
     /// Returns whether the node is closing, and no message is worth waiting for any more.
     pub(super) fn try_drain(&mut self) -> bool {
         let Some(alone_by) = self.alone_by else { return false };
-        self.courier.sending.try_drain(&mut self.courier.net)
+        self.reliable.sending.try_drain(&mut self.reliable.transport)
             && self.are_queues_drained(alone_by)
-            && (alone_by <= self.now || !self.courier.net.logs.is_handing_over())
+            && (alone_by <= self.now || !self.reliable.transport.logs.is_handing_over())
     }
 
     #[cfg(test)]
     pub(super) fn check_invariants(&self) {
-        self.courier.check_invariants();
+        self.reliable.check_invariants();
     }
 
     fn deliver(&mut self, event: NodeEvent) {
-        let keyring = &self.courier.net.keyring;
+        let keyring = &self.reliable.transport.keyring;
         let is_refused = keyring.is_strict && matches!(event, NodeEvent::Message { key: None, .. });
         let is_unwanted = matches!(event,
             NodeEvent::Message { from, .. } | NodeEvent::Gap { from, .. }
@@ -384,7 +389,7 @@ impl Messaging {
 
     /// Returns a neighbour's key, once its link has proved that.
     fn neighbour_key(&self, part: Part) -> Option<MemberKey> {
-        let certificate = self.courier.net.peers.get(part.into())?.certificate.as_ref()?;
+        let certificate = self.reliable.transport.peers.get(part.into())?.certificate.as_ref()?;
         (Some(certificate.member) == self.sides[part].neighbour_id)
             .then_some(certificate.keys.signing)
     }

@@ -3,7 +3,7 @@
 
 use super::{
     ChainLogs, LocalTime,
-    lane::LaneMode,
+    lane::SideMode,
     timing::{
         ABSENCE_MAX, QUESTION_TIMEOUT, REQUEST_INTERVAL, RETRY_INTERVAL, TICK_INTERVAL,
         TRANSIT_TIME,
@@ -23,7 +23,7 @@ pub(super) struct Audience {
     /// Whether the service answers questions. Otherwise the state of the sides has to do.
     pub(super) is_known: bool,
     /// The modes that follow from the links alone.
-    links: Sides<LaneMode>,
+    links: Sides<SideMode>,
     /// Whether a member may be present on each side. It holds until a link changes.
     is_present: Option<Sides<bool>>,
     /// Whether the last answer since a side had a neighbour found nobody there.
@@ -69,23 +69,23 @@ impl Audience {
     }
 
     fn has_two_ends(&self) -> bool {
-        self.links == Sides([LaneMode::End; 2])
+        self.links == Sides([SideMode::End; 2])
     }
 
     /// Returns the mode of each side.
-    fn modes(&self, now: LocalTime) -> Sides<LaneMode> {
+    fn modes(&self, now: LocalTime) -> Sides<SideMode> {
         let is_end = |part| {
-            self.links[part] == LaneMode::End
+            self.links[part] == SideMode::End
                 || !self.links[part].has_neighbour() && self.is_present.is_some_and(|it| !it[part])
         };
         // A member that was cut off is on neither side, and yet present.
         let trusts_ends =
             Part::BOTH.map(is_end) != [true; 2] || self.is_empty() || !self.has_answers();
         Sides(Part::BOTH.map(|part| match is_end(part) {
-            true if trusts_ends => LaneMode::End,
-            false if self.links[part] != LaneMode::Broken => self.links[part],
-            _ if now < self.whole_at[part] + LINK_DELIVERY_TIMEOUT => LaneMode::Waiting,
-            _ => LaneMode::Broken,
+            true if trusts_ends => SideMode::End,
+            false if self.links[part] != SideMode::Broken => self.links[part],
+            _ if now < self.whole_at[part] + LINK_DELIVERY_TIMEOUT => SideMode::Waiting,
+            _ => SideMode::Broken,
         }))
     }
 
@@ -121,7 +121,7 @@ impl ChainLogs {
     }
 
     /// Combines the modes that the links suggest with what the service has said.
-    pub(super) fn set_links(&mut self, links: Sides<LaneMode>) {
+    pub(super) fn set_links(&mut self, links: Sides<SideMode>) {
         let (audience, now) = (&mut self.audience, self.now);
         for part in Part::BOTH {
             let (before, after) =
@@ -131,7 +131,7 @@ impl ChainLogs {
             }
             audience.had_company |= before || after;
             audience.was_deserted[part] &= !after;
-            if before || self.lanes[part].mode == LaneMode::End {
+            if before || self.lanes[part].mode == SideMode::End {
                 audience.whole_at[part] = audience.wanted_at.unwrap_or(now);
             }
         }
@@ -153,13 +153,13 @@ impl ChainLogs {
             || audience.is_needed
             || audience.has_two_ends();
         let is_any = |mode| self.lanes.iter().any(|lane| lane.mode == mode);
-        let is_open = has_work && (is_any(LaneMode::Waiting) || is_any(LaneMode::Broken));
+        let is_open = has_work && (is_any(SideMode::Waiting) || is_any(SideMode::Broken));
         let is_unanswered = audience.wanted_at.is_some()
             || audience.is_present.is_none()
-                && (is_open || audience.has_two_ends() || is_any(LaneMode::Broken));
+                && (is_open || audience.has_two_ends() || is_any(SideMode::Broken));
         let interval = match is_open {
             _ if is_unanswered || self.outcomes.unmet_addressee().is_some() => REQUEST_INTERVAL,
-            true if is_any(LaneMode::Waiting) => RETRY_INTERVAL,
+            true if is_any(SideMode::Waiting) => RETRY_INTERVAL,
             true => TICK_INTERVAL,
             false => return None,
         };

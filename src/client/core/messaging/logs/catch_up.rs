@@ -7,7 +7,7 @@ use std::{collections::VecDeque, ops::Range};
 
 use super::{
     ChainLogs,
-    lane::LaneMode,
+    lane::SideMode,
     log::{Fetch, LaneCursor, StoredEntry, Wanted},
     timing::{ABSENCE_MAX, REPAIR_TIME, TRANSIT_TIME},
 };
@@ -70,9 +70,9 @@ impl ChainLogs {
             self.logs.values().filter(|it| it.entries.iter().any(|it| it.chunk.is_some()));
         kept.any(|log| {
             Part::BOTH.into_iter().any(|part| match self.lanes[part].mode {
-                LaneMode::Linked(_) => log.cursors[part].acked < log.stable,
-                LaneMode::Waiting => true,
-                LaneMode::Bridged(_) | LaneMode::End | LaneMode::Broken => false,
+                SideMode::Linked(_) => log.cursors[part].acked < log.stable,
+                SideMode::Waiting => true,
+                SideMode::Bridged(_) | SideMode::End | SideMode::Broken => false,
             })
         })
     }
@@ -112,7 +112,7 @@ impl ChainLogs {
         let lane = &self.lanes[source];
         if lane.wants_since.is_none() {
             let may_fetch =
-                lane.mode == LaneMode::Waiting || (lane.mode.is_linked() && !lane.is_synced);
+                lane.mode == SideMode::Waiting || (lane.mode.is_linked() && !lane.is_synced);
             return (!may_fetch).then_some(StoredEntry { cause: HoleCause::NotFound, ..entry });
         }
         if log.cursors[source].fetch.is_none() {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     BatchProof, ChainLogs, LocalTime, PlantedFault,
-    lane::{LaneMode, LaneState},
+    lane::{LaneState, SideMode},
     log::{LaneCursor, StoredEntry, Wanted},
     timing::{ACK_INTERVAL, DETOUR_WAIT, REFRESH_INTERVAL},
 };
@@ -34,7 +34,7 @@ const RECEIPTS_MAX: usize = 1 << 18;
 const RECEIPTS_AHEAD_MAX: usize = 256;
 
 impl ChainLogs {
-    pub(crate) fn mode(&self, part: Part) -> LaneMode {
+    pub(crate) fn mode(&self, part: Part) -> SideMode {
         self.lanes[part].mode
     }
 
@@ -42,7 +42,7 @@ impl ChainLogs {
         self.lanes[part].opened_at = self.now;
     }
 
-    pub(super) fn set_modes(&mut self, modes: Sides<LaneMode>) {
+    pub(super) fn set_modes(&mut self, modes: Sides<SideMode>) {
         let mut has_changed = false;
         for part in [Part::Tail, Part::Head] {
             let mode = modes[part];

@@ -17,7 +17,7 @@ const AGE_MAX: u64 = 1 << 40;
 
 /// The state of one side, as far as delivery is concerned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum LaneMode {
+pub(crate) enum SideMode {
     /// A neighbour is expected, so nothing becomes stable.
     #[default]
     Waiting,
@@ -31,7 +31,7 @@ pub(crate) enum LaneMode {
     Broken,
 }
 
-impl LaneMode {
+impl SideMode {
     pub(super) fn has_neighbour(self) -> bool {
         matches!(self, Self::Linked(_) | Self::Bridged(_))
     }
@@ -51,7 +51,7 @@ impl LaneMode {
 /// The pending work of one side.
 #[derive(Debug, Default)]
 pub(super) struct LaneState {
-    pub(super) mode: LaneMode,
+    pub(super) mode: SideMode,
     /// Whether the neighbour's summary has arrived, which says where to continue each log.
     pub(super) is_synced: bool,
     /// When the mode began, and whether the neighbour has been told how old this node was then.
@@ -88,7 +88,7 @@ impl LaneState {
         if cursor.asked.is_some() {
             self.asked.logs.insert(id);
         }
-        if cursor.sent < log.end && !matches!(self.mode, LaneMode::Waiting | LaneMode::End) {
+        if cursor.sent < log.end && !matches!(self.mode, SideMode::Waiting | SideMode::End) {
             self.sendable.logs.insert(id);
         }
     }

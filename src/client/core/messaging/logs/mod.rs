@@ -39,7 +39,7 @@ use self::{
 pub(crate) use self::{
     exchange::ProvenEntry,
     inbox::{Delivery, LogMessage, LogPlace, ReaderState},
-    lane::LaneMode,
+    lane::SideMode,
     log::ENTRY_OVERHEAD_BYTES,
     outbox::WaitingMessage,
     outcome::LossTally,
@@ -190,7 +190,7 @@ impl ChainLogs {
     }
 
     /// Advances the time, notes the state of both sides, and handles the timeouts that are due.
-    pub(crate) fn drive(&mut self, modes: Sides<LaneMode>, now: LocalTime) {
+    pub(crate) fn drive(&mut self, modes: Sides<SideMode>, now: LocalTime) {
         self.set_time(now);
         self.set_links(modes);
         self.signal_busy_reader();
@@ -227,6 +227,6 @@ impl ChainLogs {
     }
 
     fn is_ticking(&self) -> bool {
-        self.lanes.iter().any(|lane| lane.mode.has_neighbour() || lane.mode == LaneMode::Waiting)
+        self.lanes.iter().any(|lane| lane.mode.has_neighbour() || lane.mode == SideMode::Waiting)
     }
 }

@@ -9,7 +9,7 @@ use super::{
     super::trust::Keyring,
     ChainLogs, LocalTime,
     exchange::ProvenEntry,
-    lane::LaneMode,
+    lane::SideMode,
     log::{ENTRY_OVERHEAD_BYTES, StoredEntry},
     outcome::LossTally,
     owed::Claimants,
@@ -277,7 +277,7 @@ impl ChainLogs {
     pub(super) fn expire_own_messages(&mut self) {
         let now = self.now;
         let is_alone =
-            self.lanes.iter().all(|it| matches!(it.mode, LaneMode::End | LaneMode::Broken));
+            self.lanes.iter().all(|it| matches!(it.mode, SideMode::End | SideMode::Broken));
         self.outbox.alone_since = is_alone.then(|| self.outbox.alone_since.unwrap_or(now));
         if self.outbox.alone_since.is_some_and(|since| since + ALONE_LINGER <= now) {
             if self.retention.unstable_bytes > 0 {
@@ -349,11 +349,11 @@ impl ChainLogs {
     fn is_member_catching_up(&self, count: u64) -> bool {
         let log = &self.logs[&self.own];
         let lags = |part: Part| match self.lanes[part].mode {
-            LaneMode::Linked(_) => log.cursors[part].acked.message() < count,
-            LaneMode::Waiting => {
+            SideMode::Linked(_) => log.cursors[part].acked.message() < count,
+            SideMode::Waiting => {
                 self.outbox.shared_until.message() < count || self.outcomes.has_doubt()
             }
-            LaneMode::Bridged(_) | LaneMode::End | LaneMode::Broken => false,
+            SideMode::Bridged(_) | SideMode::End | SideMode::Broken => false,
         };
         log.entries.iter().any(|entry| entry.chunk.is_some())
             && self.now < self.outbox.progress_at + ABSENCE_MAX

@@ -3,7 +3,7 @@
 use super::{
     super::clock::LocalTime,
     ChainLogs,
-    lane::LaneMode,
+    lane::SideMode,
     log::{SenderLog, StoredEntry},
 };
 
@@ -52,6 +52,6 @@ impl ChainLogs {
     }
 
     pub(super) fn has_two_ends(&self) -> bool {
-        self.lanes.iter().all(|lane| lane.mode == LaneMode::End)
+        self.lanes.iter().all(|lane| lane.mode == SideMode::End)
     }
 }

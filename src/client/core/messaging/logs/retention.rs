@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use super::{
     ChainLogs, LocalTime, PlantedFault,
-    lane::LaneMode,
+    lane::SideMode,
     log::{SenderLog, StoredEntry},
     timing::HISTORY_TIME,
 };
@@ -79,7 +79,7 @@ impl ChainLogs {
 
     /// A node that was cut off can look like both ends at once, while its messages are nowhere.
     fn is_end(&self, part: Part) -> bool {
-        self.lanes[part].mode == LaneMode::End
+        self.lanes[part].mode == SideMode::End
             && (self.lanes[part.opposite()].mode.has_neighbour() || self.audience.is_empty())
     }
 

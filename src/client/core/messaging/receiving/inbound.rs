@@ -2,7 +2,7 @@
 //! has to wait holds its sender back.
 
 use super::{
-    Carrier, InboundMessage, ReaderState,
+    InboundMessage, MessageTransport, ReaderState,
     order::{ArrivedMessage, IncomingMessages},
     timing::{HISTORY_TIME, REFRESH_INTERVAL},
 };
@@ -20,37 +20,37 @@ impl IncomingMessages {
     /// Reads a link, and settles its next message if that is complete and in order.
     pub(super) fn settle_next(
         &mut self,
-        net: &mut Carrier,
+        transport: &mut MessageTransport,
         id: LinkId,
         reader: ReaderState,
         channel: &mut dyn FrameChannel,
     ) -> Option<()> {
-        let sender = net.peers.get(id)?.certificate.clone()?;
-        let (is_complete, now) = (self.read_message(net, id, channel)?, net.now());
-        let peer = net.peers.get_mut(id)?;
+        let sender = transport.peers.get(id)?.certificate.clone()?;
+        let (is_complete, now) = (self.read_message(transport, id, channel)?, transport.now());
+        let peer = transport.peers.get_mut(id)?;
         if peer.inbound.acked_at + REFRESH_INTERVAL <= now {
             peer.acknowledge(0, now);
         }
         // The rest of a message is its sender's to bring; a complete one waits for this node.
         let heard_at = if is_complete { now } else { peer.inbound.message.as_ref()?.active_at };
         let message = peer.inbound.message.take_if(|_| is_complete);
-        let order = self.sender_order(net, sender.log);
+        let order = self.sender_order(transport, sender.log);
         order.heard_at = order.heard_at.max(heard_at);
         let (mut message, next) = (message?, order.next);
-        if net.logs.is_receiving
+        if transport.logs.is_receiving
             && next <= message.order.number
-            && (reader == ReaderState::Full || !self.try_overtake(net, &sender, &message))
+            && (reader == ReaderState::Full || !self.try_overtake(transport, &sender, &message))
         {
-            net.peers.get_mut(id)?.inbound.message = Some(message);
+            transport.peers.get_mut(id)?.inbound.message = Some(message);
             return None;
         }
-        let part = Some(net.logs.side_of_link(id, sender.member));
+        let part = Some(transport.logs.side_of_link(id, sender.member));
         let (from, key) = (Some(sender.member), Some(sender.keys.signing));
         let bytes = message.bytes.take().filter(|_| reader == ReaderState::Ready);
         let arrived =
             bytes.map(|bytes| ArrivedMessage { from, key, bytes, part, ..Default::default() });
-        let is_delivered = self.settle_addressed(net, &sender, message.order, arrived);
-        let peer = net.peers.get_mut(id)?;
+        let is_delivered = self.settle_addressed(transport, &sender, message.order, arrived);
+        let peer = transport.peers.get_mut(id)?;
         peer.inbound.next = message.order.number.next();
         peer.acknowledge((!is_delivered).into(), now);
         Some(())
@@ -59,18 +59,18 @@ impl IncomingMessages {
     /// Reads up to the end of a message. Returns whether that is complete, if one has begun.
     fn read_message(
         &mut self,
-        net: &mut Carrier,
+        transport: &mut MessageTransport,
         id: LinkId,
         channel: &mut dyn FrameChannel,
     ) -> Option<bool> {
-        let (now, limit) = (net.now(), net.logs.limits.message);
+        let (now, limit) = (transport.now(), transport.logs.limits.message);
         loop {
-            if net.peers.get(id)?.inbound.message.as_ref().is_some_and(|it| !it.has_turn)
-                && !self.try_take_turn(net, id)?
+            if transport.peers.get(id)?.inbound.message.as_ref().is_some_and(|it| !it.has_turn)
+                && !self.try_take_turn(transport, id)?
             {
                 return Some(false);
             }
-            let slot = &mut net.peers.get_mut(id)?.inbound.message;
+            let slot = &mut transport.peers.get_mut(id)?.inbound.message;
             if slot.as_ref().is_some_and(|message| message.received >= message.length) {
                 return Some(true);
             }
@@ -95,11 +95,11 @@ impl IncomingMessages {
         }
     }
 
-    fn try_take_turn(&mut self, net: &mut Carrier, id: LinkId) -> Option<bool> {
-        let (now, mut taken) = (net.now(), 0);
+    fn try_take_turn(&mut self, transport: &mut MessageTransport, id: LinkId) -> Option<bool> {
+        let (now, mut taken) = (transport.now(), 0);
         let stale = now - HISTORY_TIME;
-        for other in net.peers.ids() {
-            let message = net.peers.get_mut(other)?.inbound.message.as_mut();
+        for other in transport.peers.ids() {
+            let message = transport.peers.get_mut(other)?.inbound.message.as_mut();
             let Some(message) = message.filter(|it| it.has_turn && it.length > LARGE_BYTES_MIN)
             else {
                 continue;
@@ -110,7 +110,7 @@ impl IncomingMessages {
             }
             taken += message.bytes.as_ref().map_or(0, |_| message.length);
         }
-        let message = net.peers.get_mut(id)?.inbound.message.as_mut()?;
+        let message = transport.peers.get_mut(id)?.inbound.message.as_mut()?;
         (message.has_turn, message.active_at) = (taken + message.length <= LARGE_BYTES_MAX, now);
         if let Some(bytes) = message.bytes.as_mut().filter(|_| message.has_turn) {
             bytes.reserve_exact(message.length - bytes.len());

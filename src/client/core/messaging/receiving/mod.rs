@@ -9,11 +9,11 @@ use std::sync::Arc;
 pub(super) use self::order::{ArrivedMessage, IncomingMessages, ReaderEvent};
 use self::order::{Parked, SenderOrder};
 use super::{
-    carrier::{Carrier, InboundMessage},
     clock::LocalTime,
     logs::{Delivery, LogMessage, LogPlace, PlantedFault, ReaderState},
     sending::OVERTAKING_BYTES_MAX,
     timing::{self, ABSENCE_MAX, HISTORY_TIME, TRANSFER_TIME_MAX, TRANSIT_TIME},
+    transport::{InboundMessage, MessageTransport},
     trust::{OpenedEnvelope, SealPurpose},
 };
 use crate::{
@@ -33,17 +33,17 @@ const PARKED_BYTES_MAX: usize = 32 * OVERTAKING_BYTES_MAX as usize;
 
 impl IncomingMessages {
     /// Begins a round of [`Self::poll_arrival`].
-    pub(super) fn begin_arrivals(&mut self, net: &mut Carrier, reader: ReaderState) {
-        self.unread_links = net.peers.ids().into();
-        let held_at = if reader == ReaderState::Ready { self.resumed_at } else { net.now() };
-        self.resumed_at = held_at.max(net.logs.resumed_at());
-        self.expire_barriers(net);
+    pub(super) fn begin_arrivals(&mut self, transport: &mut MessageTransport, reader: ReaderState) {
+        self.unread_links = transport.peers.ids().into();
+        let held_at = if reader == ReaderState::Ready { self.resumed_at } else { transport.now() };
+        self.resumed_at = held_at.max(transport.logs.resumed_at());
+        self.expire_barriers(transport);
     }
 
     /// Returns the next message or gap.
     pub(super) fn poll_arrival(
         &mut self,
-        net: &mut Carrier,
+        transport: &mut MessageTransport,
         reader: ReaderState,
         links: &mut impl FrameLinks,
     ) -> Option<ReaderEvent> {
@@ -56,21 +56,23 @@ impl IncomingMessages {
                     return Some(ReaderEvent::Gap { from, messages });
                 }
             }
-            match net.logs.poll_delivery(reader) {
+            match transport.logs.poll_delivery(reader) {
                 Some((at, Delivery::Message(it))) if it.kind == MessageKind::Sealed => {
-                    self.handle_sealed(net, at, it, reader)
+                    self.handle_sealed(transport, at, it, reader)
                 }
-                Some((at, Delivery::Message(message))) => self.handle_logged(net, at, message),
+                Some((at, Delivery::Message(message))) => {
+                    self.handle_logged(transport, at, message)
+                }
                 Some(((log, count), Delivery::Gap { from, messages, hole_end })) => {
                     // The gap may have held a barrier, or the message that one waits for.
-                    self.sender_order(net, log);
+                    self.sender_order(transport, log);
                     self.release(log, hole_end);
                     self.pass(log, count, Parked::Event(ReaderEvent::Gap { from, messages }));
                 }
                 None => {
                     let id = self.unread_links.pop_front()?;
                     let settled =
-                        links.frames(id).and_then(|it| self.settle_next(net, id, reader, it));
+                        links.frames(id).and_then(|it| self.settle_next(transport, id, reader, it));
                     self.unread_links.extend(settled.map(|()| id));
                 }
             }
@@ -80,23 +82,29 @@ impl IncomingMessages {
     /// Notes that a log's first `count` messages have come hop by hop, or not at all.
     pub(super) fn handle_hop_by_hop(
         &mut self,
-        net: &mut Carrier,
+        transport: &mut MessageTransport,
         log: MessageLogId,
         count: LogLength,
     ) {
-        let sender = self.sender_order(net, log);
+        let sender = self.sender_order(transport, log);
         sender.bridged = sender.bridged.max(count);
     }
 
-    fn handle_logged(&mut self, net: &mut Carrier, (log, count): LogPlace, mut it: LogMessage) {
-        let proof = it.proof.take().filter(|proof| net.keyring.is_fresh(proof.batch.time));
+    fn handle_logged(
+        &mut self,
+        transport: &mut MessageTransport,
+        (log, count): LogPlace,
+        mut it: LogMessage,
+    ) {
+        let proof = it.proof.take().filter(|proof| transport.keyring.is_fresh(proof.batch.time));
         let LogMessage { from, kind, bytes, is_broadcast, part, is_early, .. } = it;
-        let own_key = (log == net.logs.own_log()).then(|| net.keyring.own_key());
+        let own_key = (log == transport.logs.own_log()).then(|| transport.keyring.own_key());
         let key = own_key.or(proof.as_ref().map(|proof| proof.signer.keys.signing));
-        if net.keyring.is_strict && own_key.is_none() && (key.is_none() || !is_broadcast) {
-            return net.logs.refuse(log, count);
+        if transport.keyring.is_strict && own_key.is_none() && (key.is_none() || !is_broadcast) {
+            return transport.logs.refuse(log, count);
         }
-        let (id, since, sender) = (net.logs.id(), net.now(), self.sender_order(net, log));
+        let (id, since, sender) =
+            (transport.logs.id(), transport.now(), self.sender_order(transport, log));
         sender.member = sender.member.or(from);
         if kind != MessageKind::Plain {
             let number = id.and_then(|id| number_in_barrier(&bytes, id));
@@ -112,7 +120,7 @@ impl IncomingMessages {
             let message = ArrivedMessage { from, key, bytes, is_broadcast, part, place, is_early };
             self.pass(log, count, Parked::Event(ReaderEvent::Message(message)));
         } else if count > sender.unowed {
-            net.logs.report_lost(log, count);
+            transport.logs.report_lost(log, count);
         }
         if self.parked_bytes > PARKED_BYTES_MAX {
             self.release(log, LogLength::MAX);
@@ -121,15 +129,16 @@ impl IncomingMessages {
 
     fn handle_sealed(
         &mut self,
-        net: &mut Carrier,
+        transport: &mut MessageTransport,
         at: LogPlace,
         it: LogMessage,
         reader: ReaderState,
     ) {
-        let is_fresh = it.proof.as_ref().is_some_and(|it| net.keyring.is_fresh(it.batch.time));
+        let is_fresh =
+            it.proof.as_ref().is_some_and(|it| transport.keyring.is_fresh(it.batch.time));
         let ((log, count), LogMessage { mut bytes, part, is_owed, .. }) = (at, it);
         if is_envelope_start(&bytes) {
-            self.sender_order(net, log).envelope = Some((LogLength(count.0 + 1), bytes));
+            self.sender_order(transport, log).envelope = Some((LogLength(count.0 + 1), bytes));
             return;
         }
         let start = self.senders.get_mut(&log).and_then(|sender| sender.envelope.take());
@@ -137,47 +146,49 @@ impl IncomingMessages {
             bytes.splice(..0, start);
         }
         let opened =
-            net.keyring.open(SealPurpose::Reliable, bytes).filter(|it| it.sender.log == log);
+            transport.keyring.open(SealPurpose::Reliable, bytes).filter(|it| it.sender.log == log);
         let Some(OpenedEnvelope { sender, header, bytes }) = opened else {
             return if is_owed {
                 self.release(log, count);
-                net.logs.refuse(log, count)
+                transport.logs.refuse(log, count)
             };
         };
         if !is_owed {
-            let state = self.sender_order(net, log);
+            let state = self.sender_order(transport, log);
             state.next = state.next.max(header.order.number.next());
             return self.release(log, LogLength::ZERO);
         }
         // An envelope that has waited for a newcomer is older than its signature.
-        let key = (is_fresh || net.keyring.is_fresh(header.time)).then_some(sender.keys.signing);
-        let order = self.sender_order(net, log);
+        let key =
+            (is_fresh || transport.keyring.is_fresh(header.time)).then_some(sender.keys.signing);
+        let order = self.sender_order(transport, log);
         order.signed_at = order.signed_at.max(Some(header.time));
-        let is_refused = key.is_none() && net.keyring.is_strict || reader != ReaderState::Ready;
-        let is_taken = !is_refused && bytes.len() <= net.logs.limits.message;
+        let is_refused =
+            key.is_none() && transport.keyring.is_strict || reader != ReaderState::Ready;
+        let is_taken = !is_refused && bytes.len() <= transport.logs.limits.message;
         let from = Some(sender.member);
         let message = ArrivedMessage { from, key, bytes, part, ..Default::default() };
-        if !self.settle_addressed(net, &sender, header.order, is_taken.then_some(message)) {
-            net.logs.report_lost(log, count);
+        if !self.settle_addressed(transport, &sender, header.order, is_taken.then_some(message)) {
+            transport.logs.report_lost(log, count);
         }
     }
 
     /// Returns whether the part of the log before a message has arrived, or is now given up.
     fn try_overtake(
         &mut self,
-        net: &mut Carrier,
+        transport: &mut MessageTransport,
         &MemberCertificate { log, member: from, .. }: &MemberCertificate,
         message: &InboundMessage,
     ) -> bool {
         let (now, MessageOrder { number, follows, after, after_age, .. }) =
-            (net.now(), message.order);
+            (transport.now(), message.order);
         let sent_at = message.begun_at.minus_millis(after_age);
-        let active_at = net.logs.appended_at(log).max(self.resumed_at);
+        let active_at = transport.logs.appended_at(log).max(self.resumed_at);
         let is_awaited = now < sent_at + HISTORY_TIME
             || now < active_at.max(message.active_at) + LINK_DELIVERY_TIMEOUT;
-        let (passed, sender) = (net.logs.passed(log), self.sender_order(net, log));
+        let (passed, sender) = (transport.logs.passed(log), self.sender_order(transport, log));
         let passed = passed.max(sender.bridged).max(sender.overtaken);
-        if after <= passed || net.logs.is_planted(PlantedFault::NoWaitForLog) {
+        if after <= passed || transport.logs.is_planted(PlantedFault::NoWaitForLog) {
             return true;
         } else if sent_at < LocalTime::START {
             // A log that has had nothing for this node may never reach it.
@@ -190,7 +201,7 @@ impl IncomingMessages {
         sender.overtaken = after;
         self.release(log, follows);
         self.add_gap(log, Some(from), after.0 - passed.0);
-        let sender = self.sender_order(net, log);
+        let sender = self.sender_order(transport, log);
         if sender.next < number {
             sender.lose_until(number);
         }
@@ -201,14 +212,15 @@ impl IncomingMessages {
     /// All that its sender has sent before has arrived by now, or never will.
     fn settle_addressed(
         &mut self,
-        net: &mut Carrier,
+        transport: &mut MessageTransport,
         sender: &MemberCertificate,
         order: MessageOrder,
         message: Option<ArrivedMessage>,
     ) -> bool {
-        let (log, from, is_receiving) = (sender.log, Some(sender.member), net.logs.is_receiving);
+        let (log, from, is_receiving) =
+            (sender.log, Some(sender.member), transport.logs.is_receiving);
         self.release(log, order.follows);
-        let state = self.sender_order(net, log);
+        let state = self.sender_order(transport, log);
         state.member = from;
         if order.number < state.next {
             return !state.lost.contains(&order.number);
@@ -230,21 +242,23 @@ impl IncomingMessages {
     }
 
     /// Gives up the addressed messages of processes that have ended, or have been silent too long.
-    fn expire_barriers(&mut self, net: &mut Carrier) {
-        let now = net.now();
+    fn expire_barriers(&mut self, transport: &mut MessageTransport) {
+        let now = transport.now();
         for log in Vec::from_iter(self.parking.iter().copied()) {
             while let sender = &self.senders[&log]
                 && let Some(&(count, Parked::Barrier { since, ref signer, .. })) =
                     sender.parked.front()
             {
                 // The log may yet bring the message.
-                let appended_at = net.logs.appended_at(log).clamp(since, since + TRANSFER_TIME_MAX);
+                let appended_at =
+                    transport.logs.appended_at(log).clamp(since, since + TRANSFER_TIME_MAX);
                 let heard_at = appended_at.max(sender.heard_at).max(self.resumed_at);
                 // The sender may have fallen silent long before the barrier got here.
-                let is_absent = net.logs.newest_date(log).max(sender.heard_at) + ABSENCE_MAX <= now;
+                let is_absent =
+                    transport.logs.newest_date(log).max(sender.heard_at) + ABSENCE_MAX <= now;
                 let signer = signer.clone().filter(|_| heard_at + TRANSIT_TIME <= now);
-                let has_ended = signer.is_some_and(|it| is_absent || net.has_ended(&it));
-                if now < heard_at + ABSENCE_MAX && !(has_ended && net.logs.has_all_of(log)) {
+                let has_ended = signer.is_some_and(|it| is_absent || transport.has_ended(&it));
+                if now < heard_at + ABSENCE_MAX && !(has_ended && transport.logs.has_all_of(log)) {
                     break;
                 }
                 tracing::debug!(?log, has_ended, "gave up the message before a barrier");
@@ -253,13 +267,18 @@ impl IncomingMessages {
         }
     }
 
-    pub(super) fn is_ordering(&self, net: &Carrier) -> bool {
-        !self.parking.is_empty() || net.peers.iter().any(|peer| peer.inbound.message.is_some())
+    pub(super) fn is_ordering(&self, transport: &MessageTransport) -> bool {
+        !self.parking.is_empty()
+            || transport.peers.iter().any(|peer| peer.inbound.message.is_some())
     }
 
     /// Returns the state of a sender, which is created if it is unknown.
-    fn sender_order(&mut self, net: &mut Carrier, log: MessageLogId) -> &mut SenderOrder {
-        let now = net.now();
+    fn sender_order(
+        &mut self,
+        transport: &mut MessageTransport,
+        log: MessageLogId,
+    ) -> &mut SenderOrder {
+        let now = transport.now();
         if self.senders.len() >= SENDERS_MAX
             && !self.senders.contains_key(&log)
             && let Some((&idlest, _)) = self.senders.iter().min_by_key(|(_, it)| it.active_at)
@@ -267,7 +286,7 @@ impl IncomingMessages {
             self.release(idlest, LogLength::MAX);
             self.gaps.remove(&idlest);
             let signed_at = self.senders.remove(&idlest).and_then(|sender| sender.signed_at);
-            signed_at.into_iter().for_each(|time| net.keyring.forget_until(time, now));
+            signed_at.into_iter().for_each(|time| transport.keyring.forget_until(time, now));
         }
         let sender = self.senders.entry(log).or_default();
         sender.active_at = now;

@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 
 use super::{
     super::{
-        carrier::{Carrier, Keying},
         clock::LocalTime,
         logs::{ChainLogs, WaitingMessage},
         timing::{ABSENCE_MAX, DETOUR_WAIT},
+        transport::{Keying, MessageTransport},
         trust::SealPurpose,
     },
     OutgoingMessages,
@@ -91,27 +91,31 @@ impl AddresseeQueue {
 }
 
 impl OutgoingMessages {
-    pub(crate) fn route_all(&mut self, net: &mut Carrier, links: &mut impl FrameLinks) {
+    pub(crate) fn route_all(
+        &mut self,
+        transport: &mut MessageTransport,
+        links: &mut impl FrameLinks,
+    ) {
         for member in Vec::from_iter(self.active.iter().copied()) {
-            self.route(net, member, links);
+            self.route(transport, member, links);
         }
     }
 
     /// Chooses the link for a member's messages, or moves them to the log as far as it has room.
     pub(super) fn route(
         &mut self,
-        net: &mut Carrier,
+        transport: &mut MessageTransport,
         member: MemberId,
         links: &mut impl FrameLinks,
     ) {
-        let link = self.choose_link(net, member);
-        let keying = if link.is_some() { Keying::Sealed } else { net.keying(member) };
+        let link = self.choose_link(transport, member);
+        let keying = if link.is_some() { Keying::Sealed } else { transport.keying(member) };
         let is_neighbour = link.is_some_and(|link| link.id != LinkId::Member(member));
         let may_link = matches!(keying, Keying::Sealed | Keying::Unknown(_)) && !is_neighbour;
-        let (is_linking, now) = (may_link && links.want(member), net.now());
+        let (is_linking, now) = (may_link && links.want(member), transport.now());
         while let Some(queue) = self.addressees.get_mut(&member) {
-            queue.may_go_plain =
-                matches!(keying, Keying::Plain | Keying::Unknown(_)) && !net.keyring.is_strict;
+            queue.may_go_plain = matches!(keying, Keying::Plain | Keying::Unknown(_))
+                && !transport.keyring.is_strict;
             queue.wake_at = None;
             let Some(AddressedMessage { message, .. }) = queue.messages.front() else { return };
             let patient_until = message.since + DETOUR_WAIT;
@@ -121,17 +125,21 @@ impl OutgoingMessages {
             } else if link.is_none() && is_linking && is_large && now < patient_until {
                 queue.wake_at = Some(patient_until);
             }
-            if link.is_some() || queue.wake_at.is_some() || !net.logs.has_capacity() {
+            if link.is_some() || queue.wake_at.is_some() || !transport.logs.has_capacity() {
                 return;
             }
             queue.chain_bytes = queue.chain_bytes.saturating_add(message.bytes.len());
-            self.send_oldest_by_chain(net, member, keying);
+            self.send_oldest_by_chain(transport, member, keying);
         }
     }
 
     /// Keeps a link for as long as it has messages in flight, because two would reorder them.
-    fn choose_link(&mut self, net: &mut Carrier, member: MemberId) -> Option<OpenLink> {
-        let (now, resumed_at) = (net.now(), net.logs.resumed_at());
+    fn choose_link(
+        &mut self,
+        transport: &mut MessageTransport,
+        member: MemberId,
+    ) -> Option<OpenLink> {
+        let (now, resumed_at) = (transport.now(), transport.logs.resumed_at());
         let queue = self.addressees.get_mut(&member)?;
         let current =
             queue.link.filter(|_| (queue.sent, queue.offset) != (0, 0)).map(|it| it.serial);
@@ -139,11 +147,12 @@ impl OutgoingMessages {
             tracing::info!(target: LOG_TARGET, %member, "its link has stalled");
             queue.stalled = current;
         }
-        let usable = || net.peers.links_to(member).filter(|it| Some(it.serial) != queue.stalled);
+        let usable =
+            || transport.peers.links_to(member).filter(|it| Some(it.serial) != queue.stalled);
         let kept = usable().find(|link| Some(link.serial) == current);
         // What may predate the process at the other end takes the log, where its date decides.
         let oldest = queue.messages.front().map(|it| it.message.since);
-        let started_by = |link: &OpenLink| Some(net.peers.get(link.id)?.clock?.started_by);
+        let started_by = |link: &OpenLink| Some(transport.peers.get(link.id)?.clock?.started_by);
         queue.link = kept.or_else(|| usable().find(|link| started_by(link) <= oldest));
         if kept.is_none() {
             (queue.sent, queue.offset, queue.progress_at) = (0, 0, now);
@@ -154,47 +163,62 @@ impl OutgoingMessages {
         queue.link
     }
 
-    fn send_oldest_by_chain(&mut self, net: &mut Carrier, member: MemberId, keying: Keying) {
-        let (queue, now) = (&self.addressees[&member], net.now());
-        let order = queue.order_of(&queue.messages[0], &net.logs);
+    fn send_oldest_by_chain(
+        &mut self,
+        transport: &mut MessageTransport,
+        member: MemberId,
+        keying: Keying,
+    ) {
+        let (queue, now) = (&self.addressees[&member], transport.now());
+        let order = queue.order_of(&queue.messages[0], &transport.logs);
         let is_named = Some(order.number) <= queue.named;
         let Some(AddressedMessage { message, .. }) = self.take_oldest(member) else { return };
         let notice = WaitingMessage { to: None, bytes: Vec::new(), is_auxiliary: true, ..message };
-        if message.to == net.logs.id() {
-            return net.logs.send(message);
+        if message.to == transport.logs.id() {
+            return transport.logs.send(message);
         }
         // Without an envelope the addressee does not learn the number, which it may be waiting for.
         let is_withdrawn = match keying {
-            Keying::Plain if net.keyring.is_strict => {
+            Keying::Plain if transport.keyring.is_strict => {
                 tracing::warn!(
                     target: LOG_TARGET,
                     %member, "dropped a message, because its addressee has no key"
                 );
-                net.logs.losses().lost += 1;
+                transport.logs.losses().lost += 1;
                 true
             }
             Keying::Plain => {
-                net.logs.send(message);
+                transport.logs.send(message);
                 is_named
             }
             Keying::Sealed | Keying::Gone | Keying::Unknown(_) => {
-                let sealed =
-                    net.keyring.seal(member, SealPurpose::Reliable, order, &message.bytes, now);
+                let sealed = transport.keyring.seal(
+                    member,
+                    SealPurpose::Reliable,
+                    order,
+                    &message.bytes,
+                    now,
+                );
                 let is_empty = sealed.is_none();
                 // An empty envelope finds out what has become of a member, and shows nothing.
                 let (kind, mut bytes) = (MessageKind::Sealed, sealed.unwrap_or_default());
                 if let Some(bytes) = split_envelope(&mut bytes) {
-                    net.logs.send(WaitingMessage { kind, bytes, is_auxiliary: true, ..message });
+                    transport.logs.send(WaitingMessage {
+                        kind,
+                        bytes,
+                        is_auxiliary: true,
+                        ..message
+                    });
                 }
-                net.logs.send(WaitingMessage { kind, bytes, ..message });
+                transport.logs.send(WaitingMessage { kind, bytes, ..message });
                 is_named && is_empty
             }
         };
         if is_withdrawn {
             let (kind, bytes) = (MessageKind::Barrier, encode_withdrawal(member, order.number));
-            net.logs.send(WaitingMessage { kind, bytes, ..notice });
+            transport.logs.send(WaitingMessage { kind, bytes, ..notice });
         }
-        let count = self.note_logged(net, order.number);
+        let count = self.note_logged(transport, order.number);
         self.addressees.entry(member).and_modify(|queue| queue.after = count);
     }
 
@@ -212,19 +236,28 @@ impl OutgoingMessages {
     }
 
     /// Hands each addressee's link as much as it takes.
-    pub(crate) fn send_addressed(&mut self, net: &mut Carrier, links: &mut impl FrameLinks) {
+    pub(crate) fn send_addressed(
+        &mut self,
+        transport: &mut MessageTransport,
+        links: &mut impl FrameLinks,
+    ) {
         for member in &self.active {
             if let Some(queue) = self.addressees.get_mut(member)
                 && let Some(channel) = queue.link.and_then(|link| links.frames(link.id))
             {
-                channel.send(OutStream::Direct, &mut |out| queue.write_next(&net.logs, out));
+                channel.send(OutStream::Direct, &mut |out| queue.write_next(&transport.logs, out));
             }
         }
     }
 
-    pub(crate) fn handle_ack(&mut self, net: &mut Carrier, id: LinkId, ack: DirectAck) {
-        let Some(peer) = net.peers.get(id) else { return };
-        let (Some(member), serial, now) = (peer.member(), peer.link.serial, net.now()) else {
+    pub(crate) fn handle_ack(
+        &mut self,
+        transport: &mut MessageTransport,
+        id: LinkId,
+        ack: DirectAck,
+    ) {
+        let Some(peer) = transport.peers.get(id) else { return };
+        let (Some(member), serial, now) = (peer.member(), peer.link.serial, transport.now()) else {
             return;
         };
         let Some(queue) = self.addressees.get_mut(&member) else { return };
@@ -235,6 +268,6 @@ impl OutgoingMessages {
         let settled =
             queue.messages.range(..queue.sent).take_while(|it| it.number < ack.next).count();
         (0..settled).for_each(|_| _ = self.take_oldest(member));
-        net.logs.losses().lost += ack.lost.min(settled as u64);
+        transport.logs.losses().lost += ack.lost.min(settled as u64);
     }
 }

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use self::addressee::{AddressedMessage, AddresseeQueue};
 use super::{
-    carrier::Carrier,
     clock::LocalTime,
     logs::{PlantedFault, WaitingMessage},
+    transport::MessageTransport,
 };
 use crate::{
     base::ids::MemberId,
@@ -126,67 +126,71 @@ impl OutgoingMessages {
     /// Accepts a message for one member, or for all.
     pub(super) fn accept(
         &mut self,
-        net: &mut Carrier,
+        transport: &mut MessageTransport,
         to: Option<MemberId>,
         bytes: Vec<u8>,
         links: &mut impl FrameLinks,
     ) {
-        let message = net.logs.accept(to.map(|to| to.min(ADDRESSEE_MAX)), bytes);
+        let message = transport.logs.accept(to.map(|to| to.min(ADDRESSEE_MAX)), bytes);
         self.waiting_bytes += message.cost();
         self.waiting.push_back(message);
-        self.dispatch(net, links);
+        self.dispatch(transport, links);
     }
 
-    pub(super) fn dispatch(&mut self, net: &mut Carrier, links: &mut impl FrameLinks) {
-        while self.waiting.front().is_some_and(|next| self.may_dispatch(net, next))
+    pub(super) fn dispatch(
+        &mut self,
+        transport: &mut MessageTransport,
+        links: &mut impl FrameLinks,
+    ) {
+        while self.waiting.front().is_some_and(|next| self.may_dispatch(transport, next))
             && let Some(message) = self.waiting.pop_front()
         {
             self.waiting_bytes -= message.cost();
             match message.to {
-                None => self.broadcast(net, message),
+                None => self.broadcast(transport, message),
                 Some(to) => {
                     self.queue(to, message);
-                    self.route(net, to, links);
+                    self.route(transport, to, links);
                 }
             }
             self.dispatched = self.dispatched.next();
         }
     }
 
-    fn may_dispatch(&self, net: &Carrier, message: &WaitingMessage) -> bool {
+    fn may_dispatch(&self, transport: &MessageTransport, message: &WaitingMessage) -> bool {
         match message.to {
             None => {
                 let total = self.broadcast_bytes + message.cost() as u64;
                 let is_close =
                     |it: &AddressedMessage| total - it.broadcast_bytes <= OVERTAKING_BYTES_MAX;
                 // An addressee without a key knows no barrier, so the log must have the order.
-                net.logs.has_capacity()
+                transport.logs.has_capacity()
                     && self.oldest_messages().all(is_close)
                     && self.active_queues().all(|queue| !queue.may_go_plain)
             }
-            to if to == net.logs.id() => net.logs.has_capacity(),
+            to if to == transport.logs.id() => transport.logs.has_capacity(),
             Some(to) => self.has_room_for(to, message.bytes.len()),
         }
     }
 
-    fn broadcast(&mut self, net: &mut Carrier, message: WaitingMessage) {
+    fn broadcast(&mut self, transport: &mut MessageTransport, message: WaitingMessage) {
         let named = self.name_unsettled();
-        if !named.is_empty() && !net.logs.is_planted(PlantedFault::NoBarrier) {
+        if !named.is_empty() && !transport.logs.is_planted(PlantedFault::NoBarrier) {
             let (kind, bytes) = (MessageKind::Barrier, encode_barrier(&named));
-            net.logs.send(WaitingMessage { kind, bytes, is_auxiliary: true, ..message });
+            transport.logs.send(WaitingMessage { kind, bytes, is_auxiliary: true, ..message });
         }
         self.broadcast_bytes += message.cost() as u64;
-        net.logs.send(message);
-        self.broadcast_count = self.note_logged(net, self.dispatched);
+        transport.logs.send(message);
+        self.broadcast_count = self.note_logged(transport, self.dispatched);
     }
 
     /// Notes that a message has been passed to the log, and returns the length of that.
-    fn note_logged(&mut self, net: &Carrier, number: MessageNumber) -> LogLength {
-        let (logged, count) = (&mut self.logged, net.logs.accepted());
+    fn note_logged(&mut self, transport: &MessageTransport, number: MessageNumber) -> LogLength {
+        let (logged, count) = (&mut self.logged, transport.logs.accepted());
         // A flush of a later message includes this one.
         while logged.pop_back_if(|(later, _)| *later > number).is_some() {}
         logged.push_back((number, count));
-        while logged.get(1).is_some_and(|(_, count)| *count <= net.logs.stable_count()) {
+        while logged.get(1).is_some_and(|(_, count)| *count <= transport.logs.stable_count()) {
             logged.pop_front();
         }
         count
@@ -207,35 +211,36 @@ impl OutgoingMessages {
     }
 
     /// Returns whether the fate of the first `count` messages is known.
-    pub(super) fn try_flush(&mut self, net: &mut Carrier, count: u64) -> bool {
+    pub(super) fn try_flush(&mut self, transport: &mut MessageTransport, count: u64) -> bool {
         let (logged, count) = (&self.logged, MessageNumber(count));
         let last = logged.partition_point(|(number, _)| *number < count).checked_sub(1);
         // If its messages are no longer listed, they are stable, and so is the first that is.
-        let stable =
-            logged.front().map_or(LogLength::ZERO, |(_, end)| net.logs.stable_count().min(*end));
+        let stable = logged
+            .front()
+            .map_or(LogLength::ZERO, |(_, end)| transport.logs.stable_count().min(*end));
         let end = last.map_or(stable, |last| logged[last].1);
-        count <= self.left_queues() && net.logs.try_flush(end)
+        count <= self.left_queues() && transport.logs.try_flush(end)
     }
 
     /// Returns whether a node that leaves has nothing left to wait for.
-    pub(super) fn try_drain(&mut self, net: &mut Carrier) -> bool {
-        self.try_flush(net, self.accepted()) && !net.logs.owes_receipt()
+    pub(super) fn try_drain(&mut self, transport: &mut MessageTransport) -> bool {
+        self.try_flush(transport, self.accepted()) && !transport.logs.owes_receipt()
     }
 
     /// Gives up all that is unsettled, because the node has ended.
-    pub(super) fn abandon(&mut self, net: &mut Carrier) {
+    pub(super) fn abandon(&mut self, transport: &mut MessageTransport) {
         for (to, queue) in std::mem::take(&mut self.addressees) {
-            (0..queue.sent).for_each(|_| net.logs.losses().add_unmet(to));
-            net.logs.losses().lost += (queue.messages.len() - queue.sent) as u64;
+            (0..queue.sent).for_each(|_| transport.logs.losses().add_unmet(to));
+            transport.logs.losses().lost += (queue.messages.len() - queue.sent) as u64;
         }
         (self.dispatched, self.waiting_bytes) = (MessageNumber(self.accepted()), 0);
         (self.active, self.addressed_bytes) = Default::default();
         for message in std::mem::take(&mut self.waiting) {
             match message.to {
-                None => net.logs.send(message),
-                Some(_) => net.logs.losses().lost += 1,
+                None => transport.logs.send(message),
+                Some(_) => transport.logs.losses().lost += 1,
             }
         }
-        net.logs.abandon();
+        transport.logs.abandon();
     }
 }

@@ -124,7 +124,8 @@ fn no_forgery_is_verified_and_strict_mode_delivers_none() {
             "seed {seed}"
         );
         forgeries += world.ledger.unverified;
-        rejected += world.nodes.iter().map(|node| node.engine.net.keyring.rejected()).sum::<u64>();
+        rejected +=
+            world.nodes.iter().map(|node| node.engine.transport.keyring.rejected()).sum::<u64>();
     }
     assert!(forgeries > seeds && rejected > seeds, "{forgeries} unverified, {rejected} rejected");
 }

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::{
     super::{
-        courier::Courier,
         logs::LossTally,
         receiving::{ArrivedMessage, ReaderEvent},
+        reliable::ReliableDelivery,
     },
     world::{SECOND, TICK},
 };
@@ -208,20 +208,20 @@ impl Ledger {
     }
 
     /// Takes a node's losses, and checks its memory.
-    pub(super) fn observe(&mut self, node: usize, engine: &mut Courier) {
-        let (record, usage) = (&mut self.nodes[node], engine.net.logs.usage());
-        record.losses.add(std::mem::take(engine.net.logs.losses()));
-        let mark = (engine.sending.left_queues().0 as usize, engine.net.logs.accepted().0);
+    pub(super) fn observe(&mut self, node: usize, engine: &mut ReliableDelivery) {
+        let (record, usage) = (&mut self.nodes[node], engine.transport.logs.usage());
+        record.losses.add(std::mem::take(engine.transport.logs.losses()));
+        let mark = (engine.sending.left_queues().0 as usize, engine.transport.logs.accepted().0);
         if record.settling.back().map_or(record.settled, |last| last.0) < mark.0 {
             record.settling.push_back(mark);
         }
         while let Some((count, _)) =
-            record.settling.pop_front_if(|(_, end)| *end <= engine.net.logs.stable_count().0)
+            record.settling.pop_front_if(|(_, end)| *end <= engine.transport.logs.stable_count().0)
         {
             record.settled = count;
         }
         record.partial_bytes_max = record.partial_bytes_max.max(usage[2]);
-        record.has_doubt = engine.net.logs.has_doubt();
+        record.has_doubt = engine.transport.logs.has_doubt();
         engine.check_invariants();
     }
 

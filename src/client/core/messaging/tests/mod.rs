@@ -239,7 +239,7 @@ fn a_sender_learns_why_a_message_was_not_delivered() {
     (0..1000).for_each(|_| assert!(world.send(0, None, 8), "a node that is alone never blocks"));
     world.settle();
     assert_eq!(world.ledger.nodes[0].losses, LossTally { alone: 1000, ..LossTally::default() });
-    assert_eq!(world.nodes[0].engine.net.logs.usage()[1], ENTRY_OVERHEAD_BYTES);
+    assert_eq!(world.nodes[0].engine.transport.logs.usage()[1], ENTRY_OVERHEAD_BYTES);
 
     let mut world = linked_chain(3, TIGHT);
     world.send(0, Some(9), 8);
@@ -256,7 +256,7 @@ fn a_sender_learns_why_a_message_was_not_delivered() {
 #[ignore = "slow"]
 fn a_neighbour_that_invents_logs_fills_no_memory() {
     let mut world = linked_chain(2, TIGHT);
-    let engine = &mut world.nodes[0].engine.net.logs;
+    let engine = &mut world.nodes[0].engine.transport.logs;
     for log in 0..5000 {
         let start = crate::wire::multicast::LogOffset::default();
         let (log, span) = (MessageLogId(log), start..start.next_message());

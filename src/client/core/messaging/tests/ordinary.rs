@@ -97,7 +97,7 @@ fn a_message_for_an_absent_member_is_unconfirmed_until_it_arrives() {
         assert_eq!(world.ledger.nodes[0].losses, open);
         let notice =
             crate::client::NodeEvent::Unreached { to: MemberId(1), messages: 1, is_final: false };
-        assert_eq!(world.nodes[0].engine.net.logs.poll_unreached(), Some(notice));
+        assert_eq!(world.nodes[0].engine.transport.logs.poll_unreached(), Some(notice));
         // This one has arrived by the next flush.
         world.send(0, Some(1), 8);
         world.pass(15 * SECOND);
@@ -177,7 +177,7 @@ fn a_slow_reader_raises_no_alarm() {
 #[test]
 fn a_node_that_takes_no_messages_holds_nobody_up() {
     let mut world = chain(3);
-    world.nodes[1].engine.net.logs.is_receiving = false;
+    world.nodes[1].engine.transport.logs.is_receiving = false;
     world.nodes[1].busy = world.tick..u64::MAX;
     world.send(0, None, 8);
     assert!(flush(&mut world, 0) < SECOND);

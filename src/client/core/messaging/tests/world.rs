@@ -9,9 +9,9 @@ use std::{
 
 use super::{
     super::{
-        courier::Courier,
-        logs::{LaneMode, LogLimits, PlantedFault, ReaderState},
+        logs::{LogLimits, PlantedFault, ReaderState, SideMode},
         receiving::ReaderEvent,
+        reliable::ReliableDelivery,
     },
     forger::Forger,
     ledger::Ledger,
@@ -46,7 +46,7 @@ const QUEUE_BYTES: usize = 1 << 20;
 
 #[derive(Default)]
 struct SimSide {
-    mode: LaneMode,
+    mode: SideMode,
     /// When the mode last changed, and when the service's next update arrives.
     since: u64,
     update_at: u64,
@@ -70,7 +70,7 @@ pub(super) enum Life {
 }
 
 pub(super) struct SimNode {
-    pub(super) engine: Courier,
+    pub(super) engine: ReliableDelivery,
     sides: Sides<SimSide>,
     links: SimLinks,
     pub(super) life: Life,
@@ -90,14 +90,14 @@ pub(super) struct SimNode {
     pub(super) busy: std::ops::Range<u64>,
 }
 
-impl Courier {
+impl ReliableDelivery {
     pub(super) fn try_flush(&mut self, count: u64) -> bool {
-        self.sending.try_flush(&mut self.net, count)
+        self.sending.try_flush(&mut self.transport, count)
     }
 }
 
 impl SimNode {
-    fn modes(&self) -> Sides<LaneMode> {
+    fn modes(&self) -> Sides<SideMode> {
         Sides(PARTS.map(|part| self.sides[part].mode))
     }
 }
@@ -161,10 +161,10 @@ impl World {
         let certified = self.service.join(since, has_answers.then_some(keys.public), now);
         let chance = Mutex::new(Chance::from_seed(self.chance.next()));
         let rng = Arc::new(move || chance.lock().unwrap().next().into());
-        let mut engine = Courier::new(keys, self.is_strict, rng, now);
-        (engine.net.logs.limits, engine.net.logs.planted) = (self.limits, self.planted);
+        let mut engine = ReliableDelivery::new(keys, self.is_strict, rng, now);
+        (engine.transport.logs.limits, engine.transport.logs.planted) = (self.limits, self.planted);
         engine.handle_welcome(Some(MemberId(node as u64)), has_answers, certified);
-        self.ledger.join(has_answers, engine.net.keyring.own_key());
+        self.ledger.join(has_answers, engine.transport.keyring.own_key());
         self.nodes.push(SimNode {
             engine,
             sides: Sides(PARTS.map(|_| SimSide { since, ..SimSide::default() })),
@@ -189,7 +189,12 @@ impl World {
         if is_accepted {
             let bytes = self.ledger.send(node, to, length);
             engine.set_time(now);
-            engine.sending.accept(&mut engine.net, to.map(|to| MemberId(to as u64)), bytes, links);
+            engine.sending.accept(
+                &mut engine.transport,
+                to.map(|to| MemberId(to as u64)),
+                bytes,
+                links,
+            );
         }
         is_accepted
     }
@@ -234,7 +239,7 @@ impl World {
         let id = id.into();
         if self.nodes[node].links.ends.remove(&id).is_some() {
             if let LinkId::Neighbour(part) = id {
-                self.set_mode(node, part, LaneMode::Waiting);
+                self.set_mode(node, part, SideMode::Waiting);
             }
             // As in a real node, whose next link takes several turns to come up.
             let (now, node) = (self.now(node), &mut self.nodes[node]);
@@ -243,7 +248,7 @@ impl World {
         }
     }
 
-    fn set_mode(&mut self, node: usize, part: Part, mode: LaneMode) {
+    fn set_mode(&mut self, node: usize, part: Part, mode: SideMode) {
         let (delay, side) = (self.chance.between(1, 10), &mut self.nodes[node].sides[part]);
         (side.mode, side.since, side.update_at) = (mode, self.tick, self.tick + delay);
     }
@@ -328,7 +333,7 @@ impl World {
         let (has_service, has_relay) = (self.service.is_up(), tick >= self.relay_down_until);
         let SimNode { engine, sides, links, .. } = &mut self.nodes[node];
         if has_service && std::mem::replace(&mut sides[part].introduced, wanted) != wanted {
-            engine.net.logs.handle_link_update();
+            engine.transport.logs.handle_link_update();
         }
         if let Some(peer) = links.ends.get(&part.into()).map(|link| link.peer) {
             if self.has_timed_out(node, part.into()) || (has_service && wanted != Some(peer)) {
@@ -337,15 +342,15 @@ impl World {
             return;
         }
         let SimSide { mode, since, update_at, .. } = self.nodes[node].sides[part];
-        if mode == LaneMode::Waiting && since + 15 * SECOND <= tick {
-            return self.set_mode(node, part, LaneMode::Broken);
+        if mode == SideMode::Waiting && since + 15 * SECOND <= tick {
+            return self.set_mode(node, part, SideMode::Broken);
         }
         if !has_service || tick < update_at || self.chance.between(0, 2) > 0 {
             return;
         }
         match wanted {
-            None if mode != LaneMode::End => self.set_mode(node, part, LaneMode::End),
-            Some(_) if mode == LaneMode::End => self.set_mode(node, part, LaneMode::Waiting),
+            None if mode != SideMode::End => self.set_mode(node, part, SideMode::End),
+            Some(_) if mode == SideMode::End => self.set_mode(node, part, SideMode::Waiting),
             Some(peer) if has_relay && self.is_running(peer) => self.try_link(node, part, peer),
             Some(_) | None => {}
         }
@@ -353,17 +358,17 @@ impl World {
 
     fn try_link(&mut self, node: usize, part: Part, peer: usize) {
         let far = &self.nodes[peer].sides[part.opposite()];
-        if matches!(far.mode, LaneMode::Linked(_) | LaneMode::End) || far.update_at > self.tick {
+        if matches!(far.mode, SideMode::Linked(_) | SideMode::End) || far.update_at > self.tick {
             return;
         }
         for (node, part) in [(node, part), (peer, part.opposite())] {
             let (now, engine) = (self.now(node), &mut self.nodes[node].engine);
             engine.set_time(now);
-            engine.net.logs.handle_link_opened(part);
+            engine.transport.logs.handle_link_opened(part);
         }
         self.open([(node, part.into()), (peer, part.opposite().into())], false);
-        self.set_mode(node, part, LaneMode::Linked(Some(MemberId(peer as u64))));
-        self.set_mode(peer, part.opposite(), LaneMode::Linked(Some(MemberId(node as u64))));
+        self.set_mode(node, part, SideMode::Linked(Some(MemberId(peer as u64))));
+        self.set_mode(peer, part.opposite(), SideMode::Linked(Some(MemberId(node as u64))));
         // A newcomer holds up acknowledgements from when it is linked with the rest.
         let ledger = &mut self.ledger.nodes;
         let first = self.service.order[0];
@@ -376,7 +381,7 @@ impl World {
         let has_direct_stream = !self.nodes[first.0].is_older && !self.nodes[second.0].is_older;
         for ((node, id), (peer, _)) in [(first, second), (second, first)] {
             let (serial, key, path) =
-                (self.links, self.nodes[peer].engine.net.keyring.own_key(), LinkPath::Direct);
+                (self.links, self.nodes[peer].engine.transport.keyring.own_key(), LinkPath::Direct);
             let link = OpenLink { id, serial, key, path, is_shortcut, has_direct_stream };
             self.nodes[node].links.ends.insert(id, SimLink::new(link, peer, self.tick));
         }
@@ -399,8 +404,9 @@ impl World {
 
     /// Opens a further link if both can have one. It replaces any that either still has.
     pub(super) fn link_members(&mut self, node: usize, peer: usize, is_shortcut: bool) {
-        let can_link =
-            |it: usize| self.is_running(it) && self.nodes[it].engine.net.keyring.own().is_some();
+        let can_link = |it: usize| {
+            self.is_running(it) && self.nodes[it].engine.transport.keyring.own().is_some()
+        };
         let has_path =
             self.has_member_links && self.service.is_up() && self.tick >= self.relay_down_until;
         if has_path && node != peer && can_link(node) && can_link(peer) {
@@ -415,10 +421,10 @@ impl World {
         this.engine.drive(this.modes(), now);
         let SimNode { engine, links, busy, answer, keys, pace, unread, .. } = this;
         if let Some((_, reply)) = answer.take_if(|(at, _)| *at <= tick) {
-            engine.net.logs.handle_answer(reply);
+            engine.transport.logs.handle_answer(reply);
         }
         while let Some((_, member, answer)) = keys.pop_front_if(|(at, ..)| *at <= tick) {
-            engine.net.handle_key(member, answer);
+            engine.transport.handle_key(member, answer);
         }
         let readable_until = if tick >= self.relay_down_until { tick } else { 0 };
         links.ends.values_mut().for_each(|end| end.tick = readable_until);
@@ -431,9 +437,9 @@ impl World {
             _ if tick < busy.start + 8 * SECOND => ReaderState::Full,
             _ => ReaderState::Stalled,
         };
-        engine.receiving.begin_arrivals(&mut engine.net, reader(unread_bytes));
+        engine.receiving.begin_arrivals(&mut engine.transport, reader(unread_bytes));
         while let Some(arrival) =
-            engine.receiving.poll_arrival(&mut engine.net, reader(unread_bytes), links)
+            engine.receiving.poll_arrival(&mut engine.transport, reader(unread_bytes), links)
         {
             if let ReaderEvent::Message(message) = &arrival {
                 unread.push_back(message.bytes.len());
@@ -442,20 +448,20 @@ impl World {
             self.ledger.deliver(node, &arrival);
         }
         engine.admit(links);
-        if let Some(request) = engine.net.logs.poll_question() {
+        if let Some(request) = engine.transport.logs.poll_question() {
             let reply = self.service.is_up().then(|| self.service.answer(node, request));
             *answer = Some((tick + self.chance.between(1, 3), reply));
         }
         if self.service.is_up() {
-            let asked = engine.net.poll_key_request().unwrap_or_default().into_iter();
+            let asked = engine.transport.poll_key_request().unwrap_or_default().into_iter();
             keys.extend(asked.map(|member| (tick + 1, member, self.service.key_of(member))));
         }
         self.transmit(node);
 
         let SimNode { engine, life, .. } = &mut self.nodes[node];
-        let has_left = *life == Life::Leaving && engine.sending.try_drain(&mut engine.net);
+        let has_left = *life == Life::Leaving && engine.sending.try_drain(&mut engine.transport);
         if has_left {
-            engine.sending.abandon(&mut engine.net);
+            engine.sending.abandon(&mut engine.transport);
         }
         self.ledger.observe(node, engine);
         if has_left {
@@ -465,8 +471,8 @@ impl World {
 
     fn transmit(&mut self, node: usize) {
         for part in PARTS {
-            if self.nodes[node].sides[part].mode == LaneMode::Broken {
-                assert!(self.nodes[node].engine.net.logs.poll_bridged(part).is_none());
+            if self.nodes[node].sides[part].mode == SideMode::Broken {
+                assert!(self.nodes[node].engine.transport.logs.poll_bridged(part).is_none());
             }
         }
         let ids = self.link_ids(node);
@@ -536,11 +542,11 @@ impl World {
                         || *life == Life::Running
                             && busy.end < tick
                             && engine.try_flush(engine.sending.accepted())
-                            && engine.net.logs.usage()[0] == 0
-                            && !engine.receiving.is_ordering(&engine.net)
+                            && engine.transport.logs.usage()[0] == 0
+                            && !engine.receiving.is_ordering(&engine.transport)
                             && sides
                                 .iter()
-                                .all(|it| matches!(it.mode, LaneMode::Linked(_) | LaneMode::End))
+                                .all(|it| matches!(it.mode, SideMode::Linked(_) | SideMode::End))
                             && links
                                 .ends
                                 .values()

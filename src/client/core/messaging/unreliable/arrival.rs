@@ -83,13 +83,13 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
 
     fn handle_routed(&mut self, id: LinkId, datagram: RoutedDatagram<'_>) {
         let RoutedDatagram { from, to, kind, hops_left, bytes } = datagram;
-        let (own, now) = (self.net.logs.id(), self.net.now());
+        let (own, now) = (self.transport.logs.id(), self.transport.now());
         if Some(from) == own {
             return;
         }
-        let part = self.net.logs.side_of_link(id, from);
+        let part = self.transport.logs.side_of_link(id, from);
         let is_on_chain = id == part.into();
-        let peer = self.net.peers.get(id).and_then(|peer| peer.certificate.as_ref());
+        let peer = self.transport.peers.get(id).and_then(|peer| peer.certificate.as_ref());
         // The link vouches for a message that comes straight from its sender.
         let key = peer.filter(|peer| peer.member == from).map(|peer| peer.keys.signing);
         match kind {
@@ -104,7 +104,7 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
             }
             MessageKind::Plain if to == own => self.deliver(from, key, bytes, false, Some(part)),
             MessageKind::Sealed if to == own => {
-                let keyring = &mut self.net.keyring;
+                let keyring = &mut self.transport.keyring;
                 let envelope = self.state.inbox.join(id, datagram);
                 if let Some(opened) = envelope.and_then(|it| keyring.open_datagram(it.into(), now))
                 {
@@ -126,10 +126,10 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
 
     /// The chain's copy always travels on, so that shortcuts only add to what arrives.
     fn handle_signed(&mut self, id: LinkId, part: Part, datagram: RoutedDatagram<'_>) {
-        let (from, now) = (datagram.from, self.net.now());
+        let (from, now) = (datagram.from, self.transport.now());
         let Some(message) = self.state.inbox.join(id, datagram) else { return };
         let Some(signed) = SignedDatagram::parse(&message) else { return };
-        let Some(peer) = self.net.peers.get_mut(id) else { return };
+        let Some(peer) = self.transport.peers.get_mut(id) else { return };
         let neighbour = peer.certificate.clone();
         let is_on_chain = signed.served.is_none() && id == part.into();
         if !is_on_chain && (signed.served.is_none() || !peer.may_be_read(now)) {
@@ -137,27 +137,28 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         }
         peer.count_read();
         let onward = datagram.hops_left.checked_sub(1).filter(|_| is_on_chain);
-        let signer = match self.net.keyring.check_datagram(from, &signed, neighbour.as_ref(), now) {
-            DatagramVerdict::Verified(signer) => {
-                if is_on_chain
-                    || !self.state.inbox.is_second_copy(from, signed.bytes, true)
-                    || self.net.keyring.is_strict
-                {
-                    let key = Some(signer.keys.signing);
-                    self.deliver(signer.member, key, signed.bytes, true, Some(part));
+        let signer =
+            match self.transport.keyring.check_datagram(from, &signed, neighbour.as_ref(), now) {
+                DatagramVerdict::Verified(signer) => {
+                    if is_on_chain
+                        || !self.state.inbox.is_second_copy(from, signed.bytes, true)
+                        || self.transport.keyring.is_strict
+                    {
+                        let key = Some(signer.keys.signing);
+                        self.deliver(signer.member, key, signed.bytes, true, Some(part));
+                    }
+                    let mut served = signed.served.clone().unwrap_or_default();
+                    served.extend(neighbour.map(|neighbour| neighbour.member));
+                    self.flood_signed(&signer, signed.clone(), served, is_on_chain);
+                    signer
                 }
-                let mut served = signed.served.clone().unwrap_or_default();
-                served.extend(neighbour.map(|neighbour| neighbour.member));
-                self.flood_signed(&signer, signed.clone(), served, is_on_chain);
-                signer
-            }
-            DatagramVerdict::Repeated(signer) => signer,
-            DatagramVerdict::Unverified if is_on_chain => {
-                let (kind, bytes) = (MessageKind::Plain, signed.bytes);
-                return self.handle_routed(id, RoutedDatagram { kind, bytes, ..datagram });
-            }
-            DatagramVerdict::Unverified | DatagramVerdict::Forged => return,
-        };
+                DatagramVerdict::Repeated(signer) => signer,
+                DatagramVerdict::Unverified if is_on_chain => {
+                    let (kind, bytes) = (MessageKind::Plain, signed.bytes);
+                    return self.handle_routed(id, RoutedDatagram { kind, bytes, ..datagram });
+                }
+                DatagramVerdict::Unverified | DatagramVerdict::Forged => return,
+            };
         if let Some(hops_left) = onward {
             self.state.learn(signer.member, part, self.now);
             self.route_signed(part.opposite(), &signer, &signed, hops_left);

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use self::arrival::DatagramInbox;
 use super::{
-    carrier::{Carrier, Keying},
-    logs::LaneMode,
+    logs::SideMode,
     timing::{ANSWER_WAIT, TRANSIT_TIME},
+    transport::{Keying, MessageTransport},
 };
 use crate::{
     base::{
@@ -65,7 +65,7 @@ impl UnreliableState {
 /// One turn's work on unreliable messages.
 pub(super) struct UnreliableTurn<'a, L> {
     pub(super) state: &'a mut UnreliableState,
-    pub(super) net: &'a mut Carrier,
+    pub(super) transport: &'a mut MessageTransport,
     pub(super) links: &'a mut L,
     pub(super) now: Instant,
     /// The messages for the application.
@@ -75,9 +75,9 @@ pub(super) struct UnreliableTurn<'a, L> {
 impl<L: LinkChannels> UnreliableTurn<'_, L> {
     /// Sends an unreliable message to one member, or to all.
     pub(super) fn send(&mut self, to: Option<MemberId>, bytes: &[u8]) {
-        match (self.net.logs.id(), to) {
+        match (self.transport.logs.id(), to) {
             (Some(from), Some(to)) if to == from => {
-                let key = Some(self.net.keyring.own_key());
+                let key = Some(self.transport.keyring.own_key());
                 self.deliver(from, key, bytes, false, None);
             }
             (Some(_), Some(to)) => self.send_addressed(to.min(ADDRESSEE_MAX), bytes, self.now),
@@ -99,20 +99,20 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
     }
 
     fn send_addressed(&mut self, to: MemberId, bytes: &[u8], since: Instant) {
-        let Some(from) = self.net.logs.id() else { return };
+        let Some(from) = self.transport.logs.id() else { return };
         let (kind, hops_left) = (MessageKind::Plain, u16::MAX);
         let plain = RoutedDatagram { from, to: Some(to), kind, hops_left, bytes };
-        let link = self.net.peers.links_to(to).next();
+        let link = self.transport.peers.links_to(to).next();
         if let Some(link) = link {
             if link.id == LinkId::Member(to) {
                 self.links.want(to);
             }
             return self.send_datagram(link.id, plain);
         }
-        match self.net.keying(to) {
+        match self.transport.keying(to) {
             Keying::Sealed => {
-                let now = self.net.now();
-                let envelope = self.net.keyring.seal_datagram(to, bytes, now);
+                let now = self.transport.now();
+                let envelope = self.transport.keyring.seal_datagram(to, bytes, now);
                 for bytes in &envelope.map(|it| self.state.cut(&it)).unwrap_or_default() {
                     let kind = MessageKind::Sealed;
                     self.route_own(to, RoutedDatagram { kind, bytes, ..plain });
@@ -121,14 +121,14 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
             Keying::Unknown(_) if self.state.held.len() < HELD_MAX => {
                 self.state.held.push_back((to, bytes.to_vec(), since));
             }
-            Keying::Plain if !self.net.keyring.is_strict => return self.route_own(to, plain),
+            Keying::Plain if !self.transport.keyring.is_strict => return self.route_own(to, plain),
             Keying::Plain | Keying::Gone | Keying::Unknown(_) => return,
         }
         self.links.want(to);
     }
 
     fn route_own(&mut self, to: MemberId, datagram: RoutedDatagram<'_>) {
-        let toward = self.net.logs.side_of_neighbour(to).or(self.state.side_of(to, self.now));
+        let toward = self.transport.logs.side_of_neighbour(to).or(self.state.side_of(to, self.now));
         for part in Part::BOTH.into_iter().filter(|part| toward.is_none_or(|it| it == *part)) {
             self.route(part, datagram);
         }
@@ -137,7 +137,7 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
     fn send_broadcast(&mut self, from: MemberId, bytes: &[u8]) {
         let plain =
             RoutedDatagram { from, to: None, kind: MessageKind::Plain, hops_left: u16::MAX, bytes };
-        let (now, keyring) = (self.net.now(), &mut self.net.keyring);
+        let (now, keyring) = (self.transport.now(), &mut self.transport.keyring);
         let Some((signer, signed)) = keyring.own().cloned().zip(keyring.sign_datagram(bytes, now))
         else {
             return Part::BOTH.into_iter().for_each(|part| self.route(part, plain));
@@ -156,7 +156,7 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         signed: &SignedDatagram<'_>,
         hops_left: u16,
     ) {
-        if self.net.peers.get(part.into()).is_some_and(|peer| peer.link.has_direct_stream) {
+        if self.transport.peers.get(part.into()).is_some_and(|peer| peer.link.has_direct_stream) {
             self.send_signed(part.into(), signer, signed.clone(), hops_left);
         } else {
             let (from, kind, bytes) = (signer.member, MessageKind::Plain, signed.bytes);
@@ -173,12 +173,12 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         is_on_chain: bool,
     ) {
         served.push(signer.member);
-        let now = self.net.now();
-        let chosen = self.net.peers.choose_shortcuts(&mut served, is_on_chain, now);
+        let now = self.transport.now();
+        let chosen = self.transport.peers.choose_shortcuts(&mut served, is_on_chain, now);
         let signed = SignedDatagram { served: Some(served), ..signed };
         for id in chosen {
             let length = self.send_signed(id, signer, signed.clone(), 0);
-            self.net.peers.get_mut(id).into_iter().for_each(|peer| peer.count_early(length));
+            self.transport.peers.get_mut(id).into_iter().for_each(|peer| peer.count_early(length));
         }
     }
 
@@ -190,8 +190,8 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         signed: SignedDatagram<'_>,
         hops_left: u16,
     ) -> usize {
-        let now = self.net.now();
-        let peer = self.net.peers.get_mut(id);
+        let now = self.transport.now();
+        let peer = self.transport.peers.get_mut(id);
         let certificate =
             peer.is_some_and(|it| it.needs_certificate(signed.log, now)).then(|| signer.clone());
         let message = SignedDatagram { certificate, ..signed }.encode();
@@ -203,8 +203,8 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
     }
 
     fn route(&mut self, part: Part, datagram: RoutedDatagram<'_>) {
-        let logs = &self.net.logs;
-        let LaneMode::Bridged(neighbour) = logs.mode(part) else {
+        let logs = &self.transport.logs;
+        let SideMode::Bridged(neighbour) = logs.mode(part) else {
             return self.send_datagram(part.into(), datagram);
         };
         // An older client takes it for a message from its neighbour, and passes it on to nobody.

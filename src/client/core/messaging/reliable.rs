@@ -3,12 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use super::{
-    carrier::Carrier,
     clock::{LinkClock, LocalTime, NodeClock},
-    logs::{ChainLogs, LaneMode},
+    logs::{ChainLogs, SideMode},
     receiving::IncomingMessages,
     sending::OutgoingMessages,
     timing::RETRY_INTERVAL,
+    transport::MessageTransport,
     trust::Keyring,
 };
 use crate::{
@@ -25,8 +25,8 @@ use crate::{
 };
 
 /// One node's reliable messages. [`Self::drive`] must precede each batch of calls.
-pub(super) struct Courier {
-    pub(super) net: Carrier,
+pub(super) struct ReliableDelivery {
+    pub(super) transport: MessageTransport,
     pub(super) sending: OutgoingMessages,
     pub(super) receiving: IncomingMessages,
     clock: NodeClock,
@@ -34,7 +34,7 @@ pub(super) struct Courier {
     wake_at: Option<LocalTime>,
 }
 
-impl Courier {
+impl ReliableDelivery {
     pub(super) fn new(
         keys: Arc<NodeKeys>,
         is_strict: bool,
@@ -44,7 +44,12 @@ impl Courier {
         let (logs, keyring) =
             (ChainLogs::new(keys.public.log()), Keyring::new(keys, is_strict, rng));
         Self {
-            net: Carrier { logs, keyring, peers: Default::default(), lookups: Default::default() },
+            transport: MessageTransport {
+                logs,
+                keyring,
+                peers: Default::default(),
+                lookups: Default::default(),
+            },
             sending: OutgoingMessages::default(),
             receiving: IncomingMessages::default(),
             clock: NodeClock { started_at: now, suspended: Duration::ZERO },
@@ -59,34 +64,36 @@ impl Courier {
         has_presence: bool,
         certified: Option<Certified>,
     ) {
-        let now = self.net.now();
+        let now = self.transport.now();
         match certified {
             Some(certified) => {
                 let requested_at = self.clock.local(certified.requested_at);
-                self.net.keyring.certify(certified, requested_at, now);
-                self.net.peers.identify_all(&mut self.net.keyring);
+                self.transport.keyring.certify(certified, requested_at, now);
+                self.transport.peers.identify_all(&mut self.transport.keyring);
             }
-            None if id != self.net.logs.id() => self.net.keyring.decertify(),
+            None if id != self.transport.logs.id() => self.transport.keyring.decertify(),
             None => {}
         }
-        if self.net.logs.id().is_none() && id.is_some_and(|id| self.sending.has_logged_for(id)) {
-            self.net.logs.miss_own();
+        if self.transport.logs.id().is_none()
+            && id.is_some_and(|id| self.sending.has_logged_for(id))
+        {
+            self.transport.logs.miss_own();
         }
-        self.net.logs.handle_welcome(id, has_presence);
-        self.net.lookups.handle_welcome(now);
+        self.transport.logs.handle_welcome(id, has_presence);
+        self.transport.lookups.handle_welcome(now);
     }
 
     /// Advances the time, notes the state of both sides, and handles the timeouts that are due.
-    pub(super) fn drive(&mut self, modes: Sides<LaneMode>, now: Instant) {
+    pub(super) fn drive(&mut self, modes: Sides<SideMode>, now: Instant) {
         let now = self.clock.local(now);
-        self.net.logs.drive(modes, now);
-        if let Some(time) = self.net.logs.take_forgotten() {
-            self.net.keyring.forget_until(time, now);
+        self.transport.logs.drive(modes, now);
+        if let Some(time) = self.transport.logs.take_forgotten() {
+            self.transport.keyring.forget_until(time, now);
         }
     }
 
     pub(super) fn set_time(&mut self, now: Instant) {
-        self.net.logs.set_time(self.clock.local(now));
+        self.transport.logs.set_time(self.clock.local(now));
     }
 
     /// Ages all messages by a time in which the system was suspended.
@@ -96,41 +103,45 @@ impl Courier {
 
     #[cfg(test)]
     pub(super) fn check_invariants(&self) {
-        self.net.logs.check_invariants();
+        self.transport.logs.check_invariants();
         self.sending.check_invariants();
         self.receiving.check_invariants();
     }
 
     /// Returns when [`Self::drive`] is next due.
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
-        let tick = self.net.now() + RETRY_INTERVAL;
-        let ordering = self.receiving.is_ordering(&self.net).then_some(tick);
-        let times = [ordering, self.wake_at, self.net.lookups.deadline()];
+        let tick = self.transport.now() + RETRY_INTERVAL;
+        let ordering = self.receiving.is_ordering(&self.transport).then_some(tick);
+        let times = [ordering, self.wake_at, self.transport.lookups.deadline()];
         let times = times.into_iter().chain(self.sending.deadlines(tick));
-        self.net.logs.deadlines().chain(times).map(|time| Some(self.clock.instant(time?)))
+        self.transport.logs.deadlines().chain(times).map(|time| Some(self.clock.instant(time?)))
     }
 
     /// Takes the entries and acknowledgements that have arrived.
     pub(super) fn receive(&mut self, links: &mut impl FrameLinks) {
-        self.net.peers.update(links.open_links(), &mut self.net.logs);
-        for id in self.net.peers.ids() {
+        self.transport.peers.update(links.open_links(), &mut self.transport.logs);
+        for id in self.transport.peers.ids() {
             let Some(channel) = links.frames(id) else { continue };
-            self.net.receive_entries(id, channel);
+            self.transport.receive_entries(id, channel);
             while let Some(frame) = channel.poll_control() {
                 match (frame, id) {
                     (ControlStreamFrame::Chain(frame), LinkId::Neighbour(part)) => {
-                        self.net.logs.handle_control(part, frame);
+                        self.transport.logs.handle_control(part, frame);
                     }
                     (ControlStreamFrame::Chain(_), LinkId::Member(_)) => {}
                     (ControlStreamFrame::Hello(certificate), _) => {
-                        self.net.peers.handle_hello(id, certificate, &mut self.net.keyring);
+                        self.transport.peers.handle_hello(
+                            id,
+                            certificate,
+                            &mut self.transport.keyring,
+                        );
                     }
                     (ControlStreamFrame::Clock(uptime), _) => {
-                        let Some(peer) = self.net.peers.get_mut(id) else { continue };
-                        LinkClock::read(&mut peer.clock, uptime, self.net.logs.now());
+                        let Some(peer) = self.transport.peers.get_mut(id) else { continue };
+                        LinkClock::read(&mut peer.clock, uptime, self.transport.logs.now());
                     }
                     (ControlStreamFrame::Ack(ack), _) => {
-                        self.sending.handle_ack(&mut self.net, id, ack)
+                        self.sending.handle_ack(&mut self.transport, id, ack)
                     }
                 }
             }
@@ -139,35 +150,38 @@ impl Courier {
 
     /// Moves own messages on as far as they can go without a link's room.
     pub(super) fn admit(&mut self, links: &mut impl FrameLinks) {
-        self.net.logs.admit();
-        self.sending.route_all(&mut self.net, links);
-        self.sending.dispatch(&mut self.net, links);
+        self.transport.logs.admit();
+        self.sending.route_all(&mut self.transport, links);
+        self.sending.dispatch(&mut self.transport, links);
     }
 
     /// Hands the links as much as they take. `is_urgent` ignores the limit on acknowledgements.
     pub(super) fn send(&mut self, links: &mut impl FrameLinks, is_urgent: bool) {
-        if self.net.peers.iter().next().is_some() {
-            self.net.sign_and_flood();
+        if self.transport.peers.iter().next().is_some() {
+            self.transport.sign_and_flood();
         }
-        self.sending.send_addressed(&mut self.net, links);
-        for id in self.net.peers.ids() {
-            let (Some(peer), Some(channel)) = (self.net.peers.get_mut(id), links.frames(id)) else {
+        self.sending.send_addressed(&mut self.transport, links);
+        for id in self.transport.peers.ids() {
+            let (Some(peer), Some(channel)) = (self.transport.peers.get_mut(id), links.frames(id))
+            else {
                 continue;
             };
-            peer.send_own_frames(channel, self.net.keyring.own(), self.net.logs.now());
+            peer.send_own_frames(channel, self.transport.keyring.own(), self.transport.logs.now());
             let LinkId::Neighbour(part) = id else { continue };
             channel.send(OutStream::Control, &mut |out| {
-                self.net.logs.poll_control(part, is_urgent).map(|it| it.encode(out)).is_some()
+                self.transport.logs.poll_control(part, is_urgent).map(|it| it.encode(out)).is_some()
             });
             channel.send(OutStream::Entries, &mut |out| {
-                peer.write_entry(out, self.net.logs.now(), || self.net.logs.poll_entry(part))
+                peer.write_entry(out, self.transport.logs.now(), || {
+                    self.transport.logs.poll_entry(part)
+                })
             });
         }
     }
 
     /// Notes the links that have ended in this turn. Their messages take another path in the next.
     pub(super) fn settle(&mut self, links: &mut impl FrameLinks) {
-        let has_changed = self.net.peers.update(links.open_links(), &mut self.net.logs);
-        self.wake_at = has_changed.then(|| self.net.now() + Duration::from_millis(1));
+        let has_changed = self.transport.peers.update(links.open_links(), &mut self.transport.logs);
+        self.wake_at = has_changed.then(|| self.transport.now() + Duration::from_millis(1));
     }
 }

@@ -30,14 +30,14 @@ fn is_urgent(frame: &EntryFrame) -> bool {
 }
 
 /// The means by which a message reaches a member.
-pub(super) struct Carrier {
+pub(super) struct MessageTransport {
     pub(super) logs: ChainLogs,
     pub(super) keyring: Keyring,
     pub(super) peers: PeerStates,
     pub(super) lookups: KeyLookups,
 }
 
-impl Carrier {
+impl MessageTransport {
     pub(super) fn receive_entries(&mut self, id: LinkId, channel: &mut dyn FrameChannel) {
         let now = self.now();
         while let Some(peer) = self.peers.get_mut(id)

@@ -4,8 +4,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{
-    super::logs::LaneMode,
-    Carrier, LocalTime,
+    super::logs::SideMode,
+    LocalTime, MessageTransport,
     timing::{
         ABSENCE_MAX, DETOUR_WAIT, REFRESH_INTERVAL, REQUEST_INTERVAL, RETRY_INTERVAL, TRANSIT_TIME,
     },
@@ -82,7 +82,7 @@ impl KeyLookups {
     }
 }
 
-impl Carrier {
+impl MessageTransport {
     /// Returns how a message for a member can travel, and asks the service if that is due.
     pub(crate) fn keying(&mut self, member: MemberId) -> Keying {
         if Some(member) == self.logs.id() || self.is_older_neighbour(member) {
@@ -121,7 +121,7 @@ impl Carrier {
     /// Returns whether a member's link shows that it has no key, which needs no service.
     fn is_older_neighbour(&self, member: MemberId) -> bool {
         self.logs.side_of_neighbour(member).is_some_and(|part| {
-            let is_bridged = matches!(self.logs.mode(part), LaneMode::Bridged(_));
+            let is_bridged = matches!(self.logs.mode(part), SideMode::Bridged(_));
             is_bridged || self.peers.get(part.into()).is_some_and(|it| !it.link.has_direct_stream)
         })
     }
