@@ -97,7 +97,6 @@ fn the_states_of_messaging_have_methods_only_in_their_own_modules() {
     let all = sources(false);
     for (state, module) in [
         ("MessageTransport", "transport"),
-        ("ChainLogs", "logs"),
         ("ReliableDelivery", "reliable"),
         ("IncomingMessages", "receiving"),
         ("Keyring", "trust"),
@@ -108,5 +107,38 @@ fn the_states_of_messaging_have_methods_only_in_their_own_modules() {
         let (paths, home) =
             (Vec::from_iter(found.map(|it| &it.path)), format!("{CORE}::messaging::{module}"));
         assert!(!paths.is_empty() && paths.iter().all(|it| is_within(it, &home)), "{paths:?}");
+    }
+}
+
+#[test]
+fn each_part_of_the_logs_has_one_file_and_private_fields() {
+    let all = sources(false);
+    for part in
+        ["ChainLogs", "Audience", "LogReceiver", "LogSender", "MessageStore", "NeighbourExchange"]
+    {
+        let files = all
+            .iter()
+            .filter(|it| is_within(&it.path, CORE) && it.code.contains(&format!("impl {part} {{")));
+        let [file] = Vec::from_iter(files)[..] else { panic!("{part} needs exactly one file") };
+        let (_, rest) = file.code.split_once(&format!("struct {part} {{")).unwrap();
+        let (fields, _) = rest.split_once('}').unwrap();
+        // `ChainLogs` only holds the parts, and lets its owner set the options.
+        assert!(part == "ChainLogs" || !fields.contains(" pub"), "{part} exposes a field");
+    }
+}
+
+#[test]
+fn the_sender_the_receiver_and_the_exchange_do_not_know_each_other() {
+    let all = sources(false);
+    let modules = Modules::new(&all);
+    let parts =
+        ["sender", "receiver", "exchange"].map(|it| format!("{CORE}::messaging::logs::{it}"));
+    let part_of = |path: &str| parts.iter().find(|part| is_within(path, part));
+    assert!(parts.iter().all(|part| all.iter().any(|it| it.path == *part)), "a part has moved");
+    for Source { path, .. } in all.iter().filter(|it| part_of(&it.path).is_some()) {
+        for used in modules.resolved_paths(path) {
+            let target = used.strip_prefix("crate::").and_then(part_of);
+            assert!(target.is_none() || target == part_of(path), "{path} uses {used}");
+        }
     }
 }

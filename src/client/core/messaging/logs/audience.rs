@@ -1,84 +1,136 @@
-//! Who else is present. Links cannot tell a neighbour that is gone from one that is about to be
-//! linked again, so the node asks the service whenever that decides the fate of a message.
+//! Tracks which other members are present, and derives the mode of each side from that.
+//!
+//! A missing link does not show whether the neighbour has gone or is about to be linked again. A
+//! node that guessed would drop messages while its only partner is paused, or report a loss after
+//! all members have left in order. So whenever the outcome of a message depends on it, the node
+//! sends the service a *presence query*, called a question in the code.
+//!
+//! # Invariants
+//!
+//! An answer is used only until a link changes, the session restarts or the process pauses; an
+//! answer that is on its way at that moment is outdated too. If the service answers queries at all,
+//! only its answer can make both sides ends of the chain.
 
 use super::{
-    ChainLogs, LocalTime,
-    lane::SideMode,
+    LocalTime,
     timing::{
         ABSENCE_MAX, QUESTION_TIMEOUT, REQUEST_INTERVAL, RETRY_INTERVAL, TICK_INTERVAL,
         TRANSIT_TIME,
     },
+    view::{NodeView, SideMode},
 };
 use crate::{
     base::{
-        ids::{MemberId, Part, Sides},
+        ids::{Part, Sides},
         limits::{ALONE_LINGER, LINK_DELIVERY_TIMEOUT},
     },
-    wire::presence::{PresenceReply, PresenceRequest},
+    wire::presence::PresenceReply,
 };
 
-/// What the service has said about the other members.
+/// Who may be owed a message that this node cannot send because it has no neighbour.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Claimants {
+    /// The node has not joined the chain, so it knows nothing about other members.
+    Unknown,
+    Nobody,
+    /// Only members that are absent or have only just left. A flush does not wait for them.
+    Absent,
+    /// Members that may be present, but that this node has no link to.
+    Present,
+}
+
+/// What the service has said about the other members, and when to ask it again.
 #[derive(Debug, Default)]
 pub(super) struct Audience {
-    /// Whether the service answers questions. Otherwise the state of the sides has to do.
-    pub(super) is_known: bool,
-    /// The modes that follow from the links alone.
+    /// Whether the service supports presence queries. If not, the links alone decide the modes.
+    has_presence: bool,
+    /// Whether the service has refused every query so far, as a cluster does until its upgrade to
+    /// a release with presence queries is complete.
+    is_mute: bool,
+    /// The mode that each side would have if only its link were considered.
     links: Sides<SideMode>,
-    /// Whether a member may be present on each side. It holds until a link changes.
+    /// The service's current answer: whether a member may be present on each side. `None` if there
+    /// has been no answer since the links last changed.
     is_present: Option<Sides<bool>>,
-    /// Whether the last answer since a side had a neighbour found nobody there.
+    /// For each side, whether the latest answer found no member there, and no neighbour has
+    /// appeared there since.
     was_deserted: Sides<bool>,
-    /// Set while an answer is awaited: whether that will still hold.
+    /// `Some` while a query is unanswered. It holds `false` if the links have changed since the
+    /// query was sent, so that the answer will be out of date.
     pending: Option<bool>,
     asked_at: Option<LocalTime>,
-    /// When the last answer that held was asked for, and since when a later one has been wanted.
+    /// When the query was sent that got the latest usable answer.
     answered_for: Option<LocalTime>,
+    /// Since when a message has been waiting for an answer that is more recent than the message.
     wanted_at: Option<LocalTime>,
-    /// Whether it has only ever refused, as a cluster does whose rules are too old.
-    is_mute: bool,
-    /// Whether a wait outside the logs depends on the next answer.
-    pub(super) is_needed: bool,
-    /// Whether another member has been present since the node last knew that it was alone.
+    /// Whether a barrier or a closing node waits for the next answer.
+    is_needed: bool,
+    /// Whether another member has been present since the service last said that the node is alone.
     had_company: bool,
-    /// When each side was last in order, or this node back from an absence.
+    /// When each side last had a neighbour or was an end, or else when this node last resumed or
+    /// began a session. A side without a link counts as broken no earlier than 15 s after that.
     whole_at: Sides<LocalTime>,
-    /// Messages sent before this were not sent by a node that was alone.
+    /// Messages dated before this time had a possible recipient although no member is present now:
+    /// a member that is absent and may return, or that had only just left.
     owed_until: Option<LocalTime>,
 }
 
 impl Audience {
+    pub(super) fn has_presence(&self) -> bool {
+        self.has_presence
+    }
+
     /// Returns whether the service has confirmed that no other member is present.
     pub(super) fn is_empty(&self) -> bool {
         self.is_present == Some(Sides([false; 2]))
     }
 
-    /// Returns whether a message had an addressee, who is absent or has only just left.
-    pub(super) fn had_addressee(&self, sent_at: LocalTime) -> bool {
-        self.owed_until.is_some_and(|until| sent_at < until)
-    }
-
+    /// Returns whether it is worth waiting for the service to answer a presence query.
     fn has_answers(&self) -> bool {
-        self.is_known && (self.had_company || !self.is_mute)
+        self.has_presence && (self.had_company || !self.is_mute)
     }
 
-    /// Returns whether the last answer is as recent as a date, and has it renewed if not.
-    pub(super) fn confirm(&mut self, date: LocalTime, now: LocalTime) -> bool {
-        let is_recent = !self.has_answers() || Some(date) <= self.answered_for;
-        self.wanted_at = self.wanted_at.or((!is_recent).then_some(now));
-        is_recent
+    /// Returns whether a side whose lost neighbour is never replaced may be taken for the end of
+    /// the chain. That needs the service's word that no member is there, if the service answers.
+    pub(super) fn may_end_at(&self, part: Part) -> bool {
+        !self.has_answers() || self.was_deserted[part]
     }
 
-    fn has_two_ends(&self) -> bool {
-        self.links == Sides([SideMode::End; 2])
+    /// Returns who may be owed a message of this date, according to the service's latest answer.
+    /// [`Self::try_confirm`] tells whether that answer is recent enough.
+    pub(super) fn claimants(&self, date: LocalTime, view: &NodeView) -> Claimants {
+        match view.has_two_ends() {
+            true if self.owed_until.is_some_and(|until| date < until) => Claimants::Absent,
+            true => Claimants::Nobody,
+            false if view.id.is_some() => Claimants::Present,
+            false => Claimants::Unknown,
+        }
     }
 
-    /// Returns the mode of each side.
-    fn modes(&self, now: LocalTime) -> Sides<SideMode> {
+    /// Returns whether [`Self::claimants`] can be trusted for a message of this date, and schedules
+    /// a presence query if not. A node that is cut off is not told of newcomers, so an answer from
+    /// before the message does not prove that the node was still alone when it sent the message.
+    pub(super) fn try_confirm(&mut self, date: LocalTime, view: &NodeView) -> bool {
+        if !view.has_two_ends() || !self.has_answers() || Some(date) <= self.answered_for {
+            return true;
+        }
+        self.wanted_at.get_or_insert(view.now);
+        false
+    }
+
+    /// Has the service asked about a side that lacks a link, even if no message is unsettled.
+    pub(super) fn request_answer(&mut self) {
+        self.is_needed = true;
+    }
+
+    /// Returns the mode of each side, from the state of its link and the service's answer.
+    pub(super) fn modes(&self, now: LocalTime) -> Sides<SideMode> {
         let is_end = |part| {
             self.links[part] == SideMode::End
                 || !self.links[part].has_neighbour() && self.is_present.is_some_and(|it| !it[part])
         };
-        // A member that was cut off is on neither side, and yet present.
+        // Two ends do not prove that the node is alone. A member that was cut off has lost its
+        // place in the chain, so it is on neither side, and yet it may be present.
         let trusts_ends =
             Part::BOTH.map(is_end) != [true; 2] || self.is_empty() || !self.has_answers();
         Sides(Part::BOTH.map(|part| match is_end(part) {
@@ -89,129 +141,115 @@ impl Audience {
         }))
     }
 
+    /// Begins a session with the service. Both sides get the full time to link again.
+    pub(super) fn handle_welcome(&mut self, has_presence: bool, now: LocalTime) {
+        self.has_presence = has_presence;
+        self.whole_at = Sides([now; 2]);
+        self.pending = None;
+        self.forget_answer();
+    }
+
+    /// Notes that this process was paused. Members may have come or gone meanwhile, and both sides
+    /// get the full time to link again.
     pub(super) fn handle_pause(&mut self, now: LocalTime) {
         self.whole_at = Sides([now; 2]);
-        self.forget();
+        self.forget_answer();
     }
 
-    fn forget(&mut self) {
-        (self.is_present, self.wanted_at) = (None, None);
+    /// Marks the service's answer as out of date, and also any answer that is still on its way.
+    pub(super) fn forget_answer(&mut self) {
+        self.is_present = None;
+        self.wanted_at = None;
         self.pending = self.pending.map(|_| false);
     }
-}
 
-impl ChainLogs {
-    /// Begins a session with the service, which has assigned an id.
-    pub(crate) fn handle_welcome(&mut self, id: Option<MemberId>, answers_questions: bool) {
-        let audience = &mut self.audience;
-        audience.whole_at = Sides([self.now; 2]);
-        (self.id, audience.is_known) = (id, answers_questions);
-        (audience.is_present, audience.pending, audience.wanted_at) = (None, None, None);
-        self.log(self.own).sender = id;
-    }
-
-    /// The service has introduced or withdrawn a neighbour, which outdates its answers.
-    pub(crate) fn handle_link_update(&mut self) {
-        self.audience.forget();
-    }
-
-    /// Returns whether a gap that stays open may count as an end, with no member behind it.
-    pub(crate) fn may_end_at(&self, part: Part) -> bool {
-        !self.audience.has_answers() || self.audience.was_deserted[part]
-    }
-
-    /// Combines the modes that the links suggest with what the service has said.
-    pub(super) fn set_links(&mut self, links: Sides<SideMode>) {
-        let (audience, now) = (&mut self.audience, self.now);
+    /// Takes the mode that each side's link suggests.
+    pub(super) fn set_links(&mut self, links: Sides<SideMode>, view: &NodeView) {
         for part in Part::BOTH {
-            let (before, after) =
-                (audience.links[part].has_neighbour(), links[part].has_neighbour());
-            if before != after {
-                audience.forget();
+            let had_neighbour = self.links[part].has_neighbour();
+            let has_neighbour = links[part].has_neighbour();
+            if had_neighbour != has_neighbour {
+                self.forget_answer();
             }
-            audience.had_company |= before || after;
-            audience.was_deserted[part] &= !after;
-            if before || self.lanes[part].mode == SideMode::End {
-                audience.whole_at[part] = audience.wanted_at.unwrap_or(now);
+            self.had_company |= had_neighbour || has_neighbour;
+            self.was_deserted[part] &= !has_neighbour;
+            if had_neighbour || view.modes[part] == SideMode::End {
+                self.whole_at[part] = self.wanted_at.unwrap_or(view.now);
             }
         }
-        if audience.wanted_at.is_some_and(|at| at + LINK_DELIVERY_TIMEOUT <= now) {
-            audience.forget();
+        // A node that has waited 15 s for a fresh answer may be offline, and no longer knows that
+        // it is alone. Without the old answer its sides count as broken, which ends the wait.
+        if self.wanted_at.is_some_and(|at| at + LINK_DELIVERY_TIMEOUT <= view.now) {
+            self.forget_answer();
         }
-        audience.links = links;
-        self.set_modes(self.audience.modes(now));
+        self.links = links;
     }
 
-    /// Returns when the next question is due, if there is one.
-    fn question_due(&self) -> Option<LocalTime> {
-        let audience = &self.audience;
-        if !audience.is_known {
+    /// Returns when the next presence query is due, or `None` if nothing depends on an answer.
+    /// `has_unsettled` says that messages are queued, unstable or in doubt. `has_unmet` says that
+    /// the sender wants to know what has become of a recipient.
+    pub(super) fn question_due(
+        &self,
+        has_unsettled: bool,
+        has_unmet: bool,
+        view: &NodeView,
+    ) -> Option<LocalTime> {
+        if !self.has_presence {
             return None;
         }
-        let has_work = self.retention.unstable_bytes + self.outbox.queued_bytes > 0
-            || self.outcomes.has_doubt()
-            || audience.is_needed
-            || audience.has_two_ends();
-        let is_any = |mode| self.lanes.iter().any(|lane| lane.mode == mode);
-        let is_open = has_work && (is_any(SideMode::Waiting) || is_any(SideMode::Broken));
-        let is_unanswered = audience.wanted_at.is_some()
-            || audience.is_present.is_none()
-                && (is_open || audience.has_two_ends() || is_any(SideMode::Broken));
-        let interval = match is_open {
-            _ if is_unanswered || self.outcomes.unmet_addressee().is_some() => REQUEST_INTERVAL,
-            true if is_any(SideMode::Waiting) => RETRY_INTERVAL,
+        let seems_alone = self.links == Sides([SideMode::End; 2]);
+        let is_waiting = view.has_side(SideMode::Waiting);
+        let is_broken = view.has_side(SideMode::Broken);
+        let is_held_up =
+            (has_unsettled || self.is_needed || seems_alone) && (is_waiting || is_broken);
+        let is_unanswered = self.wanted_at.is_some()
+            || self.is_present.is_none() && (is_held_up || seems_alone || is_broken);
+        let interval = match is_held_up {
+            _ if is_unanswered || has_unmet => REQUEST_INTERVAL,
+            true if is_waiting => RETRY_INTERVAL,
             true => TICK_INTERVAL,
             false => return None,
         };
-        let interval = if audience.pending.is_some() { QUESTION_TIMEOUT } else { interval };
-        Some(audience.asked_at.map_or(LocalTime::START, |at| at + interval))
+        let interval = if self.pending.is_some() { QUESTION_TIMEOUT } else { interval };
+        Some(self.asked_at.map_or(LocalTime::START, |at| at + interval))
     }
 
-    pub(crate) fn has_question(&self) -> bool {
-        self.question_due().is_some_and(|at| at <= self.now)
+    pub(super) fn handle_question_sent(&mut self, now: LocalTime) {
+        self.pending = Some(true);
+        self.asked_at = Some(now);
     }
 
-    /// Returns a question for the service, if one is due. Call it only during a session.
-    pub(crate) fn poll_question(&mut self) -> Option<PresenceRequest> {
-        self.has_question().then_some(())?;
-        (self.audience.pending, self.audience.asked_at) = (Some(true), Some(self.now));
-        Some(PresenceRequest { node: self.outcomes.unmet_addressee() })
+    /// Notes that the service has refused a presence query, and delays the next query by a second.
+    pub(super) fn handle_refusal(&mut self, now: LocalTime) {
+        self.pending = None;
+        self.asked_at = Some(now + TRANSIT_TIME);
+        self.is_mute = self.answered_for.is_none();
     }
 
-    /// Takes the service's answer, or `None` if it has refused to give one.
-    pub(crate) fn handle_answer(&mut self, reply: Option<PresenceReply>) {
-        let (audience, now) = (&mut self.audience, self.now);
-        let still_holds = audience.pending.take() == Some(true);
-        let Some(PresenceReply { is_present, absent_ms, node }) = reply else {
-            audience.asked_at = Some(now + TRANSIT_TIME);
-            audience.is_mute = audience.answered_for.is_none();
-            return;
-        };
-        if let Some((member, may_return)) = node {
-            let logs = self.logs.values().filter(|log| log.sender == Some(member));
-            let until = logs.map(|log| log.expected_until.max(log.active_at + ALONE_LINGER)).max();
-            let left = (!may_return).then(|| until.unwrap_or(LocalTime::MIN));
-            self.outcomes.handle_addressee(member, left, now);
+    /// Takes the answer to a presence query. Returns `false` if it is out of date and was ignored.
+    pub(super) fn handle_answer(&mut self, reply: &PresenceReply, now: LocalTime) -> bool {
+        if self.pending.take() != Some(true) {
+            return false;
         }
-        if !still_holds {
-            return;
+        self.is_present = Some(reply.is_present);
+        self.was_deserted = reply.is_present.map(|it| !*it);
+        self.answered_for = self.asked_at;
+        self.wanted_at = None;
+        self.is_mute = false;
+        self.is_needed = false;
+        if self.is_empty() {
+            let absent = reply.absent_ms.map(|ms| now.minus_millis(ms) + ABSENCE_MAX);
+            // When several members say goodbye and quit together, the last of them cannot know
+            // that it is the last. A short grace period spares its goodbye the error `Alone`.
+            let left = self.had_company.then(|| now + ALONE_LINGER);
+            self.owed_until = self.owed_until.max(absent).max(left);
         }
-        (audience.is_present, audience.answered_for) = (Some(is_present), audience.asked_at);
-        (audience.wanted_at, audience.is_mute, audience.is_needed) = (None, false, false);
-        audience.had_company |= !audience.is_empty();
-        audience.was_deserted = is_present.map(|it| !*it);
-        if audience.is_empty() {
-            let absent = absent_ms.map(|ms| now.minus_millis(ms) + ABSENCE_MAX);
-            // Of nodes that quit together one is the last, and cannot know it.
-            let left = std::mem::take(&mut audience.had_company).then(|| now + ALONE_LINGER);
-            audience.owed_until = audience.owed_until.max(absent).max(left);
-        }
-        self.set_modes(self.audience.modes(now));
-        self.touch_all();
+        self.had_company = !self.is_empty();
+        true
     }
 
-    pub(super) fn audience_deadlines(&self) -> [Option<LocalTime>; 3] {
-        let [tail, head] = self.audience.whole_at.0.map(|at| Some(at + LINK_DELIVERY_TIMEOUT));
-        [self.question_due(), tail, head]
+    /// Returns when each side will count as broken if it has no link by then.
+    pub(super) fn deadlines(&self) -> [Option<LocalTime>; 2] {
+        self.whole_at.0.map(|at| Some(at + LINK_DELIVERY_TIMEOUT))
     }
 }

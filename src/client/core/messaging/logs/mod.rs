@@ -1,154 +1,229 @@
-//! End-to-end delivery of reliable messages along the chain, as a sans-IO state machine that knows
-//! nothing of links. `proto-docs/protocol/delivery.md` has the protocol.
+//! Replication of message logs along the chain, as a sans-IO state machine that sees frames but no
+//! links. The parent module defines the terms; `proto-docs/protocol/delivery.md` has the protocol.
 //!
-//! Each process appends its messages to a log, which every node copies from one neighbour to the
-//! other. Acknowledgements start at both ends of the chain. An entry that both have acknowledged is
-//! *stable*; until then every node keeps it, and resends it to a new neighbour that lacks it.
+//! Each process appends its messages to its own log, and every node copies all logs from one
+//! neighbour to the other. Acknowledgements start at both ends of the chain. Every node keeps an
+//! entry until both acknowledgements have reached it, so a repair of the chain loses nothing.
 //!
-//! - `owed`: who is owed what. `audience`: the service's word on that.
-//! - `log`: this node's copy of one log.
-//! - `outbox`: own messages, and flow control.
-//! - `outcome`: what became of them.
-//! - `lane`: the state of one side.
-//! - `exchange`: the frames to and from both neighbours.
-//! - `catch_up`: which entries a newcomer or a returning member gets.
-//! - `early`: entries that shortcuts have brought ahead of the chain.
-//! - `inbox`: reassembly, and gaps.
-//! - `retention`: stability, the history for returning nodes, and the bounds on memory.
+//! ```text
+//!                            sender
+//!                              | appends this node's messages
+//!                              v
+//! tail neighbour <-> exchange <-> store <-> exchange <-> head neighbour
+//!                              |
+//!                              v reads all other logs
+//!                           receiver
+//! ```
+//!
+//! | part | decides |
+//! |---|---|
+//! | [`store`] | when an entry is stable, and how long it is kept |
+//! | [`sender`] | when this node's messages enter its log, and what a flush reports |
+//! | [`receiver`] | which messages and gaps this node gets |
+//! | [`exchange`] | which frames a neighbour is sent |
+//! | [`audience`] | whether a side without a link is waiting, broken or the end of the chain |
+//!
+//! Each part has private fields. The sender, the receiver and the exchange do not know each other:
+//! they call the store, which queues events about what has changed. [`ChainLogs`] passes those
+//! events to all parts before it returns from any call, so no part is ever out of date.
 
 mod audience;
-mod catch_up;
-mod early;
 mod exchange;
-mod inbox;
-#[cfg(test)]
-mod invariants;
-mod lane;
-mod log;
-mod outbox;
-mod outcome;
-mod owed;
-mod retention;
+mod receiver;
+mod rotation;
+mod sender;
+mod store;
+mod view;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use self::{
-    audience::Audience, early::EarlyEntries, inbox::Inbox, lane::LaneState, log::SenderLog,
-    outbox::OwnMessages, outcome::Outcomes, retention::Retention,
+    audience::Audience,
+    exchange::{BridgedMessage, NeighbourExchange},
+    receiver::LogReceiver,
+    sender::{LogSender, QUEUED_BYTES_MAX},
+    store::MessageStore,
+    view::NodeView,
 };
 pub(crate) use self::{
-    exchange::ProvenEntry,
-    inbox::{Delivery, LogMessage, LogPlace, ReaderState},
-    lane::SideMode,
-    log::ENTRY_OVERHEAD_BYTES,
-    outbox::WaitingMessage,
-    outcome::LossTally,
+    receiver::{Delivery, LogMessage, LogPlace, ReaderState},
+    sender::{LossTally, WaitingMessage},
+    store::{ENTRY_OVERHEAD_BYTES, ProvenEntry},
+    view::{LogLimits, PlantedFault, SideMode},
 };
 use super::{
     clock::LocalTime,
-    timing::{self, ACK_INTERVAL, TICK_INTERVAL},
-    trust::BatchProof,
+    timing::{self, TICK_INTERVAL},
+    trust::{BatchProof, Keyring},
 };
 use crate::{
-    base::{
-        ids::{MemberId, Sides},
-        limits::RELIABLE_BYTES_MAX,
-    },
+    base::ids::{MemberId, Part, Sides},
+    client::{core::channel::LinkId, node_event::NodeEvent},
     wire::{
         certificate::MemberCertificate,
         direct::LogLength,
-        multicast::{LogOffset, MessageLogId},
+        multicast::{ControlFrame, EntryFrame, LogOffset, MessageKind, MessageLogId},
+        presence::{PresenceReply, PresenceRequest},
     },
 };
 
-const MIB: usize = 1 << 20;
-
-/// The sizes of the buffers, in bytes. The simulator scales them down.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct LogLimits {
-    /// Unstable entries that all senders share, and the least that one sender may have.
-    pub(crate) window: usize,
-    pub(crate) window_min: usize,
-    /// A sender's window after a pause. Senders that start at once do not know of each other.
-    pub(crate) window_initial: usize,
-    /// Unstable entries beyond which some are given up. Only broken flow control gets here.
-    pub(crate) unstable: usize,
-    /// Stable entries kept for nodes that return.
-    pub(crate) history: usize,
-    /// Messages above `large_min` take turns, because every receiver holds each until it is whole.
-    /// Senders keep those in progress within `large`.
-    pub(crate) large_min: usize,
-    pub(crate) large: usize,
-    /// Incomplete messages beyond which the stalest is given up.
-    pub(crate) reassembly: usize,
-    /// The largest message that the application takes.
-    pub(crate) message: usize,
-}
-
-impl Default for LogLimits {
-    fn default() -> Self {
-        Self {
-            window: 8 * MIB,
-            window_min: 32 * 1024,
-            window_initial: 256 * 1024,
-            unstable: 48 * MIB,
-            history: 8 * MIB,
-            large_min: 256 * 1024,
-            large: 2 * RELIABLE_BYTES_MAX,
-            reassembly: 3 * RELIABLE_BYTES_MAX,
-            message: RELIABLE_BYTES_MAX,
-        }
-    }
-}
-
-/// A fault that the simulator must find.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PlantedFault {
-    /// Acknowledges for itself, without waiting for the nodes beyond.
-    HopByHopAck,
-    /// Accepts a chunk that it already has.
-    NoDeduplication,
-    /// Passes over a hole without an event.
-    SilentHole,
-    /// Broadcasts without naming the addressed messages before.
-    NoBarrier,
-    /// Delivers an addressed message without waiting for the log.
-    NoWaitForLog,
-}
-
-/// One node's part in end-to-end delivery. [`Self::drive`] must precede each batch of calls.
-#[derive(Debug, Default)]
+/// Owns the parts of log replication, passes each call to the part concerned, and routes the
+/// resulting events. Methods that only forward a call are documented in that part.
+#[derive(Debug)]
 pub(crate) struct ChainLogs {
     pub(crate) limits: LogLimits,
-    /// Whether the application takes messages. Otherwise the node is owed none.
+    /// Whether the application receives messages. If not, the node only sends and forwards.
     pub(crate) is_receiving: bool,
-    own: MessageLogId,
-    id: Option<MemberId>,
-    logs: BTreeMap<MessageLogId, SenderLog>,
-    lanes: Sides<LaneState>,
-    audience: Audience,
-    outbox: OwnMessages,
-    outcomes: Outcomes,
-    inbox: Inbox,
-    early: EarlyEntries,
-    /// The own entries before this have been signed.
-    signed_until: LogOffset,
-    retention: Retention,
-    now: LocalTime,
-    /// When the process last ran again after a pause.
-    resumed_at: LocalTime,
-    /// Set only by the simulator.
+    /// A deliberate bug that a test has switched on. It has no effect outside tests.
     pub(crate) planted: Option<PlantedFault>,
+    own_log: MessageLogId,
+    id: Option<MemberId>,
+    now: LocalTime,
+    /// When the process last ran again after it had been paused or suspended.
+    resumed_at: LocalTime,
+    store: MessageStore,
+    sender: LogSender,
+    receiver: LogReceiver,
+    exchanges: Sides<NeighbourExchange>,
+    audience: Audience,
 }
 
 impl ChainLogs {
-    pub(crate) fn new(own: MessageLogId) -> Self {
-        let logs = BTreeMap::from([(own, SenderLog::default())]);
-        Self { is_receiving: true, own, logs, ..Self::default() }
+    pub(crate) fn new(own_log: MessageLogId) -> Self {
+        Self {
+            limits: LogLimits::default(),
+            is_receiving: true,
+            planted: None,
+            own_log,
+            id: None,
+            now: LocalTime::START,
+            resumed_at: LocalTime::START,
+            store: MessageStore::new(own_log),
+            sender: LogSender::default(),
+            receiver: LogReceiver::default(),
+            exchanges: Sides(Part::BOTH.map(NeighbourExchange::new)),
+            audience: Audience::default(),
+        }
     }
 
+    /// Advances the time, takes the mode that each side's link suggests, and runs all timeouts.
+    pub(crate) fn drive(&mut self, links: Sides<SideMode>, now: LocalTime) {
+        // The modes are updated first, because the timeouts below depend on who is reachable.
+        self.set_time(now);
+        self.audience.set_links(links, &self.view());
+        self.update_modes();
+
+        let mut is_retry_due = false;
+        for exchange in self.exchanges.iter_mut() {
+            if self.receiver.is_blocked() {
+                exchange.signal_busy_reader(now);
+            }
+            is_retry_due |= exchange.take_due_retry(now);
+        }
+        if is_retry_due {
+            self.apply(|logs, view| logs.store.refresh_all(view));
+        }
+        self.apply(|logs, view| logs.receiver.sweep_early(&mut logs.store, view));
+        self.apply(|logs, view| logs.sender.expire(&mut logs.store, &mut logs.audience, view));
+        self.apply(|logs, view| logs.receiver.expire_partial_messages(&mut logs.store, view));
+        // Eviction comes last, because the timeouts above can move entries to the history.
+        self.apply(|logs, view| logs.store.evict(view));
+    }
+
+    /// Returns the times at which [`Self::drive`] has work to do.
+    pub(crate) fn deadlines(&self) -> impl Iterator<Item = Option<LocalTime>> {
+        let tick = self.is_ticking().then(|| self.now + TICK_INTERVAL);
+        [tick, self.question_due()]
+            .into_iter()
+            .chain(self.sender.deadlines(&self.store, &self.view()))
+            .chain(self.receiver.deadlines(self.now))
+            .chain(self.exchanges.iter().flat_map(NeighbourExchange::deadlines))
+            .chain(self.audience.deadlines())
+    }
+
+    /// Advances the time without running any timeout, and detects a pause of this process.
+    pub(crate) fn set_time(&mut self, now: LocalTime) {
+        let was_paused = now >= self.now + 2 * TICK_INTERVAL;
+        self.now = now;
+        if was_paused {
+            self.resumed_at = now;
+            // A paused process cannot hear its peers, so their silence proves nothing. The timeouts
+            // that wait for peers start again, instead of all expiring on waking.
+            if self.is_ticking() {
+                self.sender.restart_ack_timeout(now);
+                self.audience.handle_pause(now);
+            }
+        }
+    }
+
+    /// Returns whether the node wakes up regularly, as it does while it has or expects a neighbour.
+    fn is_ticking(&self) -> bool {
+        let view = self.view();
+        view.has_neighbour() || view.has_side(SideMode::Waiting)
+    }
+
+    fn view(&self) -> NodeView {
+        NodeView {
+            now: self.now,
+            own_log: self.own_log,
+            id: self.id,
+            modes: self.exchanges.map(NeighbourExchange::mode),
+            is_confirmed_alone: self.audience.is_empty(),
+            is_receiving: self.is_receiving,
+            limits: self.limits,
+            planted: self.planted,
+        }
+    }
+
+    /// Runs an operation on the parts, and then routes the events that it has caused. Every call
+    /// that can make the store queue an event goes through here.
+    fn apply<T>(&mut self, operation: impl FnOnce(&mut Self, &NodeView) -> T) -> T {
+        let view = self.view();
+        let result = operation(self, &view);
+        self.route_events();
+        result
+    }
+
+    /// Passes the queued events to the parts. Handling an event causes no further event, so a
+    /// single pass is enough.
+    fn route_events(&mut self) {
+        self.sender.read_feedback(&mut self.store, self.now);
+        self.sender.losses().lost += self.receiver.take_lost_loopback();
+        while let Some((id, change)) = self.store.poll_change() {
+            self.receiver.handle_change(id, change, &self.store);
+            for exchange in self.exchanges.iter_mut() {
+                exchange.handle_change(id, change, &self.store);
+            }
+        }
+    }
+
+    /// Restarts the exchange on each side whose mode has changed.
+    fn update_modes(&mut self) {
+        let modes = self.audience.modes(self.now);
+        if modes == self.view().modes {
+            return;
+        }
+        for part in Part::BOTH {
+            let (exchange, opposite) = with_opposite(&mut self.exchanges, part);
+            if exchange.mode() != modes[part] {
+                exchange.restart(modes[part], &self.store, self.now);
+                opposite.handle_opposite_restart(&self.store, self.now);
+                self.store.reset_side(part, modes[part]);
+            }
+        }
+        // A member that returns gets the full timeout to catch up from the history. But a timeout
+        // that is running for unstable entries is not extended by a change of neighbour.
+        if self.store.own().unstable_bytes == 0 {
+            self.sender.restart_ack_timeout(self.now);
+        }
+        self.apply(|logs, view| logs.store.refresh_all(view));
+    }
+}
+
+/// Queries about the node and its logs.
+impl ChainLogs {
     pub(crate) fn own_log(&self) -> MessageLogId {
-        self.own
+        self.own_log
     }
 
     pub(crate) fn id(&self) -> Option<MemberId> {
@@ -164,69 +239,330 @@ impl ChainLogs {
     }
 
     pub(crate) fn age_of(&self, time: LocalTime) -> u32 {
-        u32::try_from(self.now.millis_since(time)).unwrap_or(u32::MAX)
-    }
-
-    /// Returns how much of a log this node has passed.
-    pub(crate) fn passed(&self, id: MessageLogId) -> LogLength {
-        LogLength(self.logs.get(&id).map_or(0, |log| log.next_to_deliver().message()))
-    }
-
-    /// Returns when an entry of a log last arrived.
-    pub(crate) fn appended_at(&self, id: MessageLogId) -> LocalTime {
-        self.logs.get(&id).map_or(LocalTime::START, |log| log.active_at)
-    }
-
-    /// Returns the date of a log's newest entry.
-    pub(crate) fn newest_date(&self, id: MessageLogId) -> LocalTime {
-        self.logs.get(&id).and_then(|log| log.sent_at).unwrap_or(self.now)
-    }
-
-    /// Notes that a member has not left, and how long this node may go on believing that.
-    pub(crate) fn note_member(&mut self, member: &MemberCertificate, time: Duration) {
-        let (now, log) = (self.now, self.log(member.log));
-        (log.sender, log.expected_until) =
-            (Some(member.member), log.expected_until.max(now + time));
-    }
-
-    /// Advances the time, notes the state of both sides, and handles the timeouts that are due.
-    pub(crate) fn drive(&mut self, modes: Sides<SideMode>, now: LocalTime) {
-        self.set_time(now);
-        self.set_links(modes);
-        self.signal_busy_reader();
-        self.retry_withheld();
-        self.sweep_early();
-        self.expire_own_messages();
-        self.expire_partial_messages();
-        self.evict();
-    }
-
-    /// Returns when [`Self::drive`] is next due.
-    pub(crate) fn deadlines(&self) -> impl Iterator<Item = Option<LocalTime>> {
-        let lanes = self.lanes.iter().flat_map(LaneState::deadlines);
-        let tick = self.is_ticking().then(|| self.now + TICK_INTERVAL);
-        let loopback = (self.inbox.loopback_bytes > 0).then(|| self.now + ACK_INTERVAL);
-        let times = [tick, loopback, self.outcomes.deadline(), self.early.sweep_at];
-        let times = times.into_iter().chain(lanes);
-        times.chain(self.outbox_deadlines()).chain(self.audience_deadlines())
-    }
-
-    pub(crate) fn set_time(&mut self, now: LocalTime) {
-        // The others are not to blame for a pause of this process, so their time starts anew.
-        if now >= std::mem::replace(&mut self.now, now) + 2 * TICK_INTERVAL {
-            self.resumed_at = now;
-            if self.is_ticking() {
-                self.outbox.progress_at = now;
-                self.audience.handle_pause(now);
-            }
-        }
+        self.view().age_of(time)
     }
 
     pub(crate) fn is_planted(&self, fault: PlantedFault) -> bool {
-        cfg!(test) && self.planted == Some(fault)
+        self.view().is_planted(fault)
     }
 
-    fn is_ticking(&self) -> bool {
-        self.lanes.iter().any(|lane| lane.mode.has_neighbour() || lane.mode == SideMode::Waiting)
+    pub(crate) fn mode(&self, part: Part) -> SideMode {
+        self.exchanges[part].mode()
+    }
+
+    pub(crate) fn side_of_neighbour(&self, member: MemberId) -> Option<Part> {
+        self.view().side_of_neighbour(member)
+    }
+
+    /// Returns the side to report for a message that arrived on a link. A member link belongs to
+    /// neither side, so the side on which the sender probably lies is used.
+    pub(in crate::client::core) fn side_of_link(&self, id: LinkId, sender: MemberId) -> Part {
+        if let LinkId::Neighbour(part) = id { part } else { self.view().likely_side_of(sender) }
+    }
+
+    /// Returns when this node last appended an entry to its copy of a log.
+    pub(crate) fn appended_at(&self, id: MessageLogId) -> LocalTime {
+        self.store.get(id).map_or(LocalTime::START, |log| log.active_at)
+    }
+
+    /// Returns when the newest entry of a log was sent, or the current time if there is no entry.
+    pub(crate) fn newest_date(&self, id: MessageLogId) -> LocalTime {
+        self.store.get(id).and_then(|log| log.sent_at).unwrap_or(self.now)
+    }
+
+    pub(crate) fn take_forgotten(&mut self) -> Option<u64> {
+        self.store.take_forgotten()
+    }
+}
+
+/// The calls that send this node's own messages.
+impl ChainLogs {
+    /// Returns whether [`Self::send`] can take another message.
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.sender.has_capacity() && self.receiver.loopback_bytes() < QUEUED_BYTES_MAX
+    }
+
+    /// Stamps a message from the application with its date. `to` is `None` for a broadcast.
+    pub(crate) fn accept(&self, to: Option<MemberId>, bytes: Vec<u8>) -> WaitingMessage {
+        WaitingMessage {
+            to,
+            kind: MessageKind::Plain,
+            bytes,
+            since: self.now,
+            is_for_newcomer: !self.view().has_neighbour(),
+            is_auxiliary: false,
+        }
+    }
+
+    /// Queues a message for this node's log. A message to the node itself goes to the receiver.
+    pub(crate) fn send(&mut self, message: WaitingMessage) {
+        if message.to.is_some() && message.to == self.id {
+            return self.receiver.push_loopback(message.bytes);
+        }
+        self.sender.enqueue(message, &self.store);
+        self.admit();
+    }
+
+    pub(crate) fn admit(&mut self) {
+        self.apply(|logs, view| logs.sender.admit(&mut logs.store, &logs.audience, view));
+    }
+
+    /// Signs the next batch of unsigned entries in this node's log, and returns those entries.
+    pub(crate) fn sign_next_batch(
+        &mut self,
+        keyring: &Keyring,
+    ) -> Option<impl Iterator<Item = ProvenEntry>> {
+        let batch =
+            self.apply(|logs, view| logs.sender.sign_next_batch(keyring, &mut logs.store, view))?;
+        let view = self.view();
+        let log = self.store.own();
+        Some(log.entries.range(batch).map(move |it| log.frame_of(view.own_log, it.clone(), &view)))
+    }
+
+    pub(crate) fn accepted(&self) -> LogLength {
+        self.sender.accepted(&self.store)
+    }
+
+    /// Returns how many messages of this node's log are stable.
+    pub(crate) fn stable_count(&self) -> LogLength {
+        LogLength(self.store.own().stable.message())
+    }
+
+    /// Returns when the `count`th message of this node's log was sent, or the current time if that
+    /// message is still queued.
+    pub(crate) fn sent_at(&self, LogLength(count): LogLength) -> LocalTime {
+        let entry = self.store.own().entry_at(LogOffset::of_message(count.saturating_sub(1)));
+        entry.map_or(self.now, |entry| entry.sent_at)
+    }
+
+    /// Advances a flush of the first `count` messages of this node's log. Returns `true` once they
+    /// all have an outcome; any failures are then in [`Self::losses`].
+    pub(crate) fn try_flush(&mut self, LogLength(count): LogLength) -> bool {
+        let has_waited = self.apply(|logs, view| {
+            logs.sender.advance_flush(count, &mut logs.store, &mut logs.audience, view)
+        });
+        // A message from this node to itself can still be lost if the application stops reading,
+        // so a flush waits for such messages too.
+        if !has_waited || self.receiver.loopback_bytes() > 0 {
+            return false;
+        }
+        self.sender.try_settle(count)
+    }
+
+    pub(crate) fn abandon(&mut self) {
+        self.receiver.abandon_loopback();
+        self.apply(|logs, view| logs.sender.abandon(&mut logs.store, &logs.audience, view));
+    }
+
+    /// Returns the tally of failures that the next flush will report. Callers add to it the
+    /// failures of addressed messages that never entered the log.
+    pub(crate) fn losses(&mut self) -> &mut LossTally {
+        self.sender.losses()
+    }
+
+    /// Returns the next `Unreached` event, about addressed messages that found no recipient.
+    pub(crate) fn poll_unreached(&mut self) -> Option<NodeEvent> {
+        self.sender.poll_unreached()
+    }
+}
+
+/// The calls that deliver messages to this node.
+impl ChainLogs {
+    pub(crate) fn poll_delivery(&mut self, reader: ReaderState) -> Option<(LogPlace, Delivery)> {
+        self.apply(|logs, view| logs.receiver.poll_delivery(reader, &mut logs.store, view))
+    }
+
+    /// Returns how many messages of a log this node has delivered, skipped or missed.
+    pub(crate) fn passed(&self, id: MessageLogId) -> LogLength {
+        LogLength(self.receiver.next_position(id, &self.store).message())
+    }
+
+    /// Rejects the `count`th message of a log, which [`Self::poll_delivery`] has just returned. The
+    /// application gets a gap in its place, and the sender is told of the loss.
+    pub(crate) fn refuse(&mut self, id: MessageLogId, LogLength(count): LogLength) {
+        let cause = "it is unverified, or does not open";
+        self.apply(|logs, view| {
+            logs.receiver.miss(id, count - 1..count, cause, &mut logs.store, view)
+        });
+    }
+
+    /// Tells the sender that the `count`th message of its log was lost. No gap is produced, because
+    /// the caller has already informed the application.
+    pub(crate) fn report_lost(&mut self, id: MessageLogId, LogLength(count): LogLength) {
+        self.apply(|logs, view| logs.store.add_missed(id, count - 1..count, view));
+    }
+
+    pub(crate) fn miss_own(&mut self) {
+        self.apply(|logs, view| logs.receiver.miss_loopback(view));
+    }
+
+    pub(crate) fn is_news(&self, frame: &EntryFrame) -> bool {
+        self.receiver.is_news(frame, &self.store, &self.view())
+    }
+
+    pub(crate) fn handle_early(&mut self, frame: &EntryFrame, proof: &Arc<BatchProof>) -> bool {
+        self.apply(|logs, view| logs.receiver.handle_early(frame, proof, &mut logs.store, view))
+    }
+
+    pub(crate) fn handle_hop_by_hop(&mut self, id: MessageLogId, count: u64) -> bool {
+        self.receiver.handle_hop_by_hop(id, count, &self.store)
+    }
+
+    pub(crate) fn owes_receipt(&self) -> bool {
+        self.receiver.owes_receipt(&self.store, &self.view())
+    }
+}
+
+/// The calls that exchange frames with the neighbours.
+impl ChainLogs {
+    pub(crate) fn handle_link_opened(&mut self, part: Part) {
+        self.exchanges[part].handle_link_opened(self.now);
+    }
+
+    pub(crate) fn handle_control(&mut self, part: Part, frame: ControlFrame) {
+        // `Busy` says that acknowledgements are late because an application reads slowly. That is
+        // backpressure and not a failure, so the sender keeps waiting.
+        if matches!(frame, ControlFrame::Busy) {
+            self.sender.restart_ack_timeout(self.now);
+        }
+        self.apply(|logs, view| {
+            let (exchange, opposite) = with_opposite(&mut logs.exchanges, part);
+            exchange.handle_control(frame, opposite, &mut logs.store, view);
+        });
+    }
+
+    pub(crate) fn handle_entry(&mut self, part: Part, entry: ProvenEntry) {
+        self.apply(|logs, view| logs.exchanges[part].handle_entry(entry, &mut logs.store, view));
+    }
+
+    pub(crate) fn poll_control(&mut self, part: Part, is_urgent: bool) -> Option<ControlFrame> {
+        self.apply(|logs, view| logs.exchanges[part].poll_control(is_urgent, &mut logs.store, view))
+    }
+
+    pub(crate) fn poll_entry(&mut self, part: Part) -> Option<ProvenEntry> {
+        let view = self.view();
+        let (exchange, opposite) = with_opposite(&mut self.exchanges, part);
+        exchange.poll_entry(opposite, self.sender.withhold_until(), &self.store, &view)
+    }
+
+    pub(crate) fn poll_bridged(&mut self, part: Part) -> Option<BridgedMessage> {
+        self.apply(|logs, view| logs.exchanges[part].poll_bridged(&mut logs.store, view))
+    }
+}
+
+/// The calls that depend on which members are present.
+impl ChainLogs {
+    /// Begins a session with the service. `has_presence` says whether it answers presence queries.
+    pub(crate) fn handle_welcome(&mut self, id: Option<MemberId>, has_presence: bool) {
+        self.id = id;
+        self.audience.handle_welcome(has_presence, self.now);
+        self.apply(|logs, view| logs.store.set_own_sender(view));
+    }
+
+    /// Notes that the service has introduced or withdrawn a neighbour, so that its last answer
+    /// about who is present is out of date.
+    pub(crate) fn handle_link_update(&mut self) {
+        self.audience.forget_answer();
+    }
+
+    /// Records evidence that a member is in the chain, which stays valid for `time`. If a message
+    /// sent within that time finds the member gone, the flush reports the failure as expected.
+    pub(crate) fn note_member(&mut self, member: &MemberCertificate, time: Duration) {
+        self.apply(|logs, view| logs.store.note_member(member, view.now + time, view));
+    }
+
+    pub(crate) fn may_end_at(&self, part: Part) -> bool {
+        self.audience.may_end_at(part)
+    }
+
+    /// Returns whether this node has processed every entry of a log that any present member has.
+    /// A side without a link leaves that open, so the call also requests a presence query.
+    pub(crate) fn has_all_of(&mut self, id: MessageLogId) -> bool {
+        self.audience.request_answer();
+        let Some(log) = self.store.get(id) else { return true };
+        let view = self.view();
+        let has_no_more = |part| view.is_end(part) || self.exchanges[part].is_level(id, log);
+        log.delivered == log.end && Part::BOTH.into_iter().all(has_no_more)
+    }
+
+    /// Returns whether a closing node should stay, because a joining or returning member may need
+    /// its entries. Otherwise members that leave one after another would take with them the last
+    /// copies of messages that a newcomer is owed. The call also requests a presence query.
+    pub(crate) fn is_handing_over(&mut self) -> bool {
+        self.audience.request_answer();
+        self.store.has_chunks_to_hand_over(&self.view())
+    }
+
+    fn question_due(&self) -> Option<LocalTime> {
+        let has_unsettled =
+            self.store.unstable_bytes() > 0 || self.sender.has_queued() || self.sender.has_doubt();
+        let has_unmet = self.sender.unmet_recipient().is_some();
+        self.audience.question_due(has_unsettled, has_unmet, &self.view())
+    }
+
+    pub(crate) fn has_question(&self) -> bool {
+        self.question_due().is_some_and(|at| at <= self.now)
+    }
+
+    /// Returns a presence query if one is due. The query counts as sent, so call this only while
+    /// the node has a session with the service.
+    pub(crate) fn poll_question(&mut self) -> Option<PresenceRequest> {
+        if !self.has_question() {
+            return None;
+        }
+        self.audience.handle_question_sent(self.now);
+        Some(PresenceRequest { node: self.sender.unmet_recipient() })
+    }
+
+    /// Takes the service's answer to a presence query, or `None` if it has refused the query.
+    pub(crate) fn handle_answer(&mut self, reply: Option<PresenceReply>) {
+        let Some(reply) = reply else { return self.audience.handle_refusal(self.now) };
+        if let Some((member, may_return)) = reply.node {
+            let left = (!may_return).then(|| self.store.expected_until(member));
+            self.sender.handle_recipient(member, left, self.now);
+        }
+        if self.audience.handle_answer(&reply, self.now) {
+            self.update_modes();
+            self.apply(|logs, view| logs.store.refresh_all(view));
+        }
+    }
+}
+
+/// Returns the exchange on side `part`, and the exchange on the opposite side.
+fn with_opposite(
+    Sides([tail, head]): &mut Sides<NeighbourExchange>,
+    part: Part,
+) -> (&mut NeighbourExchange, &mut NeighbourExchange) {
+    match part {
+        Part::Tail => (tail, head),
+        Part::Head => (head, tail),
+    }
+}
+
+#[cfg(test)]
+impl ChainLogs {
+    /// Panics if a part breaks its invariants. The simulators call this after every turn of a node.
+    pub(crate) fn check_invariants(&self) {
+        let view = self.view();
+        self.store.check_invariants(&view);
+        self.sender.check_invariants();
+        self.receiver.check_invariants(&self.store, &view);
+        for exchange in self.exchanges.iter() {
+            exchange.check_invariants(&self.store, &view);
+        }
+    }
+
+    /// Returns the bytes in unstable entries, in the history, and in partly received messages.
+    pub(crate) fn usage(&self) -> [usize; 3] {
+        [self.store.unstable_bytes(), self.store.history_bytes(), self.receiver.partial_bytes()]
+    }
+
+    /// Adds up the cost of all stored entries, so that a test can check the store's counters.
+    pub(crate) fn kept_bytes(&self) -> usize {
+        self.store.iter().flat_map(|(_, log)| &log.entries).map(|entry| entry.cost()).sum()
+    }
+
+    pub(crate) fn has_doubt(&self) -> bool {
+        self.sender.has_doubt()
     }
 }

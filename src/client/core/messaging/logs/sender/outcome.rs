@@ -5,9 +5,9 @@ use std::{
     ops::Range,
 };
 
-use super::{
+use super::super::{
     LocalTime,
-    log::{SenderLog, StoredEntry},
+    store::{LossSnapshot, UnmetMessage},
     timing::ANSWER_WAIT,
 };
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
 
 /// Beyond these, messages are only counted: no late receipt clears them, or no addressee is named.
 const UNMET_MAX: usize = 65_536;
-const ADDRESSEES_MAX: usize = 1024;
+const RECIPIENTS_MAX: usize = 1024;
 
 /// Own messages that are not known to have reached all their addressees.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,32 +47,32 @@ impl LossTally {
         self.alone += other.alone;
         self.just_left += other.just_left;
         self.is_unconfirmed |= other.is_unconfirmed;
-        other.addressees.into_iter().for_each(|(to, count)| self.add_addressee(to, count));
+        other.addressees.into_iter().for_each(|(to, count)| self.add_recipient(to, count));
     }
 
-    fn add_addressee(&mut self, to: MemberId, count: u64) {
-        if self.addressees.len() < ADDRESSEES_MAX || self.addressees.contains_key(&to) {
+    fn add_recipient(&mut self, to: MemberId, count: u64) {
+        if self.addressees.len() < RECIPIENTS_MAX || self.addressees.contains_key(&to) {
             *self.addressees.entry(to).or_default() += count;
         }
     }
 
     pub(crate) fn add_unmet(&mut self, to: MemberId) {
         self.not_confirmed += 1;
-        self.add_addressee(to, 1);
+        self.add_recipient(to, 1);
     }
 }
 
 /// The accounts of own messages.
 #[derive(Debug, Default)]
 pub(super) struct Outcomes {
-    pub(super) tally: LossTally,
+    tally: LossTally,
     /// The last chunk of each message without a receipt, until a flush reports it.
     unmet: BTreeMap<LogOffset, (MemberId, LocalTime)>,
     /// The addressees to ask the service about, each with the first of its new messages.
     questions: VecDeque<(MemberId, LogOffset)>,
     /// Since when the service has owed an answer.
     waiting_since: LocalTime,
-    pub(super) notices: VecDeque<NodeEvent>,
+    notices: VecDeque<NodeEvent>,
     /// The numbers of the latest messages that are not the application's.
     auxiliary: BTreeSet<u64>,
     /// Messages that were given up, and have been neither confirmed nor reported since.
@@ -84,6 +84,14 @@ pub(super) struct Outcomes {
 }
 
 impl Outcomes {
+    pub(super) fn tally(&mut self) -> &mut LossTally {
+        &mut self.tally
+    }
+
+    pub(super) fn poll_notice(&mut self) -> Option<NodeEvent> {
+        self.notices.pop_front()
+    }
+
     pub(super) fn mark_auxiliary(&mut self, number: u64) {
         self.auxiliary.insert(number);
         if self.auxiliary.len() > UNMET_MAX {
@@ -97,16 +105,16 @@ impl Outcomes {
     }
 
     /// Adds the news in the own log's loss report to the tally.
-    pub(super) fn count_losses(&mut self, log: &SenderLog, confirmed: u64) {
-        let end = log.loss.lost.end.min(log.end.message() + 1);
+    pub(super) fn count_losses(&mut self, log: &LossSnapshot) {
+        let end = log.loss.lost.end.min(log.end + 1);
         let start = log.loss.lost.start.max(self.counted_lost).min(end);
         let doubt = log.doubt.clamp(start, end);
         // A member that returns may doubt what all who were present have confirmed.
-        let first = start.max(log.stable.message());
+        let first = start.max(log.stable);
         if first < doubt {
             self.doubted = if self.has_doubt() { self.doubted.start } else { first }..doubt;
         }
-        self.doubted.start = self.doubted.start.max(confirmed);
+        self.doubted.start = self.doubted.start.max(log.confirmed);
         for run in [log.missed.start..log.missed.end.min(end), doubt..end] {
             let run = run.start.max(self.missed.end).min(run.end)..run.end;
             self.tally.lost += self.count(run.clone());
@@ -126,28 +134,32 @@ impl Outcomes {
         if self.counted_lost <= number {
             (self.counted_lost, self.missed) = (number + 1, number..number + 1);
             let count = self.count(number..number + 1);
-            *if was_alone { &mut self.tally.alone } else { &mut self.tally.lost } += count;
+            if was_alone {
+                self.tally.alone += count;
+            } else {
+                self.tally.lost += count;
+            }
         }
     }
 
-    pub(super) fn handle_stable(&mut self, entry: &StoredEntry, now: LocalTime) {
-        let Some(to) = entry.chunk.as_ref().filter(|it| !it.is_received).and_then(|it| it.to)
-        else {
-            return;
-        };
-        let position = entry.span.start;
+    /// Remembers an addressed message that has become stable without a receipt, and schedules a
+    /// presence query to learn whether its recipient is only absent or has left.
+    pub(super) fn handle_unmet(&mut self, message: UnmetMessage, now: LocalTime) {
+        let UnmetMessage { last_chunk: position, to, date } = message;
         let number = position.message();
-        if !entry.is_last() || self.missed.contains(&number) || self.auxiliary.contains(&number) {
+        if self.missed.contains(&number) || self.auxiliary.contains(&number) {
             return;
         }
-        self.unmet.insert(position, (to, entry.date));
-        if self.unmet.len() > UNMET_MAX {
-            self.unmet.pop_first().into_iter().for_each(|(_, (to, _))| self.tally.add_unmet(to));
+        self.unmet.insert(position, (to, date));
+        if self.unmet.len() > UNMET_MAX
+            && let Some((_, (oldest_to, _))) = self.unmet.pop_first()
+        {
+            self.tally.add_unmet(oldest_to);
         }
         if self.questions.is_empty() {
             self.waiting_since = now;
         }
-        if self.questions.len() < ADDRESSEES_MAX && self.questions.iter().all(|it| it.0 != to) {
+        if self.questions.len() < RECIPIENTS_MAX && self.questions.iter().all(|it| it.0 != to) {
             self.questions.push_back((to, position));
         }
     }
@@ -157,12 +169,12 @@ impl Outcomes {
         self.unmet.remove(&position);
     }
 
-    pub(super) fn unmet_addressee(&self) -> Option<MemberId> {
+    pub(super) fn unmet_recipient(&self) -> Option<MemberId> {
         self.questions.front().map(|(to, _)| *to)
     }
 
     /// Takes the service's answer about an addressee: until when it was expected, if it has left.
-    pub(super) fn handle_addressee(
+    pub(super) fn handle_recipient(
         &mut self,
         to: MemberId,
         left: Option<LocalTime>,
@@ -172,7 +184,7 @@ impl Outcomes {
         let Some((_, first)) = self.questions.remove(at) else { return };
         self.waiting_since = now;
         let messages = self.unmet.range(first..).filter(|it| it.1.0 == to).count() as u64;
-        if messages > 0 && self.notices.len() < ADDRESSEES_MAX {
+        if messages > 0 && self.notices.len() < RECIPIENTS_MAX {
             self.notices.push_back(NodeEvent::Unreached { to, messages, is_final: left.is_some() });
         }
         let Some(expected_until) = left else { return };
@@ -182,7 +194,7 @@ impl Outcomes {
             if date < expected_until {
                 self.tally.just_left += 1;
             } else {
-                self.tally.add_addressee(to, 1);
+                self.tally.add_recipient(to, 1);
             }
         }
     }
@@ -195,10 +207,10 @@ impl Outcomes {
     /// to go by, in which the addressee was not found.
     pub(super) fn expire_questions(&mut self, has_answers: bool, now: LocalTime) {
         if !has_answers || self.deadline().is_some_and(|at| at <= now) {
-            while let Some(to) = self.unmet_addressee() {
+            while let Some(to) = self.unmet_recipient() {
                 // A message that was given up has not searched the whole chain.
                 let is_gone = !has_answers && !self.has_doubt();
-                self.handle_addressee(to, is_gone.then_some(LocalTime::MIN), now);
+                self.handle_recipient(to, is_gone.then_some(LocalTime::MIN), now);
             }
         }
     }

@@ -1,0 +1,613 @@
+//! The exchange with the neighbour on one side. It puts the neighbour's entries and
+//! acknowledgements into the store, and decides which frames the neighbour is sent next.
+//!
+//! A new link starts with a handshake. Each end sends its uptime, which tells the other end which
+//! entries are too old to matter; then a *summary* of how much it has of each log; then `Synced`.
+//!
+//! # Invariants
+//!
+//! All state belongs to one neighbour, and is discarded when the side's mode changes. No entry is
+//! sent before the neighbour's summary is complete. After that each log is sent in order and
+//! without gaps: a range that is not sent is replaced by a hole. An acknowledgement covers only
+//! entries that both the local receiver and the opposite side have acknowledged, and never
+//! overtakes a receipt or a doubt about those entries. There are cursors only for logs that are in
+//! the store.
+
+mod cursor;
+mod fetch;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Arc,
+};
+
+use self::{
+    cursor::NeighbourCursor,
+    fetch::{Fetches, Wanted},
+};
+use super::{
+    LocalTime,
+    rotation::Rotation,
+    store::{BridgeOutcome, LogChange, MessageStore, ProvenEntry, SenderLog, StoredEntry},
+    timing::{ABSENCE_MAX, ACK_INTERVAL, REFRESH_INTERVAL, REPAIR_TIME, TRANSIT_TIME},
+    view::{NodeView, PlantedFault, SideMode},
+};
+use crate::{
+    base::{
+        ids::Part,
+        limits::{LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX},
+    },
+    wire::{
+        link::BroadcastId,
+        multicast::{
+            ControlFrame, EntryFrame, HoleCause, LogOffset, LogProgress, MessageKind, MessageLogId,
+        },
+    },
+};
+
+/// The most logs in a summary. The neighbour sends any log that is left out from its start, and
+/// this node drops the duplicates.
+const SUMMARY_LOGS_MAX: usize = 512;
+
+/// The largest age that is put into a frame, in milliseconds. At 35 years it means "any entry".
+const AGE_MAX: u64 = 1 << 40;
+
+/// A message for a legacy neighbour: its id if it is a broadcast, and its payload.
+pub(crate) type BridgedMessage = (Option<BroadcastId>, Arc<[u8]>);
+
+/// The state of the exchange on the node's head or tail side.
+#[derive(Debug)]
+pub(super) struct NeighbourExchange {
+    part: Part,
+    mode: SideMode,
+    /// When the current mode began. For a link, that is when this node saw it come up.
+    since: LocalTime,
+    /// When this node began to connect. The neighbour cannot have seen the link come up earlier.
+    opened_at: LocalTime,
+    has_sent_uptime: bool,
+    /// The logs that this node's summary has yet to list. `None` once `Synced` has been sent.
+    summary: Option<Vec<MessageLogId>>,
+    /// Whether the neighbour's whole summary has arrived, which says where to continue each log.
+    is_synced: bool,
+    /// The earliest time at which the neighbour can have started; it needs no older entries.
+    /// `None` until its uptime arrives. Older releases send no uptime, and are sent all entries.
+    wants_since: Option<LocalTime>,
+    cursors: BTreeMap<MessageLogId, NeighbourCursor>,
+    /// The logs that may have entries which the neighbour has not been sent.
+    sendable: Rotation,
+    /// The logs for which the neighbour awaits answers to a fetch.
+    asked: Rotation,
+    fetches: Fetches,
+    /// When to reconsider the entries that are being withheld from the neighbour.
+    retry_at: Option<LocalTime>,
+    /// Whether a `Busy` frame is pending, which says that an application is reading slowly.
+    is_busy: bool,
+    next_busy_at: LocalTime,
+    /// The logs whose progress may have changed, for the next batch of acknowledgements.
+    changed: BTreeSet<MessageLogId>,
+    /// The logs that remain in the batch of acknowledgements that is being sent.
+    batch: BTreeSet<MessageLogId>,
+    next_batch_at: Option<LocalTime>,
+}
+
+impl NeighbourExchange {
+    pub(super) fn new(part: Part) -> Self {
+        Self {
+            part,
+            mode: SideMode::Waiting,
+            since: LocalTime::START,
+            opened_at: LocalTime::START,
+            has_sent_uptime: false,
+            summary: None,
+            is_synced: false,
+            wants_since: None,
+            cursors: BTreeMap::new(),
+            sendable: Rotation::default(),
+            asked: Rotation::default(),
+            fetches: Fetches::default(),
+            retry_at: None,
+            is_busy: false,
+            next_busy_at: LocalTime::START,
+            changed: BTreeSet::new(),
+            batch: BTreeSet::new(),
+            next_batch_at: None,
+        }
+    }
+
+    pub(super) fn mode(&self) -> SideMode {
+        self.mode
+    }
+
+    pub(super) fn deadlines(&self) -> [Option<LocalTime>; 2] {
+        [self.next_batch_at.filter(|_| !self.changed.is_empty()), self.retry_at]
+    }
+
+    /// Returns whether the neighbour has exactly as much of a log as this node has, and its side
+    /// has acknowledged all of it.
+    pub(super) fn is_level(&self, id: MessageLogId, log: &SenderLog) -> bool {
+        self.is_synced && self.sent(id) == log.end && log.acked[self.part] == log.end
+    }
+
+    pub(super) fn handle_link_opened(&mut self, now: LocalTime) {
+        self.opened_at = now;
+    }
+
+    /// Starts afresh in a new mode, and forgets all that was known about the previous neighbour.
+    pub(super) fn restart(&mut self, mode: SideMode, store: &MessageStore, now: LocalTime) {
+        *self = Self { mode, since: now, opened_at: self.opened_at, ..Self::new(self.part) };
+        if mode.is_linked() {
+            self.summary = Some(most_recent_logs(store));
+            return;
+        }
+        // No summary will say where to continue, so the side starts at the first unstable entry.
+        for (id, log) in store.iter() {
+            self.cursor(id).sent = log.stable;
+        }
+    }
+
+    /// Reacts to a new mode on the node's opposite side. Entries fetched for the previous neighbour
+    /// there are no longer needed, and a new neighbour may have entries that were not found before.
+    pub(super) fn handle_opposite_restart(&mut self, store: &MessageStore, now: LocalTime) {
+        for (id, _) in store.iter() {
+            self.fetches.abandon(id);
+            self.cursor(id).search_at = now;
+        }
+    }
+
+    /// Schedules the frames that follow from a change in the store.
+    pub(super) fn handle_change(
+        &mut self,
+        id: MessageLogId,
+        change: LogChange,
+        store: &MessageStore,
+    ) {
+        match change {
+            LogChange::Updated => {
+                if let Some(log) = store.get(id) {
+                    self.schedule(id, log);
+                }
+            }
+            LogChange::Receipt { from, .. } if from == Some(self.part) => {}
+            LogChange::Receipt { position, .. } => {
+                self.cursor(id).receipts.insert(position);
+            }
+            LogChange::ReceiptEvicted(position) => {
+                self.cursor(id).receipts.remove(&position);
+            }
+            LogChange::Forgotten => {
+                self.cursors.remove(&id);
+                self.fetches.forget(id);
+                self.sendable.remove(id);
+                self.asked.remove(id);
+                self.changed.remove(&id);
+                self.batch.remove(&id);
+            }
+        }
+    }
+
+    fn schedule(&mut self, id: MessageLogId, log: &SenderLog) {
+        if self.mode.is_linked() {
+            self.changed.insert(id);
+        }
+        if self.cursors.get(&id).is_some_and(|cursor| cursor.asked.is_some()) {
+            self.asked.insert(id);
+        }
+        if self.sent(id) < log.end && !matches!(self.mode, SideMode::Waiting | SideMode::End) {
+            self.sendable.insert(id);
+        }
+    }
+
+    /// Schedules a `Busy` frame, unless one was sent recently. It tells the senders that this
+    /// node's application is reading slowly, so that they do not time out its acknowledgements.
+    pub(super) fn signal_busy_reader(&mut self, now: LocalTime) {
+        self.is_busy |= self.next_busy_at <= now;
+    }
+
+    /// Returns whether it is time to reconsider withheld entries, and clears that timer if so.
+    pub(super) fn take_due_retry(&mut self, now: LocalTime) -> bool {
+        self.retry_at.take_if(|at| *at <= now).is_some()
+    }
+
+    fn cursor(&mut self, id: MessageLogId) -> &mut NeighbourCursor {
+        self.cursors.entry(id).or_default()
+    }
+
+    fn sent(&self, id: MessageLogId) -> LogOffset {
+        self.cursors.get(&id).map_or(LogOffset::default(), |cursor| cursor.sent)
+    }
+
+    /// Converts a local time into milliseconds before the link came up. Uptime and fetch frames
+    /// count from that moment, because both ends know it without a common clock.
+    fn age_of(&self, time: LocalTime) -> u64 {
+        self.since.millis_since(time).min(AGE_MAX)
+    }
+
+    /// Converts an age from the neighbour into the earliest local time that it can stand for.
+    ///
+    /// The neighbour may have seen the link come up sooner than this node did. If the result were
+    /// too late, a newcomer would silently miss its first messages. A result that is too early only
+    /// costs traffic, because the neighbour itself skips the entries that it is not owed.
+    fn time_of(&self, age: u64) -> LocalTime {
+        self.opened_at.min(self.since - TRANSIT_TIME / 2).minus_millis(age)
+    }
+
+    /// Takes a control frame from the neighbour. `opposite` is the exchange on the other side.
+    pub(super) fn handle_control(
+        &mut self,
+        frame: ControlFrame,
+        opposite: &mut Self,
+        store: &mut MessageStore,
+        view: &NodeView,
+    ) {
+        match frame {
+            ControlFrame::Progress(id, LogProgress { have, acked, loss }) => {
+                let cursor = self.cursors.entry(id).or_default();
+                if cursor.sent < have && self.is_synced {
+                    cursor.served_until = view.now + LINK_DELIVERY_TIMEOUT;
+                }
+                cursor.sent = cursor.sent.max(have);
+                store.handle_progress(id, self.part, acked, loss, view);
+            }
+            ControlFrame::Receipt(id, position) => {
+                store.handle_receipt(id, position, self.part, view)
+            }
+            ControlFrame::Synced if self.is_synced => {}
+            ControlFrame::Synced => {
+                self.is_synced = true;
+                store.refresh_all(view);
+            }
+            ControlFrame::Uptime(age) => self.wants_since = Some(self.time_of(age)),
+            ControlFrame::Fetch { log: id, span, age } => {
+                store.open(id, view);
+                self.cursor(id).asked = Some(Wanted { span, since: self.time_of(age) });
+                store.refresh(id, view);
+            }
+            ControlFrame::Doubt(id, end) => store.handle_doubt(id, end, view),
+            ControlFrame::Verdict(id, verdict) => {
+                store.handle_verdict(id, self.part, verdict, view)
+            }
+            ControlFrame::Busy => opposite.is_busy = true,
+        }
+    }
+
+    /// Takes an entry from the neighbour, and appends it to its log unless it is a duplicate or the
+    /// answer to a fetch.
+    pub(super) fn handle_entry(
+        &mut self,
+        (frame, proof): ProvenEntry,
+        store: &mut MessageStore,
+        view: &NodeView,
+    ) {
+        let EntryFrame { log: id, sender, span, age, chunk, cause, is_fetched } = frame;
+        let date = view.now.minus_millis(age);
+        let hole = |span| StoredEntry { cause, ..StoredEntry::hole(span, date, false) };
+        if is_fetched {
+            let entry = StoredEntry { chunk, proof, ..hole(span) };
+            if self.fetches.handle_answer(id, entry, &view.limits) {
+                store.refresh(id, view);
+            }
+            return;
+        }
+        let is_own = id == view.own_log;
+        if view.is_planted(PlantedFault::NoDeduplication) && !is_own {
+            store.rewind_delivery(id, span.start, view);
+        }
+        let log = store.open(id, view);
+        let cursor = self.cursors.entry(id).or_default();
+        cursor.sent = cursor.sent.max(span.end);
+        if is_own || span.end <= log.end || (chunk.is_some() && span.start < log.end) {
+            // A duplicate shows that the neighbour did not know how much of the log this node has.
+            // It may lack this node's acknowledgement and receipt too, so both are sent again.
+            cursor.repeat_report();
+            if chunk.is_some_and(|chunk| chunk.is_received) {
+                store.handle_receipt(id, span.start, self.part, view);
+            } else if log.chunk_at(span.start).is_some_and(|chunk| chunk.is_received) {
+                cursor.receipts.insert(span.start);
+            }
+            return store.refresh(id, view);
+        }
+        let skipped = log.end..if chunk.is_some() { span.start } else { span.end };
+        store.note_origin(id, sender, self.part, view);
+        if !skipped.is_empty() {
+            // The neighbour omits only entries that predate this process. Their hole is dated
+            // before the start, so that a delay in transit cannot turn it into a `Gap` event.
+            let date =
+                if cause == HoleCause::Omitted { date.min(LocalTime::BEFORE_START) } else { date };
+            store.append(id, StoredEntry { date, ..hole(skipped) }, view);
+        }
+        if chunk.is_some() {
+            store.append(id, StoredEntry { chunk, proof, ..hole(span) }, view);
+        }
+    }
+
+    /// Returns the next control frame for a linked neighbour. Acknowledgements are sent in batches,
+    /// at least [`ACK_INTERVAL`] apart unless `is_urgent` is set.
+    pub(super) fn poll_control(
+        &mut self,
+        is_urgent: bool,
+        store: &mut MessageStore,
+        view: &NodeView,
+    ) -> Option<ControlFrame> {
+        if !self.has_sent_uptime {
+            self.has_sent_uptime = true;
+            return Some(ControlFrame::Uptime(self.age_of(LocalTime::START)));
+        }
+        if self.is_busy && self.next_busy_at <= view.now {
+            self.is_busy = false;
+            self.next_busy_at = view.now + REFRESH_INTERVAL;
+            return Some(ControlFrame::Busy);
+        }
+        if let Some(summary) = &mut self.summary {
+            let Some(id) = summary.pop() else {
+                self.summary = None;
+                return Some(ControlFrame::Synced);
+            };
+            // The summary acknowledges nothing, because the log's receipts must be sent first. A
+            // sender that saw an acknowledgement without the receipt would conclude that its
+            // addressed message had not found the recipient.
+            let log = store.open(id, view);
+            self.cursor(id).receipts.extend(&log.receipts);
+            self.changed.insert(id);
+            let progress = LogProgress { have: log.end, ..LogProgress::default() };
+            return Some(ControlFrame::Progress(id, progress));
+        }
+        let is_due = is_urgent || self.next_batch_at.is_none_or(|at| at <= view.now);
+        if self.batch.is_empty() && is_due {
+            std::mem::swap(&mut self.batch, &mut self.changed);
+        }
+        while let Some(&id) = self.batch.first() {
+            if let Some(log) = store.get(id)
+                && let Some(frame) = self.poll_control_of(id, log, view)
+            {
+                self.next_batch_at = Some(view.now + ACK_INTERVAL);
+                return Some(frame);
+            }
+            self.batch.pop_first();
+        }
+        None
+    }
+
+    /// Returns the next control frame about one log: receipts first, the acknowledgement last.
+    fn poll_control_of(
+        &mut self,
+        id: MessageLogId,
+        log: &SenderLog,
+        view: &NodeView,
+    ) -> Option<ControlFrame> {
+        let cursor = self.cursors.entry(id).or_default();
+        if let Some(position) = cursor.receipts.pop_first() {
+            return Some(ControlFrame::Receipt(id, position));
+        }
+        if let Some(Wanted { span, since }) = self.fetches.poll_request(id) {
+            return Some(ControlFrame::Fetch { log: id, span, age: self.age_of(since) });
+        }
+        cursor.poll_report(id, log, self.part, view)
+    }
+
+    /// Returns the next entry for a linked neighbour. Answers to its fetches have the lowest
+    /// priority, because the neighbour only passes them on. Until `withhold_until`, this node's
+    /// long addressed messages are sent only towards their recipients.
+    pub(super) fn poll_entry(
+        &mut self,
+        opposite: &mut Self,
+        withhold_until: LocalTime,
+        store: &MessageStore,
+        view: &NodeView,
+    ) -> Option<ProvenEntry> {
+        if !self.is_synced {
+            return None;
+        }
+        while let Some((id, log)) = self.next_unsent_log(store, view) {
+            match self.next_owed(id, log, opposite, view) {
+                // The recipient's side is only a guess, and an absent member there may stall that
+                // side. So the wait for the receipt is limited, and then this side is tried too.
+                Some(entry)
+                    if view.now < withhold_until && opposite.may_bring_receipt(&entry, log) =>
+                {
+                    self.retry_at.get_or_insert(withhold_until);
+                }
+                Some(entry) => {
+                    self.cursor(id).sent = entry.span.end;
+                    return Some(log.frame_of(id, entry, view));
+                }
+                None => {}
+            }
+            self.sendable.remove(id);
+        }
+        self.poll_fetch_answer(opposite, store, view)
+    }
+
+    /// Returns whether the receipt for an addressed chunk is still expected from this side. It is
+    /// worth waiting for, because the chunk can then go to the other side without its payload.
+    fn may_bring_receipt(&self, entry: &StoredEntry, log: &SenderLog) -> bool {
+        entry.toward == Some(self.part)
+            && self.mode.is_linked()
+            && log.acked[self.part] < entry.span.end
+            && entry.chunk.as_ref().is_some_and(|chunk| !chunk.is_received)
+    }
+
+    /// Returns the next log, in round-robin order, that has entries to send to this side.
+    fn next_unsent_log<'a>(
+        &mut self,
+        store: &'a MessageStore,
+        view: &NodeView,
+    ) -> Option<(MessageLogId, &'a SenderLog)> {
+        while let Some(id) = self.sendable.next_turn() {
+            let sent = self.sent(id);
+            if let Some(log) = store.get(id).filter(|log| sent < log.end) {
+                // A neighbour that was away for long may have missed a whole log whose entries are
+                // all evicted. It needs the hole in order to report a gap. But if there are more
+                // logs than a summary lists, it may have had the log and forgotten it.
+                let is_missed = store.iter().len() <= SUMMARY_LOGS_MAX
+                    && self.wants_since.is_some_and(|since| Some(since) <= log.sent_at);
+                if sent > LogOffset::default() || is_missed || log.is_alive(view.now) {
+                    return Some((id, log));
+                }
+            }
+            self.sendable.remove(id);
+        }
+        None
+    }
+
+    /// Returns the entry that continues the neighbour's copy of a log, or `None` if it has to wait.
+    ///
+    /// If a fetch does not find the entry, the neighbour is not sent a hole at once. It may be
+    /// getting the entry from its other side, and a hole from here would cause a needless gap.
+    fn next_owed(
+        &mut self,
+        id: MessageLogId,
+        log: &SenderLog,
+        opposite: &mut Self,
+        view: &NodeView,
+    ) -> Option<StoredEntry> {
+        let cursor = self.cursors.entry(id).or_default();
+        let is_omitted =
+            || log.entry_at(cursor.sent).is_some_and(|it| it.cause == HoleCause::Omitted);
+        if cursor.search_at <= view.now || !is_omitted() {
+            let since = self.wants_since.unwrap_or(LocalTime::MIN);
+            let wanted = Wanted { span: cursor.sent..log.end, since };
+            let entry = opposite.find_or_fetch(id, log, wanted, view)?;
+            if entry.cause != HoleCause::NotFound {
+                return Some(entry);
+            }
+            // The search holds up the rest of the log. So it ends early for entries that are too
+            // old to be owed to a returning member, instead of lasting the full 15 s.
+            let owed_until = (entry.sent_at + ABSENCE_MAX + REPAIR_TIME)
+                .clamp(self.since + TRANSIT_TIME, self.since + LINK_DELIVERY_TIMEOUT);
+            if owed_until.max(cursor.served_until) <= view.now {
+                return Some(StoredEntry { cause: HoleCause::Evicted, ..entry });
+            }
+            cursor.search_at = view.now + TRANSIT_TIME;
+        }
+        self.retry_at.get_or_insert(view.now + TRANSIT_TIME);
+        None
+    }
+
+    /// Returns the next entry of the ranges that the neighbour has requested with a fetch.
+    fn poll_fetch_answer(
+        &mut self,
+        opposite: &mut Self,
+        store: &MessageStore,
+        view: &NodeView,
+    ) -> Option<ProvenEntry> {
+        while let Some(id) = self.asked.next_turn() {
+            // Answer only once the neighbour has been sent the whole log. Both tasks may need to
+            // fetch from the opposite side, and a log has only one fetch at a time.
+            if let Some(log) = store.get(id)
+                && let Some(cursor) = self.cursors.get_mut(&id).filter(|it| it.sent >= log.end)
+                && let Some(wanted) = cursor.asked.clone().filter(|it| !it.span.is_empty())
+                && let Some(entry) = opposite.find_or_fetch(id, log, wanted.clone(), view)
+            {
+                let rest = Wanted { span: entry.span.end..wanted.span.end, ..wanted };
+                cursor.asked = Some(rest).filter(|it| !it.span.is_empty());
+                let (frame, proof) = log.frame_of(id, entry, view);
+                return Some((EntryFrame { is_fetched: true, ..frame }, proof));
+            }
+            self.asked.remove(id);
+        }
+        None
+    }
+
+    /// Returns the first entry of a range that the opposite side wants. If this node never had the
+    /// entry, it is fetched from this side's neighbour, and the result is `None` until it arrives.
+    fn find_or_fetch(
+        &mut self,
+        id: MessageLogId,
+        log: &SenderLog,
+        wanted: Wanted,
+        view: &NodeView,
+    ) -> Option<StoredEntry> {
+        let Range { start, end } = wanted.span;
+        if self.fetches.serves(id, &wanted) {
+            return self.fetches.take(id, start);
+        }
+        self.fetches.abandon(id);
+        let stored = log.entry_at(start);
+        let is_known = stored.is_some();
+        let mut entry = stored.unwrap_or_else(|| StoredEntry::hole(start..end, view.now, false));
+        // One hole replaces all entries that predate the node that wants them, so that a newcomer
+        // on a slow line need not download the history before it gets its first message.
+        if entry.sent_at < wanted.since {
+            let later = log.entries.range(log.index_of(start)..);
+            let old = later.take_while(|it| it.sent_at < wanted.since && it.span.start < end);
+            let newest = old.last().unwrap_or(&entry);
+            let hole = StoredEntry::hole(start..newest.span.end.min(end), newest.sent_at, false);
+            return Some(StoredEntry { cause: HoleCause::Omitted, ..hole });
+        }
+        if entry.chunk.is_none() {
+            entry.span.end = entry.span.end.min(end);
+        }
+        if is_known && entry.cause != HoleCause::Omitted {
+            return Some(entry);
+        }
+        // Only a neighbour that has sent its uptime understands fetches. Wait if such a neighbour
+        // may still appear on this side; otherwise the entry cannot be found.
+        if self.wants_since.is_none() {
+            let may_fetch =
+                self.mode == SideMode::Waiting || (self.mode.is_linked() && !self.is_synced);
+            return (!may_fetch).then_some(StoredEntry { cause: HoleCause::NotFound, ..entry });
+        }
+        if !self.fetches.is_in_progress(id) {
+            self.fetches.start(id, Wanted { span: entry.span, since: wanted.since }, entry.sent_at);
+            self.schedule(id, log);
+        }
+        None
+    }
+
+    /// Acknowledges entries on behalf of a side that is broken or has a legacy neighbour, and
+    /// returns the next message that the legacy neighbour can be sent hop by hop.
+    pub(super) fn poll_bridged(
+        &mut self,
+        store: &mut MessageStore,
+        view: &NodeView,
+    ) -> Option<BridgedMessage> {
+        while let Some((id, log)) = self.next_unsent_log(store, view) {
+            let entry = log.entry_at(self.sent(id))?;
+            self.cursor(id).sent = entry.span.end;
+            let outcome = self.bridge_outcome(&entry);
+            store.acknowledge_for(self.part, id, &entry, outcome, view);
+            let broadcast = BroadcastId { origin: id.0, count: entry.messages().end };
+            if outcome == BridgeOutcome::HandedOver
+                && let Some(chunk) = entry.chunk.filter(|chunk| !chunk.is_received)
+            {
+                return Some((chunk.to.is_none().then_some(broadcast), chunk.bytes));
+            }
+        }
+        None
+    }
+
+    fn bridge_outcome(&self, entry: &StoredEntry) -> BridgeOutcome {
+        let is_plain = entry.chunk.as_ref().is_none_or(|it| it.kind == MessageKind::Plain);
+        // A message addressed to any member but the neighbour needs no loss report from here. If
+        // it does not arrive, its sender notices that the receipt is missing.
+        let is_meant = entry.recipient().is_none_or(|to| Some(to) == self.mode.neighbour());
+        if !is_plain || !is_meant {
+            BridgeOutcome::NotNeeded
+        } else if !self.mode.has_neighbour() {
+            // Even an entry that predates this node is in doubt, because the members beyond the
+            // broken side may have been running for longer, and be owed it.
+            BridgeOutcome::InDoubt
+        } else if !entry.is_owed {
+            BridgeOutcome::NotNeeded
+        } else if entry.chunk.as_ref().is_some_and(|it| it.length <= LINK_MESSAGE_BYTES_MAX) {
+            BridgeOutcome::HandedOver
+        } else {
+            BridgeOutcome::Missed
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn check_invariants(&self, store: &MessageStore, view: &NodeView) {
+        assert!(self.cursors.keys().all(|id| store.get(*id).is_some()));
+        self.fetches.check_invariants(&view.limits);
+    }
+}
+
+/// Returns the logs to list in a summary: the logs that had an entry most recently.
+fn most_recent_logs(store: &MessageStore) -> Vec<MessageLogId> {
+    let used = store.iter().filter(|(_, log)| log.end > LogOffset::default());
+    let mut logs = Vec::from_iter(used.map(|(id, log)| (log.active_at, id)));
+    logs.sort_unstable();
+    logs.iter().rev().take(SUMMARY_LOGS_MAX).map(|(_, id)| *id).collect()
+}

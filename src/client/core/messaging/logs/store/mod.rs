@@ -1,0 +1,565 @@
+//! The log store: this node's copy of every sender's log, with the acknowledgements, receipts and
+//! loss reports that belong to it. The store decides when an entry is stable, and when it is
+//! evicted. It does not know how entries travel.
+//!
+//! # Invariants
+//!
+//! A log grows only at its end and shrinks only at its front, and its entries are contiguous. Only
+//! stable entries are evicted, so a new neighbour can be sent every entry that is still
+//! unacknowledged. An entry becomes stable when the local receiver has processed it and both sides
+//! have acknowledged it, or when the node deliberately stops waiting; it never becomes unstable
+//! again. The byte counters equal the costs of the entries in memory, and eviction keeps them
+//! within their limits. This node's own log always exists.
+
+mod events;
+mod log;
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+    sync::Arc,
+};
+
+pub(crate) use self::log::{ENTRY_OVERHEAD_BYTES, ProvenEntry};
+pub(super) use self::{
+    events::{LogChange, LossSnapshot, SenderFeedback, UnmetMessage},
+    log::{SenderLog, StoredEntry},
+};
+use super::{
+    BatchProof, LocalTime,
+    timing::HISTORY_TIME,
+    view::{NodeView, SideMode},
+};
+use crate::{
+    base::{
+        ids::{MemberId, Part},
+        limits::ALONE_LINGER,
+    },
+    wire::{
+        certificate::MemberCertificate,
+        multicast::{
+            DoubtVerdict, HoleCause, LogOffset, LossReport, MessageChunk, MessageLogId, add_run,
+        },
+    },
+};
+
+/// The most logs that are kept. To make room, the log that has been idle longest is forgotten.
+const LOGS_MAX: usize = 4096;
+
+/// The most receipts kept for one log. It exceeds the number of chunks that fit in memory.
+const RECEIPTS_MAX: usize = 1 << 18;
+
+/// The most receipts kept for chunks that this node has not received yet. A receipt can arrive
+/// first when its chunk took a shortcut while the chain was being repaired.
+const RECEIPTS_AHEAD_MAX: usize = 256;
+
+/// The tracing target. It is the module path of release 0.4.0, so that users' filters still match.
+const LOG_TARGET: &str = "emnetchain::client::core::messaging::logs::retention";
+
+/// All logs that this node holds, including its own.
+#[derive(Debug)]
+pub(super) struct MessageStore {
+    own: MessageLogId,
+    logs: BTreeMap<MessageLogId, SenderLog>,
+    /// The eviction queue. For each stable entry, oldest first: its log, and when it became stable.
+    history: VecDeque<(MessageLogId, LocalTime)>,
+    history_bytes: usize,
+    unstable_bytes: usize,
+    /// The number of logs that have unstable entries.
+    active_logs: usize,
+    /// The latest signature timestamp of the logs forgotten since [`Self::take_forgotten`].
+    forgotten_at: Option<u64>,
+    changes: VecDeque<(MessageLogId, LogChange)>,
+    feedback: VecDeque<SenderFeedback>,
+}
+
+impl MessageStore {
+    pub(super) fn new(own: MessageLogId) -> Self {
+        Self {
+            own,
+            logs: BTreeMap::from([(own, SenderLog::default())]),
+            history: VecDeque::new(),
+            history_bytes: 0,
+            unstable_bytes: 0,
+            active_logs: 0,
+            forgotten_at: None,
+            changes: VecDeque::new(),
+            feedback: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn poll_change(&mut self) -> Option<(MessageLogId, LogChange)> {
+        self.changes.pop_front()
+    }
+
+    pub(super) fn poll_feedback(&mut self) -> Option<SenderFeedback> {
+        self.feedback.pop_front()
+    }
+
+    /// Returns the latest signature timestamp of the logs forgotten since the last call. The store
+    /// can no longer recognise duplicates of their entries, so the keyring must distrust them.
+    pub(super) fn take_forgotten(&mut self) -> Option<u64> {
+        self.forgotten_at.take()
+    }
+
+    pub(super) fn get(&self, id: MessageLogId) -> Option<&SenderLog> {
+        self.logs.get(&id)
+    }
+
+    pub(super) fn own(&self) -> &SenderLog {
+        &self.logs[&self.own]
+    }
+
+    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (MessageLogId, &SenderLog)> {
+        self.logs.iter().map(|(id, log)| (*id, log))
+    }
+
+    pub(super) fn unstable_bytes(&self) -> usize {
+        self.unstable_bytes
+    }
+
+    pub(super) fn active_logs(&self) -> usize {
+        self.active_logs
+    }
+
+    /// Returns the logs of a member. There is one for each time that its process was started.
+    fn logs_of(&self, member: MemberId) -> impl Iterator<Item = &SenderLog> {
+        self.logs.values().filter(move |log| log.sender == Some(member))
+    }
+
+    /// Returns the side from which a member's latest entry arrived.
+    pub(super) fn side_of_sender(&self, member: MemberId) -> Option<Part> {
+        self.logs_of(member).max_by_key(|log| log.active_at)?.arrived_on
+    }
+
+    /// Returns until when this node had reason to believe that a member was still in the chain.
+    pub(super) fn expected_until(&self, member: MemberId) -> LocalTime {
+        let until = |log: &SenderLog| log.expected_until.max(log.active_at + ALONE_LINGER);
+        self.logs_of(member).map(until).max().unwrap_or(LocalTime::MIN)
+    }
+
+    /// Returns whether a member that is joining or returning may still need chunks from this store.
+    pub(super) fn has_chunks_to_hand_over(&self, view: &NodeView) -> bool {
+        self.logs.values().filter(|log| log.has_chunks()).any(|log| {
+            Part::BOTH.into_iter().any(|part| match view.modes[part] {
+                SideMode::Linked(_) => log.acked[part] < log.stable,
+                SideMode::Waiting => true,
+                SideMode::Bridged(_) | SideMode::End | SideMode::Broken => false,
+            })
+        })
+    }
+
+    /// Returns a log, after creating it if it is unknown.
+    pub(super) fn open(&mut self, id: MessageLogId, view: &NodeView) -> &SenderLog {
+        self.open_mut(id, view)
+    }
+
+    fn open_mut(&mut self, id: MessageLogId, view: &NodeView) -> &mut SenderLog {
+        if self.logs.len() >= LOGS_MAX && !self.logs.contains_key(&id) {
+            self.forget_idlest_log(view);
+        }
+        self.logs.entry(id).or_insert_with(|| SenderLog::new(view.now))
+    }
+
+    /// Labels this node's own log with the member id that the service has assigned.
+    pub(super) fn set_own_sender(&mut self, view: &NodeView) {
+        self.open_mut(self.own, view).sender = view.id;
+    }
+
+    /// Records that a member may be assumed to be in the chain until the given time.
+    pub(super) fn note_member(
+        &mut self,
+        member: &MemberCertificate,
+        until: LocalTime,
+        view: &NodeView,
+    ) {
+        let log = self.open_mut(member.log, view);
+        log.sender = Some(member.member);
+        log.expected_until = log.expected_until.max(until);
+    }
+
+    /// Records a log's sender, and the side from which the log's entries are arriving.
+    pub(super) fn note_origin(
+        &mut self,
+        id: MessageLogId,
+        sender: Option<MemberId>,
+        part: Part,
+        view: &NodeView,
+    ) {
+        let log = self.open_mut(id, view);
+        log.sender = sender;
+        log.arrived_on = Some(part);
+    }
+
+    /// Records the signer and the timestamp of an entry that came by a shortcut, outside its log.
+    pub(super) fn note_signature(&mut self, id: MessageLogId, proof: &BatchProof, view: &NodeView) {
+        let log = self.open_mut(id, view);
+        log.sender = Some(proof.signer.member);
+        log.signed_at = log.signed_at.max(Some(proof.batch.time));
+    }
+
+    /// Records that this process is owed all further broadcasts of a log.
+    pub(super) fn mark_current(&mut self, id: MessageLogId, view: &NodeView) {
+        self.open_mut(id, view).is_current = true;
+    }
+
+    /// Appends an entry, which must start at the end of its log.
+    pub(super) fn append(&mut self, id: MessageLogId, entry: StoredEntry, view: &NodeView) {
+        self.feedback.push_back(match entry.chunk.as_ref().filter(|_| !entry.is_last()) {
+            Some(&MessageChunk { stamp, length, .. }) if length > view.limits.large_min => {
+                SenderFeedback::LargeInProgress { log: id, stamp, length }
+            }
+            Some(_) | None => SenderFeedback::NoLargeInProgress(id),
+        });
+        let is_own = id == self.own;
+        let log = self.open_mut(id, view);
+        if is_own {
+            // A node does not deliver its own log to itself.
+            log.delivered = entry.span.end;
+        }
+        let was_idle = log.unstable_bytes == 0;
+        let cost = log.push(entry, is_own, view.now);
+        self.unstable_bytes += cost;
+        self.active_logs += usize::from(was_idle);
+        self.refresh(id, view);
+        self.evict(view);
+    }
+
+    /// Lengthens the stable hole at the end of this node's log up to `end`. Returns `false`, and
+    /// changes nothing, if the log does not end in a hole.
+    pub(super) fn try_extend_own_hole(
+        &mut self,
+        end: LogOffset,
+        date: LocalTime,
+        view: &NodeView,
+    ) -> bool {
+        let log = self.open_mut(self.own, view);
+        let Some(hole) = log.entries.back_mut().filter(|it| it.chunk.is_none()) else {
+            return false;
+        };
+        hole.span.end = end;
+        hole.sent_at = hole.sent_at.max(date);
+        hole.date = hole.sent_at;
+        log.end = end;
+        log.delivered = end;
+        log.stable = end;
+        self.refresh(self.own, view);
+        true
+    }
+
+    /// Attaches a signature to the chunks that have these indices in this node's own log.
+    pub(super) fn set_own_proof(
+        &mut self,
+        indices: Range<usize>,
+        proof: Option<&Arc<BatchProof>>,
+        view: &NodeView,
+    ) {
+        let entries = self.open_mut(self.own, view).entries.range_mut(indices);
+        for entry in entries.filter(|it| it.chunk.is_some()) {
+            entry.proof = proof.cloned();
+        }
+    }
+
+    /// Records that the local receiver has processed a log up to `until`, and issues a receipt for
+    /// each owed chunk in that range that is addressed to `reader`. The caller must then record any
+    /// messages that it has missed, and call [`Self::refresh`].
+    pub(super) fn mark_delivered(
+        &mut self,
+        id: MessageLogId,
+        until: LogOffset,
+        reader: Option<MemberId>,
+    ) {
+        let Some(log) = self.logs.get_mut(&id) else { return };
+        let passed = log.index_of(log.delivered)..log.index_of(until);
+        for entry in log.entries.range_mut(passed).filter(|it| it.is_owed && reader.is_some()) {
+            if let Some(chunk) = entry.chunk.as_mut().filter(|chunk| chunk.to == reader) {
+                let position = entry.span.start;
+                chunk.is_received = true;
+                log.receipts.insert(position);
+                // The receipt goes to both sides. After a repair of the chain, or if the chunk
+                // took a shortcut, this node cannot know on which side the sender is.
+                self.changes.push_back((id, LogChange::Receipt { position, from: None }));
+            }
+        }
+        log.delivered = until;
+    }
+
+    /// Moves a log's delivery position back. Only the planted bug `NoDeduplication` does this.
+    pub(super) fn rewind_delivery(&mut self, id: MessageLogId, to: LogOffset, view: &NodeView) {
+        let log = self.open_mut(id, view);
+        log.delivered = log.delivered.min(to);
+    }
+
+    /// Records that a recipient has definitely missed these messages, for the report to the sender.
+    pub(super) fn add_missed(&mut self, id: MessageLogId, messages: Range<u64>, view: &NodeView) {
+        self.open_mut(id, view).add_missed(messages);
+        self.refresh(id, view);
+    }
+
+    /// Takes a neighbour's acknowledgement of a log, and merges its loss report into this node's.
+    pub(super) fn handle_progress(
+        &mut self,
+        id: MessageLogId,
+        part: Part,
+        acked: LogOffset,
+        loss: LossReport,
+        view: &NodeView,
+    ) {
+        // Every rise counts as progress, even if no entry becomes stable by it: a member that is
+        // catching up after an absence acknowledges entries that are stable already.
+        if id == self.own && self.own().acked[part] < acked {
+            self.feedback.push_back(SenderFeedback::Acked(acked));
+        }
+        let log = self.open_mut(id, view);
+        log.acked[part] = acked;
+        add_run(&mut log.loss.lost, loss.lost);
+        log.loss.unconfirmed = log.loss.unconfirmed.max(loss.unconfirmed);
+        self.refresh(id, view);
+    }
+
+    /// Takes a neighbour's report that the lost messages below number `end` may still arrive.
+    pub(super) fn handle_doubt(&mut self, id: MessageLogId, end: u64, view: &NodeView) {
+        let log = self.open_mut(id, view);
+        log.doubt = log.doubt.max(end);
+        self.refresh(id, view);
+    }
+
+    /// Takes a side's report of which doubted messages were processed, and which were missed.
+    pub(super) fn handle_verdict(
+        &mut self,
+        id: MessageLogId,
+        part: Part,
+        verdict: DoubtVerdict,
+        view: &NodeView,
+    ) {
+        let log = self.open_mut(id, view);
+        log.confirmed[part] = verdict.confirmed;
+        add_run(&mut log.missed, verdict.missed);
+        self.refresh(id, view);
+    }
+
+    /// Takes a side's report that an addressed chunk has reached its recipient. If the receipt is
+    /// new, it is passed on to the other side.
+    pub(super) fn handle_receipt(
+        &mut self,
+        id: MessageLogId,
+        position: LogOffset,
+        part: Part,
+        view: &NodeView,
+    ) {
+        let log = self.open_mut(id, view);
+        let fits = position < log.end || log.receipts.range(log.end..).count() < RECEIPTS_AHEAD_MAX;
+        let is_news = match log.chunk_at_mut(position) {
+            Some(chunk) if chunk.to.is_some() && !chunk.is_received => {
+                chunk.is_received = true;
+                true
+            }
+            Some(_) => false,
+            // This node lacks the chunk, but the sender still needs the receipt. Either the chunk
+            // took a shortcut and has not come along the chain yet, or it predates this node.
+            None => log.entry_at(position).is_none_or(|hole| hole.cause == HoleCause::Omitted),
+        };
+        if is_news && fits && log.receipts.len() < RECEIPTS_MAX {
+            log.receipts.insert(position);
+            self.changes.push_back((id, LogChange::Receipt { position, from: Some(part) }));
+        }
+        if id == self.own {
+            self.feedback.push_back(SenderFeedback::Receipt(position));
+        }
+        self.refresh(id, view);
+    }
+
+    /// Acknowledges an entry on behalf of a side that cannot do so itself, because it is broken or
+    /// has a legacy neighbour. `outcome` decides what is reported to the entry's sender.
+    pub(super) fn acknowledge_for(
+        &mut self,
+        part: Part,
+        id: MessageLogId,
+        entry: &StoredEntry,
+        outcome: BridgeOutcome,
+        view: &NodeView,
+    ) {
+        let log = self.open_mut(id, view);
+        log.acked[part] = entry.span.end;
+        match outcome {
+            BridgeOutcome::NotNeeded => {}
+            BridgeOutcome::Missed => log.add_missed(entry.messages()),
+            BridgeOutcome::InDoubt => log.add_doubt(entry.messages()),
+            BridgeOutcome::HandedOver => {
+                log.loss.unconfirmed = log.loss.unconfirmed.max(entry.messages().end);
+                if id == self.own {
+                    self.feedback.push_back(SenderFeedback::Acked(entry.span.end));
+                }
+                return self.handle_receipt(id, entry.span.start, part, view);
+            }
+        }
+        self.refresh(id, view);
+    }
+
+    /// Discards the acknowledgements of a side whose mode has changed, because different nodes may
+    /// be on that side now.
+    pub(super) fn reset_side(&mut self, part: Part, mode: SideMode) {
+        for log in self.logs.values_mut() {
+            // A new neighbour has to acknowledge the history too. It may be returning from an
+            // absence and lack stable entries, and a flush waits until it has them.
+            let starts_over = mode.is_linked() && !log.entries.is_empty();
+            log.acked[part] = if starts_over { LogOffset::default() } else { log.stable };
+            log.confirmed[part] = 0;
+        }
+    }
+
+    /// Announces that a log has changed, and makes stable the entries that the local receiver and
+    /// both sides have now processed. A call without any change is harmless.
+    pub(super) fn refresh(&mut self, id: MessageLogId, view: &NodeView) {
+        let Some(log) = self.logs.get(&id) else { return };
+        self.changes.push_back((id, LogChange::Updated));
+        // The sender must hear of a loss before the entry becomes stable. Otherwise it would ignore
+        // a doubt about the entry, or count a missed addressed message twice.
+        if id == self.own {
+            self.feedback.push_back(SenderFeedback::Losses(LossSnapshot {
+                loss: log.loss.clone(),
+                doubt: log.doubt,
+                missed: log.missed.clone(),
+                confirmed: log
+                    .confirmed_by(Part::Tail, view)
+                    .min(log.confirmed_by(Part::Head, view)),
+                stable: log.stable.message(),
+                end: log.end.message(),
+            }));
+        }
+        let acked = log.acked_by(Part::Tail, view).min(log.acked_by(Part::Head, view));
+        self.stabilise(id, log.delivered.min(acked), view);
+    }
+
+    pub(super) fn refresh_all(&mut self, view: &NodeView) {
+        for id in Vec::from_iter(self.logs.keys().copied()) {
+            self.refresh(id, view);
+        }
+    }
+
+    /// Makes the entries before a position stable, which moves them to the history.
+    pub(super) fn stabilise(&mut self, id: MessageLogId, until: LogOffset, view: &NodeView) {
+        let Some(log) = self.logs.get_mut(&id) else { return };
+        while let Some(entry) = log.entries.get(log.stable_count).filter(|it| it.span.end <= until)
+        {
+            let cost = entry.cost();
+            if id == self.own {
+                let chunk = entry.chunk.as_ref().filter(|it| entry.is_last() && !it.is_received);
+                let unmet = chunk.and_then(|chunk| {
+                    Some(UnmetMessage {
+                        last_chunk: entry.span.start,
+                        to: chunk.to?,
+                        date: entry.date,
+                    })
+                });
+                self.feedback.push_back(SenderFeedback::Stable { cost, unmet });
+            }
+            log.stable = entry.span.end;
+            log.stable_count += 1;
+            log.unstable_bytes -= cost;
+            self.unstable_bytes -= cost;
+            self.history_bytes += cost;
+            self.history.push_back((id, view.now));
+            self.active_logs -= usize::from(log.unstable_bytes == 0);
+        }
+    }
+
+    /// Makes every entry stable that the local receiver has processed. A node that has been left
+    /// without neighbours does this, because no acknowledgement can reach it.
+    pub(super) fn stabilise_delivered(&mut self, view: &NodeView) {
+        for (id, delivered) in Vec::from_iter(self.iter().map(|(id, log)| (id, log.delivered))) {
+            self.stabilise(id, delivered, view);
+        }
+    }
+
+    /// Stops waiting for the acknowledgement of a log's entries before a position. They are
+    /// reported as in doubt rather than lost, because they may still be delivered from the history.
+    pub(super) fn give_up(&mut self, id: MessageLogId, until: LogOffset, view: &NodeView) {
+        let log = self.open_mut(id, view);
+        if log.stable < until {
+            tracing::debug!(target: LOG_TARGET, ?id, ?until, "gave up waiting for acknowledgements");
+            log.add_doubt(log.stable.messages_until(until));
+            self.refresh(id, view);
+            self.stabilise(id, until, view);
+        }
+    }
+
+    /// Enforces the memory limits. While there are too many unstable bytes, the log with the most
+    /// gives up the older half of them. Then history that is too old or too large is dropped.
+    pub(super) fn evict(&mut self, view: &NodeView) {
+        while self.unstable_bytes > view.limits.unstable
+            && let Some((id, log)) = self.logs.iter().max_by_key(|(_, log)| log.unstable_bytes)
+        {
+            let middle = log.stable_count.midpoint(log.entries.len() - 1);
+            self.give_up(*id, log.entries[middle].span.end, view);
+        }
+        let oldest = view.now - HISTORY_TIME;
+        while let Some(&(id, since)) = self.history.front()
+            && (since <= oldest || self.history_bytes > view.limits.history)
+        {
+            self.history.pop_front();
+            let Some(log) = self.logs.get_mut(&id) else { continue };
+            let Some(entry) = log.evict_oldest() else { continue };
+            self.history_bytes -= entry.cost();
+            for position in log.receipts.extract_if(..entry.span.end, |_| true) {
+                self.changes.push_back((id, LogChange::ReceiptEvicted(position)));
+            }
+        }
+    }
+
+    /// Removes the log that has been idle longest, preferring logs without entries. This keeps a
+    /// neighbour that invents log ids from filling the memory.
+    fn forget_idlest_log(&mut self, view: &NodeView) {
+        let others = self.logs.iter().filter(|(id, _)| **id != self.own);
+        let idlest = others.min_by_key(|(_, log)| (!log.entries.is_empty(), log.active_at));
+        let Some((&id, log)) = idlest else { return };
+        self.forgotten_at = self.forgotten_at.max(log.signed_at);
+        if !log.entries.is_empty() {
+            self.stabilise(id, log.end, view);
+            self.history.retain(|(log, _)| *log != id);
+        }
+        let kept = self.logs.remove(&id).into_iter().flat_map(|log| log.entries);
+        self.history_bytes -= kept.map(|entry| entry.cost()).sum::<usize>();
+        self.changes.push_back((id, LogChange::Forgotten));
+        self.feedback.push_back(SenderFeedback::NoLargeInProgress(id));
+    }
+
+    #[cfg(test)]
+    pub(super) fn history_bytes(&self) -> usize {
+        self.history_bytes
+    }
+
+    #[cfg(test)]
+    pub(super) fn check_invariants(&self, view: &NodeView) {
+        assert!(self.changes.is_empty() && self.feedback.is_empty(), "an event was not routed");
+        assert!(self.logs.len() <= LOGS_MAX);
+        let unstable = self.logs.values().map(|log| log.unstable_bytes).sum::<usize>();
+        assert_eq!(unstable, self.unstable_bytes);
+        assert!(unstable <= view.limits.unstable);
+        // Only the sum is checked, because entries that have just become stable can push the
+        // history over its own limit until the next step evicts them.
+        let entry_max = crate::wire::multicast::CHUNK_BYTES + ENTRY_OVERHEAD_BYTES;
+        let kept_max = view.limits.unstable + view.limits.history + entry_max;
+        assert!(unstable + self.history_bytes <= kept_max);
+        for log in self.logs.values() {
+            assert!(log.stable <= log.end && log.delivered <= log.end);
+            let newest = log.entries.back();
+            assert!(newest.is_none_or(|it| it.span.end == log.end && it.date <= view.now));
+            let first_unstable = log.entries.get(log.stable_count).map(|it| it.span.start);
+            assert_eq!(first_unstable, (log.unstable_bytes > 0).then_some(log.stable));
+        }
+    }
+}
+
+/// What becomes of an entry on a side that is broken or has a legacy neighbour.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum BridgeOutcome {
+    /// The entry is not meant for this side, so no loss is reported.
+    NotNeeded,
+    /// The legacy neighbour is sent the message, but cannot confirm its delivery end to end.
+    HandedOver,
+    /// The legacy neighbour is owed the entry but cannot be sent it: it is too long, or a hole.
+    Missed,
+    /// The side is broken. Its members may still get the entry from the history after a repair.
+    InDoubt,
+}

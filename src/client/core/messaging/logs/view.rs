@@ -1,0 +1,164 @@
+//! The facts about this node that all parts of the logs read and none of them changes: the time,
+//! the node's identity, its buffer limits and the state of its two sides.
+
+use super::LocalTime;
+use crate::{
+    base::{
+        ids::{MemberId, Part, Sides},
+        limits::RELIABLE_BYTES_MAX,
+    },
+    wire::multicast::MessageLogId,
+};
+
+const MIB: usize = 1 << 20;
+
+/// The sizes of the buffers, in bytes. Tests scale them down so that they overflow quickly.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogLimits {
+    /// The flow-control window: how many bytes of unstable entries all senders may have together.
+    pub(crate) window: usize,
+    /// The smallest share of the window that a sender gets, however many senders are active.
+    pub(crate) window_min: usize,
+    /// A sender's window after it has been idle. It starts small because senders that begin at the
+    /// same moment have not seen each other's entries, and would each claim the whole window.
+    pub(crate) window_initial: usize,
+    /// The hard limit on unstable entries. Above it the node stops waiting for some of their
+    /// acknowledgements. It is reached only if senders do not keep to the window.
+    pub(crate) unstable: usize,
+    /// The limit on stable entries that are kept for members that return from an absence.
+    pub(crate) history: usize,
+    /// Messages longer than this count as large. Their senders take turns, because every receiver
+    /// has to buffer each message until it is complete.
+    pub(crate) large_min: usize,
+    /// The total length of the large messages that all senders may have in progress at once.
+    pub(crate) large: usize,
+    /// The limit on partly received messages. Above it the receiver drops the message that has
+    /// gone longest without a new chunk.
+    pub(crate) reassembly: usize,
+    /// The largest message that the application accepts.
+    pub(crate) message: usize,
+}
+
+impl Default for LogLimits {
+    fn default() -> Self {
+        Self {
+            window: 8 * MIB,
+            window_min: 32 * 1024,
+            window_initial: 256 * 1024,
+            unstable: 48 * MIB,
+            history: 8 * MIB,
+            large_min: 256 * 1024,
+            large: 2 * RELIABLE_BYTES_MAX,
+            reassembly: 3 * RELIABLE_BYTES_MAX,
+            message: RELIABLE_BYTES_MAX,
+        }
+    }
+}
+
+/// A deliberate bug that a test can switch on, to prove that the simulator detects it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PlantedFault {
+    /// A forwarding node acknowledges an entry without waiting for the nodes beyond it.
+    HopByHopAck,
+    /// A node delivers a chunk again when it receives a duplicate.
+    NoDeduplication,
+    /// A node misses messages without giving the application a `Gap` event.
+    SilentHole,
+    /// A sender omits the barrier that keeps a broadcast behind earlier addressed messages.
+    NoBarrier,
+    /// A node delivers a message from a link without waiting for its sender's earlier log entries.
+    NoWaitForLog,
+}
+
+/// The state of the node's head or tail side, which decides who acknowledges entries there.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum SideMode {
+    /// There is no link, but a neighbour is expected. Entries stay unstable until it arrives.
+    #[default]
+    Waiting,
+    /// The neighbour with this id has an encrypted link, and replicates the logs.
+    Linked(Option<MemberId>),
+    /// The neighbour with this id is a legacy client, which knows no logs. It is sent the small,
+    /// unsealed messages hop by hop.
+    Bridged(Option<MemberId>),
+    /// The chain ends here: no member on this side is present, so no acknowledgement is needed.
+    End,
+    /// There may be members on this side, but no link came up in time. Entries stop waiting for
+    /// this side, and their senders are told that delivery is in doubt.
+    Broken,
+}
+
+impl SideMode {
+    pub(super) fn has_neighbour(self) -> bool {
+        matches!(self, Self::Linked(_) | Self::Bridged(_))
+    }
+
+    pub(super) fn is_linked(self) -> bool {
+        matches!(self, Self::Linked(_))
+    }
+
+    pub(super) fn neighbour(self) -> Option<MemberId> {
+        match self {
+            Self::Linked(id) | Self::Bridged(id) => id,
+            Self::Waiting | Self::End | Self::Broken => None,
+        }
+    }
+}
+
+/// A read-only snapshot of the node's situation, which is made anew for each call into a part.
+#[derive(Debug)]
+pub(super) struct NodeView {
+    pub(super) now: LocalTime,
+    pub(super) own_log: MessageLogId,
+    /// This node's member id, or `None` until the service has assigned it.
+    pub(super) id: Option<MemberId>,
+    pub(super) modes: Sides<SideMode>,
+    /// Whether the service has confirmed that no other member is present.
+    pub(super) is_confirmed_alone: bool,
+    pub(super) is_receiving: bool,
+    pub(super) limits: LogLimits,
+    pub(super) planted: Option<PlantedFault>,
+}
+
+impl NodeView {
+    pub(super) fn has_neighbour(&self) -> bool {
+        self.modes.iter().any(|mode| mode.has_neighbour())
+    }
+
+    pub(super) fn has_side(&self, mode: SideMode) -> bool {
+        self.modes.0.contains(&mode)
+    }
+
+    pub(super) fn has_two_ends(&self) -> bool {
+        self.modes == Sides([SideMode::End; 2])
+    }
+
+    /// Returns whether entries need no acknowledgement from a side, because the chain ends there.
+    ///
+    /// A node that was cut off can look like both ends at once, although no other node has its
+    /// messages. So without any neighbour, the service must confirm that the node is alone.
+    pub(super) fn is_end(&self, part: Part) -> bool {
+        self.modes[part] == SideMode::End
+            && (self.modes[part.opposite()].has_neighbour() || self.is_confirmed_alone)
+    }
+
+    pub(super) fn side_of_neighbour(&self, member: MemberId) -> Option<Part> {
+        Part::BOTH.into_iter().find(|part| self.modes[*part].neighbour() == Some(member))
+    }
+
+    /// Guesses the side on which a member lies. Members with lower ids joined earlier, and are on
+    /// the tail side unless a repair of the chain has moved them.
+    pub(super) fn likely_side_of(&self, member: MemberId) -> Part {
+        let by_id = if Some(member) < self.id { Part::Tail } else { Part::Head };
+        self.side_of_neighbour(member).unwrap_or(by_id)
+    }
+
+    /// Returns the milliseconds from `time` until now, which is how frames carry a date.
+    pub(super) fn age_of(&self, time: LocalTime) -> u32 {
+        u32::try_from(self.now.millis_since(time)).unwrap_or(u32::MAX)
+    }
+
+    pub(super) fn is_planted(&self, fault: PlantedFault) -> bool {
+        cfg!(test) && self.planted == Some(fault)
+    }
+}
