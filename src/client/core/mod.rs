@@ -270,7 +270,8 @@ impl Core {
     }
 
     fn drive_shutdown(&mut self) {
-        let (is_drained, has_session) = (self.messaging.try_drain(), self.service.is_established());
+        let is_drained = self.messaging.try_drain();
+        let has_session = self.service.is_established();
         match self.shutdown.poll_step(is_drained, has_session, self.service.is_joining(), self.now)
         {
             Some(ShutdownStep::SendLeave) => self.service.leave(),
@@ -353,7 +354,8 @@ impl Core {
     }
 
     fn route_link_message(&mut self, message: LinkMessage<'_>) {
-        let (links, network) = (&mut self.links, &self.service.network());
+        let links = &mut self.links;
+        let network = &self.service.network();
         match message {
             LinkMessage::Signal { part, data } => links.handle_signal(part.into(), data, network),
             LinkMessage::Relay { part, offer } => {
@@ -465,7 +467,8 @@ impl Core {
 
     /// Emits a trouble of one side. The last event always matches [`Self::status`].
     fn report(&mut self, trouble: Arc<Trouble>) {
-        let (status, trouble) = (self.status(), Some(trouble));
+        let status = self.status();
+        let trouble = Some(trouble);
         if status.trouble != trouble {
             self.emit(NodeEvent::Status(Status { trouble, ..status.clone() }));
         }

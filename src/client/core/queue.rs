@@ -193,7 +193,9 @@ impl SendQueue {
         for receipt in self.queue.drain(..count).filter_map(|it| it.receipt) {
             receipt.store(true, Ordering::Relaxed);
         }
-        (self.first, self.sent, self.progress_at) = (next, self.sent - count, Some(now));
+        self.first = next;
+        self.sent -= count;
+        self.progress_at = Some(now);
         true
     }
 

@@ -49,8 +49,10 @@ impl FrameLinks for Links {
     fn open_links(&self) -> Vec<OpenLink> {
         let open = self.table.iter().filter_map(|entry| {
             let LinkProtocol::Ice(link) = &entry.protocol else { return None };
-            let (id, serial) = (entry.spec.id, entry.serial);
-            let (path, key) = (link.path()?, link.peer_key()?);
+            let id = entry.spec.id;
+            let serial = entry.serial;
+            let path = link.path()?;
+            let key = link.peer_key()?;
             let has_direct_stream = link.transport.as_ref()?.has_direct_stream();
             Some(OpenLink {
                 id,

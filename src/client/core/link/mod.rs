@@ -310,7 +310,8 @@ impl Links {
     pub(super) fn withdraw(&mut self, id: LinkId, is_member: bool, network: &NetworkView<'_>) {
         let report = self.table.get(id).and_then(|link| {
             let own = network.sockets[link.spec.socket].address?.ip();
-            let (peer, ip) = (Arc::clone(link.peer()), link.peer().socket.ip());
+            let peer = Arc::clone(link.peer());
+            let ip = link.peer().socket.ip();
             let cause = match &link.protocol {
                 LinkProtocol::Datagram(_) if is_member || (is_private(own) && !is_private(ip)) => {
                     likely_cause(own, ip).to_owned()
@@ -350,7 +351,9 @@ impl Links {
         self.opened += 1;
         debug!(link = %spec.id, peer = %entry.peer(), role = ?spec.role, has_ice, "connecting");
         self.table.insert(entry);
-        self.events.extend(spec.member().is_none().then_some(LinkEvent::Opened { id: spec.id }));
+        if spec.member().is_none() {
+            self.events.push_back(LinkEvent::Opened { id: spec.id });
+        }
     }
 
     /// Removes a link, and frees its allocations and its pipe.
@@ -376,7 +379,8 @@ impl Links {
         }
         let random_id = LeaveId((self.rng)());
         let Some(link) = self.table.get(id) else { return };
-        let (was_up, lasted) = (link.info().is_some(), self.now - link.opened_at);
+        let was_up = link.info().is_some();
+        let lasted = self.now - link.opened_at;
         info!(link = %id, peer = %link.peer(), %why, was_up, "the link has ended");
         let announced_id = self.table.datagram(id).and_then(|link| Some(link.remote?.leave_id));
         let repair_id = repair_id.or(announced_id).unwrap_or(random_id);

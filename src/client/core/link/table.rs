@@ -185,7 +185,9 @@ impl LinkTable {
         // A handshake may overtake the answer. Only the right link can authenticate it.
         let links =
             self.ice_links().filter(|(spec, link)| spec.socket == socket && link.knows(from));
-        links.for_each(|(_, link)| _ = link.handle_datagram(from, bytes, now));
+        for (_, link) in links {
+            link.handle_datagram(from, bytes, now);
+        }
     }
 
     fn dispatch_check(&mut self, socket: SocketId, from: SocketAddr, bytes: &[u8], now: Instant) {

@@ -75,7 +75,8 @@ impl Messaging {
 
     /// Hands the links as many entries and acknowledgements as they take.
     pub(super) fn send_multicast(&mut self, links: &mut impl LinkChannels) {
-        let (now, is_closing) = (self.now, self.alone_by.is_some());
+        let now = self.now;
+        let is_closing = self.alone_by.is_some();
         // Bridging acknowledges, which may open the window again.
         loop {
             self.reliable.admit(links);
@@ -106,11 +107,14 @@ impl Messaging {
         links: &mut L,
         work: impl FnOnce(&mut UnreliableTurn<'_, L>) -> T,
     ) -> Option<T> {
-        let (state, transport, now) =
-            (&mut self.unreliable, &mut self.reliable.transport, self.now);
+        let state = &mut self.unreliable;
+        let transport = &mut self.reliable.transport;
+        let now = self.now;
         let mut turn = UnreliableTurn { state, transport, links, now, arrived: Vec::new() };
-        let is_taken = !self.reader.is_behind && !self.reader.is_backlogged;
-        let result = is_taken.then_some(work(&mut turn))?;
+        let result = work(&mut turn);
+        if self.reader.is_behind || self.reader.is_backlogged {
+            return None;
+        }
         if !self.reader.is_stalled {
             turn.arrived.into_iter().for_each(|event| self.deliver(event));
         }

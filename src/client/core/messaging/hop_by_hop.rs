@@ -54,11 +54,13 @@ impl Messaging {
 
     /// Delivers, forwards and acknowledges received messages as far as the queues allow.
     pub(super) fn accept_messages(&mut self, part: Part, links: &mut impl LinkChannels) {
-        let (now, forwards) = (self.now, self.forwards_from(part));
+        let now = self.now;
+        let forwards = self.forwards_from(part);
         let own_origins = [self.broadcast.origin, self.reliable.transport.logs.own_log().0];
         // The datagram protocol's small window cannot overrun a reader in one burst.
         let SideLink::Up { is_encrypted: is_paced } = self.sides[part].link else { return };
-        let (is_strict, mut has_accepted) = (self.reliable.transport.keyring.is_strict, false);
+        let is_strict = self.reliable.transport.keyring.is_strict;
+        let mut has_accepted = false;
         // Accept a broadcast only if it can be forwarded. A slow link thus applies backpressure
         // upstream instead of losing messages.
         while !self.reader.is_behind
@@ -97,7 +99,8 @@ impl Messaging {
             log,
             LogLength(id.count),
         );
-        let (is_broadcast, part) = (true, Some(part));
+        let is_broadcast = true;
+        let part = Some(part);
         self.deliver(NodeEvent::Message { from: None, key: None, bytes, is_broadcast, part });
     }
 

@@ -222,13 +222,16 @@ impl Messaging {
         is_encrypted: bool,
     ) {
         let side = &mut self.sides[part];
-        (side.link, side.neighbour_id) = (SideLink::Up { is_encrypted }, neighbour);
+        side.link = SideLink::Up { is_encrypted };
+        side.neighbour_id = neighbour;
         side.outgoing.restart();
     }
 
     pub(super) fn handle_link_lost(&mut self, part: Part, last_ack: Option<u32>) {
         let side = &mut self.sides[part];
-        last_ack.into_iter().for_each(|count| _ = side.outgoing.acknowledge(count, self.now));
+        if let Some(count) = last_ack {
+            side.outgoing.acknowledge(count, self.now);
+        }
         side.handle_link_lost(self.now);
     }
 
@@ -377,13 +380,17 @@ impl Messaging {
         let is_unwanted = matches!(event,
             NodeEvent::Message { from, .. } | NodeEvent::Gap { from, .. }
             if !self.options.is_receiving || from.is_some_and(|from| keyring.is_removed(from)));
-        self.events.extend((!is_refused && !is_unwanted).then_some(MessagingEvent::Deliver(event)));
+        if !is_refused && !is_unwanted {
+            self.events.push_back(MessagingEvent::Deliver(event));
+        }
     }
 
     /// Delivers a message that a neighbour has sent to this node alone.
     fn deliver_from_neighbour(&mut self, part: Part, bytes: Vec<u8>) {
-        let (from, key) = (self.sides[part].neighbour_id, self.neighbour_key(part));
-        let (is_broadcast, part) = (false, Some(part));
+        let from = self.sides[part].neighbour_id;
+        let key = self.neighbour_key(part);
+        let is_broadcast = false;
+        let part = Some(part);
         self.deliver(NodeEvent::Message { from, key, bytes, is_broadcast, part });
     }
 

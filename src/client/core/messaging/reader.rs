@@ -29,8 +29,8 @@ impl ReaderSpace {
     }
 
     pub(super) fn take(&mut self, bytes: usize) {
-        (self.events, self.bytes) =
-            (self.events.saturating_sub(1), self.bytes.saturating_sub(bytes));
+        self.events = self.events.saturating_sub(1);
+        self.bytes = self.bytes.saturating_sub(bytes);
     }
 
     pub(super) fn state(self) -> ReaderState {

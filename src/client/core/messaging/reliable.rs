@@ -41,8 +41,8 @@ impl ReliableDelivery {
         rng: RandomSource,
         now: Instant,
     ) -> Self {
-        let (logs, keyring) =
-            (ChainLogs::new(keys.public.log()), Keyring::new(keys, is_strict, rng));
+        let logs = ChainLogs::new(keys.public.log());
+        let keyring = Keyring::new(keys, is_strict, rng);
         Self {
             transport: MessageTransport {
                 logs,
@@ -169,7 +169,11 @@ impl ReliableDelivery {
             peer.send_own_frames(channel, self.transport.keyring.own(), self.transport.logs.now());
             let LinkId::Neighbour(part) = id else { continue };
             channel.send(OutStream::Control, &mut |out| {
-                self.transport.logs.poll_control(part, is_urgent).map(|it| it.encode(out)).is_some()
+                let Some(frame) = self.transport.logs.poll_control(part, is_urgent) else {
+                    return false;
+                };
+                frame.encode(out);
+                true
             });
             channel.send(OutStream::Entries, &mut |out| {
                 peer.write_entry(out, self.transport.logs.now(), || {

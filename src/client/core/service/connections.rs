@@ -18,8 +18,11 @@ use crate::{
 impl ServiceClient {
     /// Connects to the chain server, announcing both sockets.
     pub(super) fn connect(&mut self, sockets: [SocketAddr; 2]) {
-        (self.announced, self.legacy_replies, self.is_head_introduced) = (Some(sockets), 0, false);
-        let (connection, jitter) = (self.next_connection_id(), self.jitter());
+        self.announced = Some(sockets);
+        self.legacy_replies = 0;
+        self.is_head_introduced = false;
+        let connection = self.next_connection_id();
+        let jitter = self.jitter();
         if self.is_isolated() {
             self.connector.limit_backoff();
         }
@@ -36,7 +39,8 @@ impl ServiceClient {
         };
         let mut to = vec![self.url.chain.clone()];
         to.extend(self.session.servers.iter().cloned());
-        let (tried, is_v4) = (self.failover.tried.clone(), self.is_v4);
+        let tried = self.failover.tried.clone();
+        let is_v4 = self.is_v4;
         self.act(Action::Connect { connection, to, tried, is_v4, request });
     }
 
@@ -107,7 +111,8 @@ impl ServiceClient {
     /// Handles the end of a connection. `why` is set if it was never established.
     pub(crate) fn handle_disconnected(&mut self, connection: ConnectionId, why: Option<String>) {
         debug!(connection = connection.0, why, "disconnected");
-        let (now, jitter) = (self.now, self.jitter());
+        let now = self.now;
+        let jitter = self.jitter();
         if self.preflight.connection() == Some(connection) {
             return self.handle_preflight_reply(None);
         }

@@ -76,9 +76,11 @@ impl Connector {
     pub(super) fn begin(&mut self, connection: ConnectionId, now: Instant, jitter: f64) {
         let [first, max] = BACKOFF;
         let longest = first.saturating_mul(1 << self.attempts.min(16)).min(max);
-        (self.attempts, self.dialled_at) = (self.attempts + 1, Some(now));
+        self.attempts += 1;
+        self.dialled_at = Some(now);
         self.not_before = Some(now + longest.mul_f64(jitter));
-        (self.connection, self.connected_at) = (Some(connection), None);
+        self.connection = Some(connection);
+        self.connected_at = None;
     }
 
     /// Returns whether no host has reacted to the current dial.
@@ -98,7 +100,8 @@ impl Connector {
 
     /// Allows the next attempt at once, because it will differ from the one that failed.
     pub(super) fn skip_backoff(&mut self) {
-        (self.attempts, self.not_before) = (self.attempts.saturating_sub(1), None);
+        self.attempts = self.attempts.saturating_sub(1);
+        self.not_before = None;
     }
 
     /// Keeps the backoff of the next attempt short.

@@ -50,7 +50,8 @@ impl ServiceClient {
             return;
         }
         for part in Part::BOTH {
-            let (now, random) = (self.now, (self.rng)());
+            let now = self.now;
+            let random = (self.rng)();
             let side = &mut self.sides[part];
             if !side.is_up() || side.needs_discovery() {
                 side.stun.start(&route, random, now);
@@ -60,7 +61,8 @@ impl ServiceClient {
 
     pub(crate) fn prefer_family(&mut self, is_v4: bool) {
         if self.try_use_family(is_v4) {
-            (self.prefers_v4, self.discover_at) = (is_v4, self.now);
+            self.prefers_v4 = is_v4;
+            self.discover_at = self.now;
         }
     }
 

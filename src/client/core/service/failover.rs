@@ -87,7 +87,8 @@ impl Failover {
     /// Ends a round in which every address was silent. Returns the wait before the next one, if
     /// there are other addresses.
     pub(super) fn schedule_recheck(&mut self) -> Option<Duration> {
-        let ([first, longest], rechecks) = (RECHECK_AFTER, self.rechecks);
+        let [first, longest] = RECHECK_AFTER;
+        let rechecks = self.rechecks;
         let has_others = self.alternatives != Alternatives::None;
         self.succeeded();
         self.rechecks = rechecks + 1;

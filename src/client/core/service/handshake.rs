@@ -80,9 +80,10 @@ impl ServiceClient {
             self.learn_reflectors(reflectors, current);
         }
         let welcome_by = self.now + self.failover.welcome_timeout();
-        (self.session.is_v2, self.session.phase) =
-            (true, SessionPhase::AwaitingWelcome { welcome_by });
-        let (now, is_isolated) = (self.now, self.is_isolated());
+        self.session.is_v2 = true;
+        self.session.phase = SessionPhase::AwaitingWelcome { welcome_by };
+        let now = self.now;
+        let is_isolated = self.is_isolated();
         for part in Part::BOTH {
             if is_isolated {
                 self.sides[part].stun.retry_now(now);
@@ -147,7 +148,8 @@ impl ServiceClient {
     }
 
     fn handle_no_hello(&mut self, address: SocketAddr) {
-        let (at, name) = (&self.url.chain, &self.url.name);
+        let at = &self.url.chain;
+        let name = &self.url.name;
         let text = if self.session.is_v2 || self.failover.has_untried() {
             format!("{address} does not answer; trying another instance")
         } else if self.url.scheme == Scheme::Secure {
@@ -195,7 +197,8 @@ impl ServiceClient {
                                      server with ?udp=)";
                 }
                 session.awaits_address = true;
-                (self.discover_at, retry_after) = (self.now, Some(BAD_ADDRESS_BACKOFF));
+                self.discover_at = self.now;
+                retry_after = Some(BAD_ADDRESS_BACKOFF);
             }
             // A NAT may give two sockets the same public port toward different reflectors. Both
             // keep their mappings alive, so only another socket ends the conflict.

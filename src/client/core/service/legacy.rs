@@ -35,10 +35,13 @@ impl ServiceClient {
             let side = &mut self.sides[part];
             let SideState::Lost(id) = side.state else { continue };
             if side.connector.is_ready(now) {
-                let (connection, jitter) = (self.next_connection_id(), self.jitter());
+                let connection = self.next_connection_id();
+                let jitter = self.jitter();
                 self.sides[part].connector.begin(connection, now, jitter);
-                let (to, request) = (vec![self.url.dis.clone()], repair::request(id, socket));
-                let (tried, is_v4) = (Vec::new(), self.is_v4);
+                let to = vec![self.url.dis.clone()];
+                let request = repair::request(id, socket);
+                let tried = Vec::new();
+                let is_v4 = self.is_v4;
                 self.act(Action::Connect { connection, to, tried, is_v4, request });
             }
         }
@@ -52,7 +55,8 @@ impl ServiceClient {
         if self.identity.is_strict {
             return self.refuse_uncertified();
         }
-        let (at, name) = (&self.url.chain, &self.url.name);
+        let at = &self.url.chain;
+        let name = &self.url.name;
         let is_secure = self.url.scheme == Scheme::Secure;
         if is_secure || !name.is_empty() {
             let text = match is_secure {
@@ -61,7 +65,9 @@ impl ServiceClient {
             };
             return self.emit(ServiceEvent::Refused(Trouble::new(text)));
         }
-        (self.session.is_v2, self.session.phase, self.id) = (false, SessionPhase::Idle, None);
+        self.session.is_v2 = false;
+        self.session.phase = SessionPhase::Idle;
+        self.id = None;
         self.emit(ServiceEvent::Anonymous);
         self.members.handle_legacy_reply(self.now);
         self.set_trouble(None);
@@ -87,7 +93,8 @@ impl ServiceClient {
     pub(super) fn handle_reconnect_reply(&mut self, part: Part, reply: &Object) {
         let Some(socket) = repair::parse_reply(reply) else { return };
         self.introduce(part, socket.into(), false);
-        let (now, jitter) = (self.now, self.jitter());
+        let now = self.now;
+        let jitter = self.jitter();
         let connector = &mut self.sides[part].connector;
         let pending = connector.connection();
         connector.end(now, jitter);

@@ -59,7 +59,8 @@ impl Preflight {
             && *connection == connected
         {
             // The handshake may have begun before the request.
-            (*instance, *since) = (Some(at), dialled_at.min(*since));
+            *instance = Some(at);
+            *since = dialled_at.min(*since);
         }
     }
 }
@@ -78,8 +79,10 @@ impl ServiceClient {
             Preflight::Scheduled(at) if at <= self.now => {
                 let connection = self.next_connection_id();
                 self.preflight = Preflight::Pending { connection, since: self.now, instance: None };
-                let (to, tried) = (vec![self.url.chain.clone()], Vec::new());
-                let (is_v4, request) = (self.is_v4, NodeRequest::preflight().encode());
+                let to = vec![self.url.chain.clone()];
+                let tried = Vec::new();
+                let is_v4 = self.is_v4;
+                let request = NodeRequest::preflight().encode();
                 self.act(Action::Connect { connection, to, tried, is_v4, request });
             }
             Preflight::Idle

@@ -133,14 +133,17 @@ impl ClientSession {
         is_confirmed: bool,
         relayed: &[&'static str],
     ) -> String {
-        (self.announced_confirmed, self.awaits_address) = (is_confirmed, false);
+        self.announced_confirmed = is_confirmed;
+        self.awaits_address = false;
         self.seq += 1;
         NodeRequest::connect(sockets, self.seq, relayed, &self.credentials).encode()
     }
 
     /// Cancels the timers of the previous connection.
     pub(super) fn restart(&mut self) {
-        (self.phase, self.pong_by, self.move_at) = (SessionPhase::Idle, None, None);
+        self.phase = SessionPhase::Idle;
+        self.pong_by = None;
+        self.move_at = None;
         self.doubted_until = None;
     }
 
@@ -311,7 +314,8 @@ impl ServiceClient {
         // A busy instance may have delayed HELLO, which must not slow failure detection down.
         let is_slow = self.session.round_trip.timeout(RELAY_PONG_TIMEOUT) > RELAY_PONG_TIMEOUT;
         let delay = if is_slow || is_resumed { Duration::ZERO } else { self.session.ping_interval };
-        (self.session.ping_at, self.session.pong_by) = (self.now + delay, None);
+        self.session.ping_at = self.now + delay;
+        self.session.pong_by = None;
         let previous = self.session.previous.take();
         self.disconnect(previous);
         info!(id, instance = self.session.instance.map(display), "joined");
@@ -324,7 +328,8 @@ impl ServiceClient {
             side.link_number = if is_new { 0 } else { side.link_number };
         }
         if is_new {
-            (self.id, self.trouble) = (Some(id.into()), None);
+            self.id = Some(id.into());
+            self.trouble = None;
             self.emit(ServiceEvent::Status(self.status()));
         }
         self.set_trouble(None);
@@ -373,7 +378,8 @@ impl ServiceClient {
         let is_silent = self.session.doubted_until.take_if(|at| *at <= now).is_some()
             && self.session.is_established();
         if is_due(self.session.move_at) || is_silent {
-            (self.session.move_at, self.session.phase) = (None, SessionPhase::Idle);
+            self.session.move_at = None;
+            self.session.phase = SessionPhase::Idle;
             let previous = std::mem::replace(&mut self.session.previous, self.connector.reset());
             self.disconnect(previous);
         }
@@ -403,7 +409,8 @@ impl ServiceClient {
             let side = &mut self.sides[part];
             let may_report = side.next_lost_at.is_none_or(|at| at <= now);
             if matches!(side.state, SideState::Lost(_)) && may_report {
-                (side.state, side.next_lost_at) = (SideState::Joining, Some(now + LOST_INTERVAL));
+                side.state = SideState::Joining;
+                side.next_lost_at = Some(now + LOST_INTERVAL);
                 debug!(%part, link = side.link_number, "asking for a new neighbour");
                 let request =
                     NodeRequest::Lost { part: part.as_str(), link: side.link_number }.encode();
@@ -431,7 +438,8 @@ impl ServiceClient {
     }
 
     pub(crate) fn send_link_request(&mut self, part: Part, request: &LinkRequest) {
-        let (link, part) = (self.sides[part].link_number, part.as_str());
+        let link = self.sides[part].link_number;
+        let part = part.as_str();
         let request = match request {
             LinkRequest::Signal(data) => NodeRequest::Signal { part, link, data },
             LinkRequest::Relay => NodeRequest::Relay { part, link, shared: true },

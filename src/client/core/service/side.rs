@@ -64,7 +64,9 @@ impl ServiceSide {
 
     /// Changes the state, and forgets the previous link.
     pub(super) fn enter(&mut self, state: SideState) {
-        (self.state, self.path, self.is_bypassed) = (state, None, false);
+        self.state = state;
+        self.path = None;
+        self.is_bypassed = false;
     }
 
     pub(super) fn is_linked(&self) -> bool {

@@ -108,7 +108,8 @@ impl StunClient {
     /// The NAT may have given it another address meanwhile.
     pub(super) fn retry_now(&mut self, now: Instant) {
         if let Some(pending) = self.pending.as_mut().filter(|_| self.last_reflector.is_some()) {
-            (pending.sent, pending.send_at) = (0, now);
+            pending.sent = 0;
+            pending.send_at = now;
         }
     }
 
@@ -131,7 +132,8 @@ impl StunClient {
         let running = self.pending.take().filter(|pending| pending.local == local);
         // There is no NAT on loopback.
         if route.local.is_loopback() || route.reflectors.is_empty() {
-            (self.address, self.origin) = (Some(local), AddressOrigin::Local);
+            self.address = Some(local);
+            self.origin = AddressOrigin::Local;
             return;
         }
         // A running probe keeps its transaction and its backoff.
@@ -148,7 +150,9 @@ impl StunClient {
         reflectors
             .sort_by_key(|at| (pending.reflectors.contains(at), self.last_reflector != Some(*at)));
         if !pending.reflectors.contains(&reflectors[0]) {
-            (pending.reflectors, pending.sent, pending.send_at) = (reflectors, 0, now);
+            pending.reflectors = reflectors;
+            pending.sent = 0;
+            pending.send_at = now;
         }
     }
 
@@ -170,7 +174,8 @@ impl StunClient {
             return None;
         }
         let count = pending.reflectors.len();
-        let (round, index) = (pending.sent / count, pending.sent % count);
+        let round = pending.sent / count;
+        let index = pending.sent % count;
         // The transaction id is random, so nodes that start together fall out of step.
         let jitter = 0.5 + f64::from(pending.transaction[round % 12]) / 255.0;
         let backoff = (BACKOFF[0] * (1 << round.min(8))).min(BACKOFF[1]).mul_f64(jitter);
@@ -202,8 +207,10 @@ impl StunClient {
 
     fn finish(&mut self, reflector: SocketAddr, address: SocketAddr, origin: AddressOrigin) {
         tracing::debug!(port = self.port, %address, %reflector, "public address");
-        (self.address, self.origin) = (Some(address), origin);
-        (self.pending, self.last_reflector) = (None, Some(reflector));
+        self.address = Some(address);
+        self.origin = origin;
+        self.pending = None;
+        self.last_reflector = Some(reflector);
     }
 }
 

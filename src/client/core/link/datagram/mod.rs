@@ -32,7 +32,8 @@ use crate::{
 impl Links {
     /// Starts a link in this protocol to a peer that the service introduced.
     pub(super) fn open_datagram(&mut self, spec: LinkSpec, peer: PeerInfo) {
-        let (id, peer) = (spec.id, Arc::new(peer));
+        let id = spec.id;
+        let peer = Arc::new(peer);
         if self.key.is_weak_with(&peer.key.0) {
             if self.info(id).is_none() {
                 self.abandon(id);
@@ -59,7 +60,9 @@ impl Links {
     /// Handles a datagram from the address of this link's peer.
     pub(super) fn handle_link_datagram(&mut self, spec: LinkSpec, from: SocketAddr, bytes: &[u8]) {
         let LinkSpec { id, socket, .. } = spec;
-        let (now, micros, leave_id) = (self.now, self.micros(), self.leave_id);
+        let now = self.now;
+        let micros = self.micros();
+        let leave_id = self.leave_id;
         let Some(link) = self.table.datagram(id) else { return };
         let Some(bytes) = link.verify(bytes) else { return };
         let Some(Datagram { to, payload }) = Datagram::parse(&bytes) else { return };
@@ -145,12 +148,15 @@ impl Links {
 
     /// Sends the hello and the reliable messages that are due, and handles a silent neighbour.
     pub(super) fn transmit_datagrams(&mut self, spec: LinkSpec, network: &NetworkView<'_>) {
-        let (id, micros, leave_id) = (spec.id, self.micros(), self.leave_id);
+        let id = spec.id;
+        let micros = self.micros();
+        let leave_id = self.leave_id;
         let Some(link) = self.table.datagram(id) else { return };
         let due = std::mem::take(&mut link.due);
         match link.handle_timeout(self.now) {
             LinkTimer::SendHello => {
-                let (from, time) = (link.local_tag, link.stamp(micros));
+                let from = link.local_tag;
+                let time = link.stamp(micros);
                 if let Some(own) = network.sockets[spec.socket].address
                     && link.seems_unreachable()
                 {
@@ -196,7 +202,10 @@ impl PeerLink {
 
     /// Numbers an unreliable message, unless the link is too congested for it.
     pub(super) fn unreliable_payload<'a>(&mut self, bytes: &'a [u8]) -> Option<LinkPayload<'a>> {
-        (!self.is_congested())
-            .then(|| LinkPayload::Unreliable { number: self.next_unreliable_number(), bytes })
+        if self.is_congested() {
+            return None;
+        }
+        let number = self.next_unreliable_number();
+        Some(LinkPayload::Unreliable { number, bytes })
     }
 }

@@ -183,7 +183,8 @@ impl PeerLink {
             LinkPayload::HelloAck(body) => {
                 let is_new = Some(body.time) > self.acked_time && body.time <= self.stamp;
                 if is_new {
-                    (self.acked_time, self.hellos_since_ack) = (Some(body.time), 0);
+                    self.acked_time = Some(body.time);
+                    self.hellos_since_ack = 0;
                 }
                 is_new
             }
@@ -223,10 +224,12 @@ impl PeerLink {
         self.mark_alive(now);
         let is_new = before.is_none_or(|remote| remote.tag != tag);
         if is_new {
-            (self.received, self.seen) = (ReceiveWindow::new(), ReplayWindow::default());
+            self.received = ReceiveWindow::new();
+            self.seen = ReplayWindow::default();
             self.window = SendWindow::default();
             // Its clock may have restarted, and it could not reply before it was introduced.
-            (self.peer_hello_time, self.hellos_since_ack) = (None, 0);
+            self.peer_hello_time = None;
+            self.hellos_since_ack = 0;
         }
         is_new
     }
@@ -255,7 +258,8 @@ impl PeerLink {
     /// unanswered before that say nothing about the new link.
     pub(crate) fn reset_timeout(&mut self, now: Instant) {
         if self.remote.is_some() {
-            (self.unanswered, self.next_hello_at) = (0, now);
+            self.unanswered = 0;
+            self.next_hello_at = now;
         }
     }
 
@@ -277,7 +281,8 @@ impl PeerLink {
             self.hellos_since_ack += 1;
             self.counted_at = Some(now);
         }
-        (self.last_hello_at, self.next_hello_at) = (now, now + interval);
+        self.last_hello_at = now;
+        self.next_hello_at = now + interval;
         LinkTimer::SendHello
     }
 

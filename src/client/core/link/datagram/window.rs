@@ -36,7 +36,8 @@ impl SendWindow {
     ) {
         if queue.acknowledge(next, now) {
             let at = now + retransmit_timeout(round_trip, 0);
-            (self.retransmit_at, self.retransmits) = ((queue.in_flight() > 0).then_some(at), 0);
+            self.retransmit_at = (queue.in_flight() > 0).then_some(at);
+            self.retransmits = 0;
         }
     }
 
@@ -131,7 +132,8 @@ impl ReplayWindow {
         let next = number.saturating_add(1);
         if next > self.next {
             let by = u32::try_from(next - self.next).unwrap_or(u32::MAX);
-            (self.next, self.seen) = (next, self.seen.checked_shl(by).unwrap_or(0) | 1);
+            self.next = next;
+            self.seen = self.seen.checked_shl(by).unwrap_or(0) | 1;
             return true;
         }
         let behind = u32::try_from(self.next - next).unwrap_or(u32::MAX);

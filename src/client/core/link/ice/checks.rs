@@ -94,7 +94,8 @@ impl Checks {
         for base in BASES.into_iter().flat_map(|base| Candidate::host(base, Protocol::Udp)) {
             agent.add_local_candidate(base);
         }
-        let (addresses, requests) = (Vec::new(), VecDeque::new());
+        let addresses = Vec::new();
+        let requests = VecDeque::new();
         Self {
             agent,
             timeline: None,

@@ -100,7 +100,8 @@ impl Liveness {
 
     pub(super) fn mark_alive(&mut self, now: Instant) {
         let quiet = if now < self.suspect_until { INTERVAL } else { self.quiet_time };
-        (self.intervals, self.due_at) = (0, now + quiet);
+        self.intervals = 0;
+        self.due_at = now + quiet;
     }
 
     pub(super) fn suspect(&mut self, now: Instant) {
@@ -129,7 +130,8 @@ impl Liveness {
         {
             return LinkSilence::Expired;
         }
-        (self.intervals, self.due_at) = (self.intervals + 1, now + INTERVAL);
+        self.intervals += 1;
+        self.due_at = now + INTERVAL;
         match self.intervals {
             intervals if intervals > limit => LinkSilence::Expired,
             intervals if intervals > limit - REPORT_AHEAD => LinkSilence::Long,

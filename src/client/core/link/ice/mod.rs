@@ -70,7 +70,8 @@ impl Links {
 
     /// `IceCreds::new` does not use a cryptographic generator.
     pub(super) fn new_credentials(&self) -> IceCreds {
-        let (ufrag, pass) = ((self.rng)() as u64, (self.rng)());
+        let ufrag = (self.rng)() as u64;
+        let pass = (self.rng)();
         IceCreds { ufrag: format!("{ufrag:016x}"), pass: format!("{pass:032x}") }
     }
 
@@ -110,7 +111,8 @@ impl Links {
         let (Some(spec), Some(link)) = (self.table.spec(id), self.table.ice(id)) else { return };
         if !link.is_same_peer(&remote) {
             // With new credentials of our own, the two ends would restart each other for ever.
-            let (peer, credentials) = (Arc::clone(&link.peer), link.paths.local.clone());
+            let peer = Arc::clone(&link.peer);
+            let credentials = link.paths.local.clone();
             self.close(id, Loss::Restarted);
             self.insert_ice(spec, peer, credentials, network);
         }
@@ -147,7 +149,8 @@ impl Links {
         network: &NetworkView<'_>,
     ) {
         let _span = super::span(id);
-        let (now, random) = (self.now, (self.rng)());
+        let now = self.now;
+        let random = (self.rng)();
         let local = self
             .table
             .spec(id)
@@ -155,7 +158,8 @@ impl Links {
         let (Some(link), Some(local)) = (self.table.ice(id), local) else { return };
         let Some(instance) = network.connected_to else { return };
         link.wake(now);
-        let (paths, peer) = (&mut link.paths, link.peer.socket);
+        let paths = &mut link.paths;
+        let peer = link.peer.socket;
         paths.set_addresses(local.clone(), peer, now);
         let context = OfferContext {
             // Before WELCOME, the offer is not from the instance that the link knows.
@@ -173,7 +177,9 @@ impl Links {
             && (!is_client || link.paths.selected.is_some())
         {
             debug!(is_client, "starting QUIC");
-            let (own, peer, seed) = (&self.identity, remote.identity, random_bytes(&self.rng));
+            let own = &self.identity;
+            let peer = remote.identity;
+            let seed = random_bytes(&self.rng);
             link.transport =
                 Some(QuicTransport::new(own, peer, is_client, self.options, seed, self.now));
         }
@@ -181,7 +187,8 @@ impl Links {
 
     /// Advances the paths and the transport's timers, and reports a link that has come up.
     pub(super) fn advance_ice(&mut self, spec: LinkSpec, network: &NetworkView<'_>) {
-        let (id, now) = (spec.id, self.now);
+        let id = spec.id;
+        let now = self.now;
         let Some(link) = self.table.ice(id) else { return };
         link.update_pace(now);
         if !link.paths.is_direct()
@@ -191,7 +198,8 @@ impl Links {
         }
         link.paths.drive(now, &mut self.actions);
         link.transport.iter_mut().for_each(|transport| transport.handle_timeout(now));
-        let (was_up, has_changed) = (link.path.is_some(), link.update_path(now));
+        let was_up = link.path.is_some();
+        let has_changed = link.update_path(now);
         if spec.member().is_some() {
             match link.path.filter(|_| has_changed) {
                 Some(path) => debug!(%path, was_up, "the member link has a path"),

@@ -95,7 +95,10 @@ impl Paths {
         self.pace = pace;
         match pace {
             CheckPace::Active => self.woken_at = Some(now),
-            CheckPace::Idle => (self.idled_at, self.woken_at) = (Some(now), None),
+            CheckPace::Idle => {
+                self.idled_at = Some(now);
+                self.woken_at = None;
+            }
         }
     }
 
@@ -109,7 +112,8 @@ impl Paths {
     }
 
     pub(super) fn describe(&mut self, identity: [u8; 32]) -> LinkDescription {
-        (self.has_news, self.described) = (false, self.relays.candidates().collect());
+        self.has_news = false;
+        self.described = self.relays.candidates().collect();
         LinkDescription {
             identity,
             ufrag: self.local.ufrag.clone(),
@@ -140,7 +144,8 @@ impl Paths {
         if scope == self.scope {
             return;
         }
-        let (new, old) = (&scope.local, &self.scope.local);
+        let new = &scope.local;
+        let old = &self.scope.local;
         if (new.announced, &new.hosts) != (old.announced, &old.hosts) {
             self.retries.handle_new_network(now);
         }
@@ -159,7 +164,8 @@ impl Paths {
 
     /// Begins a round: forgets the direct checks that have failed, and opens the NAT again.
     fn restart_direct(&mut self) {
-        (self.direct, self.has_news) = (DirectPaths::default(), true);
+        self.direct = DirectPaths::default();
+        self.has_news = true;
     }
 
     pub(super) fn handle_description(

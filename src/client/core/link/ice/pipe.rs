@@ -84,7 +84,8 @@ impl PipeSlot {
             && let Some(end) = end.filtered(|it| scope.is_pipe_candidate(it, &lan))
             && pipe.remote.as_ref() != Some(&end)
         {
-            (pipe.remote, pipe.updates) = (Some(end.clone()), pipe.updates + 1);
+            pipe.remote = Some(end.clone());
+            pipe.updates += 1;
             actions.push(Action::Pipe(id, PipeAction::Connect(Box::new(end))));
         }
         let local = pipe.gathered.filtered(|it| scope.is_pipe_candidate(it, &lan));

@@ -134,7 +134,8 @@ impl Relays {
             Ok(offer) => offer,
             Err(RelayRefusal::Off) => {
                 debug!("the service's relay is off");
-                (self.ask_at, self.obstacle) = (None, Some("the service's relay is off".into()));
+                self.ask_at = None;
+                self.obstacle = Some("the service's relay is off".into());
                 return false;
             }
             Err(RelayRefusal::Temporary(why)) => {
@@ -151,7 +152,8 @@ impl Relays {
         // A node without a session visits one instance after another, and cannot know which of
         // them its neighbour reaches. So it keeps the tickets of all.
         if *is_welcomed {
-            (self.ask_at, self.for_peer) = (None, Some(for_peer));
+            self.ask_at = None;
+            self.for_peer = Some(for_peer);
             self.retire(TicketSource::Own, now);
         }
         let route = self.add(own, TicketSource::Own, (random >> 64) as u64, scope);
@@ -226,7 +228,8 @@ impl Relays {
             let mut route = self.routes.remove(index);
             route.close(now, actions);
             if self.for_peer.as_ref().is_some_and(|ticket| ticket.id == route.ticket.id) {
-                (self.ask_at, self.for_peer) = (Some(now + RETRY_INTERVAL), None);
+                self.ask_at = Some(now + RETRY_INTERVAL);
+                self.for_peer = None;
             }
         }
         for route in &mut self.routes {
@@ -258,7 +261,9 @@ impl Relays {
     /// Frees all allocations for good.
     pub(super) fn release(&mut self, now: Instant, actions: &mut Vec<Action>) {
         self.routes.drain(..).for_each(|mut route| route.close(now, actions));
-        (self.is_released, self.ask_at, self.for_peer) = (true, None, None);
+        self.is_released = true;
+        self.ask_at = None;
+        self.for_peer = None;
     }
 
     /// Returns whether a relay still waits for something from the neighbour.
@@ -297,6 +302,8 @@ fn ticket(
     let stun_port = offer.own_port.filter(|port| *port != 0);
     let udp = list(stun_port.map(|port| SocketAddr::new(instance.ip(), port)), offer.udp);
     let tcp = list(offer.own_port.map(|_| instance), offer.tcp);
-    let (builtin, user, pass) = (offer.own_port.is_some(), user.to_owned(), pass.to_owned());
+    let builtin = offer.own_port.is_some();
+    let user = user.to_owned();
+    let pass = pass.to_owned();
     RelayTicket { id, udp, tcp, builtin, user, pass }.validated()
 }

@@ -37,7 +37,8 @@ impl DirectRetries {
     pub(super) fn follow(&mut self, round: u32) -> bool {
         let is_new = round > self.round;
         if is_new {
-            (self.round, self.due_at) = (round, None);
+            self.round = round;
+            self.due_at = None;
             self.doublings = self.doublings.saturating_add(1);
         }
         is_new
@@ -45,7 +46,8 @@ impl DirectRetries {
 
     /// Makes a round due at once if the link is relayed, because this node has other addresses.
     pub(super) fn handle_new_network(&mut self, now: Instant) {
-        (self.doublings, self.due_at) = (0, self.due_at.map(|_| now));
+        self.doublings = 0;
+        self.due_at = self.due_at.map(|_| now);
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {

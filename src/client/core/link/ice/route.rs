@@ -169,8 +169,8 @@ impl RelayRoute {
             // After a failure, start with the address that has just worked.
             let working = self.attempts.saturating_sub(1) % self.servers.len();
             self.servers.rotate_left(working);
-            (self.attempts, attempt.deadline) =
-                (0, Some(now + silence_timeout(self.times, self.pace)));
+            self.attempts = 0;
+            attempt.deadline = Some(now + silence_timeout(self.times, self.pace));
         } else if attempt.allocation.relayed().is_none() {
             attempt.deadline = Some(now + self.times.to_service(4, ALLOCATE_TIMEOUT));
         } else if self.attempts > 0 {
@@ -248,8 +248,10 @@ impl RelayRoute {
         };
         let timeout = self.times.to_service(round_trips, REPLY_TIMEOUT);
         let deadline = Some(now + timeout * (1 << (self.attempts / self.servers.len())));
-        let (channel, RelayTicket { user, pass, .. }) = (self.next_channel, &self.ticket);
-        (self.attempts, self.next_channel) = (self.attempts + 1, channel.wrapping_add(1));
+        let channel = self.next_channel;
+        let RelayTicket { user, pass, .. } = &self.ticket;
+        self.attempts += 1;
+        self.next_channel = channel.wrapping_add(1);
         debug!(%server, %transport, "allocating at a relay");
         let mut allocation = Allocation::new(server, transport, user, pass, now);
         self.peer.into_iter().for_each(|peer| allocation.set_peer(peer, now));

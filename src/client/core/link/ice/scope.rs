@@ -107,7 +107,8 @@ impl AddressScope {
             return is_allowed((*own).into(), address);
         }
         let seen = self.local.page.as_ref().and_then(|page| page.seen);
-        let (seen, ip) = (seen.unwrap_or([192, 0, 2, 1].into()), address.ip());
+        let seen = seen.unwrap_or([192, 0, 2, 1].into());
+        let ip = address.ip();
         is_allowed(seen, address) && !is_link_local(ip) && (seen.is_loopback() || !ip.is_loopback())
     }
 
@@ -133,7 +134,8 @@ impl AddressScope {
 
     /// Returns whether a relay at this address may be dialled, and might be reached.
     pub(super) fn is_relay(&self, address: SocketAddr) -> bool {
-        let (ip, instance) = (address.ip(), self.local.instance.ip());
+        let ip = address.ip();
+        let instance = self.local.instance.ip();
         if self.is_excluded(ip) {
             return false;
         }
@@ -152,7 +154,8 @@ impl AddressScope {
 }
 
 fn is_allowed(source: IpAddr, address: SocketAddr) -> bool {
-    let (ip, port) = (address.ip(), address.port());
+    let ip = address.ip();
+    let port = address.port();
     ip == ip.to_canonical() && allow(AddressPolicy::Any, source, &Endpoint { ip, port }).is_ok()
 }
 

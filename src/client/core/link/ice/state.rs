@@ -260,7 +260,8 @@ impl IceLink {
         else {
             return;
         };
-        let (path, mut has_packet) = (SelectedPath::Relayed(route.ticket.id), false);
+        let path = SelectedPath::Relayed(route.ticket.id);
+        let mut has_packet = false;
         let is_answered = route.handle_bytes(bytes, now, |packet| {
             has_packet = true;
             self.transport.iter_mut().for_each(|it| it.handle_packet(packet, now));

@@ -130,7 +130,8 @@ impl Links {
     /// Asks for a link to a member, or keeps it in use. Returns whether a first attempt is under
     /// way, which is worth waiting for.
     pub(in crate::client::core) fn want(&mut self, member: MemberId) -> bool {
-        let (now, members) = (self.now, &mut self.members);
+        let now = self.now;
+        let members = &mut self.members;
         let is_first = !members.failures.contains(member);
         if let Some((state, link)) = self.table.member(member) {
             state.wanted_at = Some(now);
@@ -166,7 +167,9 @@ impl Links {
 
     /// Has every member link find out now whether it still works.
     pub(in crate::client::core) fn wake_member_links(&mut self) {
-        self.table.members().for_each(|(_, _, link)| _ = link.wake(self.now));
+        for (_, _, link) in self.table.members() {
+            link.wake(self.now);
+        }
     }
 
     /// Closes every link to a member that was removed.
@@ -286,7 +289,9 @@ impl Links {
         let ordinary = self.table.members().filter(|(_, state, _)| !state.shortcut.is_agreed());
         let idlest = ordinary.map(|(member, state, link)| (state.used_at(link), member)).min();
         let idlest = idlest.filter(|(used_at, _)| self.now >= *used_at + IN_USE_FOR);
-        idlest.inspect(|(_, member)| self.drop_member(*member, "another needs room")).is_some()
+        let Some((_, member)) = idlest else { return false };
+        self.drop_member(member, "another needs room");
+        true
     }
 
     /// Handles the end of a link that this node has not chosen to close.

@@ -35,7 +35,8 @@ impl RequestPacer {
     }
 
     fn charge(&mut self, member: MemberId, now: Instant) {
-        (self.full_at, self.last) = (self.full_at.max(now) + INTERVAL, member);
+        self.full_at = self.full_at.max(now) + INTERVAL;
+        self.last = member;
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
@@ -66,11 +67,13 @@ impl Links {
         &mut self,
         is_included: impl Fn(MemberId) -> bool,
     ) -> Option<(MemberId, LinkRequest)> {
-        let (identity, now) = (self.identity.public(), self.now);
+        let identity = self.identity.public();
+        let now = self.now;
         let mut links = self.table.members().filter(|(member, ..)| is_included(*member));
         links.find_map(|(member, state, link)| {
             let request = link.poll_request(identity, state.shortcut.awaits_reply(), now, |link| {
-                let (attempt, answers) = (state.attempt, state.peer_attempt);
+                let attempt = state.attempt;
+                let answers = state.peer_attempt;
                 let shortcut = state.shortcut.word();
                 let description = MemberDescription { attempt, answers, shortcut, link };
                 PairingSignal::Describe(Box::new(description)).encode()

@@ -150,7 +150,8 @@ impl ShortcutSearch {
 
     pub(super) fn forget_failures(&mut self) {
         self.has_loss |= self.failed_rounds > 0;
-        (self.failures, self.failed_rounds) = (FailureTable::default(), 0);
+        self.failures = FailureTable::default();
+        self.failed_rounds = 0;
     }
 
     fn is_near_mesh(&self) -> bool {
@@ -183,7 +184,8 @@ impl Links {
 
     /// Returns whether the service is to be asked for random members now.
     pub(in crate::client::core) fn poll_peers_request(&mut self) -> bool {
-        let (now, search) = (self.now, &mut self.members.search);
+        let now = self.now;
+        let search = &mut self.members.search;
         let mut neighbours = Part::BOTH.into_iter().filter_map(|part| self.table.get(part.into()));
         let wait = match neighbours.all(|link| link.info().is_some()) {
             true => Duration::ZERO,
@@ -193,7 +195,8 @@ impl Links {
         if is_due {
             // An answer replaces this time.
             let repeat_at = now + search.backoff().max(ANSWER_LASTS);
-            (search.asked_at, search.ask_at) = (Some(now), Some(repeat_at));
+            search.asked_at = Some(now);
+            search.ask_at = Some(repeat_at);
         }
         is_due
     }
@@ -207,7 +210,9 @@ impl Links {
         }
         // Two members are neighbours, even if they have not been introduced yet.
         let candidates = if count > 2 { peers } else { Vec::new() };
-        (search.members, search.candidates, search.has_loss) = (count, candidates, false);
+        search.members = count;
+        search.candidates = candidates;
+        search.has_loss = false;
         let interval = REFRESH_INTERVAL[usize::from(count <= 2 || !search.is_near_mesh())];
         let wait = interval.max(search.backoff()).mul_f64(jitter);
         search.ask_at = search.ask_at.map(|_| self.now + wait);
@@ -240,7 +245,8 @@ impl Links {
     pub(super) fn handle_shortcut_word(&mut self, member: MemberId, word: Option<ShortcutWord>) {
         let has_room = self.takes_shortcut(member);
         let Some((state, link)) = self.table.member(member) else { return };
-        let (old, (new, needs_reply)) = (state.shortcut, state.shortcut.after(word, has_room));
+        let old = state.shortcut;
+        let (new, needs_reply) = state.shortcut.after(word, has_room);
         state.shortcut = new;
         if needs_reply {
             link.describe_again();

@@ -169,7 +169,8 @@ impl SharedController {
     /// Brings the floor up to date before a transmission.
     pub(super) fn update_floor(&self, now: Instant) {
         let mut state = self.state();
-        let (before, elapsed) = (state.floor_rate, now - state.floor_updated.min(now));
+        let before = state.floor_rate;
+        let elapsed = now - state.floor_updated.min(now);
         state.floor_rate = state.floor.rate(now);
         // A burst raises the floor from now on. Arrears for the time before would unpace it.
         let rate = state.floor_rate.min(before) as f64;
@@ -330,7 +331,8 @@ impl Controller for SharedController {
         });
         if !state.is_paced || state.arrears.max(state.late_bytes) >= PACKET_BYTES_MAX.into() {
             // The library does not pace a window of this size.
-            (metrics.pacing_rate, metrics.congestion_window) = (None, 1 << 32);
+            metrics.pacing_rate = None;
+            metrics.congestion_window = 1 << 32;
             metrics.send_quantum = None;
         } else if state.floor_rate > rate || state.is_beyond_inner_window() {
             metrics.pacing_rate = Some(state.floor_rate);

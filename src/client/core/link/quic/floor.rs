@@ -67,13 +67,15 @@ pub(super) struct RateFloor {
 
 impl RateFloor {
     pub(super) fn new(limit: u64, now: Instant) -> Self {
-        let (breaker, spare) = (LossBreaker::new(now), SpareRate::new(now));
+        let breaker = LossBreaker::new(now);
+        let spare = SpareRate::new(now);
         Self { limit, payload: 0.0, overhead: 0.0, updated: now, breaker, spare }
     }
 
     /// Forgets what was learnt about the path.
     pub(super) fn restart(&mut self, now: Instant) {
-        (self.breaker, self.spare) = (LossBreaker::new(now), SpareRate::new(now));
+        self.breaker = LossBreaker::new(now);
+        self.spare = SpareRate::new(now);
     }
 
     /// Records what became of a packet of any kind.
@@ -162,7 +164,9 @@ impl LossBreaker {
         if self.bad_samples >= TRIP_SAMPLES {
             self.tripped_until = now + SUSPENSION;
         }
-        (self.sample_start, self.packets, self.lost) = (now, 0, 0);
+        self.sample_start = now;
+        self.packets = 0;
+        self.lost = 0;
     }
 
     fn is_tripped(&self, now: Instant) -> bool {

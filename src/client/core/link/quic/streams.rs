@@ -127,7 +127,8 @@ impl LinkStreams {
         if let Some(writer) = &mut self.direct_out {
             writer.flush_within(connection, direct);
             if writer.is_empty() || self.entries_out.is_empty() {
-                (writer.streak, self.entries_out.streak) = (0, 0);
+                writer.streak = 0;
+                self.entries_out.streak = 0;
             }
         }
     }
@@ -157,7 +158,8 @@ impl LinkStreams {
     /// Returns the windows of entries and of addressed messages. Whichever is written first would
     /// take all room, so while both have data, the one that has had more gets a smaller window.
     fn data_windows(&self) -> [u64; 2] {
-        let (whole, part) = (self.data_window, self.data_window / 2);
+        let whole = self.data_window;
+        let part = self.data_window / 2;
         match self.direct_out.as_ref().filter(|it| !it.is_empty() && !self.entries_out.is_empty()) {
             Some(direct) if direct.streak > self.entries_out.streak => [whole, part],
             Some(_) => [part, whole],

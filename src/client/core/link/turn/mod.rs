@@ -253,7 +253,8 @@ impl Allocation {
             TurnRequest::Release => return,
             TurnRequest::Bind { .. } => {
                 if let Some(channel) = &mut self.channel {
-                    (channel.is_bound, channel.bind_at) = (true, Some(now + REBIND_INTERVAL));
+                    channel.is_bound = true;
+                    channel.bind_at = Some(now + REBIND_INTERVAL);
                 }
                 return;
             }
@@ -263,7 +264,8 @@ impl Allocation {
             return self.fail("granted no relayed address or no lifetime");
         };
         let lifetime = Duration::from_secs(seconds.into()).min(LIFETIME_MAX);
-        let (expires_at, refresh_at) = (now + lifetime, Some(now + lifetime / 2));
+        let expires_at = now + lifetime;
+        let refresh_at = Some(now + lifetime / 2);
         self.phase = AllocationPhase::Allocated { relayed, expires_at, refresh_at };
     }
 
@@ -283,7 +285,8 @@ impl Allocation {
                 }
                 deadlines[0] = *bind_at;
             }
-            (deadlines[1], deadlines[2]) = (*refresh_at, Some(*expires_at));
+            deadlines[1] = *refresh_at;
+            deadlines[2] = Some(*expires_at);
         }
         deadlines[3] = self.requests.drive(now);
         self.deadline = deadlines.into_iter().flatten().min().filter(|_| self.failure().is_none());

@@ -26,7 +26,8 @@ impl IncomingMessages {
         channel: &mut dyn FrameChannel,
     ) -> Option<()> {
         let sender = transport.peers.get(id)?.certificate.clone()?;
-        let (is_complete, now) = (self.read_message(transport, id, channel)?, transport.now());
+        let is_complete = self.read_message(transport, id, channel)?;
+        let now = transport.now();
         let peer = transport.peers.get_mut(id)?;
         if peer.inbound.acked_at + REFRESH_INTERVAL <= now {
             peer.acknowledge(0, now);
@@ -36,7 +37,8 @@ impl IncomingMessages {
         let message = peer.inbound.message.take_if(|_| is_complete);
         let order = self.sender_order(transport, sender.log);
         order.heard_at = order.heard_at.max(heard_at);
-        let (mut message, next) = (message?, order.next);
+        let mut message = message?;
+        let next = order.next;
         if transport.logs.is_receiving
             && next <= message.order.number
             && (reader == ReaderState::Full || !self.try_overtake(transport, &sender, &message))
@@ -45,7 +47,8 @@ impl IncomingMessages {
             return None;
         }
         let part = Some(transport.logs.side_of_link(id, sender.member));
-        let (from, key) = (Some(sender.member), Some(sender.keys.signing));
+        let from = Some(sender.member);
+        let key = Some(sender.keys.signing);
         let bytes = message.bytes.take().filter(|_| reader == ReaderState::Ready);
         let arrived =
             bytes.map(|bytes| ArrivedMessage { from, key, bytes, part, ..Default::default() });
@@ -63,7 +66,8 @@ impl IncomingMessages {
         id: LinkId,
         channel: &mut dyn FrameChannel,
     ) -> Option<bool> {
-        let (now, limit) = (transport.now(), transport.logs.limits.message);
+        let now = transport.now();
+        let limit = transport.logs.limits.message;
         loop {
             if transport.peers.get(id)?.inbound.message.as_ref().is_some_and(|it| !it.has_turn)
                 && !self.try_take_turn(transport, id)?
@@ -81,14 +85,18 @@ impl IncomingMessages {
                 (Some((order, length)), _) => {
                     let message =
                         slot.insert(InboundMessage { order, length, ..Default::default() });
-                    (message.received, message.begun_at, message.active_at) =
-                        (bytes.len(), now, now);
+                    message.received = bytes.len();
+                    message.begun_at = now;
+                    message.active_at = now;
                     message.has_turn = length <= LARGE_BYTES_MIN || length > limit;
                     message.bytes = (length <= limit).then_some(bytes);
                 }
                 (None, Some(message)) => {
-                    (message.received, message.active_at) = (message.received + bytes.len(), now);
-                    message.bytes.iter_mut().for_each(|kept| kept.extend_from_slice(&bytes));
+                    message.received += bytes.len();
+                    message.active_at = now;
+                    if let Some(kept) = &mut message.bytes {
+                        kept.extend_from_slice(&bytes);
+                    }
                 }
                 (None, None) => {}
             }
@@ -96,7 +104,8 @@ impl IncomingMessages {
     }
 
     fn try_take_turn(&mut self, transport: &mut MessageTransport, id: LinkId) -> Option<bool> {
-        let (now, mut taken) = (transport.now(), 0);
+        let now = transport.now();
+        let mut taken = 0;
         let stale = now - HISTORY_TIME;
         for other in transport.peers.ids() {
             let message = transport.peers.get_mut(other)?.inbound.message.as_mut();
@@ -111,7 +120,8 @@ impl IncomingMessages {
             taken += message.bytes.as_ref().map_or(0, |_| message.length);
         }
         let message = transport.peers.get_mut(id)?.inbound.message.as_mut()?;
-        (message.has_turn, message.active_at) = (taken + message.length <= LARGE_BYTES_MAX, now);
+        message.has_turn = taken + message.length <= LARGE_BYTES_MAX;
+        message.active_at = now;
         if let Some(bytes) = message.bytes.as_mut().filter(|_| message.has_turn) {
             bytes.reserve_exact(message.length - bytes.len());
         }

@@ -71,9 +71,10 @@ impl IncomingMessages {
                 }
                 None => {
                     let id = self.unread_links.pop_front()?;
-                    let settled =
-                        links.frames(id).and_then(|it| self.settle_next(transport, id, reader, it));
-                    self.unread_links.extend(settled.map(|()| id));
+                    let Some(channel) = links.frames(id) else { continue };
+                    if self.settle_next(transport, id, reader, channel).is_some() {
+                        self.unread_links.push_back(id);
+                    }
                 }
             }
         }
@@ -103,8 +104,9 @@ impl IncomingMessages {
         if transport.keyring.is_strict && own_key.is_none() && (key.is_none() || !is_broadcast) {
             return transport.logs.refuse(log, count);
         }
-        let (id, since, sender) =
-            (transport.logs.id(), transport.now(), self.sender_order(transport, log));
+        let id = transport.logs.id();
+        let since = transport.now();
+        let sender = self.sender_order(transport, log);
         sender.member = sender.member.or(from);
         if kind != MessageKind::Plain {
             let number = id.and_then(|id| number_in_barrier(&bytes, id));
@@ -136,7 +138,8 @@ impl IncomingMessages {
     ) {
         let is_fresh =
             it.proof.as_ref().is_some_and(|it| transport.keyring.is_fresh(it.batch.time));
-        let ((log, count), LogMessage { mut bytes, part, is_owed, .. }) = (at, it);
+        let (log, count) = at;
+        let LogMessage { mut bytes, part, is_owed, .. } = it;
         if is_envelope_start(&bytes) {
             self.sender_order(transport, log).envelope = Some((LogLength(count.0 + 1), bytes));
             return;
@@ -148,10 +151,11 @@ impl IncomingMessages {
         let opened =
             transport.keyring.open(SealPurpose::Reliable, bytes).filter(|it| it.sender.log == log);
         let Some(OpenedEnvelope { sender, header, bytes }) = opened else {
-            return if is_owed {
+            if is_owed {
                 self.release(log, count);
-                transport.logs.refuse(log, count)
-            };
+                transport.logs.refuse(log, count);
+            }
+            return;
         };
         if !is_owed {
             let state = self.sender_order(transport, log);
@@ -180,19 +184,21 @@ impl IncomingMessages {
         &MemberCertificate { log, member: from, .. }: &MemberCertificate,
         message: &InboundMessage,
     ) -> bool {
-        let (now, MessageOrder { number, follows, after, after_age, .. }) =
-            (transport.now(), message.order);
+        let now = transport.now();
+        let MessageOrder { number, follows, after, after_age, .. } = message.order;
         let sent_at = message.begun_at.minus_millis(after_age);
         let active_at = transport.logs.appended_at(log).max(self.resumed_at);
         let is_awaited = now < sent_at + HISTORY_TIME
             || now < active_at.max(message.active_at) + LINK_DELIVERY_TIMEOUT;
-        let (passed, sender) = (transport.logs.passed(log), self.sender_order(transport, log));
+        let passed = transport.logs.passed(log);
+        let sender = self.sender_order(transport, log);
         let passed = passed.max(sender.bridged).max(sender.overtaken);
         if after <= passed || transport.logs.is_planted(PlantedFault::NoWaitForLog) {
             return true;
         } else if sent_at < LocalTime::START {
             // A log that has had nothing for this node may never reach it.
-            (sender.overtaken, sender.unowed) = (after, after);
+            sender.overtaken = after;
+            sender.unowed = after;
             return true;
         } else if is_awaited {
             return false;
@@ -217,8 +223,9 @@ impl IncomingMessages {
         order: MessageOrder,
         message: Option<ArrivedMessage>,
     ) -> bool {
-        let (log, from, is_receiving) =
-            (sender.log, Some(sender.member), transport.logs.is_receiving);
+        let log = sender.log;
+        let from = Some(sender.member);
+        let is_receiving = transport.logs.is_receiving;
         self.release(log, order.follows);
         let state = self.sender_order(transport, log);
         state.member = from;
@@ -286,7 +293,9 @@ impl IncomingMessages {
             self.release(idlest, LogLength::MAX);
             self.gaps.remove(&idlest);
             let signed_at = self.senders.remove(&idlest).and_then(|sender| sender.signed_at);
-            signed_at.into_iter().for_each(|time| transport.keyring.forget_until(time, now));
+            if let Some(time) = signed_at {
+                transport.keyring.forget_until(time, now);
+            }
         }
         let sender = self.senders.entry(log).or_default();
         sender.active_at = now;

@@ -216,6 +216,7 @@ impl SenderOrder {
     /// Gives up the addressed messages before this one.
     pub(super) fn lose_until(&mut self, next: MessageNumber) {
         let start = if self.lost.end == self.next { self.lost.start } else { self.next };
-        (self.lost, self.next) = (start..next, next);
+        self.lost = start..next;
+        self.next = next;
     }
 }

@@ -83,8 +83,12 @@ impl AddresseeQueue {
         let end = bytes.len().min(self.offset + CHUNK_BYTES);
         let start = (self.offset == 0).then(|| (self.order_of(queued, logs), bytes.len()));
         DirectFrame { start, bytes: &bytes[self.offset..end] }.encode(out);
-        (self.sent, self.offset) =
-            if end == bytes.len() { (self.sent + 1, 0) } else { (self.sent, end) };
+        if end == bytes.len() {
+            self.sent += 1;
+            self.offset = 0;
+        } else {
+            self.offset = end;
+        }
         self.progress_at = logs.now();
         true
     }
@@ -112,7 +116,8 @@ impl OutgoingMessages {
         let keying = if link.is_some() { Keying::Sealed } else { transport.keying(member) };
         let is_neighbour = link.is_some_and(|link| link.id != LinkId::Member(member));
         let may_link = matches!(keying, Keying::Sealed | Keying::Unknown(_)) && !is_neighbour;
-        let (is_linking, now) = (may_link && links.want(member), transport.now());
+        let is_linking = may_link && links.want(member);
+        let now = transport.now();
         while let Some(queue) = self.addressees.get_mut(&member) {
             queue.may_go_plain = matches!(keying, Keying::Plain | Keying::Unknown(_))
                 && !transport.keyring.is_strict;
@@ -139,7 +144,8 @@ impl OutgoingMessages {
         transport: &mut MessageTransport,
         member: MemberId,
     ) -> Option<OpenLink> {
-        let (now, resumed_at) = (transport.now(), transport.logs.resumed_at());
+        let now = transport.now();
+        let resumed_at = transport.logs.resumed_at();
         let queue = self.addressees.get_mut(&member)?;
         let current =
             queue.link.filter(|_| (queue.sent, queue.offset) != (0, 0)).map(|it| it.serial);
@@ -155,7 +161,9 @@ impl OutgoingMessages {
         let started_by = |link: &OpenLink| Some(transport.peers.get(link.id)?.clock?.started_by);
         queue.link = kept.or_else(|| usable().find(|link| started_by(link) <= oldest));
         if kept.is_none() {
-            (queue.sent, queue.offset, queue.progress_at) = (0, 0, now);
+            queue.sent = 0;
+            queue.offset = 0;
+            queue.progress_at = now;
         }
         if queue.link.is_some() {
             queue.chain_bytes = 0;
@@ -169,7 +177,8 @@ impl OutgoingMessages {
         member: MemberId,
         keying: Keying,
     ) {
-        let (queue, now) = (&self.addressees[&member], transport.now());
+        let queue = &self.addressees[&member];
+        let now = transport.now();
         let order = queue.order_of(&queue.messages[0], &transport.logs);
         let is_named = Some(order.number) <= queue.named;
         let Some(AddressedMessage { message, .. }) = self.take_oldest(member) else { return };
@@ -201,7 +210,8 @@ impl OutgoingMessages {
                 );
                 let is_empty = sealed.is_none();
                 // An empty envelope finds out what has become of a member, and shows nothing.
-                let (kind, mut bytes) = (MessageKind::Sealed, sealed.unwrap_or_default());
+                let kind = MessageKind::Sealed;
+                let mut bytes = sealed.unwrap_or_default();
                 if let Some(bytes) = split_envelope(&mut bytes) {
                     transport.logs.send(WaitingMessage {
                         kind,
@@ -215,7 +225,8 @@ impl OutgoingMessages {
             }
         };
         if is_withdrawn {
-            let (kind, bytes) = (MessageKind::Barrier, encode_withdrawal(member, order.number));
+            let kind = MessageKind::Barrier;
+            let bytes = encode_withdrawal(member, order.number);
             transport.logs.send(WaitingMessage { kind, bytes, ..notice });
         }
         let count = self.note_logged(transport, order.number);
@@ -267,7 +278,9 @@ impl OutgoingMessages {
         queue.progress_at = now;
         let settled =
             queue.messages.range(..queue.sent).take_while(|it| it.number < ack.next).count();
-        (0..settled).for_each(|_| _ = self.take_oldest(member));
+        for _ in 0..settled {
+            self.take_oldest(member);
+        }
         transport.logs.losses().lost += ack.lost.min(settled as u64);
     }
 }

@@ -87,7 +87,8 @@ impl OutgoingMessages {
             self.forgotten_after =
                 idle.fold(self.forgotten_after, |count, it| it.1.after.max(count));
         }
-        let (cost, queue) = (message.cost(), self.addressees.entry(to).or_default());
+        let cost = message.cost();
+        let queue = self.addressees.entry(to).or_default();
         queue.after = queue.after.max(self.forgotten_after);
         queue.messages.push_back(AddressedMessage {
             message,
@@ -102,12 +103,17 @@ impl OutgoingMessages {
 
     /// Returns the last unsettled message of each addressee, unless a barrier has named it.
     fn name_unsettled(&mut self) -> Vec<(MemberId, MessageNumber)> {
-        let named = self.active.iter().filter_map(|member| {
-            let queue = self.addressees.get_mut(member)?;
-            let last = queue.messages.back()?.number;
-            (queue.named.replace(last) != Some(last)).then_some((*member, last))
-        });
-        named.collect()
+        let mut named = Vec::new();
+        for member in &self.active {
+            if let Some(queue) = self.addressees.get_mut(member)
+                && let Some(last) = queue.messages.back().map(|it| it.number)
+                && queue.named != Some(last)
+            {
+                queue.named = Some(last);
+                named.push((*member, last));
+            }
+        }
+        named
     }
 
     #[cfg(test)]
@@ -176,7 +182,8 @@ impl OutgoingMessages {
     fn broadcast(&mut self, transport: &mut MessageTransport, message: WaitingMessage) {
         let named = self.name_unsettled();
         if !named.is_empty() && !transport.logs.is_planted(PlantedFault::NoBarrier) {
-            let (kind, bytes) = (MessageKind::Barrier, encode_barrier(&named));
+            let kind = MessageKind::Barrier;
+            let bytes = encode_barrier(&named);
             transport.logs.send(WaitingMessage { kind, bytes, is_auxiliary: true, ..message });
         }
         self.broadcast_bytes += message.cost() as u64;
@@ -186,7 +193,8 @@ impl OutgoingMessages {
 
     /// Notes that a message has been passed to the log, and returns the length of that.
     fn note_logged(&mut self, transport: &MessageTransport, number: MessageNumber) -> LogLength {
-        let (logged, count) = (&mut self.logged, transport.logs.accepted());
+        let logged = &mut self.logged;
+        let count = transport.logs.accepted();
         // A flush of a later message includes this one.
         while logged.pop_back_if(|(later, _)| *later > number).is_some() {}
         logged.push_back((number, count));
@@ -212,7 +220,8 @@ impl OutgoingMessages {
 
     /// Returns whether the fate of the first `count` messages is known.
     pub(super) fn try_flush(&mut self, transport: &mut MessageTransport, count: u64) -> bool {
-        let (logged, count) = (&self.logged, MessageNumber(count));
+        let logged = &self.logged;
+        let count = MessageNumber(count);
         let last = logged.partition_point(|(number, _)| *number < count).checked_sub(1);
         // If its messages are no longer listed, they are stable, and so is the first that is.
         let stable = logged
@@ -233,8 +242,10 @@ impl OutgoingMessages {
             (0..queue.sent).for_each(|_| transport.logs.losses().add_unmet(to));
             transport.logs.losses().lost += (queue.messages.len() - queue.sent) as u64;
         }
-        (self.dispatched, self.waiting_bytes) = (MessageNumber(self.accepted()), 0);
-        (self.active, self.addressed_bytes) = Default::default();
+        self.dispatched = MessageNumber(self.accepted());
+        self.waiting_bytes = 0;
+        self.active.clear();
+        self.addressed_bytes = 0;
         for message in std::mem::take(&mut self.waiting) {
             match message.to {
                 None => transport.logs.send(message),

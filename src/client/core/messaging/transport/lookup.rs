@@ -76,7 +76,9 @@ impl KeyLookups {
         lookup.used_at = now;
         if lookup.asked_at.is_none_or(|at| at + interval <= now) {
             lookup.asked_at = Some(now);
-            due.extend((due.len() < LOOKUPS_MAX && !due.contains(&member)).then_some(member));
+            if due.len() < LOOKUPS_MAX && !due.contains(&member) {
+                due.push(member);
+            }
         }
         lookup
     }
@@ -88,7 +90,8 @@ impl MessageTransport {
         if Some(member) == self.logs.id() || self.is_older_neighbour(member) {
             return Keying::Plain;
         }
-        let (now, welcomed_at) = (self.now(), self.lookups.welcomed_at);
+        let now = self.now();
+        let welcomed_at = self.lookups.welcomed_at;
         if welcomed_at.is_some() && self.keyring.own().is_none() {
             return Keying::Plain;
         }
@@ -151,6 +154,7 @@ impl MessageTransport {
             self.logs.note_member(&certificate, REFRESH_INTERVAL);
             self.keyring.accept(*certificate);
         }
-        (lookup.outcome, lookup.is_answered) = (outcome, true);
+        lookup.outcome = outcome;
+        lookup.is_answered = true;
     }
 }

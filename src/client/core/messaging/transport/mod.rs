@@ -90,7 +90,9 @@ impl MessageTransport {
             let urgent =
                 entries.take_while(|_| has_shortcuts).filter(|(frame, _)| is_urgent(frame));
             for (frame, proof) in Vec::from_iter(urgent) {
-                proof.iter().for_each(|proof| self.flood(&frame, proof, Vec::new(), true));
+                if let Some(proof) = proof {
+                    self.flood(&frame, &proof, Vec::new(), true);
+                }
             }
         }
     }

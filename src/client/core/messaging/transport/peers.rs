@@ -44,7 +44,8 @@ struct RateBudget<const RATE: u64> {
 
 impl<const RATE: u64> RateBudget<RATE> {
     fn has_room(&mut self, now: LocalTime) -> bool {
-        let elapsed = now.millis_since(std::mem::replace(&mut self.updated_at, now));
+        let elapsed = now.millis_since(self.updated_at);
+        self.updated_at = now;
         self.spent = self.spent.saturating_sub(elapsed.min(2000) * RATE);
         self.spent < 2000 * RATE
     }
@@ -157,18 +158,21 @@ impl PeerState {
 
     /// Returns whether a log's next datagram carries its certificate: all do at first, because any
     /// may be lost, and then one a second.
-    pub(crate) fn needs_certificate(&mut self, log: MessageLogId, now: LocalTime) -> bool {
+    pub(crate) fn take_certificate_turn(&mut self, log: MessageLogId, now: LocalTime) -> bool {
         if self.introduced.len() >= INTRODUCED_MAX {
             self.introduced.clear();
         }
         let (first, last) = self.introduced.entry(log).or_insert((now, now));
         let is_due = now < *first + TRANSIT_TIME || *last + TRANSIT_TIME <= now;
-        *last = if is_due { now } else { *last };
+        if is_due {
+            *last = now;
+        }
         is_due
     }
 
     pub(crate) fn acknowledge(&mut self, lost: u64, now: LocalTime) {
-        (self.ack, self.inbound.acked_at) = (Some(self.ack.unwrap_or(0) + lost), now);
+        self.ack = Some(self.ack.unwrap_or(0) + lost);
+        self.inbound.acked_at = now;
     }
 
     /// Sends the frames that are for this link alone.
@@ -184,11 +188,12 @@ impl PeerState {
             channel.send(OutStream::Control, &mut |out| {
                 if let Some(own) = own.filter(|own| self.own.as_ref() != Some(own)) {
                     ControlStreamFrame::Clock(now.millis_since(LocalTime::START)).encode(out);
-                    ControlStreamFrame::Hello((**self.own.insert(Arc::clone(own))).clone())
-                        .encode(out);
+                    ControlStreamFrame::Hello((**own).clone()).encode(out);
+                    self.own = Some(Arc::clone(own));
                 }
-                let ack = self.ack.take().map(|lost| DirectAck { next: self.inbound.next, lost });
-                ack.map(|ack| ControlStreamFrame::Ack(ack).encode(out)).is_some()
+                let Some(lost) = self.ack.take() else { return false };
+                ControlStreamFrame::Ack(DirectAck { next: self.inbound.next, lost }).encode(out);
+                true
             });
         }
         if !self.early.is_empty() {
@@ -232,7 +237,8 @@ impl PeerState {
     }
 
     fn tell_time(&mut self, now: LocalTime, out: &mut Vec<u8>) {
-        if self.link.has_direct_stream && self.told_at.replace(now) != Some(now) {
+        if self.link.has_direct_stream && self.told_at != Some(now) {
+            self.told_at = Some(now);
             EntryStreamFrame::Clock(now.millis_since(LocalTime::START)).encode(out);
         }
     }
@@ -321,7 +327,8 @@ impl PeerStates {
         is_on_chain: bool,
         now: LocalTime,
     ) -> Vec<LinkId> {
-        let (known, mut chosen) = (std::mem::take(served), Vec::new());
+        let known = std::mem::take(served);
+        let mut chosen = Vec::new();
         for (id, peer) in &mut self.links {
             let is_neighbour = matches!(id, LinkId::Neighbour(_));
             let Some(member) = peer.member().filter(|_| is_neighbour || peer.link.is_shortcut)
@@ -347,7 +354,10 @@ impl PeerStates {
     }
 
     pub(crate) fn take_paths(&mut self) -> Option<BTreeMap<MemberId, MemberPath>> {
-        std::mem::take(&mut self.has_new_paths).then_some(())?;
+        if !self.has_new_paths {
+            return None;
+        }
+        self.has_new_paths = false;
         let paths = self.iter().filter_map(PeerState::member).filter_map(|member| {
             let is_direct = self.links_to(member).next()?.path == LinkPath::Direct;
             Some((member, if is_direct { MemberPath::Direct } else { MemberPath::Relayed }))

@@ -31,7 +31,8 @@ impl Keyring {
         digests: Vec<ChunkDigest>,
         now: LocalTime,
     ) -> Option<Arc<BatchProof>> {
-        let (signer, time) = (Arc::clone(self.own.as_ref()?), self.clock.latest(now));
+        let signer = Arc::clone(self.own.as_ref()?);
+        let time = self.clock.latest(now);
         let log = signer.log;
         let mut batch = SignedBatch { log, span, time, digests, signature: [0; 64] };
         batch.signature = self.keys.sign(&batch.signed_bytes(&self.chain, signer.member));
@@ -106,7 +107,8 @@ impl ProofReader {
             }
             EntryStreamFrame::Batch(batch) => {
                 let proofs = self.0.get_mut(&batch.log)?;
-                let (signer, span) = (proofs.signer.clone()?, batch.span.clone());
+                let signer = proofs.signer.clone()?;
+                let span = batch.span.clone();
                 let signed = batch.signed_bytes(&keyring.chain, signer.member);
                 let is_valid = keyring.verify(&signer, &signed, &batch.signature);
                 proofs.batch =

@@ -132,7 +132,9 @@ impl Keyring {
         let opened = self.open(SealPurpose::Unreliable, envelope)?;
         let known = self.datagrams.senders.get(&opened.sender.log);
         let number = opened.header.order.number.0;
-        known.is_none_or(|it| !it.is_replay(number)).then_some(())?;
+        if known.is_some_and(|it| it.is_replay(number)) {
+            return None;
+        }
         self.pass(&opened.sender, number, opened.header.time, now);
         Some(opened)
     }
@@ -144,7 +146,8 @@ impl Keyring {
         time: u64,
         now: LocalTime,
     ) {
-        let (senders, log) = (&mut self.datagrams.senders, certificate.log);
+        let senders = &mut self.datagrams.senders;
+        let log = certificate.log;
         let mut passed = senders.remove(&log).map(|it| it.passed).unwrap_or_default();
         passed.insert(number);
         if passed.len() > WINDOW_MESSAGES {

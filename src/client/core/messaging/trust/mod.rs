@@ -108,7 +108,8 @@ impl Keyring {
             self.removed.clear();
         }
         if is_new_issuer || self.own.as_ref().is_none_or(|own| own.member != certificate.member) {
-            (self.own, self.seals) = (Some(Arc::new(certificate)), SealKeys::default());
+            self.own = Some(Arc::new(certificate));
+            self.seals = SealKeys::default();
         }
         self.chain = chain;
         self.is_strict |= is_strict;
@@ -162,8 +163,9 @@ impl Keyring {
         certificate.encode(&mut bytes);
         let digest = sha256(&[&bytes]);
         if !self.is_remembered(&digest) {
-            let mut issuers = self.issuers.iter();
-            issuers.any(|issuer| certificate.is_issued_by(*issuer, &self.chain)).then_some(())?;
+            if !self.issuers.iter().any(|issuer| certificate.is_issued_by(*issuer, &self.chain)) {
+                return None;
+            }
             self.remember(digest);
         }
         let certificate = Arc::new(certificate);

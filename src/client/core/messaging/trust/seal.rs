@@ -79,7 +79,8 @@ impl Keyring {
         message: &[u8],
         now: LocalTime,
     ) -> Option<Vec<u8>> {
-        let (addressee, time) = (self.members.get(&to)?.keys.signing, self.clock.latest(now));
+        let addressee = self.members.get(&to)?.keys.signing;
+        let time = self.clock.latest(now);
         if self.seals.sending.get(&to).is_none_or(|known| known.addressee != addressee) {
             let key = self.encapsulate(to, addressee)?;
             if self.seals.sending.len() >= PAIRS_MAX {
@@ -94,7 +95,8 @@ impl Keyring {
         EnvelopeHead { sender, encapsulated: *encapsulated, counter: *counter }.encode(&mut out);
         SealedHeader { order, time }.encode(&mut out);
         out.extend_from_slice(message);
-        let (aad, plaintext) = (Aad::from([purpose as u8]), &mut out[ENVELOPE_HEAD_BYTES..]);
+        let aad = Aad::from([purpose as u8]);
+        let plaintext = &mut out[ENVELOPE_HEAD_BYTES..];
         let tag = key.seal_in_place_separate_tag(nonce(*counter), aad, plaintext).ok()?;
         out.extend_from_slice(tag.as_ref());
         Some(out)
@@ -107,14 +109,16 @@ impl Keyring {
         mut bytes: Vec<u8>,
     ) -> Option<OpenedEnvelope> {
         let EnvelopeHead { sender, encapsulated, counter } = EnvelopeHead::parse(&bytes)?;
-        let (member, log) = (sender.member, sender.log);
+        let member = sender.member;
+        let log = sender.log;
         let known = self.seals.receiving.get(&log);
         let is_known =
             known.is_some_and(|it| *it.sender == sender && it.encapsulated == encapsulated);
-        let new = (!is_known).then(|| self.decapsulate(sender, encapsulated)).flatten();
+        let new = if is_known { None } else { self.decapsulate(sender, encapsulated) };
         let key = if is_known { self.seals.receiving.get(&log) } else { new.as_ref() };
         let opened = key.and_then(|ReceivingKey { sender, key, .. }| {
-            let (aad, ciphertext) = (Aad::from([purpose as u8]), &mut bytes[ENVELOPE_HEAD_BYTES..]);
+            let aad = Aad::from([purpose as u8]);
+            let ciphertext = &mut bytes[ENVELOPE_HEAD_BYTES..];
             let plaintext = key.open_in_place(nonce(counter), aad, ciphertext).ok()?;
             Some((Arc::clone(sender), SealedHeader::parse(plaintext)?, plaintext.len()))
         });

@@ -43,7 +43,9 @@ impl DatagramInbox {
         let Some(is_first) = piece.is_first else { return Some(piece.bytes.into()) };
         let key = |is_first| (id, datagram.from, piece.id, is_first);
         let Some(at) = self.halves.iter().position(|(half, _)| *half == key(!is_first)) else {
-            self.halves.drain(..usize::from(self.halves.len() >= HALVES_MAX));
+            if self.halves.len() >= HALVES_MAX {
+                self.halves.pop_front();
+            }
             self.halves.push_back((key(is_first), piece.bytes.to_vec()));
             return None;
         };
@@ -57,9 +59,12 @@ impl DatagramInbox {
         let [a, b, c, d, ..] = *blake3::hash(bytes).as_bytes();
         let checksum = u32::from_be_bytes([a, b, c, d]);
         if let Some(at) = self.singles.iter().position(|it| *it == (from, checksum, !is_early)) {
-            return self.singles.remove(at).is_some();
+            self.singles.remove(at);
+            return true;
         }
-        self.singles.drain(..usize::from(self.singles.len() >= SINGLES_MAX));
+        if self.singles.len() >= SINGLES_MAX {
+            self.singles.pop_front();
+        }
         self.singles.push_back((from, checksum, is_early));
         false
     }
@@ -83,7 +88,8 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
 
     fn handle_routed(&mut self, id: LinkId, datagram: RoutedDatagram<'_>) {
         let RoutedDatagram { from, to, kind, hops_left, bytes } = datagram;
-        let (own, now) = (self.transport.logs.id(), self.transport.now());
+        let own = self.transport.logs.id();
+        let now = self.transport.now();
         if Some(from) == own {
             return;
         }
@@ -126,7 +132,8 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
 
     /// The chain's copy always travels on, so that shortcuts only add to what arrives.
     fn handle_signed(&mut self, id: LinkId, part: Part, datagram: RoutedDatagram<'_>) {
-        let (from, now) = (datagram.from, self.transport.now());
+        let from = datagram.from;
+        let now = self.transport.now();
         let Some(message) = self.state.inbox.join(id, datagram) else { return };
         let Some(signed) = SignedDatagram::parse(&message) else { return };
         let Some(peer) = self.transport.peers.get_mut(id) else { return };
@@ -154,7 +161,8 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
                 }
                 DatagramVerdict::Repeated(signer) => signer,
                 DatagramVerdict::Unverified if is_on_chain => {
-                    let (kind, bytes) = (MessageKind::Plain, signed.bytes);
+                    let kind = MessageKind::Plain;
+                    let bytes = signed.bytes;
                     return self.handle_routed(id, RoutedDatagram { kind, bytes, ..datagram });
                 }
                 DatagramVerdict::Unverified | DatagramVerdict::Forged => return,
@@ -173,7 +181,8 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         is_broadcast: bool,
         part: Option<Part>,
     ) {
-        let (from, bytes) = (Some(from), bytes.to_vec());
+        let from = Some(from);
+        let bytes = bytes.to_vec();
         self.arrived.push(NodeEvent::Message { from, key, bytes, is_broadcast, part });
     }
 }

@@ -100,7 +100,8 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
 
     fn send_addressed(&mut self, to: MemberId, bytes: &[u8], since: Instant) {
         let Some(from) = self.transport.logs.id() else { return };
-        let (kind, hops_left) = (MessageKind::Plain, u16::MAX);
+        let kind = MessageKind::Plain;
+        let hops_left = u16::MAX;
         let plain = RoutedDatagram { from, to: Some(to), kind, hops_left, bytes };
         let link = self.transport.peers.links_to(to).next();
         if let Some(link) = link {
@@ -137,7 +138,8 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
     fn send_broadcast(&mut self, from: MemberId, bytes: &[u8]) {
         let plain =
             RoutedDatagram { from, to: None, kind: MessageKind::Plain, hops_left: u16::MAX, bytes };
-        let (now, keyring) = (self.transport.now(), &mut self.transport.keyring);
+        let now = self.transport.now();
+        let keyring = &mut self.transport.keyring;
         let Some((signer, signed)) = keyring.own().cloned().zip(keyring.sign_datagram(bytes, now))
         else {
             return Part::BOTH.into_iter().for_each(|part| self.route(part, plain));
@@ -159,7 +161,9 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         if self.transport.peers.get(part.into()).is_some_and(|peer| peer.link.has_direct_stream) {
             self.send_signed(part.into(), signer, signed.clone(), hops_left);
         } else {
-            let (from, kind, bytes) = (signer.member, MessageKind::Plain, signed.bytes);
+            let from = signer.member;
+            let kind = MessageKind::Plain;
+            let bytes = signed.bytes;
             self.route(part, RoutedDatagram { from, to: None, kind, hops_left, bytes });
         }
     }
@@ -178,7 +182,9 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         let signed = SignedDatagram { served: Some(served), ..signed };
         for id in chosen {
             let length = self.send_signed(id, signer, signed.clone(), 0);
-            self.transport.peers.get_mut(id).into_iter().for_each(|peer| peer.count_early(length));
+            if let Some(peer) = self.transport.peers.get_mut(id) {
+                peer.count_early(length);
+            }
         }
     }
 
@@ -192,11 +198,12 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
     ) -> usize {
         let now = self.transport.now();
         let peer = self.transport.peers.get_mut(id);
-        let certificate =
-            peer.is_some_and(|it| it.needs_certificate(signed.log, now)).then(|| signer.clone());
+        let is_due = peer.is_some_and(|it| it.take_certificate_turn(signed.log, now));
+        let certificate = is_due.then(|| signer.clone());
         let message = SignedDatagram { certificate, ..signed }.encode();
         for bytes in &self.state.cut(&message) {
-            let (from, kind) = (signer.member, MessageKind::Signed);
+            let from = signer.member;
+            let kind = MessageKind::Signed;
             self.send_datagram(id, RoutedDatagram { from, to: None, kind, hops_left, bytes });
         }
         message.len()

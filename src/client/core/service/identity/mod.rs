@@ -84,7 +84,8 @@ impl ServiceClient {
     /// service is known to speak protocol 2.
     pub(super) fn with_identify(&mut self, connect: String) -> String {
         let SessionIdentity { keys, has_direct_links, .. } = &self.identity;
-        let (credentials, seq) = (&self.session.credentials, self.session.seq);
+        let credentials = &self.session.credentials;
+        let seq = self.session.seq;
         let identify =
             credentials.identify(seq, keys.public, *has_direct_links, |it| keys.sign(it));
         self.identity.requested_at.push_back(self.now);

@@ -119,7 +119,8 @@ impl MemberList {
 
     /// Has the next page's host reported even if it is the same, to show that watching works again.
     pub(super) fn forget_host(&mut self) {
-        (self.host, self.reported_host) = (None, None);
+        self.host = None;
+        self.reported_host = None;
     }
 
     pub(super) fn take_reported(&mut self) -> Vec<Departure> {
@@ -143,6 +144,7 @@ impl MemberList {
         }
         let is_listed = |host: &Host| self.ranks.get(&host.id) == Some(&host.epoch);
         let host = self.host.filter(|host| self.was_complete && is_listed(host))?;
-        (self.reported_host.replace(host) != Some(host)).then_some(NodeEvent::Host(host))
+        let previous = self.reported_host.replace(host);
+        (previous != Some(host)).then_some(NodeEvent::Host(host))
     }
 }

@@ -127,14 +127,16 @@ impl MemberTracker {
     /// Starts a query, which [`Self::take_answers`] ends.
     pub(super) fn query(&mut self, kind: MemberQueryKind, now: Instant) -> MemberQueryId {
         self.last_query.0 += 1;
-        let (id, deadline) = (self.last_query, now + QUERY_TIMEOUT);
+        let id = self.last_query;
+        let deadline = now + QUERY_TIMEOUT;
         self.queries.push(PendingQuery { id, kind, deadline, is_in_round: false });
         id
     }
 
     /// A new connection has begun, on which the list is read from its start.
     pub(super) fn handle_hello(&mut self, is_supported: bool) {
-        (self.is_supported, self.phase) = (is_supported, ReadPhase::Idle(None));
+        self.is_supported = is_supported;
+        self.phase = ReadPhase::Idle(None);
         self.legacy_from = None;
         self.state.handle_hello();
     }
@@ -168,7 +170,9 @@ impl MemberTracker {
         }
         match message {
             ListMessage::Member { node, rank, name, data, key, user, grants } => {
-                let (id, name, data) = (MemberId(node), plain(name), data.into());
+                let id = MemberId(node);
+                let name = plain(name);
+                let data = data.into();
                 self.list
                     .insert(rank, Member { id, name, data, key, user: user.map(plain), grants });
             }
@@ -282,14 +286,17 @@ impl MemberTracker {
         }
         self.phase = ReadPhase::Reading;
         let limit = if self.lists_members { MEMBER_PAGE_MAX } else { 0 };
-        let (from, watch) = (self.list.cursor(), self.is_watching);
+        let from = self.list.cursor();
+        let watch = self.is_watching;
         let state = self.reads_state && (watch || from == 0);
         Some(PageRequest { from, limit, watch, current: self.lists_members, state })
     }
 
     fn answer_from_copy(&mut self) {
         if !self.reads_state && self.has_room && self.is_state_asked() {
-            (self.reads_state, self.awaits_state, self.phase) = (true, true, ReadPhase::PageDue);
+            self.reads_state = true;
+            self.awaits_state = true;
+            self.phase = ReadPhase::PageDue;
         }
         let awaits_state = self.awaits_state;
         self.answer(|query| query.kind != MemberQueryKind::State || !awaits_state);
@@ -300,7 +307,8 @@ impl MemberTracker {
     }
 
     fn is_round_due(&self, retry_at: Option<Instant>, now: Instant) -> bool {
-        let (is_asked, is_time) = (!self.queries.is_empty(), retry_at.is_none_or(|at| at <= now));
+        let is_asked = !self.queries.is_empty();
+        let is_time = retry_at.is_none_or(|at| at <= now);
         // A query does not wait for the next recheck.
         (is_time && (is_asked || self.is_watching)) || (is_asked && self.failure.is_some())
     }
@@ -320,8 +328,8 @@ impl MemberTracker {
             return None;
         }
         if let Some((error, is_reported)) = &mut self.failure {
-            return (!std::mem::replace(is_reported, true))
-                .then_some(NodeEvent::WatchFailed(*error));
+            let was_reported = std::mem::replace(is_reported, true);
+            return (!was_reported).then_some(NodeEvent::WatchFailed(*error));
         }
         let state = self.state.take_unreported().filter(|_| self.reports_room);
         state.map(NodeEvent::State).or_else(|| self.list.next_event(self.reports_room))

@@ -19,7 +19,8 @@ pub(super) struct StateCopy {
 
 impl StateCopy {
     pub(super) fn handle_hello(&mut self) {
-        (self.known, self.draft) = (None, Vec::new());
+        self.known = None;
+        self.draft = Vec::new();
     }
 
     pub(super) fn handle_part(&mut self, part: Result<StatePart, RoomError>) {
@@ -50,6 +51,7 @@ impl StateCopy {
     /// Returns the state if the application has yet to be told of it.
     pub(super) fn take_unreported(&mut self) -> Option<RoomState> {
         let state = self.known.as_ref()?.as_ref().ok()?;
-        (self.reported.replace(state.version) != Some(state.version)).then(|| state.clone())
+        let previous = self.reported.replace(state.version);
+        (previous != Some(state.version)).then(|| state.clone())
     }
 }

@@ -132,7 +132,8 @@ impl Outcomes {
     /// Counts a message that is dropped before it has left the node whole.
     pub(super) fn count_dropped(&mut self, number: u64, was_alone: bool) {
         if self.counted_lost <= number {
-            (self.counted_lost, self.missed) = (number + 1, number..number + 1);
+            self.counted_lost = number + 1;
+            self.missed = number..number + 1;
             let count = self.count(number..number + 1);
             if was_alone {
                 self.tally.alone += count;
