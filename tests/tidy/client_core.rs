@@ -142,3 +142,17 @@ fn the_sender_the_receiver_and_the_exchange_do_not_know_each_other() {
         }
     }
 }
+
+#[test]
+fn only_the_step_function_advances_delivery() {
+    let all = sources(false);
+    for (call, caller) in [
+        ("reliable.drive(", "step"),
+        ("reliable.set_time(", "step"),
+        ("logs.drive(", "reliable"),
+        ("logs.set_time(", "reliable"),
+    ] {
+        let callers = all.iter().flat_map(|it| it.code.matches(call).map(|_| it.path.clone()));
+        assert_eq!(Vec::from_iter(callers), [format!("{CORE}::messaging::{caller}")], "{call}");
+    }
+}

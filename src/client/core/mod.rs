@@ -42,7 +42,7 @@ use self::{
         quic::TransportOptions,
         spec::{LinkRole, LinkSpec},
     },
-    messaging::{LossTally, Messaging, MessagingEvent},
+    messaging::{LossTally, Messaging, MessagingEvent, StepInput},
     random::RandomSource,
     service::{JoinSettings, LinkMessage, MemberQueryKind, ServiceClient, ServiceEvent},
     shutdown::{ShutdownState, ShutdownStep},
@@ -135,8 +135,12 @@ impl Core {
         let Self { service, links, messaging, shutdown, .. } = self;
         match input {
             Input::HopByHop(bytes) => messaging.broadcast(bytes),
-            Input::Multicast { to, bytes } => messaging.multicast(to, bytes, links),
-            Input::Unreliable { to, bytes } => messaging.send_unreliable(to, bytes, links),
+            Input::Multicast { to, bytes } => {
+                messaging.step(StepInput::Multicast { to, bytes }, links)
+            }
+            Input::Unreliable { to, bytes } => {
+                messaging.step(StepInput::Unreliable { to, bytes }, links)
+            }
             Input::Send { part, bytes, reliable: true } => messaging.send_to_neighbour(part, bytes),
             Input::Send { part, bytes, reliable: false } => {
                 links.send_unreliable(part.into(), bytes)
@@ -197,8 +201,7 @@ impl Core {
             self.links.advance(&self.service.network());
             self.route();
             // 3. Messages pass from the links to the reader, and on to the links.
-            self.messaging.receive(&mut self.links);
-            self.messaging.send(&mut self.links);
+            self.step_messaging(StepInput::LinksReady);
             self.route();
             // 4. Links send, and end. A peer's last messages have been read by now.
             self.links.transmit(&self.service.network());
@@ -208,7 +211,7 @@ impl Core {
             self.route();
             self.send_link_requests();
             // 6. Messaging draws the consequences of steps 4 and 5, and asks what it cannot tell.
-            self.messaging.settle(&mut self.links);
+            self.step_messaging(StepInput::TurnEnded);
             self.send_question();
         }
         // 7. A closing node proceeds as far as the steps above allow.
@@ -236,6 +239,10 @@ impl Core {
         self.service.set_time(now);
         self.links.set_time(now);
         self.messaging.set_time(now);
+    }
+
+    fn step_messaging(&mut self, input: StepInput<'_>) {
+        self.messaging.step(input, &mut self.links);
     }
 
     fn send_link_requests(&mut self) {
@@ -308,11 +315,16 @@ impl Core {
         match event {
             ServiceEvent::Act(action) => self.actions.push(action),
             ServiceEvent::Status(status) => self.emit(NodeEvent::Status(self.with_links(status))),
-            ServiceEvent::Anonymous => self.messaging.handle_welcome(None, false, None),
+            ServiceEvent::Anonymous => self.step_messaging(StepInput::Welcome {
+                id: None,
+                has_presence: false,
+                certified: None,
+            }),
             ServiceEvent::Welcomed { id, has_presence, certified } => {
                 self.links.set_certified_id(id.filter(|_| certified.is_some()));
                 self.links.handle_new_session();
-                self.messaging.handle_welcome(id, has_presence, certified);
+                let certified = certified.map(Box::new);
+                self.step_messaging(StepInput::Welcome { id, has_presence, certified });
             }
             ServiceEvent::Key { member, answer } => self.messaging.handle_key(member, answer),
             ServiceEvent::Peers { members, count } => self.links.handle_peers(members, count),
@@ -320,7 +332,7 @@ impl Core {
                 self.links.close_all_to(member);
                 self.messaging.shut_out(member);
             }
-            ServiceEvent::Presence(reply) => self.messaging.handle_answer(reply),
+            ServiceEvent::Presence(reply) => self.step_messaging(StepInput::Presence(reply)),
             ServiceEvent::Introduced { part, peer, has_ice } => {
                 self.links.open(neighbour_link(part), peer, has_ice, &self.service.network());
             }
@@ -375,7 +387,7 @@ impl Core {
         match event {
             LinkEvent::Opened { id: Neighbour(part) } => {
                 self.service.handle_link_opened(part);
-                self.messaging.handle_link_opened(part);
+                self.step_messaging(StepInput::LinkOpened(part));
             }
             LinkEvent::Up { id: Neighbour(part), peer, info } => {
                 self.service.handle_link_path(part, info);

@@ -6,15 +6,10 @@ use super::{
     logs::SideMode,
     receiving::{ArrivedMessage, ReaderEvent},
     reliable::ReliableDelivery,
-    side::{NodeSide, SideLink},
     unreliable::UnreliableTurn,
 };
 use crate::{
-    base::{
-        clock::Instant,
-        ids::{Part, Sides},
-        limits::LINK_MESSAGE_BYTES_MAX,
-    },
+    base::{clock::Instant, ids::Part, limits::LINK_MESSAGE_BYTES_MAX},
     client::{
         core::{
             channel::{LinkChannels, LinkId},
@@ -22,7 +17,7 @@ use crate::{
         },
         node_event::NodeEvent,
     },
-    wire::{link::BroadcastId, v2::client::Beyond},
+    wire::link::BroadcastId,
 };
 
 impl Messaging {
@@ -64,13 +59,6 @@ impl Messaging {
         // A hop-by-hop copy of one that has taken a shortcut must still be forwarded.
         let is_first = if message.is_early { seen < id.count } else { is_new(&mut self.seen, id) };
         is_first.then_some(arrival)
-    }
-
-    /// Tells end-to-end delivery the time, and the state of both sides.
-    pub(super) fn drive_multicast(&mut self) {
-        let logs = &self.reliable.transport.logs;
-        let modes = Part::BOTH.map(|it| side_mode(&self.sides[it], logs.may_end_at(it), self.now));
-        self.reliable.drive(Sides(modes), self.now);
     }
 
     /// Hands the links as many entries and acknowledgements as they take.
@@ -125,15 +113,5 @@ impl Messaging {
         let bare = self.unreliably(links, |turn| turn.receive(id));
         let LinkId::Neighbour(part) = id else { return };
         bare.into_iter().flatten().for_each(|bytes| self.deliver_from_neighbour(part, bytes));
-    }
-}
-
-fn side_mode(side: &NodeSide, may_end: bool, now: Instant) -> SideMode {
-    match side.link {
-        SideLink::Up { is_encrypted: true } => SideMode::Linked(side.neighbour_id),
-        SideLink::Up { is_encrypted: false } => SideMode::Bridged(side.neighbour_id),
-        _ if side.awaits_neighbour(now) => SideMode::Waiting,
-        _ if side.beyond == Beyond::End || side.may_be_end() && may_end => SideMode::End,
-        SideLink::Missing | SideLink::Connecting => SideMode::Broken,
     }
 }

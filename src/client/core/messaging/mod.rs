@@ -18,6 +18,7 @@ mod receiving;
 mod reliable;
 mod sending;
 mod side;
+mod step;
 #[cfg(test)]
 mod tests;
 mod timing;
@@ -31,6 +32,7 @@ use std::{
     time::Duration,
 };
 
+pub(super) use self::step::StepInput;
 pub(crate) use self::{hop_by_hop::FlushMark, logs::LossTally, reader::ReaderSpace};
 use self::{
     reliable::ReliableDelivery,
@@ -39,7 +41,7 @@ use self::{
 };
 use super::{
     channel::LinkChannels,
-    keys::{Certified, KeyAnswer, NodeKeys},
+    keys::{KeyAnswer, NodeKeys},
     random::RandomSource,
 };
 use crate::{
@@ -53,11 +55,7 @@ use crate::{
         event::{MemberPath, Trouble},
         node_event::NodeEvent,
     },
-    wire::{
-        link::BroadcastId,
-        presence::{PresenceReply, PresenceRequest},
-        v2::client::Beyond,
-    },
+    wire::{link::BroadcastId, presence::PresenceRequest, v2::client::Beyond},
 };
 
 /// What messaging has for the rest of the node.
@@ -140,17 +138,6 @@ impl Messaging {
         sides.chain(self.reliable.deadlines()).chain([self.alone_by])
     }
 
-    /// Begins a session with the service, which has assigned an id.
-    pub(super) fn handle_welcome(
-        &mut self,
-        id: Option<MemberId>,
-        has_presence: bool,
-        certified: Option<Certified>,
-    ) {
-        self.drive_multicast();
-        self.reliable.handle_welcome(id, has_presence, certified);
-    }
-
     /// Returns the members whose keys are needed.
     pub(super) fn poll_key_request(&mut self) -> Option<Vec<MemberId>> {
         self.reliable.transport.poll_key_request()
@@ -184,11 +171,6 @@ impl Messaging {
         self.reliable.transport.logs.poll_question()
     }
 
-    pub(super) fn handle_answer(&mut self, reply: Option<PresenceReply>) {
-        self.drive_multicast();
-        self.reliable.transport.logs.handle_answer(reply);
-    }
-
     /// Ages all messages by a time in which the system was suspended.
     pub(super) fn handle_suspend(&mut self, time: Duration) {
         self.reliable.handle_suspend(time);
@@ -207,12 +189,6 @@ impl Messaging {
     /// Records whether the last neighbour that was introduced has never answered.
     pub(super) fn set_unreachable(&mut self, part: Part, is_unreachable: bool) {
         self.sides[part].is_unreachable = is_unreachable;
-    }
-
-    pub(super) fn handle_link_opened(&mut self, part: Part) {
-        self.reliable.set_time(self.now);
-        self.reliable.transport.logs.handle_link_opened(part);
-        self.sides[part].link = SideLink::Connecting;
     }
 
     pub(super) fn handle_link_up(
@@ -253,27 +229,6 @@ impl Messaging {
         }
     }
 
-    /// Accepts a message for end-to-end delivery to one member, or to all.
-    pub(super) fn multicast(
-        &mut self,
-        to: Option<MemberId>,
-        bytes: Vec<u8>,
-        links: &mut impl LinkChannels,
-    ) {
-        self.reliable.set_time(self.now);
-        self.reliable.sending.accept(&mut self.reliable.transport, to, bytes, links);
-    }
-
-    pub(super) fn send_unreliable(
-        &mut self,
-        to: Option<MemberId>,
-        bytes: &[u8],
-        links: &mut impl LinkChannels,
-    ) {
-        self.reliable.set_time(self.now);
-        self.unreliably(links, |turn| turn.send(to, bytes));
-    }
-
     /// Returns whether the application may send one more message end to end.
     pub(super) fn has_multicast_capacity(&self) -> bool {
         self.reliable.sending.has_capacity()
@@ -294,24 +249,6 @@ impl Messaging {
         std::mem::take(self.reliable.transport.logs.losses())
     }
 
-    /// Reads what has arrived on all links, and delivers what is complete.
-    pub(super) fn receive(&mut self, links: &mut impl LinkChannels) {
-        for part in Part::BOTH {
-            links.read_acks(part.into(), &mut self.sides[part].outgoing);
-        }
-        // A link that has just come up must have its lane before its first frame is read.
-        self.drive_multicast();
-        self.reliable.receive(links);
-        self.reliable
-            .transport
-            .peers
-            .ids()
-            .into_iter()
-            .for_each(|id| self.receive_unreliable(id, links));
-        self.deliver_arrivals(links);
-        Part::BOTH.into_iter().for_each(|part| self.accept_messages(part, links));
-    }
-
     /// Reads one datagram of a link without frames. A node that has left accepts no reliable
     /// message, so that the sender keeps it for its next neighbour.
     pub(super) fn receive_from(
@@ -324,35 +261,6 @@ impl Messaging {
         self.receive_unreliable(part.into(), links);
         if !has_left {
             self.accept_messages(part, links);
-        }
-    }
-
-    /// Hands the links as much as they take.
-    pub(super) fn send(&mut self, links: &mut impl LinkChannels) {
-        self.send_multicast(links);
-        self.unreliably(links, |turn| turn.send_held());
-        for part in Part::BOTH {
-            let queue = &mut self.sides[part].outgoing;
-            links.send_messages(part.into(), queue);
-            if queue.is_stalled(self.now) {
-                self.events.push_back(MessagingEvent::Stalled { part });
-            }
-        }
-    }
-
-    /// Gives up what has waited too long, now that it is known which links have ended.
-    pub(super) fn settle(&mut self, links: &mut impl LinkChannels) {
-        for side in self.sides.iter_mut().filter(|side| !side.is_up()) {
-            side.outgoing.expire(self.now);
-        }
-        self.drive_multicast();
-        self.reliable.settle(links);
-        self.report_dropped();
-        while let Some(event) = self.reliable.transport.logs.poll_unreached() {
-            tracing::debug!(?event, "messages have not met their addressee");
-            if self.options.is_watching {
-                self.deliver(event);
-            }
         }
     }
 
