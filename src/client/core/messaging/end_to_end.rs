@@ -1,4 +1,7 @@
-//! Connects end-to-end delivery to the links on both sides, and to the application.
+//! Passes end-to-end messages to the application, and bridges them to legacy neighbours.
+//!
+//! In a chain with a legacy node, one broadcast can arrive both through its log and hop by hop.
+//! Both copies have the same id, by which the application is given only the first.
 
 use super::{
     Messaging,
@@ -41,8 +44,12 @@ impl Messaging {
         }
     }
 
-    /// A small broadcast may have come hop by hop before, past an older node that has since left.
-    /// Other messages that it has overtaken cannot be delivered in order any more.
+    /// Reconciles a message from a log with the broadcasts that have come hop by hop.
+    ///
+    /// While a legacy node is between the sender and this node, only small broadcasts get through.
+    /// When that node leaves, the log brings all messages again. The small broadcasts are then
+    /// duplicates, and are dropped. Any other message becomes a gap if a later broadcast has been
+    /// delivered, because it would be out of order.
     fn unless_overtaken(&mut self, arrival: ReaderEvent) -> Option<ReaderEvent> {
         let ReaderEvent::Message(message) = &arrival else { return Some(arrival) };
         let Some((log, count)) =
@@ -56,16 +63,18 @@ impl Messaging {
             let gap = ReaderEvent::Gap { from: message.from, messages: 1 };
             return Some(if seen > id.count { gap } else { arrival });
         }
-        // A hop-by-hop copy of one that has taken a shortcut must still be forwarded.
+        // A broadcast from a shortcut is not recorded as seen. Its hop-by-hop copy would then be
+        // dropped as a duplicate, and not be forwarded to the nodes beyond this node.
         let is_first = if message.is_early { seen < id.count } else { is_new(&mut self.seen, id) };
         is_first.then_some(arrival)
     }
 
-    /// Hands the links as many entries and acknowledgements as they take.
+    /// Writes end-to-end messages and acknowledgements to the links, as far as the links have room.
     pub(super) fn send_multicast(&mut self, links: &mut impl LinkChannels) {
         let now = self.now;
         let is_closing = self.alone_by.is_some();
-        // Bridging acknowledges, which may open the window again.
+        // Handing an entry to a legacy neighbour counts as its acknowledgement, which may free the
+        // flow-control window for more entries. So repeat until no more messages become stable.
         loop {
             self.reliable.admit(links);
             let stable = self.reliable.transport.logs.stable_count();
@@ -77,7 +86,8 @@ impl Messaging {
         self.reliable.send(links, is_closing);
     }
 
-    /// Feeds a side that has an older neighbour, or none in reach.
+    /// Copies log entries into the hop-by-hop queue of a side with a legacy neighbour. On a broken
+    /// side, the entries are only passed over and reported as in doubt.
     fn bridge(&mut self, part: Part, now: Instant) {
         while matches!(
             self.reliable.transport.logs.mode(part),
@@ -89,7 +99,9 @@ impl Messaging {
         }
     }
 
-    /// Runs a turn of unreliable messages, and delivers them unless they would be stale when read.
+    /// Runs `work`, which sends or forwards unreliable messages, and delivers the messages that it
+    /// yields for this node. If the application is behind with reading, the work is still done, but
+    /// nothing is delivered and the result is `None`.
     pub(super) fn unreliably<L, T>(
         &mut self,
         links: &mut L,

@@ -1,7 +1,12 @@
-//! Reliable messages that travel hop by hop: those of a `Chain`, and those for older neighbours.
+//! Reliable messages that are acknowledged only by the next neighbour. The `Chain` API uses them,
+//! and so does all reliable traffic with legacy neighbours. Unlike a message in a log, such a
+//! message is lost if a node crashes after acknowledging it and before forwarding it.
 //!
-//! Each is acknowledged by a neighbour or counted as undelivered. A broadcast that reaches an end
-//! of the chain has no addressee left, and is neither, unless it never left the node that sent it.
+//! # Invariants
+//!
+//! Every queued message is either acknowledged by a neighbour or counted as undelivered. The
+//! exception is a broadcast at an end of the chain, where nobody is left to receive it: it counts
+//! as undelivered only if it is this node's own and has reached no node at all.
 
 use super::{Messaging, MessagingEvent, side::SideLink, timing::REFRESH_INTERVAL};
 use crate::{
@@ -20,10 +25,10 @@ use crate::{
     wire::{direct::LogLength, link::BroadcastId, multicast::MessageLogId, v2::client::Beyond},
 };
 
-/// The number of origins tracked for deduplicating broadcasts.
+/// The most senders whose latest broadcast is remembered in order to drop duplicates.
 const ORIGINS_MAX: usize = 256;
 
-/// Stands for a message that strict mode does not deliver, because nothing proves its sender.
+/// The gap that strict mode delivers in place of a hop-by-hop message whose sender is unverified.
 const REFUSED: NodeEvent = NodeEvent::Gap { from: None, messages: 1 };
 
 /// A position in the send queues of tail and head. A flush does not wait for later messages.
@@ -57,7 +62,8 @@ impl Messaging {
         let now = self.now;
         let forwards = self.forwards_from(part);
         let own_origins = [self.broadcast.origin, self.reliable.transport.logs.own_log().0];
-        // The datagram protocol's small window cannot overrun a reader in one burst.
+        // Only an encrypted link is read no faster than the event queue has room. A legacy link's
+        // window is too small to flood the application in one burst.
         let SideLink::Up { is_encrypted: is_paced } = self.sides[part].link else { return };
         let is_strict = self.reliable.transport.keyring.is_strict;
         let mut has_accepted = false;
@@ -88,6 +94,8 @@ impl Messaging {
 
     fn deliver_broadcast(&mut self, id: BroadcastId, bytes: Vec<u8>, part: Part) {
         let log = MessageLogId(id.origin);
+        // A broadcast from a log continues hop by hop once it meets a legacy node. A shortcut
+        // around that node may have delivered the same broadcast already.
         if self.reliable.transport.logs.handle_hop_by_hop(log, id.count) {
             return;
         }
@@ -105,16 +113,19 @@ impl Messaging {
     }
 
     /// Returns whether broadcasts from this side are accepted. A closing node must drain its
-    /// queues, so it leaves new ones with their sender, which resends them to its next neighbour.
+    /// queues, so it leaves new broadcasts with the neighbour, which sends them again after the
+    /// chain is repaired.
     fn forwards_from(&self, part: Part) -> bool {
         let onward = &self.sides[part.opposite()];
-        // Two closing neighbours would wait for each other, so the later one yields.
+        // Two closing neighbours that refused each other's broadcasts would deadlock. So a node
+        // keeps accepting from its tail neighbour for as long as it has messages for that
+        // neighbour.
         let yields = part == Part::Tail && !self.sides[Part::Tail].outgoing.is_empty();
         self.alone_by.is_none() || onward.beyond == Beyond::End || yields
     }
 
-    /// Returns whether a closing node has nothing left to wait for. Until `alone_by`, a newcomer
-    /// may still take its messages.
+    /// Returns whether a closing node has no hop-by-hop message left to wait for. A node without
+    /// links keeps its messages until `alone_by`, in case a newcomer arrives.
     pub(super) fn are_queues_drained(&self, alone_by: Instant) -> bool {
         let sides = &self.sides;
         let awaits_newcomer = self.now < alone_by
@@ -127,8 +138,8 @@ impl Messaging {
         FlushMark(self.sides.map(|side| side.outgoing.end()))
     }
 
-    /// Returns whether nothing before the mark is worth waiting for. What is left is then dropped,
-    /// so that a message that was reported as undelivered does not arrive later.
+    /// Returns whether a flush of the messages before the mark has finished waiting. Undelivered
+    /// messages are then dropped, so that none arrives after it was reported as undelivered.
     pub(crate) fn try_flush(&mut self, FlushMark(ends): FlushMark) -> bool {
         if Part::BOTH.into_iter().any(|part| self.sides[part].is_flushing(ends[part], self.now)) {
             return false;
@@ -140,7 +151,8 @@ impl Messaging {
         true
     }
 
-    /// Counts all that is still queued when the node has ended.
+    /// Gives up all reliable messages that are still queued, and counts them as failed. It is
+    /// called when the node has ended.
     pub(crate) fn abandon_queues(&mut self) {
         let now = self.now;
         self.reliable.sending.abandon(&mut self.reliable.transport);
@@ -154,7 +166,7 @@ impl Messaging {
         self.count_dropped();
     }
 
-    /// Returns the undelivered messages of tail and head since the last call.
+    /// Returns how many messages the tail side and the head side have dropped since the last call.
     pub(crate) fn take_undelivered(&mut self) -> [u64; 2] {
         Part::BOTH.map(|part| std::mem::take(&mut self.sides[part].undelivered))
     }
@@ -163,7 +175,9 @@ impl Messaging {
         for part in Part::BOTH {
             let is_in_chain = self.sides[part.opposite()].is_up();
             let side = &mut self.sides[part];
-            // Broadcasts into such a gap only count once a node turns out to be behind it.
+            // If the break on this side may be the end of the chain, the broadcasts dropped there
+            // may have had no recipient. They are counted only once a node turns out to be beyond
+            // it.
             side.count_dropped(!(side.may_be_end() && is_in_chain));
         }
     }

@@ -1,13 +1,43 @@
-//! The application's messages. [`Messaging`] queues, forwards, acknowledges and delivers them, over
-//! whatever offers [`LinkChannels`].
+//! Delivery of the application's messages. [`Messaging`] queues, forwards, acknowledges and
+//! delivers them, and reaches the links only through [`LinkChannels`].
+//! `proto-docs/protocol/delivery.md` describes the protocol.
 //!
-//! - `sending`, `receiving`: the two halves of a `Node`'s reliable delivery. `reliable` runs them,
-//!   and `end_to_end` connects that to the links. `proto-docs/protocol/delivery.md` has the rules.
-//! - `transport`: what they share, with `logs`, which keep the guarantees, and `trust`.
-//! - `clock`, `timing`: dates, and all waiting times.
-//! - `hop_by_hop`: the reliable delivery of a `Chain`, and to older neighbours.
-//! - `unreliable`: messages without acknowledgement.
-//! - `side`: what is known of each neighbour. `reader`: how much the application takes.
+//! | module | job |
+//! |---|---|
+//! | [`step`] | the step function, which takes inputs and runs timeouts |
+//! | [`reliable`] | holds the next three modules, and passes frames between them and the links |
+//! | [`sending`] | chooses the path of each reliable message: a link or the log |
+//! | [`receiving`] | merges both paths back into each sender's order |
+//! | [`transport`] | holds the logs, the keys and the state of each link |
+//! | [`logs`] | replicates each sender's log along the chain, which guarantees delivery |
+//! | [`trust`] | certificates, signatures and encryption |
+//! | [`unreliable`] | messages that are neither acknowledged nor retransmitted |
+//! | [`hop_by_hop`] | the weaker delivery of the `Chain` API and of legacy neighbours |
+//! | [`end_to_end`] | connects the modules above to the application and to `hop_by_hop` |
+//! | [`side`], [`reader`] | the state of each side, and of the application's event queue |
+//! | [`clock`], [`timing`] | conversions between clocks, and the timeouts |
+//!
+//! # Terms
+//!
+//! - A *member* keeps its id when its program restarts. Each run is a new *process*.
+//! - A node has two *sides*, tail and head, with at most one *neighbour* each. A *legacy* neighbour
+//!   speaks only the old datagram protocol, and knows no logs.
+//! - A *member link* joins two members directly, outside the chain. A *shortcut* is a member link
+//!   that also carries small log entries, which then arrive *early*: before the chain's copy.
+//! - A *broadcast* is for all members. An *addressed message* is for one *recipient*.
+//! - Each process appends its messages to its own *log*. An *entry* of a log is a *chunk* of a
+//!   message, or a *hole* that stands for chunks which are not available.
+//! - A message's *date* is when its sender accepted it. A process is *owed* every message that is
+//!   meant for it and not dated before its start. If it misses one, its application gets a *gap*.
+//! - An entry is *stable* once it no longer waits for acknowledgements. It then stays in the
+//!   *history* for a while, for members that are *absent*: silent, but allowed to return.
+//! - A *receipt* says that an addressed chunk has reached its recipient. A message is *in doubt* if
+//!   a node has stopped waiting for its acknowledgement, and *settled* once its outcome is known.
+//! - An *envelope* is an addressed message that is *sealed*: encrypted for its recipient.
+//! - A *barrier* is a log message that makes a recipient hold back the rest of the log until an
+//!   earlier addressed message has arrived. A *withdrawal* says that this message will not come.
+//! - The *reader* is the application, as the consumer of the node's event queue.
+//! - A *turn* is one run of the node's core over a batch of inputs.
 
 mod clock;
 mod end_to_end;
@@ -58,26 +88,28 @@ use crate::{
     wire::{link::BroadcastId, presence::PresenceRequest, v2::client::Beyond},
 };
 
-/// What messaging has for the rest of the node.
+/// An output of messaging, which the core routes to the application or to the links.
 #[derive(Debug)]
 pub(super) enum MessagingEvent {
-    /// An event for the application, which has room for it.
+    /// An event to append to the application's event queue.
     Deliver(NodeEvent),
-    /// Hop-by-hop messages were dropped.
+    /// Hop-by-hop messages were dropped because no neighbour acknowledged them in time.
     Undelivered(Trouble),
-    /// A neighbour is alive but accepts nothing, and blocks the chain.
+    /// A neighbour is alive but has accepted no hop-by-hop message for too long. Its link must be
+    /// closed, because it blocks the chain.
     Stalled { part: Part },
 }
 
-/// What the application takes.
+/// The application's choices about which messages and events it receives.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DeliveryOptions {
     pub(crate) message_bytes_max: usize,
-    /// Whether it takes messages at all.
+    /// Whether the application receives messages. If not, the node only sends and forwards.
     pub(crate) is_receiving: bool,
-    /// Whether it has asked for [`NodeEvent::Unreached`].
+    /// Whether the application has opted in to [`NodeEvent::Unreached`].
     pub(crate) is_watching: bool,
-    /// Whether it refuses all that is unverified or unsealed.
+    /// Strict mode: the node delivers no message whose sender is unverified, and lets no addressed
+    /// message cross other members unencrypted.
     pub(crate) is_strict: bool,
 }
 
@@ -87,13 +119,16 @@ pub(super) struct Messaging {
     sides: Sides<NodeSide>,
     reliable: ReliableDelivery,
     unreliable: UnreliableState,
-    /// What may be delivered before the caller raises it.
+    /// The room that is left in the application's event queue. It is set at the start of each turn,
+    /// and reduced as messages are delivered.
     reader: ReaderSpace,
-    /// The latest hop-by-hop broadcast from each origin, least recently seen first.
+    /// For deduplication, the id of the latest broadcast from each sender that came, or could also
+    /// come, hop by hop. The sender that was heard least recently is first.
     seen: Vec<BroadcastId>,
-    /// This node's latest one.
+    /// The id of the latest hop-by-hop broadcast that this node has sent.
     broadcast: BroadcastId,
-    /// Set once the node is closing: until when it waits for a newcomer.
+    /// `Some` once the node is closing: the deadline until which it stays for a newcomer that could
+    /// take its remaining messages.
     alone_by: Option<Instant>,
     now: Instant,
     events: VecDeque<MessagingEvent>,
@@ -124,7 +159,7 @@ impl Messaging {
         }
     }
 
-    /// Sets the time of the calls that follow.
+    /// Records the current time, which all calls use until it is set again.
     pub(super) fn set_time(&mut self, now: Instant) {
         self.now = now;
     }
@@ -138,7 +173,7 @@ impl Messaging {
         sides.chain(self.reliable.deadlines()).chain([self.alone_by])
     }
 
-    /// Returns the members whose keys are needed.
+    /// Returns the members whose certificates should now be requested from the service.
     pub(super) fn poll_key_request(&mut self) -> Option<Vec<MemberId>> {
         self.reliable.transport.poll_key_request()
     }
@@ -147,12 +182,13 @@ impl Messaging {
         self.reliable.transport.handle_key(member, answer);
     }
 
-    /// Delivers nothing more from a member that was removed.
+    /// Stops delivering messages and gaps from a member that was removed from the room.
     pub(super) fn shut_out(&mut self, member: MemberId) {
         self.reliable.transport.keyring.mark_removed(member);
     }
 
-    /// Returns the members that have a link of their own, if that has changed.
+    /// Returns each member that this node has a link to, and whether the link is direct or relayed.
+    /// Returns `None` if no link has changed since the last call.
     pub(super) fn take_member_paths(&mut self) -> Option<BTreeMap<MemberId, MemberPath>> {
         self.reliable.transport.peers.take_paths()
     }
@@ -166,17 +202,19 @@ impl Messaging {
         self.reliable.transport.logs.has_question()
     }
 
-    /// Returns a question about who is present, if delivery depends on one.
+    /// Returns a query for the service about which members are present, if one is due.
     pub(super) fn poll_question(&mut self) -> Option<PresenceRequest> {
         self.reliable.transport.logs.poll_question()
     }
 
-    /// Ages all messages by a time in which the system was suspended.
+    /// Advances messaging's clock by the duration of a system suspend, which the caller's monotonic
+    /// clock has not counted.
     pub(super) fn handle_suspend(&mut self, time: Duration) {
         self.reliable.handle_suspend(time);
     }
 
-    /// Records what the service knows about the chain beyond a side.
+    /// Records what the service says lies beyond a side: more nodes, an unrepaired break, or the
+    /// end of the chain.
     pub(super) fn set_beyond(&mut self, part: Part, beyond: Beyond) {
         self.reliable.transport.logs.handle_link_update();
         let side = &mut self.sides[part];
@@ -186,7 +224,7 @@ impl Messaging {
         }
     }
 
-    /// Records whether the last neighbour that was introduced has never answered.
+    /// Records whether the neighbour that the service last introduced on a side has never answered.
     pub(super) fn set_unreachable(&mut self, part: Part, is_unreachable: bool) {
         self.sides[part].is_unreachable = is_unreachable;
     }
@@ -219,7 +257,7 @@ impl Messaging {
         self.reader.is_full()
     }
 
-    /// Delivers the events that `next` returns, while the reader has room.
+    /// Delivers the events that `next` returns, while the application's event queue has room.
     pub(super) fn deliver_while_room(&mut self, mut next: impl FnMut() -> Option<NodeEvent>) {
         while !self.reader.is_full()
             && let Some(event) = next()
@@ -234,12 +272,14 @@ impl Messaging {
         self.reliable.sending.has_capacity()
     }
 
-    /// Returns the number of end-to-end messages accepted so far, which marks a flush.
+    /// Returns the number of end-to-end messages accepted so far. A flush passes this number to
+    /// [`Self::try_flush_multicast`], so that it does not wait for later messages.
     pub(super) fn multicast_mark(&self) -> u64 {
         self.reliable.sending.accepted()
     }
 
-    /// Returns whether the fate of the end-to-end messages before a mark is known.
+    /// Returns whether the first `mark` end-to-end messages have all been delivered, or counted as
+    /// failed in [`Self::take_losses`].
     pub(super) fn try_flush_multicast(&mut self, mark: u64) -> bool {
         self.reliable.sending.try_flush(&mut self.reliable.transport, mark)
     }
@@ -249,8 +289,9 @@ impl Messaging {
         std::mem::take(self.reliable.transport.logs.losses())
     }
 
-    /// Reads one datagram of a link without frames. A node that has left accepts no reliable
-    /// message, so that the sender keeps it for its next neighbour.
+    /// Handles a datagram that has arrived from a legacy neighbour. If this node has left the
+    /// chain, it accepts no reliable message, so that the neighbour keeps the message for the node
+    /// that takes this node's place.
     pub(super) fn receive_from(
         &mut self,
         part: Part,
@@ -302,7 +343,8 @@ impl Messaging {
         self.deliver(NodeEvent::Message { from, key, bytes, is_broadcast, part });
     }
 
-    /// Returns a neighbour's key, once its link has proved that.
+    /// Returns a neighbour's public key, if the neighbour has presented a valid certificate for the
+    /// key that authenticates its link.
     fn neighbour_key(&self, part: Part) -> Option<MemberKey> {
         let certificate = self.reliable.transport.peers.get(part.into())?.certificate.as_ref()?;
         (Some(certificate.member) == self.sides[part].neighbour_id)

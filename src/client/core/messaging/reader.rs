@@ -1,17 +1,21 @@
-//! The room in the application's event queue, by which a slow reader slows the senders.
+//! The free space in the application's event queue. When it runs out, messages wait unacknowledged,
+//! so a slow application slows the senders down.
 
 use super::logs::ReaderState;
 
-/// How much more the application's event queue takes.
+/// How many more events and bytes the application's event queue can take.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReaderSpace {
     pub(crate) events: usize,
     pub(crate) bytes: usize,
-    /// While set, no hop-by-hop or unreliable messages are accepted from neighbours.
+    /// Whether the application is behind with reading. Hop-by-hop messages are then left with the
+    /// neighbours, and unreliable messages are not delivered.
     pub(crate) is_behind: bool,
-    /// While set, unreliable messages would be stale by the time they are read.
+    /// Whether so much is unread that an unreliable message would be stale by the time the
+    /// application read it. Such messages are then not delivered.
     pub(crate) is_backlogged: bool,
-    /// It has taken nothing for so long that end-to-end messages pass it by.
+    /// Whether the queue has been full for so long that end-to-end messages no longer wait for
+    /// room. They are dropped and reported as gaps.
     pub(crate) is_stalled: bool,
 }
 

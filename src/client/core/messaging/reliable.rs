@@ -1,4 +1,6 @@
-//! Runs the parts of reliable end-to-end delivery in order, on the caller's clock and links.
+//! Reliable end-to-end delivery. This module holds its sending half, its receiving half and the
+//! transport that they share, and passes frames between them and the links. It also converts the
+//! caller's clock, so that all reliable delivery runs on [`LocalTime`].
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,13 +26,13 @@ use crate::{
     wire::direct::ControlStreamFrame,
 };
 
-/// One node's reliable messages. [`Self::drive`] must precede each batch of calls.
+/// All state of this node's reliable end-to-end messages, both sent and received.
 pub(super) struct ReliableDelivery {
     pub(super) transport: MessageTransport,
     pub(super) sending: OutgoingMessages,
     pub(super) receiving: IncomingMessages,
     clock: NodeClock,
-    /// When it has work that no input will bring.
+    /// When to run an extra turn, in order to reroute messages after the set of links has changed.
     wake_at: Option<LocalTime>,
 }
 
@@ -74,6 +76,8 @@ impl ReliableDelivery {
             None if id != self.transport.logs.id() => self.transport.keyring.decertify(),
             None => {}
         }
+        // Before it knew its id, the node may have logged a message that turns out to be addressed
+        // to itself. A node never delivers its own log, so that message is reported as missed.
         if self.transport.logs.id().is_none()
             && id.is_some_and(|id| self.sending.has_logged_for(id))
         {
@@ -96,7 +100,8 @@ impl ReliableDelivery {
         self.transport.logs.set_time(self.clock.local(now));
     }
 
-    /// Ages all messages by a time in which the system was suspended.
+    /// Adds the duration of a system suspend to the clock, because the caller's clock has not
+    /// counted it. Otherwise old messages would look new to members that joined meanwhile.
     pub(super) fn handle_suspend(&mut self, time: Duration) {
         self.clock.suspended += time;
     }
@@ -117,7 +122,7 @@ impl ReliableDelivery {
         self.transport.logs.deadlines().chain(times).map(|time| Some(self.clock.instant(time?)))
     }
 
-    /// Takes the entries and acknowledgements that have arrived.
+    /// Reads the entries and control frames of every link, and passes each to the part concerned.
     pub(super) fn receive(&mut self, links: &mut impl FrameLinks) {
         self.transport.peers.update(links.open_links(), &mut self.transport.logs);
         for id in self.transport.peers.ids() {
@@ -148,14 +153,16 @@ impl ReliableDelivery {
         }
     }
 
-    /// Moves own messages on as far as they can go without a link's room.
+    /// Moves this node's waiting messages into its log or into their recipients' queues, as far as
+    /// those have room. Nothing is written to a link yet.
     pub(super) fn admit(&mut self, links: &mut impl FrameLinks) {
         self.transport.logs.admit();
         self.sending.route_all(&mut self.transport, links);
         self.sending.dispatch(&mut self.transport, links);
     }
 
-    /// Hands the links as much as they take. `is_urgent` ignores the limit on acknowledgements.
+    /// Writes pending frames to every link, as far as it has room. A closing node sets `is_urgent`,
+    /// which sends acknowledgements at once instead of waiting for their next batch.
     pub(super) fn send(&mut self, links: &mut impl FrameLinks, is_urgent: bool) {
         if self.transport.peers.iter().next().is_some() {
             self.transport.sign_and_flood();
@@ -183,7 +190,8 @@ impl ReliableDelivery {
         }
     }
 
-    /// Notes the links that have ended in this turn. Their messages take another path in the next.
+    /// Notes which links have ended in this turn, and schedules another turn at once, in which
+    /// their unacknowledged messages take a different path.
     pub(super) fn settle(&mut self, links: &mut impl FrameLinks) {
         let has_changed = self.transport.peers.update(links.open_links(), &mut self.transport.logs);
         self.wake_at = has_changed.then(|| self.transport.now() + Duration::from_millis(1));

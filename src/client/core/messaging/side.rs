@@ -1,4 +1,8 @@
-//! What messaging knows of the node's head or tail: the state of its link, and its send queue.
+//! The node's head or tail side: the state of its link, and its queue of hop-by-hop messages.
+//!
+//! The queue outlives the link, so the next neighbour gets the messages that the previous neighbour
+//! did not acknowledge. While a neighbour is expected, a full queue blocks the application.
+//! Otherwise the oldest message is dropped and counted, so a lone node never blocks.
 
 use super::timing::REPAIR_TIME;
 use crate::{
@@ -11,7 +15,7 @@ use crate::{
     wire::v2::client::Beyond,
 };
 
-/// One side of the node.
+/// The link state and the hop-by-hop send queue of the node's head or tail side.
 #[derive(Debug)]
 pub(super) struct NodeSide {
     pub(super) link: SideLink,
@@ -19,14 +23,17 @@ pub(super) struct NodeSide {
     pub(super) neighbour_id: Option<MemberId>,
     pub(super) outgoing: SendQueue,
     pub(super) beyond: Beyond,
-    /// The end of the wait for the first or next neighbour: for senders, and for a flush.
+    /// While the side has no link, a full queue blocks the application only until this time.
     send_deadline: Instant,
+    /// While the side has no link, a flush waits for a neighbour only until this time.
     flush_deadline: Instant,
-    /// Set while the last neighbour that was introduced has never answered.
+    /// Whether the neighbour that the service last introduced on this side has never answered.
     pub(super) is_unreachable: bool,
-    /// Dropped messages for the next flush, and for the next event, which waits for `report_at`.
+    /// The number of dropped messages that the next flush will report.
     pub(super) undelivered: u64,
+    /// The number of dropped messages that the next status event will report.
     pub(super) unreported: u64,
+    /// The earliest time for the next status event about dropped messages, which limits their rate.
     pub(super) report_at: Option<Instant>,
 }
 
@@ -35,7 +42,8 @@ pub(super) struct NodeSide {
 pub(super) enum SideLink {
     Missing,
     Connecting,
-    /// Only an encrypted link carries the frames of end-to-end delivery.
+    /// The link is up. If it is not encrypted, the neighbour is a legacy client, which takes no
+    /// part in end-to-end delivery.
     Up {
         is_encrypted: bool,
     },
@@ -61,7 +69,8 @@ impl NodeSide {
         matches!(self.link, SideLink::Up { .. })
     }
 
-    /// Ends the link. If it was up, senders and flushes now wait for the repair.
+    /// Records that the link has ended. If it had been up, the periods begin in which sending and
+    /// flushing wait for the chain to be repaired.
     pub(super) fn handle_link_lost(&mut self, now: Instant) {
         if self.is_up() {
             self.send_deadline = now + REPAIR_TIME;
@@ -83,14 +92,14 @@ impl NodeSide {
         self.expects_neighbour(self.flush_deadline, now)
     }
 
-    /// Returns whether the gap on this side may be where the chain ends. When the outermost node
-    /// crashes, its gap never closes.
+    /// Returns whether the break in the chain on this side may really be the chain's end. When the
+    /// outermost node crashes, the service reports a break that no node will ever repair.
     pub(super) fn may_be_end(&self) -> bool {
         self.beyond == Beyond::Gap && !self.is_unreachable
     }
 
     /// Returns whether a message can be queued. That is always so while no neighbour is expected,
-    /// because the oldest is then dropped.
+    /// because a full queue then drops its oldest message.
     pub(super) fn has_capacity(&self, now: Instant) -> bool {
         self.outgoing.has_capacity() || !self.expects_neighbour(self.send_deadline, now)
     }
@@ -108,7 +117,7 @@ impl NodeSide {
         }
     }
 
-    /// Returns whether a flush has to wait for messages before this position.
+    /// Returns whether a flush still has to wait for a message before position `end` of the queue.
     pub(super) fn is_flushing(&self, end: u64, now: Instant) -> bool {
         if self.is_up() {
             return self.outgoing.holds(end);
@@ -123,6 +132,8 @@ impl NodeSide {
         Some(since + ALONE_LINGER)
     }
 
+    /// Moves the queue's count of dropped messages into the reports. Broadcasts that are lost only
+    /// if the chain continues on this side are included if `with_broadcasts` is set.
     pub(super) fn count_dropped(&mut self, with_broadcasts: bool) {
         let dropped = &mut self.outgoing.dropped;
         let broadcasts = if with_broadcasts { std::mem::take(&mut dropped.broadcasts) } else { 0 };
@@ -131,7 +142,7 @@ impl NodeSide {
         self.unreported += count;
     }
 
-    /// Returns the times at which waiting messages need attention.
+    /// Returns the times at which one of this side's timeouts expires.
     pub(super) fn deadlines(&self) -> [Option<Instant>; 5] {
         let expiry = self.outgoing.expires_at();
         let newcomer = self.newcomer_deadline(self.outgoing.end());

@@ -6,13 +6,13 @@
 //! entry until both acknowledgements have reached it, so a repair of the chain loses nothing.
 //!
 //! ```text
-//!                            sender
-//!                              | appends this node's messages
-//!                              v
+//!                                 sender
+//!                                   | appends this node's messages
+//!                                   v
 //! tail neighbour <-> exchange <-> store <-> exchange <-> head neighbour
-//!                              |
-//!                              v reads all other logs
-//!                           receiver
+//!                                   |
+//!                                   v reads all other logs
+//!                                receiver
 //! ```
 //!
 //! | part | decides |

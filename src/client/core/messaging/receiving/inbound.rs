@@ -1,5 +1,6 @@
-//! Addressed messages that arrive on a link. The link is read one message at a time, so one that
-//! has to wait holds its sender back.
+//! Reads the addressed messages that arrive on a link. A link is read one message at a time. While
+//! a message waits for the application or for its sender's log, nothing more is read, so the link's
+//! flow control slows the sender and this node buffers at most one message for each link.
 
 use super::{
     InboundMessage, MessageTransport, ReaderState,
@@ -12,12 +13,14 @@ use crate::{
     wire::direct::DirectFrame,
 };
 
-/// Messages above the first size take turns, so that those in progress stay within the second.
+/// A message longer than this is read only once buffer space has been reserved for all of it.
 const LARGE_BYTES_MIN: usize = 256 * 1024;
+/// The buffer space that the large messages on all links share.
 const LARGE_BYTES_MAX: usize = 2 * RELIABLE_BYTES_MAX;
 
 impl IncomingMessages {
-    /// Reads a link, and settles its next message if that is complete and in order.
+    /// Reads a link's next message. If it is complete and in order, delivers it or reports it as
+    /// missed, acknowledges it, and returns `Some`.
     pub(super) fn settle_next(
         &mut self,
         transport: &mut MessageTransport,
@@ -29,10 +32,14 @@ impl IncomingMessages {
         let is_complete = self.read_message(transport, id, channel)?;
         let now = transport.now();
         let peer = transport.peers.get_mut(id)?;
+        // While a message is pending, the last acknowledgement is repeated as a keep-alive.
+        // Otherwise the sender would take the link for stalled.
         if peer.inbound.acked_at + REFRESH_INTERVAL <= now {
             peer.acknowledge(0, now);
         }
-        // The rest of a message is its sender's to bring; a complete one waits for this node.
+        // Barriers time out when their sender is silent. An incomplete message shows activity only
+        // when a piece arrives. A complete message is waiting for this node, so its sender does not
+        // count as silent.
         let heard_at = if is_complete { now } else { peer.inbound.message.as_ref()?.active_at };
         let message = peer.inbound.message.take_if(|_| is_complete);
         let order = self.sender_order(transport, sender.log);
@@ -59,7 +66,8 @@ impl IncomingMessages {
         Some(())
     }
 
-    /// Reads up to the end of a message. Returns whether that is complete, if one has begun.
+    /// Reads a link up to the end of the current message. Returns whether the message is complete,
+    /// or `None` if no message has begun.
     fn read_message(
         &mut self,
         transport: &mut MessageTransport,
@@ -103,6 +111,8 @@ impl IncomingMessages {
         }
     }
 
+    /// Tries to reserve buffer space for a link's large message, and returns whether it succeeded.
+    /// Incomplete messages whose senders have long been silent are discarded to free their space.
     fn try_take_turn(&mut self, transport: &mut MessageTransport, id: LinkId) -> Option<bool> {
         let now = transport.now();
         let mut taken = 0;

@@ -1,5 +1,12 @@
-//! Turns what the logs and the links bring into the application's messages: it checks who has sent
-//! each, opens envelopes, and decides how long a message waits for those before it.
+//! The receiving half of reliable delivery. It takes messages from the logs and from the links,
+//! checks their senders, opens envelopes, and merges both paths into each sender's order.
+//!
+//! # Invariants
+//!
+//! The application gets the messages of one sending process in the order of sending, and each at
+//! most once, even if an addressed message arrives both on a link and through the log. There is no
+//! order between different senders. Every wait for an earlier message is bounded, and ends in a gap
+//! if that message does not come. A message that arrives after that is not delivered.
 
 mod inbound;
 mod order;
@@ -28,11 +35,13 @@ use crate::{
 
 const SENDERS_MAX: usize = 4096;
 
-/// Beyond this, barriers give way. It holds what 32 senders may have in flight.
+/// The limit on messages that are held back behind barriers. Above it, a sender's barriers are
+/// given up and become gaps. It allows for 32 senders that each send as far ahead as they may.
 const PARKED_BYTES_MAX: usize = 32 * OVERTAKING_BYTES_MAX as usize;
 
 impl IncomingMessages {
-    /// Begins a round of [`Self::poll_arrival`].
+    /// Prepares this turn's calls of [`Self::poll_arrival`]: marks all links as unread, and gives
+    /// up the barriers that have waited too long.
     pub(super) fn begin_arrivals(&mut self, transport: &mut MessageTransport, reader: ReaderState) {
         self.unread_links = transport.peers.ids().into();
         let held_at = if reader == ReaderState::Ready { self.resumed_at } else { transport.now() };
@@ -64,7 +73,8 @@ impl IncomingMessages {
                     self.handle_logged(transport, at, message)
                 }
                 Some(((log, count), Delivery::Gap { from, messages, hole_end })) => {
-                    // The gap may have held a barrier, or the message that one waits for.
+                    // A hole in the log may have contained the message that an earlier barrier
+                    // waits for, so the barriers up to the end of the hole are given up.
                     self.sender_order(transport, log);
                     self.release(log, hole_end);
                     self.pass(log, count, Parked::Event(ReaderEvent::Gap { from, messages }));
@@ -80,7 +90,8 @@ impl IncomingMessages {
         }
     }
 
-    /// Notes that a log's first `count` messages have come hop by hop, or not at all.
+    /// Notes that a log's `count`th message has come hop by hop, through a legacy node. Earlier
+    /// messages have come that way or cannot come, so messages on a link stop waiting for them.
     pub(super) fn handle_hop_by_hop(
         &mut self,
         transport: &mut MessageTransport,
@@ -91,6 +102,7 @@ impl IncomingMessages {
         sender.bridged = sender.bridged.max(count);
     }
 
+    /// Takes an unsealed message from a log: a barrier, a withdrawal or an application's message.
     fn handle_logged(
         &mut self,
         transport: &mut MessageTransport,
@@ -122,6 +134,8 @@ impl IncomingMessages {
             let message = ArrivedMessage { from, key, bytes, is_broadcast, part, place, is_early };
             self.pass(log, count, Parked::Event(ReaderEvent::Message(message)));
         } else if count > sender.unowed {
+            // A later message from a link has been delivered, with a gap in place of this message.
+            // It is too late to deliver it, so only its sender is told.
             transport.logs.report_lost(log, count);
         }
         if self.parked_bytes > PARKED_BYTES_MAX {
@@ -129,6 +143,7 @@ impl IncomingMessages {
         }
     }
 
+    /// Opens an envelope from a log, and delivers its message or reports it as missed.
     fn handle_sealed(
         &mut self,
         transport: &mut MessageTransport,
@@ -157,12 +172,15 @@ impl IncomingMessages {
             }
             return;
         };
+        // The envelope was meant for this member's previous process, so it is skipped without a
+        // gap. But its number releases any barrier that waits for it.
         if !is_owed {
             let state = self.sender_order(transport, log);
             state.next = state.next.max(header.order.number.next());
             return self.release(log, LogLength::ZERO);
         }
-        // An envelope that has waited for a newcomer is older than its signature.
+        // Either timestamp can show that the message is no replay. An envelope that waited for a
+        // neighbour may have been sealed before this process started, but was signed afterwards.
         let key =
             (is_fresh || transport.keyring.is_fresh(header.time)).then_some(sender.keys.signing);
         let order = self.sender_order(transport, log);
@@ -177,7 +195,8 @@ impl IncomingMessages {
         }
     }
 
-    /// Returns whether the part of the log before a message has arrived, or is now given up.
+    /// Returns whether a message from a link may be delivered now. It may once this node has
+    /// processed the part of the sender's log that precedes it, or has given that part up as a gap.
     fn try_overtake(
         &mut self,
         transport: &mut MessageTransport,
@@ -196,7 +215,8 @@ impl IncomingMessages {
         if after <= passed || transport.logs.is_planted(PlantedFault::NoWaitForLog) {
             return true;
         } else if sent_at < LocalTime::START {
-            // A log that has had nothing for this node may never reach it.
+            // The preceding log entries predate this process, so it is not owed them and may never
+            // be sent them. The message goes ahead without a gap.
             sender.overtaken = after;
             sender.unowed = after;
             return true;
@@ -214,8 +234,9 @@ impl IncomingMessages {
         true
     }
 
-    /// Delivers an addressed message or reports it as missed, and returns whether it is delivered.
-    /// All that its sender has sent before has arrived by now, or never will.
+    /// Delivers an addressed message, or reports it as missed if it is `None` or too late. Returns
+    /// whether it counts as delivered. The caller ensures that the sender's earlier messages have
+    /// arrived or have been given up.
     fn settle_addressed(
         &mut self,
         transport: &mut MessageTransport,
@@ -229,6 +250,8 @@ impl IncomingMessages {
         self.release(log, order.follows);
         let state = self.sender_order(transport, log);
         state.member = from;
+        // This number is already settled, so the earlier outcome is repeated. A sender resends a
+        // message through the log if its link failed before the acknowledgement came back.
         if order.number < state.next {
             return !state.lost.contains(&order.number);
         }
@@ -248,7 +271,9 @@ impl IncomingMessages {
         is_delivered
     }
 
-    /// Gives up the addressed messages of processes that have ended, or have been silent too long.
+    /// Gives up the barriers whose awaited message will not come, because its sender has ended or
+    /// has been silent too long. Otherwise a sender that crashed in the middle of an addressed
+    /// message would hold back its later broadcasts for ever.
     fn expire_barriers(&mut self, transport: &mut MessageTransport) {
         let now = transport.now();
         for log in Vec::from_iter(self.parking.iter().copied()) {
@@ -256,15 +281,20 @@ impl IncomingMessages {
                 && let Some(&(count, Parked::Barrier { since, ref signer, .. })) =
                     sender.parked.front()
             {
-                // The log may yet bring the message.
+                // New entries in the sender's log extend the wait, up to a limit, because the
+                // awaited message may still come through the log.
                 let appended_at =
                     transport.logs.appended_at(log).clamp(since, since + TRANSFER_TIME_MAX);
                 let heard_at = appended_at.max(sender.heard_at).max(self.resumed_at);
-                // The sender may have fallen silent long before the barrier got here.
+                // Silence is measured from the date of the sender's last entry, not from its
+                // arrival. A member that returns may get a barrier long after its sender has
+                // crashed.
                 let is_absent =
                     transport.logs.newest_date(log).max(sender.heard_at) + ABSENCE_MAX <= now;
                 let signer = signer.clone().filter(|_| heard_at + TRANSIT_TIME <= now);
                 let has_ended = signer.is_some_and(|it| is_absent || transport.has_ended(&it));
+                // Even if the sender has ended, another member may still hold the message. So the
+                // wait is cut short only when this node has all that the chain has of the log.
                 if now < heard_at + ABSENCE_MAX && !(has_ended && transport.logs.has_all_of(log)) {
                     break;
                 }
@@ -274,6 +304,7 @@ impl IncomingMessages {
         }
     }
 
+    /// Returns whether a message waits behind a barrier or on a link, so that timeouts are running.
     pub(super) fn is_ordering(&self, transport: &MessageTransport) -> bool {
         !self.parking.is_empty()
             || transport.peers.iter().any(|peer| peer.inbound.message.is_some())

@@ -1,6 +1,12 @@
-//! Restores each sender's order. An addressed message names the part of the log before it, and
-//! waits on its link. A barrier in the log names the addressed message before it, and the rest of
-//! the log is parked here, because that message may yet come by the log itself.
+//! Restores each sender's order across the two paths, its log and a link.
+//!
+//! An addressed message that overtakes the log waits on its link. If the log overtakes an addressed
+//! message, a barrier in the log says so, and the log's later messages are *parked* here until the
+//! addressed message arrives.
+//!
+//! The node keeps reading and acknowledging the log while it parks messages. If the link fails, the
+//! awaited message comes through the log itself, behind the barrier, so a node that stopped at the
+//! barrier would never get it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -29,22 +35,22 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ArrivedMessage {
     pub(crate) from: Option<MemberId>,
-    /// Set if it is verified.
+    /// The sender's public key, or `None` if the message is not verified to come from that sender.
     pub(crate) key: Option<MemberKey>,
     pub(crate) bytes: Vec<u8>,
     pub(crate) is_broadcast: bool,
     pub(crate) part: Option<Part>,
-    /// Set unless it was sealed or took a link.
+    /// The message's place in its sender's log. `None` if it came in an envelope or on a link.
     pub(crate) place: Option<LogPlace>,
-    /// Whether it has taken a shortcut.
+    /// Whether a shortcut brought the message before the chain did.
     pub(crate) is_early: bool,
 }
 
-/// What the application is given.
+/// An event of reliable delivery for the application: a message or a gap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ReaderEvent {
     Message(ArrivedMessage),
-    /// At most this many of a sender's messages were missed.
+    /// This node has missed up to `messages` messages of one sender.
     Gap {
         from: Option<MemberId>,
         messages: u64,
@@ -64,51 +70,60 @@ impl Parked {
     }
 }
 
-/// What this node has had of one process.
+/// The ordering state for the messages of one sending process.
 #[derive(Debug, Default)]
 pub(super) struct SenderOrder {
     pub(super) member: Option<MemberId>,
-    /// The addressed messages below this number are settled, and these were the last to be lost.
+    /// All addressed messages below this number have been delivered or given up.
     pub(super) next: MessageNumber,
+    /// The latest run of addressed messages that were given up. If one of them still arrives, its
+    /// sender is told that it was lost.
     pub(super) lost: Range<MessageNumber>,
-    /// The log's messages below this have been overtaken, and those below `unowed` predate this
-    /// node.
+    /// A message from a link has been delivered ahead of the log up to this length. Messages from
+    /// that part of the log would now be out of order, and are dropped.
     pub(super) overtaken: LogLength,
+    /// The log up to this length predates this process, so dropping a message from it is no loss.
     pub(super) unowed: LogLength,
-    /// Those below this have come hop by hop, past an older node, or cannot come.
+    /// The log's messages up to this length have come hop by hop through a legacy node, or could
+    /// not pass that node. A message on a link does not wait for them.
     pub(super) bridged: LogLength,
-    /// Each with the number that follows it in the log.
+    /// The barriers and the events held back behind them, in log order. Each is paired with the
+    /// log's length up to and including it.
     pub(super) parked: VecDeque<(LogLength, Parked)>,
-    /// The length of the log at the last broadcast, and at the last gap, that were passed on.
+    /// The log's length at the last broadcast that was released to the application.
     broadcast_at: LogLength,
+    /// The log's length at the last gap in the log that was released to the application.
     gap_at: LogLength,
-    /// The start of an envelope, and the number of the log's message that has the rest.
+    /// The first part of an envelope that was split over two log messages, with the log length at
+    /// which the second part is expected.
     pub(super) envelope: Option<(LogLength, Vec<u8>)>,
     pub(super) active_at: LocalTime,
-    /// When a link last brought a piece of its messages.
+    /// When an addressed message from this sender was last arriving, or waiting, on a link.
     pub(super) heard_at: LocalTime,
     pub(super) signed_at: Option<u64>,
 }
 
-/// The receiving half of a node.
+/// The messages that have reached this node and have not been given to the application yet.
 #[derive(Debug, Default)]
 pub(crate) struct IncomingMessages {
     pub(super) senders: BTreeMap<MessageLogId, SenderOrder>,
-    /// The senders with parked messages, and the size of those.
+    /// The senders that have a barrier or messages parked.
     pub(super) parking: BTreeSet<MessageLogId>,
     pub(super) parked_bytes: usize,
-    /// In order, and waiting for the reader.
+    /// The events that are in their final order, and wait for room in the application's queue.
     pub(super) ready: VecDeque<ReaderEvent>,
-    /// Missed messages that have no place in `ready` yet.
+    /// For each sender, the missed messages that are not in `ready` yet. They are added up here, so
+    /// that consecutive losses become a single gap event.
     pub(super) gaps: BTreeMap<MessageLogId, (Option<MemberId>, u64)>,
-    /// The links that may have more in this turn.
+    /// The links that may still have an addressed message to read in this turn.
     pub(super) unread_links: VecDeque<LinkId>,
-    /// When the process last ran again after a pause, or its reader last had no room.
+    /// When this node was last unable to receive, because it was paused or its application's queue
+    /// was full. Waits for a sender count from then, since the delay was not the sender's fault.
     pub(super) resumed_at: LocalTime,
 }
 
 impl IncomingMessages {
-    /// Passes on what the log has brought.
+    /// Releases a message or gap from a log to the application, and records its place in the log.
     fn emit_logged(&mut self, log: MessageLogId, count: LogLength, arrival: ReaderEvent) {
         let sender = self.senders.entry(log).or_default();
         match arrival {
@@ -122,6 +137,7 @@ impl IncomingMessages {
         self.emit(log, arrival);
     }
 
+    /// Queues an event for the application, after any gap that is pending for the same sender.
     pub(super) fn emit(&mut self, log: MessageLogId, arrival: ReaderEvent) {
         if let Some((from, messages)) = self.gaps.remove(&log) {
             self.ready.push_back(ReaderEvent::Gap { from, messages });
@@ -134,7 +150,8 @@ impl IncomingMessages {
         *total = total.saturating_add(messages);
     }
 
-    /// Takes what the log has brought, and passes it on unless it is behind a barrier.
+    /// Takes a barrier, message or gap from a log. A barrier is parked, and so is everything that
+    /// follows a parked barrier. Other events are released to the application.
     pub(super) fn pass(&mut self, log: MessageLogId, count: LogLength, item: Parked) {
         let is_parking = self.parking.contains(&log);
         match (item, self.senders.get_mut(&log)) {
@@ -162,8 +179,9 @@ impl IncomingMessages {
         }
     }
 
-    /// Passes on what is no longer behind a barrier. Those among the log's first `forced` messages
-    /// give way.
+    /// Releases a sender's parked events, up to the first barrier whose message is still missing.
+    /// Barriers among the log's first `forced` messages stop waiting, and become gaps if their
+    /// message is missing.
     pub(super) fn release(&mut self, log: MessageLogId, forced: LogLength) {
         while let Some(sender) = self.senders.get_mut(&log).filter(|_| self.parking.contains(&log))
         {
@@ -181,7 +199,9 @@ impl IncomingMessages {
             match item {
                 Parked::Event(arrival) => self.emit_logged(log, count, arrival),
                 Parked::Barrier { number, signer, .. } if next <= number => {
-                    // A forged barrier must not settle messages that are yet to be sent.
+                    // Only a signed barrier marks message numbers as lost. Otherwise a forged
+                    // barrier with a high number would make this node drop the sender's future
+                    // messages.
                     if signer.is_some() {
                         sender.lose_until(number.next());
                     }
@@ -203,17 +223,20 @@ impl IncomingMessages {
 }
 
 impl SenderOrder {
-    /// Returns whether the log has gone past an addressed message without its barrier.
+    /// Returns whether an addressed message is too late to be delivered in order, because the
+    /// application has had a later broadcast or gap from the log. That happens when this node never
+    /// saw the barrier for the message.
     pub(super) fn has_passed(&self, order: MessageOrder) -> bool {
         self.broadcast_at > order.follows || self.gap_at > order.precedes
     }
 
-    /// Returns whether no gap explains that, so that the barrier predates this process.
+    /// Returns whether a message is too late although no gap can have hidden its barrier. The
+    /// barrier must then predate this process, so the message is not owed and causes no gap.
     pub(super) fn has_skipped(&self, order: MessageOrder) -> bool {
         self.has_passed(order) && self.gap_at <= order.follows
     }
 
-    /// Gives up the addressed messages before this one.
+    /// Marks all unsettled addressed messages with numbers below `next` as lost.
     pub(super) fn lose_until(&mut self, next: MessageNumber) {
         let start = if self.lost.end == self.next { self.lost.start } else { self.next };
         self.lost = start..next;

@@ -1,11 +1,19 @@
-//! Passes the application's messages on in the order of sending: a broadcast to the log, and an
-//! addressed message to its addressee's queue.
+//! The sending half of reliable delivery. It numbers the application's messages, and passes each
+//! broadcast to the log and each addressed message to its recipient's queue.
+//!
+//! # Invariants
+//!
+//! Messages are dispatched in the order in which the application sent them. The log and a link can
+//! overtake each other, so both carry what a recipient needs to restore that order: an addressed
+//! message names the part of the log that precedes it, and a broadcast is preceded by a barrier
+//! that names the addressed messages which are still unsettled. An addressed message stays in its
+//! queue until its recipient acknowledges it or the log takes it over.
 
-mod addressee;
+mod recipient;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use self::addressee::{AddressedMessage, AddresseeQueue};
+use self::recipient::{AddressedMessage, RecipientQueue};
 use super::{
     clock::LocalTime,
     logs::{PlantedFault, WaitingMessage},
@@ -22,59 +30,64 @@ use crate::{
 
 const MIB: usize = 1 << 20;
 
-/// The application may add a message while less than this is waiting.
+/// The application may send another message while fewer bytes than this wait to be dispatched.
 const WAITING_BYTES_MAX: usize = 64 * 1024;
 
-/// A message joins its addressee's queue while that holds less than this, and all hold less than
-/// four times as much. The first of an addressee always does, if it is small.
-const ADDRESSEE_BYTES_MAX: usize = 8 * MIB;
+/// A recipient's queue takes another message while it holds fewer bytes than this, and all queues
+/// together hold less than four times as much. An empty queue takes a small message even beyond
+/// that total, so that it need not wait for long transfers to other members.
+const RECIPIENT_BYTES_MAX: usize = 8 * MIB;
 
-/// The broadcasts that may follow an addressed message before that is settled. Its addressee has
-/// to hold them back.
+/// The most bytes of broadcasts that may be sent after an addressed message which is still
+/// unsettled. It is limited because the recipient must buffer them until that message arrives.
 pub(super) const OVERTAKING_BYTES_MAX: u64 = MIB as u64;
 
-/// Beyond this many, idle addressees are forgotten.
-const ADDRESSEES_MAX: usize = 4096;
+/// When this many recipients have a queue, the empty queues are removed.
+const RECIPIENTS_MAX: usize = 4096;
 
-/// The sending half of a node.
+/// The application's reliable messages, from their acceptance until a link has delivered them or
+/// the log has taken them.
 #[derive(Debug, Default)]
 pub(super) struct OutgoingMessages {
     waiting: VecDeque<WaitingMessage>,
     waiting_bytes: usize,
-    /// The number of messages that have left `waiting`.
+    /// How many messages have left `waiting`, which is also the number that the next message gets.
     dispatched: MessageNumber,
-    addressees: BTreeMap<MemberId, AddresseeQueue>,
-    /// The addressees that have messages, and the size of those.
+    recipients: BTreeMap<MemberId, RecipientQueue>,
+    /// The recipients whose queues are not empty.
     active: BTreeSet<MemberId>,
     addressed_bytes: usize,
-    /// The length of the log after the last broadcast, and the size of all broadcasts so far.
+    /// The length of this node's log up to and including the latest broadcast.
     broadcast_count: LogLength,
+    /// The total cost of all broadcasts so far, for enforcing [`OVERTAKING_BYTES_MAX`].
     broadcast_bytes: u64,
-    /// The length of the log after the last message for an addressee that was forgotten.
+    /// The highest `after` of any queue that was removed. New queues inherit it, so that a message
+    /// on a link cannot overtake an earlier message to the same recipient that went into the log.
     forgotten_after: LogLength,
-    /// The numbers of the latest messages in the log, and its length after each. Both rise.
+    /// Translates a flush mark into a log length. Each pair has the number of a recently logged
+    /// message, and the log's length up to that message. Both values rise from pair to pair.
     logged: VecDeque<(MessageNumber, LogLength)>,
 }
 
 impl OutgoingMessages {
-    fn active_queues(&self) -> impl Iterator<Item = &AddresseeQueue> {
-        self.active.iter().filter_map(|member| self.addressees.get(member))
+    fn active_queues(&self) -> impl Iterator<Item = &RecipientQueue> {
+        self.active.iter().filter_map(|member| self.recipients.get(member))
     }
 
     fn oldest_messages(&self) -> impl Iterator<Item = &AddressedMessage> {
         self.active_queues().filter_map(|queue| queue.messages.front())
     }
 
-    /// Returns how many of the first messages have all been settled on a link, or handed to the
-    /// log.
+    /// Returns the message number below which every message has either been acknowledged on a link
+    /// or been handed to the log.
     pub(super) fn left_queues(&self) -> MessageNumber {
         self.oldest_messages().map(|it| it.number).fold(self.dispatched, Ord::min)
     }
 
     fn has_room_for(&self, to: MemberId, bytes: usize) -> bool {
-        let is_shared_full = self.addressed_bytes >= 4 * ADDRESSEE_BYTES_MAX;
-        match self.addressees.get(&to).filter(|queue| !queue.messages.is_empty()) {
-            Some(queue) => queue.bytes < ADDRESSEE_BYTES_MAX && !is_shared_full,
+        let is_shared_full = self.addressed_bytes >= 4 * RECIPIENT_BYTES_MAX;
+        match self.recipients.get(&to).filter(|queue| !queue.messages.is_empty()) {
+            Some(queue) => queue.bytes < RECIPIENT_BYTES_MAX && !is_shared_full,
             None => {
                 self.active.len() < BARRIER_ADDRESSEES_MAX && (!is_shared_full || bytes <= 4096)
             }
@@ -82,13 +95,13 @@ impl OutgoingMessages {
     }
 
     fn queue(&mut self, to: MemberId, message: WaitingMessage) {
-        if self.addressees.len() >= ADDRESSEES_MAX {
-            let idle = self.addressees.extract_if(.., |_, queue| queue.messages.is_empty());
+        if self.recipients.len() >= RECIPIENTS_MAX {
+            let idle = self.recipients.extract_if(.., |_, queue| queue.messages.is_empty());
             self.forgotten_after =
                 idle.fold(self.forgotten_after, |count, it| it.1.after.max(count));
         }
         let cost = message.cost();
-        let queue = self.addressees.entry(to).or_default();
+        let queue = self.recipients.entry(to).or_default();
         queue.after = queue.after.max(self.forgotten_after);
         queue.messages.push_back(AddressedMessage {
             message,
@@ -101,11 +114,12 @@ impl OutgoingMessages {
         self.active.insert(to);
     }
 
-    /// Returns the last unsettled message of each addressee, unless a barrier has named it.
+    /// Returns the contents of the next barrier: each recipient with the number of its newest
+    /// queued message. Messages that an earlier barrier has named are left out.
     fn name_unsettled(&mut self) -> Vec<(MemberId, MessageNumber)> {
         let mut named = Vec::new();
         for member in &self.active {
-            if let Some(queue) = self.addressees.get_mut(member)
+            if let Some(queue) = self.recipients.get_mut(member)
                 && let Some(last) = queue.messages.back().map(|it| it.number)
                 && queue.named != Some(last)
             {
@@ -118,7 +132,7 @@ impl OutgoingMessages {
 
     #[cfg(test)]
     pub(super) fn check_invariants(&self) {
-        let busy = self.addressees.iter().filter(|(_, queue)| !queue.messages.is_empty());
+        let busy = self.recipients.iter().filter(|(_, queue)| !queue.messages.is_empty());
         assert!(busy.map(|(member, _)| member).eq(&self.active));
         assert_eq!(self.active_queues().map(|it| it.bytes).sum::<usize>(), self.addressed_bytes);
         assert!(self.active_queues().all(|queue| queue.sent <= queue.messages.len()));
@@ -169,7 +183,8 @@ impl OutgoingMessages {
                 let total = self.broadcast_bytes + message.cost() as u64;
                 let is_close =
                     |it: &AddressedMessage| total - it.broadcast_bytes <= OVERTAKING_BYTES_MAX;
-                // An addressee without a key knows no barrier, so the log must have the order.
+                // A recipient without a key is an older client, which ignores barriers. So the
+                // broadcast waits until any message that may be for such a client is in the log.
                 transport.logs.has_capacity()
                     && self.oldest_messages().all(is_close)
                     && self.active_queues().all(|queue| !queue.may_go_plain)
@@ -191,11 +206,13 @@ impl OutgoingMessages {
         self.broadcast_count = self.note_logged(transport, self.dispatched);
     }
 
-    /// Notes that a message has been passed to the log, and returns the length of that.
+    /// Records that the message with this number has been handed to the log, and returns the log's
+    /// length up to that message.
     fn note_logged(&mut self, transport: &MessageTransport, number: MessageNumber) -> LogLength {
         let logged = &mut self.logged;
         let count = transport.logs.accepted();
-        // A flush of a later message includes this one.
+        // An addressed message whose link has failed enters the log after messages that were sent
+        // later. A flush of those must wait for this message too, so its pair replaces theirs.
         while logged.pop_back_if(|(later, _)| *later > number).is_some() {}
         logged.push_back((number, count));
         while logged.get(1).is_some_and(|(_, count)| *count <= transport.logs.stable_count()) {
@@ -205,25 +222,29 @@ impl OutgoingMessages {
     }
 
     pub(super) fn has_logged_for(&self, member: MemberId) -> bool {
-        self.addressees.get(&member).is_some_and(|queue| queue.after > LogLength::ZERO)
+        self.recipients.get(&member).is_some_and(|queue| queue.after > LogLength::ZERO)
     }
 
-    /// Returns when the queues are next due, if no input comes before `tick`.
+    /// Returns when the recipients' queues need routing again. Any queue with messages is checked
+    /// at `tick` at the latest.
     pub(super) fn deadlines(&self, tick: LocalTime) -> impl Iterator<Item = Option<LocalTime>> {
         self.active_queues().flat_map(move |queue| [Some(tick), queue.wake_at])
     }
 
-    /// Returns the number of messages accepted so far, which marks a flush.
+    /// Returns how many messages the application has sent so far. A flush that begins now waits for
+    /// exactly these messages.
     pub(super) fn accepted(&self) -> u64 {
         self.dispatched.0 + self.waiting.len() as u64
     }
 
-    /// Returns whether the fate of the first `count` messages is known.
+    /// Returns whether the application's first `count` messages have all been delivered, or counted
+    /// as failed.
     pub(super) fn try_flush(&mut self, transport: &mut MessageTransport, count: u64) -> bool {
         let logged = &self.logged;
         let count = MessageNumber(count);
         let last = logged.partition_point(|(number, _)| *number < count).checked_sub(1);
-        // If its messages are no longer listed, they are stable, and so is the first that is.
+        // Pairs are removed from `logged` once they are stable. If no pair is left for this flush,
+        // it uses a length that is already stable, so that it never waits for a later message.
         let stable = logged
             .front()
             .map_or(LogLength::ZERO, |(_, end)| transport.logs.stable_count().min(*end));
@@ -236,9 +257,11 @@ impl OutgoingMessages {
         self.try_flush(transport, self.accepted()) && !transport.logs.owes_receipt()
     }
 
-    /// Gives up all that is unsettled, because the node has ended.
+    /// Counts all unsettled messages as failed, because the node has ended. An addressed message
+    /// that was written to its link may have arrived, so it counts as not confirmed rather than
+    /// lost.
     pub(super) fn abandon(&mut self, transport: &mut MessageTransport) {
-        for (to, queue) in std::mem::take(&mut self.addressees) {
+        for (to, queue) in std::mem::take(&mut self.recipients) {
             (0..queue.sent).for_each(|_| transport.logs.losses().add_unmet(to));
             transport.logs.losses().lost += (queue.messages.len() - queue.sent) as u64;
         }

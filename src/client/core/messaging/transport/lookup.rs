@@ -1,5 +1,6 @@
-//! Finds out whether an addressee has a key. Certificates also come with a member's own messages
-//! and links, so the service is needed only for first contact.
+//! Finds the key with which to seal messages for a recipient, by asking the service for its
+//! certificate. Certificates also arrive with a member's messages and links, so a message has to
+//! wait for the service only at first contact. That wait is always bounded.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,29 +21,31 @@ const REQUEST_MEMBERS_MAX: usize = 32;
 
 const LOOKUPS_MAX: usize = 4096;
 
-/// How a message for a member travels along the chain.
+/// Whether a message for a member can be sealed when it has to travel along the chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Keying {
     Sealed,
-    /// Its key cannot be had.
+    /// No key is available: the member or the service is too old, or the service did not answer in
+    /// time. The message travels unsealed, or is dropped in strict mode.
     Plain,
-    /// It is not in the chain.
+    /// The service says that the member is not in the chain.
     Gone,
-    /// The answer is awaited until this time.
+    /// The service has not answered yet. The message waits, and is reconsidered at this time.
     Unknown(LocalTime),
 }
 
 #[derive(Debug, Default)]
 struct KeyLookup {
-    /// What holds unless the member's certificate is known, and whether the service has said so.
+    /// The result to use while no certificate of the member is known. `None` if it is undecided.
     outcome: Option<Keying>,
+    /// Whether the service has answered. If not, any `outcome` is the result of a timeout.
     is_answered: bool,
     since: LocalTime,
     used_at: LocalTime,
     asked_at: Option<LocalTime>,
 }
 
-/// The questions about keys.
+/// The pending and the recently answered requests to the service for members' certificates.
 #[derive(Debug, Default)]
 pub(crate) struct KeyLookups {
     members: BTreeMap<MemberId, KeyLookup>,
@@ -52,6 +55,8 @@ pub(crate) struct KeyLookups {
 }
 
 impl KeyLookups {
+    /// Begins a session with the service. Lookups that had timed out are forgotten, because the
+    /// service can now answer them.
     pub(crate) fn handle_welcome(&mut self, now: LocalTime) {
         self.welcomed_at = Some(now);
         self.members.retain(|_, lookup| lookup.is_answered || lookup.outcome.is_none());
@@ -61,14 +66,16 @@ impl KeyLookups {
         (!self.due.is_empty()).then_some(self.next_request_at)
     }
 
-    /// Returns the state of a member's lookup, and asks if it last did an `interval` ago.
+    /// Returns a member's lookup, and schedules a request to the service unless one was scheduled
+    /// within the last `interval`.
     fn ask(&mut self, member: MemberId, interval: Duration, now: LocalTime) -> &mut KeyLookup {
         let Self { members, due, .. } = self;
         if members.len() >= LOOKUPS_MAX && !members.contains_key(&member) {
             members.pop_first();
         }
         let lookup = members.entry(member).or_default();
-        // The member may have returned with a key, and would be sent plaintext.
+        // A result that has not been used for a while is discarded. A member that had no key may
+        // have restarted with one, and the old result would have its messages sent unsealed.
         let lifetime = if lookup.is_answered { 2 * ABSENCE_MAX } else { DETOUR_WAIT };
         if lookup.asked_at.is_none() || lookup.used_at + lifetime <= now {
             *lookup = KeyLookup { since: now, ..KeyLookup::default() };
@@ -85,7 +92,8 @@ impl KeyLookups {
 }
 
 impl MessageTransport {
-    /// Returns how a message for a member can travel, and asks the service if that is due.
+    /// Returns whether a message for a member can be sealed, and schedules a request for the
+    /// member's certificate if one is due.
     pub(crate) fn keying(&mut self, member: MemberId) -> Keying {
         if Some(member) == self.logs.id() || self.is_older_neighbour(member) {
             return Keying::Plain;
@@ -113,7 +121,8 @@ impl MessageTransport {
         }
     }
 
-    /// Returns whether a process has left, was removed or has a successor, and asks the service.
+    /// Returns whether a process is known to have ended: its member has left, was removed or has
+    /// restarted. Unless a restart is already known, the service is asked, at most once a second.
     pub(crate) fn has_ended(&mut self, process: &MemberCertificate) -> bool {
         let latest = self.keyring.certificate_of(process.member);
         latest.is_some_and(|it| it.log != process.log && it.issued_at > process.issued_at)
@@ -121,7 +130,8 @@ impl MessageTransport {
                 == Some(Keying::Gone)
     }
 
-    /// Returns whether a member's link shows that it has no key, which needs no service.
+    /// Returns whether a member is a neighbour whose link shows that it runs a release without
+    /// keys. Messages to such a neighbour need not wait for the service.
     fn is_older_neighbour(&self, member: MemberId) -> bool {
         self.logs.side_of_neighbour(member).is_some_and(|part| {
             let is_bridged = matches!(self.logs.mode(part), SideMode::Bridged(_));
@@ -129,7 +139,8 @@ impl MessageTransport {
         })
     }
 
-    /// Returns the members to ask the service about. Call it only during a certified session.
+    /// Returns the members whose certificates should now be requested. They count as requested, so
+    /// call this only during a session with a service that issues certificates.
     pub(crate) fn poll_key_request(&mut self) -> Option<Vec<MemberId>> {
         self.lookups.deadline().filter(|at| *at <= self.now())?;
         self.lookups.next_request_at = self.now() + REQUEST_INTERVAL;
@@ -140,7 +151,9 @@ impl MessageTransport {
     pub(crate) fn handle_key(&mut self, member: MemberId, answer: KeyAnswer) {
         let Some(lookup) = self.lookups.members.get_mut(&member) else { return };
         let outcome = match answer {
-            // The replica of an instance may lag.
+            // An answer that the id was never assigned is ignored for the first half second. The
+            // member may have just joined through another instance, while this instance's replica
+            // lags.
             KeyAnswer::Unassigned if lookup.asked_at < Some(lookup.since + 2 * RETRY_INTERVAL) => {
                 return;
             }
@@ -148,7 +161,8 @@ impl MessageTransport {
             KeyAnswer::Keyless => Some(Keying::Plain),
             KeyAnswer::Certified(_) => None,
         };
-        // The service's word outranks a certificate's date, which a restore sets back.
+        // The service's answer replaces a cached certificate even if that has a later date, because
+        // restoring the service from a backup sets its clock back.
         self.keyring.forget_member(member);
         if let KeyAnswer::Certified(certificate) = answer {
             self.logs.note_member(&certificate, REFRESH_INTERVAL);

@@ -1,5 +1,12 @@
-//! What sending and receiving share: the logs, the keys and the links. It passes entries between
-//! those, and floods small ones over the shortcuts when it first sees them.
+//! The state that all end-to-end messages need in order to travel: the logs, the keys and the
+//! links. This module verifies and dates the entries that arrive, and *floods* small new entries:
+//! it sends them over the shortcuts, so that they arrive sooner than along the chain.
+//!
+//! # Invariants
+//!
+//! An entry that contradicts its signature never reaches the logs. Only signed entries are flooded,
+//! and only when this node first sees them, so flooding ends. The chain carries every entry as
+//! well, so a flooded copy may be dropped at any point without loss.
 
 mod lookup;
 mod peers;
@@ -20,16 +27,17 @@ use crate::{
     wire::{multicast::EntryFrame, signed::EntryStreamFrame},
 };
 
-/// The longest message that takes shortcuts.
+/// The size in bytes of the longest message that is also sent over shortcuts.
 const MESSAGE_BYTES_MAX: usize = 4096;
 
-/// An entry that has been held for long is part of a backlog, and in no hurry.
+/// Returns whether an entry is worth sending over shortcuts: it must be small and recent. An older
+/// entry is part of a backlog, for which lower latency no longer matters.
 fn is_urgent(frame: &EntryFrame) -> bool {
     let is_small = frame.chunk.as_ref().is_some_and(|chunk| chunk.length <= MESSAGE_BYTES_MAX);
     is_small && u128::from(frame.age) <= 2 * TRANSIT_TIME.as_millis() && !frame.is_fetched
 }
 
-/// The means by which a message reaches a member.
+/// The logs, keys and links that reliable and unreliable messages share.
 pub(super) struct MessageTransport {
     pub(super) logs: ChainLogs,
     pub(super) keyring: Keyring,
@@ -38,6 +46,8 @@ pub(super) struct MessageTransport {
 }
 
 impl MessageTransport {
+    /// Reads, verifies and dates the entries that have arrived on a link, and passes them to the
+    /// logs.
     pub(super) fn receive_entries(&mut self, id: LinkId, channel: &mut dyn FrameChannel) {
         let now = self.now();
         while let Some(peer) = self.peers.get_mut(id)
@@ -50,13 +60,17 @@ impl MessageTransport {
             }
             let checked = peer.reader.read(frame, &mut self.keyring);
             let Some(CheckedFrame { mut frame, proof, served }) = checked else { continue };
-            // The link's clock and the signature each bound the date, however late this is read.
+            // The age counts from when the peer wrote the frame, not from now. Otherwise a node
+            // that reads it after a pause would pass an old message to a newcomer as new. If the
+            // signed timestamp proves an earlier date, that date is used.
             let date = peer.written_at.unwrap_or(now).minus_millis(frame.age);
             let signed = proof.as_ref().and_then(|it| self.keyring.proven_date(it.batch.time));
             frame.age = self.logs.age_of(signed.map_or(date, |signed| signed.min(date)));
             match (proof, served, id) {
                 (Some(proof), Some(mut served), _) => {
-                    // The chain brings it too, with a date that is right.
+                    // A shortcut's copy is ignored if it may be a replay, or if its date is
+                    // unreliable after a pause. Nothing is lost, because the chain brings the entry
+                    // too.
                     let is_fresh = self.keyring.is_fresh(proof.batch.time)
                         && peer.clock.is_none_or(|it| !it.may_lag(self.logs.resumed_at(), now));
                     if is_fresh && is_urgent(&frame) && self.logs.handle_early(&frame, &proof) {
@@ -82,7 +96,7 @@ impl MessageTransport {
         self.logs.now()
     }
 
-    /// Signs the own entries that are new, and floods them.
+    /// Signs the new entries of this node's log, and sends the small entries over the shortcuts.
     pub(super) fn sign_and_flood(&mut self) {
         let has_shortcuts = self.peers.has_shortcuts();
         loop {
@@ -97,6 +111,8 @@ impl MessageTransport {
         }
     }
 
+    /// Sends an entry ahead of the chain to the linked members that are not in `served`, the list
+    /// of members that have been sent it already.
     fn flood(
         &mut self,
         frame: &EntryFrame,

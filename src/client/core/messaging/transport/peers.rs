@@ -1,4 +1,12 @@
-//! The state of each encrypted link, and the member at its other end.
+//! Messaging's state for each encrypted link: who the peer is, its clock, and the link's rate
+//! limits.
+//!
+//! # Invariants
+//!
+//! The state belongs to one connection, and starts afresh when a link is replaced. A link is
+//! attributed to a member only if the peer has presented a valid certificate for the key that the
+//! QUIC handshake proved. Entry frames are sent in the order in which they were encoded, because
+//! each relies on the signature and the clock frame before it.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -25,19 +33,21 @@ use crate::{
     },
 };
 
-/// What a link may carry ahead of the chain in a second. Twice that may go at once.
+/// The rate limit for messages sent ahead of the chain, in bytes per second per link. The burst is
+/// twice this.
 const SHORTCUT_BYTES: u64 = 32 * 1024;
 
-/// The frames that a further link may have verified in a second, more than any budget holds.
+/// The rate limit for reading frames that need verification from a member link, in frames per
+/// second. A peer that keeps to [`SHORTCUT_BYTES`] never reaches it.
 const READ_FRAMES: u64 = 2048;
 
-/// The logs whose unreliable broadcasts a link remembers.
+/// The most senders for which a link remembers when their certificate was last sent in a datagram.
 const INTRODUCED_MAX: usize = 1024;
 
-/// A token bucket that holds two seconds of its rate.
+/// A token bucket that refills at `RATE` tokens per second, and holds two seconds' worth.
 #[derive(Debug, Default)]
 struct RateBudget<const RATE: u64> {
-    /// In thousandths, at `updated_at`.
+    /// How much of the bucket was used up at `updated_at`, in thousandths of a token.
     spent: u64,
     updated_at: LocalTime,
 }
@@ -55,53 +65,62 @@ impl<const RATE: u64> RateBudget<RATE> {
     }
 }
 
-/// The message that a link is bringing.
+/// The addressed message that is being read from a link, or that waits there to be delivered.
 #[derive(Debug, Default)]
 pub(crate) struct InboundMessage {
     pub(crate) order: MessageOrder,
     pub(crate) length: usize,
     pub(crate) received: usize,
-    /// `None` if this node does not keep the message.
+    /// The payload so far. `None` if the message is being discarded, because it is too long for the
+    /// application or its sender has stalled.
     pub(crate) bytes: Option<Vec<u8>>,
+    /// Whether the message may be read further. A large message must first get buffer space.
     pub(crate) has_turn: bool,
     pub(crate) begun_at: LocalTime,
-    /// When it last grew, or waited for its turn.
+    /// When a piece of the message last arrived, or the message last waited for buffer space.
     pub(crate) active_at: LocalTime,
 }
 
-/// The state of a link's direct stream.
+/// The receiving state of a link's direct stream, which carries the addressed messages.
 #[derive(Debug, Default)]
 pub(crate) struct InboundStream {
     pub(crate) message: Option<InboundMessage>,
-    /// The messages below this number are settled, and when the sender was last told so.
+    /// The number to acknowledge: the link's messages below it have been delivered or given up.
     pub(crate) next: MessageNumber,
     pub(crate) acked_at: LocalTime,
 }
 
-/// One encrypted link.
+/// Messaging's state for one encrypted link, to a neighbour or to any other member.
 #[derive(Debug)]
 pub(crate) struct PeerState {
     pub(crate) link: OpenLink,
-    /// The certificate that the other end has presented, and the same once it is verified.
+    /// The certificate that the peer has presented. It is kept even if it cannot be verified,
+    /// because this node may learn the issuer's key later.
     presented: Option<MemberCertificate>,
+    /// The peer's certificate, once it has been verified.
     pub(crate) certificate: Option<Arc<MemberCertificate>>,
-    /// The certificate that this end has presented.
+    /// The certificate that this node has last sent to the peer.
     own: Option<Arc<MemberCertificate>>,
     pub(crate) reader: ProofReader,
     writer: ProofWriter,
-    /// The peer's clock, and when it wrote the entries being read. Older ones have none.
+    /// The estimate of the peer's clock. `None` until it sends one, which older releases never do.
     pub(crate) clock: Option<LinkClock>,
+    /// When the peer wrote the entries that are now being read. Their ages count from this time.
     pub(crate) written_at: Option<LocalTime>,
-    /// The last time that the entry stream has been given.
+    /// The time in the last clock frame that this node wrote to the entry stream. Entries written
+    /// in the same millisecond share that frame.
     told_at: Option<LocalTime>,
-    /// Encoded frames for the entry stream, which precede all later ones.
+    /// Encoded early entries that wait for room on the entry stream. They are sent before any other
+    /// entry, because `writer` assumes that the peer gets their signatures first.
     early: Vec<u8>,
     pub(crate) inbound: InboundStream,
-    /// Set while an acknowledgement is due: how many more messages are lost.
+    /// `Some` while an acknowledgement of addressed messages is pending. It holds the number of
+    /// messages that were lost since the previous acknowledgement.
     ack: Option<u64>,
     send_budget: RateBudget<SHORTCUT_BYTES>,
     read_budget: RateBudget<READ_FRAMES>,
-    /// When the link first and last had each log's certificate in a datagram.
+    /// For each sender's log, when its certificate was first and last attached to an unreliable
+    /// broadcast on this link.
     introduced: BTreeMap<MessageLogId, (LocalTime, LocalTime)>,
 }
 
@@ -130,13 +149,15 @@ impl PeerState {
         self.certificate.as_ref().map(|certificate| certificate.member)
     }
 
-    /// QUIC has proved the link's key, so a certificate for that key names the member.
+    /// Establishes which member the peer is. The QUIC handshake has proved that the peer owns the
+    /// link's key, so a valid certificate for that same key identifies it.
     fn identify(&mut self, keyring: &mut Keyring) {
         let presented = self.presented.clone().filter(|it| it.keys.signing == self.link.key);
         self.certificate = presented.and_then(|certificate| keyring.accept(certificate));
     }
 
-    /// Any member can open a further link, so the work that it causes is bounded.
+    /// Returns whether another frame may be read from the link. Any member can open a member link,
+    /// so those are rate-limited to bound the CPU time spent on verification. Neighbours are not.
     pub(crate) fn may_be_read(&mut self, now: LocalTime) -> bool {
         matches!(self.link.id, LinkId::Neighbour(_)) || self.read_budget.has_room(now)
     }
@@ -145,7 +166,8 @@ impl PeerState {
         self.read_budget.spend(matches!(self.link.id, LinkId::Member(_)).into());
     }
 
-    /// Returns whether the link takes one more message ahead of the chain.
+    /// Returns whether another message may be sent on this link ahead of the chain. The link must
+    /// not be relayed, and must be within its buffer and rate limits.
     fn takes_early(&mut self, now: LocalTime) -> bool {
         self.link.path == LinkPath::Direct
             && self.early.len() < 2 * SHORTCUT_BYTES as usize
@@ -156,8 +178,9 @@ impl PeerState {
         self.send_budget.spend(bytes);
     }
 
-    /// Returns whether a log's next datagram carries its certificate: all do at first, because any
-    /// may be lost, and then one a second.
+    /// Returns whether a sender's next unreliable broadcast on this link must carry its
+    /// certificate, and records it if so. All broadcasts of the first second do, because any of
+    /// them may be lost. After that, one broadcast a second does.
     pub(crate) fn take_certificate_turn(&mut self, log: MessageLogId, now: LocalTime) -> bool {
         if self.introduced.len() >= INTRODUCED_MAX {
             self.introduced.clear();
@@ -175,7 +198,8 @@ impl PeerState {
         self.inbound.acked_at = now;
     }
 
-    /// Sends the frames that are for this link alone.
+    /// Sends the frames that are pending in this link's own state: this node's clock and
+    /// certificate, the acknowledgement of addressed messages, and early entries.
     pub(crate) fn send_own_frames(
         &mut self,
         channel: &mut dyn FrameChannel,
@@ -201,7 +225,8 @@ impl PeerState {
         }
     }
 
-    /// Appends the next frames of the entry stream, and returns whether there were any.
+    /// Appends the buffered early entries to `out`, or else the entry that `next` returns, preceded
+    /// by any signature and clock frame that it needs. Returns whether anything was appended.
     pub(crate) fn write_entry(
         &mut self,
         out: &mut Vec<u8>,
@@ -252,11 +277,13 @@ pub(crate) struct PeerStates {
 }
 
 impl PeerStates {
-    /// Follows the links, and returns whether any has changed.
+    /// Creates and drops state to match the links that are open, and returns whether any changed.
     pub(crate) fn update(&mut self, open: Vec<OpenLink>, logs: &mut ChainLogs) -> bool {
         if self.links.values().map(|peer| &peer.link).eq(&open) {
             return false;
         }
+        // The linked members were present until now. If one is leaving, the application cannot know
+        // that yet, so messages to it in the next moments fail as expected errors.
         self.iter()
             .flat_map(|peer| &peer.certificate)
             .for_each(|it| logs.note_member(it, ALONE_LINGER));
@@ -277,7 +304,8 @@ impl PeerStates {
         keyring: &mut Keyring,
     ) {
         let Some(peer) = self.links.get_mut(&id) else { return };
-        // Each costs a verification, and an honest peer repeats it only with a new id.
+        // Repeated certificates are rate-limited, because each costs a signature verification. An
+        // honest peer sends another certificate only when it has been given a new id.
         if peer.presented.is_none() || peer.read_budget.spent < 2000 * READ_FRAMES {
             peer.read_budget.spend(READ_FRAMES as usize / 8);
             peer.presented = Some(certificate);
@@ -286,7 +314,8 @@ impl PeerStates {
         }
     }
 
-    /// Verifies the certificates again, because the issuer may be new.
+    /// Verifies all peers' certificates again, because this node may just have learnt the key of
+    /// the service that issued them.
     pub(crate) fn identify_all(&mut self, keyring: &mut Keyring) {
         self.links.values_mut().for_each(|peer| peer.identify(keyring));
         self.has_new_paths = true;
@@ -308,7 +337,8 @@ impl PeerStates {
         self.links.get_mut(&id)
     }
 
-    /// Returns the links on which a member has proved who it is, the best first.
+    /// Returns the links that can carry addressed messages to a member whose identity is verified.
+    /// Direct links come before relayed links.
     pub(crate) fn links_to(&self, member: MemberId) -> impl Iterator<Item = OpenLink> {
         let ids = [Part::Tail.into(), Part::Head.into(), LinkId::Member(member)];
         let mut links = ids.map(|id| {
@@ -319,8 +349,9 @@ impl PeerStates {
         links.into_iter().flatten()
     }
 
-    /// Returns the links that are to carry a message ahead of the chain, and adds their members to
-    /// `served`. Neighbours count as served if the chain is about to bring them the message.
+    /// Chooses the links on which to send a message ahead of the chain. `served` lists the members
+    /// that have been sent it; they are skipped, and the chosen members are added. If
+    /// `is_on_chain`, the neighbours are added without being chosen, because the chain serves them.
     pub(crate) fn choose_shortcuts(
         &mut self,
         served: &mut Vec<MemberId>,

@@ -13,10 +13,11 @@ use crate::{
     },
 };
 
-/// Both ends of a link forget all logs when one more than this is introduced.
+/// The most logs for which a link keeps signature state. When one more is introduced, both ends
+/// clear their tables, so they stay in agreement without an extra frame.
 const LOGS_MAX: usize = 1024;
 
-/// A valid signature, and its signer.
+/// A valid signature over a batch of chunks, with the certificate of its signer.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct BatchProof {
     pub(crate) signer: Arc<MemberCertificate>,
@@ -24,7 +25,7 @@ pub(crate) struct BatchProof {
 }
 
 impl Keyring {
-    /// Signs chunks of the own log, if this node has a certificate.
+    /// Signs the digests of a range of this node's log. Returns `None` without a certificate.
     pub(crate) fn sign_batch(
         &self,
         span: Range<LogOffset>,
@@ -47,12 +48,14 @@ fn introduce<T>(logs: &mut BTreeMap<MessageLogId, T>, log: MessageLogId, state: 
     logs.insert(log, state);
 }
 
-/// The last proof of each log that a link has been sent.
+/// Remembers the signature that was last sent on a link for each log, so that the chunks of one
+/// batch need only one copy of it.
 #[derive(Debug, Default)]
 pub(crate) struct ProofWriter(BTreeMap<MessageLogId, Arc<BatchProof>>);
 
 impl ProofWriter {
-    /// Appends what the peer lacks to verify a chunk.
+    /// Appends the certificate and the signature that the peer needs to verify a chunk, unless it
+    /// has been sent them already.
     pub(crate) fn write(&mut self, proof: &Arc<BatchProof>, out: &mut Vec<u8>) {
         let sent = self.0.get(&proof.batch.log);
         if sent.is_some_and(|sent| Arc::ptr_eq(sent, proof)) {
@@ -66,21 +69,24 @@ impl ProofWriter {
     }
 }
 
-/// What a link has been told about a log.
+/// The certificate and the latest signature that a link's peer has sent for one log.
 #[derive(Debug, Default)]
 struct LogProofs {
-    /// `None` if this node does not know the issuer. The log then counts as unsigned.
+    /// The certificate of the log's sender. `None` if no issuer that this node knows has signed it,
+    /// in which case the log's entries count as unsigned.
     signer: Option<Arc<MemberCertificate>>,
-    /// The span of the last batch, and its proof unless the signature is wrong.
+    /// The range of the log that the latest batch covers, and its proof. The proof is `None` if the
+    /// signature was wrong, and chunks in that range are then dropped.
     batch: Option<(Range<LogOffset>, Option<Arc<BatchProof>>)>,
 }
 
-/// An entry that is either unsigned or authentic.
+/// An entry that has passed verification: it either matches its signature or has none.
 #[derive(Debug)]
 pub(crate) struct CheckedFrame {
     pub(crate) frame: EntryFrame,
     pub(crate) proof: Option<Arc<BatchProof>>,
-    /// Set if it has taken a shortcut: the members that have been sent it too.
+    /// `Some` if the entry was sent ahead of the chain. It lists the members that have been sent
+    /// the entry too, so that this node need not forward it to them.
     pub(crate) served: Option<Vec<MemberId>>,
 }
 
@@ -89,7 +95,8 @@ pub(crate) struct CheckedFrame {
 pub(crate) struct ProofReader(BTreeMap<MessageLogId, LogProofs>);
 
 impl ProofReader {
-    /// Takes a frame, and returns it if it is an entry that its signature does not contradict.
+    /// Takes a frame of the entry stream. Certificates and signatures are stored for the entries
+    /// that follow. An entry is returned, unless it contradicts its signature.
     pub(crate) fn read(
         &mut self,
         frame: EntryStreamFrame,

@@ -1,4 +1,5 @@
-//! Signs and seals unreliable messages, and lets each pass only once.
+//! Signs, seals and verifies unreliable messages. Each has a sequence number, and a sliding window
+//! for each sender rejects duplicates and replays.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,13 +23,14 @@ use crate::{
 
 const SENDERS_MAX: usize = 1024;
 
-/// A message that this many later ones have overtaken counts as a replay.
+/// The size of the replay window. A message is dropped as a possible replay if this many messages
+/// with higher numbers have arrived from its sender before it.
 const WINDOW_MESSAGES: usize = 512;
 
 #[derive(Debug)]
 struct DatagramSender {
     certificate: Arc<MemberCertificate>,
-    /// The highest numbers that have passed.
+    /// The replay window: the highest sequence numbers that were accepted from this sender.
     passed: BTreeSet<u64>,
     signed_at: u64,
     active_at: LocalTime,
@@ -41,18 +43,18 @@ impl DatagramSender {
     }
 }
 
-/// The replay windows of all senders, and this node's own count.
+/// The replay window of each sender, and the sequence number of this node's own last datagram.
 #[derive(Debug, Default)]
 pub(super) struct DatagramSenders {
     senders: BTreeMap<MessageLogId, DatagramSender>,
     sent: u64,
 }
 
-/// What the check of an unreliable broadcast has found.
+/// The result of verifying an unreliable broadcast.
 #[derive(Debug)]
 pub(crate) enum DatagramVerdict {
     Verified(Arc<MemberCertificate>),
-    /// One with its number has passed before.
+    /// The sequence number has been accepted before, or is too old for the replay window.
     Repeated(Arc<MemberCertificate>),
     /// The sender's certificate is not known, or the message is older than this node.
     Unverified,
@@ -81,7 +83,9 @@ impl Keyring {
         Some(datagram)
     }
 
-    /// `peer` is the other end of its link, which needs no signature.
+    /// Verifies an unreliable broadcast, and records its sequence number. `peer` is the certificate
+    /// of the link's other end. If that peer is the sender, the signature is not checked, because
+    /// the link has already authenticated it.
     pub(crate) fn check_datagram(
         &mut self,
         from: MemberId,
@@ -123,7 +127,7 @@ impl Keyring {
         self.seal(to, SealPurpose::Unreliable, order, bytes, now)
     }
 
-    /// Opens an envelope, unless it has passed before.
+    /// Decrypts a sealed unreliable message. Returns `None` if it is invalid or a replay.
     pub(crate) fn open_datagram(
         &mut self,
         envelope: Vec<u8>,
@@ -139,6 +143,8 @@ impl Keyring {
         Some(opened)
     }
 
+    /// Records a sequence number in its sender's replay window. If there are too many senders, the
+    /// window of the sender that has been idle longest is discarded.
     fn pass(
         &mut self,
         certificate: &Arc<MemberCertificate>,

@@ -1,9 +1,16 @@
-//! Whom a node believes: the service's certificates, and the signatures and seals that rest on
-//! them. `proto-docs/protocol/delivery.md` has the protocol.
+//! Authentication and encryption of messages. The service issues each process a certificate that
+//! binds its key to its member id, and all signatures and envelopes are checked against those
+//! certificates. `proto-docs/protocol/delivery.md` has the formats.
 //!
-//! - `batch`: the signatures of a log's entries, as they pass over a link.
-//! - `seal`: envelopes that only their addressee can open.
-//! - `datagram`: the signatures of unreliable broadcasts, and the replay window.
+//! - [`batch`]: signatures of log entries.
+//! - [`seal`]: envelopes that only their recipient can open.
+//! - [`datagram`]: signatures of unreliable broadcasts, and protection against their replay.
+//!
+//! # Invariants
+//!
+//! A certificate is accepted only if a service that this node has joined issued it for this chain.
+//! A wrong signature gets a message dropped. A missing signature only leaves it unverified, because
+//! older nodes strip signatures when they forward.
 
 mod batch;
 mod datagram;
@@ -38,34 +45,41 @@ use crate::{
     },
 };
 
-/// A service that starts over has a new key, and members rejoin it one by one.
+/// How many of the service's signing keys are trusted. The previous key stays valid because a
+/// service that starts from empty data has a new key, and members rejoin it one by one.
 const ISSUERS_MAX: usize = 2;
 
-/// Released log filters name this path.
+/// The tracing target. It is this module's path in an earlier release, so that users' log filters
+/// still match.
 const LOG_TARGET: &str = "emnetchain::client::core::trust";
 
 const MEMBERS_MAX: usize = 4096;
 
-/// The number of valid signatures that are remembered at least, because several links bring each.
+/// At least this many recently verified signatures are cached. The same signature arrives on
+/// several links, and need be verified only once.
 const REMEMBERED_MIN: usize = 1024;
 
-/// A node's keys and the certificates of others.
+/// This node's keys and certificate, and the certificates of the other members.
 pub(crate) struct Keyring {
     keys: Arc<NodeKeys>,
     chain: String,
     issuers: Vec<IssuerKey>,
     own: Option<Arc<MemberCertificate>>,
     members: BTreeMap<MemberId, Arc<MemberCertificate>>,
-    /// The members that the host or an operator has removed. Their certificates stay valid.
+    /// The members that the host or an operator has removed. They must be listed in order to drop
+    /// their messages, because their certificates are still valid.
     removed: BTreeSet<MemberId>,
-    /// The digests of valid signatures: the latest, and those before.
+    /// The cache of verified signatures, as two generations of digests. When the first set is full,
+    /// it replaces the second.
     remembered: [BTreeSet<[u8; 32]>; 2],
     clock: ServiceClock,
-    /// What was signed before this may have been delivered, and forgotten since.
+    /// Messages with a signed timestamp below this are treated as possible replays, because the
+    /// node has discarded the state by which it would recognise some of them as duplicates.
     forgotten_until: u64,
     seals: SealKeys,
     datagrams: DatagramSenders,
-    /// Whether all that is unverified or unsealed is refused.
+    /// Strict mode: the node delivers no message whose sender is unverified, and lets no addressed
+    /// message cross other members unencrypted.
     pub(super) is_strict: bool,
     rejected: u64,
     rng: RandomSource,
@@ -91,7 +105,7 @@ impl Keyring {
         }
     }
 
-    /// Takes this node's certificate, which was issued between two local times.
+    /// Takes this node's certificate, which the service issued between `requested_at` and `now`.
     pub(super) fn certify(
         &mut self,
         certified: Certified,
@@ -115,7 +129,8 @@ impl Keyring {
         self.is_strict |= is_strict;
     }
 
-    /// Drops this node's certificate, because a service without any has given it another id.
+    /// Drops all certificates. It is called when a service that issues none has given this node a
+    /// different id, so that the ids in the old certificates no longer apply.
     pub(super) fn decertify(&mut self) {
         self.own = None;
         self.members.clear();
@@ -150,7 +165,8 @@ impl Keyring {
         self.members.remove(&member);
     }
 
-    /// Returns a certificate if the service has issued it, and keeps it unless it has a later one.
+    /// Verifies that the service has issued a certificate, and returns it if so. It becomes the
+    /// member's current certificate, unless a more recent certificate is known.
     pub(super) fn accept(
         &mut self,
         certificate: MemberCertificate,
@@ -178,7 +194,7 @@ impl Keyring {
         Some(certificate)
     }
 
-    /// Returns whether a certificate's member has signed a message, and counts it if not.
+    /// Returns whether `signer` has signed a message. A wrong signature is counted as rejected.
     fn verify(
         &mut self,
         signer: &MemberCertificate,
@@ -222,19 +238,23 @@ impl Keyring {
         self.rejected
     }
 
-    /// Returns whether something with this signed time can be new to this process. Otherwise it is
-    /// a replay, for all that the node can tell.
+    /// Returns whether a signed timestamp is recent enough to rule out an undetected replay. It is
+    /// not if it predates this process, or the deduplication state that the node still has.
     pub(super) fn is_fresh(&self, time: u64) -> bool {
         time >= self.forgotten_until && self.clock.date_before_start(time).is_none()
     }
 
-    /// Returns the date that a signed time proves, if that is shortly before this node's start. No
-    /// delay explains an earlier one: it is a replay or a wrong clock, and must not pass silently.
+    /// Returns the local date of a signed timestamp, if it is up to 30 s before this process
+    /// started. A message with such a date is skipped silently. An even older timestamp gives
+    /// `None`: it means a replay or a wrong clock, so the message is treated as unverified instead
+    /// of vanishing.
     pub(super) fn proven_date(&self, time: u64) -> Option<LocalTime> {
         self.clock.date_before_start(time).filter(|date| *date + ABSENCE_MAX >= LocalTime::START)
     }
 
-    /// Notes that the node no longer knows what it has had of a sender that last signed at `time`.
+    /// Records that the node has discarded its deduplication state for a sender whose last signed
+    /// timestamp was `time`. Messages signed up to then no longer count as verified. The time is
+    /// capped at the present, so that a false timestamp cannot disqualify future messages.
     pub(super) fn forget_until(&mut self, time: u64, now: LocalTime) {
         self.forgotten_until = self.forgotten_until.max(time.min(self.clock.latest(now)) + 1);
     }

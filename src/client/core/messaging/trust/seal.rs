@@ -1,5 +1,7 @@
-//! Seals messages to their addressee. HPKE's authenticated mode gives each pair of processes a key,
-//! which is exported because HPKE's own contexts allow neither loss nor reordering.
+//! Encrypts addressed messages, so that the members that forward them can neither read nor forge
+//! them. HPKE's authenticated mode derives a key for each sender and recipient. That key is
+//! exported and used with an explicit counter as the nonce, because HPKE's own encryption contexts
+//! allow neither loss nor reordering. A counter is never used twice with the same key.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -27,12 +29,14 @@ use crate::{
     },
 };
 
-/// Beyond this many pairs, the keys are made anew.
+/// The most keys that are cached for each direction. A full cache is cleared, and keys are derived
+/// again when they are needed.
 const PAIRS_MAX: usize = 1024;
 
 const EXPORT_CONTEXT: &[u8] = b"key";
 
-/// Keeps an envelope from being replayed as the other kind of message.
+/// Whether an envelope holds a reliable or an unreliable message. The value is authenticated, so
+/// that a forwarder cannot replay one kind as the other.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SealPurpose {
     Reliable = 1,
@@ -41,7 +45,7 @@ pub(crate) enum SealPurpose {
 
 #[derive(Debug)]
 struct SendingKey {
-    addressee: MemberKey,
+    recipient: MemberKey,
     encapsulated: [u8; 32],
     key: LessSafeKey,
     counter: u64,
@@ -54,7 +58,7 @@ struct ReceivingKey {
     key: LessSafeKey,
 }
 
-/// The keys that this node shares with others.
+/// The cached symmetric keys for the envelopes that this node sends and receives.
 #[derive(Debug, Default)]
 pub(super) struct SealKeys {
     sending: BTreeMap<MemberId, SendingKey>,
@@ -70,7 +74,8 @@ pub(crate) struct OpenedEnvelope {
 }
 
 impl Keyring {
-    /// Returns the envelope of a message, unless one of the two has no usable key.
+    /// Encrypts a message for a member. Returns `None` if this node or that member has no usable
+    /// certificate.
     pub(crate) fn seal(
         &mut self,
         to: MemberId,
@@ -79,10 +84,10 @@ impl Keyring {
         message: &[u8],
         now: LocalTime,
     ) -> Option<Vec<u8>> {
-        let addressee = self.members.get(&to)?.keys.signing;
+        let recipient = self.members.get(&to)?.keys.signing;
         let time = self.clock.latest(now);
-        if self.seals.sending.get(&to).is_none_or(|known| known.addressee != addressee) {
-            let key = self.encapsulate(to, addressee)?;
+        if self.seals.sending.get(&to).is_none_or(|known| known.recipient != recipient) {
+            let key = self.encapsulate(to, recipient)?;
             if self.seals.sending.len() >= PAIRS_MAX {
                 self.seals.sending.clear();
             }
@@ -102,7 +107,8 @@ impl Keyring {
         Some(out)
     }
 
-    /// Opens an envelope. One that names a sender and does not open is counted.
+    /// Decrypts an envelope. If its header is well-formed but it cannot be authenticated, it is
+    /// counted as rejected.
     pub(crate) fn open(
         &mut self,
         purpose: SealPurpose,
@@ -137,13 +143,13 @@ impl Keyring {
         Some(OpenedEnvelope { sender, header, bytes })
     }
 
-    fn encapsulate(&self, to: MemberId, addressee: MemberKey) -> Option<SendingKey> {
+    fn encapsulate(&self, to: MemberId, recipient: MemberKey) -> Option<SendingKey> {
         let info = self.pair_info(self.own.as_ref()?, to);
         let mode = OpModeS::Auth((self.private_key()?, sealing_key(self.own_key())?));
         let (encapsulated, context) =
             setup_sender_with_rng::<ExportOnlyAead, HkdfSha256, SealingKem>(
                 &mode,
-                &sealing_key(addressee)?,
+                &sealing_key(recipient)?,
                 &info,
                 &mut CoreRandom(&self.rng),
             )
@@ -151,7 +157,7 @@ impl Keyring {
         let mut secret = [0; 32];
         context.export(EXPORT_CONTEXT, &mut secret).ok()?;
         let encapsulated = encapsulated.to_bytes().into();
-        Some(SendingKey { addressee, encapsulated, key: cipher(secret), counter: 0 })
+        Some(SendingKey { recipient, encapsulated, key: cipher(secret), counter: 0 })
     }
 
     fn decapsulate(
@@ -172,13 +178,15 @@ impl Keyring {
         Some(ReceivingKey { sender, encapsulated, key: cipher(secret) })
     }
 
-    /// Returns the scalar of the Ed25519 key (RFC 8032, 5.1.5), which X25519 clamps alike.
+    /// Derives this node's X25519 private key from its Ed25519 seed (RFC 8032, 5.1.5). Both
+    /// algorithms clamp the scalar in the same way, so it matches the result of [`sealing_key`].
     fn private_key(&self) -> Option<<SealingKem as Kem>::PrivateKey> {
         let hash = digest(&SHA512, &self.keys.seed);
         <SealingKem as Kem>::PrivateKey::from_bytes(&hash.as_ref()[..32]).ok()
     }
 
-    /// Binds a key to its chain, its sender's process and its addressee.
+    /// Returns HPKE's `info` string, which makes the derived key valid only for this chain, this
+    /// sending process and this recipient.
     fn pair_info(&self, sender: &MemberCertificate, to: MemberId) -> Vec<u8> {
         let mut info = signing_context("seal", &self.chain);
         info.extend([sender.member.0, sender.log.0, to.0].map(u64::to_be_bytes).as_flattened());
@@ -186,14 +194,16 @@ impl Keyring {
     }
 }
 
-/// Returns a member's key in its X25519 form, as libsodium and age do. With a separate key, a false
-/// service could certify its own beside the one that a program knows.
+/// Converts a member's Ed25519 public key to X25519, as libsodium and age do. There is deliberately
+/// no separate encryption key: a malicious service could certify its own encryption key beside the
+/// signing key that a program trusts, and then read and forge sealed messages.
 fn sealing_key(key: MemberKey) -> Option<<SealingKem as Kem>::PublicKey> {
     let point = CompressedEdwardsY(key.0).decompress()?.to_montgomery();
     <SealingKem as Kem>::PublicKey::from_bytes(point.as_bytes()).ok()
 }
 
-/// ring's cipher is fast in an unoptimised build too, where HPKE's would stall the node.
+/// Builds the cipher with `ring`, which is fast even in a debug build. The `hpke` crate's cipher is
+/// so slow without optimisation that it would stall the node.
 fn cipher(secret: [u8; 32]) -> LessSafeKey {
     LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, &secret).expect("the key has 32 bytes"))
 }

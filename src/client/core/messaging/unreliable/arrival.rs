@@ -19,25 +19,29 @@ use crate::{
     },
 };
 
-/// The halves of a message are sent together, so few wait at a time.
+/// The most half messages that may wait for their other half. A small limit is enough, because both
+/// halves are sent together.
 const HALVES_MAX: usize = 64;
 
-/// The broadcasts whose copy on another path is still expected.
+/// The most broadcasts that are remembered in order to recognise their copy from another path.
 const SINGLES_MAX: usize = 256;
 
-/// A half's link, its sender, its message, and whether it is the first.
+/// Identifies half of a message: the link, the sender, the message's id, and whether it is the
+/// first half.
 type HalfId = (LinkId, MemberId, u32, bool);
 
-/// What the receiving of unreliable messages keeps.
+/// The buffers for reassembling and deduplicating the unreliable messages that arrive.
 #[derive(Debug, Default)]
 pub(super) struct DatagramInbox {
     halves: VecDeque<(HalfId, Vec<u8>)>,
-    /// The sender and checksum of each, and whether it took a shortcut.
+    /// The broadcasts of which only one copy has arrived: the sender, a checksum of the payload,
+    /// and whether that copy came by a shortcut.
     singles: VecDeque<(MemberId, u32, bool)>,
 }
 
 impl DatagramInbox {
-    /// Returns the message that a piece completes.
+    /// Returns the whole message if the datagram contains it, or contains its missing half.
+    /// Otherwise the half is stored, and the result is `None`.
     fn join<'a>(&mut self, id: LinkId, datagram: RoutedDatagram<'a>) -> Option<Cow<'a, [u8]>> {
         let piece = DatagramPiece::parse(datagram.bytes)?;
         let Some(is_first) = piece.is_first else { return Some(piece.bytes.into()) };
@@ -53,8 +57,9 @@ impl DatagramInbox {
         Some(if is_first { [piece.bytes, &other] } else { [&other, piece.bytes] }.concat().into())
     }
 
-    /// Returns whether a broadcast is the second of two copies. An older node strips the number
-    /// from the chain's copy, so only the payload shows that a shortcut has brought it too.
+    /// Returns whether a broadcast has already arrived by the other path, chain or shortcut, and
+    /// remembers it if not. The payloads are compared, because the chain's copy loses its signature
+    /// and sequence number when it passes an older node.
     fn is_second_copy(&mut self, from: MemberId, bytes: &[u8], is_early: bool) -> bool {
         let [a, b, c, d, ..] = *blake3::hash(bytes).as_bytes();
         let checksum = u32::from_be_bytes([a, b, c, d]);
@@ -71,7 +76,8 @@ impl DatagramInbox {
 }
 
 impl<L: LinkChannels> UnreliableTurn<'_, L> {
-    /// Takes and forwards what has arrived on a link. Returns what is for this node alone.
+    /// Handles and forwards the datagrams that have arrived on a link. Returns the payloads that
+    /// have no routing header, which a neighbour has sent to this node alone.
     pub(in super::super) fn receive(&mut self, id: LinkId) -> Vec<Vec<u8>> {
         let mut bare = Vec::new();
         while let Some(datagram) = self.links.poll_datagram(id) {
@@ -96,10 +102,13 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         let part = self.transport.logs.side_of_link(id, from);
         let is_on_chain = id == part.into();
         let peer = self.transport.peers.get(id).and_then(|peer| peer.certificate.as_ref());
-        // The link vouches for a message that comes straight from its sender.
+        // A message that comes straight from its sender needs no signature to count as verified,
+        // because the link has authenticated the peer.
         let key = peer.filter(|peer| peer.member == from).map(|peer| peer.keys.signing);
         match kind {
             MessageKind::Signed => return self.handle_signed(id, part, datagram),
+            // Apart from signed broadcasts, a member link may carry only the peer's own messages to
+            // this node.
             _ if !is_on_chain && (key.is_none() || to != own || kind != MessageKind::Plain) => {
                 return;
             }
@@ -130,7 +139,9 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         }
     }
 
-    /// The chain's copy always travels on, so that shortcuts only add to what arrives.
+    /// Verifies, delivers and forwards a signed broadcast. The copy that comes along the chain is
+    /// forwarded even if a shortcut has delivered the message already, because the nodes beyond may
+    /// have no shortcut.
     fn handle_signed(&mut self, id: LinkId, part: Part, datagram: RoutedDatagram<'_>) {
         let from = datagram.from;
         let now = self.transport.now();

@@ -1,6 +1,11 @@
-//! Sends unreliable messages. An addressed one takes its member's link, or else the chain. There
-//! each node passes it on until it reaches its addressee or an end, so only the sender has to
-//! choose a side.
+//! Sends unreliable messages, which are neither acknowledged, retransmitted nor ordered.
+//!
+//! A broadcast is signed, and travels both along the chain and over the shortcuts. An addressed
+//! message uses a link to its recipient, or else travels sealed along the chain. There each node
+//! forwards it until it reaches the recipient or an end, so only the sender has to choose a side.
+//!
+//! Every buffer here has a fixed limit and drops data when it is full, so unreliable messages never
+//! block the application.
 
 mod arrival;
 
@@ -30,16 +35,17 @@ use crate::{
 
 const ROUTES_MAX: usize = 1024;
 
-/// The messages that may wait for their addressee's key.
+/// The most unreliable messages that may wait for their recipients' keys. Any more are dropped.
 const HELD_MAX: usize = 256;
 
-/// What unreliable messages need kept.
+/// The state of unreliable messaging that lasts from one turn to the next.
 #[derive(Debug, Default)]
 pub(super) struct UnreliableState {
-    /// The side on which each member was last heard.
+    /// The side from which each member's last datagram came, and until when to rely on that.
     sides: BTreeMap<MemberId, (Part, Instant)>,
     held: VecDeque<(MemberId, Vec<u8>, Instant)>,
-    /// The number of messages that were cut into pieces, which wraps.
+    /// A wrapping counter that gives each signed or sealed message an id, by which the receiver
+    /// matches its halves if it needs two datagrams.
     cut: u32,
     inbox: DatagramInbox,
 }
@@ -62,13 +68,13 @@ impl UnreliableState {
     }
 }
 
-/// One turn's work on unreliable messages.
+/// Borrows all that is needed to send and receive unreliable messages, for one operation.
 pub(super) struct UnreliableTurn<'a, L> {
     pub(super) state: &'a mut UnreliableState,
     pub(super) transport: &'a mut MessageTransport,
     pub(super) links: &'a mut L,
     pub(super) now: Instant,
-    /// The messages for the application.
+    /// The messages for this node that the operation has yielded. The caller delivers them.
     pub(super) arrived: Vec<NodeEvent>,
 }
 
@@ -89,7 +95,8 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         }
     }
 
-    /// Sends the messages whose addressee's key has become known.
+    /// Retries the messages that wait for their recipient's key, and drops any that have waited
+    /// longer than [`ANSWER_WAIT`].
     pub(super) fn send_held(&mut self) {
         for (to, bytes, since) in std::mem::take(&mut self.state.held) {
             if self.now < since + ANSWER_WAIT {
@@ -128,6 +135,8 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         self.links.want(to);
     }
 
+    /// Sends this node's addressed message along the chain: towards the recipient if its side is
+    /// known, and otherwise to both sides.
     fn route_own(&mut self, to: MemberId, datagram: RoutedDatagram<'_>) {
         let toward = self.transport.logs.side_of_neighbour(to).or(self.state.side_of(to, self.now));
         for part in Part::BOTH.into_iter().filter(|part| toward.is_none_or(|it| it == *part)) {
@@ -188,7 +197,7 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         }
     }
 
-    /// Returns the length of what it has sent.
+    /// Sends a signed broadcast on one link, and returns its encoded length in bytes.
     fn send_signed(
         &mut self,
         id: LinkId,
@@ -214,7 +223,8 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         let SideMode::Bridged(neighbour) = logs.mode(part) else {
             return self.send_datagram(part.into(), datagram);
         };
-        // An older client takes it for a message from its neighbour, and passes it on to nobody.
+        // A legacy client attributes every unreliable message to its neighbour, and forwards none.
+        // So it is sent only this node's own unsealed messages that are meant for it.
         let is_own = Some(datagram.from) == logs.id() && datagram.kind == MessageKind::Plain;
         if is_own && (datagram.to.is_none() || datagram.to == neighbour) {
             self.links.send_unreliable(part.into(), datagram.bytes);

@@ -1,4 +1,9 @@
-//! What became of this node's own messages.
+//! Works out which of this node's messages have failed, and why, for the next flush to report.
+//!
+//! A definite loss is counted at once. Two other cases stay open, because the message may still
+//! arrive: a message *in doubt*, whose acknowledgement timed out, and an *unmet* message, which is
+//! addressed and became stable without a receipt. A flush reports an open case only if no
+//! confirmation has come by then, so a short absence of a member causes no false alarm.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -16,26 +21,30 @@ use crate::{
     wire::multicast::{LogOffset, add_run},
 };
 
-/// Beyond these, messages are only counted: no late receipt clears them, or no addressee is named.
+/// The most unmet messages that are tracked. Beyond it the oldest is counted as not confirmed, and
+/// a late receipt can no longer clear it.
 const UNMET_MAX: usize = 65_536;
+/// The most recipients that are named in a tally, or that have a query or an event pending.
 const RECIPIENTS_MAX: usize = 1024;
 
-/// Own messages that are not known to have reached all their addressees.
+/// Counts of this node's messages that are not known to have reached all their recipients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LossTally {
-    /// An addressee has missed them.
+    /// Messages that at least one recipient has definitely missed.
     pub(crate) lost: u64,
-    /// Their addressee is no longer in the chain, or never was.
+    /// Addressed messages whose recipient is no longer in the chain, or never was.
     pub(crate) not_received: u64,
-    /// They may still arrive.
+    /// Messages whose delivery was not confirmed in time, but that may still arrive.
     pub(crate) not_confirmed: u64,
-    /// There was no other node.
+    /// Messages that were dropped because the chain had no other member.
     pub(crate) alone: u64,
-    /// Some were handed to an older neighbour.
+    /// Whether any message was handed to a legacy node, which cannot confirm delivery end to end.
     pub(crate) is_unconfirmed: bool,
-    /// Of those not received, how many were for a member that had only just left.
+    /// How many of `not_received` were sent so close to their recipient's departure that the sender
+    /// could not have known of it.
     pub(crate) just_left: u64,
-    /// How many of the others that were not received or not confirmed were for each member.
+    /// For each recipient, how many of its messages were not received or not confirmed. Messages
+    /// that are counted in `just_left` are excluded.
     pub(crate) addressees: BTreeMap<MemberId, u64>,
 }
 
@@ -62,23 +71,29 @@ impl LossTally {
     }
 }
 
-/// The accounts of own messages.
+/// The failures of this node's messages that are counted, and the cases that are still open.
 #[derive(Debug, Default)]
 pub(super) struct Outcomes {
     tally: LossTally,
-    /// The last chunk of each message without a receipt, until a flush reports it.
+    /// The recipient and date of each stable addressed message that has no receipt, by the position
+    /// of its last chunk.
     unmet: BTreeMap<LogOffset, (MemberId, LocalTime)>,
-    /// The addressees to ask the service about, each with the first of its new messages.
+    /// The recipients to ask the service about, each with the position of the unmet message that
+    /// raised the question.
     questions: VecDeque<(MemberId, LogOffset)>,
-    /// Since when the service has owed an answer.
+    /// Since when the first of `questions` has been waiting for the service's answer.
     waiting_since: LocalTime,
     notices: VecDeque<NodeEvent>,
-    /// The numbers of the latest messages that are not the application's.
+    /// The numbers of recent log messages that the protocol made, such as barriers. They are left
+    /// out of all counts, because the application did not send them.
     auxiliary: BTreeSet<u64>,
-    /// Messages that were given up, and have been neither confirmed nor reported since.
+    /// The messages whose acknowledgement timed out, and that have been neither confirmed nor
+    /// reported by a flush since.
     doubted: Range<u64>,
-    /// The latest run that `tally` has as lost, and the ends of the log's loss report so far.
+    /// The latest run of message numbers that was counted as definitely lost.
     missed: Range<u64>,
+    /// The loss report has been processed up to this message number. The store repeats the whole
+    /// report on every change, and no message must be counted twice.
     counted_lost: u64,
     counted_unconfirmed: u64,
 }
@@ -104,12 +119,14 @@ impl Outcomes {
         numbers.end - numbers.start - self.auxiliary.range(numbers).count() as u64
     }
 
-    /// Adds the news in the own log's loss report to the tally.
+    /// Processes the part of the loss report for this node's log that has not been seen before.
+    /// Definite losses go into the tally, and messages in doubt are remembered.
     pub(super) fn count_losses(&mut self, log: &LossSnapshot) {
         let end = log.loss.lost.end.min(log.end + 1);
         let start = log.loss.lost.start.max(self.counted_lost).min(end);
         let doubt = log.doubt.clamp(start, end);
-        // A member that returns may doubt what all who were present have confirmed.
+        // Doubts about messages that were already stable are ignored. A member that returns from an
+        // absence may raise them, although all members that were present have acknowledged.
         let first = start.max(log.stable);
         if first < doubt {
             self.doubted = if self.has_doubt() { self.doubted.start } else { first }..doubt;
@@ -129,7 +146,7 @@ impl Outcomes {
         !self.doubted.is_empty()
     }
 
-    /// Counts a message that is dropped before it has left the node whole.
+    /// Counts a message that the sender has dropped before all its chunks were in the log.
     pub(super) fn count_dropped(&mut self, number: u64, was_alone: bool) {
         if self.counted_lost <= number {
             self.counted_lost = number + 1;
@@ -165,7 +182,8 @@ impl Outcomes {
         }
     }
 
-    /// A member has returned, and got a chunk from the history.
+    /// Clears an unmet message whose receipt has come late, as happens when its recipient returns
+    /// from an absence and gets the message from the history.
     pub(super) fn handle_receipt(&mut self, position: LogOffset) {
         self.unmet.remove(&position);
     }
@@ -174,7 +192,9 @@ impl Outcomes {
         self.questions.front().map(|(to, _)| *to)
     }
 
-    /// Takes the service's answer about an addressee: until when it was expected, if it has left.
+    /// Takes the service's answer about the recipient of unmet messages. `left` is `None` if the
+    /// recipient may still return, so that the messages stay open. Otherwise they have failed, and
+    /// `left` is the time until which this node had reason to think that it was a member.
     pub(super) fn handle_recipient(
         &mut self,
         to: MemberId,
@@ -191,7 +211,8 @@ impl Outcomes {
         let Some(expected_until) = left else { return };
         for (_, (_, date)) in self.unmet.extract_if(.., |_, it| it.0 == to) {
             self.tally.not_received += 1;
-            // The sender cannot have known of a departure so close to its message.
+            // When it sent this message, the node could not have known that the recipient was
+            // leaving. That is normal when members quit together, so it is counted separately.
             if date < expected_until {
                 self.tally.just_left += 1;
             } else {
@@ -204,19 +225,23 @@ impl Outcomes {
         self.questions.front().map(|_| self.waiting_since + ANSWER_WAIT)
     }
 
-    /// Settles the questions that get no answer. A service that answers none leaves only the chain
-    /// to go by, in which the addressee was not found.
+    /// Stops waiting for answers about recipients that are overdue. If the service does not support
+    /// presence queries, a recipient that a message did not find in the chain is taken to have
+    /// left.
     pub(super) fn expire_questions(&mut self, has_answers: bool, now: LocalTime) {
         if !has_answers || self.deadline().is_some_and(|at| at <= now) {
             while let Some(to) = self.unmet_recipient() {
-                // A message that was given up has not searched the whole chain.
+                // A message in doubt may not have crossed the whole chain, so its missing receipt
+                // does not show that the recipient has left.
                 let is_gone = !has_answers && !self.has_doubt();
                 self.handle_recipient(to, is_gone.then_some(LocalTime::MIN), now);
             }
         }
     }
 
-    /// Reports the open outcomes among the first `count` messages, unless an answer is awaited.
+    /// Completes a flush: counts the open cases among the first `count` messages as not confirmed.
+    /// Returns `false`, and counts nothing, while the service has yet to answer about the recipient
+    /// of one of those messages.
     pub(super) fn try_settle(&mut self, count: u64) -> bool {
         if self.questions.iter().any(|(_, first)| first.message() < count) {
             return false;
@@ -224,6 +249,7 @@ impl Outcomes {
         let doubted = self.doubted.start..self.doubted.end.min(count).max(self.doubted.start);
         let mut open = self.count(doubted.clone());
         while let Some(first) = self.unmet.first_entry().filter(|it| it.key().message() < count) {
+            // A message that is both unmet and in doubt is counted only once.
             open = open.saturating_sub(doubted.contains(&first.key().message()).into());
             self.tally.add_unmet(first.remove().0);
         }

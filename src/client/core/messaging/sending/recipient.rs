@@ -1,5 +1,8 @@
-//! The messages for one member. They take a link to it while there is one, and otherwise the log,
-//! which then decides their fate. So a link that fails costs time, and nothing else.
+//! The queue of addressed messages for one recipient, and the choice of their path.
+//!
+//! They use a link to the recipient while there is one. Otherwise they are sealed and appended to
+//! the log, which then decides their outcome. A message stays queued until the recipient
+//! acknowledges it, so a link that fails only delays it. Only one link carries a queue at a time.
 
 use std::collections::VecDeque;
 
@@ -25,46 +28,52 @@ use crate::{
     },
 };
 
-/// While a link is on its way, this much takes the chain. The rest waits for it.
+/// While a link to the recipient is being set up, this many bytes go along the chain at once.
+/// Further messages wait up to [`DETOUR_WAIT`] for the link, to spare other members the traffic.
 const IMPATIENT_BYTES: usize = 16 * 1024;
 
-/// Released log filters name this path.
+/// The tracing target. It is this module's path in an earlier release, so that users' log filters
+/// still match.
 const LOG_TARGET: &str = "emnetchain::client::core::delivery::addressee";
 
-/// An addressed message that is not settled, and not in the log.
+/// An addressed message that its recipient has not acknowledged, and that is not in the log.
 #[derive(Debug)]
 pub(super) struct AddressedMessage {
     pub(super) message: WaitingMessage,
     pub(super) number: MessageNumber,
-    /// The length of the log, and the size of all broadcasts, after the last one before it.
+    /// The length of this node's log up to the last broadcast that was sent before this message.
     pub(super) follows: LogLength,
+    /// The total cost of all broadcasts that were sent before this message.
     pub(super) broadcast_bytes: u64,
 }
 
 /// The state of sending to one member.
 #[derive(Debug, Default)]
-pub(super) struct AddresseeQueue {
+pub(super) struct RecipientQueue {
     pub(super) messages: VecDeque<AddressedMessage>,
     pub(super) bytes: usize,
-    /// The length of the log after the last message for this member.
+    /// The length of this node's log up to the last message for this recipient that went into the
+    /// log. The recipient must process that much before it delivers a later message from a link.
     pub(super) after: LogLength,
-    /// The last message that a barrier has named.
+    /// The number of the latest message to this recipient that a barrier has told it to wait for.
     pub(super) named: Option<MessageNumber>,
-    /// Whether the messages may have to travel unsealed.
+    /// Whether the messages may have to enter the log unsealed, because no key of the recipient is
+    /// known. Broadcasts wait while this is set.
     pub(super) may_go_plain: bool,
     pub(super) wake_at: Option<LocalTime>,
-    /// The link in use, which has had `sent` messages and `offset` bytes of the next.
+    /// The link that carries the messages. The first `sent` messages have been written to it, and
+    /// `offset` bytes of the next message.
     link: Option<OpenLink>,
     pub(super) sent: usize,
     offset: usize,
     progress_at: LocalTime,
-    /// The serial of a link that has stalled.
+    /// The serial number of a link that made no progress for too long, and is not used again.
     stalled: Option<u64>,
-    /// What has taken the chain since there last was a link.
+    /// The bytes sent to this recipient through the log since it last had a link.
     chain_bytes: usize,
 }
 
-impl AddresseeQueue {
+impl RecipientQueue {
     fn order_of(&self, queued: &AddressedMessage, logs: &ChainLogs) -> MessageOrder {
         let after = queued.follows.max(self.after);
         let after_age = logs.age_of(logs.sent_at(after));
@@ -76,7 +85,8 @@ impl AddresseeQueue {
     /// Appends the next frame for the link, and returns whether there was one.
     fn write_next(&mut self, logs: &ChainLogs, out: &mut Vec<u8>) -> bool {
         let Some(queued) = self.messages.get_mut(self.sent) else { return false };
-        // This process may get it, so no later one must.
+        // The recipient's current process may now get the message. So the message must keep its
+        // date if it later enters the log, or a restarted recipient would get it a second time.
         queued.message.is_for_newcomer = false;
         let queued = &self.messages[self.sent];
         let bytes = &queued.message.bytes;
@@ -105,7 +115,8 @@ impl OutgoingMessages {
         }
     }
 
-    /// Chooses the link for a member's messages, or moves them to the log as far as it has room.
+    /// Chooses a link for a recipient's messages. If there is none, it requests one, and moves the
+    /// messages to the log unless they should wait for the link or for the recipient's key.
     pub(super) fn route(
         &mut self,
         transport: &mut MessageTransport,
@@ -118,7 +129,7 @@ impl OutgoingMessages {
         let may_link = matches!(keying, Keying::Sealed | Keying::Unknown(_)) && !is_neighbour;
         let is_linking = may_link && links.want(member);
         let now = transport.now();
-        while let Some(queue) = self.addressees.get_mut(&member) {
+        while let Some(queue) = self.recipients.get_mut(&member) {
             queue.may_go_plain = matches!(keying, Keying::Plain | Keying::Unknown(_))
                 && !transport.keyring.is_strict;
             queue.wake_at = None;
@@ -138,7 +149,9 @@ impl OutgoingMessages {
         }
     }
 
-    /// Keeps a link for as long as it has messages in flight, because two would reorder them.
+    /// Returns the link to use for a recipient. The current link is kept while it has
+    /// unacknowledged messages, even if a better link appears, because two links could reorder
+    /// them.
     fn choose_link(
         &mut self,
         transport: &mut MessageTransport,
@@ -146,7 +159,7 @@ impl OutgoingMessages {
     ) -> Option<OpenLink> {
         let now = transport.now();
         let resumed_at = transport.logs.resumed_at();
-        let queue = self.addressees.get_mut(&member)?;
+        let queue = self.recipients.get_mut(&member)?;
         let current =
             queue.link.filter(|_| (queue.sent, queue.offset) != (0, 0)).map(|it| it.serial);
         if current.is_some() && queue.progress_at.max(resumed_at) + ABSENCE_MAX <= now {
@@ -156,7 +169,9 @@ impl OutgoingMessages {
         let usable =
             || transport.peers.links_to(member).filter(|it| Some(it.serial) != queue.stalled);
         let kept = usable().find(|link| Some(link.serial) == current);
-        // What may predate the process at the other end takes the log, where its date decides.
+        // A link is not used for a message that may be older than the process at its other end, as
+        // after a restart of the recipient. Such a message goes through the log, where the
+        // recipient sees its date and skips it if it is not owed.
         let oldest = queue.messages.front().map(|it| it.message.since);
         let started_by = |link: &OpenLink| Some(transport.peers.get(link.id)?.clock?.started_by);
         queue.link = kept.or_else(|| usable().find(|link| started_by(link) <= oldest));
@@ -177,7 +192,7 @@ impl OutgoingMessages {
         member: MemberId,
         keying: Keying,
     ) {
-        let queue = &self.addressees[&member];
+        let queue = &self.recipients[&member];
         let now = transport.now();
         let order = queue.order_of(&queue.messages[0], &transport.logs);
         let is_named = Some(order.number) <= queue.named;
@@ -186,7 +201,9 @@ impl OutgoingMessages {
         if message.to == transport.logs.id() {
             return transport.logs.send(message);
         }
-        // Without an envelope the addressee does not learn the number, which it may be waiting for.
+        // The recipient learns a message's number from its envelope. If the message is dropped or
+        // goes without one, a withdrawal must follow. Otherwise the recipient would hold back all
+        // later broadcasts behind the barrier that waits for this number.
         let is_withdrawn = match keying {
             Keying::Plain if transport.keyring.is_strict => {
                 tracing::warn!(
@@ -209,9 +226,13 @@ impl OutgoingMessages {
                     now,
                 );
                 let is_empty = sealed.is_none();
-                // An empty envelope finds out what has become of a member, and shows nothing.
+                // If the message cannot be sealed, as when the recipient has left, an empty
+                // envelope is sent instead. It reveals no content, and gets an outcome like any
+                // message.
                 let kind = MessageKind::Sealed;
                 let mut bytes = sealed.unwrap_or_default();
+                // Sealing can make the largest messages too long for the log. The start of such an
+                // envelope is then sent as a separate message.
                 if let Some(bytes) = split_envelope(&mut bytes) {
                     transport.logs.send(WaitingMessage {
                         kind,
@@ -230,11 +251,11 @@ impl OutgoingMessages {
             transport.logs.send(WaitingMessage { kind, bytes, ..notice });
         }
         let count = self.note_logged(transport, order.number);
-        self.addressees.entry(member).and_modify(|queue| queue.after = count);
+        self.recipients.entry(member).and_modify(|queue| queue.after = count);
     }
 
     fn take_oldest(&mut self, member: MemberId) -> Option<AddressedMessage> {
-        let queue = self.addressees.get_mut(&member)?;
+        let queue = self.recipients.get_mut(&member)?;
         let oldest = queue.messages.pop_front()?;
         queue.bytes -= oldest.message.cost();
         queue.sent = queue.sent.saturating_sub(1);
@@ -246,14 +267,14 @@ impl OutgoingMessages {
         Some(oldest)
     }
 
-    /// Hands each addressee's link as much as it takes.
+    /// Writes each recipient's queued messages to its link, as far as the link has room.
     pub(crate) fn send_addressed(
         &mut self,
         transport: &mut MessageTransport,
         links: &mut impl FrameLinks,
     ) {
         for member in &self.active {
-            if let Some(queue) = self.addressees.get_mut(member)
+            if let Some(queue) = self.recipients.get_mut(member)
                 && let Some(channel) = queue.link.and_then(|link| links.frames(link.id))
             {
                 channel.send(OutStream::Direct, &mut |out| queue.write_next(&transport.logs, out));
@@ -261,6 +282,8 @@ impl OutgoingMessages {
         }
     }
 
+    /// Removes the messages that a recipient has acknowledged, and counts those that it reports as
+    /// lost. An acknowledgement is ignored unless it comes on the link that the queue is using.
     pub(crate) fn handle_ack(
         &mut self,
         transport: &mut MessageTransport,
@@ -271,7 +294,7 @@ impl OutgoingMessages {
         let (Some(member), serial, now) = (peer.member(), peer.link.serial, transport.now()) else {
             return;
         };
-        let Some(queue) = self.addressees.get_mut(&member) else { return };
+        let Some(queue) = self.recipients.get_mut(&member) else { return };
         if queue.link.is_none_or(|link| link.serial != serial) {
             return;
         }
