@@ -61,9 +61,11 @@ pub(super) struct Audience {
     asked_at: Option<LocalTime>,
     /// When the query was sent that got the latest usable answer.
     answered_for: Option<LocalTime>,
-    /// Since when a message has been waiting for an answer that is more recent than the message.
+    /// Since when a queued message has been waiting for the service to confirm that the node is
+    /// still alone. Only the answer to a query that is later than the message can do that.
     wanted_at: Option<LocalTime>,
-    /// Whether a barrier or a closing node waits for the next answer.
+    /// Whether a wait outside the logs depends on the next presence answer: a barrier whose sender
+    /// has ended, or a closing node that may have entries to hand over.
     is_needed: bool,
     /// Whether another member has been present since the service last said that the node is alone.
     had_company: bool,
@@ -118,7 +120,8 @@ impl Audience {
         false
     }
 
-    /// Has the service asked about a side that lacks a link, even if no message is unsettled.
+    /// Makes the node query the service about any side that lacks a link, even if no message is
+    /// unsettled.
     pub(super) fn request_answer(&mut self) {
         self.is_needed = true;
     }

@@ -257,9 +257,9 @@ impl OutgoingMessages {
         self.try_flush(transport, self.accepted()) && !transport.logs.owes_receipt()
     }
 
-    /// Counts all unsettled messages as failed, because the node has ended. An addressed message
-    /// that was written to its link may have arrived, so it counts as not confirmed rather than
-    /// lost.
+    /// Gives every unsettled message its final outcome, because the node has ended. An addressed
+    /// message that was written to its link may have arrived, so it counts as not confirmed rather
+    /// than lost.
     pub(super) fn abandon(&mut self, transport: &mut MessageTransport) {
         for (to, queue) in std::mem::take(&mut self.recipients) {
             (0..queue.sent).for_each(|_| transport.logs.losses().add_unmet(to));

@@ -56,7 +56,7 @@ pub(crate) enum DatagramVerdict {
     Verified(Arc<MemberCertificate>),
     /// The sequence number has been accepted before, or is too old for the replay window.
     Repeated(Arc<MemberCertificate>),
-    /// The sender's certificate is not known, or the message is older than this node.
+    /// The sender's certificate is not known, or the timestamp is too old to rule out a replay.
     Unverified,
     Forged,
 }

@@ -6,7 +6,7 @@
 //! Only the sender appends to this node's log. Messages enter the log in the order in which they
 //! were queued, and each takes exactly one message number, even if it is dropped. So a message's
 //! number is known as soon as it is queued, and a count of messages can mark a flush. No message is
-//! dropped or given up without being counted in the outcomes. The sender reads the store's feedback
+//! dropped or given up without passing through the outcomes. The sender reads the store's feedback
 //! after each of its own changes to the log, so its next decision sees their effects.
 
 mod flow;
@@ -79,7 +79,8 @@ pub(super) struct LogSender {
     shared_until: LogOffset,
     /// The entries of this node's log before this position have been signed.
     signed_until: LogOffset,
-    /// Since when the node has neither had nor expected a neighbour. `None` if it has or does.
+    /// Since when the node has had no neighbour and has expected none. `None` while it has a
+    /// neighbour or is waiting for one.
     alone_since: Option<LocalTime>,
 }
 

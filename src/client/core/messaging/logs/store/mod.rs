@@ -477,7 +477,10 @@ impl MessageStore {
     pub(super) fn give_up(&mut self, id: MessageLogId, until: LogOffset, view: &NodeView) {
         let log = self.open_mut(id, view);
         if log.stable < until {
-            tracing::debug!(target: LOG_TARGET, ?id, ?until, "gave up waiting for acknowledgements");
+            tracing::debug!(
+                target: LOG_TARGET,
+                ?id, ?until, "gave up waiting for acknowledgements"
+            );
             log.add_doubt(log.stable.messages_until(until));
             self.refresh(id, view);
             self.stabilise(id, until, view);
