@@ -19,23 +19,45 @@
 //!
 //! # Terms
 //!
+//! - The *service* is the server that introduces the nodes of a chain to each other. A node asks it
+//!   which members are present with a *presence query* (a *question* in the code), and for a
+//!   member's *certificate*, which binds that member's id to its key, with a *lookup*.
 //! - A *member* keeps its id when its program restarts. Each run is a new *process*.
 //! - A node has two *sides*, tail and head, with at most one *neighbour* each. A *legacy* neighbour
 //!   speaks only the old datagram protocol, and knows no logs.
+//! - The type [`Part`], and any variable named `part`, stands for a side.
+//! - A side's *mode* is one of five: *linked* to a neighbour, *bridged* to a legacy neighbour,
+//!   *waiting* for a neighbour, *broken* because none came in time, or the *end* of the chain.
+//! - A *peer* is the node at the other end of a link. A *newcomer* is a process that has just
+//!   joined. An *older* node runs an earlier release, which may lack signatures.
 //! - A *member link* joins two members directly, outside the chain. A *shortcut* is a member link
 //!   that also carries small log entries, which then arrive *early*: before the chain's copy.
 //! - A *broadcast* is for all members. An *addressed message* is for one *recipient*.
 //! - Each process appends its messages to its own *log*. An *entry* of a log is a *chunk* of a
 //!   message, or a *hole* that stands for chunks which are not available.
+//! - A log's *length* counts its messages, and a *position* identifies one chunk in it.
+//! - The *store* holds a node's copies of all logs. A side's *exchange* copies them to and from the
+//!   neighbour there. It starts with a *summary* of how much each node has of each log, and can
+//!   *fetch* from its neighbour old entries that the opposite neighbour needs.
 //! - A message's *date* is when its sender accepted it. A process is *owed* every message that is
 //!   meant for it and not dated before its start. If it misses one, its application gets a *gap*.
 //! - An entry is *stable* once it no longer waits for acknowledgements. It then stays in the
 //!   *history* for a while, for members that are *absent*: silent, but allowed to return.
+//! - A sender's *window* is how many bytes of unstable entries flow control allows it. Its
+//!   *acknowledgement timeout* expires after 30 s without progress; it then *gives up* waiting.
 //! - A *receipt* says that an addressed chunk has reached its recipient. A message is *in doubt* if
 //!   a node has stopped waiting for its acknowledgement, and *settled* once its outcome is known.
+//! - An addressed message is *unmet* if it has become stable without a receipt.
+//! - A *flush* is the application's call that waits until its earlier messages are settled, and
+//!   reports their failures.
+//! - A *proof* is a verified signature over a *batch* of chunks. In *strict mode* a node delivers
+//!   only messages whose sender is verified.
 //! - An *envelope* is an addressed message that is *sealed*: encrypted for its recipient.
 //! - A *barrier* is a log message that makes a recipient hold back the rest of the log until an
 //!   earlier addressed message has arrived. A *withdrawal* says that this message will not come.
+//! - A message is *parked* while a barrier holds it back.
+//! - *End-to-end* messages are acknowledged by all their recipients, and *hop-by-hop* messages only
+//!   by the next neighbour.
 //! - The *reader* is the application, as the consumer of the node's event queue.
 //! - A *turn* is one run of the node's core over a batch of inputs.
 

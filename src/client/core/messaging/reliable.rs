@@ -162,7 +162,7 @@ impl ReliableDelivery {
     }
 
     /// Writes pending frames to every link, as far as it has room. A closing node sets `is_urgent`,
-    /// which sends acknowledgements at once instead of waiting for their next batch.
+    /// which sends acknowledgements immediately instead of waiting for their next batch.
     pub(super) fn send(&mut self, links: &mut impl FrameLinks, is_urgent: bool) {
         if self.transport.peers.iter().next().is_some() {
             self.transport.sign_and_flood();
@@ -190,7 +190,7 @@ impl ReliableDelivery {
         }
     }
 
-    /// Notes which links have ended in this turn, and schedules another turn at once, in which
+    /// Notes which links have ended in this turn, and schedules another turn immediately, in which
     /// their unacknowledged messages take a different path.
     pub(super) fn settle(&mut self, links: &mut impl FrameLinks) {
         let has_changed = self.transport.peers.update(links.open_links(), &mut self.transport.logs);

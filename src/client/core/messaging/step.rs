@@ -47,16 +47,20 @@ impl Messaging {
         links: &mut impl LinkChannels,
     ) {
         match input {
-            // These inputs only need the current time, as a date. The modes and timeouts can wait
-            // for `LinksReady`, which follows once for a whole batch of inputs.
+            // A new message or connection attempt only needs the current time, to be dated with.
+            // Updating the sides' modes and running the timeouts can wait for `LinksReady`, which
+            // follows once for a whole batch of inputs.
             StepInput::Multicast { .. }
             | StepInput::Unreliable { .. }
             | StepInput::LinkOpened(_) => {
                 self.reliable.set_time(self.now);
             }
-            // These inputs are interpreted by the modes of the sides, so the modes must be current.
-            // A presence answer is out of date if a link has changed since the query, and a new
-            // link's exchange must be reset before its first frame is read.
+            // For the other inputs, the sides' modes are updated and the timeouts run first:
+            // - `Welcome` restarts each side's wait for a link and may change the node's id, so
+            //   timeouts that were due before the new session are run under the old state.
+            // - `Presence` is ignored as out of date if a link has changed since the query.
+            // - `LinksReady` reads frames, and a new link's exchange must be reset before that.
+            // - `TurnEnded` must take account of the links that ended in this turn.
             StepInput::Welcome { .. }
             | StepInput::Presence(_)
             | StepInput::LinksReady

@@ -180,8 +180,9 @@ impl Audience {
                 self.whole_at[part] = self.wanted_at.unwrap_or(view.now);
             }
         }
-        // A node that has waited 15 s for a fresh answer may be offline, and no longer knows that
-        // it is alone. Without the old answer its sides count as broken, which ends the wait.
+        // A node whose presence query has gone unanswered for 15 s may be offline, and can no
+        // longer assume that it is alone. Forgetting the old answer turns its sides from ends into
+        // broken sides, so its queued messages stop waiting and are reported as in doubt.
         if self.wanted_at.is_some_and(|at| at + LINK_DELIVERY_TIMEOUT <= view.now) {
             self.forget_answer();
         }

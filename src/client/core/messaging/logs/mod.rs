@@ -108,7 +108,8 @@ impl ChainLogs {
 
     /// Advances the time, takes the mode that each side's link suggests, and runs all timeouts.
     pub(crate) fn drive(&mut self, links: Sides<SideMode>, now: LocalTime) {
-        // The modes are updated first, because the timeouts below depend on who is reachable.
+        // The modes of the sides are updated first, because whether the sender gives up a message
+        // in this step depends on whether the node still has or expects a neighbour.
         self.set_time(now);
         self.audience.set_links(links, &self.view());
         self.update_modes();
@@ -126,7 +127,8 @@ impl ChainLogs {
         self.apply(|logs, view| logs.receiver.sweep_early(&mut logs.store, view));
         self.apply(|logs, view| logs.sender.expire(&mut logs.store, &mut logs.audience, view));
         self.apply(|logs, view| logs.receiver.expire_partial_messages(&mut logs.store, view));
-        // Eviction comes last, because the timeouts above can move entries to the history.
+        // Eviction comes last, because entries that the sender has just given up have moved to the
+        // history, and may have pushed the history over its size limit.
         self.apply(|logs, view| logs.store.evict(view));
     }
 
@@ -147,8 +149,9 @@ impl ChainLogs {
         self.now = now;
         if was_paused {
             self.resumed_at = now;
-            // A paused process cannot hear its peers, so their silence proves nothing. The timeouts
-            // that wait for peers start again, instead of all expiring on waking.
+            // A paused process cannot hear its peers, so their silence proves nothing. The
+            // acknowledgement timeout and each side's 15 s wait for a link start again, instead of
+            // expiring as soon as the process wakes.
             if self.is_ticking() {
                 self.sender.restart_ack_timeout(now);
                 self.audience.handle_pause(now);
@@ -211,8 +214,10 @@ impl ChainLogs {
                 self.store.reset_side(part, modes[part]);
             }
         }
-        // A member that returns gets the full timeout to catch up from the history. But a timeout
-        // that is running for unstable entries is not extended by a change of neighbour.
+        // A flush waits for a returning member only until the sender's 30 s acknowledgement timeout
+        // expires. Restart that timeout, so that the new neighbour has time to catch up from the
+        // history. If this node has unstable entries, the timeout is already running for those
+        // entries, and is not extended.
         if self.store.own().unstable_bytes == 0 {
             self.sender.restart_ack_timeout(self.now);
         }

@@ -30,7 +30,7 @@ pub(crate) struct LogLimits {
     /// Messages longer than this count as large. Their senders take turns, because every receiver
     /// has to buffer each message until it is complete.
     pub(crate) large_min: usize,
-    /// The total length of the large messages that all senders may have in progress at once.
+    /// The total length of the large messages that all senders may have in progress together.
     pub(crate) large: usize,
     /// The limit on partly received messages. Above it the receiver drops the message that has
     /// gone longest without a new chunk.
@@ -135,7 +135,7 @@ impl NodeView {
 
     /// Returns whether entries need no acknowledgement from a side, because the chain ends there.
     ///
-    /// A node that was cut off can look like both ends at once, although no other node has its
+    /// A node that was cut off can look like both ends of the chain, although no other node has its
     /// messages. So without any neighbour, the service must confirm that the node is alone.
     pub(super) fn is_end(&self, part: Part) -> bool {
         self.modes[part] == SideMode::End

@@ -179,8 +179,9 @@ impl IncomingMessages {
             state.next = state.next.max(header.order.number.next());
             return self.release(log, LogLength::ZERO);
         }
-        // Either timestamp can show that the message is no replay. An envelope that waited for a
-        // neighbour may have been sealed before this process started, but was signed afterwards.
+        // The envelope has a timestamp, and so has the signature of its log entry. The message is
+        // verified if either is recent enough to rule out a replay. An envelope that waited for a
+        // neighbour may have been sealed before this process started, but signed afterwards.
         let key =
             (is_fresh || transport.keyring.is_fresh(header.time)).then_some(sender.keys.signing);
         let order = self.sender_order(transport, log);
@@ -281,8 +282,8 @@ impl IncomingMessages {
                 && let Some(&(count, Parked::Barrier { since, ref signer, .. })) =
                     sender.parked.front()
             {
-                // New entries in the sender's log extend the wait, up to a limit, because the
-                // awaited message may still come through the log.
+                // Each new entry in the sender's log restarts the barrier's 30 s timeout, for up to
+                // ten minutes, because the awaited message may still come through the log.
                 let appended_at =
                     transport.logs.appended_at(log).clamp(since, since + TRANSFER_TIME_MAX);
                 let heard_at = appended_at.max(sender.heard_at).max(self.resumed_at);
@@ -293,8 +294,9 @@ impl IncomingMessages {
                     transport.logs.newest_date(log).max(sender.heard_at) + ABSENCE_MAX <= now;
                 let signer = signer.clone().filter(|_| heard_at + TRANSIT_TIME <= now);
                 let has_ended = signer.is_some_and(|it| is_absent || transport.has_ended(&it));
-                // Even if the sender has ended, another member may still hold the message. So the
-                // wait is cut short only when this node has all that the chain has of the log.
+                // Even if the sender has ended, another member may still hold the awaited message.
+                // So a barrier is given up before its 30 s timeout only if this node has every
+                // entry of the sender's log that any present member has.
                 if now < heard_at + ABSENCE_MAX && !(has_ended && transport.logs.has_all_of(log)) {
                     break;
                 }

@@ -28,8 +28,9 @@ use crate::{
     },
 };
 
-/// While a link to the recipient is being set up, this many bytes go along the chain at once.
-/// Further messages wait up to [`DETOUR_WAIT`] for the link, to spare other members the traffic.
+/// While a link to the recipient is being set up, messages up to this total size are sent along the
+/// chain without waiting. Further messages wait up to [`DETOUR_WAIT`] for the link, so that the
+/// other members need not forward them.
 const IMPATIENT_BYTES: usize = 16 * 1024;
 
 /// The tracing target. It is this module's path in an earlier release, so that users' log filters

@@ -400,8 +400,10 @@ impl NeighbourExchange {
         }
         while let Some((id, log)) = self.next_unsent_log(store, view) {
             match self.next_owed(id, log, opposite, view) {
-                // The recipient's side is only a guess, and an absent member there may stall that
-                // side. So the wait for the receipt is limited, and then this side is tried too.
+                // A long addressed message goes first to the side where its recipient probably is,
+                // and is withheld from this side until the receipt comes. That guess can be wrong,
+                // and an absent member can stall the guessed side. So after `withhold_until` the
+                // message is sent to this side too.
                 Some(entry)
                     if view.now < withhold_until && opposite.may_bring_receipt(&entry, log) =>
                 {
@@ -452,7 +454,7 @@ impl NeighbourExchange {
 
     /// Returns the entry that continues the neighbour's copy of a log, or `None` if it has to wait.
     ///
-    /// If a fetch does not find the entry, the neighbour is not sent a hole at once. It may be
+    /// If a fetch does not find the entry, the neighbour is not sent a hole immediately. It may be
     /// getting the entry from its other side, and a hole from here would cause a needless gap.
     fn next_owed(
         &mut self,
@@ -471,8 +473,9 @@ impl NeighbourExchange {
             if entry.cause != HoleCause::NotFound {
                 return Some(entry);
             }
-            // The search holds up the rest of the log. So it ends early for entries that are too
-            // old to be owed to a returning member, instead of lasting the full 15 s.
+            // Fetching is retried for up to 15 s after the link came up, and the neighbour gets no
+            // later entry of this log meanwhile. So the retries stop sooner if the missing entries
+            // are too old to be owed to a returning member.
             let owed_until = (entry.sent_at + ABSENCE_MAX + REPAIR_TIME)
                 .clamp(self.since + TRANSIT_TIME, self.since + LINK_DELIVERY_TIMEOUT);
             if owed_until.max(cursor.served_until) <= view.now {

@@ -135,7 +135,8 @@ impl LogSender {
         self.outcomes.handle_recipient(to, left, now);
     }
 
-    /// Updates the window, the timeout and the outcomes with all that the store has to report.
+    /// Applies the store's queued feedback to the flow-control window, the acknowledgement timeout
+    /// and the outcomes of this node's messages.
     pub(super) fn read_feedback(&mut self, store: &mut MessageStore, now: LocalTime) {
         while let Some(feedback) = store.poll_feedback() {
             match feedback {
@@ -277,8 +278,10 @@ impl LogSender {
         let mut is_last = false;
         while !is_last {
             is_last = self.append_next_chunk(since, store, view);
-            // If both sides are ends, only absent members are owed the message, and a flush does
-            // not answer for them. Otherwise present members lack it, so it is in doubt.
+            // If both sides are ends of the chain, only absent members are owed the message. A
+            // flush reports no failure for them, so the message simply becomes stable. Otherwise a
+            // side is broken and present members may lack the message, so it is given up as in
+            // doubt.
             if view.has_two_ends() {
                 store.stabilise(view.own_log, store.own().end, view);
             }
@@ -295,9 +298,11 @@ impl LogSender {
         self.give_up(store, view);
         self.dequeue();
         self.outcomes.count_dropped(start.message(), view.has_two_ends());
-        // A hole is a gap for every member that was running. So an addressed message that is
-        // dropped before the node has joined leaves an empty envelope instead, which is a gap for
-        // its recipient alone.
+        // The placeholder is normally a hole, which every member that is owed the message reports
+        // as a gap. A node that has joined drops a message only when no member is owed it, or when
+        // it ends. But before the join, members may be running that the node does not know of. So
+        // an addressed message then leaves an empty envelope instead (`is_named`), which names the
+        // recipient and is a gap for that member alone.
         let is_named = to.is_some() && view.id.is_none() && start.chunk() == 0;
         // Consecutive holes are merged, so that a node that sends while alone uses constant memory.
         let is_merged = if is_named { false } else { store.try_extend_own_hole(end, since, view) };
@@ -413,8 +418,9 @@ impl LogSender {
         let waiting = count.saturating_sub(store.own().end.message()) as usize;
         let messages = self.queue.range(..waiting);
         let is_kept = |it: &WaitingMessage| audience.claimants(it.since, view) == Claimants::Absent;
-        // An addressed message that is kept needs no fresh presence answer here, because the
-        // service will be asked about its recipient once the message is stable.
+        // The service must confirm that the node was still alone when it sent these messages. The
+        // exception is an addressed message that is kept for absent members: once it is stable, it
+        // causes a presence query about its recipient anyway.
         let judged = messages.clone().filter(|it| it.to.is_none() || !is_kept(it));
         let latest = judged.map(|it| it.since).max();
         let staying =

@@ -1,6 +1,6 @@
 //! Works out which of this node's messages have failed, and why, for the next flush to report.
 //!
-//! A definite loss is counted at once. Two other cases stay open, because the message may still
+//! A definite loss is counted immediately. Two other cases stay open, because the message may still
 //! arrive: a message *in doubt*, whose acknowledgement timed out, and an *unmet* message, which is
 //! addressed and became stable without a receipt. A flush reports an open case only if no
 //! confirmation has come by then, so a short absence of a member causes no false alarm.

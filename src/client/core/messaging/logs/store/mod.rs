@@ -305,8 +305,9 @@ impl MessageStore {
         loss: LossReport,
         view: &NodeView,
     ) {
-        // Every rise counts as progress, even if no entry becomes stable by it: a member that is
-        // catching up after an absence acknowledges entries that are stable already.
+        // Whenever a neighbour acknowledges more of this node's log, the acknowledgement timeout
+        // restarts, even if no entry becomes stable. A member that is catching up after an absence
+        // acknowledges entries that are stable already, and a flush must keep waiting for it.
         if id == self.own && self.own().acked[part] < acked {
             self.feedback.push_back(SenderFeedback::Acked(acked));
         }
@@ -413,8 +414,9 @@ impl MessageStore {
     pub(super) fn refresh(&mut self, id: MessageLogId, view: &NodeView) {
         let Some(log) = self.logs.get(&id) else { return };
         self.changes.push_back((id, LogChange::Updated));
-        // The sender must hear of a loss before the entry becomes stable. Otherwise it would ignore
-        // a doubt about the entry, or count a missed addressed message twice.
+        // This node's sender gets the loss report before it is told that entries are stable. In the
+        // opposite order it would ignore a doubt about those entries, and would count a missed
+        // addressed message both as unmet and as lost.
         if id == self.own {
             self.feedback.push_back(SenderFeedback::Losses(LossSnapshot {
                 loss: log.loss.clone(),
@@ -539,8 +541,9 @@ impl MessageStore {
         let unstable = self.logs.values().map(|log| log.unstable_bytes).sum::<usize>();
         assert_eq!(unstable, self.unstable_bytes);
         assert!(unstable <= view.limits.unstable);
-        // Only the sum is checked, because entries that have just become stable can push the
-        // history over its own limit until the next step evicts them.
+        // The history is not checked against its own limit, because entries that have just become
+        // stable can exceed that limit until the next step evicts them. Instead, the unstable bytes
+        // plus the history's bytes must fit the two limits added together.
         let entry_max = crate::wire::multicast::CHUNK_BYTES + ENTRY_OVERHEAD_BYTES;
         let kept_max = view.limits.unstable + view.limits.history + entry_max;
         assert!(unstable + self.history_bytes <= kept_max);
