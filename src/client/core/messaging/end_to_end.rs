@@ -1,20 +1,18 @@
-//! Connects end-to-end delivery to the links on both sides, and to the application.
+//! Passes end-to-end messages to the application, and bridges them to legacy neighbours.
+//!
+//! In a chain with a legacy node, one broadcast can arrive both through its log and hop by hop.
+//! Both copies have the same id, by which the application is given only the first.
 
 use super::{
     Messaging,
-    courier::Courier,
     hop_by_hop::is_new,
-    logs::LaneMode,
+    logs::SideMode,
     receiving::{ArrivedMessage, ReaderEvent},
-    side::{NodeSide, SideLink},
+    reliable::ReliableDelivery,
     unreliable::UnreliableTurn,
 };
 use crate::{
-    base::{
-        clock::Instant,
-        ids::{Part, Sides},
-        limits::LINK_MESSAGE_BYTES_MAX,
-    },
+    base::{clock::Instant, ids::Part, limits::LINK_MESSAGE_BYTES_MAX},
     client::{
         core::{
             channel::{LinkChannels, LinkId},
@@ -22,15 +20,15 @@ use crate::{
         },
         node_event::NodeEvent,
     },
-    wire::{link::BroadcastId, v2::client::Beyond},
+    wire::link::BroadcastId,
 };
 
 impl Messaging {
     /// Delivers the messages that are complete and in order.
     pub(super) fn deliver_arrivals(&mut self, links: &mut impl LinkChannels) {
-        self.courier.receiving.begin_arrivals(&mut self.courier.net, self.reader.state());
-        while let Courier { receiving, net, .. } = &mut self.courier
-            && let Some(arrival) = receiving.poll_arrival(net, self.reader.state(), links)
+        self.reliable.receiving.begin_arrivals(&mut self.reliable.transport, self.reader.state());
+        while let ReliableDelivery { receiving, transport, .. } = &mut self.reliable
+            && let Some(arrival) = receiving.poll_arrival(transport, self.reader.state(), links)
         {
             match self.unless_overtaken(arrival) {
                 Some(ReaderEvent::Message(message)) => {
@@ -46,11 +44,16 @@ impl Messaging {
         }
     }
 
-    /// A small broadcast may have come hop by hop before, past an older node that has since left.
-    /// Other messages that it has overtaken cannot be delivered in order any more.
+    /// Reconciles a message from a log with the broadcasts that have come hop by hop.
+    ///
+    /// While a legacy node is between the sender and this node, only small broadcasts get through.
+    /// When that node leaves, the log brings all messages again. The small broadcasts are then
+    /// duplicates, and are dropped. Any other message becomes a gap if a later broadcast has been
+    /// delivered, because it would be out of order.
     fn unless_overtaken(&mut self, arrival: ReaderEvent) -> Option<ReaderEvent> {
         let ReaderEvent::Message(message) = &arrival else { return Some(arrival) };
-        let Some((log, count)) = message.place.filter(|_| !self.courier.net.keyring.is_strict)
+        let Some((log, count)) =
+            message.place.filter(|_| !self.reliable.transport.keyring.is_strict)
         else {
             return Some(arrival);
         };
@@ -60,53 +63,58 @@ impl Messaging {
             let gap = ReaderEvent::Gap { from: message.from, messages: 1 };
             return Some(if seen > id.count { gap } else { arrival });
         }
-        // A hop-by-hop copy of one that has taken a shortcut must still be forwarded.
+        // A broadcast from a shortcut is not recorded as seen. Its hop-by-hop copy would then be
+        // dropped as a duplicate, and not be forwarded to the nodes beyond this node.
         let is_first = if message.is_early { seen < id.count } else { is_new(&mut self.seen, id) };
         is_first.then_some(arrival)
     }
 
-    /// Tells end-to-end delivery the time, and the state of both sides.
-    pub(super) fn drive_multicast(&mut self) {
-        let logs = &self.courier.net.logs;
-        let modes = Part::BOTH.map(|it| lane_mode(&self.sides[it], logs.may_end_at(it), self.now));
-        self.courier.drive(Sides(modes), self.now);
-    }
-
-    /// Hands the links as many entries and acknowledgements as they take.
+    /// Writes end-to-end messages and acknowledgements to the links, as far as the links have room.
     pub(super) fn send_multicast(&mut self, links: &mut impl LinkChannels) {
-        let (now, is_closing) = (self.now, self.alone_by.is_some());
-        // Bridging acknowledges, which may open the window again.
+        let now = self.now;
+        let is_closing = self.alone_by.is_some();
+        // Handing an entry to a legacy neighbour counts as its acknowledgement, which may free the
+        // flow-control window for more entries. So repeat until no more messages become stable.
         loop {
-            self.courier.admit(links);
-            let stable = self.courier.net.logs.stable_count();
+            self.reliable.admit(links);
+            let stable = self.reliable.transport.logs.stable_count();
             Part::BOTH.into_iter().for_each(|part| self.bridge(part, now));
-            if stable == self.courier.net.logs.stable_count() {
+            if stable == self.reliable.transport.logs.stable_count() {
                 break;
             }
         }
-        self.courier.send(links, is_closing);
+        self.reliable.send(links, is_closing);
     }
 
-    /// Feeds a side that has an older neighbour, or none in reach.
+    /// Copies log entries into the hop-by-hop queue of a side with a legacy neighbour. On a broken
+    /// side, the entries are only passed over and reported as in doubt.
     fn bridge(&mut self, part: Part, now: Instant) {
-        while matches!(self.courier.net.logs.mode(part), LaneMode::Bridged(_) | LaneMode::Broken)
-            && self.sides[part].has_capacity(now)
-            && let Some((broadcast, bytes)) = self.courier.net.logs.poll_bridged(part)
+        while matches!(
+            self.reliable.transport.logs.mode(part),
+            SideMode::Bridged(_) | SideMode::Broken
+        ) && self.sides[part].has_capacity(now)
+            && let Some((broadcast, bytes)) = self.reliable.transport.logs.poll_bridged(part)
         {
             self.sides[part].enqueue(ReliableMessage { broadcast, bytes }, None, now);
         }
     }
 
-    /// Runs a turn of unreliable messages, and delivers them unless they would be stale when read.
+    /// Runs `work`, which sends or forwards unreliable messages, and delivers the messages that it
+    /// yields for this node. If the application is behind with reading, the work is still done, but
+    /// nothing is delivered and the result is `None`.
     pub(super) fn unreliably<L, T>(
         &mut self,
         links: &mut L,
         work: impl FnOnce(&mut UnreliableTurn<'_, L>) -> T,
     ) -> Option<T> {
-        let (state, net, now) = (&mut self.unreliable, &mut self.courier.net, self.now);
-        let mut turn = UnreliableTurn { state, net, links, now, arrived: Vec::new() };
-        let is_taken = !self.reader.is_behind && !self.reader.is_backlogged;
-        let result = is_taken.then_some(work(&mut turn))?;
+        let state = &mut self.unreliable;
+        let transport = &mut self.reliable.transport;
+        let now = self.now;
+        let mut turn = UnreliableTurn { state, transport, links, now, arrived: Vec::new() };
+        let result = work(&mut turn);
+        if self.reader.is_behind || self.reader.is_backlogged {
+            return None;
+        }
         if !self.reader.is_stalled {
             turn.arrived.into_iter().for_each(|event| self.deliver(event));
         }
@@ -117,15 +125,5 @@ impl Messaging {
         let bare = self.unreliably(links, |turn| turn.receive(id));
         let LinkId::Neighbour(part) = id else { return };
         bare.into_iter().flatten().for_each(|bytes| self.deliver_from_neighbour(part, bytes));
-    }
-}
-
-fn lane_mode(side: &NodeSide, may_end: bool, now: Instant) -> LaneMode {
-    match side.link {
-        SideLink::Up { is_encrypted: true } => LaneMode::Linked(side.neighbour_id),
-        SideLink::Up { is_encrypted: false } => LaneMode::Bridged(side.neighbour_id),
-        _ if side.awaits_neighbour(now) => LaneMode::Waiting,
-        _ if side.beyond == Beyond::End || side.may_be_end() && may_end => LaneMode::End,
-        SideLink::Missing | SideLink::Connecting => LaneMode::Broken,
     }
 }

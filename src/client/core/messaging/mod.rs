@@ -1,27 +1,80 @@
-//! The application's messages. [`Messaging`] queues, forwards, acknowledges and delivers them, over
-//! whatever offers [`LinkChannels`].
+//! Delivery of the application's messages. [`Messaging`] queues, forwards, acknowledges and
+//! delivers them, and reaches the links only through [`LinkChannels`].
+//! `proto-docs/protocol/delivery.md` describes the protocol.
 //!
-//! - `sending`, `receiving`: the two halves of a `Node`'s reliable delivery. `courier` runs them,
-//!   and `end_to_end` connects that to the links. `proto-docs/protocol/delivery.md` has the rules.
-//! - `carrier`: what they share, with `logs`, which keep the guarantees, and `trust`.
-//! - `clock`, `timing`: dates, and all waiting times.
-//! - `hop_by_hop`: the reliable delivery of a `Chain`, and to older neighbours.
-//! - `unreliable`: messages without acknowledgement.
-//! - `side`: what is known of each neighbour. `reader`: how much the application takes.
+//! | module | job |
+//! |---|---|
+//! | [`step`] | the step function, which takes inputs and runs timeouts |
+//! | [`reliable`] | holds the next three modules, and passes frames between them and the links |
+//! | [`sending`] | chooses the path of each reliable message: a link or the log |
+//! | [`receiving`] | merges both paths back into each sender's order |
+//! | [`transport`] | holds the logs, the keys and the state of each link |
+//! | [`logs`] | replicates each sender's log along the chain, which guarantees delivery |
+//! | [`trust`] | certificates, signatures and encryption |
+//! | [`unreliable`] | messages that are neither acknowledged nor retransmitted |
+//! | [`hop_by_hop`] | the weaker delivery of the `Chain` API and of legacy neighbours |
+//! | [`end_to_end`] | connects the modules above to the application and to `hop_by_hop` |
+//! | [`side`], [`reader`] | the state of each side, and of the application's event queue |
+//! | [`clock`], [`timing`] | conversions between clocks, and the timeouts |
+//!
+//! # Terms
+//!
+//! - The *service* is the server that introduces the nodes of a chain to each other. A node asks it
+//!   which members are present with a *presence query* (a *question* in the code), and for a
+//!   member's *certificate*, which binds that member's id to its key, with a *lookup*.
+//! - A *member* keeps its id when its program restarts. Each run is a new *process*.
+//! - A node has two *sides*, tail and head, with at most one *neighbour* each. A *legacy* neighbour
+//!   speaks only the old datagram protocol, and knows no logs.
+//! - The type [`Part`], and any variable named `part`, stands for a side.
+//! - A side's *mode* is one of five: *linked* to a neighbour, *bridged* to a legacy neighbour,
+//!   *waiting* for a neighbour, *broken* because none came in time, or the *end* of the chain.
+//! - A *peer* is the node at the other end of a link. A *newcomer* is a process that has just
+//!   joined. An *older* node runs an earlier release, which may lack signatures.
+//! - A *member link* joins two members directly, outside the chain. A *shortcut* is a member link
+//!   that also carries small log entries, which then arrive *early*: before the chain's copy.
+//! - A *broadcast* is for all members. An *addressed message* is for one *recipient*.
+//! - Each process appends its messages to its own *log*. An *entry* of a log is a *chunk* of a
+//!   message, or a *hole* that stands for chunks which are not available.
+//! - A log's *length* counts its messages, and a *position* identifies one chunk in it.
+//! - The *store* holds a node's copies of all logs. A side's *exchange* copies them to and from the
+//!   neighbour there. It starts with a *summary* of how much each node has of each log, and can
+//!   *fetch* from its neighbour old entries that the opposite neighbour needs.
+//! - A message's *date* is when its sender accepted it. A process is *owed* every message that is
+//!   meant for it and not dated before its start. If it misses one, its application gets a *gap*.
+//! - An entry is *stable* once it no longer waits for acknowledgements. It then stays in the
+//!   *history* for a while, for members that are *absent*: silent, but allowed to return.
+//! - A sender's *window* is how many bytes of unstable entries flow control allows it. Its
+//!   *acknowledgement timeout* expires after 30 s without progress; it then *gives up* waiting.
+//! - A *receipt* says that an addressed chunk has reached its recipient. A message is *in doubt* if
+//!   a node has stopped waiting for its acknowledgement, and *settled* once its outcome is known.
+//! - An addressed message is *unmet* if it has become stable without a receipt.
+//! - A *flush* is the application's call that waits until its earlier messages are settled, and
+//!   reports their failures.
+//! - A *proof* is a verified signature over a *batch* of chunks. In *strict mode* a node delivers
+//!   only messages whose sender is verified.
+//! - An *envelope* is an addressed message that is *sealed*: encrypted for its recipient.
+//! - A *barrier* is a log message that makes a recipient hold back the rest of the log until an
+//!   earlier addressed message has arrived. A *withdrawal* says that this message will not come.
+//! - A message is *parked* while a barrier holds it back.
+//! - *End-to-end* messages are acknowledged by all their recipients, and *hop-by-hop* messages only
+//!   by the next neighbour.
+//! - The *reader* is the application, as the consumer of the node's event queue.
+//! - A *turn* is one run of the node's core over a batch of inputs.
 
-mod carrier;
 mod clock;
-mod courier;
 mod end_to_end;
 mod hop_by_hop;
 mod logs;
 mod reader;
 mod receiving;
+mod reliable;
 mod sending;
 mod side;
+mod step;
 #[cfg(test)]
 mod tests;
 mod timing;
+mod transport;
 mod trust;
 mod unreliable;
 
@@ -31,15 +84,16 @@ use std::{
     time::Duration,
 };
 
+pub(super) use self::step::StepInput;
+pub(crate) use self::{hop_by_hop::FlushMark, logs::LossTally, reader::ReaderSpace};
 use self::{
-    courier::Courier,
+    reliable::ReliableDelivery,
     side::{NodeSide, SideLink},
     unreliable::UnreliableState,
 };
-pub(crate) use self::{hop_by_hop::FlushMark, logs::LossTally, reader::ReaderSpace};
 use super::{
     channel::LinkChannels,
-    keys::{Certified, KeyAnswer, NodeKeys},
+    keys::{KeyAnswer, NodeKeys},
     random::RandomSource,
 };
 use crate::{
@@ -53,33 +107,31 @@ use crate::{
         event::{MemberPath, Trouble},
         node_event::NodeEvent,
     },
-    wire::{
-        link::BroadcastId,
-        presence::{PresenceReply, PresenceRequest},
-        v2::client::Beyond,
-    },
+    wire::{link::BroadcastId, presence::PresenceRequest, v2::client::Beyond},
 };
 
-/// What messaging has for the rest of the node.
+/// An output of messaging, which the core routes to the application or to the links.
 #[derive(Debug)]
 pub(super) enum MessagingEvent {
-    /// An event for the application, which has room for it.
+    /// An event to append to the application's event queue.
     Deliver(NodeEvent),
-    /// Hop-by-hop messages were dropped.
+    /// Hop-by-hop messages were dropped because no neighbour acknowledged them in time.
     Undelivered(Trouble),
-    /// A neighbour is alive but accepts nothing, and blocks the chain.
+    /// A neighbour is alive but has accepted no hop-by-hop message for too long. Its link must be
+    /// closed, because it blocks the chain.
     Stalled { part: Part },
 }
 
-/// What the application takes.
+/// The application's choices about which messages and events it receives.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DeliveryOptions {
     pub(crate) message_bytes_max: usize,
-    /// Whether it takes messages at all.
+    /// Whether the application receives messages. If not, the node only sends and forwards.
     pub(crate) is_receiving: bool,
-    /// Whether it has asked for [`NodeEvent::Unreached`].
+    /// Whether the application has opted in to [`NodeEvent::Unreached`].
     pub(crate) is_watching: bool,
-    /// Whether it refuses all that is unverified or unsealed.
+    /// Strict mode: the node delivers no message whose sender is unverified, and lets no addressed
+    /// message cross other members unencrypted.
     pub(crate) is_strict: bool,
 }
 
@@ -87,15 +139,18 @@ pub(crate) struct DeliveryOptions {
 pub(super) struct Messaging {
     options: DeliveryOptions,
     sides: Sides<NodeSide>,
-    courier: Courier,
+    reliable: ReliableDelivery,
     unreliable: UnreliableState,
-    /// What may be delivered before the caller raises it.
+    /// The room that is left in the application's event queue. It is set at the start of each turn,
+    /// and reduced as messages are delivered.
     reader: ReaderSpace,
-    /// The latest hop-by-hop broadcast from each origin, least recently seen first.
+    /// For deduplication, the id of the latest broadcast from each sender that came, or could also
+    /// come, hop by hop. The sender that was heard least recently is first.
     seen: Vec<BroadcastId>,
-    /// This node's latest one.
+    /// The id of the latest hop-by-hop broadcast that this node has sent.
     broadcast: BroadcastId,
-    /// Set once the node is closing: until when it waits for a newcomer.
+    /// `Some` once the node is closing: the deadline until which it stays for a newcomer that could
+    /// take its remaining messages.
     alone_by: Option<Instant>,
     now: Instant,
     events: VecDeque<MessagingEvent>,
@@ -109,13 +164,13 @@ impl Messaging {
         rng: RandomSource,
     ) -> Self {
         let origin = rng() as u64;
-        let mut courier = Courier::new(keys, options.is_strict, rng, now);
-        courier.net.logs.limits.message = options.message_bytes_max;
-        courier.net.logs.is_receiving = options.is_receiving;
+        let mut reliable = ReliableDelivery::new(keys, options.is_strict, rng, now);
+        reliable.transport.logs.limits.message = options.message_bytes_max;
+        reliable.transport.logs.is_receiving = options.is_receiving;
         Self {
             options,
             sides: Sides([NodeSide::new(now), NodeSide::new(now)]),
-            courier,
+            reliable,
             unreliable: UnreliableState::default(),
             reader: ReaderSpace::UNLIMITED,
             seen: Vec::new(),
@@ -126,7 +181,7 @@ impl Messaging {
         }
     }
 
-    /// Sets the time of the calls that follow.
+    /// Records the current time, which all calls use until it is set again.
     pub(super) fn set_time(&mut self, now: Instant) {
         self.now = now;
     }
@@ -137,66 +192,53 @@ impl Messaging {
 
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
         let sides = self.sides.iter().flat_map(NodeSide::deadlines);
-        sides.chain(self.courier.deadlines()).chain([self.alone_by])
+        sides.chain(self.reliable.deadlines()).chain([self.alone_by])
     }
 
-    /// Begins a session with the service, which has assigned an id.
-    pub(super) fn handle_welcome(
-        &mut self,
-        id: Option<MemberId>,
-        has_presence: bool,
-        certified: Option<Certified>,
-    ) {
-        self.drive_multicast();
-        self.courier.handle_welcome(id, has_presence, certified);
-    }
-
-    /// Returns the members whose keys are needed.
+    /// Returns the members whose certificates should now be requested from the service.
     pub(super) fn poll_key_request(&mut self) -> Option<Vec<MemberId>> {
-        self.courier.net.poll_key_request()
+        self.reliable.transport.poll_key_request()
     }
 
     pub(super) fn handle_key(&mut self, member: MemberId, answer: KeyAnswer) {
-        self.courier.net.handle_key(member, answer);
+        self.reliable.transport.handle_key(member, answer);
     }
 
-    /// Delivers nothing more from a member that was removed.
+    /// Stops delivering messages and gaps from a member that was removed from the room.
     pub(super) fn shut_out(&mut self, member: MemberId) {
-        self.courier.net.keyring.mark_removed(member);
+        self.reliable.transport.keyring.mark_removed(member);
     }
 
-    /// Returns the members that have a link of their own, if that has changed.
+    /// Returns each member that this node has a link to, and whether the link is direct or relayed.
+    /// Returns `None` if no link has changed since the last call.
     pub(super) fn take_member_paths(&mut self) -> Option<BTreeMap<MemberId, MemberPath>> {
-        self.courier.net.peers.take_paths()
+        self.reliable.transport.peers.take_paths()
     }
 
     /// Returns the number of frames that were dropped for a wrong signature or seal.
     pub(super) fn rejected(&self) -> u64 {
-        self.courier.net.keyring.rejected()
+        self.reliable.transport.keyring.rejected()
     }
 
     pub(super) fn has_question(&self) -> bool {
-        self.courier.net.logs.has_question()
+        self.reliable.transport.logs.has_question()
     }
 
-    /// Returns a question about who is present, if delivery depends on one.
+    /// Returns a query for the service about which members are present, if one is due.
     pub(super) fn poll_question(&mut self) -> Option<PresenceRequest> {
-        self.courier.net.logs.poll_question()
+        self.reliable.transport.logs.poll_question()
     }
 
-    pub(super) fn handle_answer(&mut self, reply: Option<PresenceReply>) {
-        self.drive_multicast();
-        self.courier.net.logs.handle_answer(reply);
-    }
-
-    /// Ages all messages by a time in which the system was suspended.
+    /// Advances messaging's clock by the duration of a system suspend, which the caller's monotonic
+    /// clock has not counted.
     pub(super) fn handle_suspend(&mut self, time: Duration) {
-        self.courier.handle_suspend(time);
+        self.reliable.handle_suspend(time);
     }
 
-    /// Records what the service knows about the chain beyond a side.
+    /// Records what the service says lies beyond a side: more nodes, an unrepaired break, or the
+    /// end of the chain.
     pub(super) fn set_beyond(&mut self, part: Part, beyond: Beyond) {
-        self.courier.net.logs.handle_link_update();
+        self.reliable.transport.logs.handle_link_update();
         let side = &mut self.sides[part];
         side.beyond = beyond;
         if beyond == Beyond::End {
@@ -204,15 +246,9 @@ impl Messaging {
         }
     }
 
-    /// Records whether the last neighbour that was introduced has never answered.
+    /// Records whether the neighbour that the service last introduced on a side has never answered.
     pub(super) fn set_unreachable(&mut self, part: Part, is_unreachable: bool) {
         self.sides[part].is_unreachable = is_unreachable;
-    }
-
-    pub(super) fn handle_link_opened(&mut self, part: Part) {
-        self.courier.set_time(self.now);
-        self.courier.net.logs.handle_link_opened(part);
-        self.sides[part].link = SideLink::Connecting;
     }
 
     pub(super) fn handle_link_up(
@@ -222,13 +258,16 @@ impl Messaging {
         is_encrypted: bool,
     ) {
         let side = &mut self.sides[part];
-        (side.link, side.neighbour_id) = (SideLink::Up { is_encrypted }, neighbour);
+        side.link = SideLink::Up { is_encrypted };
+        side.neighbour_id = neighbour;
         side.outgoing.restart();
     }
 
     pub(super) fn handle_link_lost(&mut self, part: Part, last_ack: Option<u32>) {
         let side = &mut self.sides[part];
-        last_ack.into_iter().for_each(|count| _ = side.outgoing.acknowledge(count, self.now));
+        if let Some(count) = last_ack {
+            side.outgoing.acknowledge(count, self.now);
+        }
         side.handle_link_lost(self.now);
     }
 
@@ -240,7 +279,7 @@ impl Messaging {
         self.reader.is_full()
     }
 
-    /// Delivers the events that `next` returns, while the reader has room.
+    /// Delivers the events that `next` returns, while the application's event queue has room.
     pub(super) fn deliver_while_room(&mut self, mut next: impl FnMut() -> Option<NodeEvent>) {
         while !self.reader.is_full()
             && let Some(event) = next()
@@ -250,62 +289,31 @@ impl Messaging {
         }
     }
 
-    /// Accepts a message for end-to-end delivery to one member, or to all.
-    pub(super) fn multicast(
-        &mut self,
-        to: Option<MemberId>,
-        bytes: Vec<u8>,
-        links: &mut impl LinkChannels,
-    ) {
-        self.courier.set_time(self.now);
-        self.courier.sending.accept(&mut self.courier.net, to, bytes, links);
-    }
-
-    pub(super) fn send_unreliable(
-        &mut self,
-        to: Option<MemberId>,
-        bytes: &[u8],
-        links: &mut impl LinkChannels,
-    ) {
-        self.courier.set_time(self.now);
-        self.unreliably(links, |turn| turn.send(to, bytes));
-    }
-
     /// Returns whether the application may send one more message end to end.
     pub(super) fn has_multicast_capacity(&self) -> bool {
-        self.courier.sending.has_capacity()
+        self.reliable.sending.has_capacity()
     }
 
-    /// Returns the number of end-to-end messages accepted so far, which marks a flush.
+    /// Returns the number of end-to-end messages accepted so far. A flush passes this number to
+    /// [`Self::try_flush_multicast`], so that it does not wait for later messages.
     pub(super) fn multicast_mark(&self) -> u64 {
-        self.courier.sending.accepted()
+        self.reliable.sending.accepted()
     }
 
-    /// Returns whether the fate of the end-to-end messages before a mark is known.
+    /// Returns whether the first `mark` end-to-end messages have all been delivered, or counted as
+    /// failed in [`Self::take_losses`].
     pub(super) fn try_flush_multicast(&mut self, mark: u64) -> bool {
-        self.courier.sending.try_flush(&mut self.courier.net, mark)
+        self.reliable.sending.try_flush(&mut self.reliable.transport, mark)
     }
 
     /// Returns the losses of end-to-end messages since the last call.
     pub(super) fn take_losses(&mut self) -> LossTally {
-        std::mem::take(self.courier.net.logs.losses())
+        std::mem::take(self.reliable.transport.logs.losses())
     }
 
-    /// Reads what has arrived on all links, and delivers what is complete.
-    pub(super) fn receive(&mut self, links: &mut impl LinkChannels) {
-        for part in Part::BOTH {
-            links.read_acks(part.into(), &mut self.sides[part].outgoing);
-        }
-        // A link that has just come up must have its lane before its first frame is read.
-        self.drive_multicast();
-        self.courier.receive(links);
-        self.courier.net.peers.ids().into_iter().for_each(|id| self.receive_unreliable(id, links));
-        self.deliver_arrivals(links);
-        Part::BOTH.into_iter().for_each(|part| self.accept_messages(part, links));
-    }
-
-    /// Reads one datagram of a link without frames. A node that has left accepts no reliable
-    /// message, so that the sender keeps it for its next neighbour.
+    /// Handles a datagram that has arrived from a legacy neighbour. If this node has left the
+    /// chain, it accepts no reliable message, so that the neighbour keeps the message for the node
+    /// that takes this node's place.
     pub(super) fn receive_from(
         &mut self,
         part: Part,
@@ -319,35 +327,6 @@ impl Messaging {
         }
     }
 
-    /// Hands the links as much as they take.
-    pub(super) fn send(&mut self, links: &mut impl LinkChannels) {
-        self.send_multicast(links);
-        self.unreliably(links, |turn| turn.send_held());
-        for part in Part::BOTH {
-            let queue = &mut self.sides[part].outgoing;
-            links.send_messages(part.into(), queue);
-            if queue.is_stalled(self.now) {
-                self.events.push_back(MessagingEvent::Stalled { part });
-            }
-        }
-    }
-
-    /// Gives up what has waited too long, now that it is known which links have ended.
-    pub(super) fn settle(&mut self, links: &mut impl LinkChannels) {
-        for side in self.sides.iter_mut().filter(|side| !side.is_up()) {
-            side.outgoing.expire(self.now);
-        }
-        self.drive_multicast();
-        self.courier.settle(links);
-        self.report_dropped();
-        while let Some(event) = self.courier.net.logs.poll_unreached() {
-            tracing::debug!(?event, "messages have not met their addressee");
-            if self.options.is_watching {
-                self.deliver(event);
-            }
-        }
-    }
-
     /// Starts to drain the queues, because the node is closing.
     pub(super) fn close(&mut self) {
         self.alone_by.get_or_insert(self.now + ALONE_LINGER);
@@ -356,35 +335,40 @@ impl Messaging {
     /// Returns whether the node is closing, and no message is worth waiting for any more.
     pub(super) fn try_drain(&mut self) -> bool {
         let Some(alone_by) = self.alone_by else { return false };
-        self.courier.sending.try_drain(&mut self.courier.net)
+        self.reliable.sending.try_drain(&mut self.reliable.transport)
             && self.are_queues_drained(alone_by)
-            && (alone_by <= self.now || !self.courier.net.logs.is_handing_over())
+            && (alone_by <= self.now || !self.reliable.transport.logs.is_handing_over())
     }
 
     #[cfg(test)]
     pub(super) fn check_invariants(&self) {
-        self.courier.check_invariants();
+        self.reliable.check_invariants();
     }
 
     fn deliver(&mut self, event: NodeEvent) {
-        let keyring = &self.courier.net.keyring;
+        let keyring = &self.reliable.transport.keyring;
         let is_refused = keyring.is_strict && matches!(event, NodeEvent::Message { key: None, .. });
         let is_unwanted = matches!(event,
             NodeEvent::Message { from, .. } | NodeEvent::Gap { from, .. }
             if !self.options.is_receiving || from.is_some_and(|from| keyring.is_removed(from)));
-        self.events.extend((!is_refused && !is_unwanted).then_some(MessagingEvent::Deliver(event)));
+        if !is_refused && !is_unwanted {
+            self.events.push_back(MessagingEvent::Deliver(event));
+        }
     }
 
     /// Delivers a message that a neighbour has sent to this node alone.
     fn deliver_from_neighbour(&mut self, part: Part, bytes: Vec<u8>) {
-        let (from, key) = (self.sides[part].neighbour_id, self.neighbour_key(part));
-        let (is_broadcast, part) = (false, Some(part));
+        let from = self.sides[part].neighbour_id;
+        let key = self.neighbour_key(part);
+        let is_broadcast = false;
+        let part = Some(part);
         self.deliver(NodeEvent::Message { from, key, bytes, is_broadcast, part });
     }
 
-    /// Returns a neighbour's key, once its link has proved that.
+    /// Returns a neighbour's public key, if the neighbour has presented a valid certificate for the
+    /// key that authenticates its link.
     fn neighbour_key(&self, part: Part) -> Option<MemberKey> {
-        let certificate = self.courier.net.peers.get(part.into())?.certificate.as_ref()?;
+        let certificate = self.reliable.transport.peers.get(part.into())?.certificate.as_ref()?;
         (Some(certificate.member) == self.sides[part].neighbour_id)
             .then_some(certificate.keys.signing)
     }

@@ -1,8 +1,9 @@
-//! Addressed messages that arrive on a link. The link is read one message at a time, so one that
-//! has to wait holds its sender back.
+//! Reads the addressed messages that arrive on a link. A link is read one message at a time. While
+//! a message waits for the application or for its sender's log, nothing more is read, so the link's
+//! flow control slows the sender and this node buffers at most one message for each link.
 
 use super::{
-    Carrier, InboundMessage, ReaderState,
+    InboundMessage, MessageTransport, ReaderState,
     order::{ArrivedMessage, IncomingMessages},
     timing::{HISTORY_TIME, REFRESH_INTERVAL},
 };
@@ -12,65 +13,76 @@ use crate::{
     wire::direct::DirectFrame,
 };
 
-/// Messages above the first size take turns, so that those in progress stay within the second.
+/// A message longer than this is read only once buffer space has been reserved for all of it.
 const LARGE_BYTES_MIN: usize = 256 * 1024;
+/// The buffer space that the large messages on all links share.
 const LARGE_BYTES_MAX: usize = 2 * RELIABLE_BYTES_MAX;
 
 impl IncomingMessages {
-    /// Reads a link, and settles its next message if that is complete and in order.
+    /// Reads a link's next message. If it is complete and in order, delivers it or reports it as
+    /// missed, acknowledges it, and returns `Some`.
     pub(super) fn settle_next(
         &mut self,
-        net: &mut Carrier,
+        transport: &mut MessageTransport,
         id: LinkId,
         reader: ReaderState,
         channel: &mut dyn FrameChannel,
     ) -> Option<()> {
-        let sender = net.peers.get(id)?.certificate.clone()?;
-        let (is_complete, now) = (self.read_message(net, id, channel)?, net.now());
-        let peer = net.peers.get_mut(id)?;
+        let sender = transport.peers.get(id)?.certificate.clone()?;
+        let is_complete = self.read_message(transport, id, channel)?;
+        let now = transport.now();
+        let peer = transport.peers.get_mut(id)?;
+        // While a message is pending, the last acknowledgement is repeated as a keep-alive.
+        // Otherwise the sender would take the link for stalled.
         if peer.inbound.acked_at + REFRESH_INTERVAL <= now {
             peer.acknowledge(0, now);
         }
-        // The rest of a message is its sender's to bring; a complete one waits for this node.
+        // Barriers time out when their sender is silent. An incomplete message shows activity only
+        // when a piece arrives. A complete message is waiting for this node, so its sender does not
+        // count as silent.
         let heard_at = if is_complete { now } else { peer.inbound.message.as_ref()?.active_at };
         let message = peer.inbound.message.take_if(|_| is_complete);
-        let order = self.sender_order(net, sender.log);
+        let order = self.sender_order(transport, sender.log);
         order.heard_at = order.heard_at.max(heard_at);
-        let (mut message, next) = (message?, order.next);
-        if net.logs.is_receiving
+        let mut message = message?;
+        let next = order.next;
+        if transport.logs.is_receiving
             && next <= message.order.number
-            && (reader == ReaderState::Full || !self.try_overtake(net, &sender, &message))
+            && (reader == ReaderState::Full || !self.try_overtake(transport, &sender, &message))
         {
-            net.peers.get_mut(id)?.inbound.message = Some(message);
+            transport.peers.get_mut(id)?.inbound.message = Some(message);
             return None;
         }
-        let part = Some(net.logs.side_of_link(id, sender.member));
-        let (from, key) = (Some(sender.member), Some(sender.keys.signing));
+        let part = Some(transport.logs.side_of_link(id, sender.member));
+        let from = Some(sender.member);
+        let key = Some(sender.keys.signing);
         let bytes = message.bytes.take().filter(|_| reader == ReaderState::Ready);
         let arrived =
             bytes.map(|bytes| ArrivedMessage { from, key, bytes, part, ..Default::default() });
-        let is_delivered = self.settle_addressed(net, &sender, message.order, arrived);
-        let peer = net.peers.get_mut(id)?;
+        let is_delivered = self.settle_addressed(transport, &sender, message.order, arrived);
+        let peer = transport.peers.get_mut(id)?;
         peer.inbound.next = message.order.number.next();
         peer.acknowledge((!is_delivered).into(), now);
         Some(())
     }
 
-    /// Reads up to the end of a message. Returns whether that is complete, if one has begun.
+    /// Reads a link up to the end of the current message. Returns whether the message is complete,
+    /// or `None` if no message has begun.
     fn read_message(
         &mut self,
-        net: &mut Carrier,
+        transport: &mut MessageTransport,
         id: LinkId,
         channel: &mut dyn FrameChannel,
     ) -> Option<bool> {
-        let (now, limit) = (net.now(), net.logs.limits.message);
+        let now = transport.now();
+        let limit = transport.logs.limits.message;
         loop {
-            if net.peers.get(id)?.inbound.message.as_ref().is_some_and(|it| !it.has_turn)
-                && !self.try_take_turn(net, id)?
+            if transport.peers.get(id)?.inbound.message.as_ref().is_some_and(|it| !it.has_turn)
+                && !self.try_take_turn(transport, id)?
             {
                 return Some(false);
             }
-            let slot = &mut net.peers.get_mut(id)?.inbound.message;
+            let slot = &mut transport.peers.get_mut(id)?.inbound.message;
             if slot.as_ref().is_some_and(|message| message.received >= message.length) {
                 return Some(true);
             }
@@ -81,25 +93,32 @@ impl IncomingMessages {
                 (Some((order, length)), _) => {
                     let message =
                         slot.insert(InboundMessage { order, length, ..Default::default() });
-                    (message.received, message.begun_at, message.active_at) =
-                        (bytes.len(), now, now);
+                    message.received = bytes.len();
+                    message.begun_at = now;
+                    message.active_at = now;
                     message.has_turn = length <= LARGE_BYTES_MIN || length > limit;
                     message.bytes = (length <= limit).then_some(bytes);
                 }
                 (None, Some(message)) => {
-                    (message.received, message.active_at) = (message.received + bytes.len(), now);
-                    message.bytes.iter_mut().for_each(|kept| kept.extend_from_slice(&bytes));
+                    message.received += bytes.len();
+                    message.active_at = now;
+                    if let Some(kept) = &mut message.bytes {
+                        kept.extend_from_slice(&bytes);
+                    }
                 }
                 (None, None) => {}
             }
         }
     }
 
-    fn try_take_turn(&mut self, net: &mut Carrier, id: LinkId) -> Option<bool> {
-        let (now, mut taken) = (net.now(), 0);
+    /// Tries to reserve buffer space for a link's large message, and returns whether it succeeded.
+    /// Incomplete messages whose senders have long been silent are discarded to free their space.
+    fn try_take_turn(&mut self, transport: &mut MessageTransport, id: LinkId) -> Option<bool> {
+        let now = transport.now();
+        let mut taken = 0;
         let stale = now - HISTORY_TIME;
-        for other in net.peers.ids() {
-            let message = net.peers.get_mut(other)?.inbound.message.as_mut();
+        for other in transport.peers.ids() {
+            let message = transport.peers.get_mut(other)?.inbound.message.as_mut();
             let Some(message) = message.filter(|it| it.has_turn && it.length > LARGE_BYTES_MIN)
             else {
                 continue;
@@ -110,8 +129,9 @@ impl IncomingMessages {
             }
             taken += message.bytes.as_ref().map_or(0, |_| message.length);
         }
-        let message = net.peers.get_mut(id)?.inbound.message.as_mut()?;
-        (message.has_turn, message.active_at) = (taken + message.length <= LARGE_BYTES_MAX, now);
+        let message = transport.peers.get_mut(id)?.inbound.message.as_mut()?;
+        message.has_turn = taken + message.length <= LARGE_BYTES_MAX;
+        message.active_at = now;
         if let Some(bytes) = message.bytes.as_mut().filter(|_| message.has_turn) {
             bytes.reserve_exact(message.length - bytes.len());
         }

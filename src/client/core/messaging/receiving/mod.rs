@@ -1,5 +1,12 @@
-//! Turns what the logs and the links bring into the application's messages: it checks who has sent
-//! each, opens envelopes, and decides how long a message waits for those before it.
+//! The receiving half of reliable delivery. It takes messages from the logs and from the links,
+//! checks their senders, opens envelopes, and merges both paths into each sender's order.
+//!
+//! # Invariants
+//!
+//! The application gets the messages of one sending process in the order of sending, and each at
+//! most once, even if an addressed message arrives both on a link and through the log. There is no
+//! order between different senders. Every wait for an earlier message is bounded, and ends in a gap
+//! if that message does not come. A message that arrives after that is not delivered.
 
 mod inbound;
 mod order;
@@ -9,11 +16,11 @@ use std::sync::Arc;
 pub(super) use self::order::{ArrivedMessage, IncomingMessages, ReaderEvent};
 use self::order::{Parked, SenderOrder};
 use super::{
-    carrier::{Carrier, InboundMessage},
     clock::LocalTime,
     logs::{Delivery, LogMessage, LogPlace, PlantedFault, ReaderState},
     sending::OVERTAKING_BYTES_MAX,
     timing::{self, ABSENCE_MAX, HISTORY_TIME, TRANSFER_TIME_MAX, TRANSIT_TIME},
+    transport::{InboundMessage, MessageTransport},
     trust::{OpenedEnvelope, SealPurpose},
 };
 use crate::{
@@ -28,22 +35,24 @@ use crate::{
 
 const SENDERS_MAX: usize = 4096;
 
-/// Beyond this, barriers give way. It holds what 32 senders may have in flight.
+/// The limit on messages that are held back behind barriers. Above it, a sender's barriers are
+/// given up and become gaps. It allows for 32 senders that each send as far ahead as they may.
 const PARKED_BYTES_MAX: usize = 32 * OVERTAKING_BYTES_MAX as usize;
 
 impl IncomingMessages {
-    /// Begins a round of [`Self::poll_arrival`].
-    pub(super) fn begin_arrivals(&mut self, net: &mut Carrier, reader: ReaderState) {
-        self.unread_links = net.peers.ids().into();
-        let held_at = if reader == ReaderState::Ready { self.resumed_at } else { net.now() };
-        self.resumed_at = held_at.max(net.logs.resumed_at());
-        self.expire_barriers(net);
+    /// Prepares this turn's calls of [`Self::poll_arrival`]: marks all links as unread, and gives
+    /// up the barriers that have waited too long.
+    pub(super) fn begin_arrivals(&mut self, transport: &mut MessageTransport, reader: ReaderState) {
+        self.unread_links = transport.peers.ids().into();
+        let held_at = if reader == ReaderState::Ready { self.resumed_at } else { transport.now() };
+        self.resumed_at = held_at.max(transport.logs.resumed_at());
+        self.expire_barriers(transport);
     }
 
     /// Returns the next message or gap.
     pub(super) fn poll_arrival(
         &mut self,
-        net: &mut Carrier,
+        transport: &mut MessageTransport,
         reader: ReaderState,
         links: &mut impl FrameLinks,
     ) -> Option<ReaderEvent> {
@@ -56,47 +65,60 @@ impl IncomingMessages {
                     return Some(ReaderEvent::Gap { from, messages });
                 }
             }
-            match net.logs.poll_delivery(reader) {
+            match transport.logs.poll_delivery(reader) {
                 Some((at, Delivery::Message(it))) if it.kind == MessageKind::Sealed => {
-                    self.handle_sealed(net, at, it, reader)
+                    self.handle_sealed(transport, at, it, reader)
                 }
-                Some((at, Delivery::Message(message))) => self.handle_logged(net, at, message),
+                Some((at, Delivery::Message(message))) => {
+                    self.handle_logged(transport, at, message)
+                }
                 Some(((log, count), Delivery::Gap { from, messages, hole_end })) => {
-                    // The gap may have held a barrier, or the message that one waits for.
-                    self.sender_order(net, log);
+                    // A hole in the log may have contained the message that an earlier barrier
+                    // waits for, so the barriers up to the end of the hole are given up.
+                    self.sender_order(transport, log);
                     self.release(log, hole_end);
                     self.pass(log, count, Parked::Event(ReaderEvent::Gap { from, messages }));
                 }
                 None => {
                     let id = self.unread_links.pop_front()?;
-                    let settled =
-                        links.frames(id).and_then(|it| self.settle_next(net, id, reader, it));
-                    self.unread_links.extend(settled.map(|()| id));
+                    let Some(channel) = links.frames(id) else { continue };
+                    if self.settle_next(transport, id, reader, channel).is_some() {
+                        self.unread_links.push_back(id);
+                    }
                 }
             }
         }
     }
 
-    /// Notes that a log's first `count` messages have come hop by hop, or not at all.
+    /// Notes that a log's `count`th message has come hop by hop, through a legacy node. Earlier
+    /// messages have come that way or cannot come, so messages on a link stop waiting for them.
     pub(super) fn handle_hop_by_hop(
         &mut self,
-        net: &mut Carrier,
+        transport: &mut MessageTransport,
         log: MessageLogId,
         count: LogLength,
     ) {
-        let sender = self.sender_order(net, log);
+        let sender = self.sender_order(transport, log);
         sender.bridged = sender.bridged.max(count);
     }
 
-    fn handle_logged(&mut self, net: &mut Carrier, (log, count): LogPlace, mut it: LogMessage) {
-        let proof = it.proof.take().filter(|proof| net.keyring.is_fresh(proof.batch.time));
+    /// Takes an unsealed message from a log: a barrier, a withdrawal or an application's message.
+    fn handle_logged(
+        &mut self,
+        transport: &mut MessageTransport,
+        (log, count): LogPlace,
+        mut it: LogMessage,
+    ) {
+        let proof = it.proof.take().filter(|proof| transport.keyring.is_fresh(proof.batch.time));
         let LogMessage { from, kind, bytes, is_broadcast, part, is_early, .. } = it;
-        let own_key = (log == net.logs.own_log()).then(|| net.keyring.own_key());
+        let own_key = (log == transport.logs.own_log()).then(|| transport.keyring.own_key());
         let key = own_key.or(proof.as_ref().map(|proof| proof.signer.keys.signing));
-        if net.keyring.is_strict && own_key.is_none() && (key.is_none() || !is_broadcast) {
-            return net.logs.refuse(log, count);
+        if transport.keyring.is_strict && own_key.is_none() && (key.is_none() || !is_broadcast) {
+            return transport.logs.refuse(log, count);
         }
-        let (id, since, sender) = (net.logs.id(), net.now(), self.sender_order(net, log));
+        let id = transport.logs.id();
+        let since = transport.now();
+        let sender = self.sender_order(transport, log);
         sender.member = sender.member.or(from);
         if kind != MessageKind::Plain {
             let number = id.and_then(|id| number_in_barrier(&bytes, id));
@@ -112,24 +134,29 @@ impl IncomingMessages {
             let message = ArrivedMessage { from, key, bytes, is_broadcast, part, place, is_early };
             self.pass(log, count, Parked::Event(ReaderEvent::Message(message)));
         } else if count > sender.unowed {
-            net.logs.report_lost(log, count);
+            // A later message from a link has been delivered, with a gap in place of this message.
+            // It is too late to deliver it, so only its sender is told.
+            transport.logs.report_lost(log, count);
         }
         if self.parked_bytes > PARKED_BYTES_MAX {
             self.release(log, LogLength::MAX);
         }
     }
 
+    /// Opens an envelope from a log, and delivers its message or reports it as missed.
     fn handle_sealed(
         &mut self,
-        net: &mut Carrier,
+        transport: &mut MessageTransport,
         at: LogPlace,
         it: LogMessage,
         reader: ReaderState,
     ) {
-        let is_fresh = it.proof.as_ref().is_some_and(|it| net.keyring.is_fresh(it.batch.time));
-        let ((log, count), LogMessage { mut bytes, part, is_owed, .. }) = (at, it);
+        let is_fresh =
+            it.proof.as_ref().is_some_and(|it| transport.keyring.is_fresh(it.batch.time));
+        let (log, count) = at;
+        let LogMessage { mut bytes, part, is_owed, .. } = it;
         if is_envelope_start(&bytes) {
-            self.sender_order(net, log).envelope = Some((LogLength(count.0 + 1), bytes));
+            self.sender_order(transport, log).envelope = Some((LogLength(count.0 + 1), bytes));
             return;
         }
         let start = self.senders.get_mut(&log).and_then(|sender| sender.envelope.take());
@@ -137,51 +164,62 @@ impl IncomingMessages {
             bytes.splice(..0, start);
         }
         let opened =
-            net.keyring.open(SealPurpose::Reliable, bytes).filter(|it| it.sender.log == log);
+            transport.keyring.open(SealPurpose::Reliable, bytes).filter(|it| it.sender.log == log);
         let Some(OpenedEnvelope { sender, header, bytes }) = opened else {
-            return if is_owed {
+            if is_owed {
                 self.release(log, count);
-                net.logs.refuse(log, count)
-            };
+                transport.logs.refuse(log, count);
+            }
+            return;
         };
+        // The envelope was meant for this member's previous process, so it is skipped without a
+        // gap. But its number releases any barrier that waits for it.
         if !is_owed {
-            let state = self.sender_order(net, log);
+            let state = self.sender_order(transport, log);
             state.next = state.next.max(header.order.number.next());
             return self.release(log, LogLength::ZERO);
         }
-        // An envelope that has waited for a newcomer is older than its signature.
-        let key = (is_fresh || net.keyring.is_fresh(header.time)).then_some(sender.keys.signing);
-        let order = self.sender_order(net, log);
+        // The envelope has a timestamp, and so has the signature of its log entry. The message is
+        // verified if either is recent enough to rule out a replay. An envelope that waited for a
+        // neighbour may have been sealed before this process started, but signed afterwards.
+        let key =
+            (is_fresh || transport.keyring.is_fresh(header.time)).then_some(sender.keys.signing);
+        let order = self.sender_order(transport, log);
         order.signed_at = order.signed_at.max(Some(header.time));
-        let is_refused = key.is_none() && net.keyring.is_strict || reader != ReaderState::Ready;
-        let is_taken = !is_refused && bytes.len() <= net.logs.limits.message;
+        let is_refused =
+            key.is_none() && transport.keyring.is_strict || reader != ReaderState::Ready;
+        let is_taken = !is_refused && bytes.len() <= transport.logs.limits.message;
         let from = Some(sender.member);
         let message = ArrivedMessage { from, key, bytes, part, ..Default::default() };
-        if !self.settle_addressed(net, &sender, header.order, is_taken.then_some(message)) {
-            net.logs.report_lost(log, count);
+        if !self.settle_addressed(transport, &sender, header.order, is_taken.then_some(message)) {
+            transport.logs.report_lost(log, count);
         }
     }
 
-    /// Returns whether the part of the log before a message has arrived, or is now given up.
+    /// Returns whether a message from a link may be delivered now. It may once this node has
+    /// processed the part of the sender's log that precedes it, or has given that part up as a gap.
     fn try_overtake(
         &mut self,
-        net: &mut Carrier,
+        transport: &mut MessageTransport,
         &MemberCertificate { log, member: from, .. }: &MemberCertificate,
         message: &InboundMessage,
     ) -> bool {
-        let (now, MessageOrder { number, follows, after, after_age, .. }) =
-            (net.now(), message.order);
+        let now = transport.now();
+        let MessageOrder { number, follows, after, after_age, .. } = message.order;
         let sent_at = message.begun_at.minus_millis(after_age);
-        let active_at = net.logs.appended_at(log).max(self.resumed_at);
+        let active_at = transport.logs.appended_at(log).max(self.resumed_at);
         let is_awaited = now < sent_at + HISTORY_TIME
             || now < active_at.max(message.active_at) + LINK_DELIVERY_TIMEOUT;
-        let (passed, sender) = (net.logs.passed(log), self.sender_order(net, log));
+        let passed = transport.logs.passed(log);
+        let sender = self.sender_order(transport, log);
         let passed = passed.max(sender.bridged).max(sender.overtaken);
-        if after <= passed || net.logs.is_planted(PlantedFault::NoWaitForLog) {
+        if after <= passed || transport.logs.is_planted(PlantedFault::NoWaitForLog) {
             return true;
         } else if sent_at < LocalTime::START {
-            // A log that has had nothing for this node may never reach it.
-            (sender.overtaken, sender.unowed) = (after, after);
+            // The preceding log entries predate this process, so it is not owed them and may never
+            // be sent them. The message goes ahead without a gap.
+            sender.overtaken = after;
+            sender.unowed = after;
             return true;
         } else if is_awaited {
             return false;
@@ -190,26 +228,31 @@ impl IncomingMessages {
         sender.overtaken = after;
         self.release(log, follows);
         self.add_gap(log, Some(from), after.0 - passed.0);
-        let sender = self.sender_order(net, log);
+        let sender = self.sender_order(transport, log);
         if sender.next < number {
             sender.lose_until(number);
         }
         true
     }
 
-    /// Delivers an addressed message or reports it as missed, and returns whether it is delivered.
-    /// All that its sender has sent before has arrived by now, or never will.
+    /// Delivers an addressed message, or reports it as missed if it is `None` or too late. Returns
+    /// whether it counts as delivered. The caller ensures that the sender's earlier messages have
+    /// arrived or have been given up.
     fn settle_addressed(
         &mut self,
-        net: &mut Carrier,
+        transport: &mut MessageTransport,
         sender: &MemberCertificate,
         order: MessageOrder,
         message: Option<ArrivedMessage>,
     ) -> bool {
-        let (log, from, is_receiving) = (sender.log, Some(sender.member), net.logs.is_receiving);
+        let log = sender.log;
+        let from = Some(sender.member);
+        let is_receiving = transport.logs.is_receiving;
         self.release(log, order.follows);
-        let state = self.sender_order(net, log);
+        let state = self.sender_order(transport, log);
         state.member = from;
+        // This number is already settled, so the earlier outcome is repeated. A sender resends a
+        // message through the log if its link failed before the acknowledgement came back.
         if order.number < state.next {
             return !state.lost.contains(&order.number);
         }
@@ -229,22 +272,32 @@ impl IncomingMessages {
         is_delivered
     }
 
-    /// Gives up the addressed messages of processes that have ended, or have been silent too long.
-    fn expire_barriers(&mut self, net: &mut Carrier) {
-        let now = net.now();
+    /// Gives up the barriers whose awaited message will not come, because its sender has ended or
+    /// has been silent too long. Otherwise a sender that crashed in the middle of an addressed
+    /// message would hold back its later broadcasts for ever.
+    fn expire_barriers(&mut self, transport: &mut MessageTransport) {
+        let now = transport.now();
         for log in Vec::from_iter(self.parking.iter().copied()) {
             while let sender = &self.senders[&log]
                 && let Some(&(count, Parked::Barrier { since, ref signer, .. })) =
                     sender.parked.front()
             {
-                // The log may yet bring the message.
-                let appended_at = net.logs.appended_at(log).clamp(since, since + TRANSFER_TIME_MAX);
+                // Each new entry in the sender's log restarts the barrier's 30 s timeout, for up to
+                // ten minutes, because the awaited message may still come through the log.
+                let appended_at =
+                    transport.logs.appended_at(log).clamp(since, since + TRANSFER_TIME_MAX);
                 let heard_at = appended_at.max(sender.heard_at).max(self.resumed_at);
-                // The sender may have fallen silent long before the barrier got here.
-                let is_absent = net.logs.newest_date(log).max(sender.heard_at) + ABSENCE_MAX <= now;
+                // Silence is measured from the date of the sender's last entry, not from its
+                // arrival. A member that returns may get a barrier long after its sender has
+                // crashed.
+                let is_absent =
+                    transport.logs.newest_date(log).max(sender.heard_at) + ABSENCE_MAX <= now;
                 let signer = signer.clone().filter(|_| heard_at + TRANSIT_TIME <= now);
-                let has_ended = signer.is_some_and(|it| is_absent || net.has_ended(&it));
-                if now < heard_at + ABSENCE_MAX && !(has_ended && net.logs.has_all_of(log)) {
+                let has_ended = signer.is_some_and(|it| is_absent || transport.has_ended(&it));
+                // Even if the sender has ended, another member may still hold the awaited message.
+                // So a barrier is given up before its 30 s timeout only if this node has every
+                // entry of the sender's log that any present member has.
+                if now < heard_at + ABSENCE_MAX && !(has_ended && transport.logs.has_all_of(log)) {
                     break;
                 }
                 tracing::debug!(?log, has_ended, "gave up the message before a barrier");
@@ -253,13 +306,19 @@ impl IncomingMessages {
         }
     }
 
-    pub(super) fn is_ordering(&self, net: &Carrier) -> bool {
-        !self.parking.is_empty() || net.peers.iter().any(|peer| peer.inbound.message.is_some())
+    /// Returns whether a message waits behind a barrier or on a link, so that timeouts are running.
+    pub(super) fn is_ordering(&self, transport: &MessageTransport) -> bool {
+        !self.parking.is_empty()
+            || transport.peers.iter().any(|peer| peer.inbound.message.is_some())
     }
 
     /// Returns the state of a sender, which is created if it is unknown.
-    fn sender_order(&mut self, net: &mut Carrier, log: MessageLogId) -> &mut SenderOrder {
-        let now = net.now();
+    fn sender_order(
+        &mut self,
+        transport: &mut MessageTransport,
+        log: MessageLogId,
+    ) -> &mut SenderOrder {
+        let now = transport.now();
         if self.senders.len() >= SENDERS_MAX
             && !self.senders.contains_key(&log)
             && let Some((&idlest, _)) = self.senders.iter().min_by_key(|(_, it)| it.active_at)
@@ -267,7 +326,9 @@ impl IncomingMessages {
             self.release(idlest, LogLength::MAX);
             self.gaps.remove(&idlest);
             let signed_at = self.senders.remove(&idlest).and_then(|sender| sender.signed_at);
-            signed_at.into_iter().for_each(|time| net.keyring.forget_until(time, now));
+            if let Some(time) = signed_at {
+                transport.keyring.forget_until(time, now);
+            }
         }
         let sender = self.senders.entry(log).or_default();
         sender.active_at = now;

@@ -19,31 +19,37 @@ use crate::{
     },
 };
 
-/// The halves of a message are sent together, so few wait at a time.
+/// The most half messages that may wait for their other half. A small limit is enough, because both
+/// halves are sent together.
 const HALVES_MAX: usize = 64;
 
-/// The broadcasts whose copy on another path is still expected.
+/// The most broadcasts that are remembered in order to recognise their copy from another path.
 const SINGLES_MAX: usize = 256;
 
-/// A half's link, its sender, its message, and whether it is the first.
+/// Identifies half of a message: the link, the sender, the message's id, and whether it is the
+/// first half.
 type HalfId = (LinkId, MemberId, u32, bool);
 
-/// What the receiving of unreliable messages keeps.
+/// The buffers for reassembling and deduplicating the unreliable messages that arrive.
 #[derive(Debug, Default)]
 pub(super) struct DatagramInbox {
     halves: VecDeque<(HalfId, Vec<u8>)>,
-    /// The sender and checksum of each, and whether it took a shortcut.
+    /// The broadcasts of which only one copy has arrived: the sender, a checksum of the payload,
+    /// and whether that copy came by a shortcut.
     singles: VecDeque<(MemberId, u32, bool)>,
 }
 
 impl DatagramInbox {
-    /// Returns the message that a piece completes.
+    /// Returns the whole message if the datagram contains it, or contains its missing half.
+    /// Otherwise the half is stored, and the result is `None`.
     fn join<'a>(&mut self, id: LinkId, datagram: RoutedDatagram<'a>) -> Option<Cow<'a, [u8]>> {
         let piece = DatagramPiece::parse(datagram.bytes)?;
         let Some(is_first) = piece.is_first else { return Some(piece.bytes.into()) };
         let key = |is_first| (id, datagram.from, piece.id, is_first);
         let Some(at) = self.halves.iter().position(|(half, _)| *half == key(!is_first)) else {
-            self.halves.drain(..usize::from(self.halves.len() >= HALVES_MAX));
+            if self.halves.len() >= HALVES_MAX {
+                self.halves.pop_front();
+            }
             self.halves.push_back((key(is_first), piece.bytes.to_vec()));
             return None;
         };
@@ -51,22 +57,27 @@ impl DatagramInbox {
         Some(if is_first { [piece.bytes, &other] } else { [&other, piece.bytes] }.concat().into())
     }
 
-    /// Returns whether a broadcast is the second of two copies. An older node strips the number
-    /// from the chain's copy, so only the payload shows that a shortcut has brought it too.
+    /// Returns whether a broadcast has already arrived by the other path, chain or shortcut, and
+    /// remembers it if not. The payloads are compared, because the chain's copy loses its signature
+    /// and sequence number when it passes an older node.
     fn is_second_copy(&mut self, from: MemberId, bytes: &[u8], is_early: bool) -> bool {
         let [a, b, c, d, ..] = *blake3::hash(bytes).as_bytes();
         let checksum = u32::from_be_bytes([a, b, c, d]);
         if let Some(at) = self.singles.iter().position(|it| *it == (from, checksum, !is_early)) {
-            return self.singles.remove(at).is_some();
+            self.singles.remove(at);
+            return true;
         }
-        self.singles.drain(..usize::from(self.singles.len() >= SINGLES_MAX));
+        if self.singles.len() >= SINGLES_MAX {
+            self.singles.pop_front();
+        }
         self.singles.push_back((from, checksum, is_early));
         false
     }
 }
 
 impl<L: LinkChannels> UnreliableTurn<'_, L> {
-    /// Takes and forwards what has arrived on a link. Returns what is for this node alone.
+    /// Handles and forwards the datagrams that have arrived on a link. Returns the payloads that
+    /// have no routing header, which a neighbour has sent to this node alone.
     pub(in super::super) fn receive(&mut self, id: LinkId) -> Vec<Vec<u8>> {
         let mut bare = Vec::new();
         while let Some(datagram) = self.links.poll_datagram(id) {
@@ -83,17 +94,21 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
 
     fn handle_routed(&mut self, id: LinkId, datagram: RoutedDatagram<'_>) {
         let RoutedDatagram { from, to, kind, hops_left, bytes } = datagram;
-        let (own, now) = (self.net.logs.id(), self.net.now());
+        let own = self.transport.logs.id();
+        let now = self.transport.now();
         if Some(from) == own {
             return;
         }
-        let part = self.net.logs.side_of_link(id, from);
+        let part = self.transport.logs.side_of_link(id, from);
         let is_on_chain = id == part.into();
-        let peer = self.net.peers.get(id).and_then(|peer| peer.certificate.as_ref());
-        // The link vouches for a message that comes straight from its sender.
+        let peer = self.transport.peers.get(id).and_then(|peer| peer.certificate.as_ref());
+        // A message that comes straight from its sender needs no signature to count as verified,
+        // because the link has authenticated the peer.
         let key = peer.filter(|peer| peer.member == from).map(|peer| peer.keys.signing);
         match kind {
             MessageKind::Signed => return self.handle_signed(id, part, datagram),
+            // Apart from signed broadcasts, a member link may carry only the peer's own messages to
+            // this node.
             _ if !is_on_chain && (key.is_none() || to != own || kind != MessageKind::Plain) => {
                 return;
             }
@@ -104,7 +119,7 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
             }
             MessageKind::Plain if to == own => self.deliver(from, key, bytes, false, Some(part)),
             MessageKind::Sealed if to == own => {
-                let keyring = &mut self.net.keyring;
+                let keyring = &mut self.transport.keyring;
                 let envelope = self.state.inbox.join(id, datagram);
                 if let Some(opened) = envelope.and_then(|it| keyring.open_datagram(it.into(), now))
                 {
@@ -124,12 +139,15 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         }
     }
 
-    /// The chain's copy always travels on, so that shortcuts only add to what arrives.
+    /// Verifies, delivers and forwards a signed broadcast. The copy that comes along the chain is
+    /// forwarded even if a shortcut has delivered the message already, because the nodes beyond may
+    /// have no shortcut.
     fn handle_signed(&mut self, id: LinkId, part: Part, datagram: RoutedDatagram<'_>) {
-        let (from, now) = (datagram.from, self.net.now());
+        let from = datagram.from;
+        let now = self.transport.now();
         let Some(message) = self.state.inbox.join(id, datagram) else { return };
         let Some(signed) = SignedDatagram::parse(&message) else { return };
-        let Some(peer) = self.net.peers.get_mut(id) else { return };
+        let Some(peer) = self.transport.peers.get_mut(id) else { return };
         let neighbour = peer.certificate.clone();
         let is_on_chain = signed.served.is_none() && id == part.into();
         if !is_on_chain && (signed.served.is_none() || !peer.may_be_read(now)) {
@@ -137,27 +155,29 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         }
         peer.count_read();
         let onward = datagram.hops_left.checked_sub(1).filter(|_| is_on_chain);
-        let signer = match self.net.keyring.check_datagram(from, &signed, neighbour.as_ref(), now) {
-            DatagramVerdict::Verified(signer) => {
-                if is_on_chain
-                    || !self.state.inbox.is_second_copy(from, signed.bytes, true)
-                    || self.net.keyring.is_strict
-                {
-                    let key = Some(signer.keys.signing);
-                    self.deliver(signer.member, key, signed.bytes, true, Some(part));
+        let signer =
+            match self.transport.keyring.check_datagram(from, &signed, neighbour.as_ref(), now) {
+                DatagramVerdict::Verified(signer) => {
+                    if is_on_chain
+                        || !self.state.inbox.is_second_copy(from, signed.bytes, true)
+                        || self.transport.keyring.is_strict
+                    {
+                        let key = Some(signer.keys.signing);
+                        self.deliver(signer.member, key, signed.bytes, true, Some(part));
+                    }
+                    let mut served = signed.served.clone().unwrap_or_default();
+                    served.extend(neighbour.map(|neighbour| neighbour.member));
+                    self.flood_signed(&signer, signed.clone(), served, is_on_chain);
+                    signer
                 }
-                let mut served = signed.served.clone().unwrap_or_default();
-                served.extend(neighbour.map(|neighbour| neighbour.member));
-                self.flood_signed(&signer, signed.clone(), served, is_on_chain);
-                signer
-            }
-            DatagramVerdict::Repeated(signer) => signer,
-            DatagramVerdict::Unverified if is_on_chain => {
-                let (kind, bytes) = (MessageKind::Plain, signed.bytes);
-                return self.handle_routed(id, RoutedDatagram { kind, bytes, ..datagram });
-            }
-            DatagramVerdict::Unverified | DatagramVerdict::Forged => return,
-        };
+                DatagramVerdict::Repeated(signer) => signer,
+                DatagramVerdict::Unverified if is_on_chain => {
+                    let kind = MessageKind::Plain;
+                    let bytes = signed.bytes;
+                    return self.handle_routed(id, RoutedDatagram { kind, bytes, ..datagram });
+                }
+                DatagramVerdict::Unverified | DatagramVerdict::Forged => return,
+            };
         if let Some(hops_left) = onward {
             self.state.learn(signer.member, part, self.now);
             self.route_signed(part.opposite(), &signer, &signed, hops_left);
@@ -172,7 +192,8 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         is_broadcast: bool,
         part: Option<Part>,
     ) {
-        let (from, bytes) = (Some(from), bytes.to_vec());
+        let from = Some(from);
+        let bytes = bytes.to_vec();
         self.arrived.push(NodeEvent::Message { from, key, bytes, is_broadcast, part });
     }
 }

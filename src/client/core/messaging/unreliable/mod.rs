@@ -1,6 +1,11 @@
-//! Sends unreliable messages. An addressed one takes its member's link, or else the chain. There
-//! each node passes it on until it reaches its addressee or an end, so only the sender has to
-//! choose a side.
+//! Sends unreliable messages, which are neither acknowledged, retransmitted nor ordered.
+//!
+//! A broadcast is signed, and travels both along the chain and over the shortcuts. An addressed
+//! message uses a link to its recipient, or else travels sealed along the chain. There each node
+//! forwards it until it reaches the recipient or an end, so only the sender has to choose a side.
+//!
+//! Every buffer here has a fixed limit and drops data when it is full, so unreliable messages never
+//! block the application.
 
 mod arrival;
 
@@ -8,9 +13,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use self::arrival::DatagramInbox;
 use super::{
-    carrier::{Carrier, Keying},
-    logs::LaneMode,
+    logs::SideMode,
     timing::{ANSWER_WAIT, TRANSIT_TIME},
+    transport::{Keying, MessageTransport},
 };
 use crate::{
     base::{
@@ -30,16 +35,17 @@ use crate::{
 
 const ROUTES_MAX: usize = 1024;
 
-/// The messages that may wait for their addressee's key.
+/// The most unreliable messages that may wait for their recipients' keys. Any more are dropped.
 const HELD_MAX: usize = 256;
 
-/// What unreliable messages need kept.
+/// The state of unreliable messaging that lasts from one turn to the next.
 #[derive(Debug, Default)]
 pub(super) struct UnreliableState {
-    /// The side on which each member was last heard.
+    /// The side from which each member's last datagram came, and until when to rely on that.
     sides: BTreeMap<MemberId, (Part, Instant)>,
     held: VecDeque<(MemberId, Vec<u8>, Instant)>,
-    /// The number of messages that were cut into pieces, which wraps.
+    /// A wrapping counter that gives each signed or sealed message an id, by which the receiver
+    /// matches its halves if it needs two datagrams.
     cut: u32,
     inbox: DatagramInbox,
 }
@@ -62,22 +68,22 @@ impl UnreliableState {
     }
 }
 
-/// One turn's work on unreliable messages.
+/// Borrows all that is needed to send and receive unreliable messages, for one operation.
 pub(super) struct UnreliableTurn<'a, L> {
     pub(super) state: &'a mut UnreliableState,
-    pub(super) net: &'a mut Carrier,
+    pub(super) transport: &'a mut MessageTransport,
     pub(super) links: &'a mut L,
     pub(super) now: Instant,
-    /// The messages for the application.
+    /// The messages for this node that the operation has yielded. The caller delivers them.
     pub(super) arrived: Vec<NodeEvent>,
 }
 
 impl<L: LinkChannels> UnreliableTurn<'_, L> {
     /// Sends an unreliable message to one member, or to all.
     pub(super) fn send(&mut self, to: Option<MemberId>, bytes: &[u8]) {
-        match (self.net.logs.id(), to) {
+        match (self.transport.logs.id(), to) {
             (Some(from), Some(to)) if to == from => {
-                let key = Some(self.net.keyring.own_key());
+                let key = Some(self.transport.keyring.own_key());
                 self.deliver(from, key, bytes, false, None);
             }
             (Some(_), Some(to)) => self.send_addressed(to.min(ADDRESSEE_MAX), bytes, self.now),
@@ -89,7 +95,8 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         }
     }
 
-    /// Sends the messages whose addressee's key has become known.
+    /// Retries the messages that wait for their recipient's key, and drops any that have waited
+    /// longer than [`ANSWER_WAIT`].
     pub(super) fn send_held(&mut self) {
         for (to, bytes, since) in std::mem::take(&mut self.state.held) {
             if self.now < since + ANSWER_WAIT {
@@ -99,20 +106,21 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
     }
 
     fn send_addressed(&mut self, to: MemberId, bytes: &[u8], since: Instant) {
-        let Some(from) = self.net.logs.id() else { return };
-        let (kind, hops_left) = (MessageKind::Plain, u16::MAX);
+        let Some(from) = self.transport.logs.id() else { return };
+        let kind = MessageKind::Plain;
+        let hops_left = u16::MAX;
         let plain = RoutedDatagram { from, to: Some(to), kind, hops_left, bytes };
-        let link = self.net.peers.links_to(to).next();
+        let link = self.transport.peers.links_to(to).next();
         if let Some(link) = link {
             if link.id == LinkId::Member(to) {
                 self.links.want(to);
             }
             return self.send_datagram(link.id, plain);
         }
-        match self.net.keying(to) {
+        match self.transport.keying(to) {
             Keying::Sealed => {
-                let now = self.net.now();
-                let envelope = self.net.keyring.seal_datagram(to, bytes, now);
+                let now = self.transport.now();
+                let envelope = self.transport.keyring.seal_datagram(to, bytes, now);
                 for bytes in &envelope.map(|it| self.state.cut(&it)).unwrap_or_default() {
                     let kind = MessageKind::Sealed;
                     self.route_own(to, RoutedDatagram { kind, bytes, ..plain });
@@ -121,14 +129,16 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
             Keying::Unknown(_) if self.state.held.len() < HELD_MAX => {
                 self.state.held.push_back((to, bytes.to_vec(), since));
             }
-            Keying::Plain if !self.net.keyring.is_strict => return self.route_own(to, plain),
+            Keying::Plain if !self.transport.keyring.is_strict => return self.route_own(to, plain),
             Keying::Plain | Keying::Gone | Keying::Unknown(_) => return,
         }
         self.links.want(to);
     }
 
+    /// Sends this node's addressed message along the chain: towards the recipient if its side is
+    /// known, and otherwise to both sides.
     fn route_own(&mut self, to: MemberId, datagram: RoutedDatagram<'_>) {
-        let toward = self.net.logs.side_of_neighbour(to).or(self.state.side_of(to, self.now));
+        let toward = self.transport.logs.side_of_neighbour(to).or(self.state.side_of(to, self.now));
         for part in Part::BOTH.into_iter().filter(|part| toward.is_none_or(|it| it == *part)) {
             self.route(part, datagram);
         }
@@ -137,7 +147,8 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
     fn send_broadcast(&mut self, from: MemberId, bytes: &[u8]) {
         let plain =
             RoutedDatagram { from, to: None, kind: MessageKind::Plain, hops_left: u16::MAX, bytes };
-        let (now, keyring) = (self.net.now(), &mut self.net.keyring);
+        let now = self.transport.now();
+        let keyring = &mut self.transport.keyring;
         let Some((signer, signed)) = keyring.own().cloned().zip(keyring.sign_datagram(bytes, now))
         else {
             return Part::BOTH.into_iter().for_each(|part| self.route(part, plain));
@@ -156,10 +167,12 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         signed: &SignedDatagram<'_>,
         hops_left: u16,
     ) {
-        if self.net.peers.get(part.into()).is_some_and(|peer| peer.link.has_direct_stream) {
+        if self.transport.peers.get(part.into()).is_some_and(|peer| peer.link.has_direct_stream) {
             self.send_signed(part.into(), signer, signed.clone(), hops_left);
         } else {
-            let (from, kind, bytes) = (signer.member, MessageKind::Plain, signed.bytes);
+            let from = signer.member;
+            let kind = MessageKind::Plain;
+            let bytes = signed.bytes;
             self.route(part, RoutedDatagram { from, to: None, kind, hops_left, bytes });
         }
     }
@@ -173,16 +186,18 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         is_on_chain: bool,
     ) {
         served.push(signer.member);
-        let now = self.net.now();
-        let chosen = self.net.peers.choose_shortcuts(&mut served, is_on_chain, now);
+        let now = self.transport.now();
+        let chosen = self.transport.peers.choose_shortcuts(&mut served, is_on_chain, now);
         let signed = SignedDatagram { served: Some(served), ..signed };
         for id in chosen {
             let length = self.send_signed(id, signer, signed.clone(), 0);
-            self.net.peers.get_mut(id).into_iter().for_each(|peer| peer.count_early(length));
+            if let Some(peer) = self.transport.peers.get_mut(id) {
+                peer.count_early(length);
+            }
         }
     }
 
-    /// Returns the length of what it has sent.
+    /// Sends a signed broadcast on one link, and returns its encoded length in bytes.
     fn send_signed(
         &mut self,
         id: LinkId,
@@ -190,24 +205,26 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         signed: SignedDatagram<'_>,
         hops_left: u16,
     ) -> usize {
-        let now = self.net.now();
-        let peer = self.net.peers.get_mut(id);
-        let certificate =
-            peer.is_some_and(|it| it.needs_certificate(signed.log, now)).then(|| signer.clone());
+        let now = self.transport.now();
+        let peer = self.transport.peers.get_mut(id);
+        let is_due = peer.is_some_and(|it| it.take_certificate_turn(signed.log, now));
+        let certificate = is_due.then(|| signer.clone());
         let message = SignedDatagram { certificate, ..signed }.encode();
         for bytes in &self.state.cut(&message) {
-            let (from, kind) = (signer.member, MessageKind::Signed);
+            let from = signer.member;
+            let kind = MessageKind::Signed;
             self.send_datagram(id, RoutedDatagram { from, to: None, kind, hops_left, bytes });
         }
         message.len()
     }
 
     fn route(&mut self, part: Part, datagram: RoutedDatagram<'_>) {
-        let logs = &self.net.logs;
-        let LaneMode::Bridged(neighbour) = logs.mode(part) else {
+        let logs = &self.transport.logs;
+        let SideMode::Bridged(neighbour) = logs.mode(part) else {
             return self.send_datagram(part.into(), datagram);
         };
-        // An older client takes it for a message from its neighbour, and passes it on to nobody.
+        // A legacy client attributes every unreliable message to its neighbour, and forwards none.
+        // So it is sent only this node's own unsealed messages that are meant for it.
         let is_own = Some(datagram.from) == logs.id() && datagram.kind == MessageKind::Plain;
         if is_own && (datagram.to.is_none() || datagram.to == neighbour) {
             self.links.send_unreliable(part.into(), datagram.bytes);

@@ -1,0 +1,199 @@
+//! Reliable end-to-end delivery. This module holds its sending half, its receiving half and the
+//! transport that they share, and passes frames between them and the links. It also converts the
+//! caller's clock, so that all reliable delivery runs on [`LocalTime`].
+
+use std::{sync::Arc, time::Duration};
+
+use super::{
+    clock::{LinkClock, LocalTime, NodeClock},
+    logs::{ChainLogs, SideMode},
+    receiving::IncomingMessages,
+    sending::OutgoingMessages,
+    timing::RETRY_INTERVAL,
+    transport::MessageTransport,
+    trust::Keyring,
+};
+use crate::{
+    base::{
+        clock::Instant,
+        ids::{MemberId, Sides},
+    },
+    client::core::{
+        channel::{FrameLinks, LinkId, OutStream},
+        keys::{Certified, NodeKeys},
+        random::RandomSource,
+    },
+    wire::direct::ControlStreamFrame,
+};
+
+/// All state of this node's reliable end-to-end messages, both sent and received.
+pub(super) struct ReliableDelivery {
+    pub(super) transport: MessageTransport,
+    pub(super) sending: OutgoingMessages,
+    pub(super) receiving: IncomingMessages,
+    clock: NodeClock,
+    /// When to run an extra turn, in order to reroute messages after the set of links has changed.
+    wake_at: Option<LocalTime>,
+}
+
+impl ReliableDelivery {
+    pub(super) fn new(
+        keys: Arc<NodeKeys>,
+        is_strict: bool,
+        rng: RandomSource,
+        now: Instant,
+    ) -> Self {
+        let logs = ChainLogs::new(keys.public.log());
+        let keyring = Keyring::new(keys, is_strict, rng);
+        Self {
+            transport: MessageTransport {
+                logs,
+                keyring,
+                peers: Default::default(),
+                lookups: Default::default(),
+            },
+            sending: OutgoingMessages::default(),
+            receiving: IncomingMessages::default(),
+            clock: NodeClock { started_at: now, suspended: Duration::ZERO },
+            wake_at: None,
+        }
+    }
+
+    /// Begins a session with the service, which may have assigned an id and certified it.
+    pub(super) fn handle_welcome(
+        &mut self,
+        id: Option<MemberId>,
+        has_presence: bool,
+        certified: Option<Certified>,
+    ) {
+        let now = self.transport.now();
+        match certified {
+            Some(certified) => {
+                let requested_at = self.clock.local(certified.requested_at);
+                self.transport.keyring.certify(certified, requested_at, now);
+                self.transport.peers.identify_all(&mut self.transport.keyring);
+            }
+            None if id != self.transport.logs.id() => self.transport.keyring.decertify(),
+            None => {}
+        }
+        // Before it knew its id, the node may have logged a message that turns out to be addressed
+        // to itself. A node never delivers its own log, so that message is reported as missed.
+        if self.transport.logs.id().is_none()
+            && id.is_some_and(|id| self.sending.has_logged_for(id))
+        {
+            self.transport.logs.miss_own();
+        }
+        self.transport.logs.handle_welcome(id, has_presence);
+        self.transport.lookups.handle_welcome(now);
+    }
+
+    /// Advances the time, notes the state of both sides, and handles the timeouts that are due.
+    pub(super) fn drive(&mut self, modes: Sides<SideMode>, now: Instant) {
+        let now = self.clock.local(now);
+        self.transport.logs.drive(modes, now);
+        if let Some(time) = self.transport.logs.take_forgotten() {
+            self.transport.keyring.forget_until(time, now);
+        }
+    }
+
+    pub(super) fn set_time(&mut self, now: Instant) {
+        self.transport.logs.set_time(self.clock.local(now));
+    }
+
+    /// Adds the duration of a system suspend to the clock, because the caller's clock has not
+    /// counted it. Otherwise old messages would look new to members that joined meanwhile.
+    pub(super) fn handle_suspend(&mut self, time: Duration) {
+        self.clock.suspended += time;
+    }
+
+    #[cfg(test)]
+    pub(super) fn check_invariants(&self) {
+        self.transport.logs.check_invariants();
+        self.sending.check_invariants();
+        self.receiving.check_invariants();
+    }
+
+    /// Returns when [`Self::drive`] is next due.
+    pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
+        let tick = self.transport.now() + RETRY_INTERVAL;
+        let ordering = self.receiving.is_ordering(&self.transport).then_some(tick);
+        let times = [ordering, self.wake_at, self.transport.lookups.deadline()];
+        let times = times.into_iter().chain(self.sending.deadlines(tick));
+        self.transport.logs.deadlines().chain(times).map(|time| Some(self.clock.instant(time?)))
+    }
+
+    /// Reads the entries and control frames of every link, and passes each to the part concerned.
+    pub(super) fn receive(&mut self, links: &mut impl FrameLinks) {
+        self.transport.peers.update(links.open_links(), &mut self.transport.logs);
+        for id in self.transport.peers.ids() {
+            let Some(channel) = links.frames(id) else { continue };
+            self.transport.receive_entries(id, channel);
+            while let Some(frame) = channel.poll_control() {
+                match (frame, id) {
+                    (ControlStreamFrame::Chain(frame), LinkId::Neighbour(part)) => {
+                        self.transport.logs.handle_control(part, frame);
+                    }
+                    (ControlStreamFrame::Chain(_), LinkId::Member(_)) => {}
+                    (ControlStreamFrame::Hello(certificate), _) => {
+                        self.transport.peers.handle_hello(
+                            id,
+                            certificate,
+                            &mut self.transport.keyring,
+                        );
+                    }
+                    (ControlStreamFrame::Clock(uptime), _) => {
+                        let Some(peer) = self.transport.peers.get_mut(id) else { continue };
+                        LinkClock::read(&mut peer.clock, uptime, self.transport.logs.now());
+                    }
+                    (ControlStreamFrame::Ack(ack), _) => {
+                        self.sending.handle_ack(&mut self.transport, id, ack)
+                    }
+                }
+            }
+        }
+    }
+
+    /// Moves this node's waiting messages into its log or into their recipients' queues, as far as
+    /// those have room. Nothing is written to a link yet.
+    pub(super) fn admit(&mut self, links: &mut impl FrameLinks) {
+        self.transport.logs.admit();
+        self.sending.route_all(&mut self.transport, links);
+        self.sending.dispatch(&mut self.transport, links);
+    }
+
+    /// Writes pending frames to every link, as far as it has room. A closing node sets `is_urgent`,
+    /// which sends acknowledgements immediately instead of waiting for their next batch.
+    pub(super) fn send(&mut self, links: &mut impl FrameLinks, is_urgent: bool) {
+        if self.transport.peers.iter().next().is_some() {
+            self.transport.sign_and_flood();
+        }
+        self.sending.send_addressed(&mut self.transport, links);
+        for id in self.transport.peers.ids() {
+            let (Some(peer), Some(channel)) = (self.transport.peers.get_mut(id), links.frames(id))
+            else {
+                continue;
+            };
+            peer.send_own_frames(channel, self.transport.keyring.own(), self.transport.logs.now());
+            let LinkId::Neighbour(part) = id else { continue };
+            channel.send(OutStream::Control, &mut |out| {
+                let Some(frame) = self.transport.logs.poll_control(part, is_urgent) else {
+                    return false;
+                };
+                frame.encode(out);
+                true
+            });
+            channel.send(OutStream::Entries, &mut |out| {
+                peer.write_entry(out, self.transport.logs.now(), || {
+                    self.transport.logs.poll_entry(part)
+                })
+            });
+        }
+    }
+
+    /// Notes which links have ended in this turn, and schedules another turn immediately, in which
+    /// their unacknowledged messages take a different path.
+    pub(super) fn settle(&mut self, links: &mut impl FrameLinks) {
+        let has_changed = self.transport.peers.update(links.open_links(), &mut self.transport.logs);
+        self.wake_at = has_changed.then(|| self.transport.now() + Duration::from_millis(1));
+    }
+}

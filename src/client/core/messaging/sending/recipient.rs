@@ -1,0 +1,310 @@
+//! The queue of addressed messages for one recipient, and the choice of their path.
+//!
+//! They use a link to the recipient while there is one. Otherwise they are sealed and appended to
+//! the log, which then decides their outcome. A message stays queued until the recipient
+//! acknowledges it, so a link that fails only delays it. Only one link carries a queue at a time.
+
+use std::collections::VecDeque;
+
+use super::{
+    super::{
+        clock::LocalTime,
+        logs::{ChainLogs, WaitingMessage},
+        timing::{ABSENCE_MAX, DETOUR_WAIT},
+        transport::{Keying, MessageTransport},
+        trust::SealPurpose,
+    },
+    OutgoingMessages,
+};
+use crate::{
+    base::ids::MemberId,
+    client::core::channel::{FrameLinks, LinkId, OpenLink, OutStream},
+    wire::{
+        direct::{
+            DirectAck, DirectFrame, LogLength, MessageNumber, MessageOrder, encode_withdrawal,
+            split_envelope,
+        },
+        multicast::{CHUNK_BYTES, MessageKind},
+    },
+};
+
+/// While a link to the recipient is being set up, messages up to this total size are sent along the
+/// chain without waiting. Further messages wait up to [`DETOUR_WAIT`] for the link, so that the
+/// other members need not forward them.
+const IMPATIENT_BYTES: usize = 16 * 1024;
+
+/// The tracing target. It is this module's path in an earlier release, so that users' log filters
+/// still match.
+const LOG_TARGET: &str = "emnetchain::client::core::delivery::addressee";
+
+/// An addressed message that its recipient has not acknowledged, and that is not in the log.
+#[derive(Debug)]
+pub(super) struct AddressedMessage {
+    pub(super) message: WaitingMessage,
+    pub(super) number: MessageNumber,
+    /// The length of this node's log up to the last broadcast that was sent before this message.
+    pub(super) follows: LogLength,
+    /// The total cost of all broadcasts that were sent before this message.
+    pub(super) broadcast_bytes: u64,
+}
+
+/// The state of sending to one member.
+#[derive(Debug, Default)]
+pub(super) struct RecipientQueue {
+    pub(super) messages: VecDeque<AddressedMessage>,
+    pub(super) bytes: usize,
+    /// The length of this node's log up to the last message for this recipient that went into the
+    /// log. The recipient must process that much before it delivers a later message from a link.
+    pub(super) after: LogLength,
+    /// The number of the latest message to this recipient that a barrier has told it to wait for.
+    pub(super) named: Option<MessageNumber>,
+    /// Whether the messages may have to enter the log unsealed, because no key of the recipient is
+    /// known. Broadcasts wait while this is set.
+    pub(super) may_go_plain: bool,
+    pub(super) wake_at: Option<LocalTime>,
+    /// The link that carries the messages. The first `sent` messages have been written to it, and
+    /// `offset` bytes of the next message.
+    link: Option<OpenLink>,
+    pub(super) sent: usize,
+    offset: usize,
+    progress_at: LocalTime,
+    /// The serial number of a link that made no progress for too long, and is not used again.
+    stalled: Option<u64>,
+    /// The bytes sent to this recipient through the log since it last had a link.
+    chain_bytes: usize,
+}
+
+impl RecipientQueue {
+    fn order_of(&self, queued: &AddressedMessage, logs: &ChainLogs) -> MessageOrder {
+        let after = queued.follows.max(self.after);
+        let after_age = logs.age_of(logs.sent_at(after));
+        let AddressedMessage { number, follows, .. } = *queued;
+        let precedes = if Some(number) <= self.named { follows } else { logs.accepted() };
+        MessageOrder { number, follows, precedes, after, after_age }
+    }
+
+    /// Appends the next frame for the link, and returns whether there was one.
+    fn write_next(&mut self, logs: &ChainLogs, out: &mut Vec<u8>) -> bool {
+        let Some(queued) = self.messages.get_mut(self.sent) else { return false };
+        // The recipient's current process may now get the message. So the message must keep its
+        // date if it later enters the log, or a restarted recipient would get it a second time.
+        queued.message.is_for_newcomer = false;
+        let queued = &self.messages[self.sent];
+        let bytes = &queued.message.bytes;
+        let end = bytes.len().min(self.offset + CHUNK_BYTES);
+        let start = (self.offset == 0).then(|| (self.order_of(queued, logs), bytes.len()));
+        DirectFrame { start, bytes: &bytes[self.offset..end] }.encode(out);
+        if end == bytes.len() {
+            self.sent += 1;
+            self.offset = 0;
+        } else {
+            self.offset = end;
+        }
+        self.progress_at = logs.now();
+        true
+    }
+}
+
+impl OutgoingMessages {
+    pub(crate) fn route_all(
+        &mut self,
+        transport: &mut MessageTransport,
+        links: &mut impl FrameLinks,
+    ) {
+        for member in Vec::from_iter(self.active.iter().copied()) {
+            self.route(transport, member, links);
+        }
+    }
+
+    /// Chooses a link for a recipient's messages. If there is none, it requests one, and moves the
+    /// messages to the log unless they should wait for the link or for the recipient's key.
+    pub(super) fn route(
+        &mut self,
+        transport: &mut MessageTransport,
+        member: MemberId,
+        links: &mut impl FrameLinks,
+    ) {
+        let link = self.choose_link(transport, member);
+        let keying = if link.is_some() { Keying::Sealed } else { transport.keying(member) };
+        let is_neighbour = link.is_some_and(|link| link.id != LinkId::Member(member));
+        let may_link = matches!(keying, Keying::Sealed | Keying::Unknown(_)) && !is_neighbour;
+        let is_linking = may_link && links.want(member);
+        let now = transport.now();
+        while let Some(queue) = self.recipients.get_mut(&member) {
+            queue.may_go_plain = matches!(keying, Keying::Plain | Keying::Unknown(_))
+                && !transport.keyring.is_strict;
+            queue.wake_at = None;
+            let Some(AddressedMessage { message, .. }) = queue.messages.front() else { return };
+            let patient_until = message.since + DETOUR_WAIT;
+            let is_large = queue.chain_bytes + message.bytes.len() > IMPATIENT_BYTES;
+            if let Keying::Unknown(until) = keying {
+                queue.wake_at = Some(until);
+            } else if link.is_none() && is_linking && is_large && now < patient_until {
+                queue.wake_at = Some(patient_until);
+            }
+            if link.is_some() || queue.wake_at.is_some() || !transport.logs.has_capacity() {
+                return;
+            }
+            queue.chain_bytes = queue.chain_bytes.saturating_add(message.bytes.len());
+            self.send_oldest_by_chain(transport, member, keying);
+        }
+    }
+
+    /// Returns the link to use for a recipient. The current link is kept while it has
+    /// unacknowledged messages, even if a better link appears, because two links could reorder
+    /// them.
+    fn choose_link(
+        &mut self,
+        transport: &mut MessageTransport,
+        member: MemberId,
+    ) -> Option<OpenLink> {
+        let now = transport.now();
+        let resumed_at = transport.logs.resumed_at();
+        let queue = self.recipients.get_mut(&member)?;
+        let current =
+            queue.link.filter(|_| (queue.sent, queue.offset) != (0, 0)).map(|it| it.serial);
+        if current.is_some() && queue.progress_at.max(resumed_at) + ABSENCE_MAX <= now {
+            tracing::info!(target: LOG_TARGET, %member, "its link has stalled");
+            queue.stalled = current;
+        }
+        let usable =
+            || transport.peers.links_to(member).filter(|it| Some(it.serial) != queue.stalled);
+        let kept = usable().find(|link| Some(link.serial) == current);
+        // A link is not used for a message that may be older than the process at its other end, as
+        // after a restart of the recipient. Such a message goes through the log, where the
+        // recipient sees its date and skips it if it is not owed.
+        let oldest = queue.messages.front().map(|it| it.message.since);
+        let started_by = |link: &OpenLink| Some(transport.peers.get(link.id)?.clock?.started_by);
+        queue.link = kept.or_else(|| usable().find(|link| started_by(link) <= oldest));
+        if kept.is_none() {
+            queue.sent = 0;
+            queue.offset = 0;
+            queue.progress_at = now;
+        }
+        if queue.link.is_some() {
+            queue.chain_bytes = 0;
+        }
+        queue.link
+    }
+
+    fn send_oldest_by_chain(
+        &mut self,
+        transport: &mut MessageTransport,
+        member: MemberId,
+        keying: Keying,
+    ) {
+        let queue = &self.recipients[&member];
+        let now = transport.now();
+        let order = queue.order_of(&queue.messages[0], &transport.logs);
+        let is_named = Some(order.number) <= queue.named;
+        let Some(AddressedMessage { message, .. }) = self.take_oldest(member) else { return };
+        let notice = WaitingMessage { to: None, bytes: Vec::new(), is_auxiliary: true, ..message };
+        if message.to == transport.logs.id() {
+            return transport.logs.send(message);
+        }
+        // The recipient learns a message's number from its envelope. If the message is dropped or
+        // goes without one, a withdrawal must follow. Otherwise the recipient would hold back all
+        // later broadcasts behind the barrier that waits for this number.
+        let is_withdrawn = match keying {
+            Keying::Plain if transport.keyring.is_strict => {
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    %member, "dropped a message, because its addressee has no key"
+                );
+                transport.logs.losses().lost += 1;
+                true
+            }
+            Keying::Plain => {
+                transport.logs.send(message);
+                is_named
+            }
+            Keying::Sealed | Keying::Gone | Keying::Unknown(_) => {
+                let sealed = transport.keyring.seal(
+                    member,
+                    SealPurpose::Reliable,
+                    order,
+                    &message.bytes,
+                    now,
+                );
+                let is_empty = sealed.is_none();
+                // If the message cannot be sealed, as when the recipient has left, an empty
+                // envelope is sent instead. It reveals no content, and gets an outcome like any
+                // message.
+                let kind = MessageKind::Sealed;
+                let mut bytes = sealed.unwrap_or_default();
+                // Sealing can make the largest messages too long for the log. The start of such an
+                // envelope is then sent as a separate message.
+                if let Some(bytes) = split_envelope(&mut bytes) {
+                    transport.logs.send(WaitingMessage {
+                        kind,
+                        bytes,
+                        is_auxiliary: true,
+                        ..message
+                    });
+                }
+                transport.logs.send(WaitingMessage { kind, bytes, ..message });
+                is_named && is_empty
+            }
+        };
+        if is_withdrawn {
+            let kind = MessageKind::Barrier;
+            let bytes = encode_withdrawal(member, order.number);
+            transport.logs.send(WaitingMessage { kind, bytes, ..notice });
+        }
+        let count = self.note_logged(transport, order.number);
+        self.recipients.entry(member).and_modify(|queue| queue.after = count);
+    }
+
+    fn take_oldest(&mut self, member: MemberId) -> Option<AddressedMessage> {
+        let queue = self.recipients.get_mut(&member)?;
+        let oldest = queue.messages.pop_front()?;
+        queue.bytes -= oldest.message.cost();
+        queue.sent = queue.sent.saturating_sub(1);
+        self.addressed_bytes -= oldest.message.cost();
+        if queue.messages.is_empty() {
+            queue.messages.shrink_to(4);
+            self.active.remove(&member);
+        }
+        Some(oldest)
+    }
+
+    /// Writes each recipient's queued messages to its link, as far as the link has room.
+    pub(crate) fn send_addressed(
+        &mut self,
+        transport: &mut MessageTransport,
+        links: &mut impl FrameLinks,
+    ) {
+        for member in &self.active {
+            if let Some(queue) = self.recipients.get_mut(member)
+                && let Some(channel) = queue.link.and_then(|link| links.frames(link.id))
+            {
+                channel.send(OutStream::Direct, &mut |out| queue.write_next(&transport.logs, out));
+            }
+        }
+    }
+
+    /// Removes the messages that a recipient has acknowledged, and counts those that it reports as
+    /// lost. An acknowledgement is ignored unless it comes on the link that the queue is using.
+    pub(crate) fn handle_ack(
+        &mut self,
+        transport: &mut MessageTransport,
+        id: LinkId,
+        ack: DirectAck,
+    ) {
+        let Some(peer) = transport.peers.get(id) else { return };
+        let (Some(member), serial, now) = (peer.member(), peer.link.serial, transport.now()) else {
+            return;
+        };
+        let Some(queue) = self.recipients.get_mut(&member) else { return };
+        if queue.link.is_none_or(|link| link.serial != serial) {
+            return;
+        }
+        queue.progress_at = now;
+        let settled =
+            queue.messages.range(..queue.sent).take_while(|it| it.number < ack.next).count();
+        for _ in 0..settled {
+            self.take_oldest(member);
+        }
+        transport.logs.losses().lost += ack.lost.min(settled as u64);
+    }
+}
