@@ -92,9 +92,9 @@ impl ChainBuilder {
     }
 
     /// Names the chain to join, in place of the URL. Use it for a name that comes from a user: the
-    /// join fails unless it has 1 to 64 ASCII letters, digits, `-`, `.` and `_`, whereas in a URL an
-    /// empty name selects the default chain, and a `?` begins the options. The join also fails if
-    /// the URL names a chain too.
+    /// join fails unless it has 1 to 64 ASCII letters, digits, `-`, `.` and `_`, whereas in a URL
+    /// an empty name selects the default chain, and a `?` begins the options. The join also fails
+    /// if the URL names a chain too.
     pub fn room(self, room: impl Into<String>) -> Self {
         Self { room: Some(room.into()), ..self }
     }

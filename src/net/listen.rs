@@ -198,7 +198,9 @@ impl Datagrams {
         *filled = 0;
         let Some(state) = &self.state else {
             let (len, addr) = self.socket.try_recv_from(buffers)?;
-            (metas[0].addr, metas[0].len, metas[0].stride) = (addr, len, len);
+            metas[0].addr = addr;
+            metas[0].len = len;
+            metas[0].stride = len;
             *filled = 1;
             return Ok(());
         };

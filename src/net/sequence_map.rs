@@ -25,7 +25,8 @@ impl<T> SequenceMap<T> {
 
     /// Adds a value, and returns its number.
     pub(crate) fn push(&mut self, value: T) -> u64 {
-        (self.len, self.last) = (self.len + 1, self.last + 1);
+        self.len += 1;
+        self.last += 1;
         self.entries.push((self.last, Some(value)));
         self.last
     }

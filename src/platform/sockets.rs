@@ -281,7 +281,8 @@ mod linux {
             // SAFETY: a header is made of integers, for which zero is a value.
             let mut header: libc::cmsghdr = unsafe { mem::zeroed() };
             header.cmsg_len = (mem::offset_of!(Self, value) + size_of::<T>()) as _;
-            (header.cmsg_level, header.cmsg_type) = (level, kind);
+            header.cmsg_level = level;
+            header.cmsg_type = kind;
             Self { header, value }
         }
     }
@@ -317,9 +318,12 @@ mod linux {
             // SAFETY: a message is made of integers and pointers, for which zero is a value.
             let mut message: libc::mmsghdr = unsafe { mem::zeroed() };
             let header = &mut message.msg_hdr;
-            (header.msg_name, header.msg_namelen) = (to.as_ptr().cast_mut().cast(), to.len());
-            (header.msg_iov, header.msg_iovlen) = (bytes, 1);
-            (header.msg_control, header.msg_controllen) = (control, control_bytes as _);
+            header.msg_name = to.as_ptr().cast_mut().cast();
+            header.msg_namelen = to.len();
+            header.msg_iov = bytes;
+            header.msg_iovlen = 1;
+            header.msg_control = control;
+            header.msg_controllen = control_bytes as _;
             message
         };
         let mut messages: Vec<_> = parts.iter_mut().map(message).collect();

@@ -230,7 +230,8 @@ impl TurnExchange<'_> {
         if !CHANNELS.contains(&channel) || allocation.channel.is_some_and(|it| it != channel) {
             return Err(ErrorCode::BAD_REQUEST);
         }
-        (allocation.channel, allocation.has_permission) = (Some(channel), true);
+        allocation.channel = Some(channel);
+        allocation.has_permission = true;
         Ok(Vec::new())
     }
 

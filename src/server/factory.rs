@@ -79,7 +79,8 @@ impl SessionFactory {
         rooms: Arc<RoomService>,
     ) -> Self {
         let server = Arc::make_mut(&mut self.server);
-        (server.members, server.rooms) = (members, rooms);
+        server.members = members;
+        server.rooms = rooms;
         self
     }
 

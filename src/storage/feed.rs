@@ -135,8 +135,10 @@ impl Feed {
     /// Goes on after an entry whose events, and those before, are unknown.
     pub(super) fn skip_to(&self, entry: u64) {
         let ring = &mut *mutex::lock(&self.0);
-        (ring.events, ring.heap_bytes) = (VecDeque::new(), 0);
-        (ring.floor, ring.head) = ((entry + 1, 0), (entry + 1, 0));
+        ring.events = VecDeque::new();
+        ring.heap_bytes = 0;
+        ring.floor = (entry + 1, 0);
+        ring.head = (entry + 1, 0);
         ring.bells.values().for_each(|bell| bell.send_replace(()));
     }
 
@@ -154,7 +156,8 @@ impl Feed {
             while (ring.events.len() >= EVENTS_MAX || ring.heap_bytes > HEAP_BYTES_MAX)
                 && let Some((position, oldest)) = ring.events.pop_front()
             {
-                (ring.floor, ring.heap_bytes) = (position, ring.heap_bytes - oldest.heap_bytes());
+                ring.floor = position;
+                ring.heap_bytes -= oldest.heap_bytes();
             }
             ring.events.push_back(((entry, ordinal), event));
         }

@@ -166,7 +166,8 @@ impl Decoder {
         for (at, byte) in input.iter().enumerate().skip(seen) {
             if self.text.len() + at == MESSAGE_BYTES_MAX {
                 let probe = VersionProbe::after(self.text.iter().chain(&input[..at]));
-                (self.text, self.state) = (Vec::new(), State::Oversized(scanner, Some(probe)));
+                self.text = Vec::new();
+                self.state = State::Oversized(scanner, Some(probe));
                 *input = &input[at..];
                 return fault(WireError::TooLarge);
             }
@@ -174,7 +175,8 @@ impl Decoder {
                 Step::Colon | Step::Comma | Step::Within => {}
                 Step::End => {
                     let (last, rest) = input.split_at(at + 1);
-                    (*input, self.state) = (rest, State::Between { junk: false });
+                    *input = rest;
+                    self.state = State::Between { junk: false };
                     if self.text.is_empty() {
                         return Some(Object::parse(last, self.dialect));
                     }
@@ -184,11 +186,13 @@ impl Decoder {
                 Step::Restart => {
                     // The brace is left for the new message, which can use the memory.
                     self.text.clear();
-                    (*input, self.state) = (&input[at..], State::Between { junk: true });
+                    *input = &input[at..];
+                    self.state = State::Between { junk: true };
                     return fault(WireError::Malformed);
                 }
                 Step::TooDeep => {
-                    (self.text, self.state) = (Vec::new(), State::Between { junk: true });
+                    self.text = Vec::new();
+                    self.state = State::Between { junk: true };
                     *input = &input[at + 1..];
                     return fault(WireError::TooDeep);
                 }

@@ -73,11 +73,13 @@ impl Scanner {
             (ScanState::Start | ScanState::Text, b'}') => return self.close_object(),
             (ScanState::Start | ScanState::Text, b']') if !self.in_object() => self.close(),
             (ScanState::Start | ScanState::Text, b':') if self.in_key => {
-                (self.place, self.in_key) = (ScanState::Start, false);
+                self.place = ScanState::Start;
+                self.in_key = false;
                 return if outermost { Step::Colon } else { Step::Within };
             }
             (ScanState::Start | ScanState::Text, b',') => {
-                (self.place, self.in_key) = (ScanState::Start, self.in_object());
+                self.in_key = self.in_object();
+                self.place = ScanState::Start;
                 return if outermost { Step::Comma } else { Step::Within };
             }
             (ScanState::Start | ScanState::Text, _) => self.place = ScanState::Text,
@@ -95,7 +97,8 @@ impl Scanner {
         }
         self.depth += 1;
         self.open = self.open << 1 | u32::from(object);
-        (self.place, self.in_key) = (ScanState::Start, object);
+        self.place = ScanState::Start;
+        self.in_key = object;
         Step::Within
     }
 
@@ -103,7 +106,8 @@ impl Scanner {
     fn close(&mut self) {
         self.depth -= 1;
         self.open >>= 1;
-        (self.place, self.in_key) = (ScanState::Text, false);
+        self.place = ScanState::Text;
+        self.in_key = false;
     }
 
     /// Closes the innermost object, and with it the arrays that were left open inside.

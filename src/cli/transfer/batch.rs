@@ -67,7 +67,8 @@ impl FileBatch {
         }
         let entry = self.can_examine().then_some(self.examined)?;
         let outcome = self.examine(entry, inbox, reserved).transpose()?;
-        (self.examined, self.search) = (entry + 1, None);
+        self.examined = entry + 1;
+        self.search = None;
         Some(self.settle(entry, outcome))
     }
 
@@ -89,7 +90,8 @@ impl FileBatch {
         } else {
             inbox.create_folder(&self.list.path(entry))?;
         }
-        (self.examined, self.search) = (entry + 1, None);
+        self.examined = entry + 1;
+        self.search = None;
         Ok(None)
     }
 

@@ -74,8 +74,10 @@ impl Download {
             Some(false) if self.has_inherited_blocks => {
                 // A power cut may have torn one of them.
                 self.draft.file.set_len(0)?;
-                (self.present, self.check) = (BlockSet::default(), ContentCheck::new(self.content));
-                (self.inherited_bytes, self.has_inherited_blocks) = (0, false);
+                self.present = BlockSet::default();
+                self.check = ContentCheck::new(self.content);
+                self.inherited_bytes = 0;
+                self.has_inherited_blocks = false;
                 Ok(None)
             }
             Some(false) => Err(DownloadError::Mismatch),

@@ -164,7 +164,8 @@ impl PlaceSearch {
             Some(false) if inbox.keeps_both && !self.is_tagged => {
                 // Unlike a counter, the digest gives a version the same name each time it is sent.
                 self.path.name = tagged(&self.path.name, &self.content);
-                (self.is_tagged, self.existing) = (true, None);
+                self.is_tagged = true;
+                self.existing = None;
                 Ok(None)
             }
             Some(false) => Err(DownloadError::NameTaken),

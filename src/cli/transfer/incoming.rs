@@ -173,7 +173,8 @@ impl IncomingTransfer {
         }
         let IncomingStage::Saving(batch) = &self.stage else { return };
         if batch.is_done() {
-            (self.stage, self.bar) = (IncomingStage::Settled, None);
+            self.stage = IncomingStage::Settled;
+            self.bar = None;
             if self.offer.is_list() && self.refusal.is_none() {
                 at.screen.say(&format!("received {}", describe_offer(&self.offer)));
             }

@@ -235,7 +235,8 @@ impl FileSender<'_> {
             let is_due = blocks_since >= OFFER_BLOCKS || clock::now() >= offered_at + HEARTBEAT;
             if is_due || step == UploadStep::AnnounceRound {
                 self.offer().await?;
-                (offered_at, blocks_since) = (clock::now(), 0);
+                offered_at = clock::now();
+                blocks_since = 0;
             }
         }
     }

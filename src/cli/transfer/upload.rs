@@ -85,7 +85,8 @@ impl Upload {
         receiver.place = place;
         let before = receiver.fate.clone();
         if matches!(before, None | Some(Fate::Gone)) {
-            (receiver.label, receiver.silent_ticks) = (describe_node(name, from), 0);
+            receiver.label = describe_node(name, from);
+            receiver.silent_ticks = 0;
             receiver.fate = match state {
                 ReceiverState::Receiving { round, blocks, missing } => {
                     receiver.blocks = blocks;

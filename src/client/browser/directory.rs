@@ -76,7 +76,8 @@ impl InstanceDirectory {
             self.advertised = urls;
         }
         if let ServerUpdate::Hello { seen, reflectors, .. } = update {
-            (self.current, self.seen) = (Some(from.clone()), *seen);
+            self.current = Some(from.clone());
+            self.seen = *seen;
             self.stun = stun_servers(from, reflectors);
         }
         true

@@ -76,7 +76,8 @@ pub(super) async fn greet(
                 let listed = listed.iter().take(ADVERTISED_MAX);
                 listed.filter_map(|text| HostPort::parse(text, "", 0).ok()).collect()
             });
-            (instance.seen_ip, instance.has_ice) = (seen, has_ice);
+            instance.seen_ip = seen;
+            instance.has_ice = has_ice;
         }
         let offer = if instance.has_ice { "offers ICE" } else { "does not offer ICE" };
         let way = if instance.is_tunnelled { ", only through HTTPS_PROXY" } else { "" };

@@ -178,8 +178,8 @@ pub(super) async fn check(
         };
         match offer {
             Ok(offer) => {
-                (survey.stun_port, survey.issuer) =
-                    (offer.own_port, offer.own_port.and(offer.issuer));
+                survey.stun_port = offer.own_port;
+                survey.issuer = offer.own_port.and(offer.issuer);
                 let finding = survey.check_transport(instance, &offer, is_udp).await;
                 survey.findings.push(finding);
             }

@@ -151,7 +151,8 @@ impl ObservationWindow {
         // An instance that was itself paused has heard no one, and cannot judge.
         let was_paused = now - self.last_check > 4 * CHECK_INTERVAL;
         if self.term != term || was_paused {
-            (self.term, self.since) = (term, now);
+            self.term = term;
+            self.since = now;
         }
         self.last_check = now;
         now - self.since

@@ -58,7 +58,8 @@ impl LeaderLease {
     /// Records a message from the leader, or that this instance has become the leader.
     pub fn record_leader(&self) {
         let mut heard = self.heard();
-        (heard.leader, heard.gone) = (Some(clock::now()), None);
+        heard.leader = Some(clock::now());
+        heard.gone = None;
         drop(heard);
         self.0.leader.notify_waiters();
     }

@@ -110,8 +110,10 @@ impl Registry {
         let (previous, line) = (ask.session, ask.line.clone());
         let until = self.now().plus_ms(self.policy().ask_ms_max);
         self.edit_request(at, |ask| {
-            (ask.session, ask.request, ask.line, ask.until) =
-                (session, request, ConnectionState::Open, until);
+            ask.session = session;
+            ask.request = request;
+            ask.line = ConnectionState::Open;
+            ask.until = until;
         });
         // Different rules apply to a tail that waits by CONNECT and by RECONNECT.
         self.unsettle(at);
@@ -164,7 +166,8 @@ impl Registry {
         let session = ask.session;
         let ends = self.now().plus_ms(OFFER_MS.into());
         self.edit_request(to, |ask| {
-            (ask.line, ask.until) = (ConnectionState::Offered(partner), ask.until.min(ends));
+            ask.line = ConnectionState::Offered(partner);
+            ask.until = ask.until.min(ends);
         });
         self.tell(session, message, AfterSend::Confirm);
     }

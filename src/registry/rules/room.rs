@@ -118,7 +118,8 @@ impl Registry {
             self.check_room_for(chain, source, 0)?;
         }
         self.edit_room(chain, source, |room| {
-            (room.is_closed, room.is_held) = (is_closed, is_closed && room.is_held);
+            room.is_closed = is_closed;
+            room.is_held = is_closed && room.is_held;
         });
         Ok(())
     }
@@ -188,7 +189,8 @@ impl Registry {
         room.removals.retain(|removal| now < removal.until);
         room.bans.retain(|ban| now < ban.until);
         if room.empty_until.take_if(|until| *until <= now).is_some() {
-            (room.state, room.is_closed) = (StoredState::default(), room.is_held);
+            room.state = StoredState::default();
+            room.is_closed = room.is_held;
         }
         self.store_room(room);
     }

@@ -213,7 +213,8 @@ impl Registry {
             // The capability belongs to the session.
             let answers = before == Some(session) && account.probe != ProbeState::Unsupported;
             account.probe = if answers { ProbeState::Idle } else { ProbeState::Unsupported };
-            (account.session, account.seq) = (Some(session), request.seq);
+            account.session = Some(session);
+            account.seq = request.seq;
         });
         if before != Some(session) {
             self.count_return(client);
@@ -225,7 +226,9 @@ impl Registry {
         self.note_client(client, Some(session), EventKind::CameBack);
         for part in PARTS {
             self.edit_request(PendingRef::Side(client, part), |ask| {
-                (ask.session, ask.line, ask.until) = (session, ConnectionState::Open, until);
+                ask.session = session;
+                ask.line = ConnectionState::Open;
+                ask.until = until;
             });
         }
         self.request_if_unlinked(client, session);
@@ -242,7 +245,8 @@ impl Registry {
         if has_moved || is_elsewhere {
             self.reindex_client(client, |client| {
                 client.source = request.source;
-                (client.head, client.tail) = (request.head.clone(), request.tail.clone());
+                client.head = request.head.clone();
+                client.tail = request.tail.clone();
             });
             self.edit_account(client, |account| account.profile = request.profile.clone());
         }
@@ -303,7 +307,8 @@ impl Registry {
     pub(in crate::registry) fn end_session(&mut self, client: Serial, session: SessionId) {
         self.mark_active(client, session);
         self.edit_account(client, |account| {
-            (account.session, account.probe) = (None, ProbeState::Unsupported);
+            account.session = None;
+            account.probe = ProbeState::Unsupported;
             account.grace.handshake_until = Timestamp::default();
         });
         self.check_abandonment_around(client);

@@ -371,7 +371,8 @@ impl PageProgress {
                 break true;
             }
             chunk.extend_from_slice(lines.member(key));
-            (self.end.next, self.listed) = (key.rank.0 + 1, self.listed + 1);
+            self.end.next = key.rank.0 + 1;
+            self.listed += 1;
         };
         self.is_listed = true;
     }

@@ -235,8 +235,8 @@ impl Session {
             V2Event::Readable => {
                 match receive(&self.connection, |bytes| state.reader.push(bytes)) {
                     Ok(Read::Bytes(count)) => {
-                        (state.last_received, state.junk_bytes) =
-                            (clock::now(), state.junk_bytes + count);
+                        state.last_received = clock::now();
+                        state.junk_bytes += count;
                         if state.junk_bytes > JUNK_BYTES_MAX {
                             self.reject(Rejection::Flood);
                             return Next::Lost;
@@ -341,7 +341,8 @@ impl Session {
         found: Result<Object, WireError>,
         state: &mut V2Session,
     ) -> Next {
-        (state.junk_bytes, state.has_read_welcome) = (0, state.is_welcomed);
+        state.junk_bytes = 0;
+        state.has_read_welcome = state.is_welcomed;
         let request = self.parse(found, state);
         if !matches!(
             request,

@@ -90,7 +90,8 @@ impl DirtyPages {
     #[must_use]
     pub(in crate::storage) fn replace(&mut self) -> bool {
         self.pages.clear();
-        (self.is_whole, self.is_dirty) = (true, true);
+        self.is_whole = true;
+        self.is_dirty = true;
         self.call(self.writer == WriterState::Away)
     }
 

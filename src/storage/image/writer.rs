@@ -212,7 +212,8 @@ impl ImageWriter {
         let image = self.image.as_mut().expect("a start without an image begins with a whole one");
         let _beat = self.pulse.begin();
         image.write(pages, Some(stamp))?;
-        (self.at, self.is_synced) = (stamp.at.last_log_id, false);
+        self.at = stamp.at.last_log_id;
+        self.is_synced = false;
         Ok(())
     }
 
@@ -226,7 +227,8 @@ impl ImageWriter {
         drop(beat);
         self.metrics.image_bytes.set(i64::try_from(image.bytes()).unwrap_or(i64::MAX));
         self.progress.send_replace(self.at);
-        (self.is_synced, self.rests_until) = (true, Some(clock::now() + FLUSH_INTERVAL));
+        self.is_synced = true;
+        self.rests_until = Some(clock::now() + FLUSH_INTERVAL);
         Ok(())
     }
 

@@ -176,8 +176,10 @@ impl Log {
         if next > self.end {
             self.tail.clear();
             self.ids = LogIds::default();
-            (self.tail_bytes, self.unsynced_bytes) = (0, 0);
-            (self.end, self.durable) = (next, next);
+            self.tail_bytes = 0;
+            self.unsynced_bytes = 0;
+            self.end = next;
+            self.durable = next;
         }
         if next >= self.end {
             self.last = Some(upto);
@@ -236,7 +238,9 @@ impl Log {
             }
         }
         self.first = if self.first == self.end || end < self.first { end } else { self.first };
-        (self.end, self.durable, self.unsynced_bytes) = (end, end, 0);
+        self.end = end;
+        self.durable = end;
+        self.unsynced_bytes = 0;
     }
 
     /// Leaves old entries to the disk, as long as they are synced.

@@ -262,7 +262,9 @@ impl LogWriter {
         }
         if !buffer.is_empty() {
             let entries = end - self.shared.lock().durable();
-            (written.bytes, written.chain, written.end) = (buffer.len() as u64, chain, end);
+            written.bytes = buffer.len() as u64;
+            written.chain = chain;
+            written.end = end;
             self.write_frames(&*file, &buffer, offset, entries)?;
             self.shared.lock().wrote(&written);
         }

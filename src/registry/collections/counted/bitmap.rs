@@ -180,7 +180,8 @@ impl Bitmap {
             }
             sum += self.count_at(level, first_block, up << BITS)
                 + self.count_at(level, down << BITS, end_block);
-            (first_block, end_block) = (up, down);
+            first_block = up;
+            end_block = down;
         }
         sum + self.count_at(LEVELS, first_block, end_block) - before(first)
     }

@@ -230,10 +230,14 @@ impl<T> Forest<T> {
         for child in children.into_iter().flatten() {
             let child = self.node_mut(child);
             child.parent = Some(slot);
-            (sum, height) = (sum.plus(child.sum), height.max(child.height));
+            sum = sum.plus(child.sum);
+            height = height.max(child.height);
         }
         let node = self.node_mut(slot);
-        (node.sum, node.height, node.parent, node.children) = (sum, height + 1, None, children);
+        node.sum = sum;
+        node.height = height + 1;
+        node.parent = None;
+        node.children = children;
         slot
     }
 
