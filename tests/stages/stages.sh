@@ -14,7 +14,7 @@ mapfile -t PROGRAMS < <(
 # The `compat` stages run this one whole.
 COMPAT_PROGRAM=releases
 
-STAGES=(fmt python deny clippy doc web test slow dist ignored-lib)
+STAGES=(fmt python deny clippy doc web test slow multi-thread dist ignored-lib)
 for program in "${PROGRAMS[@]}"; do
     [ "$program" != "$COMPAT_PROGRAM" ] || continue
     mapfile -t -O "${#STAGES[@]}" STAGES < <(ignored_stages "$program")
@@ -114,6 +114,14 @@ stage_slow() {
     [ -n "$names" ]
     # shellcheck disable=SC2086 # a list of names
     bounded "${command[@]}" -- --ignored --exact $names
+}
+
+# An instance on more than two cores uses tokio's multi-thread scheduler, and on fewer the
+# single-thread scheduler. This selects the former on any machine.
+stage_multi-thread() {
+    export TOKIO_WORKER_THREADS=4
+    bounded cargo test --locked --no-fail-fast --test service --test cluster
+    bounded cargo test --locked --test protocol backend::
 }
 
 # run_ignored PROGRAM[-SUITE]: the other ignored tests, as suites.sh divides them.
