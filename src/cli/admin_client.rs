@@ -17,7 +17,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::timeout;
 
 use super::{
-    endpoint::{CallFailure, Endpoint, JsonResponse, runtime},
+    endpoint::{AdminEndpoint, CallFailure, JsonResponse, runtime},
     failure::Failure,
 };
 use crate::{
@@ -32,27 +32,27 @@ const PROBE_HEAD_START: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) enum AdminClient {
     /// Any address of these names, which are resolved again for each request.
-    Any(Vec<Endpoint>),
+    Any(Vec<AdminEndpoint>),
     /// For a request that is about the instance itself, such as `cluster drain`.
-    Only(Endpoint),
+    Only(AdminEndpoint),
 }
 
 impl AdminClient {
     /// Returns a client for any of the configured instances.
     pub(super) fn new(sources: &Sources) -> Result<Self, Failure> {
-        Endpoint::list(sources).map(Self::Any)
+        AdminEndpoint::list(sources).map(Self::Any)
     }
 
     /// Returns the addresses to try, in order. There is at least one.
-    pub(super) fn endpoints(&self) -> Vec<Endpoint> {
+    pub(super) fn endpoints(&self) -> Vec<AdminEndpoint> {
         match self {
-            Self::Any(names) => names.iter().flat_map(Endpoint::resolve).collect(),
+            Self::Any(names) => names.iter().flat_map(AdminEndpoint::resolve).collect(),
             Self::Only(endpoint) => vec![endpoint.clone()],
         }
     }
 
     /// Chooses an instance for several requests that belong together.
-    pub(super) fn choose(&self) -> Result<Endpoint, Failure> {
+    pub(super) fn choose(&self) -> Result<AdminEndpoint, Failure> {
         let mut search = InstanceSearch::new(self.endpoints(), false);
         runtime()?.block_on(search.next_live())
     }
@@ -109,19 +109,19 @@ impl AdminClient {
 /// The addresses that one request has yet to try, and why the others have failed.
 struct InstanceSearch {
     /// An entry becomes `None` when it is chosen, or when its probe fails.
-    untried: Vec<Option<Endpoint>>,
+    untried: Vec<Option<AdminEndpoint>>,
     failures: Vec<Failure>,
     is_change: bool,
 }
 
 impl InstanceSearch {
-    fn new(endpoints: Vec<Endpoint>, is_change: bool) -> Self {
+    fn new(endpoints: Vec<AdminEndpoint>, is_change: bool) -> Self {
         Self { untried: endpoints.into_iter().map(Some).collect(), failures: Vec::new(), is_change }
     }
 
     /// Returns the first untried address that answers a probe. The probes overlap, so a host that
     /// hangs costs only its head start, and a slow instance still gets the full timeout.
-    async fn next_live(&mut self) -> Result<Endpoint, Failure> {
+    async fn next_live(&mut self) -> Result<AdminEndpoint, Failure> {
         // A read with no alternative gains nothing from a probe.
         if !self.is_change
             && let [only] = &mut self.untried[..]

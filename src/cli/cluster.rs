@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::{
     admin_client::AdminClient,
     args::ClusterCommand,
-    endpoint::Endpoint,
+    endpoint::AdminEndpoint,
     failure::{Failure, confirm},
     replace,
     table::{OrDash as _, table},
@@ -43,7 +43,7 @@ pub(super) fn run(command: ClusterCommand, sources: &Sources) -> Result<(), Fail
             change(&client()?, "transfer-leader", &AnyMember { id })?;
         }
         ClusterCommand::Drain => {
-            change(&AdminClient::Only(Endpoint::single(sources)?), "drain", &Nothing {})?;
+            change(&AdminClient::Only(AdminEndpoint::single(sources)?), "drain", &Nothing {})?;
         }
         ClusterCommand::Upgrade => change(&client()?, "upgrade", &Nothing {})?,
         ClusterCommand::Certs { dir } => {

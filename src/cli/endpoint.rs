@@ -41,13 +41,13 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The largest response that is buffered.
 const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The target of [`Endpoint::probe`]. A proxy for back ends passes this path on, unlike `/livez`,
+/// The target of [`AdminEndpoint::probe`]. A proxy for back ends passes this path on, unlike `/livez`,
 /// and an instance rejects it without any work because it names no chain.
 const PROBE_PATH: &str = "/api/v1/room";
 
 /// The HTTP address of an instance or of its proxy, and the admin token for it.
 #[derive(Clone, Debug)]
-pub(super) struct Endpoint {
+pub(super) struct AdminEndpoint {
     /// `HOST:PORT`, resolved for each request.
     address: String,
     /// The one of its addresses to use; otherwise the first that accepts.
@@ -150,7 +150,7 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
     }
 }
 
-impl Endpoint {
+impl AdminEndpoint {
     /// Reads `--http-addr` as a single address.
     pub(super) fn single(sources: &Sources) -> Result<Self, Failure> {
         Self::at(sources.read_key("http_addr")?, sources)

@@ -42,7 +42,7 @@ pub use self::compat::{Exit, announce, complain};
 use self::{
     admin_client::AdminClient,
     args::{ChainCommand, Cli, CliCommand, ConfigCommand, MigrateCommand},
-    endpoint::Endpoint,
+    endpoint::AdminEndpoint,
     failure::Failure,
 };
 use crate::{
@@ -141,7 +141,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<Task, Failure> {
         }
         CliCommand::Cluster(command) => cluster::run(command, &sources)?,
         CliCommand::Health => {
-            Endpoint::single(&sources)?.check_ready()?;
+            AdminEndpoint::single(&sources)?.check_ready()?;
             try_say("ready\n")?;
         }
         CliCommand::Migrate(MigrateCommand::Export { file, directories }) => {
