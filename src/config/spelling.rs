@@ -91,15 +91,20 @@ mod tests {
 
     /// Returns all that a line of the file configures, or its errors.
     fn read(line: &str) -> Result<String, String> {
-        let required = [("chain_addr", "127.0.0.1:1"), ("dis_addr", "127.0.0.1:2")];
-        let others = required.iter().filter(|(name, _)| !line.starts_with(name));
+        let required = [
+            ("chain_addr", "127.0.0.1:1"),
+            ("dis_addr", "127.0.0.1:2"),
+            ("access_audience", "games"),
+        ];
+        let others = required.iter().filter(|(name, _)| !line.starts_with(&format!("{name} ")));
         let others: Vec<_> = others.map(|(name, text)| format!("{name} = '{text}'\n")).collect();
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, others.concat() + line).unwrap();
         let mut sources = Sources::default();
         sources.give_file(file.path().to_owned());
         let config = sources.read().map_err(|errors| errors.to_string())?;
-        let switches = (sources.member_list(), sources.metrics_chain_names(), sources.web());
+        let switches =
+            (sources.member_list(), sources.metrics_chain_names(), sources.web(), sources.rooms());
         Ok(format!("{config:?} {:?} {:?} {switches:?}", sources.automatic(), sources.relay()))
     }
 
