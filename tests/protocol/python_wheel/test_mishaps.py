@@ -79,9 +79,16 @@ class Forks(WheelCase):
                             return
                         await node.broadcast(b"parent")
                         await node.flush()
+            async def main_then_end_child():
+                parent = os.getpid()
+                await main()
+                # Newer Pythons report an error for any task that returns to its loop in a child.
+                if os.getpid() != parent and sys.version_info >= (3, 14):
+                    gc.collect()
+                    os._exit(0)
             # `asyncio.run` cannot wind its loop up in a child.
             loop = asyncio.SelectorEventLoop(selectors.PollSelector())
-            loop.run_until_complete(main())
+            loop.run_until_complete(main_then_end_child())
             loop.close()
             gc.collect()
             """

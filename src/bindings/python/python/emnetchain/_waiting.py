@@ -114,5 +114,10 @@ class TimeSlice:
         self.ends_at = 0.0
 
     async def renew(self) -> None:
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            # A forked child, where newer Pythons never resume the task. The caller raises instead.
+            return
         await asyncio.sleep(0)
         self.ends_at = time.monotonic() + _TIME_SLICE
