@@ -132,8 +132,9 @@ impl NodeSide {
         Some(since + ALONE_LINGER)
     }
 
-    /// Moves the queue's count of dropped messages into the reports. Broadcasts that are lost only
-    /// if the chain continues on this side are included if `with_broadcasts` is set.
+    /// Adds the messages that the queue has dropped to the counts for the next flush and for the
+    /// next status event. A dropped broadcast that has reached some node is a loss only if the
+    /// chain continues on this side, so such broadcasts are added only if `with_broadcasts` is set.
     pub(super) fn count_dropped(&mut self, with_broadcasts: bool) {
         let dropped = &mut self.outgoing.dropped;
         let broadcasts = if with_broadcasts { std::mem::take(&mut dropped.broadcasts) } else { 0 };

@@ -17,25 +17,26 @@ const MIB: usize = 1 << 20;
 pub(crate) struct LogLimits {
     /// The flow-control window: how many bytes of unstable entries all senders may have together.
     pub(crate) window: usize,
-    /// The smallest share of the window that a sender gets, however many senders are active.
+    /// The fewest bytes of the window that a sender gets, however many senders are active.
     pub(crate) window_min: usize,
-    /// A sender's window after it has been idle. It starts small because senders that begin at the
-    /// same moment have not seen each other's entries, and would each claim the whole window.
+    /// A sender's window in bytes after it has been idle. It starts small because senders that
+    /// begin at the same moment have not seen each other's entries, and would each claim the whole
+    /// window.
     pub(crate) window_initial: usize,
-    /// The hard limit on unstable entries. Above it the node stops waiting for some of their
-    /// acknowledgements. It is reached only if senders do not keep to the window.
+    /// The hard limit on unstable entries, in bytes. Above it the node stops waiting for some of
+    /// their acknowledgements. It is reached only if senders do not keep to the window.
     pub(crate) unstable: usize,
-    /// The limit on stable entries that are kept for members that return from an absence.
+    /// The most bytes of stable entries that are kept for members that return from an absence.
     pub(crate) history: usize,
-    /// Messages longer than this count as large. Their senders take turns, because every receiver
-    /// has to buffer each message until it is complete.
+    /// Messages of more bytes than this count as large. Their senders take turns, because every
+    /// receiver has to buffer each message until it is complete.
     pub(crate) large_min: usize,
-    /// The total length of the large messages that all senders may have in progress together.
+    /// The total bytes of the large messages that all senders may have in progress together.
     pub(crate) large: usize,
-    /// The limit on partly received messages. Above it the receiver drops the message that has
-    /// gone longest without a new chunk.
+    /// The limit on partly received messages, in bytes. Above it the receiver drops the message
+    /// that has gone longest without a new chunk.
     pub(crate) reassembly: usize,
-    /// The largest message that the application accepts.
+    /// The size in bytes of the largest message that the application accepts.
     pub(crate) message: usize,
 }
 

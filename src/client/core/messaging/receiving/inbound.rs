@@ -13,9 +13,9 @@ use crate::{
     wire::direct::DirectFrame,
 };
 
-/// A message longer than this is read only once buffer space has been reserved for all of it.
+/// A message of more bytes than this is read only once buffer space is reserved for all of it.
 const LARGE_BYTES_MIN: usize = 256 * 1024;
-/// The buffer space that the large messages on all links share.
+/// The buffer space, in bytes, that the large messages on all links share.
 const LARGE_BYTES_MAX: usize = 2 * RELIABLE_BYTES_MAX;
 
 impl IncomingMessages {

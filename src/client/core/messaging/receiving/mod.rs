@@ -35,7 +35,7 @@ use crate::{
 
 const SENDERS_MAX: usize = 4096;
 
-/// The limit on messages that are held back behind barriers. Above it, a sender's barriers are
+/// The most bytes of messages that are held back behind barriers. Above it, a sender's barriers are
 /// given up and become gaps. It allows for 32 senders that each send as far ahead as they may.
 const PARKED_BYTES_MAX: usize = 32 * OVERTAKING_BYTES_MAX as usize;
 

@@ -90,9 +90,11 @@ pub(super) struct SenderOrder {
     /// The barriers and the events held back behind them, in log order. Each is paired with the
     /// log's length up to and including it.
     pub(super) parked: VecDeque<(LogLength, Parked)>,
-    /// The log's length at the last broadcast that was released to the application.
+    /// Where in the sender's log the latest broadcast ends that the application has been given, as
+    /// a number of messages. An addressed message from before it is too late to be delivered.
     broadcast_at: LogLength,
-    /// The log's length at the last gap in the log that was released to the application.
+    /// Where in the sender's log the latest gap ends that the application has been given, as a
+    /// number of messages. An addressed message from before that gap is too late to be delivered.
     gap_at: LogLength,
     /// The first part of an envelope that was split over two log messages, with the log length at
     /// which the second part is expected.

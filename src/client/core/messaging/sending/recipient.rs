@@ -58,8 +58,9 @@ pub(super) struct RecipientQueue {
     pub(super) after: LogLength,
     /// The number of the latest message to this recipient that a barrier has told it to wait for.
     pub(super) named: Option<MessageNumber>,
-    /// Whether the messages may have to enter the log unsealed, because no key of the recipient is
-    /// known. Broadcasts wait while this is set.
+    /// Whether this queue's messages may have to enter the log unsealed, because no key of the
+    /// recipient is known. A recipient without a key ignores barriers. So while this is set, later
+    /// broadcasts wait until these messages are in the log, or they would overtake them.
     pub(super) may_go_plain: bool,
     pub(super) wake_at: Option<LocalTime>,
     /// The link that carries the messages. The first `sent` messages have been written to it, and
