@@ -97,7 +97,7 @@ pub(crate) struct Oracle<'a> {
 
 impl<'a> Oracle<'a> {
     pub(crate) fn new(record: &'a Record) -> Self {
-        let (mut outages, mut delays) = (record.hold_downs.clone(), record.congestion.clone());
+        let (mut outages, mut delays) = (Vec::new(), Vec::new());
         for (_, fault, Span { start, end }) in record.faults.iter().cloned() {
             match fault {
                 Fault::Outage => outages.push(start..end + RETURN),

@@ -115,15 +115,17 @@ impl Life {
     }
 }
 
+/// All that the oracle knows. Nothing here may come from the inner state of a node or the service,
+/// or from their traffic: a bug could then produce its own excuse.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Record {
     pub(crate) mode: Mode,
     pub(crate) lives: Vec<Life>,
     pub(crate) faults: Vec<(char, Fault, Span)>,
-    /// When a slow line was full.
-    pub(crate) congestion: Vec<Span>,
-    /// When two members were kept apart because their link had failed twice.
-    pub(crate) hold_downs: Vec<Span>,
+    /// The slowest uplink that the script has set, in kbit/s.
+    pub(crate) slow_uplink: Option<u64>,
+    /// The highest packet loss that the script has set, in per cent.
+    pub(crate) loss: u64,
     /// The longest round trip, if a line is slower than the usual 40 ms.
     pub(crate) slow_trip: Millis,
     /// How late something may have been recorded.

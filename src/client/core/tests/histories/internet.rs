@@ -92,7 +92,7 @@ pub(super) struct Internet {
     /// When each connection is established.
     dials: BTreeMap<(usize, Stream), Millis>,
     channels: BTreeMap<(usize, u64), RelayTransport>,
-    service: Instance,
+    pub(super) service: Instance,
     relay: SimulatedRelay,
     /// The time that the service has been told of. It lies ahead during an outage.
     service_at: Millis,
@@ -117,7 +117,7 @@ fn ended(stream: Stream, why: Option<&str>) -> Transit {
 
 /// The processes' side.
 impl Internet {
-    pub(super) fn new(origin: Instant, seed: u64) -> Self {
+    pub(super) fn new(origin: Instant, seed: u64, service: Instance) -> Self {
         Self {
             origin,
             seed,
@@ -128,7 +128,7 @@ impl Internet {
             last_arrivals: BTreeMap::new(),
             dials: BTreeMap::new(),
             channels: BTreeMap::new(),
-            service: Instance::newest(),
+            service,
             relay: SimulatedRelay::new(origin),
             service_at: 0,
         }
@@ -141,7 +141,7 @@ impl Internet {
         })
     }
 
-    pub(super) fn execute(&mut self, life: usize, action: Action, record: &mut Record) {
+    pub(super) fn execute(&mut self, life: usize, action: Action, record: &Record) {
         match action {
             Action::Connect { connection, request, .. } => {
                 let Some(time) = self.dial(life, Stream::Session(connection), record) else {
@@ -231,25 +231,19 @@ impl Internet {
 /// UDP and TCP.
 impl Internet {
     /// Returns how long a packet waits for the uplink.
-    fn queue(&mut self, life: usize, size: usize, record: &mut Record) -> Millis {
+    fn queue(&mut self, life: usize, size: usize, record: &Record) -> Millis {
         let (line, now) = (self.line(record.lives[life].member), record.now);
         let Some(kilobits) = line.kilobits else { return 0 };
         line.free_at = line.free_at.max(now * 1000) + size as u64 * 8000 / kilobits;
-        let sent_at = line.free_at / 1000;
-        if sent_at > now + QUEUE_MAX / 2 && record.congestion.last().is_none_or(|it| it.end < now) {
-            record.congestion.push(now..sent_at);
-        }
-        sent_at - now
+        line.free_at / 1000 - now
     }
 
     /// Returns how long a datagram takes from a process to the backbone, unless it is lost.
-    fn uplink(&mut self, life: usize, size: usize, record: &mut Record) -> Option<Millis> {
+    fn uplink(&mut self, life: usize, size: usize, record: &Record) -> Option<Millis> {
         let time = self.downlink(life, record)?;
         let line = self.line(record.lives[life].member);
         let is_lost =
             line.chance.percent(line.loss) || line.free_at / 1000 > record.now + QUEUE_MAX;
-        // A transfer that loses packets is as slow as one on a full line.
-        record.congestion.extend((is_lost && size > 1000).then_some(record.now..record.now));
         (!is_lost).then(|| time + self.queue(life, size, record))
     }
 
@@ -265,7 +259,7 @@ impl Internet {
         socket: Part,
         to: SocketAddr,
         bytes: Vec<u8>,
-        record: &mut Record,
+        record: &Record,
     ) -> Option<()> {
         let (from, up) = (address(life, socket, record), self.uplink(life, bytes.len(), record)?);
         let (reader, arrival) = if to.ip() == SERVICE && self.is_up(record) {
@@ -334,14 +328,6 @@ impl Internet {
 impl Internet {
     fn is_up(&self, record: &Record) -> bool {
         self.service_at <= record.now
-    }
-
-    /// Extends the record's hold-downs up to a time, if one lasts.
-    pub(super) fn note_hold_down(&self, until: Millis, record: &mut Record) {
-        if self.service.has_hold_down() {
-            let earlier = record.hold_downs.pop_if(|it| it.end == record.now);
-            record.hold_downs.push(earlier.map_or(record.now, |it| it.start)..until);
-        }
     }
 
     pub(super) fn kill_service(&mut self, until: Millis, record: &Record) {

@@ -23,13 +23,14 @@ use std::{collections::BTreeMap, env, ops::Range, panic};
 use self::{
     guarantees::{Breach, Oracle, Violation, script::Script},
     shrink::shrink,
-    simulation::play,
+    simulation::{History, play},
 };
+use super::instance::Instance;
 use crate::fuzz::Chance;
 
 /// Returns the first violation of each kind.
 fn violations(script: &Script) -> Vec<Violation> {
-    let Ok(record) = panic::catch_unwind(|| play(script)) else {
+    let Ok(record) = panic::catch_unwind(|| play(script, Instance::newest()).record) else {
         return vec![Violation { breach: Breach::Ended, text: "a panic".to_owned() }];
     };
     let mut found = Oracle::new(&record).judge();
@@ -39,11 +40,12 @@ fn violations(script: &Script) -> Vec<Violation> {
 
 /// Plays a script, and tells the whole history if it breaks a guarantee.
 #[track_caller]
-fn expect_kept(script: &Script) -> guarantees::record::Record {
-    let record = play(script);
-    let found = Vec::from_iter(Oracle::new(&record).judge().iter().map(Violation::to_string));
-    assert!(found.is_empty(), "{script}\n{record}{}", found.join("\n"));
-    record
+fn expect_kept(script: &Script) -> History {
+    let history = play(script, Instance::newest());
+    let History { record, hold_downs } = &history;
+    let found = Vec::from_iter(Oracle::new(record).judge().iter().map(Violation::to_string));
+    assert!(found.is_empty(), "{script}\n{record}hold-downs: {hold_downs:?}\n{}", found.join("\n"));
+    history
 }
 
 fn search(seeds: Range<u64>) {
@@ -75,7 +77,7 @@ fn random_histories_keep_the_guarantees() {
         let _logs =
             tracing::subscriber::set_default(logs.without_time().with_target(false).finish());
         let script = text.parse().map_or_else(|_| Script::parse(&text), Script::random);
-        return eprintln!("{}", expect_kept(&script));
+        return eprintln!("{}", expect_kept(&script).record);
     }
     let seeds = env::var("EMNETCHAIN_HISTORY_SEEDS").unwrap_or("9".to_owned());
     let (first, end) = seeds.split_once("..").unwrap_or(("0", &seeds));
@@ -85,5 +87,6 @@ fn random_histories_keep_the_guarantees() {
 #[test]
 fn a_printed_script_plays_the_same_history() {
     let script = Script::random(3);
-    assert_eq!(play(&Script::parse(&script.to_string())).to_string(), play(&script).to_string());
+    let tell = |script: &Script| play(script, Instance::newest()).record.to_string();
+    assert_eq!(tell(&Script::parse(&script.to_string())), tell(&script));
 }

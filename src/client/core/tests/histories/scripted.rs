@@ -1,7 +1,7 @@
 //! Histories that are written down, each played in every mode.
 
 use super::{
-    expect_kept,
+    History, expect_kept,
     guarantees::{
         Millis,
         record::MessageId,
@@ -16,15 +16,15 @@ fn check(members: &str, steps: &str) {
         members.chars().zip(0..).map(|(member, index)| format!("0.{index} {member} start;"));
     let script = Script::parse(&(String::from_iter(starts) + steps));
     for mode in Mode::ALL {
-        let record = expect_kept(&Script { mode, ..script.clone() });
-        assert!(record.hold_downs.is_empty() || steps.contains("slow"), "a hold-down in\n{record}");
+        let History { record, hold_downs } = expect_kept(&Script { mode, ..script.clone() });
+        assert!(hold_downs.is_empty() || steps.contains("slow"), "a hold-down in\n{record}");
     }
 }
 
 /// Plays a script, and returns when a process has read a message.
 #[track_caller]
 fn arrival(steps: &str, reader: usize, message: MessageId) -> Option<Millis> {
-    expect_kept(&Script::parse(steps)).lives[reader].arrivals().remove(&message)
+    expect_kept(&Script::parse(steps)).record.lives[reader].arrivals().remove(&message)
 }
 
 #[test]
@@ -244,7 +244,7 @@ fn a_dropped_message_is_a_gap_only_for_its_addressee() {
 fn no_flush_waits_for_a_member_that_froze_as_its_only_neighbour_crashed() {
     let steps =
         "0 a start; 0 b start; 5 a pause 30; 5 b kill; 12 c start; 13 c send all 20; 13 c flush";
-    let (done, _) = expect_kept(&Script::parse(steps)).lives[2].calls[0].result.unwrap();
+    let (done, _) = expect_kept(&Script::parse(steps)).record.lives[2].calls[0].result.unwrap();
     assert!(done < 16_000, "{done}");
 }
 

@@ -1,8 +1,9 @@
 //! Plays a script: starts and ends processes, and gives each its turns.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use super::{
+    super::instance::Instance,
     Chance,
     guarantees::{
         Millis, NEVER, Oracle, SECOND,
@@ -40,18 +41,28 @@ struct Simulation {
     internet: Internet,
     /// Those that run, by their indices in the record.
     processes: BTreeMap<usize, Process>,
+    hold_downs: Vec<Range<Millis>>,
+}
+
+/// A script that has been played.
+pub(super) struct History {
+    pub(super) record: Record,
+    /// When the registry kept two neighbours apart. This helps to explain a stall, but is not in
+    /// the record, because the oracle must not accept the product's own decision as an excuse.
+    pub(super) hold_downs: Vec<Range<Millis>>,
 }
 
 /// Plays a script. Then all send once more and flush, so that every loss has to be reported.
-pub(super) fn play(script: &Script) -> Record {
+pub(super) fn play(script: &Script, service: Instance) -> History {
     // A suspend moves a process's origin back.
     let origin = clock::now() + Duration::from_secs(3600);
     let mut simulation = Simulation {
         seed: script.seed,
         origin,
         record: Record { mode: script.mode, ..Record::default() },
-        internet: Internet::new(origin, script.seed),
+        internet: Internet::new(origin, script.seed, service),
         processes: BTreeMap::new(),
+        hold_downs: Vec::new(),
     };
     for &Step { at, member, act } in &script.steps {
         simulation.run_until(at);
@@ -69,7 +80,7 @@ pub(super) fn play(script: &Script) -> Record {
         let is_blocked = !process.program.agenda.is_empty() && !life.is_calling();
         assert!(!is_blocked, "{} cannot send any more", life.name);
     }
-    simulation.record
+    History { record: simulation.record, hold_downs: simulation.hold_downs }
 }
 
 impl Simulation {
@@ -83,8 +94,14 @@ impl Simulation {
                 self.internet.line(member).one_way = time / 2;
                 self.record.slow_trip = self.record.slow_trip.max(time);
             }
-            (Act::Uplink(rate), _) => self.internet.line(member).kilobits = Some(rate),
-            (Act::Loss(percent), _) => self.internet.line(member).loss = percent,
+            (Act::Uplink(rate), _) => {
+                self.internet.line(member).kilobits = Some(rate);
+                self.record.slow_uplink = Some(self.record.slow_uplink.unwrap_or(rate).min(rate));
+            }
+            (Act::Loss(percent), _) => {
+                self.internet.line(member).loss = percent;
+                self.record.loss = self.record.loss.max(percent);
+            }
             (Act::NoUdp, _) => self.internet.line(member).has_udp = false,
             (Act::Kill, _) if let Some(life) = life => {
                 self.record.lives[life].kill(now);
@@ -164,7 +181,10 @@ impl Simulation {
                 next = next.min(self.take_turn(life));
             }
             let next = next.min(self.internet.due_at()).max(now + 1).next_multiple_of(TICK);
-            self.internet.note_hold_down(next, &mut self.record);
+            if self.internet.service.has_hold_down() {
+                let earlier = self.hold_downs.pop_if(|it| it.end == now);
+                self.hold_downs.push(earlier.map_or(now, |it| it.start)..next);
+            }
             self.record.now = next;
         }
     }
@@ -190,7 +210,7 @@ impl Simulation {
         }
         let (actions, due_at) = process.program.drive(&mut self.record);
         process.due_at = due_at;
-        actions.into_iter().for_each(|it| self.internet.execute(life, it, &mut self.record));
+        actions.into_iter().for_each(|it| self.internet.execute(life, it, &self.record));
         if self.record.lives[life].exit.is_some() {
             self.remove(life);
         }

@@ -44,7 +44,7 @@ const SPOILS: [(Breach, Spoil); 18] = [
 #[test]
 fn the_oracle_finds_what_is_planted() {
     let script = Script::parse("0 a start; 0 b start; 1 a send all 9; 2 a send b 9; 3 a flush");
-    let mut sound = expect_kept(&script);
+    let mut sound = expect_kept(&script).record;
     sound.now += 20 * SECOND;
     sound.lives[1].seen.retain(|(_, seen)| matches!(seen, Seen::Message { .. }));
     for (breach, spoil) in SPOILS {
