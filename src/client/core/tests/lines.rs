@@ -1,15 +1,15 @@
 //! Links over slow lines, direct paths that open late, and excluded networks.
 
 use super::{
-    wide_area::{AccessLine, WideArea},
+    testbed::{AccessLine, Testbed},
     *,
 };
 use crate::client::LinkPath::{Direct, Relayed};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn relayed(lines: [AccessLine; 2]) -> WideArea {
-    let mut area = WideArea::start(lines, false, "a.test/chain");
+fn relayed(lines: [AccessLine; 2]) -> Testbed {
+    let mut area = Testbed::start(lines, false, "a.test/chain");
     area.until(|area| area.path() == Some(Relayed));
     area
 }
@@ -26,7 +26,7 @@ fn slow_lines_link_at_the_first_attempt_and_stay_linked() {
     ] {
         let round_trip = Duration::from_millis(lines[0].0 + lines[1].0);
         let access = lines.map(|(millis, has_udp)| AccessLine::new(millis, has_udp));
-        let mut area = WideArea::start(access, has_direct_path, url);
+        let mut area = Testbed::start(access, has_direct_path, url);
         let time = area.until(|area| area.path().is_some());
         assert!(time <= 16 * round_trip, "{lines:?}: {time:?}");
         area.pass(30 * SECOND);
@@ -47,7 +47,7 @@ fn direct_checks_are_repeated_with_backoff_until_a_path_opens() {
     let pauses = area.direct_sends.windows(2).filter(|pair| pair[1].0 - pair[0].0 > 2 * SECOND);
     let rounds = Vec::from_iter(pauses.map(|pair| (pair[1].0 - began).as_secs_f32().round()));
     assert_eq!(rounds, [8.0, 24.0, 56.0, 120.0, 248.0]);
-    area.has_direct_path = true;
+    area.internet.paths.are_all_blocked = false;
     assert!(area.until(|area| area.path() == Some(Direct)) <= 128 * SECOND);
     area.pass(10 * SECOND);
     assert_eq!((area.path(), area.links_lost), (Some(Direct), 0));
@@ -58,8 +58,8 @@ fn direct_checks_are_repeated_when_either_node_has_another_network() {
     for node in 0..2 {
         let mut area = relayed([AccessLine::new(20, true), AccessLine::new(20, true)]);
         area.pass(65 * SECOND);
-        area.has_direct_path = true;
-        area.lines[node].tunnel = Some([192, 168, 7, 2].into());
+        area.internet.paths.are_all_blocked = false;
+        area.internet.line_of(node).tunnel = Some([192, 168, 7, 2].into());
         // A node lists its interfaces every 15 to 20 s.
         assert!(area.until(|area| area.path() == Some(Direct)) <= 21 * SECOND, "node {node}");
         assert_eq!(area.links_lost, 0);

@@ -3,7 +3,7 @@
 
 use super::{
     channel::{FrameLinks as _, OpenLink},
-    wide_area::{AccessLine, WideArea, public},
+    testbed::{AccessLine, Testbed, head},
     *,
 };
 use crate::{
@@ -18,17 +18,13 @@ pub(super) fn line() -> AccessLine {
     AccessLine::new(40, true)
 }
 
-pub(super) fn network() -> WideArea {
-    let mut area = WideArea::new(true, "a.test/chain");
-    area.direct_delay = Some(20 * MILLI);
+pub(super) fn network() -> Testbed {
+    let mut area = Testbed::new(true, "a.test/chain");
+    area.internet.paths.delay = Some(20);
     area
 }
 
-pub(super) fn head(node: usize) -> SocketAddr {
-    public(node, socket(node, Part::Head).port())
-}
-
-impl WideArea {
+impl Testbed {
     pub(super) fn id(&self, node: usize) -> MemberId {
         self.nodes[node].status().id.unwrap().parse().unwrap()
     }
@@ -95,7 +91,7 @@ impl WideArea {
     }
 }
 
-fn chain(nodes: usize) -> WideArea {
+fn chain(nodes: usize) -> Testbed {
     let mut area = network();
     area.ignored = Some("\"PEERS\"");
     area.grow(nodes);
@@ -104,9 +100,9 @@ fn chain(nodes: usize) -> WideArea {
 }
 
 /// Returns a chain of three whose ends are linked by this path.
-fn linked(path: LinkPath) -> WideArea {
+fn linked(path: LinkPath) -> Testbed {
     let mut area = chain(3);
-    area.blocked.extend((path == Relayed).then_some([0, 2]));
+    area.internet.paths.blocked.extend((path == Relayed).then_some([0, 2]));
     area.want_until([0, 2], |area| area.path_between(0, 2) == Some(path));
     area
 }
@@ -129,7 +125,7 @@ fn the_ends_of_three_link_in_a_quarter_of_a_second_whichever_begins() {
             it.0 > began && ["RELAY", "PATH", "LOST"].iter().any(|word| it.2.contains(word))
         };
         assert_eq!(area.requests.iter().find(is_other), None);
-        assert_eq!((area.early_arrivals, area.links_lost), (0, 0));
+        assert_eq!((area.internet.early_arrivals, area.links_lost), (0, 0));
         assert_eq!(area.nodes[0].status().trouble, status);
     }
 }
@@ -151,9 +147,12 @@ fn an_idle_link_only_keeps_its_path_open_and_closes_after_a_minute() {
         let mut area = linked(path);
         let serial = area.link(0, area.id(2)).unwrap().serial;
         area.pass(10 * SECOND);
-        let (since, channels) = (area.now, area.relay_channels());
+        let (since, channels) = (area.now, area.internet.relay_channels());
         area.pass(45 * SECOND);
-        assert_eq!((channels, area.relay_channels()), if path == Direct { (0, 0) } else { (2, 2) });
+        assert_eq!(
+            (channels, area.internet.relay_channels()),
+            if path == Direct { (0, 0) } else { (2, 2) }
+        );
         let datagrams = area.direct_sends.iter().filter(|it| it.0 >= since && it.1 == head(2));
         assert!(path == Relayed || (6..=10).contains(&datagrams.count()));
 
@@ -164,7 +163,7 @@ fn an_idle_link_only_keeps_its_path_open_and_closes_after_a_minute() {
         let time = area.until(|area| area.link(0, area.id(2)).is_none());
         area.pass(SECOND);
         assert!(time <= 71 * SECOND && area.link(2, area.id(0)).is_none(), "{path}: {time:?}");
-        assert_eq!((area.relay_channels(), area.links_lost), (0, 0));
+        assert_eq!((area.internet.relay_channels(), area.links_lost), (0, 0));
     }
 }
 
@@ -187,7 +186,7 @@ fn a_wanted_link_notices_a_dead_path_in_two_seconds_and_an_idle_one_in_45() {
     for (idle_for, is_wanted, limit) in [(5, true, 2100), (17, true, 2100), (7, false, 45_000)] {
         let mut area = linked(Direct);
         area.pass(idle_for * SECOND);
-        area.blocked.push([0, 2]);
+        area.internet.paths.blocked.push([0, 2]);
         if is_wanted {
             area.want(0, 2);
         }
@@ -201,7 +200,7 @@ fn a_wanted_link_notices_a_dead_path_in_two_seconds_and_an_idle_one_in_45() {
 fn a_link_that_has_moved_to_the_relay_stays_there_when_it_is_idle() {
     let mut area = linked(Direct);
     area.pass(SECOND);
-    area.blocked.push([0, 2]);
+    area.internet.paths.blocked.push([0, 2]);
     area.until(|area| area.path_between(0, 2) == Some(Relayed));
     let end = area.now + 20 * SECOND;
     area.pass_until(end, |area| area.path_between(0, 2) != Some(Relayed));
@@ -233,7 +232,7 @@ fn a_link_that_has_worked_is_replaced_at_once_when_its_peer_restarts() {
         area.restart(2);
         area.until(|area| area.nodes[2].service.is_established());
         let began = area.now;
-        let is_new = |area: &WideArea| area.link(0, peer).is_some_and(|it| it.serial != serial);
+        let is_new = |area: &Testbed| area.link(0, peer).is_some_and(|it| it.serial != serial);
         let time = area.want_until([starter, 2 - starter], is_new);
         // The end that has stayed must first notice the silence.
         assert!(time <= if starter == 2 { 250 * MILLI } else { 2600 * MILLI }, "{time:?}");

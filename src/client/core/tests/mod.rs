@@ -17,8 +17,8 @@ mod pages;
 mod paths;
 mod scripts;
 mod shortcuts;
+mod testbed;
 mod times;
-mod wide_area;
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -1,13 +1,13 @@
 //! The links that nodes open by themselves.
 
 use super::{
-    member_links::{SECOND, head, line, network},
-    wide_area::{AccessLine, WideArea},
+    member_links::{SECOND, line, network},
+    testbed::{AccessLine, Testbed, head},
     *,
 };
 use crate::client::LinkPath::Relayed;
 
-impl WideArea {
+impl Testbed {
     fn shortcuts(&self, node: usize) -> Vec<usize> {
         let is_shortcut = |peer: &usize| {
             self.nodes[*peer].status().id.is_some()
@@ -40,7 +40,7 @@ impl WideArea {
     }
 }
 
-fn chain(nodes: usize) -> WideArea {
+fn chain(nodes: usize) -> Testbed {
     let mut area = network();
     area.grow(nodes);
     area.pass(SECOND / 2);
@@ -72,13 +72,13 @@ fn the_ends_of_three_keep_a_shortcut_without_the_relay() {
     assert_eq!(datagrams.count(), 16);
     assert_eq!(area.link(0, area.id(2)).unwrap().serial, serial);
     assert!(area.member_requests("RELAY", began).is_empty());
-    assert_eq!(area.early_arrivals, 0);
+    assert_eq!(area.internet.early_arrivals, 0);
 }
 
 #[test]
 fn a_newcomer_sets_up_its_neighbour_link_first() {
     let mut area = chain(2);
-    area.blocked.push([1, 2]);
+    area.internet.paths.blocked.push([1, 2]);
     area.join(AccessLine::new(200, true), |_| {});
     let began = area.now;
     area.until(|area| {
@@ -118,9 +118,9 @@ fn every_pair_of_eight_is_linked_also_after_a_departure_and_a_restart() {
 fn a_lost_shortcut_is_replaced() {
     let mut area = chain(3);
     area.pass(20 * SECOND);
-    area.blocked.push([0, 2]);
+    area.internet.paths.blocked.push([0, 2]);
     area.until(|area| area.link(0, area.id(2)).is_none() && area.link(2, area.id(0)).is_none());
-    area.blocked.clear();
+    area.internet.paths.blocked.clear();
     area.pass(10 * SECOND);
     area.assert_mesh(&[0, 1, 2]);
 }
@@ -129,7 +129,7 @@ fn a_lost_shortcut_is_replaced() {
 fn a_pair_without_a_direct_path_gives_up_and_is_relayed_only_when_wanted() {
     let mut area = network();
     let began = area.now;
-    area.blocked.push([0, 2]);
+    area.internet.paths.blocked.push([0, 2]);
     area.grow(3);
     area.pass(30 * SECOND);
     // Three attempts, each of at most four signals.
@@ -147,7 +147,7 @@ fn a_pair_without_a_direct_path_gives_up_and_is_relayed_only_when_wanted() {
 fn a_shortcut_that_is_wanted_while_it_connects_takes_the_relay() {
     for [node, peer] in [[0, 2], [2, 0]] {
         let mut area = network();
-        area.blocked.push([0, 2]);
+        area.internet.paths.blocked.push([0, 2]);
         area.grow(3);
         area.pass(SECOND / 2);
         assert_eq!(area.nodes[node].links.count_member_links(), 1);
@@ -155,7 +155,7 @@ fn a_shortcut_that_is_wanted_while_it_connects_takes_the_relay() {
         assert!(time <= 3 * SECOND / 2, "{time:?}");
         assert!(area.shortcuts(0).is_empty() && area.shortcuts(2).is_empty());
         area.pass(80 * SECOND);
-        assert_eq!((area.path_between(0, 2), area.relay_channels()), (None, 0));
+        assert_eq!((area.path_between(0, 2), area.internet.relay_channels()), (None, 0));
     }
 }
 

@@ -1,4 +1,8 @@
 //! All that lies between the processes: their lines, UDP and TCP, and the service with its relay.
+//!
+//! Every machine has a line to a backbone without delay, where the service is. The histories and
+//! the tests of links (`testbed`) both run on this network. Processes are numbered in the order of
+//! their starts, as the lives of a record are.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +17,7 @@ use super::{
         received, socket,
     },
     Chance,
-    guarantees::{Millis, NEVER, SECOND, record::Record, script::Fault},
+    guarantees::{Millis, NEVER, SECOND},
 };
 use crate::{
     base::{
@@ -28,7 +32,7 @@ use crate::{
     wire::reflector,
 };
 
-const SERVICE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+pub(crate) const SERVICE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 
 /// TCP's first retransmission timeout, which then doubles.
 const RETRANSMISSION: Millis = 250;
@@ -39,19 +43,54 @@ const DIAL_TIMEOUT: Millis = 2 * SECOND;
 /// A slow uplink drops datagrams that would wait for longer.
 const QUEUE_MAX: Millis = 200;
 
+/// For how long a firewall admits replies.
+const FIREWALL_TIMEOUT: Millis = 30 * SECOND;
+
 /// Something for a process.
-pub(super) enum Arrival {
+pub(crate) enum Arrival {
     Input(Input<'static>),
     Datagram { socket: Part, from: SocketAddr, bytes: Vec<u8> },
     Relayed { channel: u64, bytes: Vec<u8> },
 }
 
-/// How a member is connected.
-pub(super) struct Line {
-    pub(super) one_way: Millis,
-    pub(super) kilobits: Option<u64>,
-    pub(super) loss: u64,
-    pub(super) has_udp: bool,
+impl Arrival {
+    pub(crate) fn hand_to(self, handle: impl FnOnce(Input<'_>)) {
+        match self {
+            Self::Input(input) => handle(input),
+            Self::Datagram { socket, from, ref bytes } => {
+                handle(Input::Datagram { socket, from, bytes })
+            }
+            Self::Relayed { channel, ref bytes } => handle(Input::RelayReceived { channel, bytes }),
+        }
+    }
+}
+
+/// What happens to datagrams between two machines. By default they all pass.
+#[derive(Default)]
+pub(crate) struct DirectPaths {
+    /// No datagram passes between public addresses.
+    pub(crate) are_all_blocked: bool,
+    /// The same for these pairs of processes, with the lower number first.
+    pub(crate) blocked: Vec<[usize; 2]>,
+    /// The one-way delay between any two machines, in place of the sum of their lines' delays.
+    pub(crate) delay: Option<Millis>,
+    /// Whether datagrams pass between the addresses in [`Line::tunnel`].
+    pub(crate) is_tunnel_up: bool,
+}
+
+/// How a machine is connected.
+pub(crate) struct Line {
+    pub(crate) one_way: Millis,
+    pub(crate) kilobits: Option<u64>,
+    pub(crate) loss: u64,
+    pub(crate) has_udp: bool,
+    /// Whether a socket receives only from addresses that it has recently sent to.
+    pub(crate) has_firewall: bool,
+    /// A second address of the machine, in a private network such as a VPN.
+    pub(crate) tunnel: Option<IpAddr>,
+    pub(crate) offline_until: Millis,
+    /// The service delays the signals that set up this machine's links until then.
+    pub(crate) signals_held_until: Millis,
     /// When the uplink will have sent its queue, in microseconds.
     free_at: u64,
     chance: Chance,
@@ -73,15 +112,32 @@ enum Way {
 /// What is under way to a process, or from it to the service.
 enum Transit {
     Arrival(Arrival),
+    /// A datagram from another process, which has yet to pass the firewall.
+    Direct {
+        sender: usize,
+        from: SocketAddr,
+        to: SocketAddr,
+        bytes: Vec<u8>,
+    },
     Request(ConnectionId, String),
     Turn(u64, RelayTransport, Vec<u8>),
     Close(Stream),
 }
 
-pub(super) struct Internet {
+pub(crate) struct Internet {
     origin: Instant,
     seed: u64,
+    pub(crate) now: Millis,
     lines: BTreeMap<char, Line>,
+    /// The machine of each process.
+    machines: Vec<char>,
+    pub(crate) paths: DirectPaths,
+    /// When a socket behind a firewall last sent to an address.
+    pinholes: BTreeMap<[SocketAddr; 2], Millis>,
+    /// Counts the datagrams that have reached a firewall before it was ever opened for them.
+    pub(crate) early_arrivals: usize,
+    /// Whether a process that connects is told of further instances to try.
+    pub(crate) alternatives: Alternatives,
     /// By the time of arrival, and then in the order of sending.
     transits: BTreeMap<(Millis, u64), (usize, Transit)>,
     count: u64,
@@ -92,18 +148,15 @@ pub(super) struct Internet {
     /// When each connection is established.
     dials: BTreeMap<(usize, Stream), Millis>,
     channels: BTreeMap<(usize, u64), RelayTransport>,
-    pub(super) service: Instance,
+    pub(crate) service: Instance,
     relay: SimulatedRelay,
     /// The time that the service has been told of. It lies ahead during an outage.
     service_at: Millis,
 }
 
-fn address(life: usize, part: Part, record: &Record) -> SocketAddr {
-    ([203, 0, 113, record.lives[life].member as u8], socket(life, part).port()).into()
-}
-
-fn offline_until(life: usize, record: &Record) -> Option<Millis> {
-    record.suffers(record.lives[life].member, &[Fault::Cut, Fault::Suspend])
+/// Returns the public address of a process's socket.
+pub(crate) fn public_address(machine: char, life: usize, part: Part) -> SocketAddr {
+    ([203, 0, 113, machine as u8], socket(life, part).port()).into()
 }
 
 /// Returns how a process learns that a connection has ended, or why there is none.
@@ -117,11 +170,17 @@ fn ended(stream: Stream, why: Option<&str>) -> Transit {
 
 /// The processes' side.
 impl Internet {
-    pub(super) fn new(origin: Instant, seed: u64, service: Instance) -> Self {
+    pub(crate) fn new(origin: Instant, seed: u64, service: Instance) -> Self {
         Self {
             origin,
             seed,
+            now: 0,
             lines: BTreeMap::new(),
+            machines: Vec::new(),
+            paths: DirectPaths::default(),
+            pinholes: BTreeMap::new(),
+            early_arrivals: 0,
+            alternatives: Alternatives::None,
             transits: BTreeMap::new(),
             count: 0,
             streams: BTreeSet::new(),
@@ -134,50 +193,80 @@ impl Internet {
         }
     }
 
-    pub(super) fn line(&mut self, member: char) -> &mut Line {
+    pub(crate) fn line(&mut self, member: char) -> &mut Line {
         self.lines.entry(member).or_insert_with(|| {
             let chance = Chance::from_seed(self.seed ^ u64::from(member) << 32);
-            Line { one_way: 20, kilobits: None, loss: 0, has_udp: true, free_at: 0, chance }
+            Line {
+                one_way: 20,
+                kilobits: None,
+                loss: 0,
+                has_udp: true,
+                has_firewall: false,
+                tunnel: None,
+                offline_until: 0,
+                signals_held_until: 0,
+                free_at: 0,
+                chance,
+            }
         })
     }
 
-    pub(super) fn execute(&mut self, life: usize, action: Action, record: &Record) {
+    /// Adds the next process.
+    pub(crate) fn attach(&mut self, machine: char) {
+        self.machines.push(machine);
+    }
+
+    pub(crate) fn line_of(&mut self, life: usize) -> &mut Line {
+        self.line(self.machines[life])
+    }
+
+    fn address(&self, life: usize, part: Part) -> SocketAddr {
+        public_address(self.machines[life], life, part)
+    }
+
+    fn offline_until(&mut self, life: usize) -> Option<Millis> {
+        Some(self.line_of(life).offline_until).filter(|at| self.now < *at)
+    }
+
+    /// Counts the sockets and connections that processes have open to the relay.
+    pub(crate) fn relay_channels(&self) -> usize {
+        self.channels.len()
+    }
+
+    pub(crate) fn execute(&mut self, life: usize, action: Action) {
         match action {
             Action::Connect { connection, request, .. } => {
-                let Some(time) = self.dial(life, Stream::Session(connection), record) else {
+                let Some(time) = self.dial(life, Stream::Session(connection), 1) else {
                     return;
                 };
                 let (at, handshake) = ((SERVICE, 8081).into(), Duration::from_millis(time));
-                let input = Input::Connected {
-                    connection,
-                    at,
-                    alternatives: Alternatives::None,
-                    handshake,
-                };
-                self.deliver(record.now + time, life, Arrival::Input(input));
-                self.execute(life, Action::Write { connection, request }, record);
+                let input =
+                    Input::Connected { connection, at, alternatives: self.alternatives, handshake };
+                self.deliver(self.now + time, life, Arrival::Input(input));
+                if !request.is_empty() {
+                    self.execute(life, Action::Write { connection, request });
+                }
             }
             Action::Write { connection, request } => {
                 let transit = Transit::Request(connection, request);
-                self.write((life, Stream::Session(connection), Way::Up), transit, 0, record);
+                self.write((life, Stream::Session(connection), Way::Up), transit, 0);
             }
-            Action::Disconnect(connection) => self.close(life, Stream::Session(connection), record),
+            Action::Disconnect(connection) => self.close(life, Stream::Session(connection)),
             Action::Discover { .. } => {
-                let local = address(life, Part::Tail, record).ip();
+                let local = self.address(life, Part::Tail).ip();
                 let route = ServiceRoute { local, reflectors: vec![(SERVICE, 3478).into()] };
-                self.deliver(record.now, life, Arrival::Input(Input::Discovered(Ok(route))));
+                self.deliver(self.now, life, Arrival::Input(Input::Discovered(Ok(route))));
             }
-            Action::Transmit { socket, to, bytes } => {
-                _ = self.transmit(life, socket, to, bytes, record)
-            }
+            Action::Transmit { socket, to, bytes } => _ = self.transmit(life, socket, to, bytes),
             Action::TransmitBatch { socket, to, bytes, segment_size } => {
                 for bytes in bytes.chunks(segment_size) {
-                    self.transmit(life, socket, to, bytes.to_vec(), record);
+                    self.transmit(life, socket, to, bytes.to_vec());
                 }
             }
             Action::OpenRelay { channel, transport, .. } => {
+                let round_trips = if transport == RelayTransport::Tls { 2 } else { 1 };
                 if transport == RelayTransport::Udp
-                    || self.dial(life, Stream::Relay(channel), record).is_some()
+                    || self.dial(life, Stream::Relay(channel), round_trips).is_some()
                 {
                     self.channels.insert((life, channel), transport);
                 }
@@ -186,18 +275,19 @@ impl Internet {
                 let Some(&transport) = self.channels.get(&(life, channel)) else { return };
                 let (size, transit) = (bytes.len(), Transit::Turn(channel, transport, bytes));
                 if transport != RelayTransport::Udp {
-                    let wait = self.queue(life, size, record);
-                    self.write((life, Stream::Relay(channel), Way::Up), transit, wait, record);
-                } else if let Some(time) = self.uplink(life, size, record) {
-                    self.schedule(record.now + time, life, transit);
+                    let wait = self.queue(life, size);
+                    self.write((life, Stream::Relay(channel), Way::Up), transit, wait);
+                } else if let Some(time) = self.uplink(life, size) {
+                    self.schedule(self.now + time, life, transit);
                 }
             }
             Action::CloseRelay(channel) => {
                 self.channels.remove(&(life, channel));
-                self.close(life, Stream::Relay(channel), record);
+                self.close(life, Stream::Relay(channel));
             }
-            // These lines have no NAT.
-            Action::OpenNat { .. } => {}
+            Action::OpenNat { socket, to } => {
+                self.open_pinhole(life, self.address(life, socket), to)
+            }
             Action::Rebind(_)
             | Action::Pipe(..)
             | Action::Emit(_)
@@ -207,13 +297,13 @@ impl Internet {
     }
 
     /// Does what the kernel does for a process that has ended.
-    pub(super) fn close_sockets(&mut self, life: usize, record: &Record) {
+    pub(crate) fn close_sockets(&mut self, life: usize) {
         for (_, stream) in self.streams.clone().into_iter().filter(|it| it.0 == life) {
-            self.close(life, stream, record);
+            self.close(life, stream);
         }
     }
 
-    pub(super) fn due_at(&self) -> Millis {
+    pub(crate) fn due_at(&self) -> Millis {
         let tick = self.service.idle_millis().map_or(NEVER, |time| self.service_at + time);
         self.transits.keys().next().map_or(tick, |(at, _)| tick.min(*at))
     }
@@ -231,26 +321,28 @@ impl Internet {
 /// UDP and TCP.
 impl Internet {
     /// Returns how long a packet waits for the uplink.
-    fn queue(&mut self, life: usize, size: usize, record: &Record) -> Millis {
-        let (line, now) = (self.line(record.lives[life].member), record.now);
+    fn queue(&mut self, life: usize, size: usize) -> Millis {
+        let now = self.now;
+        let line = self.line_of(life);
         let Some(kilobits) = line.kilobits else { return 0 };
         line.free_at = line.free_at.max(now * 1000) + size as u64 * 8000 / kilobits;
         line.free_at / 1000 - now
     }
 
     /// Returns how long a datagram takes from a process to the backbone, unless it is lost.
-    fn uplink(&mut self, life: usize, size: usize, record: &Record) -> Option<Millis> {
-        let time = self.downlink(life, record)?;
-        let line = self.line(record.lives[life].member);
-        let is_lost =
-            line.chance.percent(line.loss) || line.free_at / 1000 > record.now + QUEUE_MAX;
-        (!is_lost).then(|| time + self.queue(life, size, record))
+    fn uplink(&mut self, life: usize, size: usize) -> Option<Millis> {
+        let time = self.downlink(life)?;
+        let now = self.now;
+        let line = self.line_of(life);
+        let is_lost = line.chance.percent(line.loss) || line.free_at / 1000 > now + QUEUE_MAX;
+        (!is_lost).then(|| time + self.queue(life, size))
     }
 
     /// The same for the other way.
-    fn downlink(&mut self, life: usize, record: &Record) -> Option<Millis> {
-        let line = self.line(record.lives[life].member);
-        (line.has_udp && offline_until(life, record).is_none()).then_some(line.one_way)
+    fn downlink(&mut self, life: usize) -> Option<Millis> {
+        let is_online = self.offline_until(life).is_none();
+        let line = self.line_of(life);
+        (line.has_udp && is_online).then_some(line.one_way)
     }
 
     fn transmit(
@@ -259,32 +351,60 @@ impl Internet {
         socket: Part,
         to: SocketAddr,
         bytes: Vec<u8>,
-        record: &Record,
     ) -> Option<()> {
-        let (from, up) = (address(life, socket, record), self.uplink(life, bytes.len(), record)?);
-        let (reader, arrival) = if to.ip() == SERVICE && self.is_up(record) {
+        let mut from = self.address(life, socket);
+        let up = self.uplink(life, bytes.len())?;
+        if to.ip() == SERVICE {
+            let down = self.downlink(life).filter(|_| self.is_up())?;
             let answer = reflector::answer(&bytes, Endpoint { ip: from.ip(), port: from.port() });
-            (
-                life,
-                Arrival::Datagram { socket, from: to, bytes: answer.unwrap().as_bytes().to_vec() },
-            )
-        } else {
-            let index = usize::from(to.port().checked_sub(address(0, Part::Tail, record).port())?);
-            record.lives.get(index / 2)?;
-            (index / 2, Arrival::Datagram { socket: Part::BOTH[index % 2], from, bytes })
-        };
-        let at = record.now + up + self.downlink(reader, record)?;
-        self.deliver(at, reader, arrival);
+            let bytes = answer.unwrap().as_bytes().to_vec();
+            self.deliver(self.now + up + down, life, Arrival::Datagram { socket, from: to, bytes });
+            return Some(());
+        }
+        // Each process has two consecutive ports.
+        let reader = usize::from(to.port().checked_sub(self.address(0, Part::Tail).port())?) / 2;
+        self.machines.get(reader)?;
+        if self.line_of(reader).tunnel == Some(to.ip())
+            && let Some(own) = self.line_of(life).tunnel
+        {
+            from.set_ip(own);
+        }
+        self.open_pinhole(life, from, to);
+        let down = self.downlink(reader)?;
+        let at = self.now + self.paths.delay.unwrap_or(up + down);
+        self.schedule(at, reader, Transit::Direct { sender: life, from, to, bytes });
         Some(())
     }
 
+    fn open_pinhole(&mut self, life: usize, from: SocketAddr, to: SocketAddr) {
+        if self.line_of(life).has_firewall {
+            self.pinholes.insert([from, to], self.now);
+        }
+    }
+
+    /// Returns whether a datagram that arrives now reaches its socket.
+    fn admits(&mut self, sender: usize, reader: usize, from: SocketAddr, to: SocketAddr) -> bool {
+        if self.paths.is_tunnel_up && self.line_of(sender).tunnel == Some(from.ip()) {
+            return true;
+        }
+        if self.line_of(reader).has_firewall {
+            let opened_at = self.pinholes.get(&[to, from]);
+            self.early_arrivals += usize::from(opened_at.is_none());
+            if opened_at.is_none_or(|at| at + FIREWALL_TIMEOUT <= self.now) {
+                return false;
+            }
+        }
+        let pair = [sender.min(reader), sender.max(reader)];
+        !self.paths.are_all_blocked && !self.paths.blocked.contains(&pair)
+    }
+
     /// Opens a connection and returns how long that takes, or tells the process why not.
-    fn dial(&mut self, life: usize, stream: Stream, record: &Record) -> Option<Millis> {
-        let (now, one_way) = (record.now, self.line(record.lives[life].member).one_way);
+    fn dial(&mut self, life: usize, stream: Stream, round_trips: u64) -> Option<Millis> {
+        let (now, one_way) = (self.now, self.line_of(life).one_way);
         // A lost SYN is repeated after a second.
-        let wait = offline_until(life, record).map_or(0, |at| (at - now).next_multiple_of(SECOND));
-        let time = wait + 2 * one_way;
-        if wait >= DIAL_TIMEOUT || !self.is_up(record) {
+        let wait = self.offline_until(life).map_or(0, |at| (at - now).next_multiple_of(SECOND));
+        let time = wait + round_trips * 2 * one_way;
+        if wait >= DIAL_TIMEOUT || !self.is_up() {
             self.schedule(now + time.min(DIAL_TIMEOUT), life, ended(stream, Some("no answer")));
             return None;
         }
@@ -295,44 +415,38 @@ impl Internet {
         Some(time)
     }
 
-    fn write(
-        &mut self,
-        way: (usize, Stream, Way),
-        transit: Transit,
-        wait: Millis,
-        record: &Record,
-    ) {
-        let (life, now) = (way.0, record.now);
+    fn write(&mut self, way: (usize, Stream, Way), transit: Transit, wait: Millis) {
+        let (life, now) = (way.0, self.now);
         // What is written during a dial leaves when that succeeds.
         let dialled_at = self.dials.get(&(life, way.1)).copied();
         let backoff =
-            offline_until(life, record).filter(|at| dialled_at < Some(*at)).map_or(0, |at| {
+            self.offline_until(life).filter(|at| dialled_at < Some(*at)).map_or(0, |at| {
                 (((at - now).div_ceil(RETRANSMISSION) + 1).next_power_of_two() - 1) * RETRANSMISSION
             });
-        let at = now + wait + backoff + self.line(record.lives[life].member).one_way;
+        let at = now + wait + backoff + self.line_of(life).one_way;
         let last = self.last_arrivals.entry(way).or_default();
         *last = at.max(*last);
         let at = *last;
         self.schedule(at, life, transit);
     }
 
-    fn close(&mut self, life: usize, stream: Stream, record: &Record) {
-        if self.dials.get(&(life, stream)).is_some_and(|at| record.now < *at) {
+    fn close(&mut self, life: usize, stream: Stream) {
+        if self.dials.get(&(life, stream)).is_some_and(|at| self.now < *at) {
             self.streams.remove(&(life, stream));
         }
-        self.write((life, stream, Way::Up), Transit::Close(stream), 0, record);
+        self.write((life, stream, Way::Up), Transit::Close(stream), 0);
     }
 }
 
 /// The service's side.
 impl Internet {
-    fn is_up(&self, record: &Record) -> bool {
-        self.service_at <= record.now
+    fn is_up(&self) -> bool {
+        self.service_at <= self.now
     }
 
-    pub(super) fn kill_service(&mut self, until: Millis, record: &Record) {
+    pub(crate) fn kill_service(&mut self, until: Millis) {
         for (life, stream) in std::mem::take(&mut self.streams) {
-            self.write((life, stream, Way::Down), ended(stream, None), 0, record);
+            self.write((life, stream, Way::Down), ended(stream, None), 0);
         }
         self.service.restart();
         self.relay.restart(self.origin + Duration::from_millis(until));
@@ -340,27 +454,31 @@ impl Internet {
     }
 
     /// Lets the service work, and returns the next thing that has reached a process.
-    pub(super) fn poll_arrival(&mut self, record: &Record) -> Option<(usize, Arrival)> {
-        if self.service_at < record.now {
-            let passed = record.now - std::mem::replace(&mut self.service_at, record.now);
+    pub(crate) fn poll_arrival(&mut self) -> Option<(usize, Arrival)> {
+        if self.service_at < self.now {
+            let passed = self.now - std::mem::replace(&mut self.service_at, self.now);
             let answers = self.service.pass(Duration::from_millis(passed));
-            self.answer(answers, record);
+            self.answer(answers);
         }
         loop {
-            let first = self.transits.first_entry().filter(|it| it.key().0 <= record.now)?;
+            let first = self.transits.first_entry().filter(|it| it.key().0 <= self.now)?;
             match first.remove() {
                 (life, Transit::Arrival(arrival)) => return Some((life, arrival)),
-                (life, Transit::Request(connection, text)) => {
-                    self.serve(life, connection, text, record)
+                (life, Transit::Direct { sender, from, to, bytes }) => {
+                    if self.admits(sender, life, from, to) {
+                        let socket = Part::BOTH[usize::from(to.port() % 2)];
+                        return Some((life, Arrival::Datagram { socket, from, bytes }));
+                    }
                 }
+                (life, Transit::Request(connection, text)) => self.serve(life, connection, text),
                 (life, Transit::Turn(channel, transport, bytes)) => {
-                    self.relay((life, channel), transport, &bytes, record);
+                    self.relay((life, channel), transport, &bytes);
                 }
                 (life, Transit::Close(stream)) => {
                     match (self.streams.remove(&(life, stream)), stream) {
                         (true, Stream::Session(connection)) => {
                             let answers = self.service.handle_disconnect((life, connection));
-                            self.answer(answers, record);
+                            self.answer(answers);
                         }
                         (true, Stream::Relay(channel)) => self.relay.disconnect((life, channel)),
                         (false, _) => {}
@@ -370,61 +488,49 @@ impl Internet {
         }
     }
 
-    fn serve(&mut self, life: usize, connection: ConnectionId, request: String, record: &Record) {
+    fn serve(&mut self, life: usize, connection: ConnectionId, request: String) {
         if !self.streams.contains(&(life, Stream::Session(connection))) {
             return;
         }
-        if let Some(until) = record.suffers(record.lives[life].member, &[Fault::Slow])
-            && request.contains("\"SIGNAL\"")
-        {
+        let until = self.line_of(life).signals_held_until;
+        if self.now < until && request.contains("\"SIGNAL\"") {
             return self.schedule(until, life, Transit::Request(connection, request));
         }
-        tracing::debug!(record.now, from = %record.lives[life].name, "{}", request.trim_end());
-        let (from, now) = ((life, connection), self.origin + Duration::from_millis(record.now));
+        tracing::debug!(now = self.now, from = %self.machines[life], "{}", request.trim_end());
+        let (from, now) = ((life, connection), self.origin + Duration::from_millis(self.now));
         let mut answers = self.service.handle_request(from, &request);
         answers.extend(self.relay.grant(&request, now).map(|grant| received(from, &grant)));
-        self.answer(answers, record);
+        self.answer(answers);
     }
 
-    fn answer(&mut self, answers: Vec<Answer>, record: &Record) {
+    fn answer(&mut self, answers: Vec<Answer>) {
         for (life, input) in answers {
             let (Input::Received { connection, .. } | Input::Disconnected { connection, .. }) =
                 input
             else {
                 panic!("no service causes {input:?}");
             };
-            tracing::debug!(record.now, to = %record.lives[life].name, "{input:?}");
+            tracing::debug!(now = self.now, to = %self.machines[life], "{input:?}");
             let stream = Stream::Session(connection);
             if matches!(input, Input::Disconnected { .. }) {
                 self.streams.remove(&(life, stream));
             }
-            self.write(
-                (life, stream, Way::Down),
-                Transit::Arrival(Arrival::Input(input)),
-                0,
-                record,
-            );
+            self.write((life, stream, Way::Down), Transit::Arrival(Arrival::Input(input)), 0);
         }
     }
 
-    fn relay(
-        &mut self,
-        from: (usize, u64),
-        transport: RelayTransport,
-        bytes: &[u8],
-        record: &Record,
-    ) {
+    fn relay(&mut self, from: (usize, u64), transport: RelayTransport, bytes: &[u8]) {
         let is_open = self.streams.contains(&(from.0, Stream::Relay(from.1)));
-        if !(is_open || transport == RelayTransport::Udp && self.is_up(record)) {
+        if !(is_open || transport == RelayTransport::Udp && self.is_up()) {
             return;
         }
-        let now = self.origin + Duration::from_millis(record.now);
+        let now = self.origin + Duration::from_millis(self.now);
         for ((life, channel), bytes) in self.relay.handle(from, transport, bytes, now) {
             let transit = Transit::Arrival(Arrival::Relayed { channel, bytes });
             if self.streams.contains(&(life, Stream::Relay(channel))) {
-                self.write((life, Stream::Relay(channel), Way::Down), transit, 0, record);
-            } else if let Some(time) = self.downlink(life, record) {
-                self.schedule(record.now + time, life, transit);
+                self.write((life, Stream::Relay(channel), Way::Down), transit, 0);
+            } else if let Some(time) = self.downlink(life) {
+                self.schedule(self.now + time, life, transit);
             }
         }
     }

@@ -11,7 +11,7 @@
 
 #[path = "../../../../../tests/support/guarantees/mod.rs"]
 mod guarantees;
-mod internet;
+pub(super) mod internet;
 mod program;
 mod scripted;
 mod shrink;

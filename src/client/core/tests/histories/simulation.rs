@@ -123,10 +123,11 @@ impl Simulation {
                         process.stopped_until = now + time;
                     }
                     (Fault::Deaf, Some(process)) => process.due_at = now,
-                    (Fault::Outage, _) => self.internet.kill_service(now + time, &self.record),
+                    (Fault::Outage, _) => self.internet.kill_service(now + time),
                     (Fault::Cut | Fault::Slow, _) => {}
                 }
                 self.record.faults.push((member, fault, now..now + time));
+                self.update_line(member);
             }
             _ => {}
         }
@@ -134,6 +135,7 @@ impl Simulation {
 
     fn start(&mut self, member: char) {
         let life = self.record.start(member);
+        self.internet.attach(member);
         // It does not depend on the other members, so that a shorter script fails alike.
         let name = self.record.lives[life].name.bytes();
         let seed = name.fold(self.seed, |seed, byte| seed.rotate_left(8) ^ u64::from(byte));
@@ -144,13 +146,22 @@ impl Simulation {
 
     fn remove(&mut self, life: usize) {
         self.processes.remove(&life);
-        self.internet.close_sockets(life, &self.record);
+        self.internet.close_sockets(life);
         let (member, now) = (self.record.lives[life].member, self.record.now);
         for (victim, fault, span) in &mut self.record.faults {
             if *victim == member && matches!(fault, Fault::Pause | Fault::Suspend | Fault::Deaf) {
                 span.end = span.end.min(now);
             }
         }
+        self.update_line(member);
+    }
+
+    /// Applies a member's current faults to its line.
+    fn update_line(&mut self, member: char) {
+        let until = |faults| self.record.suffers(member, faults).unwrap_or(0);
+        let line = self.internet.line(member);
+        line.offline_until = until(&[Fault::Cut, Fault::Suspend]);
+        line.signals_held_until = until(&[Fault::Slow]);
     }
 
     fn settle(&mut self) {
@@ -168,7 +179,7 @@ impl Simulation {
     fn run_until(&mut self, end: Millis) {
         while self.record.now < end {
             let now = self.record.now;
-            while let Some((life, arrival)) = self.internet.poll_arrival(&self.record) {
+            while let Some((life, arrival)) = self.internet.poll_arrival() {
                 let Some(process) = self.processes.get_mut(&life) else { continue };
                 let is_full = now < process.stopped_until && process.inbox.len() >= BUFFERED_MAX;
                 if !(is_full && matches!(arrival, Arrival::Datagram { .. })) {
@@ -186,6 +197,7 @@ impl Simulation {
                 self.hold_downs.push(earlier.map_or(now, |it| it.start)..next);
             }
             self.record.now = next;
+            self.internet.now = next;
         }
     }
 
@@ -198,19 +210,11 @@ impl Simulation {
         }
         let _span = tracing::info_span!("turn", now, of = %self.record.lives[life].name).entered();
         for arrival in process.inbox.drain(..) {
-            match arrival {
-                Arrival::Input(input) => process.program.handle(input, now),
-                Arrival::Datagram { socket, from, ref bytes } => {
-                    process.program.handle(Input::Datagram { socket, from, bytes }, now);
-                }
-                Arrival::Relayed { channel, ref bytes } => {
-                    process.program.handle(Input::RelayReceived { channel, bytes }, now);
-                }
-            }
+            arrival.hand_to(|input| process.program.handle(input, now));
         }
         let (actions, due_at) = process.program.drive(&mut self.record);
         process.due_at = due_at;
-        actions.into_iter().for_each(|it| self.internet.execute(life, it, &self.record));
+        actions.into_iter().for_each(|it| self.internet.execute(life, it));
         if self.record.lives[life].exit.is_some() {
             self.remove(life);
         }

@@ -1,0 +1,235 @@
+//! Runs bare cores behind firewalls on the simulated [`Internet`], for tests of links. Unlike a
+//! history, such a test reaches into the nodes, and inspects what they send.
+
+use std::net::IpAddr;
+
+use super::{
+    histories::internet::{Internet, SERVICE, public_address},
+    *,
+};
+use crate::{base::network::IpNetwork, client::LinkPath};
+
+/// How a node is connected.
+#[derive(Clone, Debug)]
+pub(super) struct AccessLine {
+    /// The round trip to the service.
+    pub(super) round_trip: Duration,
+    pub(super) has_udp: bool,
+    /// A further address of the host, which the other node can reach from its own.
+    pub(super) tunnel: Option<IpAddr>,
+    pub(super) excluded: Vec<IpNetwork>,
+}
+
+impl AccessLine {
+    pub(super) fn new(millis: u64, has_udp: bool) -> Self {
+        let round_trip = Duration::from_millis(millis);
+        Self { round_trip, has_udp, tunnel: None, excluded: Vec::new() }
+    }
+}
+
+pub(super) struct Testbed {
+    pub(super) now: Instant,
+    origin: Instant,
+    pub(super) internet: Internet,
+    /// The lines as they were when the nodes joined.
+    lines: Vec<AccessLine>,
+    /// The nodes that take no input.
+    pub(super) stopped: Vec<usize>,
+    /// Requests that contain this text never reach the service.
+    pub(super) ignored: Option<&'static str>,
+    /// When a node has sent a datagram to another, and whereto.
+    pub(super) direct_sends: Vec<(Instant, SocketAddr)>,
+    /// All requests to the service, with their times and nodes.
+    pub(super) requests: Vec<(Instant, usize, String)>,
+    pub(super) connections: usize,
+    pub(super) links_lost: usize,
+    url: String,
+    pub(super) nodes: Vec<Core>,
+    timeouts: Vec<Instant>,
+}
+
+fn machine(node: usize) -> char {
+    char::from(1 + node as u8)
+}
+
+/// Returns the public address of a node's head.
+pub(super) fn head(node: usize) -> SocketAddr {
+    public_address(machine(node), node, Part::Head)
+}
+
+impl Testbed {
+    /// Starts the second node once the first has joined.
+    pub(super) fn start(lines: [AccessLine; 2], has_direct_path: bool, url: &str) -> Self {
+        let mut area = Self::new(has_direct_path, url);
+        lines.into_iter().for_each(|line| area.join(line, |_| {}));
+        area
+    }
+
+    pub(super) fn new(has_direct_path: bool, url: &str) -> Self {
+        let now = clock::now();
+        let mut internet = Internet::new(now, 0, Instance::newest());
+        internet.paths.are_all_blocked = !has_direct_path;
+        // With other instances to try, the timeouts are at their shortest.
+        internet.alternatives = Alternatives::Untried;
+        Self {
+            now,
+            origin: now,
+            internet,
+            lines: Vec::new(),
+            stopped: Vec::new(),
+            ignored: None,
+            direct_sends: Vec::new(),
+            requests: Vec::new(),
+            connections: 0,
+            links_lost: 0,
+            url: url.to_owned(),
+            nodes: Vec::new(),
+            timeouts: Vec::new(),
+        }
+    }
+
+    /// Starts a node once the others have joined.
+    pub(super) fn join(&mut self, line: AccessLine, adjust: impl FnOnce(&mut NodeSettings)) {
+        self.until(|area| area.nodes.last().is_none_or(|it| it.status().id.is_some()));
+        let node = self.nodes.len();
+        self.internet.attach(machine(node));
+        let access = self.internet.line_of(node);
+        access.one_way = line.round_trip.as_millis() as u64 / 2;
+        access.has_udp = line.has_udp;
+        access.has_firewall = true;
+        access.tunnel = line.tunnel;
+        self.lines.push(line);
+        self.nodes.push(self.new_core(node, node as u64, adjust));
+        self.timeouts.push(self.now);
+        self.give(node, Input::Timeout);
+    }
+
+    /// Replaces a node's process by another with the same secret, keys and ports.
+    pub(super) fn restart(&mut self, node: usize) {
+        let seq = self.internet.now;
+        self.nodes[node] = self.new_core(node, seq, |settings| settings.join.seq = seq);
+        let connection = ConnectionId(1);
+        self.internet.service.handle_disconnect((node, connection));
+        self.give(node, Input::Timeout);
+    }
+
+    fn new_core(&self, node: usize, seed: u64, adjust: impl FnOnce(&mut NodeSettings)) -> Core {
+        let ports = Part::BOTH.map(|part| socket(node, part).port());
+        let mut settings = settings(&self.url, ports, &format!("{node:022}"));
+        settings.transport.congestion = crate::client::Congestion::Cubic;
+        settings.excluded = self.lines[node].excluded.clone().into();
+        adjust(&mut settings);
+        Core::new(settings, self.now, seeded(Seeded::from_seed(seed)))
+    }
+
+    /// Lets a node's messaging, or a test in its place, use the links in a turn.
+    pub(super) fn with_links<T>(&mut self, node: usize, act: impl FnOnce(&mut Links) -> T) -> T {
+        self.nodes[node].set_time(self.now);
+        let result = act(&mut self.nodes[node].links);
+        self.give(node, Input::Timeout);
+        result
+    }
+
+    /// Returns the kind of path, if both ends are up and agree.
+    pub(super) fn path(&self) -> Option<LinkPath> {
+        let path = |node: usize, part| Some(self.nodes[node].links()[part]?.path);
+        path(0, Part::Head).filter(|it| Some(*it) == path(1, Part::Tail))
+    }
+
+    pub(super) fn pass(&mut self, time: Duration) {
+        self.pass_until(self.now + time, |_| false);
+    }
+
+    /// Lets time pass until `end`, or until something is so.
+    pub(super) fn pass_until(&mut self, end: Instant, is_so: impl Fn(&Self) -> bool) {
+        while self.now < end && !is_so(self) {
+            self.step(end);
+        }
+    }
+
+    /// Returns how long it took until something was so; panics after three minutes.
+    #[track_caller]
+    pub(super) fn until(&mut self, is_so: impl Fn(&Self) -> bool) -> Duration {
+        let began = self.now;
+        let end = began + Duration::from_secs(180);
+        while !is_so(self) {
+            assert!(self.now < end, "never, with {:?}", self.lines);
+            self.step(end);
+        }
+        self.now - began
+    }
+
+    /// Advances to the next timeout or arrival, but not beyond `end`.
+    fn step(&mut self, end: Instant) {
+        let timeout = self.timeouts.iter().copied().fold(end, Instant::min);
+        let timeout = (timeout - self.origin).as_nanos().div_ceil(1_000_000) as u64;
+        self.internet.now = timeout.min(self.internet.due_at()).max(self.internet.now);
+        self.now = self.origin + Duration::from_millis(self.internet.now);
+        for node in 0..self.nodes.len() {
+            if self.timeouts[node] <= self.now {
+                self.give(node, Input::Timeout);
+            }
+        }
+        // The tunnel runs through the link itself.
+        self.internet.paths.is_tunnel_up =
+            self.nodes.iter().all(|it| it.links().iter().any(Option::is_some));
+        if let Some((node, arrival)) = self.internet.poll_arrival() {
+            arrival.hand_to(|input| self.give(node, input));
+        }
+    }
+
+    pub(super) fn give(&mut self, node: usize, input: Input<'_>) {
+        if self.stopped.contains(&node) || self.nodes[node].is_closed() {
+            self.timeouts[node] = self.now + IDLE_TIMEOUT;
+            return;
+        }
+        if matches!(input, Input::Discovered(_)) {
+            let tunnel = self.internet.line_of(node).tunnel;
+            self.give(node, Input::Interfaces(tunnel.into_iter().collect()));
+        }
+        for action in self.nodes[node].handle_input(input, self.now) {
+            self.execute(node, action);
+        }
+        self.timeouts[node] = self.nodes[node].poll_timeout();
+    }
+
+    /// Records an action for the test, and passes it to the network.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "no test inspects the other actions")]
+    fn execute(&mut self, node: usize, mut action: Action) {
+        match &mut action {
+            Action::Connect { request, .. } => {
+                let is_join = request.contains("CONNECT");
+                self.connections += usize::from(is_join);
+                if is_join {
+                    self.requests.push((self.now, node, request.clone()));
+                }
+                // Without an answer to the preflight, a join is at its slowest.
+                if !is_join || self.is_ignored(request) {
+                    request.clear();
+                }
+            }
+            Action::Write { request, .. } => {
+                self.requests.push((self.now, node, request.clone()));
+                if self.is_ignored(request) {
+                    return;
+                }
+            }
+            Action::Transmit { to, .. } if to.ip() != SERVICE => {
+                self.direct_sends.push((self.now, *to))
+            }
+            Action::TransmitBatch { to, bytes, segment_size, .. } => {
+                self.direct_sends.extend(bytes.chunks(*segment_size).map(|_| (self.now, *to)));
+            }
+            Action::Emit(event) => {
+                self.links_lost += usize::from(matches!(event, NodeEvent::Down { .. }));
+                return;
+            }
+            _ => {}
+        }
+        self.internet.execute(node, action);
+    }
+
+    fn is_ignored(&self, request: &str) -> bool {
+        self.ignored.is_some_and(|text| request.contains(text))
+    }
+}
