@@ -55,6 +55,9 @@ pub(super) struct Instance {
     watchers: BTreeMap<SessionId, u64>,
     certifier: Certifier,
     draws: u64,
+    /// Set if the bug of [`Self::with_false_hold_downs`] is planted: for each socket that has lost a
+    /// neighbour, the new links that were falsely reported since.
+    false_reports: Option<BTreeMap<(SessionId, Part), BTreeSet<u64>>>,
 }
 
 impl Instance {
@@ -73,6 +76,7 @@ impl Instance {
             watchers: BTreeMap::new(),
             certifier: Certifier::new(),
             draws: 0,
+            false_reports: None,
         };
         instance.end();
         if has_ice {
@@ -87,6 +91,12 @@ impl Instance {
         instance.apply(Command::Raise { rules: Rules::NEWEST });
         instance.apply(Command::SetIssuer(IssuerSeed::new([9; 32])));
         instance
+    }
+
+    /// Returns an instance with a planted bug. After a node has lost a neighbour, the instance
+    /// reports that node's next two links as failed, so the registry holds a healthy pair down.
+    pub(super) fn with_false_hold_downs() -> Self {
+        Self { false_reports: Some(BTreeMap::new()), ..Self::newest() }
     }
 
     /// Is killed, and begins a new term. Log time goes on from the last entry.
@@ -326,6 +336,13 @@ impl Service for Instance {
                 return self.answer_member_request(from, request).unwrap_or_default();
             }
             V2Request::Signal { part, link, data } => {
+                if let Some(reports) = &mut self.false_reports
+                    && let Some(links) = reports.get_mut(&(session, part))
+                    && links.len() < 2
+                {
+                    links.insert(link);
+                    return self.apply(Command::Lose { session, part, link: Serial(link) });
+                }
                 let signal = LinkSignal::new(session, part, Serial(link), data);
                 return Vec::from_iter(
                     self.registry.route_signal(signal).and_then(|it| self.forward(&it)),
@@ -348,6 +365,9 @@ impl Service for Instance {
         match message {
             ClientMessage::Leave => self.apply(Command::Leave { session }),
             ClientMessage::Lost { part, link } => {
+                if let Some(reports) = &mut self.false_reports {
+                    reports.entry((session, part)).or_default();
+                }
                 self.apply(Command::Lose { session, part, link: Serial(link) })
             }
             ClientMessage::Ping if is_asked_for(&object) => vec![self.hello(from)],

@@ -85,6 +85,19 @@ fn random_histories_keep_the_guarantees() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn random_histories_detect_a_planted_false_hold_down() {
+    let stalls = |script: &Script| {
+        let History { record, hold_downs } = play(script, Instance::with_false_hold_downs());
+        !hold_downs.is_empty()
+            && Oracle::new(&record).judge().iter().any(|it| it.breach == Breach::Stall)
+    };
+    let script = (0..100).map(Script::random).find(stalls).expect("no history finds the bug");
+    // Without the bug, the same history passes.
+    expect_kept(&script);
+}
+
+#[test]
 fn a_printed_script_plays_the_same_history() {
     let script = Script::random(3);
     let tell = |script: &Script| play(script, Instance::newest()).record.to_string();
