@@ -17,6 +17,7 @@ use tempfile::TempDir;
 
 use self::guarantees::{
     Millis, NEVER, Oracle, SECOND,
+    excuses::ExcuseCounts,
     record::{Outcome, Record, Seen, Sent},
     script::{Act, Fault, Script},
 };
@@ -297,13 +298,16 @@ fn real_programs_keep_the_guarantees() {
     build_package();
     wheel_python();
     let mut chance = Chance::new();
+    let mut counts = ExcuseCounts::default();
     for _ in 0..if is_soak() { 12 } else { 1 } {
         let script = Script::random(chance.next());
         let record = play(&script);
         let found = Oracle::new(&record).judge();
         assert!(found.is_empty(), "{script}\n{record}{found:#?}");
+        counts.add_history(Oracle::new(&record).needed_excuses());
         let seen = record.lives.iter().flat_map(|life| &life.seen);
         let count = seen.filter(|(_, seen)| matches!(seen, Seen::Message { .. })).count();
         eprintln!("{} processes, {:?}, {count} deliveries", record.lives.len(), record.faults);
     }
+    eprint!("{counts}");
 }

@@ -2,6 +2,7 @@
 
 use super::{
     Millis, NEVER,
+    excuses::Excuse,
     oracle::{Breach, DETECTION, KEPT, NEWCOMER, Oracle, REPAIR, TRANSIT},
     record::{Call, MessageId, Outcome, Seen},
     script::Act,
@@ -18,7 +19,11 @@ impl Oracle<'_> {
             let done = result.map_or(life.end.end.min(self.record.now), |it| it.0);
             let unnoticed = self.unnoticed_failures().map(|it| it.start..it.end.min(at + KEPT));
             let wait = self.delays_between(sender, sender).with(unnoticed).longest_break(at..done);
-            if wait > DETECTION + NEWCOMER + self.record.lag {
+            let limit = self
+                .repair_time()
+                .max(self.allowance(Excuse::SlowDetection, DETECTION + self.record.lag))
+                + NEWCOMER;
+            if wait > limit && wait > limit + self.transfer_time(at..done) {
                 report(Breach::Hang, format!("{name}, and waits {} s", seconds(wait)));
             }
             let Some((_, outcome)) = result else { continue };
@@ -89,8 +94,8 @@ impl Oracle<'_> {
         }
         self.audience(id, done).all(|it| {
             self.arrival(id, it).is_some_and(|at| at <= by)
-                || self.is_joining(it, sent.at)
-                || self.was_absent(it, sent.at..by)
+                || self.accepts(Excuse::FlushSkipsJoining) && self.is_joining(it, sent.at)
+                || self.accepts(Excuse::FlushSkipsAbsent) && self.was_absent(it, sent.at..by)
         })
     }
 
@@ -114,7 +119,7 @@ impl Oracle<'_> {
             self.arrival(id, it).is_none()
                 && (self.is_owed(id, it) && (is_abandoned || had_gap || may_lapse)
                     || was_kept && (had_gap || is_ending) && may_lapse)
-                || had_gap && self.is_out_of_reach(id, it)
+                || self.accepts(Excuse::FalseAlarm) && had_gap && self.is_out_of_reach(id, it)
         };
         self.everyone().any(has_missed)
             || self.first_arrival(id) == NEVER && self.may_stay_unsent(id)
@@ -127,7 +132,8 @@ impl Oracle<'_> {
             let life = &self.lives[it];
             life.end.end <= done && !life.seen.iter().any(|(_, seen)| matches!(seen, Seen::Up(_)))
         };
-        !self.addressees(id).any(|it| self.is_confirmed(id, it, done, TRANSIT))
+        self.accepts(Excuse::LeftUnconfirmed)
+            && !self.addressees(id).any(|it| self.is_confirmed(id, it, done, TRANSIT))
             && self.addressees(id).any(|it| self.is_leaving(it, done) || is_forgotten(it))
     }
 
@@ -144,7 +150,9 @@ impl Oracle<'_> {
             self.is_leaving(it, done) && asked_at <= self.lives[it].end.start
         };
         let cannot_ask = self.was_absent(id.0, at..at) || self.outages.touches(at..at);
-        self.is_not_received(id, done) && (cannot_ask || !self.addressees(id).any(was_there))
+        self.accepts(Excuse::NoNewsOfRecipient)
+            && self.is_not_received(id, done)
+            && (cannot_ask || !self.addressees(id).any(was_there))
     }
 
     fn is_alone(&self, id: MessageId, done: Millis) -> bool {
@@ -170,7 +178,9 @@ impl Oracle<'_> {
             let heir = self.lives[it + 1..].iter().find(|heir| heir.id == life.id);
             let is_down = life.end.end <= done
                 && sent.at < heir.map_or(NEVER, |heir| heir.joined_at + REPAIR)
-                && (life.exit != Some(Act::Leave) || self.may_leave_unheard(it) || is_unanswered);
+                && (life.exit != Some(Act::Leave)
+                    || self.accepts(Excuse::LeftUnheard)
+                        && (self.may_leave_unheard(it) || is_unanswered));
             is_down || self.is_joining(it, sent.at) || self.was_absent(it, sent.at..done)
         };
         // A sender that is behind a gap cannot know who else there is, or what they have.
@@ -181,7 +191,9 @@ impl Oracle<'_> {
             gap.start + KEPT <= done.min(gap.end + REPAIR) + REPAIR
                 && !(is_over && self.audience(id, done).all(is_confirmed))
         });
-        is_behind_gap
-            || self.addressees(id).any(is_absent) && !self.addressees(id).any(is_confirmed)
+        self.accepts(Excuse::BrokenChain) && is_behind_gap
+            || self.accepts(Excuse::RecipientAbsent)
+                && self.addressees(id).any(is_absent)
+                && !self.addressees(id).any(is_confirmed)
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Millis, NEVER, SECOND,
+    excuses::Excuse,
     oracle::{ABSENCE, Breach, DETECTION, KEPT, NEWCOMER, Oracle, REPAIR},
     record::{MessageId, Outcome, Seen},
     script::Act,
@@ -13,9 +14,6 @@ use super::{
 
 /// How well nodes agree on when one of them has started.
 const CLOCK_ERROR: Millis = SECOND;
-
-/// The round trips that a new link takes.
-const LINK_TRIPS: u64 = 12;
 
 impl Oracle<'_> {
     pub(super) fn judge_events(&self, reader: usize, report: &mut impl FnMut(Breach, String)) {
@@ -43,25 +41,11 @@ impl Oracle<'_> {
                     continue;
                 }
                 Seen::Gap(from) => {
-                    let is_missed = |id: MessageId| {
-                        let is_new = self.lives[reader].start.start <= self.sent(id).at;
-                        let is_lacked = self.is_for(id, reader)
-                            && latest.get(&id.0) < Some(&id.1)
-                            && self.arrival(id, reader).is_none();
-                        let is_forgotten =
-                            || self.is_out_of_reach(id, reader) || self.is_unkept(id, reader, at);
-                        // What was kept for a newcomer can be missed like what is owed.
-                        let was_kept =
-                            || !self.is_too_old(id, reader) && self.may_lapse(id, reader);
-                        self.lives[id.0].id == from
-                            && self.sent(id).at <= at
-                            && if is_new {
-                                is_lacked || is_forgotten()
-                            } else {
-                                is_lacked && was_kept()
-                            }
-                    };
-                    (!self.messages().any(is_missed)).then_some(Breach::FalseGap)
+                    let is_explained = self.messages().any(|id| {
+                        let is_passed = latest.get(&id.0) >= Some(&id.1);
+                        self.lives[id.0].id == from && self.explains_gap(id, reader, at, is_passed)
+                    });
+                    (!is_explained).then_some(Breach::FalseGap)
                 }
                 Seen::Left(id) => (!self.may_be_gone(id, reader, at)).then_some(Breach::FalseLeft),
                 Seen::Garbage => Some(Breach::Wrong),
@@ -71,6 +55,22 @@ impl Oracle<'_> {
             breach
                 .into_iter()
                 .for_each(|it| report(it, format!("reads {seen:?} at {}", seconds(at))));
+        }
+    }
+
+    /// Returns whether a message justifies a `Gap` at some time. It `is_passed` if the reader has
+    /// already had this message or a later message of its sender.
+    fn explains_gap(&self, id: MessageId, reader: usize, at: Millis, is_passed: bool) -> bool {
+        let is_lacked = self.is_for(id, reader) && !is_passed && self.arrival(id, reader).is_none();
+        if at < self.sent(id).at {
+            false
+        } else if self.sent(id).at < self.lives[reader].start.start {
+            // A message that was kept for a newcomer can be missed like a message that is owed.
+            is_lacked && !self.is_too_old(id, reader) && self.may_lapse(id, reader)
+        } else {
+            is_lacked
+                || self.accepts(Excuse::FalseAlarm)
+                    && (self.is_out_of_reach(id, reader) || self.is_unkept(id, reader, at))
         }
     }
 
@@ -97,15 +97,15 @@ impl Oracle<'_> {
     fn came_too_late(&self, id: MessageId, reader: usize) -> bool {
         let call = self.lives[id.0].calls.iter().find(|call| id.1 < call.sent);
         let result = call.and_then(|call| call.result);
-        // Any other error hides that one.
-        let waited = match result {
-            Some((_, Outcome::Alone)) => 0,
+        let (excuse, waited) = match result {
+            Some((_, Outcome::Alone)) => (Excuse::ToldAlone, 0),
             Some((_, Outcome::NotReceived { .. } | Outcome::NotConfirmed | Outcome::Lost)) => {
-                NEWCOMER
+                (Excuse::GraverError, NEWCOMER)
             }
             Some((_, Outcome::Flushed)) | None => return false,
         };
-        self.sent(id).at + waited <= self.lives[reader].joined_at
+        self.accepts(excuse)
+            && self.sent(id).at + waited <= self.lives[reader].joined_at
             && (waited == 0 || self.first_arrival(id) == NEVER)
     }
 
@@ -121,13 +121,15 @@ impl Oracle<'_> {
         let age = self.lives[reader].start.start.saturating_sub(sent.at + self.record.lag);
         let around = sent.at.saturating_sub(self.record.lag)..sent.at + self.record.lag;
         let had_neighbour = || self.lives[id.0].had_neighbour(around);
-        sent.to.is_none() && age > CLOCK_ERROR && (age > KEPT + CLOCK_ERROR || had_neighbour())
+        let margin = self.allowance(Excuse::SlightlyOlder, CLOCK_ERROR);
+        let kept = self.allowance(Excuse::KeptForNewcomer, KEPT);
+        sent.to.is_none() && age > margin && (age > kept + margin || had_neighbour())
     }
 
     /// Returns for how long, if too long, a reader has lacked a message that another process had,
     /// while both were present and nothing was in its way.
     fn needless_wait(&self, id: MessageId, reader: usize, until: Millis) -> Option<Millis> {
-        let limit = REPAIR + LINK_TRIPS * self.record.slow_trip + self.record.lag;
+        let limit = self.repair_time();
         let waits = self.holders(id).filter(|it| it.1 + limit < until).map(|(holder, since)| {
             let delays = self.delays_between(holder, reader).with(self.order_waits(id, reader));
             let since = since.max(self.lives[reader].start.end);
@@ -136,9 +138,9 @@ impl Oracle<'_> {
             let long = away
                 .touching(since..until)
                 .find(|it| holder != id.0 && it.start + ABSENCE <= it.end);
-            delays.longest_break(
-                since..until.min(long.map_or(NEVER, |it| it.start)).min(self.lives[holder].end.end),
-            )
+            let gone_at = long.map_or(NEVER, |it| it.start).min(self.lives[holder].end.end);
+            let held_until = if self.accepts(Excuse::NoHolder) { gone_at } else { NEVER };
+            delays.longest_break(since..until.min(held_until))
         });
         let is_searching = || {
             (0..id.1).any(|it| {
@@ -149,7 +151,9 @@ impl Oracle<'_> {
                         .any(|life| (self.sent((id.0, it)).at..until).contains(&life.start.start))
             })
         };
-        waits.max().filter(|wait| *wait > limit && (*wait > limit + KEPT || !is_searching()))
+        let wait = waits.max().filter(|wait| *wait > limit)?;
+        let search = if is_searching() { self.allowance(Excuse::OnlyNewcomers, KEPT) } else { 0 };
+        (wait > limit + search + self.transfer_time(self.sent(id).at..until)).then_some(wait)
     }
 
     /// Returns when a message may wait for an earlier one that only its silent sender has.
@@ -164,7 +168,7 @@ impl Oracle<'_> {
         let silences = self.absences(sender).chain(death);
         silences
             .map(|it| it.start..it.end.min(it.start + ABSENCE).min(complete_at.unwrap_or(0)))
-            .filter(|it| it.start < it.end)
+            .filter(|it| it.start < it.end && self.accepts(Excuse::SilentSender))
             .collect()
     }
 
@@ -180,7 +184,8 @@ impl Oracle<'_> {
         self.everyone().filter(|it| self.lives[*it].id.is_none_or(|it| it == id)).any(|life| {
             let is_recent =
                 |it: Span| it.start < at && delays.longest_break(it.end..at) < DETECTION;
-            self.lives[life].end.start <= at || self.absences(life).any(is_recent)
+            self.lives[life].end.start <= at
+                || self.accepts(Excuse::AbsentIsLeft) && self.absences(life).any(is_recent)
         })
     }
 }

@@ -3,6 +3,7 @@
 //! this module, so it knows nothing of the library.
 
 mod calls;
+pub(crate) mod excuses;
 mod messages;
 mod oracle;
 mod random;

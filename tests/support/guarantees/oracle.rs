@@ -1,12 +1,17 @@
 //! Judges a record by the guide. This file has the guide's times and terms; `messages` applies them
 //! to what addressees read, and `calls` to what senders are told.
 //!
-//! Every allowance here is a statement of the guide. Change that first.
+//! The oracle knows only the injected faults and what programs saw. It expects every message to
+//! arrive promptly and every flush to succeed, unless an [`Excuse`] applies.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use super::{
     Millis, NEVER, SECOND,
+    excuses::Excuse,
     record::{Life, MessageId, Record, Seen, Sent},
     script::{Act, Fault, Mode},
     seconds,
@@ -39,6 +44,19 @@ const UNREAD: Millis = 8 * SECOND;
 
 /// How long a member that has frozen may still count as present.
 pub(super) const DETECTION: Millis = 8 * SECOND;
+
+/// The least time in which a link can fail twice: each attempt waits at least 2 s for its peer.
+const TWO_ATTEMPTS: Millis = 4 * SECOND;
+
+/// The round trip between two members on ordinary lines.
+const USUAL_TRIP: Millis = 80;
+
+/// Smaller messages earn no time on a slow line. Otherwise the messages that pile up during a stall
+/// would excuse that stall.
+const SMALL_BYTES_MAX: usize = 16 * 1024;
+
+/// The round trips that a new link takes.
+const LINK_TRIPS: u64 = 12;
 
 /// A way to break the guarantees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,28 +108,93 @@ pub(crate) struct Oracle<'a> {
     arrivals: Vec<BTreeMap<MessageId, Millis>>,
     /// When no link could be made.
     pub(super) outages: Spans,
-    /// Those, and all else that may delay any message: slow members and lines, and the moments at
+    /// Those, and all else that may delay any message: slow readers, and the moments at
     /// which the chain needs a repair.
     pub(super) delays: Spans,
+    /// An excuse that is not accepted, to find out whether the history needs it.
+    withheld: Option<Excuse>,
 }
 
 impl<'a> Oracle<'a> {
     pub(crate) fn new(record: &'a Record) -> Self {
+        Self::without(record, None)
+    }
+
+    pub(crate) fn without(record: &'a Record, withheld: Option<Excuse>) -> Self {
         let (mut outages, mut delays) = (Vec::new(), Vec::new());
         for (_, fault, Span { start, end }) in record.faults.iter().cloned() {
             match fault {
-                Fault::Outage => outages.push(start..end + RETURN),
-                Fault::Slow => outages.push(start..end),
-                Fault::Deaf => delays.push(start..end),
+                Fault::Outage => {
+                    outages.push((Excuse::ServiceDown, start..end));
+                    outages.push((Excuse::ReturnAfterOutage, end..end + RETURN));
+                }
+                Fault::Slow => {
+                    outages.push((Excuse::CannotLink, start..end));
+                    // Only this fault keeps two running members from linking, so no other
+                    // fault justifies a hold-down.
+                    if end - start >= TWO_ATTEMPTS {
+                        outages.push((Excuse::HoldDown, end..end + KEPT - REPAIR));
+                    }
+                }
+                Fault::Deaf => delays.push((Excuse::SlowReader, start..end)),
                 Fault::Pause | Fault::Suspend | Fault::Cut => {
-                    delays.extend([start..start, end..end]);
+                    delays.extend([start..start, end..end].map(|it| (Excuse::Repair, it)));
                 }
             }
         }
         let lives = &record.lives[..];
-        delays.extend(lives.iter().flat_map(|it| [it.start.clone(), it.end.end..it.end.end]));
-        let (outages, arrivals) = (Spans::from_iter(outages), lives.iter().map(Life::arrivals));
-        Self { record, lives, arrivals: arrivals.collect(), delays: outages.with(delays), outages }
+        let changes = lives.iter().flat_map(|it| [it.start.clone(), it.end.end..it.end.end]);
+        delays.extend(changes.map(|it| (Excuse::Repair, it)));
+        let accept = |(excuse, span)| (Some(excuse) != withheld).then_some(span);
+        let outages = Spans::from_iter(outages.into_iter().filter_map(accept)).bridged(0);
+        let delays = outages.with(delays.into_iter().filter_map(accept));
+        let arrivals = lives.iter().map(Life::arrivals).collect();
+        Self { record, lives, arrivals, outages, delays, withheld }
+    }
+
+    /// Returns the excuses without which the history would have more violations. If either of two
+    /// excuses is enough, neither is needed.
+    pub(crate) fn needed_excuses(&self) -> BTreeSet<Excuse> {
+        let violations = self.judge().len();
+        let is_needed =
+            |it: &Excuse| Self::without(self.record, Some(*it)).judge().len() > violations;
+        Excuse::ALL.iter().map(|(excuse, _)| *excuse).filter(is_needed).collect()
+    }
+
+    pub(super) fn accepts(&self, excuse: Excuse) -> bool {
+        self.withheld != Some(excuse)
+    }
+
+    /// Returns the time that an excuse is worth.
+    pub(super) fn allowance(&self, excuse: Excuse, time: Millis) -> Millis {
+        if self.accepts(excuse) { time } else { 0 }
+    }
+
+    /// Returns how long a message may take while no fault is in its way.
+    pub(super) fn repair_time(&self) -> Millis {
+        self.allowance(Excuse::Repair, REPAIR).max(TRANSIT)
+            + self.allowance(Excuse::LongRoundTrip, LINK_TRIPS * self.record.slow_trip)
+            + self.record.lag
+    }
+
+    /// Returns how long the script's worst line needs for the large messages that were under way
+    /// in a period. It counts what programs sent, so needless traffic excuses nothing.
+    pub(super) fn transfer_time(&self, period: Span) -> Millis {
+        let Record { slow_uplink, loss, slow_trip, .. } = *self.record;
+        // The formula of Mathis et al. for loss-based congestion control: a round trip carries about
+        // 1 / sqrt(loss) packets, here of 1,200 bytes. A bit per millisecond is a kbit/s.
+        let lossy_rate =
+            (loss > 0).then(|| (100 / loss).isqrt() * 1200 * 8 / USUAL_TRIP.max(2 * slow_trip));
+        let Some(rate) = slow_uplink.into_iter().chain(lossy_rate).min() else { return 0 };
+        let large = self.messages().filter(|id| self.sent(*id).bytes > SMALL_BYTES_MAX);
+        let under_way = large.filter(|id| {
+            let at = self.sent(*id).at;
+            let arrivals = self.everyone().filter_map(|reader| self.arrival(*id, reader));
+            at <= period.end && period.start <= arrivals.fold(at, Millis::max)
+        });
+        // A node uploads a message to both of its neighbours.
+        let bits: u64 = under_way.map(|id| 2 * 8 * self.sent(id).bytes as u64).sum();
+        self.allowance(Excuse::SlowLine, bits / rate.max(1))
     }
 
     /// Returns all violations, the gravest first.
@@ -218,14 +301,19 @@ impl<'a> Oracle<'a> {
                 life.had_neighbour(cut.start..cut.start) || cut.start <= life.start.end;
             let linked = life.seen.iter().find(|it| cut.end < it.0 && matches!(it.1, Seen::Up(_)));
             let back_at = linked.map_or(NEVER, |it| it.0).min(cut.end + KEEPALIVE);
-            if is_noticed { cut } else { cut.start..back_at.min(life.end.end) }
+            if is_noticed || !self.accepts(Excuse::UnawareOfBeingOffline) {
+                cut
+            } else {
+                cut.start..back_at.min(life.end.end)
+            }
         });
         self.faults_of(life, &[Fault::Pause, Fault::Suspend]).chain(cuts)
     }
 
     /// Returns when nothing can be expected to pass between two processes.
     pub(super) fn delays_between(&self, one: usize, other: usize) -> Spans {
-        self.delays.with(self.absences(one).chain(self.absences(other)))
+        let absences = self.absences(one).chain(self.absences(other));
+        self.delays.with(absences.filter(|_| self.accepts(Excuse::Absence)))
     }
 
     /// Returns whether a process was absent in a period, or still returning.
@@ -239,7 +327,7 @@ impl<'a> Oracle<'a> {
 
     /// Returns when a member has counted as present, because no neighbour has seen it fail.
     pub(super) fn unnoticed_failures(&self) -> impl Iterator<Item = Span> {
-        self.everyone().flat_map(move |index| {
+        self.everyone().filter(|_| self.accepts(Excuse::UnseenFailure)).flat_map(move |index| {
             let end = self.lives[index].end.end;
             let outage = self.outages.touching(end..end).map(|it| it.end).max();
             let death = outage.map(|until| end..until + ABSENCE - RETURN);
@@ -283,8 +371,8 @@ impl<'a> Oracle<'a> {
     /// Returns whether the guide lets a reader miss a message that it was owed.
     pub(super) fn may_lapse(&self, id: MessageId, reader: usize) -> bool {
         let unread = self.faults_of(reader, &[Fault::Deaf]).collect();
-        self.is_out_of_reach(id, reader)
-            || self.is_held_up(id, reader, &unread, UNREAD)
+        self.accepts(Excuse::OutOfReach) && self.is_out_of_reach(id, reader)
+            || self.accepts(Excuse::UnreadQueue) && self.is_held_up(id, reader, &unread, UNREAD)
             || self.may_stay_unsent(id)
     }
 
@@ -294,8 +382,11 @@ impl<'a> Oracle<'a> {
         let (sender, Sent { at, to, .. }) = (&self.lives[id.0], self.sent(id));
         let offline = self.outages.with(self.absences(id.0)).bridged(REPAIR);
         let needs_key = self.record.mode == Mode::Strict && to.is_some();
-        at.max(sender.start.start + KEPT) <= sender.joined_at.min(sender.end.end)
-            || needs_key && self.is_held_up(id, id.0, &offline, KEPT - REPAIR)
+        let joined_late = at.max(sender.start.start + KEPT) <= sender.joined_at.min(sender.end.end);
+        self.accepts(Excuse::NotJoined) && joined_late
+            || self.accepts(Excuse::NoKey)
+                && needs_key
+                && self.is_held_up(id, id.0, &offline, KEPT - REPAIR)
     }
 
     /// Returns whether a reader has come back for a message when nobody had stayed to keep it.

@@ -6,7 +6,7 @@ mod delivery;
 mod encrypted;
 mod end_to_end;
 mod fuzz;
-mod histories;
+pub(super) mod histories;
 mod instance;
 mod joining;
 mod lines;

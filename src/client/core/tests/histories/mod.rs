@@ -10,7 +10,7 @@
 #![expect(clippy::print_stderr, reason = "a long search reports as it goes")]
 
 #[path = "../../../../../tests/support/guarantees/mod.rs"]
-mod guarantees;
+pub(crate) mod guarantees;
 pub(super) mod internet;
 mod program;
 mod scripted;
@@ -21,19 +21,27 @@ mod spoilt;
 use std::{collections::BTreeMap, env, ops::Range, panic};
 
 use self::{
-    guarantees::{Breach, Oracle, Violation, script::Script},
+    guarantees::{
+        Breach, Oracle, Violation,
+        excuses::{Excuse, ExcuseCounts},
+        script::Script,
+    },
     shrink::shrink,
     simulation::{History, play},
 };
 use super::instance::Instance;
 use crate::fuzz::Chance;
 
-/// Returns the first violation of each kind.
-fn violations(script: &Script) -> Vec<Violation> {
+/// Returns the first violation of each kind, and counts the excuses if asked to.
+fn violations(script: &Script, counts: Option<&mut ExcuseCounts>) -> Vec<Violation> {
     let Ok(record) = panic::catch_unwind(|| play(script, Instance::newest()).record) else {
         return vec![Violation { breach: Breach::Ended, text: "a panic".to_owned() }];
     };
-    let mut found = Oracle::new(&record).judge();
+    let oracle = Oracle::new(&record);
+    if let Some(counts) = counts {
+        counts.add_history(oracle.needed_excuses());
+    }
+    let mut found = oracle.judge();
     found.dedup_by_key(|it| it.breach);
     found
 }
@@ -51,20 +59,23 @@ fn expect_kept(script: &Script) -> History {
 fn search(seeds: Range<u64>) {
     let examples = env::var("EMNETCHAIN_HISTORY_SHRINK").map_or(1, |it| it.parse().unwrap());
     let (mut failures, mut kinds) = (0, BTreeMap::<Breach, usize>::new());
+    let mut counts = ExcuseCounts::default();
     for seed in seeds.clone() {
-        let found = violations(&Script::random(seed));
+        let found = violations(&Script::random(seed), Some(&mut counts));
         failures += usize::from(!found.is_empty());
         for violation @ Violation { breach, .. } in &found {
             eprintln!("seed {seed}: {violation}");
             let count = kinds.entry(*breach).or_default();
             *count += 1;
             if *count <= examples {
-                let find = |it: &Script| violations(it).into_iter().find(|it| it.breach == *breach);
+                let find =
+                    |it: &Script| violations(it, None).into_iter().find(|it| it.breach == *breach);
                 let short = shrink(Script::random(seed), |script| find(script).is_some());
                 eprintln!("  EMNETCHAIN_HISTORY='{short}'\n  {}", find(&short).unwrap());
             }
         }
     }
+    eprint!("{counts}");
     assert!(failures == 0, "{failures} of the seeds {seeds:?} fail: {kinds:?}");
 }
 
@@ -77,7 +88,8 @@ fn random_histories_keep_the_guarantees() {
         let _logs =
             tracing::subscriber::set_default(logs.without_time().with_target(false).finish());
         let script = text.parse().map_or_else(|_| Script::parse(&text), Script::random);
-        return eprintln!("{}", expect_kept(&script).record);
+        let record = expect_kept(&script).record;
+        return eprintln!("{record}excuses: {:?}", Oracle::new(&record).needed_excuses());
     }
     let seeds = env::var("EMNETCHAIN_HISTORY_SEEDS").unwrap_or("9".to_owned());
     let (first, end) = seeds.split_once("..").unwrap_or(("0", &seeds));
@@ -102,4 +114,14 @@ fn a_printed_script_plays_the_same_history() {
     let script = Script::random(3);
     let tell = |script: &Script| play(script, Instance::newest()).record.to_string();
     assert_eq!(tell(&Script::parse(&script.to_string())), tell(&script));
+}
+
+#[test]
+fn every_excuse_quotes_the_guide() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/proto-docs/guide.md");
+    let guide = std::fs::read_to_string(path).unwrap();
+    let guide = Vec::from_iter(guide.split_whitespace()).join(" ");
+    for (excuse, sentence) in Excuse::ALL {
+        assert!(guide.contains(sentence), "the guide no longer allows {excuse:?}: {sentence}");
+    }
 }
