@@ -566,8 +566,4 @@ impl ChainLogs {
     pub(crate) fn kept_bytes(&self) -> usize {
         self.store.iter().flat_map(|(_, log)| &log.entries).map(|entry| entry.cost()).sum()
     }
-
-    pub(crate) fn has_doubt(&self) -> bool {
-        self.sender.has_doubt()
-    }
 }

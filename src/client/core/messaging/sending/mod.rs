@@ -80,7 +80,7 @@ impl OutgoingMessages {
 
     /// Returns the message number below which every message has either been acknowledged on a link
     /// or been handed to the log.
-    pub(super) fn left_queues(&self) -> MessageNumber {
+    fn left_queues(&self) -> MessageNumber {
         self.oldest_messages().map(|it| it.number).fold(self.dispatched, Ord::min)
     }
 

@@ -127,6 +127,7 @@ fn a_message_that_a_strict_sender_drops_is_a_gap_and_holds_no_broadcast_back() {
         world.pass(17 * SECOND);
         world.send(0, None, 100);
         world.pass(SECOND);
+        assert!(world.try_flush(0, broadcasts + 2));
         assert_eq!(world.ledger.nodes[0].losses, LossTally { lost: 1, ..LossTally::default() });
         assert_eq!((world.ledger.gaps, world.ledger.deliveries), (1, 2 * (broadcasts + 1)));
     }

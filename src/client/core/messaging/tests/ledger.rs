@@ -1,6 +1,10 @@
 //! Records what was sent, delivered and reported, and checks it against the delivery promise.
+//!
+//! The ledger knows the faults of the simulated network and service, the events that programs have
+//! read, and the results of their flushes. It never looks into a node. Whatever it lets pass needs
+//! an [`Excuse`]; the first excuse that applies is counted.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     super::{
@@ -8,9 +12,9 @@ use super::{
         receiving::{ArrivedMessage, ReaderEvent},
         reliable::ReliableDelivery,
     },
-    world::{SECOND, TICK},
+    world::SECOND,
 };
-use crate::{base::keys::MemberKey, wire::multicast::EntryFrame};
+use crate::{base::keys::MemberKey, client::core::tests::histories::guarantees::excuses::Excuse};
 
 /// The times of the guide: how long an absent member is owed messages, and a node without a
 /// neighbour keeps them for a newcomer.
@@ -19,9 +23,6 @@ const KEPT: u64 = 15 * SECOND;
 
 /// What late frames can add up to along a chain.
 const TRANSIT: u64 = 6 * SECOND;
-
-/// How long a message waits for one on another path, whose sender may have crashed.
-const ORDER_WAIT: u64 = 40 * SECOND;
 
 /// Every addressed message has this text.
 pub(super) const PRIVATE: &[u8] = b"private";
@@ -55,7 +56,7 @@ struct ReceivedFrom {
 
 #[derive(Default)]
 pub(super) struct NodeRecord {
-    started_at: u64,
+    pub(super) started_at: u64,
     has_answers: bool,
     key: Option<MemberKey>,
     pub(super) gone_at: Option<u64>,
@@ -66,15 +67,17 @@ pub(super) struct NodeRecord {
     pub(super) was_cut_off: bool,
     pub(super) is_linked: bool,
     sent: Vec<SentMessage>,
-    /// A flush would have returned for this many of them.
-    settled: usize,
-    /// Further such numbers, each with the part of the log that must be stable for it.
-    settling: VecDeque<(usize, u64)>,
+    /// Whether it has left a full queue unread for 8 s.
+    pub(super) has_stalled: bool,
+    /// A flush has returned for this many of its messages.
+    flushed: usize,
+    /// The sum of what its flushes have reported.
     pub(super) losses: LossTally,
-    /// Whether its next flush would report messages that were given up.
-    has_doubt: bool,
+    /// How many messages it had sent when a flush last reported an error that can concern a
+    /// broadcast, and an addressed message.
+    broadcasts_reported: usize,
+    addressed_reported: usize,
     received: BTreeMap<usize, ReceivedFrom>,
-    pub(super) partial_bytes_max: usize,
 }
 
 #[derive(Default)]
@@ -82,6 +85,7 @@ pub(super) struct Ledger {
     pub(super) nodes: Vec<NodeRecord>,
     /// The first violation.
     pub(super) violation: Option<String>,
+    pub(super) excuses: BTreeSet<Excuse>,
     pub(super) deliveries: u64,
     pub(super) unverified: u64,
     pub(super) gaps: u64,
@@ -132,23 +136,21 @@ impl Ledger {
         payload(node, self.nodes[node].sent.len() - 1, to.is_some(), length)
     }
 
-    /// Checks that a node is sent a chunk only if it is owed that, or has asked for it.
-    pub(super) fn transmit(&mut self, node: usize, frame: &EntryFrame) {
-        let age = u64::from(frame.age) / TICK.as_millis() as u64;
-        // Each link that a request crosses adds half a second.
-        let margin = self.nodes.len() as u64 * SECOND / 2;
-        // An addressed message keeps its date, although it may enter the log behind newer ones.
-        let is_judged =
-            !self.is_under_attack && frame.chunk.as_ref().is_some_and(|it| it.to.is_none());
-        if is_judged && self.tick + margin < self.nodes[node].started_at + age {
-            self.violate(format!("node {node} is sent history that it is not owed"));
-        }
+    /// Counts the first excuse that applies, and returns whether there is any.
+    fn excuse(&mut self, candidates: &[(Excuse, bool)]) -> bool {
+        let found = candidates.iter().find(|(_, applies)| *applies);
+        self.excuses.extend(found.map(|(excuse, _)| *excuse));
+        found.is_some()
+    }
+
+    fn has_older_node(&self) -> bool {
+        self.nodes.iter().any(|node| !node.has_answers)
     }
 
     pub(super) fn deliver(&mut self, node: usize, arrival: &ReaderEvent) {
         if let ReaderEvent::Message(ArrivedMessage { key: None, .. }) = arrival {
             self.unverified += 1;
-            if self.is_under_attack {
+            if self.excuse(&[(Excuse::Forger, self.is_under_attack)]) {
                 return;
             }
         }
@@ -170,11 +172,7 @@ impl Ledger {
         let sent_at = self.nodes[sender].sent[number].sent_at;
         self.nodes[node].latest = Some((self.tick, self.tick - sent_at));
         self.nodes[node].first_at.get_or_insert(self.tick);
-        let NodeRecord { sent, gone_at, was_cut_off, .. } = &self.nodes[sender];
-        // Without its sender, an earlier message is searched for as long as a repair may take.
-        let is_orphan = gone_at.is_some() || *was_cut_off;
-        let wait = if had_gap { ORDER_WAIT + KEPT } else { KEPT };
-        let due = sent_at.max(self.disturbed_at) + if is_orphan { wait } else { 0 };
+        let (sent, started_at) = (&self.nodes[sender].sent, self.nodes[node].started_at);
         let SentMessage { length, to, .. } = sent[number];
         let what = if is_repeated || number < next && !self.is_under_attack {
             "a duplicate, or out of order"
@@ -192,14 +190,20 @@ impl Ledger {
         {
             "after a loss without a gap event"
         } else if key.is_none()
-            && sent_at >= self.nodes[node].started_at
-            && self.nodes.iter().all(|node| node.has_answers)
-            && !self.had_outage
+            && !self.excuse(&[
+                (Excuse::OlderNode, self.has_older_node()),
+                (Excuse::Unsealed, self.had_outage && to.is_some()),
+            ])
         {
             "unverified"
-        } else if sent_at + KEPT + TRANSIT < self.nodes[node].started_at {
+        } else if sent_at < started_at
+            && !self.excuse(&[
+                (Excuse::SlightlyOlder, started_at <= sent_at + SECOND),
+                (Excuse::KeptForNewcomer, started_at <= sent_at + KEPT + TRANSIT),
+            ])
+        {
             "old, and delivered as new"
-        } else if self.is_timed && due + TRANSIT + self.nodes.len() as u64 * SECOND < self.tick {
+        } else if self.is_timed && !self.is_in_time(sender, sent_at, had_gap) {
             "late"
         } else {
             return;
@@ -207,22 +211,31 @@ impl Ledger {
         self.violate(format!("message {number} of node {sender} at node {node} is {what}"));
     }
 
-    /// Takes a node's losses, and checks its memory.
-    pub(super) fn observe(&mut self, node: usize, engine: &mut ReliableDelivery) {
-        let (record, usage) = (&mut self.nodes[node], engine.transport.logs.usage());
-        record.losses.add(std::mem::take(engine.transport.logs.losses()));
-        let mark = (engine.sending.left_queues().0 as usize, engine.transport.logs.accepted().0);
-        if record.settling.back().map_or(record.settled, |last| last.0) < mark.0 {
-            record.settling.push_back(mark);
+    /// Judges the delay of a message that arrives now.
+    fn is_in_time(&mut self, sender: usize, sent_at: u64, had_gap: bool) -> bool {
+        let transit = TRANSIT + self.nodes.len() as u64 * SECOND;
+        let overdue = self.tick.saturating_sub(sent_at.max(self.disturbed_at) + transit);
+        let is_orphan = self.nodes[sender].gone_at.is_some() || self.nodes[sender].was_cut_off;
+        self.tick <= sent_at + transit
+            || self.excuse(&[
+                (Excuse::Repair, overdue == 0),
+                (Excuse::OnlyNewcomers, is_orphan && overdue <= KEPT),
+                (Excuse::SilentSender, is_orphan && had_gap && overdue <= ABSENCE + KEPT),
+            ])
+    }
+
+    /// Takes the result of a flush or a leave that covered a node's first `count` messages.
+    pub(super) fn flush_returned(&mut self, node: usize, count: u64, result: LossTally) {
+        let record = &mut self.nodes[node];
+        record.flushed = record.flushed.max(count as usize);
+        let errors = result.lost + result.alone + result.not_confirmed;
+        if errors > 0 {
+            record.broadcasts_reported = record.sent.len();
         }
-        while let Some((count, _)) =
-            record.settling.pop_front_if(|(_, end)| *end <= engine.transport.logs.stable_count().0)
-        {
-            record.settled = count;
+        if errors + result.not_received > 0 {
+            record.addressed_reported = record.sent.len();
         }
-        record.partial_bytes_max = record.partial_bytes_max.max(usage[2]);
-        record.has_doubt = engine.transport.logs.has_doubt();
-        engine.check_invariants();
+        record.losses.add(result);
     }
 
     fn has(&self, node: usize, sender: usize, number: usize) -> bool {
@@ -230,39 +243,63 @@ impl Ledger {
         from.is_some_and(|from| from.numbers.binary_search(&number).is_ok())
     }
 
-    /// Checks that each survivor has all messages whose sender was told of no loss. If `is_benign`,
-    /// there was no reason for any loss between survivors.
+    /// Checks that each survivor has all flushed messages, and that no sender had a false alarm. If
+    /// `is_benign`, the buffers had their real sizes, and no fault exceeded the times of the guide.
     pub(super) fn check_losses(&mut self, is_benign: bool) {
-        let mut found = None;
-        for (sender, record) in self.nodes.iter().enumerate() {
-            let LossTally { lost, not_received, not_confirmed, alone, .. } = record.losses;
-            let is_survivor = record.gone_at.is_none();
-            for (number, message) in record.sent.iter().enumerate().take(record.settled) {
-                let is_reported = record.has_doubt
-                    || lost + alone + not_confirmed > 0
-                    || (message.to.is_some() && not_received > 0);
-                // A member catches up from those who have the message, and a newcomer does not.
-                let may_lack_source = record.was_cut_off
-                    && self.nodes.last().is_some_and(|it| message.sent_at < it.started_at);
-                let is_owed = is_benign && is_survivor && !may_lack_source;
-                for &(node, was_linked) in &message.addressees {
-                    let receiver = &self.nodes[node];
-                    if receiver.gone_at.is_some() || self.has(node, sender, number) {
-                        continue;
-                    }
-                    let stayed = was_linked && !receiver.was_cut_off;
-                    let had_gap = receiver.received.get(&sender).is_some_and(|from| from.had_gap);
-                    let must_know = stayed || (had_gap && is_survivor);
-                    if (must_know && !is_reported) || (is_owed && (was_linked || alone == 0)) {
-                        found = Some(format!(
+        for sender in 0..self.nodes.len() {
+            for number in 0..self.nodes[sender].flushed {
+                for addressee @ (node, _) in self.nodes[sender].sent[number].addressees.clone() {
+                    if self.nodes[node].gone_at.is_none()
+                        && !self.has(node, sender, number)
+                        && !self.may_miss(sender, number, addressee, is_benign)
+                    {
+                        self.violate(format!(
                             "message {number} of node {sender} is lost at node {node}"
                         ));
                     }
                 }
             }
-            found = found.or_else(|| self.false_alarm(sender, is_benign));
+            // With an older service or neighbour, an outcome is only an estimate.
+            if let Some(what) = self.false_alarm(sender, is_benign)
+                && !self.excuse(&[(Excuse::OlderNode, self.has_older_node())])
+            {
+                self.violate(what);
+            }
         }
-        found.into_iter().for_each(|what| self.violate(what));
+    }
+
+    /// A missed message needs an excuse, and a second excuse if no flush has reported it.
+    fn may_miss(
+        &mut self,
+        sender: usize,
+        number: usize,
+        (node, was_linked): (usize, bool),
+        is_benign: bool,
+    ) -> bool {
+        let (record, receiver) = (&self.nodes[sender], &self.nodes[node]);
+        let (message, is_survivor) = (&record.sent[number], record.gone_at.is_none());
+        // A member catches up from members that have the message, and a newcomer does not have it.
+        let may_lack_source = record.was_cut_off
+            && self.nodes.last().is_some_and(|it| message.sent_at < it.started_at);
+        let for_loss = [
+            (Excuse::ToldAlone, !was_linked && record.losses.alone > 0),
+            (Excuse::UnreadQueue, !is_benign && receiver.has_stalled),
+            (Excuse::NoHolder, !is_survivor || may_lack_source),
+            // Tight limits leave room for only two chunks of history.
+            (Excuse::HistoryFull, !is_benign),
+        ];
+        let reported = if message.to.is_some() {
+            record.addressed_reported
+        } else {
+            record.broadcasts_reported
+        };
+        let had_gap = receiver.received.get(&sender).is_some_and(|from| from.had_gap);
+        let could_be_told = had_gap && is_survivor;
+        let for_silence = [
+            (Excuse::FlushSkipsJoining, !could_be_told && !was_linked),
+            (Excuse::FlushSkipsAbsent, !could_be_told && receiver.was_cut_off),
+        ];
+        self.excuse(&for_loss) && (number < reported || self.excuse(&for_silence))
     }
 
     /// Checks that what a sender was told is true, and has stayed so.
@@ -289,21 +326,18 @@ impl Ledger {
         let had_gap =
             self.nodes.iter().any(|it| it.received.get(&sender).is_some_and(|it| it.had_gap));
         let LossTally { lost, not_received, not_confirmed, alone, .. } = record.losses;
-        // With an older service or neighbour, an outcome is only an estimate.
-        let what = if self.nodes.iter().any(|node| !node.has_answers) {
-            return None;
-        } else if lost > 0 && !had_gap && (is_benign || count(&is_missed) == 0 && !self.has_gone())
-        {
-            "lost"
-        } else if not_received > count(&|_, it| has_left(it)) {
-            "not received"
-        } else if alone > count(&|_, it| !(it.is_delivered || is_benign && it.had_company)) {
-            "alone"
-        } else if is_benign && not_confirmed > count(&|_, it| was_away(it)) {
-            "not confirmed"
-        } else {
-            return None;
-        };
+        let what =
+            if lost > 0 && !had_gap && (is_benign || count(&is_missed) == 0 && !self.has_gone()) {
+                "lost"
+            } else if not_received > count(&|_, it| has_left(it)) {
+                "not received"
+            } else if alone > count(&|_, it| !(it.is_delivered || is_benign && it.had_company)) {
+                "alone"
+            } else if is_benign && not_confirmed > count(&|_, it| was_away(it)) {
+                "not confirmed"
+            } else {
+                return None;
+            };
         Some(format!("node {sender} has a false alarm, {what}: {:?}", record.losses))
     }
 

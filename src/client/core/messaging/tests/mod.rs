@@ -13,7 +13,7 @@ use self::world::{Life, SECOND, SLOW_LINE, World};
 use super::logs::{ENTRY_OVERHEAD_BYTES, LogLimits, LossTally, PlantedFault};
 use crate::{
     base::ids::{MemberId, Part},
-    client::core::channel::LinkId,
+    client::core::{channel::LinkId, tests::histories::guarantees::excuses::ExcuseCounts},
     wire::multicast::{CHUNK_BYTES, EntryFrame, HoleCause, MessageLogId},
 };
 
@@ -47,6 +47,9 @@ fn simulate(seed: u64, planted: Option<PlantedFault>) -> World {
         world.join_as(is_older, has_answers && !is_older);
         world.nodes.last_mut().unwrap().line =
             (world.chance.between(0, 3) == 0).then_some(SLOW_LINE);
+        // A sender that crashes is held only to what it has flushed, so most programs keep flushing.
+        let keeps_flushing = !(seed + world.nodes.len() as u64).is_multiple_of(3);
+        world.nodes.last_mut().unwrap().open_flush = keeps_flushing.then_some(0);
     };
     // Most chains are short.
     let length = if world.chance.between(0, 1) == 0 { 2 } else { world.chance.between(1, 6) };
@@ -132,14 +135,18 @@ fn seeds() -> u64 {
 
 #[test]
 #[ignore = "slow"]
+#[expect(clippy::print_stderr, reason = "a run reports the excuses that it has used")]
 fn the_promise_holds_under_crashes_leaves_pauses_and_loss() {
     let seeds = seeds();
     let (mut deliveries, mut gaps, mut violations) = (0, 0, Vec::new());
+    let mut counts = ExcuseCounts::default();
     for seed in 0..seeds {
         let ledger = simulate(seed, None).ledger;
         (deliveries, gaps) = (deliveries + ledger.deliveries, gaps + ledger.gaps);
+        counts.add_history(ledger.excuses);
         violations.extend(ledger.violation.map(|what| format!("seed {seed}: {what}")));
     }
+    eprint!("{counts}");
     assert_eq!(violations, [""; 0]);
     assert!(deliveries > 100 * seeds && gaps > seeds / 10, "{deliveries} messages, {gaps} gaps");
 }
@@ -207,7 +214,7 @@ fn large_messages_of_many_senders_take_turns() {
     (0..8).for_each(|node| assert!(world.send(node, None, length)));
     expect_no_loss(&mut world);
     assert_eq!(world.ledger.deliveries, 8 * 7);
-    assert!(world.ledger.nodes.iter().any(|node| node.partial_bytes_max > length));
+    assert!(world.nodes.iter().any(|node| node.partial_bytes_max > length));
 }
 
 #[test]

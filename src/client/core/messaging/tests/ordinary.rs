@@ -22,11 +22,10 @@ fn play(world: &mut World, node: usize, length: usize, seconds: u64) {
 /// Returns the ticks that a flush takes.
 fn flush(world: &mut World, node: usize) -> u64 {
     let (start, count) = (world.tick, world.nodes[node].engine.sending.accepted());
-    while !world.nodes[node].engine.try_flush(count) {
+    while !world.try_flush(node, count) {
         assert!(world.tick < start + 120 * SECOND, "the flush does not end");
         world.pass(1);
     }
-    world.ledger.observe(node, &mut world.nodes[node].engine);
     world.tick - start
 }
 

@@ -88,12 +88,10 @@ pub(super) struct SimNode {
     keys: VecDeque<(u64, MemberId, KeyAnswer)>,
     /// It reads no events in this range of ticks.
     pub(super) busy: std::ops::Range<u64>,
-}
-
-impl ReliableDelivery {
-    pub(super) fn try_flush(&mut self, count: u64) -> bool {
-        self.sending.try_flush(&mut self.transport, count)
-    }
+    /// If its program flushes again and again while it sends: the messages that the open flush covers.
+    pub(super) open_flush: Option<u64>,
+    /// The most memory that its incomplete messages have taken.
+    pub(super) partial_bytes_max: usize,
 }
 
 impl SimNode {
@@ -179,6 +177,8 @@ impl World {
             answer: None,
             keys: VecDeque::new(),
             busy: 0..0,
+            open_flush: None,
+            partial_bytes_max: 0,
         });
     }
 
@@ -197,6 +197,16 @@ impl World {
             );
         }
         is_accepted
+    }
+
+    /// Polls a flush of a node's first `count` messages. If that returns, the ledger gets its result.
+    pub(super) fn try_flush(&mut self, node: usize, count: u64) -> bool {
+        let engine = &mut self.nodes[node].engine;
+        let has_returned = engine.sending.try_flush(&mut engine.transport, count);
+        if has_returned {
+            self.ledger.flush_returned(node, count, std::mem::take(engine.transport.logs.losses()));
+        }
+        has_returned
     }
 
     /// Has frames arrive on the entry stream of a node's tail.
@@ -437,6 +447,7 @@ impl World {
             _ if tick < busy.start + 8 * SECOND => ReaderState::Full,
             _ => ReaderState::Stalled,
         };
+        self.ledger.nodes[node].has_stalled |= reader(unread_bytes) == ReaderState::Stalled;
         engine.receiving.begin_arrivals(&mut engine.transport, reader(unread_bytes));
         while let Some(arrival) =
             engine.receiving.poll_arrival(&mut engine.transport, reader(unread_bytes), links)
@@ -457,13 +468,25 @@ impl World {
             keys.extend(asked.map(|member| (tick + 1, member, self.service.key_of(member))));
         }
         self.transmit(node);
+        self.advance_calls(node);
+    }
 
-        let SimNode { engine, life, .. } = &mut self.nodes[node];
+    /// Polls a program's flush or leave, and checks its node's memory.
+    fn advance_calls(&mut self, node: usize) {
+        if let Some(count) = self.nodes[node].open_flush
+            && self.try_flush(node, count)
+        {
+            self.nodes[node].open_flush = Some(self.nodes[node].engine.sending.accepted());
+        }
+        let SimNode { engine, life, partial_bytes_max, .. } = &mut self.nodes[node];
         let has_left = *life == Life::Leaving && engine.sending.try_drain(&mut engine.transport);
         if has_left {
             engine.sending.abandon(&mut engine.transport);
+            let result = std::mem::take(engine.transport.logs.losses());
+            self.ledger.flush_returned(node, engine.sending.accepted(), result);
         }
-        self.ledger.observe(node, engine);
+        *partial_bytes_max = engine.transport.logs.usage()[2].max(*partial_bytes_max);
+        engine.check_invariants();
         if has_left {
             self.leave(node);
         }
@@ -509,7 +532,7 @@ impl World {
             return;
         }
         if frame[0] == b'c' && !has_older {
-            self.ledger.transmit(peer, &EntryFrame::parse(b'c', &frame[5..]).unwrap());
+            self.check_is_wanted(peer, &EntryFrame::parse(b'c', &frame[5..]).unwrap());
         }
         self.nodes[peer].forger.iter_mut().for_each(|forger| forger.overhear(&frame));
         match stream {
@@ -525,9 +548,37 @@ impl World {
         incoming[stream as usize].0.push_back((at, frame));
     }
 
+    /// Checks that a node is sent a chunk only if it is owed the chunk, or has asked for it.
+    fn check_is_wanted(&mut self, node: usize, frame: &EntryFrame) {
+        let age = u64::from(frame.age) / TICK.as_millis() as u64;
+        // Each link that a request crosses adds half a second.
+        let margin = self.nodes.len() as u64 * SECOND / 2;
+        // An addressed message keeps its date, although it may enter the log behind newer messages.
+        let is_judged =
+            !self.ledger.is_under_attack && frame.chunk.as_ref().is_some_and(|it| it.to.is_none());
+        if is_judged && self.tick + margin < self.ledger.nodes[node].started_at + age {
+            self.ledger.violate(format!("node {node} is sent history that it is not owed"));
+        }
+    }
+
     fn arrival(&mut self) -> u64 {
         let is_lost = self.chance.between(1, 100) <= self.loss;
         self.tick + if is_lost { self.chance.between(2, 12) } else { 1 }
+    }
+
+    /// Flushes a node, and returns whether it has nothing left to do.
+    fn is_quiet(&mut self, node: usize) -> bool {
+        let SimNode { engine, life, busy, .. } = &self.nodes[node];
+        if *life != Life::Running || self.tick <= busy.end {
+            return *life == Life::Gone;
+        }
+        let is_flushed = self.try_flush(node, engine.sending.accepted());
+        let SimNode { engine, sides, links, .. } = &self.nodes[node];
+        is_flushed
+            && engine.transport.logs.usage()[0] == 0
+            && !engine.receiving.is_ordering(&engine.transport)
+            && sides.iter().all(|it| matches!(it.mode, SideMode::Linked(_) | SideMode::End))
+            && links.ends.values().all(|it| it.incoming[1..].iter().all(|it| it.0.is_empty()))
     }
 
     /// Runs until every node is linked, has flushed, and keeps nothing unstable.
@@ -536,23 +587,7 @@ impl World {
         while quiet < 3 * SECOND {
             self.pass(1);
             let tick = self.tick;
-            let is_quiet = self.nodes.iter_mut().all(
-                |SimNode { engine, sides, links, life, busy, .. }| {
-                    *life == Life::Gone
-                        || *life == Life::Running
-                            && busy.end < tick
-                            && engine.try_flush(engine.sending.accepted())
-                            && engine.transport.logs.usage()[0] == 0
-                            && !engine.receiving.is_ordering(&engine.transport)
-                            && sides
-                                .iter()
-                                .all(|it| matches!(it.mode, SideMode::Linked(_) | SideMode::End))
-                            && links
-                                .ends
-                                .values()
-                                .all(|it| it.incoming[1..].iter().all(|it| it.0.is_empty()))
-                },
-            );
+            let is_quiet = (0..self.nodes.len()).all(|node| self.is_quiet(node));
             quiet = if is_quiet && self.ledger.disturbed_at < tick { quiet + 1 } else { 0 };
             if tick >= deadline {
                 return self.ledger.violate("the chain does not settle".into());
