@@ -89,7 +89,8 @@ impl Rules {
     pub const V8: Self = Self(8);
     /// Extends a recovery while the service is behind.
     pub const V9: Self = Self(9);
-    /// Recognises every retry of a room request, and remembers the ids of replaced members.
+    /// Recognises every retry of a room request, remembers the ids of replaced members, and ends
+    /// the hold-downs of a crashed client.
     pub const V10: Self = Self(10);
     /// The newest version that this binary can apply.
     pub const NEWEST: Self = Self(codec::NEWEST);

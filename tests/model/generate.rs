@@ -311,7 +311,11 @@ impl Generator {
             self.is_raised = true;
             let released = if self.is_frozen { Rules::V4 } else { Rules::V5 };
             let newest = if self.weights.outages { Rules::V6 } else { released };
-            let latest = if self.left.is_multiple_of(4) { Rules::V8 } else { Rules::V9 };
+            let latest = match self.left % 4 {
+                0 => Rules::V8,
+                1 => Rules::V9,
+                _ => Rules::V10,
+            };
             let keyed = if self.is_frozen { Rules::V7 } else { latest };
             let newest = if self.weights.keys { keyed } else { newest };
             let rules = if self.weights.ice { newest } else { Rules::V3 };

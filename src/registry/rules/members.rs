@@ -69,6 +69,10 @@ impl Registry {
     ) {
         if !old.is_same_program(new) {
             self.end_membership(client, DepartureReason::Restarted);
+            // The old process was absent, although its membership may not have timed out yet.
+            if self.rules() >= Rules::V10 {
+                self.end_hold_downs(client);
+            }
         }
         self.confirm_membership(client);
     }

@@ -303,15 +303,19 @@ impl Registry {
         self.held_down_until(left, Part::Head).max(self.held_down_until(right, Part::Tail))
     }
 
-    /// Rule 7: ends the hold-downs between a client and those beside it. Its absence explains why
+    /// Rule 7: ends the hold-downs between a client and its last partners. Its absence explains why
     /// their links have failed.
     pub(in crate::registry) fn end_hold_downs(&mut self, absent: Serial) {
         if self.rules() < Rules::V8 || self.account_of(absent).is_none() {
             return;
         }
         for part in [Part::Tail, Part::Head] {
-            let Some(other) = self.neighbour(absent, part) else { continue };
-            for (owner, part, from) in [(absent, part, other), (other, part.opposite(), absent)] {
+            // A crashed client may be cut off before its membership times out. Its last partner is
+            // then not beside it, but is again when the client returns behind the tip.
+            let former = self.parted_from(absent, part).filter(|_| self.rules() >= Rules::V10);
+            let others = self.neighbour(absent, part).into_iter().chain(former);
+            let ends = others.flat_map(|it| [(absent, part, it), (it, part.opposite(), absent)]);
+            for (owner, part, from) in ends {
                 self.edit_client(owner, |client| {
                     let past = match client.side_mut(part) {
                         Side::Open(past) => past,
@@ -327,6 +331,17 @@ impl Registry {
                 self.unsettle(PendingRef::Side(owner, part));
             }
         }
+    }
+
+    /// Returns the client from which a report has parted a socket, if that client still exists.
+    fn parted_from(&self, serial: Serial, part: Part) -> Option<Serial> {
+        let past = match self.client(serial)?.side(part) {
+            Side::Open(past) => *past,
+            Side::Asking(ask) => ask.past,
+            Side::Linked { .. } | Side::Paired { .. } => return None,
+        };
+        let Past::Parted(parting) = past else { return None };
+        self.client(parting.from).map(|_| parting.from)
     }
 
     fn is_reported(&self, serial: Serial, part: Part) -> bool {

@@ -4,7 +4,7 @@ use emnetchain::{
     ids::{Part, SessionId, Source, Timestamp},
     registry::{
         BoundKeys, DepartureReason, Effect, IceEffect, Lack, LinkedBy, Message, News, PartnerNews,
-        ProbeState, Profile, Refusal, SecretHash, Serial, SignIn, Then, Why,
+        ProbeState, Profile, Refusal, Rules, SecretHash, Serial, SignIn, Then, Why,
     },
 };
 
@@ -235,6 +235,9 @@ impl Model {
         }
         if is_restarted {
             self.end_member(name, DepartureReason::Restarted); // 28
+            if self.rules >= Rules::V10 {
+                self.end_doubts(name); // 7
+            }
         }
         if let Some(before) = before.filter(|before| *before != session) {
             self.effects.push(Effect::Release { session: before, why: Why::Superseded });

@@ -120,9 +120,13 @@ impl Model {
     pub(super) fn end_doubts(&mut self, name: Name) {
         let applies = self.rules >= Rules::V8 && self.client(name).keyed.is_some();
         for part in PARTS {
-            let other = self.neighbour(name, part).filter(|_| applies);
-            let ends = other.map(|it| [(name, part, it), (it, part.opposite(), name)]);
-            for (owner, part, from) in ends.into_iter().flatten() {
+            let former = self.clients.iter().map(|it| it.name).find(|other| {
+                let past = self.client(name).pasts[at(part)];
+                self.rules >= Rules::V10 && matches!(past, Past::Parted(it) if it.from == *other)
+            });
+            let others = self.neighbour(name, part).into_iter().chain(former).filter(|_| applies);
+            let ends = others.map(|it| [(name, part, it), (it, part.opposite(), name)]);
+            for (owner, part, from) in ends.flatten() {
                 if let Past::Parted(parted) = &mut self.client_mut(owner).pasts[at(part)] {
                     parted.lasted_ms.take_if(|_| parted.from == from);
                 }

@@ -299,3 +299,14 @@ fn a_shortcut_that_came_up_before_a_pause_makes_no_message_look_new() {
                  18.95 f no-udp; 18.95 f start; 19.25 e send all 20";
     expect_kept(&Script::parse(steps));
 }
+
+/// The link of `b` and `c` is a relink, and `b` reports it when `c` has just crashed again. Then
+/// `c` restarts before its membership times out, or afterwards.
+#[test]
+#[ignore = "slow"]
+fn a_crash_leaves_no_hold_down_for_the_next_process() {
+    for restart in ["11.4", "15"] {
+        let crashes = "2 c kill; 6 c start; 8 b kill; 8.8 c kill; 9 b start";
+        check("abc", &format!("{crashes}; {restart} c start; 15.5 c send all 20"));
+    }
+}
