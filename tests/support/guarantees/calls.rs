@@ -108,33 +108,24 @@ impl Oracle<'_> {
     }
 
     fn is_lost(&self, id: MessageId, done: Millis) -> bool {
-        let has_died =
-            |it: usize| self.lives[it].end.end <= done && self.lives[it].exit != Some(Act::Leave);
-        let is_abandoned = self.lives[id.0].end.end <= done && self.may_leave_unheard(id.0);
         let has_missed = |it: usize| {
             let (had_gap, may_lapse) = (self.gap_for(id, it).is_some(), self.may_lapse(id, it));
             // A message that was kept for a newcomer can be missed like one that is owed.
             let is_ending = self.lives[it].end.contains(&self.sent(id).at);
             let was_kept = self.is_for(id, it) && !self.is_too_old(id, it);
             self.arrival(id, it).is_none()
-                && (self.is_owed(id, it) && (is_abandoned || had_gap || may_lapse)
+                && (self.is_owed(id, it) && (had_gap || may_lapse)
                     || was_kept && (had_gap || is_ending) && may_lapse)
                 || self.accepts(Excuse::FalseAlarm) && had_gap && self.is_out_of_reach(id, it)
         };
         self.everyone().any(has_missed)
             || self.first_arrival(id) == NEVER && self.may_stay_unsent(id)
-            || self.first_arrival(id) == NEVER && self.addressees(id).any(has_died)
     }
 
     fn is_not_received(&self, id: MessageId, done: Millis) -> bool {
-        // The service forgets a silent node that has never had a neighbour.
-        let is_forgotten = |it: usize| {
-            let life = &self.lives[it];
-            life.end.end <= done && !life.seen.iter().any(|(_, seen)| matches!(seen, Seen::Up(_)))
-        };
         self.accepts(Excuse::LeftUnconfirmed)
             && !self.addressees(id).any(|it| self.is_confirmed(id, it, done, TRANSIT))
-            && self.addressees(id).any(|it| self.is_leaving(it, done) || is_forgotten(it))
+            && self.addressees(id).any(|it| self.is_leaving(it, done))
     }
 
     /// Returns whether a message has missed an addressee that was not just leaving.

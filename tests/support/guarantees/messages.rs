@@ -114,8 +114,7 @@ impl Oracle<'_> {
         (0..reader).filter(is_same).any(|earlier| self.arrival(id, earlier).is_some())
     }
 
-    /// A message that is addressed to a member may wait for its next process, and any message for
-    /// its sender's next neighbour.
+    /// Returns whether a message predates a reader by more than the guide allows.
     pub(super) fn is_too_old(&self, id: MessageId, reader: usize) -> bool {
         let sent = self.sent(id);
         let age = self.lives[reader].start.start.saturating_sub(sent.at + self.record.lag);
@@ -123,7 +122,7 @@ impl Oracle<'_> {
         let had_neighbour = || self.lives[id.0].had_neighbour(around);
         let margin = self.allowance(Excuse::SlightlyOlder, CLOCK_ERROR);
         let kept = self.allowance(Excuse::KeptForNewcomer, KEPT);
-        sent.to.is_none() && age > margin && (age > kept + margin || had_neighbour())
+        age > margin && (age > kept + margin || had_neighbour())
     }
 
     /// Returns for how long, if too long, a reader has lacked a message that another process had,
