@@ -331,17 +331,25 @@ impl<'a> Oracle<'a> {
             let end = self.lives[index].end.end;
             let outage = self.outages.touching(end..end).map(|it| it.end).max();
             let death = outage.map(|until| end..until + ABSENCE - RETURN);
-            let linked = self
-                .absences(index)
-                .filter(move |it| self.lives[index].had_neighbour(it.start..it.start));
-            linked.chain(death).filter(move |span| {
-                let others = self.everyone().filter(|it| *it != index);
-                let soon = span.start..span.start + REPAIR;
-                !others
-                    .flat_map(|it| &self.lives[it].seen)
-                    .any(|it| it.1 == Seen::Down && soon.contains(&it.0))
-            })
+            let as_member =
+                self.absences(index).filter(move |it| self.lives[index].joined_at <= it.start);
+            as_member.chain(death).filter(move |span| self.is_unseen(index, span.start))
         })
+    }
+
+    /// Returns whether no neighbour has seen a process fail, for a reason that lies in the faults. A
+    /// healthy neighbour that merely overlooks the failure is no excuse.
+    fn is_unseen(&self, victim: usize, at: Millis) -> bool {
+        let others = || self.everyone().filter(|it| *it != victim);
+        let is_down = |it: &(Millis, Seen)| it.1 == Seen::Down && (at..at + REPAIR).contains(&it.0);
+        let around = at.saturating_sub(REPAIR)..at + REPAIR;
+        let has_failed_too = |it: usize| {
+            around.contains(&self.lives[it].end.end) || self.was_absent(it, at..around.end)
+        };
+        let lacks_witness = !self.lives[victim].had_neighbour(at..at)
+            || self.outages.touches(at..around.end)
+            || others().any(has_failed_too);
+        lacks_witness && !others().flat_map(|it| &self.lives[it].seen).any(is_down)
     }
 
     /// Returns whether a process had only just joined, so that the chain may not have known of it.

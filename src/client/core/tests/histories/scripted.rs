@@ -310,3 +310,10 @@ fn a_crash_leaves_no_hold_down_for_the_next_process() {
         check("abc", &format!("{crashes}; {restart} c start; 15.5 c send all 20"));
     }
 }
+
+/// In this history `f` restarts beside a dead member, and goes offline before it has a link.
+#[test]
+#[ignore = "slow"]
+fn a_flush_may_wait_for_a_member_that_went_offline_without_a_neighbour() {
+    expect_kept(&Script::random(12779));
+}
