@@ -6,7 +6,7 @@ mod delivery;
 mod encrypted;
 mod end_to_end;
 mod fuzz;
-mod histories;
+pub(super) mod histories;
 mod instance;
 mod joining;
 mod lines;
@@ -17,8 +17,8 @@ mod pages;
 mod paths;
 mod scripts;
 mod shortcuts;
+mod testbed;
 mod times;
-mod wide_area;
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -10,8 +10,8 @@
 #![expect(clippy::print_stderr, reason = "a long search reports as it goes")]
 
 #[path = "../../../../../tests/support/guarantees/mod.rs"]
-mod guarantees;
-mod internet;
+pub(crate) mod guarantees;
+pub(super) mod internet;
 mod program;
 mod scripted;
 mod shrink;
@@ -21,48 +21,61 @@ mod spoilt;
 use std::{collections::BTreeMap, env, ops::Range, panic};
 
 use self::{
-    guarantees::{Breach, Oracle, Violation, script::Script},
+    guarantees::{
+        Breach, Oracle, Violation,
+        excuses::{Excuse, ExcuseCounts},
+        script::Script,
+    },
     shrink::shrink,
-    simulation::play,
+    simulation::{History, play},
 };
+use super::instance::Instance;
 use crate::fuzz::Chance;
 
-/// Returns the first violation of each kind.
-fn violations(script: &Script) -> Vec<Violation> {
-    let Ok(record) = panic::catch_unwind(|| play(script)) else {
+/// Returns the first violation of each kind, and counts the excuses if asked to.
+fn violations(script: &Script, counts: Option<&mut ExcuseCounts>) -> Vec<Violation> {
+    let Ok(record) = panic::catch_unwind(|| play(script, Instance::newest()).record) else {
         return vec![Violation { breach: Breach::Ended, text: "a panic".to_owned() }];
     };
-    let mut found = Oracle::new(&record).judge();
+    let oracle = Oracle::new(&record);
+    if let Some(counts) = counts {
+        counts.add_history(oracle.needed_excuses());
+    }
+    let mut found = oracle.judge();
     found.dedup_by_key(|it| it.breach);
     found
 }
 
 /// Plays a script, and tells the whole history if it breaks a guarantee.
 #[track_caller]
-fn expect_kept(script: &Script) -> guarantees::record::Record {
-    let record = play(script);
-    let found = Vec::from_iter(Oracle::new(&record).judge().iter().map(Violation::to_string));
-    assert!(found.is_empty(), "{script}\n{record}{}", found.join("\n"));
-    record
+fn expect_kept(script: &Script) -> History {
+    let history = play(script, Instance::newest());
+    let History { record, hold_downs } = &history;
+    let found = Vec::from_iter(Oracle::new(record).judge().iter().map(Violation::to_string));
+    assert!(found.is_empty(), "{script}\n{record}hold-downs: {hold_downs:?}\n{}", found.join("\n"));
+    history
 }
 
 fn search(seeds: Range<u64>) {
     let examples = env::var("EMNETCHAIN_HISTORY_SHRINK").map_or(1, |it| it.parse().unwrap());
     let (mut failures, mut kinds) = (0, BTreeMap::<Breach, usize>::new());
+    let mut counts = ExcuseCounts::default();
     for seed in seeds.clone() {
-        let found = violations(&Script::random(seed));
+        let found = violations(&Script::random(seed), Some(&mut counts));
         failures += usize::from(!found.is_empty());
         for violation @ Violation { breach, .. } in &found {
             eprintln!("seed {seed}: {violation}");
             let count = kinds.entry(*breach).or_default();
             *count += 1;
             if *count <= examples {
-                let find = |it: &Script| violations(it).into_iter().find(|it| it.breach == *breach);
+                let find =
+                    |it: &Script| violations(it, None).into_iter().find(|it| it.breach == *breach);
                 let short = shrink(Script::random(seed), |script| find(script).is_some());
                 eprintln!("  EMNETCHAIN_HISTORY='{short}'\n  {}", find(&short).unwrap());
             }
         }
     }
+    eprint!("{counts}");
     assert!(failures == 0, "{failures} of the seeds {seeds:?} fail: {kinds:?}");
 }
 
@@ -75,7 +88,8 @@ fn random_histories_keep_the_guarantees() {
         let _logs =
             tracing::subscriber::set_default(logs.without_time().with_target(false).finish());
         let script = text.parse().map_or_else(|_| Script::parse(&text), Script::random);
-        return eprintln!("{}", expect_kept(&script));
+        let record = expect_kept(&script).record;
+        return eprintln!("{record}excuses: {:?}", Oracle::new(&record).needed_excuses());
     }
     let seeds = env::var("EMNETCHAIN_HISTORY_SEEDS").unwrap_or("9".to_owned());
     let (first, end) = seeds.split_once("..").unwrap_or(("0", &seeds));
@@ -83,7 +97,31 @@ fn random_histories_keep_the_guarantees() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn random_histories_detect_a_planted_false_hold_down() {
+    let stalls = |script: &Script| {
+        let History { record, hold_downs } = play(script, Instance::with_false_hold_downs());
+        !hold_downs.is_empty()
+            && Oracle::new(&record).judge().iter().any(|it| it.breach == Breach::Stall)
+    };
+    let script = (0..100).map(Script::random).find(stalls).expect("no history finds the bug");
+    // Without the bug, the same history passes.
+    expect_kept(&script);
+}
+
+#[test]
 fn a_printed_script_plays_the_same_history() {
     let script = Script::random(3);
-    assert_eq!(play(&Script::parse(&script.to_string())).to_string(), play(&script).to_string());
+    let tell = |script: &Script| play(script, Instance::newest()).record.to_string();
+    assert_eq!(tell(&Script::parse(&script.to_string())), tell(&script));
+}
+
+#[test]
+fn every_excuse_quotes_the_guide() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/proto-docs/guide.md");
+    let guide = std::fs::read_to_string(path).unwrap();
+    let guide = Vec::from_iter(guide.split_whitespace()).join(" ");
+    for (excuse, sentence) in Excuse::ALL {
+        assert!(guide.contains(sentence), "the guide no longer allows {excuse:?}: {sentence}");
+    }
 }

@@ -1,7 +1,7 @@
 //! Histories that are written down, each played in every mode.
 
 use super::{
-    expect_kept,
+    History, expect_kept,
     guarantees::{
         Millis,
         record::MessageId,
@@ -16,15 +16,15 @@ fn check(members: &str, steps: &str) {
         members.chars().zip(0..).map(|(member, index)| format!("0.{index} {member} start;"));
     let script = Script::parse(&(String::from_iter(starts) + steps));
     for mode in Mode::ALL {
-        let record = expect_kept(&Script { mode, ..script.clone() });
-        assert!(record.hold_downs.is_empty() || steps.contains("slow"), "a hold-down in\n{record}");
+        let History { record, hold_downs } = expect_kept(&Script { mode, ..script.clone() });
+        assert!(hold_downs.is_empty() || steps.contains("slow"), "a hold-down in\n{record}");
     }
 }
 
 /// Plays a script, and returns when a process has read a message.
 #[track_caller]
 fn arrival(steps: &str, reader: usize, message: MessageId) -> Option<Millis> {
-    expect_kept(&Script::parse(steps)).lives[reader].arrivals().remove(&message)
+    expect_kept(&Script::parse(steps)).record.lives[reader].arrivals().remove(&message)
 }
 
 #[test]
@@ -244,7 +244,7 @@ fn a_dropped_message_is_a_gap_only_for_its_addressee() {
 fn no_flush_waits_for_a_member_that_froze_as_its_only_neighbour_crashed() {
     let steps =
         "0 a start; 0 b start; 5 a pause 30; 5 b kill; 12 c start; 13 c send all 20; 13 c flush";
-    let (done, _) = expect_kept(&Script::parse(steps)).lives[2].calls[0].result.unwrap();
+    let (done, _) = expect_kept(&Script::parse(steps)).record.lives[2].calls[0].result.unwrap();
     assert!(done < 16_000, "{done}");
 }
 
@@ -298,4 +298,22 @@ fn a_shortcut_that_came_up_before_a_pause_makes_no_message_look_new() {
                  1.79 b pause 4.73; 1.79 c pause 17.28; 13.55 e send all 20; 17.94 e send all 20; \
                  18.95 f no-udp; 18.95 f start; 19.25 e send all 20";
     expect_kept(&Script::parse(steps));
+}
+
+/// The link of `b` and `c` is a relink, and `b` reports it when `c` has just crashed again. Then
+/// `c` restarts before its membership times out, or afterwards.
+#[test]
+#[ignore = "slow"]
+fn a_crash_leaves_no_hold_down_for_the_next_process() {
+    for restart in ["11.4", "15"] {
+        let crashes = "2 c kill; 6 c start; 8 b kill; 8.8 c kill; 9 b start";
+        check("abc", &format!("{crashes}; {restart} c start; 15.5 c send all 20"));
+    }
+}
+
+/// In this history `f` restarts beside a dead member, and goes offline before it has a link.
+#[test]
+#[ignore = "slow"]
+fn a_flush_may_wait_for_a_member_that_went_offline_without_a_neighbour() {
+    expect_kept(&Script::random(12779));
 }
