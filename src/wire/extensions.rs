@@ -13,8 +13,8 @@ use super::{
     room::{RoomRequest, parse_access},
     v2::{
         ACCESS_CAPABILITY, ClientMessage, Connect, ErrorReply, ICE_CAPABILITY, IDENTITY_CAPABILITY,
-        MEMBERS_CAPABILITY, PRESENCE_CAPABILITY, PROBE_CAPABILITY, RECEIPTS_CAPABILITY,
-        ROOM_CAPABILITY, Secret, ServerMessage, bad, client::strings, link_end, signal_data,
+        MEMBERS_CAPABILITY, PRESENCE_CAPABILITY, PROBE_CAPABILITY, ROOM_CAPABILITY, Secret,
+        ServerMessage, bad, client::strings, link_end, signal_data,
     },
 };
 use crate::base::ids::Part;
@@ -128,6 +128,7 @@ pub(crate) struct Capabilities {
     pub(crate) identity: bool,
     pub(crate) room: bool,
     pub(crate) access: bool,
+    /// Whether the service recognises every retry of a room request. Clients do not announce this.
     pub(crate) receipts: bool,
 }
 
@@ -145,7 +146,7 @@ impl Capabilities {
             identity: has(IDENTITY_CAPABILITY),
             room: has(ROOM_CAPABILITY) || has(IDENTITY_CAPABILITY),
             access: has(ACCESS_CAPABILITY),
-            receipts: has(RECEIPTS_CAPABILITY) || has(IDENTITY_CAPABILITY),
+            receipts: false,
         })
     }
 
@@ -156,6 +157,8 @@ impl Capabilities {
             #[serde(flatten)]
             hello: &'a ServerMessage<'a>,
             caps: Vec<&'a str>,
+            #[serde(skip_serializing_if = "std::ops::Not::not")]
+            receipts: bool,
         }
         let caps = [
             self.probe.then_some(PROBE_CAPABILITY),
@@ -165,9 +168,8 @@ impl Capabilities {
             self.identity.then_some(IDENTITY_CAPABILITY),
             self.room.then_some(ROOM_CAPABILITY),
             self.access.then_some(ACCESS_CAPABILITY),
-            self.receipts.then_some(RECEIPTS_CAPABILITY),
         ];
-        line(&Hello { hello, caps: caps.into_iter().flatten().collect() })
+        line(&Hello { hello, caps: caps.into_iter().flatten().collect(), receipts: self.receipts })
     }
 }
 

@@ -492,7 +492,7 @@ impl Session {
         let announced = Capabilities::announced_in(first)?;
         let ice = announced.ice && self.registration.rules() >= Rules::V4;
         let identity = ice && announced.identity && self.read_replica(Registry::issuer).is_some();
-        let receipts = announced.receipts && self.registration.rules() >= Rules::V10;
+        let receipts = announced.room && self.registration.rules() >= Rules::V10;
         Some(Capabilities { ice, identity, receipts, ..announced })
     }
 

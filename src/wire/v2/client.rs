@@ -14,7 +14,7 @@ use serde_json::ser::Formatter;
 
 use super::{
     ACCESS_CAPABILITY, Code, ICE_CAPABILITY, IDENTITY_CAPABILITY, MEMBERS_CAPABILITY,
-    PRESENCE_CAPABILITY, PROBE_CAPABILITY, RECEIPTS_CAPABILITY, ROOM_CAPABILITY, VERSION,
+    PRESENCE_CAPABILITY, PROBE_CAPABILITY, ROOM_CAPABILITY, VERSION,
 };
 use crate::{
     base::ids::Part,
@@ -299,7 +299,7 @@ impl<'a> ServerUpdate<'a> {
                 has_presence: confirms(PRESENCE_CAPABILITY),
                 has_identity: confirms(IDENTITY_CAPABILITY),
                 has_room: confirms(ROOM_CAPABILITY),
-                has_receipts: confirms(RECEIPTS_CAPABILITY),
+                has_receipts: object.truth("receipts") == Some(true),
             },
             "MOVE" => Self::Move {
                 servers: strings(object, "servers"),

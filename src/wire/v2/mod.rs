@@ -110,9 +110,6 @@ pub(super) const IDENTITY_CAPABILITY: &str = "id";
 #[cfg(feature = "client")]
 pub(super) const ROOM_CAPABILITY: &str = "room";
 
-/// The service recognises the retry of any room request that has succeeded.
-pub(super) const RECEIPTS_CAPABILITY: &str = "receipts";
-
 /// Promises that ACCESS follows the CONNECT.
 #[cfg(feature = "client")]
 pub(super) const ACCESS_CAPABILITY: &str = "access";

@@ -181,8 +181,8 @@ impl<'a> Oracle<'a> {
     /// in a period. It counts what programs sent, so needless traffic excuses nothing.
     pub(super) fn transfer_time(&self, period: Span) -> Millis {
         let Record { slow_uplink, loss, slow_trip, .. } = *self.record;
-        // The formula of Mathis et al. for loss-based congestion control: a round trip carries about
-        // 1 / sqrt(loss) packets, here of 1,200 bytes. A bit per millisecond is a kbit/s.
+        // The formula of Mathis et al. for loss-based congestion control: a round trip carries
+        // about 1 / sqrt(loss) packets, here of 1,200 bytes. A bit per millisecond is a kbit/s.
         let lossy_rate =
             (loss > 0).then(|| (100 / loss).isqrt() * 1200 * 8 / USUAL_TRIP.max(2 * slow_trip));
         let Some(rate) = slow_uplink.into_iter().chain(lossy_rate).min() else { return 0 };
@@ -337,8 +337,8 @@ impl<'a> Oracle<'a> {
         })
     }
 
-    /// Returns whether no neighbour has seen a process fail, for a reason that lies in the faults. A
-    /// healthy neighbour that merely overlooks the failure is no excuse.
+    /// Returns whether no neighbour has seen a process fail, for a reason that lies in the faults.
+    /// A healthy neighbour that merely overlooks the failure is no excuse.
     fn is_unseen(&self, victim: usize, at: Millis) -> bool {
         let others = || self.everyone().filter(|it| *it != victim);
         let is_down = |it: &(Millis, Seen)| it.1 == Seen::Down && (at..at + REPAIR).contains(&it.0);

@@ -55,8 +55,8 @@ pub(super) struct Instance {
     watchers: BTreeMap<SessionId, u64>,
     certifier: Certifier,
     draws: u64,
-    /// Set if the bug of [`Self::with_false_hold_downs`] is planted: for each socket that has lost a
-    /// neighbour, the new links that were falsely reported since.
+    /// Set if the bug of [`Self::with_false_hold_downs`] is planted: for each socket that has lost
+    /// a neighbour, the new links that were falsely reported since.
     false_reports: Option<BTreeMap<(SessionId, Part), BTreeSet<u64>>>,
 }
 

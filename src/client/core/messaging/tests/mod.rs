@@ -47,7 +47,8 @@ fn simulate(seed: u64, planted: Option<PlantedFault>) -> World {
         world.join_as(is_older, has_answers && !is_older);
         world.nodes.last_mut().unwrap().line =
             (world.chance.between(0, 3) == 0).then_some(SLOW_LINE);
-        // A sender that crashes is held only to what it has flushed, so most programs keep flushing.
+        // A sender that crashes is held only to what it has flushed, so most programs keep
+        // flushing.
         let keeps_flushing = !(seed + world.nodes.len() as u64).is_multiple_of(3);
         world.nodes.last_mut().unwrap().open_flush = keeps_flushing.then_some(0);
     };

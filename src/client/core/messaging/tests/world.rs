@@ -88,7 +88,8 @@ pub(super) struct SimNode {
     keys: VecDeque<(u64, MemberId, KeyAnswer)>,
     /// It reads no events in this range of ticks.
     pub(super) busy: std::ops::Range<u64>,
-    /// If its program flushes again and again while it sends: the messages that the open flush covers.
+    /// If its program flushes again and again while it sends: the messages that the open flush
+    /// covers.
     pub(super) open_flush: Option<u64>,
     /// The most memory that its incomplete messages have taken.
     pub(super) partial_bytes_max: usize,
@@ -199,7 +200,8 @@ impl World {
         is_accepted
     }
 
-    /// Polls a flush of a node's first `count` messages. If that returns, the ledger gets its result.
+    /// Polls a flush of a node's first `count` messages. If that returns, the ledger gets its
+    /// result.
     pub(super) fn try_flush(&mut self, node: usize, count: u64) -> bool {
         let engine = &mut self.nodes[node].engine;
         let has_returned = engine.sending.try_flush(&mut engine.transport, count);

@@ -82,7 +82,7 @@ impl RoomCall {
 pub(super) struct RoomCalls {
     /// Whether the last HELLO has confirmed the capability `room`.
     is_supported: bool,
-    /// Whether it has confirmed the capability `receipts`.
+    /// Whether that HELLO has said that the service keeps receipts.
     has_receipts: bool,
     queue: VecDeque<RoomCall>,
     /// The data of the application's last call that has succeeded, or may have.
