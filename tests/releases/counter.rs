@@ -28,6 +28,7 @@ use crate::{
     support::{
         Chance, Service,
         backend::{HttpConnection, call, keys_file},
+        build_example,
         cluster::Cluster,
         eventually, free_address, is_soak,
         process::Process,
@@ -142,5 +143,5 @@ fn with_a_released_host() {
 #[test]
 #[ignore = "long"]
 fn with_a_current_host() {
-    count_through_kills(&crate::support::process::build_example("counting_host"));
+    count_through_kills(&build_example("counting_host"));
 }

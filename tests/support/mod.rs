@@ -690,3 +690,11 @@ fn poll<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
         pause = (pause * 2).min(Duration::from_millis(50)); // to look costs the service time
     }
 }
+
+/// Builds an example, which `cargo test --test NAME` leaves out, and returns its path.
+pub fn build_example(name: &str) -> PathBuf {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["build", "--locked", "--quiet", "--profile=test", "--example", name]);
+    python::run_build_command(cargo.current_dir(env!("CARGO_MANIFEST_DIR")));
+    Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("debug/examples").join(name)
+}

@@ -4,7 +4,6 @@ use std::{
     fs::{self, File},
     io::Write as _,
     ops::{Deref, DerefMut},
-    path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     thread,
 };
@@ -125,12 +124,4 @@ impl Drop for Process {
             eprintln!("--- {}\n{}", self.name, self.output());
         }
     }
-}
-
-/// Builds an example, which `cargo test --test NAME` leaves out, and returns its path.
-pub fn build_example(name: &str) -> PathBuf {
-    let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["build", "--locked", "--quiet", "--profile=test", "--example", name]);
-    super::python::run_build_command(cargo.current_dir(env!("CARGO_MANIFEST_DIR")));
-    Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("debug/examples").join(name)
 }

@@ -18,12 +18,7 @@ use serde_json::{Value, json};
 use super::instances::{Instances, Setup};
 use crate::{
     is_soak,
-    support::{
-        backend::sign,
-        cpu_time,
-        net::Access,
-        process::{ChildGuard, build_example},
-    },
+    support::{backend::sign, build_example, cpu_time, net::Access, process::ChildGuard},
 };
 
 /// The site of the members that share an address. The sites of the other members follow.

@@ -45,9 +45,7 @@ impl Oracle<'_> {
                         );
                     }
                 }
-                Outcome::Lost => {
-                    check(since(0).any(|id| self.is_lost(id, done)), Breach::FalseLost)
-                }
+                Outcome::Lost => check(since(0).any(|id| self.is_lost(id)), Breach::FalseLost),
                 Outcome::NotReceived { is_expected } => {
                     let is_true = since(0).any(|id| self.is_not_received(id, done));
                     check(is_true, Breach::FalseNotReceived);
@@ -107,7 +105,7 @@ impl Oracle<'_> {
         })
     }
 
-    fn is_lost(&self, id: MessageId, done: Millis) -> bool {
+    fn is_lost(&self, id: MessageId) -> bool {
         let has_missed = |it: usize| {
             let (had_gap, may_lapse) = (self.gap_for(id, it).is_some(), self.may_lapse(id, it));
             // A message that was kept for a newcomer can be missed like one that is owed.

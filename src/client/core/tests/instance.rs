@@ -283,6 +283,30 @@ impl Instance {
             session
         })
     }
+
+    fn handle_basic(&mut self, from: Open, message: &ClientMessage) -> Vec<Answer> {
+        let session = self.session(from);
+        match *message {
+            ClientMessage::Leave => self.apply(Command::Leave { session }),
+            ClientMessage::Lost { part, link } => {
+                if let Some(reports) = &mut self.false_reports {
+                    reports.entry((session, part)).or_default();
+                }
+                self.apply(Command::Lose { session, part, link: Serial(link) })
+            }
+            ClientMessage::Ping => {
+                let mut answers = vec![received(from, &ServerMessage::Pong.encode())];
+                if self.probed.remove(&session) {
+                    answers.extend(self.apply(Command::Delivered { session }));
+                }
+                answers
+            }
+            ClientMessage::Connect(_)
+            | ClientMessage::Id
+            | ClientMessage::Status
+            | ClientMessage::Unknown => Vec::new(),
+        }
+    }
 }
 
 /// Returns the command of a legacy client.
@@ -357,32 +381,15 @@ impl Service for Instance {
                 let report = PathReport::new(session, part, Serial(link), is_relayed);
                 return self.apply(Command::ReportPath(report));
             }
+            V2Request::Basic(ClientMessage::Ping) if is_asked_for(&object) => {
+                return vec![self.hello(from)];
+            }
             V2Request::Basic(message) => message,
             V2Request::Access(_) | V2Request::Room(_) | V2Request::Relay { .. } => {
                 return Vec::new();
             }
         };
-        match message {
-            ClientMessage::Leave => self.apply(Command::Leave { session }),
-            ClientMessage::Lost { part, link } => {
-                if let Some(reports) = &mut self.false_reports {
-                    reports.entry((session, part)).or_default();
-                }
-                self.apply(Command::Lose { session, part, link: Serial(link) })
-            }
-            ClientMessage::Ping if is_asked_for(&object) => vec![self.hello(from)],
-            ClientMessage::Ping => {
-                let mut answers = vec![received(from, &ServerMessage::Pong.encode())];
-                if self.probed.remove(&session) {
-                    answers.extend(self.apply(Command::Delivered { session }));
-                }
-                answers
-            }
-            ClientMessage::Connect(_)
-            | ClientMessage::Id
-            | ClientMessage::Status
-            | ClientMessage::Unknown => Vec::new(),
-        }
+        self.handle_basic(from, &message)
     }
 
     fn handle_disconnect(&mut self, open: Open) -> Vec<Answer> {

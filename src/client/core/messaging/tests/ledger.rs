@@ -10,7 +10,6 @@ use super::{
     super::{
         logs::LossTally,
         receiving::{ArrivedMessage, ReaderEvent},
-        reliable::ReliableDelivery,
     },
     world::SECOND,
 };
