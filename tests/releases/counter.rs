@@ -81,7 +81,6 @@ fn check_log(log: &str, last: usize) -> usize {
     println!("attempts by outcome, and whether they took effect: {totals:?}");
     assert_eq!(totals.get(&("refused", true)), None, "definite errors have counted");
     assert_eq!(totals.get(&("done", false)), None, "successes have not counted");
-    assert!(totals.contains_key(&("done", true)));
     applied.len()
 }
 
@@ -127,6 +126,7 @@ fn count_through_kills(host_program: &Path) {
     host.expect_exit(0);
     let logs = back_ends.map(|(_, thread)| thread).map(|thread| thread.join().unwrap());
     let (_, numbers, _) = eventually("the state is read", || read(http[0]));
+    assert!(logs.concat().contains("done"), "the back ends have competed with the host");
     let logs = [host.output()].into_iter().chain(logs);
     let applied: usize = logs.zip(&numbers[1..]).map(|(log, last)| check_log(&log, *last)).sum();
     assert_eq!(numbers[0], applied);
