@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import faulthandler
 import os
 import random
 import signal
@@ -79,10 +80,17 @@ async def with_tasks():
     elif ENDING == "exception":
         raise KeyError
     elif ENDING == "ctrl-c":
+        if sys.version_info < (3, 11):
+            # There, a KeyboardInterrupt inside asyncio's own code can lose a task's wake-up, and
+            # hang any busy program. So let the loop raise it between two callbacks.
+            loop = asyncio.get_running_loop()
+            loop.add_signal_handler(signal.SIGINT, signal.default_int_handler, signal.SIGINT, None)
         in_daemon_thread(press_ctrl_c)
         await node.linked()
 
 
+# The test aborts a program that hangs, and then shows the stack of each thread.
+faulthandler.enable()
 # A background job ignores SIGINT, and its children inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 # The threads' frames keep this module's globals alive, but `sys` is always cleared.

@@ -6,7 +6,7 @@ import os
 import signal
 from pathlib import Path
 
-from harness import bounded
+from harness import TIMEOUT, bounded
 from wheel_case import WheelCase
 
 EXITS = int(os.environ.get("EMNETCHAIN_TEST_EXITS", "20"))
@@ -22,14 +22,17 @@ class Exits(WheelCase):
         async def run_programs():
             for number, (workers, ending) in runs:
                 process = await self.python(program, url.replace("?", f"/{number}?"), workers, ending)
-                _, stderr = await bounded(process.communicate())
+                loop = asyncio.get_running_loop()
+                watchdog = loop.call_later(TIMEOUT, process.send_signal, signal.SIGABRT)
+                _, stderr = await process.communicate()
+                watchdog.cancel()
                 tracebacks = stderr.count(b"Traceback")
                 is_expected = {
                     "exception": tracebacks == 1 and b"\nKeyError\n" in stderr,
                     "ctrl-c": b"\nKeyboardInterrupt\n" in stderr,
                 }.get(ending, tracebacks == 0)
                 if process.returncode != STATUSES[ending] or not is_expected:
-                    failures.append((workers, ending, process.returncode, stderr[-1000:]))
+                    failures.append((workers, ending, process.returncode, stderr[-3000:]))
 
         await asyncio.gather(*(run_programs() for _ in range(4)))
         self.assertFalse(failures, f"{len(failures)} of {EXITS} ended badly")
