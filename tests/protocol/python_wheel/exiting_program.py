@@ -80,7 +80,7 @@ async def with_tasks():
     elif ENDING == "exception":
         raise KeyError
     elif ENDING == "ctrl-c":
-        if sys.version_info < (3, 11):
+        if sys.version_info < (3, 11):  # noqa: UP036 (the wheel supports 3.9)
             # There, a KeyboardInterrupt inside asyncio's own code can lose a task's wake-up, and
             # hang any busy program. So let the loop raise it between two callbacks.
             loop = asyncio.get_running_loop()
