@@ -120,6 +120,11 @@ impl Audience {
         false
     }
 
+    /// Returns whether a message waits for the answer that [`Self::try_confirm`] has asked for.
+    pub(super) fn is_confirming(&self) -> bool {
+        self.wanted_at.is_some()
+    }
+
     /// Makes the node query the service about any side that lacks a link, even if no message is
     /// unsettled.
     pub(super) fn request_answer(&mut self) {

@@ -160,9 +160,11 @@ impl ChainLogs {
     }
 
     /// Returns whether the node wakes up regularly, as it does while it has or expects a neighbour.
+    /// So does a node that is alone and waits for the service to confirm that. Otherwise it would
+    /// take a pause of 15 s for an unanswered query, and report a broken chain on waking.
     fn is_ticking(&self) -> bool {
         let view = self.view();
-        view.has_neighbour() || view.has_side(SideMode::Waiting)
+        view.has_neighbour() || view.has_side(SideMode::Waiting) || self.audience.is_confirming()
     }
 
     fn view(&self) -> NodeView {

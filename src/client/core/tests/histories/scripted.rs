@@ -4,7 +4,7 @@ use super::{
     History, expect_kept,
     guarantees::{
         Millis,
-        record::MessageId,
+        record::{MessageId, Outcome},
         script::{Mode, Script},
     },
 };
@@ -316,4 +316,13 @@ fn a_crash_leaves_no_hold_down_for_the_next_process() {
 #[ignore = "slow"]
 fn a_flush_may_wait_for_a_member_that_went_offline_without_a_neighbour() {
     expect_kept(&Script::random(12779));
+}
+
+#[test]
+fn a_node_that_sleeps_while_it_asks_whether_it_is_alone_reports_no_broken_chain() {
+    for fault in ["pause", "suspend"] {
+        let steps = format!("0 a start; 3 a send all 20; 3 a flush; 3.02 a {fault} 20");
+        let result = expect_kept(&Script::parse(&steps)).record.lives[0].calls[0].result;
+        assert_eq!(result.unwrap().1, Outcome::Alone, "{fault}");
+    }
 }
