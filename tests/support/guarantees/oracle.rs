@@ -101,6 +101,24 @@ impl fmt::Display for Violation {
     }
 }
 
+/// Returns when a member may be held down because two absences in a row have each broken its link:
+/// the second began before the chain was repaired. The period ends when the member has its links
+/// again. A single absence, a crash or a restart justifies no hold-down.
+fn hold_downs_after_two_absences(record: &Record) -> impl Iterator<Item = Span> {
+    let absences = || {
+        record.faults.iter().filter(|it| matches!(it.1, Fault::Pause | Fault::Suspend | Fault::Cut))
+    };
+    absences().enumerate().filter_map(move |(index, (member, _, second))| {
+        let earlier = absences().take(index).filter(|it| it.0 == *member).map(|it| it.2.end);
+        let back_at = earlier.max().filter(|end| second.start <= end + REPAIR)?.max(second.end);
+        let life =
+            record.lives.iter().rfind(|it| it.member == *member && it.start.start <= back_at)?;
+        let links = life.seen.iter().filter(|it| matches!(it.1, Seen::Up(_))).map(|it| it.0);
+        let linked_at = links.filter(|at| (back_at..back_at + KEPT).contains(at)).max()?;
+        Some(back_at..linked_at.min(back_at + KEPT - REPAIR))
+    })
+}
+
 /// Processes are given by their indices in the record.
 pub(crate) struct Oracle<'a> {
     pub(super) record: &'a Record,
@@ -130,8 +148,6 @@ impl<'a> Oracle<'a> {
                 }
                 Fault::Slow => {
                     outages.push((Excuse::CannotLink, start..end));
-                    // Only this fault keeps two running members from linking, so no other
-                    // fault justifies a hold-down.
                     if end - start >= TWO_ATTEMPTS {
                         outages.push((Excuse::HoldDown, end..end + KEPT - REPAIR));
                     }
@@ -142,6 +158,7 @@ impl<'a> Oracle<'a> {
                 }
             }
         }
+        outages.extend(hold_downs_after_two_absences(record).map(|it| (Excuse::HoldDown, it)));
         let lives = &record.lives[..];
         let changes = lives.iter().flat_map(|it| [it.start.clone(), it.end.end..it.end.end]);
         delays.extend(changes.map(|it| (Excuse::Repair, it)));
