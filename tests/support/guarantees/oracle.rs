@@ -101,15 +101,18 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Returns when a member may be held down because two absences in a row have each broken its link:
+/// Returns when a member may be held down because two faults in a row have each broken its link:
 /// the second began before the chain was repaired. The period ends when the member has its links
 /// again. A single absence, a crash or a restart justifies no hold-down.
-fn hold_downs_after_two_absences(record: &Record) -> impl Iterator<Item = Span> {
-    let absences = || {
-        record.faults.iter().filter(|it| matches!(it.1, Fault::Pause | Fault::Suspend | Fault::Cut))
+fn hold_downs_after_two_faults(record: &Record) -> impl Iterator<Item = Span> {
+    let faults = || {
+        record
+            .faults
+            .iter()
+            .filter(|it| matches!(it.1, Fault::Pause | Fault::Suspend | Fault::Cut | Fault::Slow))
     };
-    absences().enumerate().filter_map(move |(index, (member, _, second))| {
-        let earlier = absences().take(index).filter(|it| it.0 == *member).map(|it| it.2.end);
+    faults().enumerate().filter_map(move |(index, (member, _, second))| {
+        let earlier = faults().take(index).filter(|it| it.0 == *member).map(|it| it.2.end);
         let back_at = earlier.max().filter(|end| second.start <= end + REPAIR)?.max(second.end);
         let life =
             record.lives.iter().rfind(|it| it.member == *member && it.start.start <= back_at)?;
@@ -158,7 +161,7 @@ impl<'a> Oracle<'a> {
                 }
             }
         }
-        outages.extend(hold_downs_after_two_absences(record).map(|it| (Excuse::HoldDown, it)));
+        outages.extend(hold_downs_after_two_faults(record).map(|it| (Excuse::HoldDown, it)));
         let lives = &record.lives[..];
         let changes = lives.iter().flat_map(|it| [it.start.clone(), it.end.end..it.end.end]);
         delays.extend(changes.map(|it| (Excuse::Repair, it)));
