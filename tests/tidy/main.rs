@@ -213,6 +213,7 @@ fn the_top_level_holds_what_it_must_and_no_more() {
         "Cargo.lock",
         "Cargo.toml",
         "LICENSE",
+        "LICENSE-THIRD-PARTY",
         "Makefile",
         "README.md",
         "SECURITY.md",
