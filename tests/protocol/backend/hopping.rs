@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::support::{Chance, Finish as _, cluster::Cluster, process::Process};
+use crate::support::{
+    Chance, Finish as _, backend::HttpConnection, cluster::Cluster, process::Process,
+};
 
 const CHAINS: [&str; 3] = ["blue", "default", "red"];
 
@@ -183,10 +185,18 @@ fn through_kills_restarts_a_snapshot_and_a_restore() {
     let behind = cluster.followers()[0];
     cluster.kill(behind);
     churn.run(&running(&cluster), 15);
-    let at = cluster.at(cluster.leader()).address("HTTP");
-    let read = || Reply::to(at, "GET /api/v1/room/state?chain=a", &manage("a"), "", &Value::Null);
-    let reads = || (0..emnetchain::limits::LOG_ENTRIES_KEPT / 25).for_each(|_| drop(read()));
-    std::thread::scope(|scope| (0..32).for_each(|_| drop(scope.spawn(reads))));
+    let last_entry = |id| cluster.status(id)["last_log_index"].as_u64().unwrap();
+    let goal = last_entry(cluster.leader()) + emnetchain::limits::LOG_ENTRIES_KEPT * 32 / 25;
+    // Concurrent reads at one instance would share entries, so each instance has a single reader.
+    let read_on = |id| {
+        for _ in (0..500).take_while(|_| last_entry(id) < goal) {
+            let mut connection = HttpConnection::open(cluster.at(id).address("HTTP")).unwrap();
+            (0..100).for_each(|_| _ = connection.call("/state?chain=a", &Value::Null).unwrap());
+        }
+    };
+    std::thread::scope(|scope| {
+        cluster.running().into_iter().for_each(|id| drop(scope.spawn(move || read_on(id))));
+    });
     for (number, service) in running(&cluster).into_iter().enumerate() {
         command(service, &format!("backup {}/{number}", dir.path().display()));
     }

@@ -135,8 +135,8 @@ fn seeds() -> u64 {
 }
 
 #[test]
-#[ignore = "slow"]
 #[expect(clippy::print_stderr, reason = "a run reports the excuses that it has used")]
+#[ignore = "slow"]
 fn the_promise_holds_under_crashes_leaves_pauses_and_loss() {
     let seeds = seeds();
     let (mut deliveries, mut gaps, mut violations) = (0, 0, Vec::new());
