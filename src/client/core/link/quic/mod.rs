@@ -180,6 +180,14 @@ impl QuicTransport {
         std::mem::replace(&mut self.frames_received, frames) < frames
     }
 
+    /// Counts the frames with data that were sent or received, which excludes pings and QUIC's
+    /// acknowledgements.
+    pub(crate) fn data_frames(&mut self) -> u64 {
+        let Some((connection, _)) = self.established() else { return 0 };
+        let stats = connection.inner.stats();
+        [stats.frame_tx, stats.frame_rx].iter().map(|it| it.stream + it.datagram).sum()
+    }
+
     /// Handles the timers that are due. Spurious calls are harmless.
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
         self.connections.iter_mut().for_each(|connection| connection.handle_timeout(now));
