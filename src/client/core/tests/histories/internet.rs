@@ -145,6 +145,8 @@ pub(crate) struct Internet {
     streams: BTreeSet<(usize, Stream)>,
     /// When the last bytes of a connection arrive, which later ones cannot overtake.
     last_arrivals: BTreeMap<(usize, Stream, Way), Millis>,
+    /// The connections from an address that their machine no longer has.
+    severed: BTreeSet<(usize, Stream)>,
     /// When each connection is established.
     dials: BTreeMap<(usize, Stream), Millis>,
     channels: BTreeMap<(usize, u64), RelayTransport>,
@@ -185,6 +187,7 @@ impl Internet {
             count: 0,
             streams: BTreeSet::new(),
             last_arrivals: BTreeMap::new(),
+            severed: BTreeSet::new(),
             dials: BTreeMap::new(),
             channels: BTreeMap::new(),
             service,
@@ -214,6 +217,15 @@ impl Internet {
     /// Adds the next process.
     pub(crate) fn attach(&mut self, machine: char) {
         self.machines.push(machine);
+    }
+
+    /// Gives a process behind a firewall the address of a new machine. Its connections fall silent.
+    pub(crate) fn change_address(&mut self, life: usize, machine: char) {
+        let old = self.address(life, Part::Tail).ip();
+        self.pinholes.retain(|[own, _], _| own.ip() != old);
+        self.severed.extend(self.streams.iter().filter(|it| it.0 == life));
+        let line = self.lines.remove(&std::mem::replace(&mut self.machines[life], machine));
+        self.lines.extend(line.map(|line| (machine, line)));
     }
 
     pub(crate) fn line_of(&mut self, life: usize) -> &mut Line {
@@ -417,6 +429,9 @@ impl Internet {
 
     fn write(&mut self, way: (usize, Stream, Way), transit: Transit, wait: Millis) {
         let (life, now) = (way.0, self.now);
+        if self.severed.contains(&(life, way.1)) {
+            return;
+        }
         // What is written during a dial leaves when that succeeds.
         let dialled_at = self.dials.get(&(life, way.1)).copied();
         let backoff =
