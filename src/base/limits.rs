@@ -119,6 +119,9 @@ pub(crate) const PEER_DRAWS_MAX: u64 = 64;
 #[cfg(feature = "server")]
 pub(crate) const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The longest grace that a node may ask for. Messages are kept as long for an absent member.
+pub const GRACE_MAX: Duration = Duration::from_secs(30);
+
 /// The clients that one search for an answer to PRESENCE looks at. Entries wait meanwhile.
 #[cfg(feature = "server")]
 pub(crate) const PRESENCE_WALK_MAX: usize = 64;

@@ -183,6 +183,10 @@ pub(super) struct NodeArgs {
     /// Print the members of the chain and its host as they change
     #[arg(long)]
     pub(super) members: bool,
+    /// Stay a member while silent for this long; at most 30s
+    #[arg(long, value_name = "TIME", value_parser = Duration::parse, long_help = help::GRACE)]
+    #[arg(allow_negative_numbers = true)]
+    pub(super) grace: Option<Duration>,
     /// Also print keys, paths to members, and rejected frames
     #[arg(long, long_help = help::DETAILS)]
     pub(super) details: bool,

@@ -172,6 +172,11 @@ client and nodes before 0.4. Current ones stay as they are until they reconnect;
 `chain drop` removes them at once. Needs rules version 7.
 [default: no]";
 
+pub(super) const GRACE: &str = "\
+Stay a member, and the host, while this node is silent for this long; at most 30s. Idle
+links to other nodes with a grace use less data. With this option, even 0s, --members
+also prints which members are away and back. Needs server 0.5.0.";
+
 pub(super) const LEGACY: &str = "\
 Admit legacy clients. They cannot present a token, so they join without one.
 [default: no if there is a token]";

@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::{
     ChainSender, CloseMode, Congestion, IpNetwork, JoinFailed, Node, NodeOptions, NodeSender,
-    ServiceUrl, Status,
+    ServiceUrl, Status, UrlError,
     core::{
         Core, DeliveryOptions, NodeSettings, link::quic::TransportOptions, service::JoinSettings,
     },
@@ -27,7 +27,11 @@ use super::{
     options::{NodeIdentity, trim},
 };
 use crate::{
-    base::{clock, ids::Sides, limits::RELIABLE_BYTES_MAX},
+    base::{
+        clock,
+        ids::Sides,
+        limits::{GRACE_MAX, RELIABLE_BYTES_MAX},
+    },
     wire::v2::{Secret, client::Credentials},
 };
 
@@ -53,6 +57,8 @@ pub struct ChainBuilder {
     requires_encryption: bool,
     watches_members: bool,
     watches_room: bool,
+    watches_away: bool,
+    grace: Duration,
     access_token: Secret,
     has_direct_links: bool,
     pub(super) delivery: DeliveryOptions,
@@ -72,6 +78,8 @@ impl Node {
             requires_encryption: false,
             watches_members: false,
             watches_room: false,
+            watches_away: false,
+            grace: Duration::ZERO,
             access_token: Secret(String::new()),
             has_direct_links: true,
             delivery: DeliveryOptions {
@@ -158,6 +166,19 @@ impl ChainBuilder {
         Self { has_direct_links, ..self }
     }
 
+    /// Keeps this node's membership, seat and host role while it is silent for less than `grace`,
+    /// as when a phone changes cell or a tab is frozen. Meanwhile the node is *away*: the chain
+    /// closes around it, and no sender waits for it. Leaving, removal, replacement and a restart
+    /// end the membership at once. Idle links between two nodes with a grace also use far less
+    /// data.
+    ///
+    /// The price is that a crash is reported this much later, and a crashed host is replaced this
+    /// much later. The default is zero. The join fails if `grace` exceeds [`GRACE_MAX`], which is
+    /// 30 s. It needs server 0.5.0; an older service ignores it.
+    pub fn grace(self, grace: Duration) -> Self {
+        Self { grace, ..self }
+    }
+
     /// Keeps encrypted links out of a network: its addresses are neither offered to neighbours nor
     /// used. A program that carries IP packets over the chain must exclude its own network, or a
     /// link may run through itself. Call it once for each network.
@@ -199,6 +220,13 @@ impl ChainBuilder {
         Self { watches_room, ..self }
     }
 
+    /// Like [`Self::watch_members`], and adds [`Away`](super::NodeEvent::Away) and
+    /// [`Back`](super::NodeEvent::Back) for members that have a [grace](Self::grace). Off by
+    /// default.
+    pub fn watch_away(self, watches_away: bool) -> Self {
+        Self { watches_away, ..self }
+    }
+
     /// Adds the event [`Unreached`](super::NodeEvent::Unreached), which names the addressee of
     /// messages that have not arrived. Off by default.
     pub fn watch_delivery(mut self, is_watching: bool) -> Self {
@@ -227,6 +255,9 @@ impl ChainBuilder {
         (sink, reader): (Box<dyn EventSink>, Arc<ReaderSignals>),
         suspends: SuspendSource,
     ) -> Result<(NodeDriver, NodeSender, CloseHandle), JoinFailed> {
+        if self.grace > GRACE_MAX {
+            return Err(UrlError::long_grace(self.grace).into());
+        }
         getrandom::u64().map_err(std::io::Error::from)?;
         let key = identity.keys.public.signing;
         let settings = self.settings(service, identity, ports);
@@ -281,7 +312,9 @@ impl ChainBuilder {
             seq: clock::unix_milliseconds(),
             ports,
             requires_encryption: self.requires_encryption || self.delivery.is_strict,
-            watches_members: self.watches_members || self.watches_room,
+            watches_members: self.watches_members || self.watches_room || self.watches_away,
+            watches_away: self.watches_away,
+            grace: self.grace,
             watches_room: self.watches_room,
             has_direct_links: self.has_direct_links,
             is_strict: self.delivery.is_strict,

@@ -13,7 +13,7 @@ use crate::base::{
 /// query reveals.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A node that the service counts as present in the chain. Legacy clients are not members.
+/// A node that the service lists as a member of the chain. Legacy clients are not members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Member {
@@ -31,6 +31,9 @@ pub struct Member {
     pub user: Option<String>,
     /// What that token allows or denies it.
     pub grants: Grants,
+    /// Whether it is silent, and is a member only because of its
+    /// [grace](super::ChainBuilder::grace).
+    pub is_away: bool,
 }
 
 /// The document that the host keeps for its chain.

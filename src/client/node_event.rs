@@ -97,4 +97,10 @@ pub enum NodeEvent {
     Status(Status),
     /// The service has rejected this node permanently. This is the last event.
     Refused(Arc<Trouble>),
+    /// A member has fallen silent, and stays a member for its [grace](super::ChainBuilder::grace).
+    /// [`Self::Back`] or [`Self::Left`] follows. Only with
+    /// [`watch_away`](super::ChainBuilder::watch_away).
+    Away(MemberId),
+    /// A member that was [away](Self::Away) has returned within its grace.
+    Back(MemberId),
 }

@@ -8,7 +8,7 @@ use std::{
 
 use crate::base::{
     host_port::{self, HostPortError},
-    limits::CHAIN_NAME_BYTES_MAX,
+    limits::{CHAIN_NAME_BYTES_MAX, GRACE_MAX},
 };
 
 /// Default ports.
@@ -64,7 +64,7 @@ pub struct HostPort {
     pub port: u16,
 }
 
-/// An invalid service URL or room name. The message includes a valid example.
+/// An invalid service URL, room name or grace. The message includes a valid example.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} {fault}; write it like {}", fault.example())]
 pub struct UrlError {
@@ -102,12 +102,22 @@ pub(super) enum UrlErrorKind {
     TwoRooms,
     #[error("asks for the legacy protocol, which lacks the option `room`")]
     LegacyRoom,
+    #[error("is too long for a grace, which is at most {} s", GRACE_MAX.as_secs())]
+    LongGrace,
+}
+
+impl UrlError {
+    pub(super) fn long_grace(grace: std::time::Duration) -> Self {
+        Self { text: format!("{grace:?}"), fault: UrlErrorKind::LongGrace }
+    }
 }
 
 impl UrlErrorKind {
     fn example(self) -> &'static str {
         if self == Self::RoomName {
             "ada.notes"
+        } else if self == Self::LongGrace {
+            "30s"
         } else {
             "emnet://chain.example or emnet://127.0.0.1:8081?dis=:8080"
         }

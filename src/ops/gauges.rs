@@ -36,7 +36,7 @@ pub(super) fn refresh_with(
     names_chains: bool,
 ) {
     // One read, so that all gauges describe the same log entry.
-    let (totals, census, policy, abandoned, (rooms, room_bytes), replaced, awaited) =
+    let (totals, census, policy, abandoned, (rooms, room_bytes), replaced, awaited, away) =
         cluster.view().read(|registry| {
             let census = registry.census(if names_chains { CHAIN_LABELS_MAX } else { 0 });
             (
@@ -47,6 +47,7 @@ pub(super) fn refresh_with(
                 registry.room_totals(),
                 registry.replaced_nodes(),
                 registry.awaited_members(),
+                registry.away_members(),
             )
         });
     metrics.clients.set(signed(totals.clients));
@@ -57,6 +58,7 @@ pub(super) fn refresh_with(
     metrics.cut_off.set(signed(totals.cut_off));
     metrics.abandoned.set(signed(abandoned));
     metrics.members_awaited.set(signed(awaited));
+    metrics.members_away.set(signed(away));
     metrics.rooms.set(signed(rooms));
     metrics.replaced_nodes.set(signed(replaced));
     metrics.room_bytes.set(signed(room_bytes));

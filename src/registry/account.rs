@@ -58,12 +58,30 @@ pub struct BoundKeys {
     pub(crate) keys: PublicKeys,
     /// Whether it links with other members than its neighbours.
     pub(crate) has_direct_links: bool,
+    /// How long the process with these keys may be away (rule 41); 0 if it has no grace.
+    #[serde(with = "crate::base::codec::Since::<11>")]
+    pub(crate) grace_ms: u16,
 }
 
 impl BoundKeys {
     /// Takes an Ed25519 key and the number that the client's process has drawn.
     pub fn new(signing: [u8; 32], nonce: u64, has_direct_links: bool) -> Self {
-        Self { keys: PublicKeys { signing: MemberKey(signing), nonce }, has_direct_links }
+        Self {
+            keys: PublicKeys { signing: MemberKey(signing), nonce },
+            has_direct_links,
+            grace_ms: 0,
+        }
+    }
+
+    /// Adds the grace that the process has asked for, in milliseconds.
+    #[must_use]
+    pub fn with_grace_ms(self, grace_ms: u16) -> Self {
+        Self { grace_ms, ..self }
+    }
+
+    /// Returns that grace; 0 if there is none.
+    pub fn grace_ms(self) -> u16 {
+        self.grace_ms
     }
 }
 
@@ -94,6 +112,16 @@ pub struct ChainMembership {
     pub rank: Serial,
     /// When it ends unless the client shows that it is running; `None` while nothing is in doubt.
     pub until: Option<Timestamp>,
+    /// Whether the client is absent, and is a member only because of its own grace (rule 41).
+    #[serde(with = "crate::base::codec::Since::<11>")]
+    pub is_away: bool,
+}
+
+impl ChainMembership {
+    /// Returns the membership of a running client.
+    pub(super) fn confirmed(rank: Serial) -> Self {
+        Self { rank, until: None, is_away: false }
+    }
 }
 
 /// The probe state of a protocol 2 session.
@@ -235,11 +263,15 @@ pub(super) struct Accounts {
     by_session: BTreeMap<SessionId, Serial>,
     /// Clients with a session, of the chains that have any.
     connected: BTreeMap<ChainName, u64>,
+    /// Members with a grace and without a session, of the chains that have any.
+    reserved_seats: BTreeMap<ChainName, u64>,
+    /// The number of members that are away.
+    away: u64,
     /// Clients with an outstanding probe.
     probed: BTreeSet<Serial>,
     /// The number of sessions, of the instances that have any.
     session_counts: BTreeMap<InstanceId, u64>,
-    /// The number of members without a session.
+    /// The number of present members without a session.
     awaited: u64,
     /// The members that have neither a session nor an excuse.
     awaited_without_excuse: SortedSet<Serial>,
@@ -260,6 +292,14 @@ impl Accounts {
             (Some(account), None) => count_out(&mut self.connected, &account.chain),
             (Some(_), Some(_)) | (None, None) => {}
         }
+        if let Some(account) = old.filter(|it| it.has_reserved_seat()) {
+            count_out(&mut self.reserved_seats, &account.chain);
+        }
+        if let Some(account) = new.filter(|it| it.has_reserved_seat()) {
+            *self.reserved_seats.entry(account.chain.clone()).or_default() += 1;
+        }
+        self.away -= u64::from(old.is_some_and(Account::is_away));
+        self.away += u64::from(new.is_some_and(Account::is_away));
         // Most changes touch no key.
         let [was, is] = [old, new].map(|account| account.map(|it| (it.secret, it.client)));
         if was != is {
@@ -283,7 +323,7 @@ impl Accounts {
                 *self.session_counts.entry(session.instance).or_default() += 1;
             }
         }
-        let is_awaited = |it: &&Account| it.membership.is_some() && it.session.is_none();
+        let is_awaited = |it: &&Account| it.is_present() && it.session.is_none();
         if let Some(account) = old.filter(is_awaited) {
             self.awaited -= 1;
             self.awaited_without_excuse.remove(account.client);
@@ -307,6 +347,14 @@ impl Accounts {
 
     pub(super) fn session_count(&self, instance: InstanceId) -> u64 {
         self.session_counts.get(&instance).copied().unwrap_or_default()
+    }
+
+    pub(super) fn away(&self) -> u64 {
+        self.away
+    }
+
+    pub(super) fn reserved_seats(&self, chain: &ChainName) -> u64 {
+        self.reserved_seats.get(chain).copied().unwrap_or_default()
     }
 
     pub(super) fn awaited(&self) -> u64 {
@@ -399,6 +447,25 @@ fn count_out<K: Ord>(counts: &mut BTreeMap<K, u64>, key: &K) {
 }
 
 impl Account {
+    /// Returns whether it is a member, and not away.
+    pub(crate) fn is_present(&self) -> bool {
+        self.membership.is_some_and(|it| !it.is_away)
+    }
+
+    pub(crate) fn is_away(&self) -> bool {
+        self.membership.is_some_and(|it| it.is_away)
+    }
+
+    /// Returns the grace that its process has asked for, if any.
+    pub(super) fn own_grace_ms(&self) -> Option<u16> {
+        Some(self.keys.as_ref()?.grace_ms).filter(|ms| *ms > 0)
+    }
+
+    /// Returns whether it counts towards a join policy's limit although it has no session.
+    pub(super) fn has_reserved_seat(&self) -> bool {
+        self.session.is_none() && self.membership.is_some() && self.own_grace_ms().is_some()
+    }
+
     pub(super) fn run(&self) -> ProgramRun {
         ProgramRun::of(&self.profile, self.keys.as_deref())
     }

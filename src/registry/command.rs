@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    CheckedSignIn, Expulsion, Grants, IdentifiedSignIn, IssuerSeed, JoinPolicy, LinkSignal,
-    OrderAction, PathReport, Policy, RoomAction, RoomCommand, RoomOrder, Rules, SecretHash, Serial,
-    SignIn,
+    BoundKeys, CheckedSignIn, Expulsion, Grants, IdentifiedSignIn, IssuerSeed, JoinPolicy,
+    LinkSignal, OrderAction, PathReport, Policy, RoomAction, RoomCommand, RoomOrder, Rules,
+    SecretHash, Serial, SignIn,
 };
 use crate::base::ids::{
     ChainName, HeadAddr, HistoryId, Incarnation, InstanceId, OrphanAddr, Part, PeerId, RepairId,
@@ -199,9 +199,9 @@ pub enum Command {
     /// A full instance has turned away the CONNECT of the member with this secret.
     #[serde(with = "crate::base::codec::Only::<9>")]
     TurnedAway(Box<SecretHash>),
-    /// The made-up version 11 counts these.
+    /// The made-up version 12 counts these.
     #[cfg(feature = "rules-3")]
-    #[serde(with = "crate::base::codec::Only::<11>")]
+    #[serde(with = "crate::base::codec::Only::<12>")]
     Mark(super::Mark),
 }
 
@@ -266,7 +266,13 @@ impl Command {
     pub fn rules(&self) -> Rules {
         #[cfg(feature = "rules-3")]
         if matches!(self, Self::Mark(_)) {
-            return Rules(11);
+            return Rules(12);
+        }
+        let has_grace = |keys: BoundKeys| keys.grace_ms > 0;
+        if matches!(self, Self::SignInWithKeys(it) if has_grace(it.keys))
+            || matches!(self, Self::SignInChecked(it) if it.keys.is_some_and(has_grace))
+        {
+            return Rules::V11;
         }
         if matches!(self, Self::Behind(_) | Self::TurnedAway(_)) {
             return Rules::V9;

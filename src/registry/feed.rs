@@ -44,7 +44,7 @@ pub struct FeedEvent {
 pub enum FeedChange {
     /// A membership began.
     Joined(Arc<MemberFacts>),
-    /// A member has other data, another user, other grants or its first key.
+    /// A member has other data, another user, other grants or its first key, or is away or back.
     Updated(Arc<MemberFacts>),
     /// The membership of this client ended.
     Left(Serial, DepartureReason),
@@ -72,6 +72,8 @@ pub struct MemberFacts {
     pub user: Option<Arc<str>>,
     /// What else that token says.
     pub grants: Grants,
+    /// Whether it is silent, and within its grace.
+    pub is_away: bool,
 }
 
 impl MemberFacts {
@@ -84,6 +86,7 @@ impl MemberFacts {
             key: account.keys.as_ref().map(|bound| bound.keys.signing),
             user: attributes.and_then(|it| it.user.clone()),
             grants: attributes.map(|it| it.grants).unwrap_or_default(),
+            is_away: account.is_away(),
         }
     }
 }

@@ -54,6 +54,7 @@ pub(crate) struct Certification {
     pub(crate) keys: PublicKeys,
     pub(crate) at: Timestamp,
     pub(crate) is_strict: bool,
+    pub(crate) has_grace: bool,
 }
 
 /// What the registry knows about the keys of an id.

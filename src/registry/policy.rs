@@ -92,6 +92,8 @@ impl Rules {
     /// Recognises every retry of a room request, remembers the ids of replaced members, and ends
     /// the hold-downs of a crashed client.
     pub const V10: Self = Self(10);
+    /// Keeps a silent member for the grace that it has asked for.
+    pub const V11: Self = Self(11);
     /// The newest version that this binary can apply.
     pub const NEWEST: Self = Self(codec::NEWEST);
 }

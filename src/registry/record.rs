@@ -211,9 +211,9 @@ pub struct Peer {
     pub address: String,
     /// When it is forgotten.
     pub until: Timestamp,
-    /// The rules by which it was made, from the made-up version 11 on.
+    /// The rules by which it was made, from the made-up version 12 on.
     #[cfg(feature = "rules-3")]
-    #[serde(with = "codec::Since::<11>")]
+    #[serde(with = "codec::Since::<12>")]
     pub made_by: Option<Rules>,
 }
 
@@ -270,9 +270,9 @@ pub struct Meta {
     /// The progress of the latest recovery.
     #[serde(with = "codec::Since::<9>")]
     pub recovery: Option<RecoveryProgress>,
-    /// Counters of the made-up version 11.
+    /// Counters of the made-up version 12.
     #[cfg(feature = "rules-3")]
-    #[serde(with = "codec::Since::<11>")]
+    #[serde(with = "codec::Since::<12>")]
     pub marks: super::Marks,
 }
 

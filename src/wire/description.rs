@@ -51,6 +51,9 @@ pub(crate) struct LinkDescription {
     /// Present if this end is a web page: its end of that round's pipe, or else an empty one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) rtc: Option<PipeEnd>,
+    /// Whether this end has a grace. If both ends do, the link is dormant while it is unused.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) grace: bool,
 }
 
 /// All that one end needs to allocate at a relay.
@@ -136,6 +139,7 @@ mod tests {
             rtt: 2000,
             round: u32::MAX,
             rtc: None,
+            grace: true,
         }
     }
 

@@ -20,13 +20,13 @@ use super::{
     certificate::is_signed,
     v2::{ErrorReply, ServerMessage, bad, signal_data},
 };
-#[cfg(feature = "server")]
-use crate::base::keys::MemberKey;
 use crate::base::{
     ids::{ChainName, MemberId},
     keys::PublicKeys,
     limits::PEERS_LISTED_MAX,
 };
+#[cfg(feature = "server")]
+use crate::base::{keys::MemberKey, limits::GRACE_MAX};
 
 /// The CONNECT that a proof is made for, so that it serves no other client and no later session.
 #[derive(Clone, Copy)]
@@ -44,6 +44,9 @@ pub(crate) struct Identify {
     pub(crate) has_direct_links: bool,
     /// Whether the client wants WAIT while its WELCOME is delayed.
     pub(crate) wants_progress: bool,
+    /// How long the client wants to stay a member while it is silent; 0 for the default. The proof
+    /// leaves it out, because an older service must be able to verify that.
+    pub(crate) grace_ms: u16,
     proof: Signature,
 }
 
@@ -55,7 +58,8 @@ impl Identify {
         subject: ProofSubject<'_>,
         sign: impl FnOnce(&[u8]) -> Signature,
     ) -> Self {
-        let unsigned = Self { keys, has_direct_links, wants_progress: true, proof: [0; 64] };
+        let unsigned =
+            Self { keys, has_direct_links, wants_progress: true, grace_ms: 0, proof: [0; 64] };
         Self { proof: sign(&unsigned.signed_bytes(subject)), ..unsigned }
     }
 
@@ -79,6 +83,8 @@ impl Identify {
             direct: bool,
             proof: String,
             wait: bool,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            grace: Option<u16>,
         }
         to_line(&IdentifyFields {
             signing: self.keys.signing.to_string(),
@@ -86,6 +92,7 @@ impl Identify {
             direct: self.has_direct_links,
             proof: base64(&self.proof),
             wait: self.wants_progress,
+            grace: Some(self.grace_ms).filter(|ms| *ms > 0),
         })
     }
 
@@ -99,7 +106,19 @@ impl Identify {
         let direct = object.truth("direct").ok_or_else(|| bad("direct", "must be a boolean"))?;
         let keys = PublicKeys { signing, nonce };
         let wants_progress = object.truth("wait").unwrap_or_default();
-        Ok(Self { keys, has_direct_links: direct, wants_progress, proof: field(object, "proof")? })
+        let longest = GRACE_MAX.as_millis();
+        let grace_ms = object
+            .get("grace")
+            .map_or(Some(0), |_| u16::try_from(object.integer("grace")?).ok())
+            .filter(|ms| u128::from(*ms) <= longest)
+            .ok_or_else(|| bad("grace", &format!("must be 0 to {longest} milliseconds")))?;
+        Ok(Self {
+            keys,
+            has_direct_links: direct,
+            wants_progress,
+            grace_ms,
+            proof: field(object, "proof")?,
+        })
     }
 
     /// Returns whether its sender holds the signing key.
@@ -118,10 +137,10 @@ impl Credentials {
         keys: PublicKeys,
         has_direct_links: bool,
         sign: impl FnOnce(&[u8]) -> Signature,
-    ) -> String {
+    ) -> Identify {
         let chain = ChainName::parse(&self.chain).unwrap_or_default();
         let subject = ProofSubject { chain: &chain.0, secret: &self.secret, seq };
-        Identify::new(keys, has_direct_links, subject, sign).encode()
+        Identify::new(keys, has_direct_links, subject, sign)
     }
 }
 
@@ -131,6 +150,8 @@ pub(crate) struct WelcomeIdentity {
     pub(crate) issuer: IssuerKey,
     pub(crate) certificate: MemberCertificate,
     pub(crate) is_strict: bool,
+    /// Whether the service has granted the grace that IDENTIFY asked for.
+    pub(crate) has_grace: bool,
 }
 
 impl WelcomeIdentity {
@@ -140,6 +161,7 @@ impl WelcomeIdentity {
             issuer: IssuerKey(bytes_in(welcome, "issuer")?),
             certificate: certificate_in(welcome)?,
             is_strict: welcome.truth("strict")?,
+            has_grace: welcome.truth("grace").unwrap_or_default(),
         })
     }
 
@@ -153,9 +175,18 @@ impl WelcomeIdentity {
             issuer: String,
             certificate: String,
             strict: bool,
+            #[serde(skip_serializing_if = "std::ops::Not::not")]
+            grace: bool,
         }
         let (issuer, certificate) = (base64(&self.issuer.0), certificate_text(&self.certificate));
-        to_line(&CertifiedWelcome { welcome, issuer, certificate, strict: self.is_strict }).into()
+        to_line(&CertifiedWelcome {
+            welcome,
+            issuer,
+            certificate,
+            strict: self.is_strict,
+            grace: self.has_grace,
+        })
+        .into()
     }
 }
 

@@ -64,6 +64,7 @@ pub(crate) enum ListMessage<'a> {
         key: Option<MemberKey>,
         user: Option<&'a str>,
         grants: Grants,
+        is_away: bool,
     },
     Left {
         node: u64,
@@ -141,6 +142,7 @@ impl<'a> ListMessage<'a> {
                         object.truth("moderate"),
                         object.truth("exclusive") == Some(true),
                     ),
+                    is_away: object.truth("away") == Some(true),
                 }
             }
             ("LEFT", why) => {
@@ -178,6 +180,8 @@ impl<'a> ListMessage<'a> {
                 moderate: Option<bool>,
                 #[serde(skip_serializing_if = "std::ops::Not::not")]
                 exclusive: bool,
+                #[serde(skip_serializing_if = "std::ops::Not::not")]
+                away: bool,
             },
             Left {
                 node: String,
@@ -198,7 +202,7 @@ impl<'a> ListMessage<'a> {
         }
         let id = |node: u64| format!("n{node}");
         let fields = match self {
-            Self::Member { node, rank, name, data, key, user, grants } => {
+            Self::Member { node, rank, name, data, key, user, grants, is_away } => {
                 let Grants { moderate, exclusive } = grants;
                 let signing = key.map(|key| key.to_string());
                 Fields::Member {
@@ -210,6 +214,7 @@ impl<'a> ListMessage<'a> {
                     user,
                     moderate,
                     exclusive,
+                    away: is_away,
                 }
             }
             Self::Left { node, rank, why } => {
@@ -276,6 +281,7 @@ mod tests {
                 key: Some(MemberKey([7; 32])),
                 user: Some("ada@example"),
                 grants: Grants::new(Some(false), true),
+                is_away: true,
             },
             ListMessage::Member {
                 node: 3,
@@ -285,6 +291,7 @@ mod tests {
                 key: None,
                 user: None,
                 grants: Grants::default(),
+                is_away: false,
             },
             ListMessage::Left { node: 3, rank: 9, why: None },
             ListMessage::Left { node: 3, rank: 9, why: Some(DepartureReason::Restarted) },

@@ -38,7 +38,10 @@ use crate::{
 /// Runs a node until a signal stops it, or its standard input ends.
 pub(super) fn run(args: &NodeArgs) -> Result<Exit, Failure> {
     let configure = |builder: ChainBuilder| {
-        let builder = builder.watch_members(args.members);
+        let builder = builder
+            .watch_members(args.members)
+            .watch_away(args.members && args.grace.is_some())
+            .grace(args.grace.unwrap_or_default());
         args.secret_file.iter().fold(builder, ChainBuilder::secret_file)
     };
     joining::run_node(&args.join, configure, async |chain, name| {

@@ -112,6 +112,10 @@ impl Printer {
                     "why": node.why_left(*id).map(DepartureReason::as_str),
                 }),
             ),
+            NodeEvent::Away(id) => self
+                .print(&format!("* {id} is away"), &json!({"event": "away", "id": id.to_string()})),
+            NodeEvent::Back(id) => self
+                .print(&format!("* {id} is back"), &json!({"event": "back", "id": id.to_string()})),
             NodeEvent::Host(Host { id, epoch }) => self.print(
                 &format!("* {id} is the host, in epoch {epoch}"),
                 &json!({"event": "host", "id": id.to_string(), "epoch": epoch}),

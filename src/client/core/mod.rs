@@ -207,6 +207,7 @@ impl Core {
             self.links.transmit(&self.service.network());
             self.route();
             // 5. The service learns of lost links, and of what the others need.
+            self.service.set_dormant(self.links.is_dormant());
             self.service.drive();
             self.route();
             self.send_link_requests();
@@ -322,6 +323,7 @@ impl Core {
             }),
             ServiceEvent::Welcomed { id, has_presence, certified } => {
                 self.links.set_certified_id(id.filter(|_| certified.is_some()));
+                self.links.set_grace(self.service.has_grace());
                 self.links.handle_new_session();
                 let certified = certified.map(Box::new);
                 self.step_messaging(StepInput::Welcome { id, has_presence, certified });
@@ -342,6 +344,7 @@ impl Core {
             }
             ServiceEvent::InstanceAlive => self.links.handle_instance_alive(),
             ServiceEvent::Suspect { part } => self.links.suspect(part.into()),
+            ServiceEvent::FailureNearby => self.links.rouse_neighbour_links(),
             ServiceEvent::Withdrawn { part, is_member } => {
                 self.links.withdraw(part.into(), is_member, &self.service.network());
             }

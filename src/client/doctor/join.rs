@@ -112,7 +112,7 @@ fn prepare(instance: &GreetedInstance, chain: &TrialChain) -> io::Result<(String
     let connect =
         NodeRequest::connect([tail.local_addr()?, head.local_addr()?], 1, &[], &credentials);
     let keys = node_keys(random_bytes()?)?;
-    let identify = credentials.identify(1, keys.public, false, |bytes| keys.sign(bytes));
+    let identify = credentials.identify(1, keys.public, false, |bytes| keys.sign(bytes)).encode();
     Ok((connect.encode() + &identify + &credentials.access(), [tail, head]))
 }
 

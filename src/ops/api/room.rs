@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A node that is present in its chain.
+/// A member of a chain.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct RoomMember {
     /// Its id, such as `n17`.
@@ -19,6 +19,9 @@ pub(crate) struct RoomMember {
     pub(crate) key: Option<String>,
     /// What else its access token says.
     pub(crate) grants: MemberGrants,
+    /// True while it is silent and within its grace; otherwise absent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) away: bool,
 }
 
 /// The claim `emnet` of a member's access token.
@@ -47,7 +50,8 @@ pub struct BanReport {
 /// A room, with one page of its members.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct RoomPage {
-    /// The members, the oldest first. Crashed and sleeping nodes are none.
+    /// The members, the oldest first. Crashed and sleeping nodes are listed only during their
+    /// grace.
     pub(crate) members: Vec<RoomMember>,
     /// The `from` of the next page; null on the last.
     pub(crate) next: Option<u64>,
@@ -138,7 +142,7 @@ pub(crate) enum WatchEvent {
         #[serde(flatten)]
         member: RoomMember,
     },
-    /// A member's data, user, grants or key have changed.
+    /// A member's data, user, grants or key have changed, or it is away or back.
     Updated {
         chain: String,
         #[serde(flatten)]

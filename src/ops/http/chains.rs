@@ -295,7 +295,7 @@ impl ChainReport {
         let is_page = |it: &&Serial| registry.attributes_of(**it).is_some_and(|it| it.is_page);
         let is_absent = |it: &&Serial| {
             registry.rules() >= Rules::V5
-                && registry.account_of(**it).is_some_and(|it| it.membership.is_none())
+                && registry.account_of(**it).is_some_and(|it| !it.is_present())
         };
         Self {
             window,

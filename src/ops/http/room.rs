@@ -285,6 +285,7 @@ impl RoomMember {
             data: facts.data.to_string(),
             key: facts.key.map(|key| key.to_string()),
             grants: MemberGrants { moderate, exclusive },
+            away: facts.is_away,
         }
     }
 }

@@ -75,7 +75,10 @@ impl Registry {
         });
         let members = places.filter_map(|place| self.member_at(chain.ranks.nth(place)?));
         let peers = members.filter(|it| {
-            it.client != asker.client && it.session.is_some() && it.has_direct_links()
+            it.client != asker.client
+                && it.is_present()
+                && it.session.is_some()
+                && it.has_direct_links()
         });
         (peers.map(|it| it.client).take(PEERS_LISTED_MAX).collect(), count)
     }

@@ -50,7 +50,7 @@ impl Registry {
         let side = self.client(asker.client).map(|client| client.side(part));
         let run = successors(Some(asker.client), |at| self.neighbour(*at, part)).skip(1);
         let is_present = |other| match self.account_of(other) {
-            Some(account) => account.membership.is_some(),
+            Some(account) => account.is_present(),
             // Only a report says that a silent legacy client is gone.
             None => self.client(other).is_some_and(|client| {
                 !(client.is_silent() && client.side(part.opposite()).is_reported())
@@ -60,15 +60,17 @@ impl Registry {
             || run.enumerate().any(|(step, other)| step == PRESENCE_WALK_MAX || is_present(other))
     }
 
-    /// Returns whether any run has another member, or a legacy client that waits for a partner.
+    /// Returns whether any run has another present member, or a legacy client that waits for a
+    /// partner.
     fn has_others_present(&self, asker: &Account) -> bool {
-        let mut members = self.chain_members(&asker.chain, Serial(0));
+        let mut members = self.chain_members(&asker.chain, Serial(0)).enumerate();
         let waiting = self.chain(&asker.chain).into_iter().flat_map(|it| it.asks.clients());
-        members.any(|(_, member)| member.client != asker.client)
-            || waiting.take(PRESENCE_WALK_MAX).any(|other| self.account_of(other).is_none())
+        members.any(|(step, (_, it))| {
+            step == PRESENCE_WALK_MAX || it.client != asker.client && it.is_present()
+        }) || waiting.take(PRESENCE_WALK_MAX).any(|other| self.account_of(other).is_none())
     }
 
-    /// Returns when the last of the others stopped being a member, given that none is one.
+    /// Returns when the last of the others stopped being present, given that none is.
     fn latest_absence(&self, asker: &Account, now: Timestamp) -> Option<Timestamp> {
         let clients = &self.chain(&asker.chain)?.clients;
         if clients.len() > PRESENCE_WALK_MAX as u64 + 1 {

@@ -227,8 +227,9 @@ impl Registry {
             if is_report {
                 self.begin_probe(other);
                 self.doubt_reported_member(other);
+                self.alert_beyond(other, of);
                 // For a member this waits for its deadline.
-                if !self.is_member(other) {
+                if !self.is_present(other) {
                     self.end_hold_downs(other);
                     self.probe_beyond(other);
                 }

@@ -69,7 +69,7 @@ impl Registry {
 
     /// Keeps the position and the membership of a member that is not running, at least until `end`.
     pub(in crate::registry) fn excuse(&mut self, client: Serial, end: Timestamp) {
-        if self.rules() >= Rules::V6 && self.is_member(client) && self.now() < end {
+        if self.rules() >= Rules::V6 && self.is_present(client) && self.now() < end {
             self.extend_excuse(client, end);
         }
     }
@@ -94,7 +94,7 @@ impl Registry {
     /// Returns the members that have yet to answer a probe through this instance.
     pub(crate) fn probed_at(&self, instance: InstanceId) -> impl Iterator<Item = Serial> {
         self.index.accounts.probed().filter(move |client| {
-            self.is_member(*client)
+            self.is_present(*client)
                 && self.session_of(*client).is_some_and(|session| session.instance == instance)
         })
     }

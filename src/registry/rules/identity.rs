@@ -18,12 +18,15 @@ impl Registry {
         if old == new {
             return false;
         }
-        if old.is_some() {
+        // A process that has joined before the cluster's upgrade gets its grace when it resumes.
+        let identity = |bound: Option<BoundKeys>| bound.map(|it| it.with_grace_ms(0));
+        let has_restarted = old.is_some() && identity(old) != identity(new);
+        if has_restarted {
             self.end_membership(client, DepartureReason::Restarted);
         }
         self.edit_account(client, |account| account.keys = new.map(Box::new));
         self.announce_update(client);
-        old.is_some()
+        has_restarted
     }
 
     /// Has the next effect, which is a client's WELCOME, carry its certificate.
@@ -36,6 +39,7 @@ impl Registry {
             keys: bound.keys,
             at: self.now(),
             is_strict: self.is_strict(chain),
+            has_grace: bound.grace_ms > 0,
         });
     }
 }

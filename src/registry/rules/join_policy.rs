@@ -46,7 +46,7 @@ impl Registry {
     pub(in crate::registry) fn bars(
         &self,
         request: &SignIn,
-        is_connected: bool,
+        is_counted: bool,
         has_user: bool,
     ) -> Option<Refusal> {
         let terms = self.terms_of(&request.chain);
@@ -54,8 +54,9 @@ impl Registry {
         if !is_open && terms.is_none_or(|terms| terms.token != request.token) {
             return Some(Refusal::BadToken);
         }
-        let most = terms.and_then(|terms| terms.connected_max).filter(|_| !is_connected)?;
-        (self.connected(&request.chain) >= most).then_some(Refusal::ChainFull)
+        let most = terms.and_then(|terms| terms.connected_max).filter(|_| !is_counted)?;
+        let reserved = self.index.accounts.reserved_seats(&request.chain);
+        (self.connected(&request.chain) + reserved >= most).then_some(Refusal::ChainFull)
     }
 
     /// Returns whether legacy clients may not join a chain.

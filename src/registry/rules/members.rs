@@ -29,11 +29,12 @@ impl Registry {
     ) -> Option<ChainMembership> {
         let chain = self.client(client).filter(|_| self.rules() >= Rules::V5)?.chain.clone();
         self.member_changes.push(MemberChange::new(chain, client, client, None));
-        Some(ChainMembership { rank: client, until: None })
+        Some(ChainMembership::confirmed(client))
     }
 
-    pub(in crate::registry) fn is_member(&self, client: Serial) -> bool {
-        self.account_of(client).is_some_and(|account| account.membership.is_some())
+    /// Returns whether a client is a member, and not away.
+    pub(in crate::registry) fn is_present(&self, client: Serial) -> bool {
+        self.account_of(client).is_some_and(Account::is_present)
     }
 
     pub(in crate::registry) fn is_running(&self, client: Serial) -> bool {
@@ -47,6 +48,7 @@ impl Registry {
         let Some(account) = self.account_of(client).filter(|_| self.rules() >= Rules::V5) else {
             return;
         };
+        let was_away = account.is_away();
         let rank = match account.membership {
             Some(ChainMembership { until: None, .. }) => return,
             Some(ChainMembership { rank, .. }) => rank,
@@ -56,7 +58,10 @@ impl Registry {
                 rank
             }
         };
-        self.edit_account(client, |it| it.membership = Some(ChainMembership { rank, until: None }));
+        self.edit_account(client, |it| it.membership = Some(ChainMembership::confirmed(rank)));
+        if was_away {
+            self.announce_update(client);
+        }
     }
 
     /// A client has resumed. With another key, name or data it is a restarted program, which has
@@ -86,7 +91,8 @@ impl Registry {
 
     /// Has a membership end after `grace_ms` at the latest, but not while the client is excused.
     pub(in crate::registry) fn limit_membership(&mut self, client: Serial, grace_ms: u64) {
-        let Some(old) = self.account_of(client).and_then(|it| it.membership) else { return };
+        let membership = self.account_of(client).and_then(|it| it.membership);
+        let Some(old) = membership.filter(|it| !it.is_away) else { return };
         let end = self.now().plus_ms(grace_ms);
         let end = self.excused_until(client).map_or(end, |excused| excused.max(end));
         let until = Some(old.until.map_or(end, |until| until.min(end)));
@@ -95,6 +101,9 @@ impl Registry {
 
     /// A client that is not running has reached the end of its excuse, or else of its membership.
     pub(in crate::registry) fn time_out_member(&mut self, client: Serial) {
+        if self.account_of(client).is_some_and(Account::is_away) {
+            return self.time_out_away_member(client);
+        }
         if self.is_excused(client) {
             // Another outage has begun the client's backoff anew.
             if let Some(end) = self
@@ -107,7 +116,7 @@ impl Registry {
             }
             self.end_excuse(client);
         } else {
-            self.end_membership(client, DepartureReason::Silent);
+            self.begin_absence(client);
             self.end_hold_downs(client);
             if self.rules() >= Rules::V6 {
                 self.remove_if_never_linked(client);
@@ -136,7 +145,7 @@ impl Registry {
     pub(in crate::registry) fn begin_all_memberships(&mut self) {
         let is_running = |it: &Account| it.session.is_some() && it.probe != ProbeState::Pending;
         for client in self.clients_where(is_running) {
-            let membership = ChainMembership { rank: client, until: None };
+            let membership = ChainMembership::confirmed(client);
             self.edit_account(client, |account| account.membership = Some(membership));
         }
     }

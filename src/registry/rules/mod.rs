@@ -3,6 +3,7 @@
 pub(super) mod abandoned;
 mod access;
 pub(super) mod address_book;
+mod away;
 pub(super) mod chain;
 mod dismissal;
 pub(super) mod eviction;

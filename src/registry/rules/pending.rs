@@ -299,7 +299,7 @@ impl Registry {
                 // A member that is alone in its chain outlasts an outage like any other.
                 let is_detached = self.ask(at).is_some_and(|ask| !self.lives(ask.session));
                 let is_kept = self.rules() >= Rules::V6
-                    && self.is_member(serial)
+                    && self.is_present(serial)
                     && (is_detached || self.is_excused(serial));
                 if self.cancel_request(serial, part) && !is_kept {
                     self.remove_if_never_linked(serial);

@@ -56,7 +56,7 @@ impl Registry {
     pub(in crate::registry) fn probe_beyond(&mut self, client: Serial) {
         // Its only neighbour may have fallen silent too, and so report nothing.
         let is_gone = || {
-            self.rules() >= Rules::V8 && !self.is_member(client)
+            self.rules() >= Rules::V8 && !self.is_present(client)
                 || self.client(client).is_some_and(|it| it.is_reported())
         };
         let is_silent = self.account_of(client).is_some_and(|account| {
@@ -89,7 +89,7 @@ impl Registry {
         let is_suspect = |it: &Serial| {
             self.probe_of(*it) == ProbeState::Idle
                 || self.rules() >= Rules::V8
-                    && self.is_member(*it)
+                    && self.is_present(*it)
                     && self.session_of(*it).is_none()
         };
         unknown.take(stretch * REACH).filter(is_suspect).collect()

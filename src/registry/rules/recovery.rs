@@ -28,7 +28,7 @@ impl Registry {
     /// the client, so a member that reconnects again and again counts only once.
     pub(in crate::registry) fn count_return(&mut self, client: Serial) {
         let refreshed =
-            self.client(client).filter(|_| self.is_member(client)).map(|it| it.refreshed);
+            self.client(client).filter(|_| self.is_present(client)).map(|it| it.refreshed);
         if let Some(recovery) = &mut self.image.meta.recovery
             && refreshed.is_some_and(|refreshed| refreshed <= recovery.began)
         {
@@ -77,7 +77,7 @@ impl Registry {
         let client = self.index.accounts.with(secret)?;
         let latest = self.image.meta.recovery?.began.plus_ms(RECOVERY_MAX_MS);
         let end = now.plus_ms(self.policy().grace_ms()).min(latest);
-        let is_awaited = self.is_member(client) && self.session_of(client).is_none();
+        let is_awaited = self.is_present(client) && self.session_of(client).is_none();
         (is_awaited && now < end).then_some((client, end))
     }
 
@@ -122,7 +122,7 @@ impl Registry {
     /// of the service. The second case covers a restore, which ends all memberships.
     pub(crate) fn returning_client(&self, secret: &SecretHash) -> Option<Serial> {
         self.index.accounts.with(secret).filter(|client| {
-            self.is_member(*client)
+            self.account_of(*client).is_some_and(|it| it.membership.is_some())
                 || self.client(*client).is_some_and(|it| !self.lives(it.session))
         })
     }

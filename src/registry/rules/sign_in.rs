@@ -64,7 +64,8 @@ impl Registry {
         let user = checked.and_then(CheckedSignIn::holder);
         let rivals = user.map(|user| self.rivals_of(chain, user, known)).unwrap_or_default();
         let has_seat = known.is_some() || !rivals.is_empty();
-        let is_connected = known.iter().chain(&rivals).any(|it| self.session_of(*it).is_some());
+        let mut predecessors = known.iter().chain(&rivals).filter_map(|it| self.account_of(*it));
+        let is_counted = predecessors.any(|it| it.session.is_some() || it.has_reserved_seat());
         let has_user = user.is_some() || known.is_some_and(|it| self.user_of(it).is_some());
         let is_full = || self.size_bars(chain, &checked.filter(|_| !has_seat)?.access);
         let dismissal = self.dismissal_of(request, keys);
@@ -75,7 +76,7 @@ impl Registry {
             self.note_refusal(*session, Refusal::BadToken, sockets);
             return self.notify(*session, notice);
         }
-        if let Some(why) = self.bars(request, is_connected, has_user).or_else(is_full) {
+        if let Some(why) = self.bars(request, is_counted, has_user).or_else(is_full) {
             return self.refuse(*session, why, sockets);
         }
         if self.is_strict(chain) && keys.is_none() {
@@ -442,7 +443,7 @@ impl Registry {
         self.tell(session, Message::News(news), then);
     }
 
-    fn send_notification(&mut self, session: SessionId, news: Notification) {
+    pub(super) fn send_notification(&mut self, session: SessionId, news: Notification) {
         self.tell(session, Message::News(news), AfterSend::Stay);
     }
 }

@@ -180,7 +180,9 @@ impl Script {
     /// Returns a line for each effect of the last command.
     fn effects(&mut self, applied: &Applied) -> String {
         let mut lines: Vec<_> = applied.effects.iter().map(|it| self.effect(it)).collect();
-        for Certification { effect, issuer, keys, at, is_strict } in self.certifications.drain(..) {
+        for Certification { effect, issuer, keys, at, is_strict, .. } in
+            self.certifications.drain(..)
+        {
             let (strict, issuer) = (if is_strict { " strict" } else { "" }, issuer.0[0]);
             let _ =
                 write!(lines[effect], " keys={} issuer={issuer} at={}{strict}", keys.nonce, at.0);
@@ -227,7 +229,13 @@ impl Script {
             profile: Profile { key, has_ice, ..Profile::default() },
         };
         let applied = self.apply(match (args.take_key("keys"), room::access(args)?) {
-            (Some(number), _) => with_keys(request, number.parse()?, true),
+            (Some(number), _) => {
+                let number: u8 = number.parse()?;
+                let seconds: u16 = args.take_key("grace").map_or(Ok(0), |it| it.parse())?;
+                let keys = BoundKeys::new([number; 32], number.into(), true);
+                let request = IdentifiedSignIn::new(request, keys.with_grace_ms(seconds * 1000));
+                Command::SignInWithKeys(Box::new(request))
+            }
             (None, Some(access)) => {
                 let grants = room::grants(args)?;
                 Command::SignInChecked(Box::new(CheckedSignIn {
@@ -328,7 +336,8 @@ impl Script {
         let mut text = "members:".to_owned();
         for (rank, account) in self.registry.chain_members(&ChainName(chain.into()), Serial(0)) {
             let head = self.name(&self.registry.client(account.client).unwrap().head.0);
-            let _ = write!(text, " {}({})", head.trim_end_matches(".head"), rank.0);
+            let away = if account.is_away() { ", away" } else { "" };
+            let _ = write!(text, " {}({}{away})", head.trim_end_matches(".head"), rank.0);
         }
         text + "\n"
     }
@@ -555,6 +564,7 @@ fn run_scripts(folder: &str, rules: Rules) -> usize {
 #[test]
 fn scripts() {
     // One after the other, because an update rewrites the files.
+    assert!(run_scripts(".", Rules::V11) > 80);
     assert!(run_scripts(".", Rules::V10) > 80);
     assert!(run_scripts(".", Rules::V9) > 80);
     assert!(run_scripts(".", Rules::V8) > 80);
@@ -572,6 +582,7 @@ fn scripts() {
     assert!(run_scripts("rules-7", Rules::V6) > 5);
     assert!(run_scripts("rules-8", Rules::V7) > 5);
     assert!(run_scripts("rules-10", Rules::V10) > 1);
+    assert!(run_scripts("rules-11", Rules::V10) > 4);
 }
 
 fn with_keys(request: SignIn, number: u8, has_direct_links: bool) -> Command {

@@ -91,6 +91,7 @@ impl LineCache {
             key: account.keys.as_ref().map(|bound| bound.keys.signing),
             user: attributes.and_then(|it| it.user.as_deref()),
             grants: attributes.map(|it| it.grants).unwrap_or_default(),
+            is_away: account.is_away(),
         };
         let key = LineKey { rank, has_changed_data: changed.is_some() };
         match self.members.get(&key).filter(|(facts, _)| message_of(rank, facts) == message) {
@@ -136,5 +137,6 @@ fn message_of(rank: Serial, facts: &MemberFacts) -> ListMessage<'_> {
         key: facts.key,
         user: facts.user.as_deref(),
         grants: facts.grants,
+        is_away: facts.is_away,
     }
 }

@@ -41,8 +41,13 @@ impl Session {
             return self.reject_with(error_reply(Code::BadMessage, Some("proof"), text)).await;
         }
         self.count_identify("proven");
-        held.keys =
-            Some(BoundKeys { keys: identify.keys, has_direct_links: identify.has_direct_links });
+        // Until the cluster is upgraded, the client joins without its grace, as WELCOME tells it.
+        let grace_ms = if self.registration.rules() >= Rules::V11 { identify.grace_ms } else { 0 };
+        held.keys = Some(BoundKeys {
+            keys: identify.keys,
+            has_direct_links: identify.has_direct_links,
+            grace_ms,
+        });
         if identify.wants_progress && !state.is_welcomed {
             state.progress = Some(Box::new(self.next_progress_check()));
         }

@@ -243,6 +243,22 @@ fn golden_bytes_of_version_3() {
 }
 
 #[test]
+fn golden_bytes_of_version_11() {
+    use crate::registry::{BoundKeys, ChainMembership, IdentifiedSignIn};
+
+    let mut page = crate::base::codec::golden::Page::open("../rules-11/storage.txt");
+    let keys = BoundKeys::new([1; 32], 300, true).with_grace_ms(30_000);
+    let command = Command::SignInWithKeys(Box::new(IdentifiedSignIn::new(sign_in(), keys)));
+    page.holds("command-sign-in-with-grace", &command);
+    let Record::Account(mut account) = account(None) else { unreachable!("an account") };
+    account.keys = Some(Box::new(keys));
+    account.membership =
+        Some(ChainMembership { rank: Serial(12), until: Some(Timestamp(5000)), is_away: true });
+    page.holds("record-account-away", &(Serial(300), Record::Account(account)));
+    page.close();
+}
+
+#[test]
 fn golden_bytes_of_version_10() {
     use crate::registry::{Attributes, ChangeReceipt, ProgramRun, ReplacedNode};
 
@@ -435,7 +451,7 @@ fn golden_bytes_of_version_5() {
     let mut page = crate::base::codec::golden::Page::open("../rules-5/storage.txt");
     let Record::Account(mut account) = account(Some(session())) else { unreachable!("an account") };
     for (name, until) in [("member", None), ("member-in-doubt", Some(Timestamp(5000)))] {
-        account.membership = Some(ChainMembership { rank: Serial(12), until });
+        account.membership = Some(ChainMembership { rank: Serial(12), until, is_away: false });
         let record = Record::Account(account.clone());
         page.holds(&format!("record-account-{name}"), &(Serial(300), record));
     }

@@ -115,6 +115,9 @@ metrics! {
     /// Members that have no session and may still resume. After an outage, the recovery is complete
     /// when this is back near zero.
     members_awaited: IntGauge = "emnetchain_members_awaited";
+    /// Members that are silent, and keep their seats for the grace that they have asked for, which
+    /// is at most 30 s.
+    members_away: IntGauge = "emnetchain_members_away";
     /// Requests of this instance to extend a recovery, because it was behind with handshakes while
     /// members were returning. It makes up to two a second.
     recovery_extensions: IntCounter = "emnetchain_recovery_extensions_total";

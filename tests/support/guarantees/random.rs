@@ -76,6 +76,7 @@ impl Script {
         if author.chance.percent(25) {
             author.quit_together(end + 8 * SECOND);
         }
+        author.add_graces();
         author.steps.sort_by_key(|step| step.at);
         Self { mode: Mode::ALL[(seed % 3) as usize], seed, steps: author.steps }
     }
@@ -159,6 +160,18 @@ impl Author {
         }
         if self.chance.percent(20) {
             self.add(at, member, Act::Flush);
+        }
+    }
+
+    /// In half of the histories, gives all or most members a grace. This is drawn last, so that the
+    /// other choices of a seed do not depend on it.
+    fn add_graces(&mut self) {
+        let share = self.chance.pick(&[0, 0, 0, 60, 100, 100]);
+        for &member in &self.members {
+            if self.chance.percent(share) {
+                let act = Act::Grace(SECOND * self.chance.pick(&[1, 5, 15, 30, 30]));
+                self.steps.insert(0, Step { at: 0, member, act });
+            }
         }
     }
 

@@ -72,6 +72,8 @@ pub(crate) enum Act {
     /// Loses this percentage of the datagrams that the member sends.
     Loss(u64),
     NoUdp,
+    /// Gives the processes that the member starts from now on a grace, in seconds.
+    Grace(Millis),
     Send {
         to: Option<char>,
         bytes: usize,
@@ -120,6 +122,7 @@ impl Act {
             ["trip", time] => Self::Trip(parse_time(time)?),
             ["uplink", rate] => Self::Uplink(rate.parse().ok()?),
             ["loss", percent] => Self::Loss(percent.parse().ok()?),
+            ["grace", time] => Self::Grace(parse_time(time)?),
             ["no-udp"] => Self::NoUdp,
             ["send", "all", bytes] => Self::Send { to: None, bytes: bytes.parse().ok()? },
             ["send", to, bytes] => {
@@ -170,6 +173,7 @@ impl fmt::Display for Act {
             Self::Trip(time) => write!(f, "trip {}", seconds(time)),
             Self::Uplink(rate) => write!(f, "uplink {rate}"),
             Self::Loss(percent) => write!(f, "loss {percent}"),
+            Self::Grace(time) => write!(f, "grace {}", seconds(time)),
             Self::NoUdp => write!(f, "no-udp"),
             Self::Send { to: None, bytes } => write!(f, "send all {bytes}"),
             Self::Send { to: Some(to), bytes } => write!(f, "send {to} {bytes}"),

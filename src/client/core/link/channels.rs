@@ -71,6 +71,7 @@ impl FrameLinks for Links {
     }
 
     fn want(&mut self, member: MemberId) -> bool {
+        self.rouse_neighbour_links();
         let mut neighbours = Part::BOTH.into_iter().filter_map(|part| self.table.get(part.into()));
         let neighbour = neighbours.find(|link| link.peer().id.parse() == Ok(member));
         let is_encrypted = neighbour.map(|link| matches!(link.protocol, LinkProtocol::Ice(_)));

@@ -38,7 +38,11 @@ use super::{
     random::RandomSource,
 };
 use crate::{
-    base::{clock::Instant, ids::Sides, network::IpNetwork},
+    base::{
+        clock::Instant,
+        ids::{Part, Sides},
+        network::IpNetwork,
+    },
     client::event::{LinkInfo, Loss, Neighbour, PeerInfo},
     wire::{
         link::{LeaveId, LinkPayload},
@@ -121,6 +125,10 @@ pub(super) struct Links {
     opened: u64,
     /// The key of the neighbour on each side that was given up without a word from it.
     unheard: Sides<Option<Secret>>,
+    /// Whether the service has granted this node a grace, so that its links may be dormant.
+    has_grace: bool,
+    /// Whether the neighbour links are to be roused at the end of this turn.
+    is_chain_needed: bool,
     key: NodeKey,
     identity: IdentityKey,
     options: TransportOptions,
@@ -150,6 +158,8 @@ impl Links {
             members: MemberLinkSet::new(has_member_links, now),
             opened: 0,
             unheard: Sides::default(),
+            has_grace: false,
+            is_chain_needed: false,
             key,
             identity: IdentityKey::new(keys.seed),
             options,
@@ -229,9 +239,27 @@ impl Links {
         }
     }
 
+    /// Sets whether the links that are opened from now on may be dormant.
+    pub(super) fn set_grace(&mut self, has_grace: bool) {
+        self.has_grace = has_grace;
+    }
+
+    /// Has dormant neighbour links check their peers. A message on any link may come to depend on
+    /// the chain, and a failure that is found only then would delay the message a second time.
+    pub(super) fn rouse_neighbour_links(&mut self) {
+        self.is_chain_needed = true;
+    }
+
+    /// Returns whether the node has a grace, and no neighbour link that is awake.
+    pub(super) fn is_dormant(&self) -> bool {
+        let mut links = Part::BOTH.into_iter().filter_map(|part| self.table.get(part.into()));
+        self.has_grace
+            && links.all(|it| matches!(&it.protocol, LinkProtocol::Ice(link) if link.is_dormant()))
+    }
+
     /// Takes the answer to [`LinkEvent::RelaySilent`].
     pub(super) fn handle_instance_alive(&mut self) {
-        self.table.ice_links().for_each(|(_, link)| link.blame_peer(self.now));
+        self.table.ice_links().for_each(|(_, link)| link.blame_peer());
     }
 
     /// Notes that the node has a new session, perhaps with another instance.
@@ -291,6 +319,22 @@ impl Links {
             }
         }
         self.drive_members(network);
+        self.run_roused_links(network);
+    }
+
+    /// Gives the links that were roused during this turn another turn, at their new pace.
+    fn run_roused_links(&mut self, network: &NetworkView<'_>) {
+        if std::mem::take(&mut self.is_chain_needed) {
+            for part in Part::BOTH {
+                self.table.ice(part.into()).into_iter().for_each(|link| link.rouse(self.now));
+            }
+        }
+        let roused = self.table.ice_links().filter(|(_, link)| link.is_roused(self.now));
+        for spec in Vec::from_iter(roused.map(|(spec, _)| spec)) {
+            let _span = span(spec.id);
+            self.advance_ice(spec, network);
+            self.transmit_ice(spec.id);
+        }
     }
 
     /// Closes a link. The peer is notified in case it is alive, so that both request a repair.
@@ -352,6 +396,7 @@ impl Links {
         debug!(link = %spec.id, peer = %entry.peer(), role = ?spec.role, has_ice, "connecting");
         self.table.insert(entry);
         if spec.member().is_none() {
+            self.rouse_neighbour_links();
             self.events.push_back(LinkEvent::Opened { id: spec.id });
         }
     }
@@ -389,6 +434,7 @@ impl Links {
         }
         self.remove(id);
         self.renew_leave_id();
+        self.rouse_neighbour_links();
         let end = LinkClosure { why, was_up, lasted, repair_id, last_ack };
         self.events.push_back(LinkEvent::Closed { id, end });
     }

@@ -42,6 +42,7 @@ use std::{
     collections::VecDeque,
     net::{IpAddr, SocketAddr},
     sync::Arc,
+    time::Duration,
 };
 
 use self::{
@@ -137,6 +138,8 @@ pub(super) enum ServiceEvent {
     Suspect {
         part: Part,
     },
+    /// Another link of the chain has failed, so a failure may also have reached a neighbour.
+    FailureNearby,
     /// The service has ended a link that is not up. `is_member` if the peer stays in the chain.
     Withdrawn {
         part: Part,
@@ -195,6 +198,9 @@ pub(crate) struct JoinSettings {
     pub(crate) requires_encryption: bool,
     pub(crate) watches_members: bool,
     pub(crate) watches_room: bool,
+    pub(crate) watches_away: bool,
+    /// How long the node stays a member while it is silent; zero for the default.
+    pub(crate) grace: Duration,
     /// Whether the node links with other members than its neighbours.
     pub(crate) has_direct_links: bool,
     /// Whether the node gives up if the service certifies no keys.
@@ -259,8 +265,12 @@ impl ServiceClient {
             legacy_replies: 0,
             is_head_introduced: false,
             session: ClientSession::new(settings.credentials, settings.seq, now),
-            identity: SessionIdentity::new(keys, has_direct_links, is_strict, now),
-            members: MemberTracker::new(settings.watches_members, settings.watches_room),
+            identity: SessionIdentity::new(keys, has_direct_links, is_strict, settings.grace, now),
+            members: MemberTracker::new(
+                settings.watches_members,
+                settings.watches_room,
+                settings.watches_away,
+            ),
             room: RoomCalls::new(now),
             id: None,
             trouble: None,

@@ -73,7 +73,10 @@ pub(super) struct ClientSession {
     pub(super) was_established: bool,
     /// Whether the instance answers PRESENCE.
     has_presence: bool,
+    /// The interval that the service has set.
     ping_interval: Duration,
+    /// Whether all neighbour links are dormant.
+    is_dormant: bool,
     ping_at: Instant,
     /// The deadline for any message after a PING.
     pong_by: Option<Instant>,
@@ -118,6 +121,7 @@ impl ClientSession {
             was_established: false,
             has_presence: false,
             ping_interval: PING_INTERVAL_MIN,
+            is_dormant: false,
             ping_at: now,
             pong_by: None,
             move_at: None,
@@ -215,8 +219,7 @@ impl ServiceClient {
                 has_receipts,
                 ..
             }) if self.url.scheme != Scheme::Legacy => {
-                let interval = Duration::from_secs_f64(ping).max(PING_INTERVAL_MIN);
-                self.session.ping_interval = self.members.ping_interval(interval);
+                self.session.ping_interval = Duration::from_secs_f64(ping).max(PING_INTERVAL_MIN);
                 self.members.handle_hello(has_members);
                 self.resume_room(has_room, has_receipts);
                 self.session.has_presence = has_presence;
@@ -238,6 +241,19 @@ impl ServiceClient {
             Some(_) | None => self.handle_connect_reply(object),
         }
         None
+    }
+
+    /// Notes whether the node's links are dormant. Such a node saves data, so it pings no more
+    /// often than the service demands, even if it watches the members.
+    pub(crate) fn set_dormant(&mut self, is_dormant: bool) {
+        if std::mem::replace(&mut self.session.is_dormant, is_dormant) && !is_dormant {
+            self.session.ping_at = self.session.ping_at.min(self.now + self.ping_interval());
+        }
+    }
+
+    fn ping_interval(&self) -> Duration {
+        let of_service = self.session.ping_interval;
+        if self.session.is_dormant { of_service } else { self.members.ping_interval(of_service) }
     }
 
     /// Asks who is present. The session must be established.
@@ -294,6 +310,8 @@ impl ServiceClient {
             ServerUpdate::Suspect { part, link } => {
                 if self.sides[part].link_number == link {
                     self.emit(ServiceEvent::Suspect { part });
+                } else {
+                    self.emit(ServiceEvent::FailureNearby);
                 }
             }
             ServerUpdate::Welcome { id } => self.handle_welcome(&plain(id), object),
@@ -314,7 +332,7 @@ impl ServiceClient {
         let is_resumed = std::mem::replace(&mut self.session.was_established, true);
         // A busy instance may have delayed HELLO, which must not slow failure detection down.
         let is_slow = self.session.round_trip.timeout(RELAY_PONG_TIMEOUT) > RELAY_PONG_TIMEOUT;
-        let delay = if is_slow || is_resumed { Duration::ZERO } else { self.session.ping_interval };
+        let delay = if is_slow || is_resumed { Duration::ZERO } else { self.ping_interval() };
         self.session.ping_at = self.now + delay;
         self.session.pong_by = None;
         let previous = self.session.previous.take();
@@ -428,7 +446,7 @@ impl ServiceClient {
             }
         }
         if self.session.ping_at <= now {
-            self.session.ping_at = now + self.session.ping_interval;
+            self.session.ping_at = now + self.ping_interval();
             self.session.expect_reply(now);
             self.session.round_trip.handle_request(now);
             self.send_request(NodeRequest::Ping.encode());

@@ -45,6 +45,8 @@ pub(super) struct Instance {
     connections: u64,
     open: BTreeMap<SessionId, Open>,
     has_ice: bool,
+    /// Whether it treats a grace as a service before 0.5.0 does.
+    pub(super) ignores_grace: bool,
     /// The CONNECTs that wait for their IDENTIFY.
     held: BTreeMap<SessionId, SignIn>,
     /// The sessions whose next PING answers a probe.
@@ -70,6 +72,7 @@ impl Instance {
             connections: 0,
             open: BTreeMap::new(),
             has_ice,
+            ignores_grace: false,
             held: BTreeMap::new(),
             probed: BTreeSet::new(),
             confirmed: BTreeSet::new(),
@@ -125,7 +128,7 @@ impl Instance {
     }
 
     fn apply(&mut self, command: Command) -> Vec<Answer> {
-        let ApplyOutcome { applied, certifications, member_changes, .. } = self
+        let ApplyOutcome { applied, certifications, member_changes, room_changes, .. } = self
             .registry
             .apply_all(&Proposal { at: self.now, batch: None, commands: vec![command] });
         let mut answers = Vec::new();
@@ -167,9 +170,11 @@ impl Instance {
         }
 
         self.watchers.retain(|session, _| self.open.contains_key(session));
-        if !member_changes.is_empty() {
+        // Nothing but a grace changes a listed member here.
+        let updated = Vec::from_iter(room_changes.iter().filter_map(|it| it.rank));
+        if !member_changes.is_empty() || !updated.is_empty() {
             for (session, from) in self.watchers.clone() {
-                answers.extend(self.page(session, from, &member_changes));
+                answers.extend(self.page(session, from, &member_changes, &updated));
             }
         }
         answers
@@ -180,8 +185,14 @@ impl Instance {
         Some(received(*self.open.get(&signal.session)?, &line))
     }
 
-    /// Tells a watcher of departures, and of the members from a rank on.
-    fn page(&mut self, session: SessionId, from: u64, changes: &[MemberChange]) -> Vec<Answer> {
+    /// Tells a watcher of departures and updates, and of the members from a rank on.
+    fn page(
+        &mut self,
+        session: SessionId,
+        from: u64,
+        changes: &[MemberChange],
+        updated: &[Serial],
+    ) -> Vec<Answer> {
         let open = self.open[&session];
         let Some(asker) = self.registry.account_at(session) else {
             return vec![received(open, &ListMessage::Refused(PageRefusal::NotJoined).encode())];
@@ -194,7 +205,7 @@ impl Instance {
         for (Serial(rank), member) in self.registry.chain_members(&asker.chain, Serial(0)) {
             let (node, key) = (member.client.0, member.keys.as_ref().map(|it| it.keys.signing));
             end.host.get_or_insert((node, rank));
-            if rank >= from {
+            if rank >= from || updated.contains(&Serial(rank)) {
                 let (user, grants) = Default::default();
                 page.push(ListMessage::Member {
                     node,
@@ -204,8 +215,9 @@ impl Instance {
                     key,
                     user,
                     grants,
+                    is_away: member.is_away(),
                 });
-                end.next = rank + 1;
+                end.next = end.next.max(rank + 1);
             }
         }
         page.push(ListMessage::End(end));
@@ -348,8 +360,12 @@ impl Service for Instance {
             V2Request::Connect(connect, caps, _) => return self.connect(from, *connect, caps),
             V2Request::Identify(identify) => {
                 let request = self.held.remove(&session).unwrap();
-                let keys =
-                    BoundKeys { keys: identify.keys, has_direct_links: identify.has_direct_links };
+                let grace_ms = if self.ignores_grace { 0 } else { identify.grace_ms };
+                let keys = BoundKeys {
+                    keys: identify.keys,
+                    has_direct_links: identify.has_direct_links,
+                    grace_ms,
+                };
                 let command =
                     Command::SignInWithKeys(Box::new(IdentifiedSignIn::new(request, keys)));
                 let mut answers = self.apply(command);
@@ -376,7 +392,7 @@ impl Service for Instance {
                 let answer = presence_at(&self.registry, session, request, self.now);
                 return vec![received(from, &PresenceReply::encode(answer))];
             }
-            V2Request::Members(request) => return self.page(session, request.from, &[]),
+            V2Request::Members(request) => return self.page(session, request.from, &[], &[]),
             V2Request::Path { part, link, is_relayed } => {
                 let report = PathReport::new(session, part, Serial(link), is_relayed);
                 return self.apply(Command::ReportPath(report));

@@ -6,6 +6,7 @@ mod delivery;
 mod encrypted;
 mod end_to_end;
 mod fuzz;
+mod grace;
 pub(super) mod histories;
 mod instance;
 mod joining;
@@ -80,6 +81,8 @@ const SERVICES: [fn() -> Box<dyn Service>; 3] = [
 /// Returns the settings of a node that does not announce its key.
 fn settings(url: &str, ports: [u16; 2], secret: &str) -> NodeSettings {
     let join = JoinSettings {
+        watches_away: false,
+        grace: Duration::ZERO,
         url: url.parse().unwrap(),
         credentials: Credentials { secret: secret.to_owned(), ..Credentials::default() },
         keys: keys::NodeKeys::of_number(ports[0].into()),

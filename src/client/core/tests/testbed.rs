@@ -9,6 +9,12 @@ use super::{
 };
 use crate::{base::network::IpNetwork, client::LinkPath};
 
+/// The IPv4 and UDP headers of a datagram.
+const UDP_OVERHEAD: usize = 28;
+
+/// The headers of a TCP segment with timestamps, and of a separate acknowledgement.
+const TCP_OVERHEAD: usize = 2 * 52;
+
 /// How a node is connected.
 #[derive(Clone, Debug)]
 pub(super) struct AccessLine {
@@ -43,6 +49,10 @@ pub(super) struct Testbed {
     pub(super) requests: Vec<(Instant, usize, String)>,
     pub(super) connections: usize,
     pub(super) links_lost: usize,
+    /// All events, with their nodes.
+    pub(super) events: Vec<(usize, NodeEvent)>,
+    /// The bytes that each node has sent and received, with headers.
+    pub(super) traffic: BTreeMap<usize, usize>,
     url: String,
     pub(super) nodes: Vec<Core>,
     timeouts: Vec<Instant>,
@@ -55,6 +65,34 @@ fn machine(node: usize) -> char {
 /// Returns the public address of a node's head.
 pub(super) fn head(node: usize) -> SocketAddr {
     public_address(machine(node), node, Part::Head)
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other actions carry no data")]
+fn bytes_sent(action: &Action) -> usize {
+    match action {
+        Action::Connect { request, .. } | Action::Write { request, .. } => {
+            request.len() + TCP_OVERHEAD
+        }
+        Action::Transmit { bytes, .. } | Action::WriteRelay { bytes, .. } => {
+            bytes.len() + UDP_OVERHEAD
+        }
+        Action::TransmitBatch { bytes, segment_size, .. } => {
+            bytes.len() + bytes.len().div_ceil(*segment_size) * UDP_OVERHEAD
+        }
+        _ => 0,
+    }
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other inputs are not from the network")]
+fn bytes_received(input: &Input<'_>) -> usize {
+    match input {
+        // The message is already decoded, and its debug form is a little longer than its JSON.
+        Input::Received { decoded, .. } => format!("{decoded:?}").len() + TCP_OVERHEAD,
+        Input::Datagram { bytes, .. } | Input::RelayReceived { bytes, .. } => {
+            bytes.len() + UDP_OVERHEAD
+        }
+        _ => 0,
+    }
 }
 
 impl Testbed {
@@ -82,6 +120,8 @@ impl Testbed {
             requests: Vec::new(),
             connections: 0,
             links_lost: 0,
+            events: Vec::new(),
+            traffic: BTreeMap::new(),
             url: url.to_owned(),
             nodes: Vec::new(),
             timeouts: Vec::new(),
@@ -187,7 +227,9 @@ impl Testbed {
             let tunnel = self.internet.line_of(node).tunnel;
             self.give(node, Input::Interfaces(tunnel.into_iter().collect()));
         }
+        *self.traffic.entry(node).or_default() += bytes_received(&input);
         for action in self.nodes[node].handle_input(input, self.now) {
+            *self.traffic.entry(node).or_default() += bytes_sent(&action);
             self.execute(node, action);
         }
         self.timeouts[node] = self.nodes[node].poll_timeout();
@@ -222,6 +264,7 @@ impl Testbed {
             }
             Action::Emit(event) => {
                 self.links_lost += usize::from(matches!(event, NodeEvent::Down { .. }));
+                self.events.push((node, event.clone()));
                 return;
             }
             _ => {}

@@ -131,7 +131,7 @@ impl Checks {
         self.note_answer(address, now);
     }
 
-    fn note_answer(&mut self, from: SocketAddr, now: Instant) {
+    pub(super) fn note_answer(&mut self, from: SocketAddr, now: Instant) {
         let known = self.addresses.iter_mut().filter(|it| it.address == from);
         known.for_each(|it| it.answered_at = Some(now));
     }
@@ -199,7 +199,8 @@ impl Checks {
         // Each call may send one check, so the pacing is the caller's duty.
         let paused_until = self.checked_at.map(|at| at + PACING).filter(|until| now < *until);
         let timeline = self.timeline(now);
-        if paused_until.is_none() {
+        // The agent answers the peer's checks without its timer.
+        if paused_until.is_none() && pace != CheckPace::Dormant {
             self.agent.handle_timeout(timeline.std_time(now));
         }
         while let Some(transmit) = self.agent.poll_transmit() {
@@ -227,7 +228,7 @@ impl Checks {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.due_at
+        self.due_at.filter(|_| self.pace != CheckPace::Dormant)
     }
 
     /// Returns the addresses that have answered a check, and when each last did.

@@ -41,6 +41,8 @@ pub(super) enum LinkStage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LinkSilence {
     Brief,
+    /// A dormant link is due to ping its peer, which is no sign of a failure.
+    Heartbeat,
     /// The quiet time has just ended.
     Begun,
     /// Another interval has passed.
@@ -57,6 +59,14 @@ pub(super) struct Liveness {
     due_at: Instant,
     suspect_until: Instant,
     quiet_time: Duration,
+    alive_at: Instant,
+    is_dormant: bool,
+    /// Whether a dormant link has sent a heartbeat since the last sign of life.
+    awaits_heartbeat: bool,
+    /// Whether the link has left dormancy since the last sign of life.
+    is_roused: bool,
+    /// Whether the relay is known not to be the cause of the current silence.
+    is_peer_blamed: bool,
     /// How long a peer may be silent while the link connects, if it repeats its description, and
     /// the interval in which it was last heard.
     patience: Option<Duration>,
@@ -70,6 +80,11 @@ impl Liveness {
             due_at: now,
             suspect_until: now,
             quiet_time: QUIET_TIME,
+            alive_at: now,
+            is_dormant: false,
+            awaits_heartbeat: false,
+            is_roused: false,
+            is_peer_blamed: false,
             patience: None,
             heard_in: 0,
         }
@@ -86,12 +101,27 @@ impl Liveness {
         self.heard_in = self.intervals.saturating_sub(1);
     }
 
-    /// The silence before a change of pace does not count, unless counting has begun.
-    pub(super) fn set_pace(&mut self, pace: CheckPace, now: Instant) {
-        self.quiet_time = if pace == CheckPace::Idle { IDLE_QUIET_TIME } else { QUIET_TIME };
-        if !self.is_counting() {
-            self.due_at = now + self.quiet_time;
+    /// Follows a change of pace. `heartbeat` is the quiet time of a dormant link.
+    pub(super) fn set_pace(&mut self, pace: CheckPace, heartbeat: Duration, now: Instant) {
+        let was_dormant = std::mem::replace(&mut self.is_dormant, pace == CheckPace::Dormant);
+        self.quiet_time = match pace {
+            CheckPace::Active => QUIET_TIME,
+            CheckPace::Idle => IDLE_QUIET_TIME,
+            CheckPace::Dormant => heartbeat,
+        };
+        if self.is_counting() {
+            return;
         }
+        self.is_roused |= was_dormant;
+        self.due_at = if self.is_dormant {
+            now.max(self.alive_at + heartbeat)
+        } else if was_dormant {
+            // The far side of a gap may begin to check only when this side has reported the
+            // failure. So each side gets half of the usual 2 s: no quiet time, and four intervals.
+            now.max(self.alive_at + INTERVAL)
+        } else {
+            now + self.quiet_time
+        };
     }
 
     pub(super) fn is_counting(&self) -> bool {
@@ -101,7 +131,17 @@ impl Liveness {
     pub(super) fn mark_alive(&mut self, now: Instant) {
         let quiet = if now < self.suspect_until { INTERVAL } else { self.quiet_time };
         self.intervals = 0;
+        self.alive_at = now;
+        self.awaits_heartbeat = false;
+        self.is_roused = false;
+        self.is_peer_blamed = false;
         self.due_at = now + quiet;
+    }
+
+    /// Gives the current silence of a relayed link the timeout of a direct link. A suspicion would
+    /// also shorten the next quiet time, which would begin another silence, and so on for ever.
+    pub(super) fn blame_peer(&mut self) {
+        self.is_peer_blamed = self.is_counting();
     }
 
     pub(super) fn suspect(&mut self, now: Instant) {
@@ -115,13 +155,22 @@ impl Liveness {
         if now < self.due_at {
             return LinkSilence::Brief;
         }
+        if let LinkStage::Direct(time) | LinkStage::Relayed(time) = stage
+            && self.is_dormant
+            && !std::mem::replace(&mut self.awaits_heartbeat, true)
+        {
+            self.due_at = now + on_path(time, 2, INTERVAL);
+            return LinkSilence::Heartbeat;
+        }
         let timeout = match stage {
             LinkStage::Connecting(times) => times.to_peer(8, 16 * INTERVAL),
             LinkStage::ConnectingByRelay(times) => times.to_peer(16, 32 * INTERVAL),
-            LinkStage::Relayed(time) if now >= self.suspect_until => {
+            LinkStage::Relayed(time) if now >= self.suspect_until && !self.is_peer_blamed => {
                 on_path(time, 8, 15 * INTERVAL)
             }
-            LinkStage::Direct(time) | LinkStage::Relayed(time) => on_path(time, 2, 5 * INTERVAL),
+            LinkStage::Direct(time) | LinkStage::Relayed(time) => {
+                on_path(time, 2, INTERVAL * if self.is_roused { 4 } else { 5 })
+            }
         };
         let limit = timeout.div_duration_f32(INTERVAL) as u32;
         if let LinkStage::Connecting(times) | LinkStage::ConnectingByRelay(times) = stage

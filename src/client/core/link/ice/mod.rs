@@ -5,12 +5,14 @@
 //! - [`path`]: chooses among the [`direct`] paths and the [`relays`], each of which is a [`route`].
 //! - [`pipe`]: the direct path between two web pages.
 //! - [`checks`]: the connectivity checks on a path, and [`pace`] how often they repeat.
+//! - [`dormancy`]: when an unused link sends no checks at all.
 //! - [`retry`]: when a relayed link looks for a direct path again.
 //! - [`timing`]: the timeouts that follow the round trip.
 //! - [`scope`]: the addresses that may be disclosed and tried.
 
 mod checks;
 mod direct;
+mod dormancy;
 mod liveness;
 mod pace;
 mod path;
@@ -86,6 +88,7 @@ impl Links {
             return self.abandon(spec.id);
         };
         let mut link = IceLink::new(spec, peer, local, credentials, self.now);
+        link.paths.has_grace = self.has_grace;
         if spec.member().is_none() {
             link.liveness.expect_descriptions(
                 self.unheard[spec.socket].take().is_some_and(|key| key == link.peer.key),
@@ -123,6 +126,7 @@ impl Links {
         debug!(public = ?remote.public, hosts = ?remote.hosts, "the peer's candidates");
         if let Some(link) = self.table.ice(id) {
             link.liveness.mark_heard();
+            link.rouse(self.now);
             link.paths.handle_description(remote, (self.rng)(), self.now);
         }
         self.start_transport(id);
@@ -231,7 +235,13 @@ impl Links {
         if is_neighbour && silence == LinkSilence::Begun && link.path == Some(LinkPath::Relayed) {
             self.events.push_back(LinkEvent::RelaySilent);
         }
+        let earlier_actions = self.actions.len();
         link.transmit(now, &mut self.actions);
+        // QUIC acknowledges data that arrives, so a link that sends nothing has carried none.
+        if self.actions.len() > earlier_actions && link.poll_data(now) {
+            link.rouse(now);
+            self.is_chain_needed = true;
+        }
         let (cause, loss) = match link.transport.as_ref().and_then(QuicTransport::end) {
             Some(&TransportEnd::Closed { ack }) => return self.end(id, Loss::Left, None, ack),
             Some(TransportEnd::Failed(why)) => {
@@ -239,7 +249,10 @@ impl Links {
                 (format!("the QUIC handshake failed: {}", plain(why)), Some(Loss::Silent))
             }
             None => match silence {
-                LinkSilence::Brief | LinkSilence::Begun | LinkSilence::Growing => return,
+                LinkSilence::Brief
+                | LinkSilence::Heartbeat
+                | LinkSilence::Begun
+                | LinkSilence::Growing => return,
                 LinkSilence::Long => (link.likely_cause(), None),
                 LinkSilence::Expired => (link.likely_cause(), Some(Loss::Silent)),
             },

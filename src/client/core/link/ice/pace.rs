@@ -11,13 +11,16 @@ pub(super) enum CheckPace {
     Active,
     /// Fast enough to keep NAT mappings and consent.
     Idle,
+    /// No checks: heartbeats take their place (see [`super::dormancy`]).
+    Dormant,
 }
 
 impl CheckPace {
+    /// Returns the longest time between checks, while they are sent.
     pub(super) fn interval(self) -> Duration {
         match self {
             Self::Active => Duration::from_millis(500),
-            Self::Idle => Duration::from_secs(10),
+            Self::Idle | Self::Dormant => Duration::from_secs(10),
         }
     }
 
@@ -26,7 +29,7 @@ impl CheckPace {
     pub(super) fn slack(self) -> Duration {
         match self {
             Self::Active => Duration::ZERO,
-            Self::Idle => 2 * self.interval() + Duration::from_secs(2),
+            Self::Idle | Self::Dormant => 2 * self.interval() + Duration::from_secs(2),
         }
     }
 }

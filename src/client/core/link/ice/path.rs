@@ -62,6 +62,8 @@ pub(super) struct Paths {
     pub(super) has_news: bool,
     /// The relayed addresses in the last description.
     described: Vec<RelayedCandidate>,
+    /// Whether this end has a grace.
+    pub(super) has_grace: bool,
     pub(super) pace: CheckPace,
     /// When the pace last became idle, and when active again.
     idled_at: Option<Instant>,
@@ -85,6 +87,7 @@ impl Paths {
             direct_since: None,
             has_news: true,
             described: Vec::new(),
+            has_grace: false,
             pace: CheckPace::Active,
             idled_at: None,
             woken_at: None,
@@ -92,13 +95,35 @@ impl Paths {
     }
 
     pub(super) fn set_pace(&mut self, pace: CheckPace, now: Instant) {
+        self.renew_dormant_consent(now);
         self.pace = pace;
         match pace {
+            CheckPace::Dormant => self.idled_at = None,
             CheckPace::Active => self.woken_at = Some(now),
             CheckPace::Idle => {
                 self.idled_at = Some(now);
                 self.woken_at = None;
             }
+        }
+    }
+
+    /// Returns whether both ends have a grace.
+    pub(super) fn allows_dormancy(&self) -> bool {
+        self.has_grace && self.remote.as_ref().is_some_and(|remote| remote.grace)
+    }
+
+    /// A link stays dormant only while heartbeats are answered on its selected path, so they stand
+    /// in for that path's checks.
+    fn renew_dormant_consent(&mut self, now: Instant) {
+        match self.selected.filter(|_| self.pace == CheckPace::Dormant) {
+            Some(SelectedPath::Direct(to)) => {
+                self.direct.checks.iter_mut().for_each(|checks| checks.note_answer(to, now));
+            }
+            Some(SelectedPath::Relayed(id)) => {
+                let routes = self.relays.routes.iter_mut().filter(|it| it.ticket.id == id);
+                routes.for_each(|route| route.renew_consent(now));
+            }
+            None => {}
         }
     }
 
@@ -126,6 +151,7 @@ impl Paths {
             rtt: self.scope.local.round_trip.as_millis() as u32,
             round: self.retries.round,
             rtc: self.scope.local.page.as_ref().map(|_| self.pipe.describe(self.retries.round)),
+            grace: self.has_grace,
         }
     }
 
@@ -191,7 +217,11 @@ impl Paths {
     pub(super) fn drive(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let times = self.round_trips();
         let is_relayed = matches!(self.selected, Some(SelectedPath::Relayed(_)));
-        if self.retries.poll(is_relayed, times.to_peer(8, BACKOFF[0]), now) {
+        self.renew_dormant_consent(now);
+        // A round costs kilobytes, so it waits until the link is used again.
+        if self.pace != CheckPace::Dormant
+            && self.retries.poll(is_relayed, times.to_peer(8, BACKOFF[0]), now)
+        {
             self.restart_direct();
             self.add_candidates(now);
         }
@@ -271,7 +301,8 @@ impl Paths {
     }
 
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
-        let direct = self.direct.deadlines().into_iter().chain([self.retries.poll_timeout()]);
+        let retry = self.retries.poll_timeout().filter(|_| self.pace != CheckPace::Dormant);
+        let direct = self.direct.deadlines().into_iter().chain([retry]);
         direct.chain(self.relays.deadlines())
     }
 }

@@ -127,6 +127,13 @@ impl RelayRoute {
         self.checks.as_ref()?.answered().map(|(_, at)| at).next()
     }
 
+    /// Treats the path as if it had just answered a check, unless it is being set up anew.
+    pub(super) fn renew_consent(&mut self, now: Instant) {
+        if let Some((checks, peer)) = self.checks.as_mut().zip(self.peer) {
+            checks.note_answer(peer, now);
+        }
+    }
+
     pub(super) fn set_peer(&mut self, peer: SocketAddr, now: Instant) {
         if self.peer.replace(peer) != Some(peer) {
             self.checks = None;
@@ -170,7 +177,7 @@ impl RelayRoute {
             let working = self.attempts.saturating_sub(1) % self.servers.len();
             self.servers.rotate_left(working);
             self.attempts = 0;
-            attempt.deadline = Some(now + silence_timeout(self.times, self.pace));
+            attempt.deadline = silence_deadline(self.times, self.pace, now);
         } else if attempt.allocation.relayed().is_none() {
             attempt.deadline = Some(now + self.times.to_service(4, ALLOCATE_TIMEOUT));
         } else if self.attempts > 0 {
@@ -210,7 +217,7 @@ impl RelayRoute {
         if let Some(attempt) = &mut self.attempt {
             // Only a path that works has no attempts.
             if has_new_pace && self.attempts == 0 {
-                attempt.deadline = Some(now + silence_timeout(times, pace));
+                attempt.deadline = silence_deadline(times, pace, now);
             }
             attempt.allocation.handle_timeout(now);
             let is_late = attempt.deadline.is_some_and(|at| at <= now);
@@ -280,8 +287,8 @@ impl RelayRoute {
     }
 }
 
-fn silence_timeout(times: RoundTrips, pace: CheckPace) -> Duration {
-    times.to_peer(2, SILENCE_TIMEOUT) + pace.slack()
+fn silence_deadline(times: RoundTrips, pace: CheckPace, now: Instant) -> Option<Instant> {
+    (pace != CheckPace::Dormant).then(|| now + times.to_peer(2, SILENCE_TIMEOUT) + pace.slack())
 }
 
 /// Returns the addresses to try, alternating between UDP and TCP.

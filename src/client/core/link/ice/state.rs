@@ -7,6 +7,7 @@ use is::{IceCreds, stun::StunMessage};
 
 use super::{
     checks::{CheckOutcome, is_stun},
+    dormancy::Dormancy,
     liveness::{LinkSilence, LinkStage, Liveness},
     pace::CheckPace,
     path::{Paths, SelectedPath},
@@ -70,6 +71,9 @@ pub(crate) struct IceLink {
     resends: u32,
     /// When a member link may become idle. `None` for a neighbour link, which never does.
     active_until: Option<Instant>,
+    dormancy: Dormancy,
+    /// The path of the peer's last QUIC packet.
+    peer_path: Option<SelectedPath>,
     /// Whether anything has arrived since the last turn.
     has_input: bool,
     /// When the last new and authentic QUIC packet arrived.
@@ -100,6 +104,8 @@ impl IceLink {
             resend_at: None,
             resends: 0,
             active_until: spec.member().map(|_| now),
+            dormancy: Dormancy::new(spec.member().is_none(), now),
+            peer_path: None,
             has_input: false,
             heard_at: None,
             least_round_trip: None,
@@ -109,27 +115,60 @@ impl IceLink {
     /// Keeps a member link active for a while. Returns whether it was idle.
     pub(crate) fn wake(&mut self, now: Instant) -> bool {
         self.active_until = self.active_until.map(|_| now + ACTIVE_FOR);
+        self.rouse(now);
         self.is_idle()
     }
 
+    /// Keeps the link from being dormant for a while.
+    pub(crate) fn rouse(&mut self, now: Instant) {
+        self.dormancy.rouse(now);
+    }
+
+    pub(crate) fn is_dormant(&self) -> bool {
+        self.paths.pace == CheckPace::Dormant
+    }
+
+    /// Returns whether the link is still dormant, although it has a reason to check its peer.
+    pub(crate) fn is_roused(&self, now: Instant) -> bool {
+        self.is_dormant() && self.due_pace(now) != CheckPace::Dormant
+    }
+
+    /// Returns whether a link of a node with a grace has carried data since the last call.
+    pub(super) fn poll_data(&mut self, now: Instant) -> bool {
+        let transport = self.transport.as_mut().filter(|_| self.paths.has_grace);
+        transport.is_some_and(|it| self.dormancy.count_data(it.data_frames(), now))
+    }
+
     pub(crate) fn is_idle(&self) -> bool {
-        self.paths.pace == CheckPace::Idle
+        self.paths.pace != CheckPace::Active
     }
 
     /// Returns the pace that the link should have. One whose peer is silent stays active.
     fn due_pace(&self, now: Instant) -> CheckPace {
-        let may_idle = self.active_until.is_some_and(|until| until <= now);
-        match may_idle && self.path.is_some() && !self.liveness.is_counting() {
-            true => CheckPace::Idle,
-            false => CheckPace::Active,
+        if self.path.is_none() || self.liveness.is_counting() {
+            CheckPace::Active
+        } else if self.may_be_dormant(now) {
+            CheckPace::Dormant
+        } else if self.active_until.is_some_and(|until| until <= now) {
+            CheckPace::Idle
+        } else {
+            CheckPace::Active
         }
+    }
+
+    /// Heartbeats keep a path open through both NATs only if both ends send on that path.
+    fn may_be_dormant(&self, now: Instant) -> bool {
+        self.paths.allows_dormancy()
+            && self.dormancy.is_due(now)
+            && self.paths.selected == self.peer_path
+            && (self.is_dormant() || self.paths.is_working(now))
     }
 
     pub(super) fn update_pace(&mut self, now: Instant) {
         let pace = self.due_pace(now);
         if pace != self.paths.pace {
             self.paths.set_pace(pace, now);
-            self.liveness.set_pace(pace, now);
+            self.liveness.set_pace(pace, self.dormancy.heartbeat, now);
         }
     }
 
@@ -137,12 +176,13 @@ impl IceLink {
     pub(crate) fn is_resting(&self, now: Instant) -> bool {
         self.is_idle()
             && !self.has_input
-            && self.due_pace(now) == CheckPace::Idle
+            && self.due_pace(now) == self.paths.pace
             && self.poll_timeout(None).is_none_or(|at| now < at)
     }
 
-    pub(crate) fn heard_at(&self) -> Option<Instant> {
-        self.heard_at
+    /// Returns when the link was last seen in use. Heartbeats do not count.
+    pub(crate) fn used_at(&self) -> Option<Instant> {
+        if self.paths.allows_dormancy() { self.dormancy.data_at } else { self.heard_at }
     }
 
     /// Lets a member link ask for a relay. Does nothing before the peer's first description.
@@ -181,18 +221,20 @@ impl IceLink {
     }
 
     pub(crate) fn suspect(&mut self, now: Instant) {
+        self.rouse(now);
         self.liveness.suspect(now);
     }
 
     /// The instance answers, so its relay is not the reason for a silence.
-    pub(crate) fn blame_peer(&mut self, now: Instant) {
-        if self.path == Some(LinkPath::Relayed) && self.liveness.is_counting() {
-            self.suspect(now);
+    pub(crate) fn blame_peer(&mut self) {
+        if self.path == Some(LinkPath::Relayed) {
+            self.liveness.blame_peer();
         }
     }
 
     /// The neighbour may have missed the description, or have started over.
     pub(crate) fn reintroduce(&mut self, is_new: bool, now: Instant) {
+        self.rouse(now);
         self.paths.has_news = true;
         if is_new {
             self.reported = None;
@@ -205,6 +247,7 @@ impl IceLink {
         // The last report may have been lost with the previous session.
         self.reported = None;
         self.paths.relays.handle_new_session(now);
+        self.rouse(now);
     }
 
     /// A link that does not come up must time out even if the neighbour answers.
@@ -250,6 +293,7 @@ impl IceLink {
 
     /// A peer that sends on another path may have found that the selected one has failed.
     fn note_path_in_use(&mut self, path: SelectedPath, now: Instant) {
+        self.peer_path = Some(path);
         if self.paths.selected != Some(path) {
             self.wake(now);
         }
@@ -423,6 +467,7 @@ impl IceLink {
         if self.paths.has_news || (is_due && (is_incomplete || awaits_reply)) {
             self.resends = if self.paths.has_news { 0 } else { self.resends + 1 };
             self.resend_at = (self.resends < RESENDS_MAX).then_some(now + RESEND_INTERVAL);
+            self.rouse(now);
             return Some(LinkRequest::Signal(encode(self.paths.describe(identity))));
         }
         // One end's report is enough, and each costs the service a write.

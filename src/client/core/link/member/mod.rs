@@ -73,7 +73,7 @@ pub(super) struct MemberState {
 impl MemberState {
     /// Returns when either end last had a message for the other.
     fn used_at(&self, link: &IceLink) -> Instant {
-        self.wanted_at.max(link.heard_at()).unwrap_or(self.opened_at)
+        self.wanted_at.max(link.used_at()).unwrap_or(self.opened_at)
     }
 }
 

@@ -103,6 +103,7 @@ mod tests {
             rtt: 2000,
             round: u32::MAX,
             rtc: None,
+            grace: true,
         };
         let (attempt, shortcut) = (AttemptId::first(u64::MAX), Some(ShortcutWord::Ask));
         let description = MemberDescription { attempt, answers: Some(attempt), shortcut, link };

@@ -4,7 +4,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use tracing::{debug, warn};
 
@@ -39,6 +39,9 @@ pub(super) struct SessionIdentity {
     keys: Arc<NodeKeys>,
     has_direct_links: bool,
     pub(super) is_strict: bool,
+    /// The grace that the node asks for, and whether the last WELCOME has granted it.
+    grace_ms: u16,
+    has_grace: bool,
     /// The IDENTIFY and the ACCESS that wait for HELLO.
     unsent: Option<[String; 2]>,
     /// When each unanswered CONNECT of this connection was made, oldest first.
@@ -56,12 +59,15 @@ impl SessionIdentity {
         keys: Arc<NodeKeys>,
         has_direct_links: bool,
         is_strict: bool,
+        grace: Duration,
         now: Instant,
     ) -> Self {
         Self {
             keys,
             has_direct_links,
             is_strict,
+            grace_ms: u16::try_from(grace.as_millis()).unwrap_or(u16::MAX),
+            has_grace: false,
             unsent: None,
             requested_at: VecDeque::new(),
             is_certified: false,
@@ -86,8 +92,10 @@ impl ServiceClient {
         let SessionIdentity { keys, has_direct_links, .. } = &self.identity;
         let credentials = &self.session.credentials;
         let seq = self.session.seq;
-        let identify =
+        let mut identify =
             credentials.identify(seq, keys.public, *has_direct_links, |it| keys.sign(it));
+        identify.grace_ms = self.identity.grace_ms;
+        let identify = identify.encode();
         self.identity.requested_at.push_back(self.now);
         let is_v2 = self.session.is_v2 || self.url.scheme == Scheme::Secure;
         let access = credentials.access();
@@ -132,8 +140,12 @@ impl ServiceClient {
             }
             is_valid
         });
+        self.identity.has_grace = said.as_ref().is_some_and(|it| it.has_grace);
+        if self.identity.grace_ms > 0 && !self.identity.has_grace && !self.session.was_established {
+            warn!("the service ignores this node's grace, which needs server 0.5.0");
+        }
         let certified = said.zip(requested_at).map(|(said, requested_at)| {
-            let WelcomeIdentity { issuer, certificate, is_strict } = said;
+            let WelcomeIdentity { issuer, certificate, is_strict, .. } = said;
             Certified { issuer, chain: chain.to_owned(), certificate, requested_at, is_strict }
         });
         self.identity.is_certified = certified.is_some();
@@ -158,6 +170,11 @@ impl ServiceClient {
     /// other members.
     pub(crate) fn has_identity(&self) -> bool {
         self.is_established() && self.identity.is_certified
+    }
+
+    /// Returns whether the service has granted this node a grace.
+    pub(crate) fn has_grace(&self) -> bool {
+        self.identity.has_grace
     }
 
     /// Asks for the certificates of members. Each gets a [`ServiceEvent::Key`], or no answer.

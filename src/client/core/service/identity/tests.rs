@@ -24,6 +24,8 @@ const OLD_WELCOME: &str = r#"{"msg":"WELCOME","node":"n1","chain":"","resumed":f
 /// Returns a client that has made its first CONNECT.
 fn connected(url: &str, data_bytes: usize, is_strict: bool) -> ServiceClient {
     let settings = JoinSettings {
+        watches_away: false,
+        grace: Duration::ZERO,
         url: url.parse().unwrap(),
         credentials: Credentials { data: "x".repeat(data_bytes), ..Credentials::default() },
         keys: NodeKeys::of_number(1),
@@ -72,7 +74,8 @@ fn welcome(client: &mut ServiceClient, (id, keys, chain): (u64, u64, &str)) -> O
     let keys = NodeKeys::of_number(keys).public;
     let certificate = MemberCertificate::issue(&pair, chain, MemberId(id), keys, 9000);
     let welcome = ServerMessage::Welcome { node: "n1".into(), chain: "", resumed: false };
-    let line = WelcomeIdentity { issuer, certificate, is_strict: true }.encode_in(&welcome);
+    let line = WelcomeIdentity { issuer, certificate, is_strict: true, has_grace: false }
+        .encode_in(&welcome);
     hear(client, str::from_utf8(&line).unwrap());
     let certified = |event| {
         if let ServiceEvent::Welcomed { certified, .. } = event { Some(certified) } else { None }

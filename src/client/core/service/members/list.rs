@@ -30,6 +30,8 @@ pub(super) struct MemberList {
     arrivals: BTreeSet<u64>,
     /// The ranks of those that it was told of, and that have changed.
     updates: BTreeSet<u64>,
+    /// The ranks of the members that are away without the application knowing, or back.
+    away_changes: BTreeSet<u64>,
     /// Those that it was told of, and that have left.
     departures: VecDeque<Departure>,
     /// Those of the events that were returned since [`Self::take_reported`].
@@ -67,6 +69,11 @@ impl MemberList {
             // A member from before the cluster's upgrade gets its key without joining again.
             known.key = known.key.or(member.key);
             if (known.id, &known.name, known.key) == (member.id, &member.name, member.key) {
+                // Two changes that the application has not read cancel each other.
+                if known.is_away != member.is_away && !self.away_changes.remove(&rank) {
+                    self.away_changes.insert(rank);
+                }
+                known.is_away = member.is_away;
                 if *known != member && !self.arrivals.contains(&rank) {
                     self.updates.insert(rank);
                 }
@@ -81,6 +88,7 @@ impl MemberList {
         if let Some(earlier) = self.ranks.get(&member.id).copied() {
             self.remove(earlier, None);
         }
+        self.away_changes.extend(member.is_away.then_some(rank));
         self.ranks.insert(member.id, rank);
         self.by_rank.insert(rank, member);
         self.arrivals.insert(rank);
@@ -90,6 +98,7 @@ impl MemberList {
         let Some(Member { id, .. }) = self.by_rank.remove(&rank) else { return };
         self.ranks.remove(&id);
         self.updates.remove(&rank);
+        self.away_changes.remove(&rank);
         if !self.arrivals.remove(&rank) {
             self.departures.push_back(Departure { id, why });
         }
@@ -127,9 +136,13 @@ impl MemberList {
         std::mem::take(&mut self.reported)
     }
 
-    /// Returns departures, then arrivals in order, then updates if they are wanted, and then the
-    /// host, which is thus a known member.
-    pub(super) fn next_event(&mut self, reports_updates: bool) -> Option<NodeEvent> {
+    /// Returns departures, then arrivals in order, then updates and absences if they are wanted,
+    /// and then the host, which is thus a known member.
+    pub(super) fn next_event(
+        &mut self,
+        reports_updates: bool,
+        reports_away: bool,
+    ) -> Option<NodeEvent> {
         if let Some(departure) = self.departures.pop_front() {
             self.reported.push(departure);
             return Some(NodeEvent::Left(departure.id));
@@ -140,6 +153,11 @@ impl MemberList {
         while let Some(rank) = self.updates.pop_first() {
             if reports_updates {
                 return self.by_rank.get(&rank).cloned().map(NodeEvent::Updated);
+            }
+        }
+        while let Some(rank) = self.away_changes.pop_first() {
+            if reports_away && let Some(&Member { id, is_away, .. }) = self.by_rank.get(&rank) {
+                return Some(if is_away { NodeEvent::Away(id) } else { NodeEvent::Back(id) });
             }
         }
         let is_listed = |host: &Host| self.ranks.get(&host.id) == Some(&host.epoch);

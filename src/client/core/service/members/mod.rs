@@ -81,6 +81,8 @@ pub(super) struct MemberTracker {
     is_watching: bool,
     /// Whether the application has asked for the events about the state and about updates.
     reports_room: bool,
+    /// Whether it has asked for the events about members that are away and back.
+    reports_away: bool,
     /// Whether the instance has confirmed the capability.
     is_supported: bool,
     /// From when the service counts as a legacy server, unless it sends HELLO.
@@ -104,10 +106,11 @@ pub(super) struct MemberTracker {
 }
 
 impl MemberTracker {
-    pub(super) fn new(is_watching: bool, reports_room: bool) -> Self {
+    pub(super) fn new(is_watching: bool, reports_room: bool, reports_away: bool) -> Self {
         Self {
             is_watching,
             reports_room,
+            reports_away,
             is_supported: false,
             legacy_from: None,
             phase: ReadPhase::Idle(None),
@@ -169,12 +172,14 @@ impl MemberTracker {
             return;
         }
         match message {
-            ListMessage::Member { node, rank, name, data, key, user, grants } => {
+            ListMessage::Member { node, rank, name, data, key, user, grants, is_away } => {
                 let id = MemberId(node);
                 let name = plain(name);
                 let data = data.into();
-                self.list
-                    .insert(rank, Member { id, name, data, key, user: user.map(plain), grants });
+                self.list.insert(
+                    rank,
+                    Member { id, name, data, key, user: user.map(plain), grants, is_away },
+                );
             }
             ListMessage::Left { rank, why, .. } => self.list.remove(rank, why),
             ListMessage::End(end) => return self.handle_end(end, now),
@@ -332,7 +337,9 @@ impl MemberTracker {
             return (!was_reported).then_some(NodeEvent::WatchFailed(*error));
         }
         let state = self.state.take_unreported().filter(|_| self.reports_room);
-        state.map(NodeEvent::State).or_else(|| self.list.next_event(self.reports_room))
+        state
+            .map(NodeEvent::State)
+            .or_else(|| self.list.next_event(self.reports_room, self.reports_away))
     }
 
     /// Returns the reasons for the [`NodeEvent::Left`] events since the last call.

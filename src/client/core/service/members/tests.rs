@@ -13,6 +13,7 @@ struct Reader {
 
 fn member(node: u64) -> Member {
     Member {
+        is_away: false,
         id: MemberId(node),
         name: String::new(),
         data: String::new(),
@@ -36,7 +37,7 @@ fn host(node: u64, epoch: u64) -> Host {
 
 impl Reader {
     fn new(is_watching: bool) -> Self {
-        Self { tracker: MemberTracker::new(is_watching, false), now: clock::now() }
+        Self { tracker: MemberTracker::new(is_watching, false, false), now: clock::now() }
     }
 
     /// A subscriber that has been told of the members 1, 2 and 3.
@@ -67,6 +68,7 @@ impl Reader {
     fn page(&mut self, members: &[(u64, u64)], has_more: bool, host: (u64, u64)) {
         for &(node, rank) in members {
             self.receive(ListMessage::Member {
+                is_away: false,
                 node,
                 rank,
                 name: "",
@@ -200,11 +202,11 @@ fn a_query_waits_for_the_service_until_its_timeout() {
 fn a_member_that_gets_its_key_after_an_upgrade_does_not_join_again() {
     let mut list = MemberList::default();
     list.insert(1, member(1));
-    assert!(matches!(list.next_event(true), Some(NodeEvent::Joined(_))));
+    assert!(matches!(list.next_event(true, false), Some(NodeEvent::Joined(_))));
     let keyed = Member { key: Some(crate::base::keys::MemberKey([7; 32])), ..member(1) };
     list.rewind();
     list.insert(1, keyed.clone());
-    assert!(list.next_event(true).is_none() && list.members().eq([&keyed]));
+    assert!(list.next_event(true, false).is_none() && list.members().eq([&keyed]));
 }
 
 #[test]

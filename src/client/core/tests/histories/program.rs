@@ -53,7 +53,13 @@ pub(super) struct Program {
 }
 
 impl Program {
-    pub(super) fn start(life: usize, record: &Record, origin: Instant, mut chance: Chance) -> Self {
+    pub(super) fn start(
+        life: usize,
+        record: &Record,
+        origin: Instant,
+        grace: Duration,
+        mut chance: Chance,
+    ) -> Self {
         let member = record.lives[life].member as u8;
         let ports = Part::BOTH.map(|part| socket(life, part).port());
         let mut settings = settings("emnet://a.test", ports, &format!("{member:022}"));
@@ -63,6 +69,7 @@ impl Program {
         // BBR draws random numbers of its own.
         settings.transport.congestion = Congestion::Cubic;
         let join = &mut settings.join;
+        join.grace = grace;
         join.credentials.key = settings.key.public.clone();
         (join.keys, join.seq) = (NodeKeys::new([member; 32], chance.next()), record.now);
         (join.is_strict, join.requires_encryption) = (is_strict, is_strict);

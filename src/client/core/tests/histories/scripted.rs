@@ -5,7 +5,7 @@ use super::{
     guarantees::{
         Millis,
         record::{MessageId, Outcome},
-        script::{Mode, Script},
+        script::{Act, Mode, Script},
     },
 };
 
@@ -25,6 +25,26 @@ fn check(members: &str, steps: &str) {
 #[track_caller]
 fn arrival(steps: &str, reader: usize, message: MessageId) -> Option<Millis> {
     expect_kept(&Script::parse(steps)).record.lives[reader].arrivals().remove(&message)
+}
+
+#[test]
+#[ignore = "slow"]
+fn failures_beside_dormant_links_keep_the_guarantees() {
+    let room = "0 a grace 30; 0 b grace 30; 0 c grace 30; 0 d grace 30; 0 e grace 30;
+        0 a start; 0.1 b start; 0.2 c start; 0.3 d start;";
+    for steps in [
+        "12 b cut 20; 12 a send all 20; 12 a send b 20; 12 a flush",
+        "12 b pause 20; 12 c cut 25; 12 a send d 20; 12 a flush",
+        "12 d cut 20; 12 e start; 12.1 e send all 20; 12.1 e flush",
+        "12 c suspend 20; 12 b send all 20; 12 b leave; 13 a send all 20",
+        "12 b cut 2.8; 12 a send all 20; 25 c cut 4; 25 a send c 20",
+        "12 b cut 20; 18 * outage 3; 19 a send all 20",
+        "12 b kill; 18 b start; 18.1 a send b 20; 18.1 a flush",
+    ] {
+        for mode in Mode::ALL {
+            expect_kept(&Script { mode, ..Script::parse(&format!("{room}{steps}")) });
+        }
+    }
 }
 
 #[test]
@@ -315,7 +335,9 @@ fn a_crash_leaves_no_hold_down_for_the_next_process() {
 #[test]
 #[ignore = "slow"]
 fn a_flush_may_wait_for_a_member_that_went_offline_without_a_neighbour() {
-    expect_kept(&Script::random(12779));
+    let mut script = Script::random(12779);
+    script.steps.retain(|step| !matches!(step.act, Act::Grace(_)));
+    expect_kept(&script);
 }
 
 #[test]

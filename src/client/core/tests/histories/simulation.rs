@@ -41,6 +41,7 @@ struct Simulation {
     internet: Internet,
     /// Those that run, by their indices in the record.
     processes: BTreeMap<usize, Process>,
+    graces: BTreeMap<char, Duration>,
     hold_downs: Vec<Range<Millis>>,
 }
 
@@ -62,6 +63,7 @@ pub(super) fn play(script: &Script, service: Instance) -> History {
         record: Record { mode: script.mode, ..Record::default() },
         internet: Internet::new(origin, script.seed, service),
         processes: BTreeMap::new(),
+        graces: BTreeMap::new(),
         hold_downs: Vec::new(),
     };
     for &Step { at, member, act } in &script.steps {
@@ -102,6 +104,7 @@ impl Simulation {
                 self.internet.line(member).loss = percent;
                 self.record.loss = self.record.loss.max(percent);
             }
+            (Act::Grace(time), _) => _ = self.graces.insert(member, Duration::from_millis(time)),
             (Act::NoUdp, _) => self.internet.line(member).has_udp = false,
             (Act::Kill, _) if let Some(life) = life => {
                 self.record.lives[life].kill(now);
@@ -139,7 +142,9 @@ impl Simulation {
         // It does not depend on the other members, so that a shorter script fails alike.
         let name = self.record.lives[life].name.bytes();
         let seed = name.fold(self.seed, |seed, byte| seed.rotate_left(8) ^ u64::from(byte));
-        let program = Program::start(life, &self.record, self.origin, Chance::from_seed(seed));
+        let grace = self.graces.get(&member).copied().unwrap_or_default();
+        let program =
+            Program::start(life, &self.record, self.origin, grace, Chance::from_seed(seed));
         let process = Process { program, inbox: Vec::new(), due_at: 0, stopped_until: 0 };
         self.processes.insert(life, process);
     }
