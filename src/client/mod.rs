@@ -121,6 +121,7 @@ pub use crate::base::{
     departure::DepartureReason,
     ids::{InvalidMemberId, MemberId, Part},
     keys::{InvalidMemberKey, MemberKey},
+    limits::GRACE_MAX,
     network::{IpNetwork, IpNetworkError},
     room::{Grants, RoomError},
 };
@@ -136,7 +137,7 @@ use crate::base::limits::LINK_MESSAGE_BYTES_MAX;
 /// and reports the cause in [`Status::trouble`].
 #[derive(Debug, thiserror::Error)]
 pub enum JoinFailed {
-    /// The URL or the [room](ChainBuilder::room) is invalid.
+    /// The URL, the [room](ChainBuilder::room) or the [grace](ChainBuilder::grace) is invalid.
     #[error(transparent)]
     Url(#[from] UrlError),
     /// The host does not exist. A temporary DNS failure is retried instead, and so is any if

@@ -88,6 +88,8 @@ impl NodeEvent {
             Self::Link { .. }
             | Self::Joined(_)
             | Self::Left(_)
+            | Self::Away(_)
+            | Self::Back(_)
             | Self::Host(_)
             | Self::Updated(_)
             | Self::State(_)

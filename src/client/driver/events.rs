@@ -209,10 +209,12 @@ impl NodeEventReceiver {
     }
 
     fn mark_read(&self, event: &NodeEvent) {
-        if let NodeEvent::Left(id) = event {
+        if let NodeEvent::Left(id) | NodeEvent::Away(id) = event {
             self.signals.set_departed(*id, true);
         } else if let NodeEvent::Joined(member) = event {
             self.signals.set_departed(member.id, false);
+        } else if let NodeEvent::Back(id) = event {
+            self.signals.set_departed(*id, false);
         }
         self.signals.unread_bytes.fetch_sub(cost(event), Ordering::Relaxed);
         self.signals.has_read.notify_one();
