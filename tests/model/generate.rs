@@ -226,6 +226,7 @@ pub(crate) struct Generator {
     /// The rules are raised when this many steps are left; `None` if they stay at version 2.
     raise_at: Option<u64>,
     is_raised: bool,
+    has_graces: bool,
     /// Whether a sequence with `ice` stays at the frozen version 4.
     is_frozen: bool,
     /// Commands that come next, beside the counted steps.
@@ -254,6 +255,7 @@ impl Generator {
             extra,
             raise_at,
             is_raised: false,
+            has_graces: false,
             is_frozen: seed % 3 == 2,
             pending: Vec::new(),
             random,
@@ -311,14 +313,16 @@ impl Generator {
             self.is_raised = true;
             let released = if self.is_frozen { Rules::V4 } else { Rules::V5 };
             let newest = if self.weights.outages { Rules::V6 } else { released };
-            let latest = match self.left % 4 {
+            let latest = match self.left % 5 {
                 0 => Rules::V8,
                 1 => Rules::V9,
-                _ => Rules::V10,
+                2 => Rules::V10,
+                _ => Rules::V11,
             };
             let keyed = if self.is_frozen { Rules::V7 } else { latest };
             let newest = if self.weights.keys { keyed } else { newest };
             let rules = if self.weights.ice { newest } else { Rules::V3 };
+            self.has_graces = rules >= Rules::V11;
             self.pending.push(Command::Raise { rules });
         }
         if let Some(command) = self.pending.pop() {
@@ -415,7 +419,8 @@ impl Generator {
             && extra.percent(85)
         {
             let (nonce, is_direct) = (extra.percent(10).into(), extra.percent(95));
-            let keys = BoundKeys::new(request.secret.0, nonce, is_direct);
+            let grace_ms = if self.has_graces { extra.pick(&[0, 1, 5_000, 30_000]) } else { 0 };
+            let keys = BoundKeys::new(request.secret.0, nonce, is_direct).with_grace_ms(grace_ms);
             let request = IdentifiedSignIn::new((**request).clone(), keys);
             return Command::SignInWithKeys(Box::new(request));
         }

@@ -45,7 +45,8 @@ impl Model {
         let mut all = self.clients.iter();
         let known = all.find(|client| client.keyed.as_ref().is_some_and(|it| is_its(&it.secret)));
         let known = known.cloned();
-        if let Some(why) = self.bars(request, known.as_ref().is_some_and(is_connected)) {
+        if let Some(why) = self.bars(request, known.as_ref().is_some_and(|it| self.takes_seat(it)))
+        {
             return self.refuse(*session, why); // 22
         }
         let is_strict = self.terms.get(chain).is_some_and(|it| it.is_strict);
@@ -105,6 +106,7 @@ impl Model {
         }
         let keyed = self.client_mut(name).keyed.as_mut().expect("it was found by its secret");
         let before = std::mem::replace(&mut keyed.keys, keys);
+        let [before, keys] = [before, keys].map(|it| it.map(|it| it.with_grace_ms(0))); // 41
         if before.is_some() && before != keys {
             self.end_member(name, DepartureReason::Restarted); // 28
         }
@@ -193,7 +195,7 @@ impl Model {
         if terms.token.is_some() && terms.token != request.token {
             return Some(Refusal::BadToken);
         }
-        let is_there = |client: &&Client| client.chain == request.chain && is_connected(client);
+        let is_there = |client: &&Client| client.chain == request.chain && self.takes_seat(client);
         let connected = self.clients.iter().filter(is_there).count() as u64;
         let is_full = terms.connected_max.is_some_and(|most| connected >= most);
         (is_full && !comes_again).then_some(Refusal::ChainFull)
@@ -376,7 +378,7 @@ impl Model {
         self.tell(session, Message::News(news), then);
     }
 
-    fn tell_news(&mut self, session: SessionId, news: News) {
+    pub(super) fn tell_news(&mut self, session: SessionId, news: News) {
         self.tell(session, Message::News(news), Then::Stay);
     }
 
@@ -405,9 +407,4 @@ impl Model {
             Lack::Lost
         }
     }
-}
-
-/// Whether a client of protocol 2 has a session.
-fn is_connected(client: &Client) -> bool {
-    client.keyed.as_ref().is_some_and(|it| it.session.is_some())
 }

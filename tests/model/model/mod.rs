@@ -6,6 +6,7 @@ mod keyed;
 mod planted;
 mod room;
 mod rules;
+mod version11;
 mod version3;
 mod version4;
 mod version5;
@@ -153,6 +154,8 @@ pub(crate) struct Model {
     paths: BTreeMap<u64, bool>,
     /// The members of all chains in order, each with its deadline.
     members: Vec<(Name, Option<Timestamp>)>,
+    /// The members that are away (41).
+    away: Vec<Name>,
     /// The memberships that the current command has ended.
     departures: Vec<(Name, DepartureReason)>,
     /// The end of the latest recovery (29).
@@ -625,6 +628,7 @@ impl Model {
                 client.pasts[at(part)] = parted(client, from, owner == gone); // 7
             }
             self.begin_probe(gone); // 23
+            self.alert_beyond(gone, side); // 41
             if !self.is_member(gone) {
                 self.end_doubts(gone); // 7
                 self.spread_probes(gone); // 30

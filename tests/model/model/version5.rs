@@ -29,6 +29,7 @@ impl Model {
                 continue;
             }
             self.client_mut(name).keyed.as_mut().expect("it listens").excused = None; // 29
+            self.away.retain(|it| *it != name); // 41
             match self.members.iter_mut().find(|(member, _)| *member == name) {
                 Some((_, until)) => *until = None,
                 None => self.members.push((name, None)),
@@ -41,6 +42,9 @@ impl Model {
 
     /// A member that is not running has so much time left, at most.
     pub(super) fn limit_member(&mut self, name: Name, ms: u64) {
+        if self.away.contains(&name) {
+            return; // 41
+        }
         let (end, is_running) = (self.now.plus_ms(ms), self.is_running(name));
         let end = end.max(self.excused_until(name).unwrap_or_default()); // 29
         for (_, until) in self.members.iter_mut().filter(|it| it.0 == name && !is_running) {
@@ -49,7 +53,8 @@ impl Model {
     }
 
     pub(super) fn end_member(&mut self, name: Name, why: DepartureReason) {
-        if self.is_member(name) {
+        self.away.retain(|it| *it != name);
+        if self.is_listed(name) {
             self.departures.push((name, why));
         }
         self.members.retain(|(member, _)| *member != name);

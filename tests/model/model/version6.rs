@@ -2,7 +2,7 @@
 
 use emnetchain::{
     ids::{InstanceId, Part, Timestamp},
-    registry::{DepartureReason, ProbeState, Rules},
+    registry::{ProbeState, Rules},
 };
 
 use super::{Ask, Due, Model, Name, PARTS, Partner, Past, Planted, at};
@@ -21,8 +21,9 @@ impl Model {
         self.rules >= Rules::V6
     }
 
+    /// For the rules about links, a member that is away is none (41).
     pub(super) fn is_member(&self, name: Name) -> bool {
-        self.members.iter().any(|(member, _)| *member == name)
+        self.is_listed(name) && !self.away.contains(&name)
     }
 
     pub(super) fn grace_end(&self) -> Timestamp {
@@ -96,11 +97,14 @@ impl Model {
     }
 
     pub(super) fn member_is_due(&mut self, name: Name) {
+        if self.away.contains(&name) {
+            return self.go_away_or_leave(name); // 41
+        }
         if self.rules >= Rules::V8 && self.is_excused(name) && self.is_disrupted(self.now) {
             return self.excuse(name, self.recovery.unwrap_or_default());
         }
         if self.client_mut(name).keyed.as_mut().and_then(|it| it.excused.take()).is_none() {
-            self.end_member(name, DepartureReason::Silent);
+            self.go_away_or_leave(name);
             self.end_doubts(name);
             let pasts = self.client(name).pasts;
             let is_unused =
@@ -135,7 +139,7 @@ impl Model {
     }
 
     /// The clients that links lead to from one side of a client, the nearest first.
-    fn linked_from(&self, mut name: Name, part: Part) -> Vec<Name> {
+    pub(super) fn linked_from(&self, mut name: Name, part: Part) -> Vec<Name> {
         let mut all = Vec::new();
         while let Partner::Linked(next, _) = self.client(name).partners[at(part)] {
             all.push(next);
