@@ -74,6 +74,38 @@ fn process(url: &str, name: &str) -> Node {
 }
 
 #[test]
+#[cfg(unix)]
+fn a_frozen_host_with_a_grace_is_away_and_stays_the_host() {
+    let cluster = Cluster::start(&[]);
+    let url = |id| format!("emnet://{}/game", cluster.at(id).chain());
+    let mut a = Node::command(&url(1), &["--name", "a", "--grace", "30s"]);
+    a.hears("knows this node");
+    let b = Node::command(&url(2), &["--name", "b", "--grace", "30s", "--members"]);
+    b.hears("tail linked");
+    let mut c = Watcher::member(&url(3), "c");
+    let host = c.sees(&["a", "b", "c"]);
+
+    a.signal("STOP");
+    b.hears(&format!("{} is away", host.id));
+    cluster.at(3).expect_metric("emnetchain_members_away", 1.0);
+    eventually("it is listed as away", || c.node.members().unwrap()[0].is_away.then_some(()));
+    a.signal("CONT");
+    b.hears(&format!("{} is back", host.id));
+    assert_eq!(c.sees(&["a", "b", "c"]), host);
+
+    a.leave();
+    c.sees(&["b", "c"]);
+    assert_eq!((c.departures, c.hosts.len()), (1, 2));
+}
+
+#[test]
+fn a_grace_of_over_30_seconds_is_refused() {
+    let builder = Chain::builder("emnet://127.0.0.1:1").grace(std::time::Duration::from_secs(31));
+    let error = builder.join_blocking().unwrap_err().to_string();
+    assert!(error.contains("too long for a grace, which is at most 30 s"), "{error}");
+}
+
+#[test]
 fn all_nodes_agree_on_the_host_after_a_kill_and_a_leave() {
     let cluster = Cluster::start(&[]);
     let url = |id| format!("emnet://{}/game", cluster.at(id).chain());

@@ -146,6 +146,8 @@ fn a_client_joins_only_with_the_proof_for_its_own_connect() {
         (changed("nonce", "AAAAAAAAAAA".into()), "proof"),
         (changed("direct", false.into()), "proof"),
         (changed("nonce", "AA".into()), "nonce"),
+        (changed("grace", 30_001.into()), "grace"),
+        (changed("grace", "30s".into()), "grace"),
         (json!({"msg": "PEERS"}), "msg"),
     ] {
         let error = Visitor::saying(&service, &[first.clone(), second]).reply;
