@@ -109,7 +109,7 @@ fn talk(world: &mut World, ticks: u64) {
 #[test]
 #[ignore = "slow"]
 fn no_forgery_is_verified_and_strict_mode_delivers_none() {
-    let seeds = super::seeds() / 6;
+    let seeds = super::seeds().count() as u64 / 6;
     let (mut forgeries, mut rejected) = (0, 0);
     for seed in 0..seeds {
         let is_strict = seed % 2 == 1;

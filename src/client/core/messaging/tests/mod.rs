@@ -130,18 +130,20 @@ fn quit_together(world: &mut World) -> u64 {
     world.tick - start
 }
 
-fn seeds() -> u64 {
-    std::env::var("EMNETCHAIN_DELIVERY_SEEDS").map_or(150, |it| it.parse().unwrap())
+/// Returns the seeds to run, which the variable gives as a count or as `FIRST..END`.
+fn seeds() -> std::ops::Range<u64> {
+    let Ok(seeds) = std::env::var("EMNETCHAIN_DELIVERY_SEEDS") else { return 0..150 };
+    let (first, end) = seeds.split_once("..").unwrap_or(("0", &seeds));
+    first.parse().unwrap()..end.parse().unwrap()
 }
 
 #[test]
 #[expect(clippy::print_stderr, reason = "a run reports the excuses that it has used")]
 #[ignore = "slow"]
 fn the_promise_holds_under_crashes_leaves_pauses_and_loss() {
-    let seeds = seeds();
     let (mut deliveries, mut gaps, mut violations) = (0, 0, Vec::new());
     let mut counts = ExcuseCounts::default();
-    for seed in 0..seeds {
+    for seed in seeds() {
         let ledger = simulate(seed, None).ledger;
         (deliveries, gaps) = (deliveries + ledger.deliveries, gaps + ledger.gaps);
         counts.add_history(ledger.excuses);
@@ -149,6 +151,7 @@ fn the_promise_holds_under_crashes_leaves_pauses_and_loss() {
     }
     eprint!("{counts}");
     assert_eq!(violations, [""; 0]);
+    let seeds = seeds().count() as u64;
     assert!(deliveries > 100 * seeds && gaps > seeds / 10, "{deliveries} messages, {gaps} gaps");
 }
 
