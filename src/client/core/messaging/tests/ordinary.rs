@@ -69,6 +69,21 @@ fn a_node_is_alone_once_the_other_has_left_or_stayed_away() {
 }
 
 #[test]
+fn a_neighbour_that_leaves_as_it_links_counts_as_company() {
+    for seed in 0..20 {
+        let mut world = World::new(seed, LogLimits::default());
+        (0..2).for_each(|_| world.join());
+        world.pass(1);
+        world.nodes[0].life = Life::Leaving;
+        world.pass(1);
+        world.send(1, None, 8);
+        world.settle();
+        world.ledger.check_losses(true);
+        assert_eq!(world.ledger.violation, None, "seed {seed}");
+    }
+}
+
+#[test]
 fn players_that_quit_together_get_no_error() {
     for (players, seed) in [2, 4].into_iter().flat_map(|it| (0..20).map(move |seed| (it, seed))) {
         let mut world = World::new(seed, LogLimits::default());

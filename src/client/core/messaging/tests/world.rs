@@ -381,6 +381,10 @@ impl World {
         self.open([(node, part.into()), (peer, part.opposite().into())], false);
         self.set_mode(node, part, SideMode::Linked(Some(MemberId(peer as u64))));
         self.set_mode(peer, part.opposite(), SideMode::Linked(Some(MemberId(node as u64))));
+        // A real node tells delivery of a link in the turn in which the link comes up. The peer
+        // must therefore see it now, because `node` may leave before the peer's next turn.
+        let (now, far) = (self.now(peer), &mut self.nodes[peer]);
+        far.engine.drive(far.modes(), now);
         // A newcomer holds up acknowledgements from when it is linked with the rest.
         let ledger = &mut self.ledger.nodes;
         let first = self.service.order[0];
