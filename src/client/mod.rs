@@ -98,6 +98,7 @@ mod event;
 // A browser has no sockets, files or threads.
 #[cfg(not(target_arch = "wasm32"))]
 mod io;
+mod link_stats;
 mod members;
 mod node;
 mod node_event;
@@ -111,6 +112,7 @@ pub use self::{
     chain::{Chain, ChainSender, FlushError},
     core::{CloseMode, link::quic::Congestion},
     event::{Event, LinkInfo, LinkPath, Loss, MemberPath, Neighbour, PeerInfo, Status, Trouble},
+    link_stats::LinkStats,
     members::{Host, Member, MembersError, RoomState},
     node::{BlockingNode, DeliveryError, Node, NodeSender, SendError},
     node_event::NodeEvent,

@@ -221,6 +221,14 @@ impl EnvelopeHead {
     }
 }
 
+/// Returns a probe: the start of an envelope that has no rest. Its recipient sends a receipt, and
+/// delivers nothing. The log's next message must not be an envelope.
+pub(crate) fn encode_probe() -> Vec<u8> {
+    let mut probe = vec![0; ENVELOPE_BYTES];
+    probe[0] = SPLIT;
+    probe
+}
+
 /// Takes the start off an envelope that is too long for one message of a log.
 pub(crate) fn split_envelope(envelope: &mut Vec<u8>) -> Option<Vec<u8>> {
     (envelope.len() > RELIABLE_BYTES_MAX).then(|| {

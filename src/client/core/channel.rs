@@ -1,6 +1,6 @@
 //! What a link offers to the other parts of the core, whatever protocol and path it runs on.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use bytes::Bytes;
 
@@ -127,6 +127,9 @@ pub(super) trait LinkChannels: FrameLinks {
         id: LinkId,
         may_pass: impl FnOnce(&ReliableMessage) -> bool,
     ) -> Option<ReliableMessage>;
+
+    /// Returns an encrypted link's round-trip time, and its recent share of lost packets.
+    fn measure(&mut self, id: LinkId) -> Option<(Duration, f64)>;
 
     /// Ends a round of [`Self::take_message`], and acknowledges what it has taken.
     fn acknowledge(&mut self, id: LinkId, has_accepted: bool);

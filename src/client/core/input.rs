@@ -8,6 +8,7 @@ use std::{
 
 use super::{
     action::{ConnectionId, PipeEvent, PipeId, SocketId},
+    messaging::SubmittedMessage,
     network::PageNetwork,
     service::{Alternatives, ServiceRoute},
     shutdown::CloseMode,
@@ -24,6 +25,9 @@ pub(crate) enum Input<'a> {
     /// The application sends a broadcast hop by hop.
     HopByHop(&'a [u8]),
     /// The application sends a message end to end, to one member or to all.
+    Reliable(SubmittedMessage),
+    /// The same, from a test that has no handle and so no budget.
+    #[cfg(test)]
     Multicast { to: Option<MemberId>, bytes: Vec<u8> },
     /// The application sends an unreliable message to one member or to all.
     Unreliable { to: Option<MemberId>, bytes: &'a [u8] },

@@ -8,9 +8,9 @@ use std::{
     },
 };
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
-use super::{events::ReaderSignals, members::DepartureLog};
+use super::{budget::SendBudget, events::ReaderSignals, members::DepartureLog};
 use crate::{
     base::{
         ids::{MemberId, Part, Sides},
@@ -18,8 +18,9 @@ use crate::{
         mutex,
     },
     client::{
-        core::messaging::LossTally,
-        event::{LinkInfo, MemberPath},
+        core::messaging::{LossTally, RecipientLosses, SubmittedMessage},
+        event::LinkInfo,
+        link_stats::LinkStats,
     },
 };
 
@@ -31,15 +32,13 @@ pub(crate) enum NodeCommand {
     Send { part: Part, bytes: Vec<u8>, reliable: bool },
 }
 
-/// A command of end-to-end delivery. These wait while the window is full.
+/// A command of end-to-end delivery. The task takes these at once, because the calls have
+/// already waited for [`NodeShared::send_budget`].
 #[derive(Debug)]
 pub(crate) enum ReliableCommand {
-    Send { to: Option<MemberId>, bytes: Vec<u8> },
-    Flush(oneshot::Sender<()>),
+    Send(SubmittedMessage),
+    Flush { to: Option<MemberId>, done: oneshot::Sender<()> },
 }
-
-/// Holds a command's share of [`NodeShared::send_budget`] until the task takes it.
-pub(crate) type BudgetedCommand = (ReliableCommand, OwnedSemaphorePermit);
 
 /// An unreliable message. These never wait behind reliable ones.
 #[derive(Debug)]
@@ -55,18 +54,19 @@ pub(crate) struct NodeShared {
     pub(crate) undelivered: [AtomicU64; 2],
     /// The same for end-to-end messages.
     pub(crate) losses: Mutex<LossTally>,
-    /// Set when both are final.
+    /// The failures of addressed messages that no flush for their recipient has reported yet.
+    pub(crate) recipient_losses: Mutex<RecipientLosses>,
+    /// Set when all three are final.
     pub(crate) finished: watch::Receiver<bool>,
     pub(crate) links: watch::Receiver<Sides<Option<LinkInfo>>>,
     pub(crate) departures: DepartureLog,
     pub(crate) key: MemberKey,
-    /// The members that have a link of their own.
-    pub(crate) paths: Mutex<BTreeMap<MemberId, MemberPath>>,
+    /// The members that have a link of their own. Their queued bytes are in `send_budget`.
+    pub(crate) link_stats: Mutex<BTreeMap<MemberId, LinkStats>>,
     /// Frames that were dropped for a wrong signature or seal.
     pub(crate) rejected: AtomicU64,
     pub(crate) reader: Arc<ReaderSignals>,
-    /// A permit for each byte that may wait as a [`ReliableCommand`].
-    pub(crate) send_budget: Arc<Semaphore>,
+    pub(crate) send_budget: SendBudget,
 }
 
 impl NodeShared {

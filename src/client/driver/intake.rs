@@ -4,12 +4,10 @@ use std::sync::atomic::Ordering;
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::commands::{
-    BudgetedCommand, NodeCommand, NodeShared, ReliableCommand, UnreliableCommand,
-};
+use super::commands::{NodeCommand, NodeShared, ReliableCommand, UnreliableCommand};
 use crate::{
-    base::clock,
-    client::core::{Core, FlushMark, Input},
+    base::{clock, mutex},
+    client::core::{Core, FlushMark, Input, messaging::RecipientFlush},
 };
 
 /// Commands after which the core is driven, even if more are waiting.
@@ -19,12 +17,13 @@ const COMMANDS_PER_TURN: usize = 128;
 #[derive(Debug)]
 pub(crate) struct CommandIntake {
     hop_by_hop: mpsc::Receiver<NodeCommand>,
-    reliable: mpsc::UnboundedReceiver<BudgetedCommand>,
+    reliable: mpsc::UnboundedReceiver<ReliableCommand>,
     unreliable: mpsc::Receiver<UnreliableCommand>,
     /// Flushes that wait for this many end-to-end messages. They then become `link_flushes`,
     /// because some may be queued for an older neighbour.
     chain_flushes: Vec<(u64, oneshot::Sender<()>)>,
     link_flushes: Vec<(FlushMark, oneshot::Sender<()>)>,
+    recipient_flushes: Vec<(RecipientFlush, oneshot::Sender<()>)>,
 }
 
 /// A command of any kind.
@@ -38,11 +37,18 @@ pub(super) enum AnyCommand {
 impl CommandIntake {
     pub(crate) fn new(
         hop_by_hop: mpsc::Receiver<NodeCommand>,
-        reliable: mpsc::UnboundedReceiver<BudgetedCommand>,
+        reliable: mpsc::UnboundedReceiver<ReliableCommand>,
         unreliable: mpsc::Receiver<UnreliableCommand>,
     ) -> Self {
         let (chain_flushes, link_flushes) = (Vec::new(), Vec::new());
-        Self { hop_by_hop, reliable, unreliable, chain_flushes, link_flushes }
+        Self {
+            hop_by_hop,
+            reliable,
+            unreliable,
+            chain_flushes,
+            link_flushes,
+            recipient_flushes: Vec::new(),
+        }
     }
 
     /// Waits for a command that the core has room for. This method is cancel safe.
@@ -51,9 +57,7 @@ impl CommandIntake {
             Some(it) = self.hop_by_hop.recv(), if core.has_capacity() => {
                 Some(AnyCommand::HopByHop(it))
             }
-            Some((it, _)) = self.reliable.recv(), if core.has_multicast_capacity() => {
-                Some(AnyCommand::Reliable(it))
-            }
+            Some(it) = self.reliable.recv() => Some(AnyCommand::Reliable(it)),
             Some(it) = self.unreliable.recv() => Some(AnyCommand::Unreliable(it)),
             else => None,
         }
@@ -63,9 +67,7 @@ impl CommandIntake {
         if let Ok(command) = self.unreliable.try_recv() {
             return Some(AnyCommand::Unreliable(command));
         }
-        if (is_forced || core.has_multicast_capacity())
-            && let Ok((command, _)) = self.reliable.try_recv()
-        {
+        if let Ok(command) = self.reliable.try_recv() {
             return Some(AnyCommand::Reliable(command));
         }
         let command = (is_forced || core.has_capacity()).then(|| self.hop_by_hop.try_recv().ok());
@@ -104,10 +106,13 @@ impl CommandIntake {
             AnyCommand::HopByHop(NodeCommand::Send { part, bytes, reliable }) => {
                 core.handle(Input::Send { part, bytes: &bytes, reliable }, now);
             }
-            AnyCommand::Reliable(ReliableCommand::Send { to, bytes }) => {
-                core.handle(Input::Multicast { to, bytes }, now);
+            AnyCommand::Reliable(ReliableCommand::Send(message)) => {
+                core.handle(Input::Reliable(message), now);
             }
-            AnyCommand::Reliable(ReliableCommand::Flush(done)) => {
+            AnyCommand::Reliable(ReliableCommand::Flush { to: Some(to), done }) => {
+                self.recipient_flushes.push((RecipientFlush::new(to, core.multicast_mark()), done));
+            }
+            AnyCommand::Reliable(ReliableCommand::Flush { to: None, done }) => {
                 self.chain_flushes.push((core.multicast_mark(), done));
             }
             AnyCommand::Unreliable(UnreliableCommand { to, bytes }) => {
@@ -124,12 +129,16 @@ impl CommandIntake {
         self.link_flushes.extend(settled.map(|(_, done)| (mark, done)));
         let complete = (self.link_flushes)
             .extract_if(.., |(mark, done)| done.is_closed() || core.try_flush(*mark));
-        let complete: Vec<_> = complete.collect();
+        let mut complete = Vec::from_iter(complete.map(|(_, done)| done));
+        let confirmed = (self.recipient_flushes)
+            .extract_if(.., |(flush, done)| done.is_closed() || core.try_flush_to(flush));
+        complete.extend(confirmed.map(|(_, done)| done));
         for (total, count) in shared.undelivered.iter().zip(core.take_undelivered()) {
             total.fetch_add(count, Ordering::Relaxed);
         }
         shared.with_losses(|losses| losses.add(core.take_losses()));
-        for (_, done) in complete {
+        mutex::lock(&shared.recipient_losses).add(core.take_recipient_losses());
+        for done in complete {
             let _ = done.send(());
         }
     }

@@ -1,6 +1,7 @@
 //! The half of a node's task that faces the application: its commands, queries, events and flushes.
 //! The other half does the IO: `io` with sockets, and `browser` in a web page.
 
+pub(super) mod budget;
 pub(super) mod commands;
 pub(super) mod events;
 pub(super) mod intake;
@@ -101,8 +102,8 @@ impl NodeDriver {
         self.status.send_if_modified(|old| std::mem::replace(old, status.clone()) != status);
         self.links.send_if_modified(|old| std::mem::replace(old, links) != links);
         self.shared.departures.record(self.core.take_departures());
-        if let Some(paths) = self.core.take_member_paths() {
-            *mutex::lock(&self.shared.paths) = paths;
+        if let Some(stats) = self.core.poll_link_stats() {
+            *mutex::lock(&self.shared.link_stats) = stats;
         }
         self.shared.rejected.store(self.core.rejected(), Ordering::Relaxed);
         actions

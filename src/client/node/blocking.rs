@@ -1,6 +1,6 @@
 //! [`BlockingNode`], for programs without an async runtime.
 
-use std::{io, time::Duration};
+use std::{collections::BTreeMap, io, time::Duration};
 
 use tokio::{
     runtime::{Handle, Runtime},
@@ -13,6 +13,7 @@ use crate::{
     base::ids::MemberId,
     client::{
         event::Status,
+        link_stats::LinkStats,
         members::{Host, Member, MembersError},
         node_event::NodeEvent,
     },
@@ -75,6 +76,11 @@ impl BlockingNode {
         self.node.status()
     }
 
+    /// See [`NodeSender::link_stats`].
+    pub fn link_stats(&self) -> BTreeMap<MemberId, LinkStats> {
+        self.node.link_stats()
+    }
+
     /// Waits up to `time` for a link to a neighbour, and returns whether one is up.
     pub fn linked(&self, time: Duration) -> bool {
         self.runtime.block_on(async { timeout(time, self.node.linked()).await == Ok(Ok(())) })
@@ -123,6 +129,14 @@ impl BlockingNode {
     /// If a message is not known to be delivered.
     pub fn flush(&self) -> Result<(), DeliveryError> {
         self.runtime.block_on(self.node.flush())
+    }
+
+    /// See [`NodeSender::flush_to`].
+    ///
+    /// # Errors
+    /// If a message to that member is not known to be delivered.
+    pub fn flush_to(&self, to: MemberId) -> Result<(), DeliveryError> {
+        self.runtime.block_on(self.node.flush_to(to))
     }
 
     /// See [`Node::leave`].

@@ -20,7 +20,8 @@ pub enum SendError {
         /// The limit.
         limit: usize,
     },
-    /// The send buffer is full, and the call may not wait. Try again later.
+    /// The queue of this recipient, or of the broadcasts, is full, and the call may not wait. Try
+    /// again later. Other recipients may still have room.
     #[error("the send buffer is full")]
     Full,
     /// The node has stopped: it was closed or refused, or its runtime shut down.

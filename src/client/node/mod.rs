@@ -16,7 +16,6 @@ use std::{
 use futures_core::Stream;
 use tokio::sync::oneshot;
 
-pub(super) use self::sender::SEND_BUDGET_BYTES;
 pub use self::{
     blocking::BlockingNode,
     error::{DeliveryError, SendError},

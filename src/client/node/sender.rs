@@ -2,14 +2,15 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, atomic::Ordering},
+    sync::atomic::Ordering,
 };
 
-use tokio::sync::{TryAcquireError, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::error::{DeliveryError, SendError};
 use crate::{
     base::{
+        clock,
         departure::DepartureReason,
         ids::{MemberId, Part},
         keys::MemberKey,
@@ -18,19 +19,15 @@ use crate::{
     },
     client::{
         chain::ChainSender,
-        core::{action::MemberQueryResult, service::MemberQueryKind},
-        driver::commands::{BudgetedCommand, NodeShared, ReliableCommand, UnreliableCommand},
+        core::{action::MemberQueryResult, messaging::SubmittedMessage, service::MemberQueryKind},
+        driver::budget::{BudgetClaim, BudgetLane},
+        driver::commands::{NodeShared, ReliableCommand, UnreliableCommand},
         driver::members::MemberQuery,
         event::{LinkInfo, MemberPath, Status},
+        link_stats::LinkStats,
         members::{Host, Member, MembersError},
     },
 };
-
-/// Bytes of reliable messages that may wait for the node's task. A larger message takes all.
-pub(in crate::client) const SEND_BUDGET_BYTES: usize = 1 << 20;
-
-/// What a command counts beside its payload.
-const COMMAND_BYTES: usize = 256;
 
 /// Sends for a [`Node`](super::Node), from any task or thread. It does not keep the node alive.
 ///
@@ -41,7 +38,7 @@ const COMMAND_BYTES: usize = 256;
 #[derive(Clone, Debug)]
 pub struct NodeSender {
     pub(in crate::client) hop_by_hop: ChainSender,
-    pub(in crate::client) reliable: mpsc::UnboundedSender<BudgetedCommand>,
+    pub(in crate::client) reliable: mpsc::UnboundedSender<ReliableCommand>,
     pub(in crate::client) unreliable: mpsc::Sender<UnreliableCommand>,
     pub(in crate::client) queries: mpsc::Sender<MemberQuery>,
     pub(in crate::client) status: watch::Receiver<Status>,
@@ -54,12 +51,15 @@ impl NodeSender {
     /// # Errors
     /// If the message is too large, or the node has stopped.
     pub async fn broadcast(&self, message: impl Into<Vec<u8>>) -> Result<(), SendError> {
-        self.submit(reliable(None, message.into())?).await
+        self.submit(None, message.into(), false).await
     }
 
     /// Like [`Self::broadcast`], to one member, which may be this node. It takes a link to that
     /// member, which the first message opens, or else travels sealed along the chain: see
     /// [`Self::path_to`] and [Security](crate::client#security).
+    ///
+    /// Each recipient has its own queue of 10 MiB. While this call waits for room in that queue,
+    /// broadcasts and messages to other members go ahead of it.
     ///
     /// # Errors
     /// If the message is too large, or the node has stopped.
@@ -68,7 +68,18 @@ impl NodeSender {
         to: MemberId,
         message: impl Into<Vec<u8>>,
     ) -> Result<(), SendError> {
-        self.submit(reliable(Some(to), message.into())?).await
+        self.submit(Some(to), message.into(), false).await
+    }
+
+    /// Like [`Self::send_to`], but queues the message first and waits for room afterwards, so that
+    /// no later broadcast overtakes it. This is for JavaScript, where programs need not await a
+    /// call. It is not cancel safe.
+    #[doc(hidden)]
+    pub async fn send_to_in_order(&self, to: MemberId, message: Vec<u8>) -> Result<(), SendError> {
+        self.submit(Some(to), message, true).await?;
+        // The message was accepted, even if the node ends during this wait.
+        let _ = self.shared().send_budget.acquire(BudgetClaim::new(BudgetLane::Repay(to), 0)).await;
+        Ok(())
     }
 
     /// Like [`Self::broadcast`], without waiting.
@@ -76,7 +87,7 @@ impl NodeSender {
     /// # Errors
     /// Also [`SendError::Full`].
     pub fn try_broadcast(&self, message: impl Into<Vec<u8>>) -> Result<(), SendError> {
-        self.try_submit(reliable(None, message.into())?)
+        self.try_submit(None, message.into())
     }
 
     /// Like [`Self::send_to`], without waiting.
@@ -84,7 +95,7 @@ impl NodeSender {
     /// # Errors
     /// Also [`SendError::Full`].
     pub fn try_send_to(&self, to: MemberId, message: impl Into<Vec<u8>>) -> Result<(), SendError> {
-        self.try_submit(reliable(Some(to), message.into())?)
+        self.try_submit(Some(to), message.into())
     }
 
     /// Sends up to 1,180 bytes to every other member, like UDP: they may be lost or reordered, and
@@ -133,6 +144,31 @@ impl NodeSender {
         self.flush_knowing(&self.shared().reader.departed()).await
     }
 
+    /// Waits until one member has the [`Self::send_to`] messages sent to it so far in its event
+    /// queue, or that has failed. It waits for no other recipient's queue, so a call after each
+    /// piece of a file gives the true progress of that transfer.
+    ///
+    /// # Errors
+    /// As [`Self::flush`], for those messages alone. This method reports each loss once, and the
+    /// next [`Self::flush`] reports it too.
+    pub async fn flush_to(&self, to: MemberId) -> Result<(), DeliveryError> {
+        let departed = self.shared().reader.departed();
+        if !self.await_outcomes(Some(to)).await && !self.shared().wait_until_finished().await {
+            return Err(DeliveryError::Aborted);
+        }
+        let tally = mutex::lock(&self.shared().recipient_losses).take(to);
+        DeliveryError::check(&tally, &departed)
+    }
+
+    /// Waits for the outcome of the end-to-end messages to one member, or of all of them. Returns
+    /// false if the node ends first.
+    async fn await_outcomes(&self, to: Option<MemberId>) -> bool {
+        let (done, flushed) = oneshot::channel();
+        self.shared().send_budget.acquire(BudgetClaim::new(BudgetLane::Flush(to), 0)).await.is_ok()
+            && self.reliable.send(ReliableCommand::Flush { to, done }).is_ok()
+            && flushed.await.is_ok()
+    }
+
     /// `departed` are the members that the program knew to be gone before it began to wait.
     pub(super) async fn flush_knowing(
         &self,
@@ -149,10 +185,7 @@ impl NodeSender {
 
     /// Waits until the fate of all messages so far is known. Returns false if it never will be.
     pub(super) async fn settle(&self) -> bool {
-        let (done, flushed) = oneshot::channel();
-        let is_flushed = self.submit(ReliableCommand::Flush(done)).await.is_ok()
-            && flushed.await.is_ok()
-            && self.hop_by_hop.settle().await;
+        let is_flushed = self.await_outcomes(None).await && self.hop_by_hop.settle().await;
         // Otherwise the node is ending, and counts what is left.
         is_flushed || self.shared().wait_until_finished().await
     }
@@ -231,12 +264,24 @@ impl NodeSender {
 
     /// Returns how an addressed message to `id` would travel now.
     pub fn path_to(&self, id: MemberId) -> MemberPath {
-        mutex::lock(&self.shared().paths).get(&id).copied().unwrap_or(MemberPath::Chain)
+        mutex::lock(&self.shared().link_stats).get(&id).map_or(MemberPath::Chain, |it| it.path)
     }
 
     /// Returns [`Self::path_to`] for every member for which it is not [`MemberPath::Chain`].
     pub fn paths(&self) -> BTreeMap<MemberId, MemberPath> {
-        mutex::lock(&self.shared().paths).clone()
+        mutex::lock(&self.shared().link_stats).iter().map(|(id, it)| (*id, it.path)).collect()
+    }
+
+    /// Returns the round trip, loss and queued bytes of each member in [`Self::paths`].
+    ///
+    /// It never waits for the node, and is cheap enough for every frame of a game. The node samples
+    /// round trips and loss up to four times a second; the queued bytes are current.
+    pub fn link_stats(&self) -> BTreeMap<MemberId, LinkStats> {
+        let mut links = mutex::lock(&self.shared().link_stats).clone();
+        for (member, stats) in &mut links {
+            stats.queued_bytes = self.shared().send_budget.queued_bytes(*member) as u64;
+        }
+        links
     }
 
     /// Returns how many frames this node has dropped for a wrong signature or seal.
@@ -263,19 +308,28 @@ impl NodeSender {
         &self.hop_by_hop.shared
     }
 
-    async fn submit(&self, command: ReliableCommand) -> Result<(), SendError> {
-        let permit =
-            Arc::clone(&self.shared().send_budget).acquire_many_owned(cost(&command)).await;
-        let permit = permit.map_err(|_| SendError::Ended)?;
-        self.reliable.send((command, permit)).map_err(|_| SendError::Ended)
+    async fn submit(
+        &self,
+        to: Option<MemberId>,
+        bytes: Vec<u8>,
+        may_overdraw: bool,
+    ) -> Result<(), SendError> {
+        let called_at = clock::now();
+        let bytes = SendError::check_size(bytes, RELIABLE_BYTES_MAX)?;
+        let claim = BudgetClaim { lane: BudgetLane::Send(to), payload: bytes.len(), may_overdraw };
+        let permit = Box::new(self.shared().send_budget.acquire(claim).await?);
+        self.enqueue(SubmittedMessage { to, bytes, called_at, permit })
     }
 
-    fn try_submit(&self, command: ReliableCommand) -> Result<(), SendError> {
-        match Arc::clone(&self.shared().send_budget).try_acquire_many_owned(cost(&command)) {
-            Ok(permit) => self.reliable.send((command, permit)).map_err(|_| SendError::Ended),
-            Err(TryAcquireError::NoPermits) => Err(SendError::Full),
-            Err(TryAcquireError::Closed) => Err(SendError::Ended),
-        }
+    fn try_submit(&self, to: Option<MemberId>, bytes: Vec<u8>) -> Result<(), SendError> {
+        let bytes = SendError::check_size(bytes, RELIABLE_BYTES_MAX)?;
+        let claim = BudgetClaim::new(BudgetLane::Send(to), bytes.len());
+        let permit = Box::new(self.shared().send_budget.try_acquire(claim)?);
+        self.enqueue(SubmittedMessage { to, bytes, called_at: clock::now(), permit })
+    }
+
+    fn enqueue(&self, message: SubmittedMessage) -> Result<(), SendError> {
+        self.reliable.send(ReliableCommand::Send(message)).map_err(|_| SendError::Ended)
     }
 
     fn submit_unreliable(&self, to: Option<MemberId>, bytes: Vec<u8>) -> Result<(), SendError> {
@@ -285,16 +339,6 @@ impl NodeSender {
             Err(mpsc::error::TrySendError::Closed(_)) => Err(SendError::Ended),
         }
     }
-}
-
-fn reliable(to: Option<MemberId>, bytes: Vec<u8>) -> Result<ReliableCommand, SendError> {
-    SendError::check_size(bytes, RELIABLE_BYTES_MAX)
-        .map(|bytes| ReliableCommand::Send { to, bytes })
-}
-
-fn cost(command: &ReliableCommand) -> u32 {
-    let length = if let ReliableCommand::Send { bytes, .. } = command { bytes.len() } else { 0 };
-    (length + COMMAND_BYTES).min(SEND_BUDGET_BYTES) as u32
 }
 
 fn id_of(status: &Status) -> Option<MemberId> {

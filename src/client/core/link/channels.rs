@@ -1,5 +1,7 @@
 //! Offers both link protocols to messaging through one interface.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::{
@@ -132,6 +134,11 @@ impl LinkChannels for Links {
             LinkProtocol::Datagram(link) => link.received.take(may_pass),
             LinkProtocol::Ice(link) => link.take_message(may_pass),
         }
+    }
+
+    fn measure(&mut self, id: LinkId) -> Option<(Duration, f64)> {
+        let transport = self.table.ice(id)?.open_transport()?;
+        Some((transport.round_trip(), transport.sample_loss(self.now)))
     }
 
     fn acknowledge(&mut self, id: LinkId, has_accepted: bool) {

@@ -39,7 +39,7 @@
 //! - The *store* holds a node's copies of all logs. A side's *exchange* copies them to and from the
 //!   neighbour there. It starts with a *summary* of how much each node has of each log, and can
 //!   *fetch* from its neighbour old entries that the opposite neighbour needs.
-//! - A message's *date* is when its sender accepted it. A process is *owed* every message that is
+//! - A message's *date* is the time of the sending call. A process is *owed* every message that is
 //!   meant for it and not dated before its start. If it misses one, its application gets a *gap*.
 //! - An entry is *stable* once it no longer waits for acknowledgements. It then stays in the
 //!   *history* for a while, for members that are *absent*: silent, but allowed to return.
@@ -85,7 +85,12 @@ use std::{
 };
 
 pub(super) use self::step::StepInput;
-pub(crate) use self::{hop_by_hop::FlushMark, logs::LossTally, reader::ReaderSpace};
+pub(crate) use self::{
+    hop_by_hop::FlushMark,
+    logs::{LossTally, RecipientLosses},
+    reader::ReaderSpace,
+    sending::{RecipientFlush, SubmittedMessage},
+};
 use self::{
     reliable::ReliableDelivery,
     side::{NodeSide, SideLink},
@@ -105,10 +110,14 @@ use crate::{
     },
     client::{
         event::{MemberPath, Trouble},
+        link_stats::LinkStats,
         node_event::NodeEvent,
     },
     wire::{link::BroadcastId, presence::PresenceRequest, v2::client::Beyond},
 };
+
+/// The least time between two measurements of the links, unless a link has changed.
+const STATS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// An output of messaging, which the core routes to the application or to the links.
 #[derive(Debug)]
@@ -152,6 +161,9 @@ pub(super) struct Messaging {
     /// `Some` once the node is closing: the deadline until which it stays for a newcomer that could
     /// take its remaining messages.
     alone_by: Option<Instant>,
+    /// The linked members at the last change of a link, and when to measure their links again.
+    paths: BTreeMap<MemberId, MemberPath>,
+    stats_due_at: Instant,
     now: Instant,
     events: VecDeque<MessagingEvent>,
 }
@@ -176,6 +188,8 @@ impl Messaging {
             seen: Vec::new(),
             broadcast: BroadcastId { origin, count: 0 },
             alone_by: None,
+            paths: BTreeMap::new(),
+            stats_due_at: now,
             now,
             events: VecDeque::new(),
         }
@@ -209,10 +223,24 @@ impl Messaging {
         self.reliable.transport.keyring.mark_removed(member);
     }
 
-    /// Returns each member that this node has a link to, and whether the link is direct or relayed.
-    /// Returns `None` if no link has changed since the last call.
-    pub(super) fn take_member_paths(&mut self) -> Option<BTreeMap<MemberId, MemberPath>> {
-        self.reliable.transport.peers.take_paths()
+    /// Measures the link to each linked member, if a link has changed or the last measurement is
+    /// old. This sets no timer: the figures change only with packets, which cause a turn anyway.
+    pub(super) fn poll_link_stats(
+        &mut self,
+        links: &mut impl LinkChannels,
+    ) -> Option<BTreeMap<MemberId, LinkStats>> {
+        let peers = &mut self.reliable.transport.peers;
+        match peers.take_paths() {
+            Some(paths) => self.paths = paths,
+            None if self.now < self.stats_due_at => return None,
+            None => {}
+        }
+        self.stats_due_at = self.now + STATS_INTERVAL;
+        let stats = self.paths.iter().filter_map(|(&member, &path)| {
+            let (round_trip, loss) = links.measure(peers.links_to(member).next()?.id)?;
+            Some((member, LinkStats { path, round_trip, loss, queued_bytes: 0 }))
+        });
+        Some(stats.collect())
     }
 
     /// Returns the number of frames that were dropped for a wrong signature or seal.
@@ -289,7 +317,7 @@ impl Messaging {
         }
     }
 
-    /// Returns whether the application may send one more message end to end.
+    #[cfg(test)]
     pub(super) fn has_multicast_capacity(&self) -> bool {
         self.reliable.sending.has_capacity()
     }
@@ -304,6 +332,17 @@ impl Messaging {
     /// failed in [`Self::take_losses`].
     pub(super) fn try_flush_multicast(&mut self, mark: u64) -> bool {
         self.reliable.sending.try_flush(&mut self.reliable.transport, mark)
+    }
+
+    /// Returns whether the messages of a flush for one recipient have all been delivered, or
+    /// counted as failed in [`Self::take_recipient_losses`].
+    pub(super) fn try_flush_to(&mut self, flush: &mut RecipientFlush) -> bool {
+        self.reliable.sending.try_flush_to(&mut self.reliable.transport, flush)
+    }
+
+    /// Returns the losses of addressed messages since the last call, by recipient.
+    pub(super) fn take_recipient_losses(&mut self) -> RecipientLosses {
+        self.reliable.transport.logs.outcomes().take_recipient_losses()
     }
 
     /// Returns the losses of end-to-end messages since the last call.

@@ -8,7 +8,7 @@ use super::{
     clock::{LinkClock, LocalTime, NodeClock},
     logs::{ChainLogs, SideMode},
     receiving::IncomingMessages,
-    sending::OutgoingMessages,
+    sending::{OutgoingMessages, SubmittedMessage},
     timing::RETRY_INTERVAL,
     transport::MessageTransport,
     trust::Keyring,
@@ -98,6 +98,12 @@ impl ReliableDelivery {
 
     pub(super) fn set_time(&mut self, now: Instant) {
         self.transport.logs.set_time(self.clock.local(now));
+    }
+
+    /// Takes a message from the application, and dates it by its call.
+    pub(super) fn accept(&mut self, message: SubmittedMessage, links: &mut impl FrameLinks) {
+        let date = self.clock.local(message.called_at).min(self.transport.now());
+        self.sending.accept(&mut self.transport, message, date, links);
     }
 
     /// Adds the duration of a system suspend to the clock, because the caller's clock has not

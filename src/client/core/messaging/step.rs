@@ -9,6 +9,7 @@
 use super::{
     Messaging, MessagingEvent,
     logs::SideMode,
+    sending::SubmittedMessage,
     side::{NodeSide, SideLink},
 };
 use crate::{
@@ -22,8 +23,8 @@ use crate::{
 
 /// An input that makes messaging act.
 pub(in crate::client::core) enum StepInput<'a> {
-    /// The application sends a reliable message to one member, or to all if `to` is `None`.
-    Multicast { to: Option<MemberId>, bytes: Vec<u8> },
+    /// The application sends a reliable message to one member, or to all.
+    Multicast(SubmittedMessage),
     /// The application sends an unreliable message to one member, or to all if `to` is `None`.
     Unreliable { to: Option<MemberId>, bytes: &'a [u8] },
     /// The node has begun to connect to a neighbour on this side.
@@ -50,9 +51,7 @@ impl Messaging {
             // A new message or connection attempt only needs the current time, to be dated with.
             // Updating the sides' modes and running the timeouts can wait for `LinksReady`, which
             // follows once for a whole batch of inputs.
-            StepInput::Multicast { .. }
-            | StepInput::Unreliable { .. }
-            | StepInput::LinkOpened(_) => {
+            StepInput::Multicast(_) | StepInput::Unreliable { .. } | StepInput::LinkOpened(_) => {
                 self.reliable.set_time(self.now);
             }
             // For the other inputs, the sides' modes are updated and the timeouts run first:
@@ -72,9 +71,7 @@ impl Messaging {
         }
         let reliable = &mut self.reliable;
         match input {
-            StepInput::Multicast { to, bytes } => {
-                reliable.sending.accept(&mut reliable.transport, to, bytes, links);
-            }
+            StepInput::Multicast(message) => reliable.accept(message, links),
             StepInput::Unreliable { to, bytes } => {
                 self.unreliably(links, |turn| turn.send(to, bytes));
             }

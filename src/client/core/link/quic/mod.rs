@@ -5,6 +5,7 @@
 //! - `endpoint`: the library's configuration, and the creation of connections.
 //! - `streams`: reliable messages and their acknowledgements.
 //! - `unreliable`: the queue of unreliable messages.
+//! - `loss`: the loss rate that programs can read.
 //! - `congestion`, `floor`: the congestion controller, and the rate that unreliable messages keep.
 //!
 //! [`crate::wire::frames`] has the framing.
@@ -13,6 +14,7 @@ mod congestion;
 mod endpoint;
 mod floor;
 mod identity;
+mod loss;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -32,6 +34,7 @@ pub(crate) use self::{congestion::PACKET_BYTES_MAX, identity::IdentityKey};
 use self::{
     congestion::{INITIAL_ROUND_TRIP, SharedController},
     endpoint::{QuicAcceptor, QuicConnection},
+    loss::LossMeter,
     streams::Decoded,
     unreliable::UnreliableQueue,
 };
@@ -121,6 +124,7 @@ pub(crate) struct QuicTransport {
     streams: Option<LinkStreams>,
     unreliable: UnreliableQueue,
     frames_received: u64,
+    loss: LossMeter,
     end: Option<TransportEnd>,
     /// When the next transmission was due at the end of the last one.
     due_at: Option<Instant>,
@@ -147,6 +151,7 @@ impl QuicTransport {
             streams: None,
             unreliable: UnreliableQueue::default(),
             frames_received: 0,
+            loss: LossMeter::default(),
             end: None,
             due_at: None,
             buffer: Vec::new(),
@@ -346,6 +351,14 @@ impl QuicTransport {
     pub(crate) fn round_trip(&self) -> Duration {
         let connection = self.connections.first();
         connection.and_then(|it| it.inner.rtt(PathId::ZERO)).unwrap_or(INITIAL_ROUND_TRIP)
+    }
+
+    /// Returns the recent share of lost packets. This costs too much to ask for every packet.
+    pub(crate) fn sample_loss(&mut self, now: Instant) -> f64 {
+        let Some(stats) = self.connections.first_mut().map(|it| it.inner.stats()) else {
+            return 0.0;
+        };
+        self.loss.sample(stats.sent_packets, stats.lost_packets, now)
     }
 
     /// Returns the congestion window in bytes, without the floor, or 0 if there is no connection.

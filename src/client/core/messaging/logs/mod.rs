@@ -47,7 +47,7 @@ use self::{
 };
 pub(crate) use self::{
     receiver::{Delivery, LogMessage, LogPlace, ReaderState},
-    sender::{LossTally, WaitingMessage},
+    sender::{LossTally, Outcomes, RecipientLosses, WaitingMessage},
     store::{ENTRY_OVERHEAD_BYTES, ProvenEntry},
     view::{LogLimits, PlantedFault, SideMode},
 };
@@ -193,7 +193,9 @@ impl ChainLogs {
     /// single pass is enough.
     fn route_events(&mut self) {
         self.sender.read_feedback(&mut self.store, self.now);
-        self.sender.losses().lost += self.receiver.take_lost_loopback();
+        if let Some(id) = self.id {
+            self.sender.outcomes().count_lost(id, self.receiver.take_lost_loopback());
+        }
         while let Some((id, change)) = self.store.poll_change() {
             self.receiver.handle_change(id, change, &self.store);
             for exchange in self.exchanges.iter_mut() {
@@ -356,13 +358,48 @@ impl ChainLogs {
         self.sender.try_settle(count)
     }
 
+    /// Like [`Self::try_flush`], for the messages to one recipient among the first `count`.
+    pub(crate) fn try_flush_to(&mut self, to: MemberId, count: LogLength) -> bool {
+        // Messages that have their receipts need not wait for a third member that is catching up.
+        let is_confirmed = count <= self.stable_count() && !self.outcomes().has_unmet(to);
+        let has_waited = is_confirmed
+            || self.apply(|logs, view| {
+                logs.sender.advance_flush(count.0, &mut logs.store, &mut logs.audience, view)
+            });
+        has_waited
+            && (Some(to) != self.id || self.receiver.loopback_bytes() == 0)
+            && self.outcomes().try_settle_for(to, count.0)
+    }
+
+    /// Returns the outcomes, to count the failures of messages that never enter the log.
+    pub(crate) fn outcomes(&mut self) -> &mut Outcomes {
+        self.sender.outcomes()
+    }
+
+    pub(crate) fn expected_until(&self, member: MemberId) -> LocalTime {
+        self.store.expected_until(member)
+    }
+
+    pub(crate) fn has_neighbour(&self) -> bool {
+        self.view().has_neighbour()
+    }
+
+    /// Returns whether the node has no neighbour and expects none.
+    pub(crate) fn is_alone(&self) -> bool {
+        !self.has_neighbour() && !self.view().has_side(SideMode::Waiting)
+    }
+
+    /// Returns how many logs have been active since a time.
+    pub(crate) fn senders_since(&self, time: LocalTime) -> usize {
+        self.store.iter().filter(|(_, log)| log.sent_at >= Some(time)).count()
+    }
+
     pub(crate) fn abandon(&mut self) {
         self.receiver.abandon_loopback();
         self.apply(|logs, view| logs.sender.abandon(&mut logs.store, &logs.audience, view));
     }
 
-    /// Returns the tally of failures that the next flush will report. Callers add to it the
-    /// failures of addressed messages that never entered the log.
+    /// Returns the tally of failures that the next flush will report.
     pub(crate) fn losses(&mut self) -> &mut LossTally {
         self.sender.losses()
     }

@@ -18,7 +18,7 @@ use self::order::{Parked, SenderOrder};
 use super::{
     clock::LocalTime,
     logs::{Delivery, LogMessage, LogPlace, PlantedFault, ReaderState},
-    sending::OVERTAKING_BYTES_MAX,
+    sending::OVERTAKING_SHARED_BYTES,
     timing::{self, ABSENCE_MAX, HISTORY_TIME, TRANSFER_TIME_MAX, TRANSIT_TIME},
     transport::{InboundMessage, MessageTransport},
     trust::{OpenedEnvelope, SealPurpose},
@@ -36,8 +36,8 @@ use crate::{
 const SENDERS_MAX: usize = 4096;
 
 /// The most bytes of messages that are held back behind barriers. Above it, a sender's barriers are
-/// given up and become gaps. It allows for 32 senders that each send as far ahead as they may.
-const PARKED_BYTES_MAX: usize = 32 * OVERTAKING_BYTES_MAX as usize;
+/// given up and become gaps. It is twice what the senders share, because barriers count too.
+const PARKED_BYTES_MAX: usize = 2 * OVERTAKING_SHARED_BYTES;
 
 impl IncomingMessages {
     /// Prepares this turn's calls of [`Self::poll_arrival`]: marks all links as unread, and gives

@@ -8,19 +8,28 @@
 //! message names the part of the log that precedes it, and a broadcast is preceded by a barrier
 //! that names the addressed messages which are still unsettled. An addressed message stays in its
 //! queue until its recipient acknowledges it or the log takes it over.
+//!
+//! The driver's budget bounds the queues: each message holds a permit while it is here.
 
+mod backlog;
+mod flush;
 mod recipient;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    fmt,
+};
 
+pub(crate) use self::flush::RecipientFlush;
 use self::recipient::{AddressedMessage, RecipientQueue};
 use super::{
     clock::LocalTime,
     logs::{PlantedFault, WaitingMessage},
+    timing::TRANSFER_TIME_MAX,
     transport::MessageTransport,
 };
 use crate::{
-    base::ids::MemberId,
+    base::{clock::Instant, ids::MemberId},
     client::core::channel::FrameLinks,
     wire::{
         direct::{BARRIER_ADDRESSEES_MAX, LogLength, MessageNumber, encode_barrier},
@@ -30,40 +39,58 @@ use crate::{
 
 const MIB: usize = 1 << 20;
 
-/// The application may send another message while fewer bytes than this wait to be dispatched.
-const WAITING_BYTES_MAX: usize = 64 * 1024;
-
-/// A recipient's queue takes another message while it holds fewer bytes than this, and all queues
-/// together hold less than four times as much. An empty queue takes a small message even beyond
-/// that total, so that it need not wait for long transfers to other members.
-const RECIPIENT_BYTES_MAX: usize = 8 * MIB;
-
-/// The most bytes of broadcasts that may be sent after an addressed message which is still
-/// unsettled. It is limited because the recipient must buffer them until that message arrives.
-pub(super) const OVERTAKING_BYTES_MAX: u64 = MIB as u64;
+/// The bytes of broadcasts that may be sent after an addressed message which is still unsettled.
+/// The recipient must buffer them until that message arrives, so the recent senders share this
+/// amount equally, within the next two limits.
+pub(super) const OVERTAKING_SHARED_BYTES: usize = 16 * MIB;
+const OVERTAKING_BYTES_MIN: usize = MIB;
+const OVERTAKING_BYTES_MAX: usize = 4 * MIB;
 
 /// When this many recipients have a queue, the empty queues are removed.
 const RECIPIENTS_MAX: usize = 4096;
+
+/// A message's share of the caller's send budget. Dropping it makes room for another message.
+type QueuePermit = Box<dyn fmt::Debug + Send + Sync>;
+
+/// A reliable message as the application has sent it.
+#[derive(Debug)]
+pub(crate) struct SubmittedMessage {
+    /// The recipient, or `None` for a broadcast.
+    pub(crate) to: Option<MemberId>,
+    pub(crate) bytes: Vec<u8>,
+    /// When the call began, which is long ago if it had to wait for room.
+    pub(crate) called_at: Instant,
+    pub(crate) permit: QueuePermit,
+}
+
+#[cfg(test)]
+impl SubmittedMessage {
+    pub(crate) fn unbudgeted(to: Option<MemberId>, bytes: Vec<u8>, called_at: Instant) -> Self {
+        Self { to, bytes, called_at, permit: Box::new(()) }
+    }
+}
 
 /// The application's reliable messages, from their acceptance until a link has delivered them or
 /// the log has taken them.
 #[derive(Debug, Default)]
 pub(super) struct OutgoingMessages {
-    waiting: VecDeque<WaitingMessage>,
-    waiting_bytes: usize,
+    /// A message that the log has no room for, usually a broadcast, and all later messages. Their
+    /// recipients must get that broadcast first, so they would gain nothing by passing it.
+    waiting: VecDeque<(WaitingMessage, QueuePermit)>,
     /// How many messages have left `waiting`, which is also the number that the next message gets.
     dispatched: MessageNumber,
     recipients: BTreeMap<MemberId, RecipientQueue>,
     /// The recipients whose queues are not empty.
     active: BTreeSet<MemberId>,
-    addressed_bytes: usize,
     /// The length of this node's log up to and including the latest broadcast.
     broadcast_count: LogLength,
-    /// The total cost of all broadcasts so far, for enforcing [`OVERTAKING_BYTES_MAX`].
+    /// The total cost of all broadcasts so far, for enforcing [`OVERTAKING_SHARED_BYTES`].
     broadcast_bytes: u64,
     /// The highest `after` of any queue that was removed. New queues inherit it, so that a message
     /// on a link cannot overtake an earlier message to the same recipient that went into the log.
     forgotten_after: LogLength,
+    /// When the node last had a neighbour.
+    accompanied_at: Option<LocalTime>,
     /// Translates a flush mark into a log length. Each pair has the number of a recently logged
     /// message, and the log's length up to that message. Both values rise from pair to pair.
     logged: VecDeque<(MessageNumber, LogLength)>,
@@ -74,27 +101,13 @@ impl OutgoingMessages {
         self.active.iter().filter_map(|member| self.recipients.get(member))
     }
 
-    fn oldest_messages(&self) -> impl Iterator<Item = &AddressedMessage> {
-        self.active_queues().filter_map(|queue| queue.messages.front())
-    }
-
-    /// Returns the message number below which every message has either been acknowledged on a link
-    /// or been handed to the log.
-    fn left_queues(&self) -> MessageNumber {
-        self.oldest_messages().map(|it| it.number).fold(self.dispatched, Ord::min)
-    }
-
-    fn has_room_for(&self, to: MemberId, bytes: usize) -> bool {
-        let is_shared_full = self.addressed_bytes >= 4 * RECIPIENT_BYTES_MAX;
-        match self.recipients.get(&to).filter(|queue| !queue.messages.is_empty()) {
-            Some(queue) => queue.bytes < RECIPIENT_BYTES_MAX && !is_shared_full,
-            None => {
-                self.active.len() < BARRIER_ADDRESSEES_MAX && (!is_shared_full || bytes <= 4096)
-            }
-        }
-    }
-
-    fn queue(&mut self, to: MemberId, message: WaitingMessage) {
+    fn queue(
+        &mut self,
+        transport: &MessageTransport,
+        to: MemberId,
+        message: WaitingMessage,
+        permit: QueuePermit,
+    ) {
         if self.recipients.len() >= RECIPIENTS_MAX {
             let idle = self.recipients.extract_if(.., |_, queue| queue.messages.is_empty());
             self.forgotten_after =
@@ -108,9 +121,10 @@ impl OutgoingMessages {
             number: self.dispatched,
             follows: self.broadcast_count,
             broadcast_bytes: self.broadcast_bytes,
+            process: transport.keyring.certificate_of(to).map(|it| it.log),
+            _permit: permit,
         });
         queue.bytes += cost;
-        self.addressed_bytes += cost;
         self.active.insert(to);
     }
 
@@ -134,26 +148,33 @@ impl OutgoingMessages {
     pub(super) fn check_invariants(&self) {
         let busy = self.recipients.iter().filter(|(_, queue)| !queue.messages.is_empty());
         assert!(busy.map(|(member, _)| member).eq(&self.active));
-        assert_eq!(self.active_queues().map(|it| it.bytes).sum::<usize>(), self.addressed_bytes);
+        let cost = |queue: &RecipientQueue| {
+            queue.messages.iter().map(|it| it.message.cost()).sum::<usize>()
+        };
+        assert!(self.active_queues().all(|queue| queue.bytes == cost(queue)));
         assert!(self.active_queues().all(|queue| queue.sent <= queue.messages.len()));
     }
 
-    /// Returns whether the application may send one more message.
+    /// Returns whether a simulated program, which has no budget, may send one more message.
+    #[cfg(test)]
     pub(super) fn has_capacity(&self) -> bool {
-        self.waiting_bytes < WAITING_BYTES_MAX
+        self.waiting.iter().map(|(message, _)| message.cost()).sum::<usize>() < 64 * 1024
     }
 
     /// Accepts a message for one member, or for all.
     pub(super) fn accept(
         &mut self,
         transport: &mut MessageTransport,
-        to: Option<MemberId>,
-        bytes: Vec<u8>,
+        SubmittedMessage { to, bytes, permit, .. }: SubmittedMessage,
+        date: LocalTime,
         links: &mut impl FrameLinks,
     ) {
         let message = transport.logs.accept(to.map(|to| to.min(ADDRESSEE_MAX)), bytes);
-        self.waiting_bytes += message.cost();
-        self.waiting.push_back(message);
+        // The call may have waited for room since before the last neighbour was lost.
+        let is_for_newcomer =
+            message.is_for_newcomer && self.accompanied_at.is_none_or(|at| at <= date);
+        self.waiting
+            .push_back((WaitingMessage { since: date, is_for_newcomer, ..message }, permit));
         self.dispatch(transport, links);
     }
 
@@ -162,14 +183,16 @@ impl OutgoingMessages {
         transport: &mut MessageTransport,
         links: &mut impl FrameLinks,
     ) {
-        while self.waiting.front().is_some_and(|next| self.may_dispatch(transport, next))
-            && let Some(message) = self.waiting.pop_front()
+        if transport.logs.has_neighbour() {
+            self.accompanied_at = Some(transport.now());
+        }
+        while self.waiting.front().is_some_and(|(next, _)| self.may_dispatch(transport, next))
+            && let Some((message, permit)) = self.waiting.pop_front()
         {
-            self.waiting_bytes -= message.cost();
             match message.to {
                 None => self.broadcast(transport, message),
                 Some(to) => {
-                    self.queue(to, message);
+                    self.queue(transport, to, message, permit);
                     self.route(transport, to, links);
                 }
             }
@@ -180,18 +203,29 @@ impl OutgoingMessages {
     fn may_dispatch(&self, transport: &MessageTransport, message: &WaitingMessage) -> bool {
         match message.to {
             None => {
-                let total = self.broadcast_bytes + message.cost() as u64;
-                let is_close =
-                    |it: &AddressedMessage| total - it.broadcast_bytes <= OVERTAKING_BYTES_MAX;
                 // A recipient without a key is an older client, which ignores barriers. So the
                 // broadcast waits until any message that may be for such a client is in the log.
                 transport.logs.has_capacity()
-                    && self.oldest_messages().all(is_close)
+                    && self.may_overtake(transport, message)
                     && self.active_queues().all(|queue| !queue.may_go_plain)
             }
             to if to == transport.logs.id() => transport.logs.has_capacity(),
-            Some(to) => self.has_room_for(to, message.bytes.len()),
+            Some(to) => self.active.len() < BARRIER_ADDRESSEES_MAX || self.active.contains(&to),
         }
+    }
+
+    /// Returns whether all recipients can buffer another broadcast behind their unsettled messages.
+    /// An absent recipient does not count: on its return it gets no more than the history holds.
+    fn may_overtake(&self, transport: &MessageTransport, broadcast: &WaitingMessage) -> bool {
+        let present = self.active_queues().filter(|queue| !queue.backlog.is_absent());
+        let oldest =
+            present.filter_map(|queue| Some(queue.messages.front()?.broadcast_bytes)).min();
+        let ahead = oldest.map_or(0, |it| self.broadcast_bytes + broadcast.cost() as u64 - it);
+        let share = || {
+            let senders = transport.logs.senders_since(transport.now() - TRANSFER_TIME_MAX);
+            (OVERTAKING_SHARED_BYTES / senders.max(1)).min(OVERTAKING_BYTES_MAX)
+        };
+        ahead <= OVERTAKING_BYTES_MIN as u64 || ahead <= share() as u64
     }
 
     fn broadcast(&mut self, transport: &mut MessageTransport, message: WaitingMessage) {
@@ -235,46 +269,5 @@ impl OutgoingMessages {
     /// exactly these messages.
     pub(super) fn accepted(&self) -> u64 {
         self.dispatched.0 + self.waiting.len() as u64
-    }
-
-    /// Returns whether the application's first `count` messages have all been delivered, or counted
-    /// as failed.
-    pub(super) fn try_flush(&mut self, transport: &mut MessageTransport, count: u64) -> bool {
-        let logged = &self.logged;
-        let count = MessageNumber(count);
-        let last = logged.partition_point(|(number, _)| *number < count).checked_sub(1);
-        // Pairs are removed from `logged` once they are stable. If no pair is left for this flush,
-        // it uses a length that is already stable, so that it never waits for a later message.
-        let stable = logged
-            .front()
-            .map_or(LogLength::ZERO, |(_, end)| transport.logs.stable_count().min(*end));
-        let end = last.map_or(stable, |last| logged[last].1);
-        count <= self.left_queues() && transport.logs.try_flush(end)
-    }
-
-    /// Returns whether a node that leaves has nothing left to wait for.
-    pub(super) fn try_drain(&mut self, transport: &mut MessageTransport) -> bool {
-        self.try_flush(transport, self.accepted()) && !transport.logs.owes_receipt()
-    }
-
-    /// Gives every unsettled message its final outcome, because the node has ended. An addressed
-    /// message that was written to its link may have arrived, so it counts as not confirmed rather
-    /// than lost.
-    pub(super) fn abandon(&mut self, transport: &mut MessageTransport) {
-        for (to, queue) in std::mem::take(&mut self.recipients) {
-            (0..queue.sent).for_each(|_| transport.logs.losses().add_unmet(to));
-            transport.logs.losses().lost += (queue.messages.len() - queue.sent) as u64;
-        }
-        self.dispatched = MessageNumber(self.accepted());
-        self.waiting_bytes = 0;
-        self.active.clear();
-        self.addressed_bytes = 0;
-        for message in std::mem::take(&mut self.waiting) {
-            match message.to {
-                None => transport.logs.send(message),
-                Some(_) => transport.logs.losses().lost += 1,
-            }
-        }
-        transport.logs.abandon();
     }
 }

@@ -3,6 +3,7 @@
 //! They use a link to the recipient while there is one. Otherwise they are sealed and appended to
 //! the log, which then decides their outcome. A message stays queued until the recipient
 //! acknowledges it, so a link that fails only delays it. Only one link carries a queue at a time.
+//! Large amounts enter the log only by the rules of [`super::backlog`].
 
 use std::collections::VecDeque;
 
@@ -14,7 +15,8 @@ use super::{
         transport::{Keying, MessageTransport},
         trust::SealPurpose,
     },
-    OutgoingMessages,
+    OutgoingMessages, QueuePermit,
+    backlog::{BacklogState, BacklogStep},
 };
 use crate::{
     base::ids::MemberId,
@@ -24,7 +26,7 @@ use crate::{
             DirectAck, DirectFrame, LogLength, MessageNumber, MessageOrder, encode_withdrawal,
             split_envelope,
         },
-        multicast::{CHUNK_BYTES, MessageKind},
+        multicast::{CHUNK_BYTES, MessageKind, MessageLogId},
     },
 };
 
@@ -46,6 +48,9 @@ pub(super) struct AddressedMessage {
     pub(super) follows: LogLength,
     /// The total cost of all broadcasts that were sent before this message.
     pub(super) broadcast_bytes: u64,
+    /// The recipient's latest process that this node knew of when it queued the message.
+    pub(super) process: Option<MessageLogId>,
+    pub(super) _permit: QueuePermit,
 }
 
 /// The state of sending to one member.
@@ -73,10 +78,19 @@ pub(super) struct RecipientQueue {
     stalled: Option<u64>,
     /// The bytes sent to this recipient through the log since it last had a link.
     chain_bytes: usize,
+    /// The messages below this number have been written to some link, and may have arrived.
+    pub(super) written_until: MessageNumber,
+    /// Which of the recipient's processes has last sent an acknowledgement, and when.
+    pub(super) heard: Option<(MessageLogId, LocalTime)>,
+    pub(super) backlog: BacklogState,
 }
 
 impl RecipientQueue {
-    fn order_of(&self, queued: &AddressedMessage, logs: &ChainLogs) -> MessageOrder {
+    pub(super) fn has_before(&self, end: MessageNumber) -> bool {
+        self.messages.front().is_some_and(|it| it.number < end)
+    }
+
+    pub(super) fn order_of(&self, queued: &AddressedMessage, logs: &ChainLogs) -> MessageOrder {
         let after = queued.follows.max(self.after);
         let after_age = logs.age_of(logs.sent_at(after));
         let AddressedMessage { number, follows, .. } = *queued;
@@ -97,6 +111,7 @@ impl RecipientQueue {
         DirectFrame { start, bytes: &bytes[self.offset..end] }.encode(out);
         if end == bytes.len() {
             self.sent += 1;
+            self.written_until = self.written_until.max(queued.number.next());
             self.offset = 0;
         } else {
             self.offset = end;
@@ -146,8 +161,11 @@ impl OutgoingMessages {
             if link.is_some() || queue.wake_at.is_some() || !transport.logs.has_capacity() {
                 return;
             }
-            queue.chain_bytes = queue.chain_bytes.saturating_add(message.bytes.len());
-            self.send_oldest_by_chain(transport, member, keying);
+            match self.advance_backlog(transport, member, keying) {
+                BacklogStep::Send => self.send_oldest_by_chain(transport, member, keying),
+                BacklogStep::Wait => return,
+                BacklogStep::Reroute => return self.route(transport, member, links),
+            }
         }
     }
 
@@ -184,6 +202,7 @@ impl OutgoingMessages {
         }
         if queue.link.is_some() {
             queue.chain_bytes = 0;
+            queue.backlog.handle_link();
         }
         queue.link
     }
@@ -194,7 +213,10 @@ impl OutgoingMessages {
         member: MemberId,
         keying: Keying,
     ) {
-        let queue = &self.recipients[&member];
+        let Some(queue) = self.recipients.get_mut(&member) else { return };
+        let oldest = &queue.messages[0].message;
+        queue.chain_bytes = queue.chain_bytes.saturating_add(oldest.bytes.len());
+        queue.backlog.charge(oldest.cost(), &transport.logs);
         let now = transport.now();
         let order = queue.order_of(&queue.messages[0], &transport.logs);
         let is_named = Some(order.number) <= queue.named;
@@ -212,7 +234,7 @@ impl OutgoingMessages {
                     target: LOG_TARGET,
                     %member, "dropped a message, because its addressee has no key"
                 );
-                transport.logs.losses().lost += 1;
+                transport.logs.outcomes().count_lost(member, 1);
                 true
             }
             Keying::Plain => {
@@ -256,14 +278,14 @@ impl OutgoingMessages {
         self.recipients.entry(member).and_modify(|queue| queue.after = count);
     }
 
-    fn take_oldest(&mut self, member: MemberId) -> Option<AddressedMessage> {
+    pub(super) fn take_oldest(&mut self, member: MemberId) -> Option<AddressedMessage> {
         let queue = self.recipients.get_mut(&member)?;
         let oldest = queue.messages.pop_front()?;
         queue.bytes -= oldest.message.cost();
         queue.sent = queue.sent.saturating_sub(1);
-        self.addressed_bytes -= oldest.message.cost();
         if queue.messages.is_empty() {
             queue.messages.shrink_to(4);
+            queue.backlog.handle_empty();
             self.active.remove(&member);
         }
         Some(oldest)
@@ -301,11 +323,12 @@ impl OutgoingMessages {
             return;
         }
         queue.progress_at = now;
+        queue.heard = peer.certificate.as_ref().map(|it| (it.log, now));
         let settled =
             queue.messages.range(..queue.sent).take_while(|it| it.number < ack.next).count();
         for _ in 0..settled {
             self.take_oldest(member);
         }
-        transport.logs.losses().lost += ack.lost.min(settled as u64);
+        transport.logs.outcomes().count_lost(member, ack.lost.min(settled as u64));
     }
 }

@@ -6,6 +6,7 @@ mod forger;
 mod ledger;
 mod links;
 mod ordinary;
+mod queues;
 mod service;
 mod world;
 

@@ -12,6 +12,7 @@ use super::{
         logs::{LogLimits, PlantedFault, ReaderState, SideMode},
         receiving::ReaderEvent,
         reliable::ReliableDelivery,
+        sending::SubmittedMessage,
     },
     forger::Forger,
     ledger::Ledger,
@@ -190,12 +191,8 @@ impl World {
         if is_accepted {
             let bytes = self.ledger.send(node, to, length);
             engine.set_time(now);
-            engine.sending.accept(
-                &mut engine.transport,
-                to.map(|to| MemberId(to as u64)),
-                bytes,
-                links,
-            );
+            let to = to.map(|to| MemberId(to as u64));
+            engine.accept(SubmittedMessage::unbudgeted(to, bytes, now), links);
         }
         is_accepted
     }

@@ -14,8 +14,8 @@ mod outcome;
 
 use std::{collections::VecDeque, ops::Range, time::Duration};
 
-pub(crate) use self::outcome::LossTally;
-use self::{flow::FlowControl, outcome::Outcomes};
+use self::flow::FlowControl;
+pub(crate) use self::outcome::{LossTally, Outcomes, RecipientLosses};
 use super::{
     Keyring, LocalTime,
     audience::{Audience, Claimants},
@@ -48,13 +48,13 @@ pub(crate) struct WaitingMessage {
     pub(crate) to: Option<MemberId>,
     pub(crate) kind: MessageKind,
     pub(crate) bytes: Vec<u8>,
-    /// The message's date: when the node accepted it from the application.
+    /// The message's date: when the application made the call that sends it.
     pub(crate) since: LocalTime,
     /// Whether the node had no neighbour when it accepted the message. Such a message is dated anew
     /// if a neighbour arrives within 15 s, so that a member that started meanwhile gets it too.
     pub(crate) is_for_newcomer: bool,
-    /// Whether the protocol made this message, as it does a barrier. The application did not send
-    /// it, so it is not counted if it is lost.
+    /// Whether the message is left out of the counts of failures, because the protocol made it, as
+    /// it does a barrier, or because a flush has reported it already.
     pub(crate) is_auxiliary: bool,
 }
 
@@ -118,6 +118,10 @@ impl LogSender {
         self.outcomes.tally()
     }
 
+    pub(super) fn outcomes(&mut self) -> &mut Outcomes {
+        &mut self.outcomes
+    }
+
     pub(super) fn poll_unreached(&mut self) -> Option<NodeEvent> {
         self.outcomes.poll_notice()
     }
@@ -164,6 +168,8 @@ impl LogSender {
     pub(super) fn enqueue(&mut self, message: WaitingMessage, store: &MessageStore) {
         if message.is_auxiliary {
             self.outcomes.mark_auxiliary(self.accepted(store).0);
+        } else if let Some(to) = message.to {
+            self.outcomes.mark_addressed(self.accepted(store).0, to);
         }
         self.queued_bytes += message.cost();
         self.queue.push_back(message);

@@ -18,7 +18,7 @@ use super::super::{
 use crate::{
     base::ids::MemberId,
     client::node_event::NodeEvent,
-    wire::multicast::{LogOffset, add_run},
+    wire::multicast::{ADDRESSEE_MAX, LogOffset, add_run},
 };
 
 /// The most unmet messages that are tracked. Beyond it the oldest is counted as not confirmed, and
@@ -65,16 +65,44 @@ impl LossTally {
         }
     }
 
-    pub(crate) fn add_unmet(&mut self, to: MemberId) {
+    fn add_unmet(&mut self, to: MemberId) {
         self.not_confirmed += 1;
         self.add_recipient(to, 1);
     }
 }
 
+/// The failures of addressed messages, by recipient.
+#[derive(Debug, Default)]
+pub(crate) struct RecipientLosses(BTreeMap<MemberId, LossTally>);
+
+impl RecipientLosses {
+    /// Most programs never ask for these tallies, so the oldest members are forgotten.
+    fn of(&mut self, to: MemberId) -> &mut LossTally {
+        if self.0.len() >= 4 * RECIPIENTS_MAX && !self.0.contains_key(&to) {
+            self.0.pop_first();
+        }
+        self.0.entry(to).or_default()
+    }
+
+    pub(crate) fn add(&mut self, other: Self) {
+        other.0.into_iter().for_each(|(to, tally)| self.of(to).add(tally));
+    }
+
+    pub(crate) fn take(&mut self, to: MemberId) -> LossTally {
+        self.0.remove(&to.min(ADDRESSEE_MAX)).unwrap_or_default()
+    }
+}
+
 /// The failures of this node's messages that are counted, and the cases that are still open.
 #[derive(Debug, Default)]
-pub(super) struct Outcomes {
+pub(crate) struct Outcomes {
     tally: LossTally,
+    /// The failures in `tally` that concern addressed messages, counted again by recipient.
+    by_recipient: RecipientLosses,
+    /// The recipients of recent addressed messages, because a loss report has only numbers.
+    addressed: BTreeMap<u64, MemberId>,
+    /// The numbers of recent auxiliary messages that have a receipt.
+    received: BTreeSet<u64>,
     /// The recipient and date of each stable addressed message that has no receipt, by the position
     /// of its last chunk.
     unmet: BTreeMap<LogOffset, (MemberId, LocalTime)>,
@@ -101,6 +129,55 @@ pub(super) struct Outcomes {
 impl Outcomes {
     pub(super) fn tally(&mut self) -> &mut LossTally {
         &mut self.tally
+    }
+
+    pub(crate) fn take_recipient_losses(&mut self) -> RecipientLosses {
+        std::mem::take(&mut self.by_recipient)
+    }
+
+    pub(crate) fn count_lost(&mut self, to: MemberId, messages: u64) {
+        if messages > 0 {
+            self.tally.lost += messages;
+            self.by_recipient.of(to).lost += messages;
+        }
+    }
+
+    pub(crate) fn count_not_confirmed(&mut self, to: MemberId) {
+        self.tally.add_unmet(to);
+        self.by_recipient.of(to).add_unmet(to);
+    }
+
+    /// Counts a message whose recipient has left. `is_expected` if the node could not have known
+    /// that when it sent the message, which is normal when members quit together.
+    pub(crate) fn count_not_received(&mut self, to: MemberId, is_expected: bool) {
+        for tally in [&mut self.tally, self.by_recipient.of(to)] {
+            tally.not_received += 1;
+            if is_expected {
+                tally.just_left += 1;
+            } else {
+                tally.add_recipient(to, 1);
+            }
+        }
+    }
+
+    /// Queues an `Unreached` event for the application.
+    pub(crate) fn notify_unreached(&mut self, to: MemberId, messages: u64, is_final: bool) {
+        if messages > 0 && self.notices.len() < RECIPIENTS_MAX {
+            self.notices.push_back(NodeEvent::Unreached { to, messages, is_final });
+        }
+    }
+
+    /// Returns whether an auxiliary message has found its recipient. A node that takes no messages
+    /// answers with a loss report for that one message instead of a receipt.
+    pub(crate) fn is_answered(&self, number: u64) -> bool {
+        self.received.contains(&number) || self.missed.end == number + 1
+    }
+
+    pub(super) fn mark_addressed(&mut self, number: u64, to: MemberId) {
+        self.addressed.insert(number, to);
+        if self.addressed.len() > UNMET_MAX {
+            self.addressed.pop_first();
+        }
     }
 
     pub(super) fn poll_notice(&mut self) -> Option<NodeEvent> {
@@ -135,10 +212,17 @@ impl Outcomes {
         for run in [log.missed.start..log.missed.end.min(end), doubt..end] {
             let run = run.start.max(self.missed.end).min(run.end)..run.end;
             self.tally.lost += self.count(run.clone());
+            for (_, to) in self.addressed.range(run.clone()) {
+                self.by_recipient.of(*to).lost += 1;
+            }
             add_run(&mut self.missed, run);
         }
         self.counted_lost = self.counted_lost.max(end);
         self.tally.is_unconfirmed |= log.loss.unconfirmed > self.counted_unconfirmed;
+        let handed_over = self.counted_unconfirmed.min(log.loss.unconfirmed)..log.loss.unconfirmed;
+        for (_, to) in self.addressed.range(handed_over) {
+            self.by_recipient.of(*to).is_unconfirmed = true;
+        }
         self.counted_unconfirmed = log.loss.unconfirmed;
     }
 
@@ -152,10 +236,13 @@ impl Outcomes {
             self.counted_lost = number + 1;
             self.missed = number..number + 1;
             let count = self.count(number..number + 1);
-            if was_alone {
-                self.tally.alone += count;
-            } else {
-                self.tally.lost += count;
+            let of_recipient = self.addressed.get(&number).map(|to| self.by_recipient.of(*to));
+            for tally in of_recipient.into_iter().chain([&mut self.tally]) {
+                if was_alone {
+                    tally.alone += count;
+                } else {
+                    tally.lost += count;
+                }
             }
         }
     }
@@ -172,7 +259,7 @@ impl Outcomes {
         if self.unmet.len() > UNMET_MAX
             && let Some((_, (oldest_to, _))) = self.unmet.pop_first()
         {
-            self.tally.add_unmet(oldest_to);
+            self.count_not_confirmed(oldest_to);
         }
         if self.questions.is_empty() {
             self.waiting_since = now;
@@ -186,6 +273,12 @@ impl Outcomes {
     /// from an absence and gets the message from the history.
     pub(super) fn handle_receipt(&mut self, position: LogOffset) {
         self.unmet.remove(&position);
+        if self.auxiliary.contains(&position.message()) {
+            self.received.insert(position.message());
+            if self.received.len() > 4 * RECIPIENTS_MAX {
+                self.received.pop_first();
+            }
+        }
     }
 
     pub(super) fn unmet_recipient(&self) -> Option<MemberId> {
@@ -205,19 +298,10 @@ impl Outcomes {
         let Some((_, first)) = self.questions.remove(at) else { return };
         self.waiting_since = now;
         let messages = self.unmet.range(first..).filter(|it| it.1.0 == to).count() as u64;
-        if messages > 0 && self.notices.len() < RECIPIENTS_MAX {
-            self.notices.push_back(NodeEvent::Unreached { to, messages, is_final: left.is_some() });
-        }
+        self.notify_unreached(to, messages, left.is_some());
         let Some(expected_until) = left else { return };
-        for (_, (_, date)) in self.unmet.extract_if(.., |_, it| it.0 == to) {
-            self.tally.not_received += 1;
-            // When it sent this message, the node could not have known that the recipient was
-            // leaving. That is normal when members quit together, so it is counted separately.
-            if date < expected_until {
-                self.tally.just_left += 1;
-            } else {
-                self.tally.add_recipient(to, 1);
-            }
+        for (_, (_, date)) in Vec::from_iter(self.unmet.extract_if(.., |_, it| it.0 == to)) {
+            self.count_not_received(to, date < expected_until);
         }
     }
 
@@ -239,6 +323,21 @@ impl Outcomes {
         }
     }
 
+    pub(crate) fn has_unmet(&self, to: MemberId) -> bool {
+        self.unmet.values().any(|it| it.0 == to)
+    }
+
+    /// Like [`Self::try_settle`], for the messages to one recipient.
+    pub(crate) fn try_settle_for(&mut self, to: MemberId, count: u64) -> bool {
+        if self.questions.iter().any(|it| it.0 == to && it.1.message() < count) {
+            return false;
+        }
+        let open =
+            self.unmet.extract_if(..LogOffset::of_message(count), |_, it| it.0 == to).count();
+        (0..open).for_each(|_| self.count_not_confirmed(to));
+        true
+    }
+
     /// Completes a flush: counts the open cases among the first `count` messages as not confirmed.
     /// Returns `false`, and counts nothing, while the service has yet to answer about the recipient
     /// of one of those messages.
@@ -251,7 +350,8 @@ impl Outcomes {
         while let Some(first) = self.unmet.first_entry().filter(|it| it.key().message() < count) {
             // A message that is both unmet and in doubt is counted only once.
             open = open.saturating_sub(doubted.contains(&first.key().message()).into());
-            self.tally.add_unmet(first.remove().0);
+            let (to, _) = first.remove();
+            self.count_not_confirmed(to);
         }
         self.tally.not_confirmed += open;
         self.doubted.start = doubted.end;
