@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
     ChainSender, CloseMode, Congestion, IpNetwork, JoinFailed, Node, NodeOptions, NodeSender,
@@ -23,7 +23,6 @@ use super::{
         members::MemberQueries,
         trouble::TroubleWarning,
     },
-    node::SEND_BUDGET_BYTES,
     options::{NodeIdentity, trim},
 };
 use crate::{
@@ -245,10 +244,11 @@ impl ChainBuilder {
             links: links.subscribe(),
             departures: Default::default(),
             key,
-            paths: Mutex::default(),
+            link_stats: Mutex::default(),
             rejected: Default::default(),
             reader,
-            send_budget: Arc::new(Semaphore::new(SEND_BUDGET_BYTES)),
+            send_budget: Default::default(),
+            recipient_losses: Mutex::default(),
         });
         let driver = NodeDriver {
             core,

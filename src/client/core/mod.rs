@@ -42,7 +42,7 @@ use self::{
         quic::TransportOptions,
         spec::{LinkRole, LinkSpec},
     },
-    messaging::{LossTally, Messaging, MessagingEvent, StepInput},
+    messaging::{LossTally, Messaging, MessagingEvent, RecipientFlush, RecipientLosses, StepInput},
     random::RandomSource,
     service::{JoinSettings, LinkMessage, MemberQueryKind, ServiceClient, ServiceEvent},
     shutdown::{ShutdownState, ShutdownStep},
@@ -52,7 +52,8 @@ pub(super) use self::{
     messaging::{DeliveryOptions, FlushMark, ReaderSpace},
 };
 use super::{
-    event::{LinkInfo, Loss, MemberPath, PeerInfo, Status, Trouble},
+    event::{LinkInfo, Loss, PeerInfo, Status, Trouble},
+    link_stats::LinkStats,
     members::Departure,
     node_event::NodeEvent,
 };
@@ -135,8 +136,11 @@ impl Core {
         let Self { service, links, messaging, shutdown, .. } = self;
         match input {
             Input::HopByHop(bytes) => messaging.broadcast(bytes),
+            Input::Reliable(message) => messaging.step(StepInput::Multicast(message), links),
+            #[cfg(test)]
             Input::Multicast { to, bytes } => {
-                messaging.step(StepInput::Multicast { to, bytes }, links)
+                let message = messaging::SubmittedMessage::unbudgeted(to, bytes, now);
+                messaging.step(StepInput::Multicast(message), links)
             }
             Input::Unreliable { to, bytes } => {
                 messaging.step(StepInput::Unreliable { to, bytes }, links)
@@ -523,8 +527,8 @@ impl Core {
         self.service.take_departures()
     }
 
-    pub(super) fn take_member_paths(&mut self) -> Option<BTreeMap<MemberId, MemberPath>> {
-        self.messaging.take_member_paths()
+    pub(super) fn poll_link_stats(&mut self) -> Option<BTreeMap<MemberId, LinkStats>> {
+        self.messaging.poll_link_stats(&mut self.links)
     }
 
     pub(super) fn rejected(&self) -> u64 {
@@ -547,6 +551,7 @@ impl Core {
         self.messaging.take_undelivered()
     }
 
+    #[cfg(test)]
     pub(super) fn has_multicast_capacity(&self) -> bool {
         self.messaging.has_multicast_capacity()
     }
@@ -557,6 +562,14 @@ impl Core {
 
     pub(super) fn try_flush_multicast(&mut self, mark: u64) -> bool {
         self.messaging.try_flush_multicast(mark)
+    }
+
+    pub(super) fn try_flush_to(&mut self, flush: &mut RecipientFlush) -> bool {
+        self.messaging.try_flush_to(flush)
+    }
+
+    pub(super) fn take_recipient_losses(&mut self) -> RecipientLosses {
+        self.messaging.take_recipient_losses()
     }
 
     pub(super) fn take_losses(&mut self) -> LossTally {

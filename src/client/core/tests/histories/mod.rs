@@ -9,6 +9,7 @@
 
 #![expect(clippy::print_stderr, reason = "a long search reports as it goes")]
 
+mod backlog;
 #[path = "../../../../../tests/support/guarantees/mod.rs"]
 pub(crate) mod guarantees;
 pub(super) mod internet;
