@@ -109,9 +109,16 @@ impl Oracle<'_> {
             && (waited == 0 || self.first_arrival(id) == NEVER)
     }
 
+    /// Returns whether an earlier run of the reader's program has seen a message. The simulator
+    /// also records the messages that reach a node during `detach`, because a sender's flush counts
+    /// them. But no program sees them: "A node that is ending reports no further messages."
     fn had_before_restart(&self, id: MessageId, reader: usize) -> bool {
         let is_same = |it: &usize| self.lives[*it].id == self.lives[reader].id;
-        (0..reader).filter(is_same).any(|earlier| self.arrival(id, earlier).is_some())
+        (0..reader).filter(is_same).any(|earlier| {
+            let life = &self.lives[earlier];
+            let detach = life.calls.iter().find(|call| call.act == Act::Detach);
+            self.arrival(id, earlier).is_some_and(|at| detach.is_none_or(|call| at <= call.at))
+        })
     }
 
     /// Returns whether a message predates a reader by more than the guide allows.

@@ -55,3 +55,16 @@ fn the_oracle_finds_what_is_planted() {
         assert!(found.iter().any(|it| it.breach == breach), "no {breach:?} in {found:?}");
     }
 }
+
+#[test]
+fn a_message_is_a_duplicate_if_the_last_run_saw_it_before_it_began_to_detach() {
+    let script = Script::parse("0 a start; 0 b start; 2 a send all 9; 2.2 b detach; 2.6 b start");
+    let mut record = expect_kept(&script).record;
+    let message = first_message(record.lives[0].id, true);
+    record.lives[2].seen.insert(0, (3 * SECOND, message.clone()));
+    for (at, is_duplicate) in [(2200, true), (2201, false)] {
+        record.lives[1].seen = vec![(at, message.clone())];
+        let found = Oracle::new(&record).judge();
+        assert_eq!(found.iter().any(|it| it.breach == Breach::Twice), is_duplicate);
+    }
+}
